@@ -240,7 +240,7 @@ fn join(
     let unwritten = |error: io::Error| {
         Failure::new(Kind::Refused, format!("the backup cannot be written: {error}"))
     };
-    let mut encoder = Encoder::full(streams.iter().any(|open| open.decoder.is_full()));
+    let mut encoder = Encoder::joining(streams.iter().map(|open| &open.decoder));
     file.write_all(&encoder.begin(heading)).map_err(unwritten)?;
     let (send, blocks) = sync_channel(BLOCKS_WAITING);
     std::thread::scope(|scope| {

@@ -120,7 +120,7 @@ fn recover(args: Args) -> Done {
     let (end, bytes) = target.write(|file| {
         let unwritten =
             |error: io::Error| refused(format!("the backup cannot be written: {error}"));
-        let mut encoder = Encoder::full(decoders.iter().any(Decoder::is_full));
+        let mut encoder = Encoder::joining(&decoders);
         file.write_all(&encoder.begin(&heading)).map_err(unwritten)?;
         for mut decoder in decoders {
             loop {

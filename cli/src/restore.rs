@@ -64,9 +64,11 @@ fn restore(args: Args) -> Done {
     let (heading, end) = verify::backup(&file, &mut progress)?;
     drop(progress);
     let patience = Duration::from_millis(wait_ms);
-    let taken_ms = heading.taken_ms;
+    let (mut decoder, _) = open_file(&file).map_err(|text| Failure::new(Kind::Refused, text))?;
+    let (taken_ms, has_calendar) = (heading.taken_ms, decoder.has_calendar());
     let node_asked = node.clone();
-    let mut sender = Sender { node: node_asked, client: None, patience, taken_ms, restored: 0 };
+    let mut sender =
+        Sender { node: node_asked, client: None, patience, taken_ms, has_calendar, restored: 0 };
     let there = sender.count()?;
     if there > 0 && !go_on {
         let text = format!(
@@ -80,7 +82,6 @@ fn restore(args: Args) -> Done {
         sender.load(library)?;
     }
     let mut progress = Progress::new("restored", end.keys, json);
-    let (mut decoder, _) = open_file(&file).map_err(|text| Failure::new(Kind::Refused, text))?;
     let mut lot = Lot::default();
     let mut others = Others::default();
     loop {
@@ -157,6 +158,8 @@ struct Sender {
     patience: Duration,
     /// When the backup was begun.
     taken_ms: u64,
+    /// Whether deadlines of the backup may be times of day.
+    has_calendar: bool,
     restored: u64,
 }
 
@@ -245,10 +248,15 @@ impl Sender {
             let mut requests = BytesMut::new();
             for pair in &pairs {
                 let version = pair.version.0.to_string();
-                let end = pair.extras.ttl_ms.map(|ttl_ms| self.taken_ms.saturating_add(ttl_ms));
-                let end = end.map(|end| end.to_string());
+                let deadline = pair.extras.deadline;
+                let end = deadline.map(|at| at.shifted(self.taken_ms as i64).ms().to_string());
                 let mut command: Vec<&[u8]> =
                     vec![b"VRESTORE", &pair.key, &pair.value, version.as_bytes()];
+                if self.has_calendar {
+                    // For every pair: a store below feature level 2 refuses it, and cannot mistake the deadline of a field.
+                    let is_calendar = deadline.is_some_and(|at| at.is_calendar());
+                    command.extend([&b"CALENDAR"[..], if is_calendar { b"1" } else { b"0" }]);
+                }
                 command.extend(end.iter().flat_map(|end| [&b"PXAT"[..], end.as_bytes()]));
                 let database = pair.extras.database;
                 let number = (database != Database::FIRST).then(|| database.number().to_string());

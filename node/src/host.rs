@@ -56,7 +56,8 @@ impl Host {
         on_fatal: impl Fn(Fatal) + Send + Sync + 'static,
     ) -> Result<Host, String> {
         let limits = Limits::default();
-        let node = Node::new(resources.me.node, wall_ms(), random()?, limits, on_fatal, None);
+        let node = Node::new(resources.me.node, wall_ms(), random()?, limits, on_fatal, None)
+            .with_clock(wall_ms);
         let subscribers = JournalSubscribers::default();
         let (journal_thread, journal) = journal(resources, &node, subscribers.clone())?;
         let (files_thread, files) = files(resources, &node, subscribers.clone())?;

@@ -4,6 +4,7 @@
 mod backup;
 mod bad_input;
 mod beside_redis;
+mod calendar;
 mod check;
 mod client;
 mod cluster;

@@ -399,7 +399,7 @@ fn backup() -> Vec<u8> {
         groups: vec![point(1, 0, HeldAs::Served), point(2, 1, HeldAs::GivenUp)],
         libraries: vec![],
     };
-    let mut encoder = Encoder::full(true);
+    let mut encoder = Encoder::of_format(BACKUP_FORMAT);
     let mut file = encoder.begin(&heading).to_vec();
     for (group, pairs) in
         [(1, [("a", "one", 1), ("b", "", 7)]), (2, [("", "two", 2), ("c", "3", 9)])]

@@ -306,7 +306,8 @@ impl Gateway {
             return socket.refuse(TOO_MANY);
         }
         let (peer, local) = (socket.peer.to_string(), socket.local.to_string());
-        let mut session = Session::new(id.0, peer, local, ctx.node().wall_ms() * 1000);
+        self.update_time(ctx);
+        let mut session = Session::new(id.0, peer, local, self.info.now_us);
         session.is_at_sentinel = socket.is_sentinel;
         let mailbox = ctx.mailbox().clone();
         let outcomes = {

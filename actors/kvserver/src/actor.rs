@@ -22,8 +22,9 @@ use crate::{
 const CLERKS_MAX: usize = 1024;
 
 /// A client's request as it stands in the log.
-fn in_log(request: Request<Op>) -> Request<Command> {
-    let Request { client_id, serial, acked_below, after, command } = request;
+fn in_log(request: Request<Op>, unix_us: u64) -> Request<Command> {
+    let Request { client_id, serial, acked_below, after, mut command } = request;
+    command.stamp(unix_us);
     Request { client_id, serial, acked_below, after, command: command.into() }
 }
 
@@ -89,7 +90,9 @@ impl KvServer {
     ) {
         let (requests, refused) = self.sessionless.admit(clerk, client_id, ops);
         self.answer(clerk, refused, ctx.name());
-        let requests = requests.into_iter().map(|(own, request)| (own, in_log(request))).collect();
+        let unix_us = ctx.node().wall_ms() * 1000;
+        let requests =
+            requests.into_iter().map(|(own, request)| (own, in_log(request, unix_us))).collect();
         let (placing, reply) = (Placing::UntilApplied, self.own.clone());
         self.rsm.send(ctx.name(), ToRsm::Submit(Submit { requests, placing, reply }));
         self.watch(ctx);
@@ -148,8 +151,9 @@ impl Actor for KvServer {
                 let Some(reply) = self.reply_to((from.node, client_id, number), ctx) else {
                     return;
                 };
-                let requests = requests.into_iter();
-                let requests = requests.map(|(copy, request)| (copy, in_log(request))).collect();
+                let (requests, unix_us) = (requests.into_iter(), ctx.node().wall_ms() * 1000);
+                let requests =
+                    requests.map(|(copy, request)| (copy, in_log(request, unix_us))).collect();
                 let placing = Placing::UntilApplied;
                 let submit = Submit { requests, placing, reply };
                 self.rsm.send(ctx.name(), ToRsm::Submit(submit));

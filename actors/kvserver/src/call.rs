@@ -115,9 +115,11 @@ impl RedisCall {
 
     /// See [`Op::enter_log`](crate::Op).
     pub(crate) fn enter_log(&mut self, level: FeatureLevel) {
-        let is_numbered = level >= RedisCall::NUMBERED && self.form != Form::Old;
-        if is_numbered && self.whole().is_some() {
-            self.form = Form::Numbered;
+        match (self.form, level >= RedisCall::NUMBERED) {
+            (Form::Old, false) => self.unix_us = 0,
+            (Form::Old, true) | (_, false) => {}
+            (_, true) if self.whole().is_some() => self.form = Form::Numbered,
+            (_, true) => {}
         }
     }
 

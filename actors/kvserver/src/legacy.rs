@@ -48,6 +48,8 @@ pub(crate) enum Written {
     Redis(Named),
     Once { client_id: u64, serial: u64, op: Box<Op> },
     Do(Numbered),
+    // An old operation with the time of day of the node that has put it into the log. Needs feature level 2.
+    At(u64, Box<Written>),
 }
 
 /// A command by its name.
@@ -159,6 +161,10 @@ impl Serialize for Op {
                     }
                 }
                 serializer.serialize_newtype_variant("Op", 0, "Do", &Borrowed(call))
+            }
+            Op::Redis(call) if call.form == Form::Old && call.unix_us > 0 => {
+                let written = old(call).unwrap_or_else(|| named(call));
+                Written::At(call.unix_us, written.into()).serialize(serializer)
             }
             Op::Redis(call) => old(call).unwrap_or_else(|| named(call)).serialize(serializer),
             Op::Atomic { conditions, ops } => {
@@ -321,6 +327,11 @@ impl From<Written> for Op {
             }
             Written::Once { client_id, serial, op } => Op::Once { client_id, serial, op },
             Written::Do(Numbered(call)) => Op::Redis(call),
+            Written::At(unix_us, written) => {
+                let mut op = Op::from(*written);
+                op.stamp(unix_us);
+                op
+            }
         }
     }
 }

@@ -80,7 +80,7 @@ pub use shards::{
 };
 pub use snapshot::{CHUNK_BYTES_MAX, Chunks, DecodeError, FORMAT, Restore, Snapshot};
 pub use store::{
-    ANSWER_BYTES_MAX, Changes, CollectionPart, EvictionPolicy, Function, FunctionLibraries,
-    KeyEvent, Kind, LIBRARIES_BYTES_MAX, MemoryLimit, Store,
+    ANSWER_BYTES_MAX, Changes, CollectionPart, Deadline, EvictionPolicy, Function,
+    FunctionLibraries, KeyEvent, Kind, LIBRARIES_BYTES_MAX, MemoryLimit, Store,
 };
 pub use value::{Publication, Value};

@@ -7,7 +7,7 @@ use quorate_protocol::{FeatureLevel, GroupId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    HashSlot, OPERATION_BYTES_MAX, RedisCall, VALUE_BYTES_MAX, Value, View, backup::Capture,
+    Form, HashSlot, OPERATION_BYTES_MAX, RedisCall, VALUE_BYTES_MAX, Value, View, backup::Capture,
     legacy::Written,
 };
 
@@ -127,6 +127,16 @@ impl Op {
             Op::Redis(call) => call.enter_log(level),
             Op::Once { op, .. } => op.enter_log(level),
             Op::Atomic { ops, .. } => ops.iter_mut().for_each(|op| op.enter_log(level)),
+        }
+    }
+
+    /// Gives this time of day to commands that have come in an old form, which has none.
+    pub(crate) fn stamp(&mut self, unix_us: u64) {
+        match self {
+            Op::Redis(call) if call.form == Form::Old => call.unix_us = unix_us,
+            Op::Redis(_) => {}
+            Op::Once { op, .. } => op.stamp(unix_us),
+            Op::Atomic { ops, .. } => ops.iter_mut().for_each(|op| op.stamp(unix_us)),
         }
     }
 

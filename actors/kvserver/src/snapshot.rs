@@ -25,7 +25,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use crate::{
-    Database, HashSlot, KEY_BYTES_MAX, Store, VALUE_BYTES_MAX, Version,
+    Database, Deadline, HashSlot, KEY_BYTES_MAX, Store, VALUE_BYTES_MAX, Version,
     snapshot_layout::{HEADER_BYTES, LENGTHS_BYTES, LOST_BYTES, MAGIC, encoded_len, is_plain},
     store::{Address, Collection, Content, Entry, Slot, Slots, Text, Totals, hash},
 };
@@ -187,7 +187,7 @@ impl Chunks {
             let deadline = entry.deadline();
             let kind = (entry.kind() as u8) << TYPE_SHIFT;
             head.put_u8(database.0 | kind | if deadline.is_some() { HAS_DEADLINE } else { 0 });
-            deadline.into_iter().for_each(|deadline| head.put_u64_le(deadline));
+            deadline.into_iter().for_each(|deadline| head.put_u64_le(deadline.0));
         }
         head.put_slice(key);
         if let Some(collection) = collection {
@@ -302,7 +302,7 @@ struct Open {
     database: Database,
     key: Vec<u8>,
     version: Version,
-    deadline: Option<u64>,
+    deadline: Option<Deadline>,
     collection: Collection,
 }
 
@@ -469,7 +469,7 @@ impl Restore {
                 let is_lost = is_planted(Bug::VersionsNotRestored) && found > Version(0);
                 let version = if is_lost { Version(1) } else { found };
                 let flags = if format == 1 { 0 } else { fields.get_u8() };
-                let deadline = (flags & HAS_DEADLINE != 0).then(|| fields.get_u64_le());
+                let deadline = (flags & HAS_DEADLINE != 0).then(|| Deadline(fields.get_u64_le()));
                 let (key, value) = fields.split_at(key_len);
                 let address = Address { database: Database(flags & DATABASE), key };
                 let hash = if format == 1 { 0 } else { hash(key) };

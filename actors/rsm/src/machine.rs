@@ -144,6 +144,9 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
         Some(self.query_at(at.index, command))
     }
 
+    /// A read has gone through the log and is answered next. The machine may settle what replicas could disagree on.
+    fn before_logged_read(&mut self, _command: &Self::Command) {}
+
     /// How much is stored: things (keys, say) and bytes. For whoever looks.
     fn size(&self) -> (u64, u64) {
         (0, 0)

@@ -47,6 +47,7 @@ pub(crate) fn carry_out<M: StateMachine>(
 ) -> (Outcome<M::Reply>, Carried) {
     let Request { client_id, serial, acked_below, after, command } = request;
     if M::is_read(&command) {
+        machine.before_logged_read(&command);
         let reply = machine.read(at, &command);
         let reply = reply.unwrap_or_else(|| machine.query_at(at.index, &command));
         return (Outcome::Done(reply), Carried::Out);

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicI64, Ordering::Relaxed},
     },
     time::Duration,
@@ -104,6 +104,8 @@ struct Shared {
     wall_ms: u64,
     /// By how much the time of day has been set forward, or back.
     jumped_ms: AtomicI64,
+    /// The clock of the machine, where the node has one.
+    clock: OnceLock<fn() -> u64>,
     gate: Gate,
     seed: u64,
     limits: Limits,
@@ -133,6 +135,7 @@ impl Node {
             base: Instant::now(),
             wall_ms,
             jumped_ms: AtomicI64::new(0),
+            clock: OnceLock::new(),
             gate: Gate::default(),
             seed,
             limits,
@@ -152,11 +155,17 @@ impl Node {
         Instant::now().saturating_duration_since(self.0.base)
     }
 
-    /// Time of day, in milliseconds since 1970: that of the start plus the time since, unless
-    /// somebody has set the clock.
+    /// Time of day, in milliseconds since 1970. Without a clock it is that of the start plus the time since.
     pub fn wall_ms(&self) -> u64 {
-        let since_start = self.0.wall_ms + self.uptime().as_millis() as u64;
-        since_start.saturating_add_signed(self.0.jumped_ms.load(Relaxed))
+        let since_start = || self.0.wall_ms + self.uptime().as_millis() as u64;
+        let now = self.0.clock.get().map_or_else(since_start, |clock| clock());
+        now.saturating_add_signed(self.0.jumped_ms.load(Relaxed))
+    }
+
+    /// Reads the time of day from the machine's clock, which may be set and goes on during sleep.
+    pub fn with_clock(self, wall_ms: fn() -> u64) -> Self {
+        self.0.clock.get_or_init(|| wall_ms);
+        self
     }
 
     /// Sets the time of day forward, or back, by so many milliseconds.

@@ -48,7 +48,12 @@ impl Capture {
     /// Everything that is there as a backup of its own, block by block: all shards that are whole.
     /// `heading` says what is known besides; what the group knows is filled in here.
     pub fn stream(self: Arc<Self>, group: u32, heading: Heading) -> Stream {
-        let mut encoder = Encoder::full(!is_plain(&self.snapshot.totals));
+        let mut slots = self.snapshot.slots.iter().flatten();
+        let mut encoder = Encoder::of_format(match is_plain(&self.snapshot.totals) {
+            true => 1,
+            false if slots.any(|slot| slot.due().has_calendar()) => 3,
+            false => 2,
+        });
         let (shards, owners) = (self.owners.len() as u16, self.owners.clone());
         let libraries = self.functions.texts().map(|(_, text)| text.clone()).collect();
         let groups = vec![self.point(group)];
@@ -111,9 +116,9 @@ impl Iterator for Stream {
             if !is_whole {
                 continue;
             }
-            let ttl_ms = entry.deadline().map(|at| at.saturating_sub(self.time_ms));
+            let deadline = entry.deadline().map(|at| at.since(self.time_ms));
             let database = entry.address().database;
-            let mut extras = PairExtras { database, ttl_ms, part: None };
+            let mut extras = PairExtras { database, deadline, part: None };
             let Some(collection) = entry.collection() else {
                 let text = entry.string().unwrap_or_default();
                 block.push_full(entry.key(), text, entry.version(), extras);

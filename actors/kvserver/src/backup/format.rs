@@ -9,11 +9,13 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 
 use super::Heading;
-use crate::{CollectionPart, Database, KEY_BYTES_MAX, Pair, PairExtras, VALUE_BYTES_MAX, Version};
+use crate::{
+    CollectionPart, Database, Deadline, KEY_BYTES_MAX, Pair, PairExtras, VALUE_BYTES_MAX, Version,
+};
 
-/// The newest format that this version writes and reads. Format 1 is written where no key has a deadline and all
-/// are in database 0.
-pub const BACKUP_FORMAT: u32 = 2;
+/// The newest format that this version writes and reads. Format 2 is written where no deadline is a time of day, and
+/// format 1 where all keys are strings of database 0 without a deadline.
+pub const BACKUP_FORMAT: u32 = 3;
 
 /// A block of pairs is closed when it has so many bytes; one pair may be more.
 pub const PAIRS_BYTES: usize = 256 * 1024;
@@ -103,20 +105,25 @@ impl Tally {
 #[derive(Clone, Debug, Default)]
 pub struct Encoder {
     tally: Tally,
-    is_full: bool,
+    format: u32,
 }
 
 impl Encoder {
-    /// Of a backup in which pairs may have a deadline, or be in any database.
-    pub fn full(is_full: bool) -> Encoder {
-        Encoder { is_full, ..Encoder::default() }
+    /// Of a backup in this format, see [`BACKUP_FORMAT`].
+    pub fn of_format(format: u32) -> Encoder {
+        Encoder { format, ..Encoder::default() }
+    }
+
+    /// Of a backup that joins these.
+    pub fn joining<'a, R: 'a>(parts: impl IntoIterator<Item = &'a Decoder<R>>) -> Encoder {
+        Encoder::of_format(parts.into_iter().map(|part| part.format).max().unwrap_or(1))
     }
 
     /// The header and the heading.
     pub fn begin(&mut self, heading: &Heading) -> Bytes {
         let payload = rmp_serde::to_vec_named(heading).expect("a heading is plain data");
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES + FRAME_BYTES + payload.len());
-        bytes.put_slice(&header(if self.is_full { 2 } else { 1 }));
+        bytes.put_slice(&header(self.format.max(1)));
         bytes.put_u8(HEADING);
         bytes.put_u32_le(payload.len() as u32);
         bytes.put_u32_le(self.tally.block(HEADING, &payload));
@@ -172,11 +179,11 @@ impl PairsBlock<'_> {
         self.bytes.put_u32_le(key.len() as u32);
         self.bytes.put_u32_le(value.len() as u32);
         self.bytes.put_u64_le(version.0);
-        if self.encoder.is_full {
-            let has_deadline = if extras.ttl_ms.is_some() { HAS_DEADLINE } else { 0 };
+        if self.encoder.format > 1 {
+            let has_deadline = if extras.deadline.is_some() { HAS_DEADLINE } else { 0 };
             let is_part = if extras.part.is_some() { IS_PART } else { 0 };
             self.bytes.put_u8(extras.database.number() | has_deadline | is_part);
-            extras.ttl_ms.into_iter().for_each(|ttl_ms| self.bytes.put_u64_le(ttl_ms));
+            extras.deadline.into_iter().for_each(|deadline| self.bytes.put_u64_le(deadline.0));
             if let Some(CollectionPart { form, from, is_last }) = extras.part {
                 self.bytes.put_u8(form);
                 self.bytes.put_u64_le(from);
@@ -199,7 +206,7 @@ impl PairsBlock<'_> {
 
     /// Its bytes.
     pub fn finish(mut self) -> Bytes {
-        let kind = if self.encoder.is_full { FULL_PAIRS } else { PAIRS };
+        let kind = if self.encoder.format > 1 { FULL_PAIRS } else { PAIRS };
         let tally = &mut self.encoder.tally;
         tally.end.keys += self.keys;
         tally.end.bytes += self.weight;
@@ -270,7 +277,7 @@ pub struct Block {
 #[derive(Debug)]
 pub struct Decoder<R> {
     input: R,
-    is_full: bool,
+    format: u32,
     offset: u64,
     tally: Tally,
     ended: bool,
@@ -290,7 +297,7 @@ impl<R: Read> Decoder<R> {
     /// What is wrong with them.
     pub fn begin(input: R) -> Result<(Decoder<R>, Heading), BackupError> {
         let mut decoder =
-            Decoder { input, is_full: false, offset: 0, tally: Tally::default(), ended: false };
+            Decoder { input, format: 1, offset: 0, tally: Tally::default(), ended: false };
         let found = decoder.take(HEADER_BYTES)?;
         if found.len() < 4 || found[..4] != MAGIC {
             return Err(BackupError::NotABackup);
@@ -303,7 +310,7 @@ impl<R: Read> Decoder<R> {
             return Err(decoder.damaged("bad header"));
         }
         match format {
-            1 | BACKUP_FORMAT => decoder.is_full = format > 1,
+            1..=BACKUP_FORMAT => decoder.format = format,
             found if found > BACKUP_FORMAT => return Err(BackupError::Newer { found }),
             _ => return Err(decoder.damaged("bad header")),
         }
@@ -322,9 +329,9 @@ impl<R: Read> Decoder<R> {
         Ok((decoder, heading))
     }
 
-    /// Whether pairs may have a deadline, or be in any database.
-    pub fn is_full(&self) -> bool {
-        self.is_full
+    /// Whether deadlines may be times of day.
+    pub fn has_calendar(&self) -> bool {
+        self.format > 2
     }
 
     /// The next pairs; `None` at the end, behind which nothing may follow. That the backup is whole is
@@ -433,7 +440,8 @@ fn pairs(mut payload: Bytes, is_full: bool) -> Option<Block> {
         let version = Version(payload.try_get_u64_le().ok()?);
         let flags = if is_full { payload.try_get_u8().ok()? } else { 0 };
         let has_deadline = flags & HAS_DEADLINE != 0;
-        let ttl_ms = if has_deadline { Some(payload.try_get_u64_le().ok()?) } else { None };
+        let deadline =
+            if has_deadline { Some(Deadline(payload.try_get_u64_le().ok()?)) } else { None };
         let part = match flags & IS_PART {
             0 => None,
             _ => Some(CollectionPart {
@@ -448,7 +456,7 @@ fn pairs(mut payload: Bytes, is_full: bool) -> Option<Block> {
             return None;
         }
         let key = payload.split_to(key);
-        let (value, extras) = (payload.split_to(value), PairExtras { database, ttl_ms, part });
+        let (value, extras) = (payload.split_to(value), PairExtras { database, deadline, part });
         pairs.push(Pair { key, value, version, extras });
     }
     (!pairs.is_empty()).then_some(Block { group, pairs })

@@ -7,7 +7,7 @@ use super::{
     arguments::{integer, is},
     errors,
 };
-use crate::{VALUE_BYTES_MAX, Value, canonical_i64, store::Text};
+use crate::{Deadline, VALUE_BYTES_MAX, Value, canonical_i64, store::Text};
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
     StoreCommand::new("bitcount", -2, "bitmap", Run::Read(bitcount))
@@ -87,7 +87,11 @@ fn getbit(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 }
 
 /// A copy of a value with room for so many bits, and its deadline.
-fn widened(writer: &Writer<'_>, key: &[u8], bits: u64) -> Result<(Vec<u8>, Option<u64>), Value> {
+fn widened(
+    writer: &Writer<'_>,
+    key: &[u8],
+    bits: u64,
+) -> Result<(Vec<u8>, Option<Deadline>), Value> {
     let text = writer.string_to_change(key)?;
     let mut value = text.as_ref().map_or(vec![], |text| text.value().to_vec());
     let len = value.len().max(bits.div_ceil(8) as usize);

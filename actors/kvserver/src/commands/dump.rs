@@ -13,7 +13,7 @@ use super::{
     Answer, Reader, Run, StoreCommand, Writer,
     arguments::{integer, is},
     errors,
-    expiry::live_until,
+    expiry::{Until, live_until},
     packed::{put_collection, take_collection},
     packed_hashes,
 };
@@ -132,7 +132,8 @@ fn restore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         return writer.keep(&args[1], restored.content(), None);
     }
     let since = if is_absolute { 0 } else { writer.unix().of_log(writer.time_ms()) };
-    live_until(writer, &args[1], restored.content(), ttl.saturating_add(since))
+    let until = Until { unix_ms: ttl.saturating_add(since), is_relative: !is_absolute };
+    live_until(writer, &args[1], restored.content(), until)
 }
 
 /// A string as DUMP gives it.

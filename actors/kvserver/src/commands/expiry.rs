@@ -7,7 +7,7 @@ use super::{
     arguments::{integer, is},
     errors,
 };
-use crate::{Value, store::Content};
+use crate::{Deadline, Value, store::Content};
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
     write("expire", -3, |w, args| expire(w, args, Time::new("expire", true, 1000)))
@@ -47,6 +47,26 @@ const fn read(name: &'static str, run: fn(&Reader<'_>, &[Bytes]) -> Answer) -> S
     StoreCommand::new(name, 2, "generic", Run::Read(run)).flags("readonly fast")
 }
 
+/// The moment at which a command wants something to expire.
+#[derive(Clone, Copy)]
+pub(super) struct Until {
+    /// In milliseconds since 1970.
+    pub(super) unix_ms: i64,
+    /// Whether it was given as a time to live, and not as a time of day.
+    pub(super) is_relative: bool,
+}
+
+impl Until {
+    /// `None`: it has passed.
+    pub(super) fn deadline(self, writer: &Writer<'_>) -> Option<Deadline> {
+        let time_ms = writer.unix().to_log(self.unix_ms).filter(|at| *at > writer.time_ms())?;
+        match self.is_relative || !writer.is_corrected() {
+            true => Some(Deadline::in_log(time_ms)),
+            false => u64::try_from(self.unix_ms).ok().map(Deadline::by_calendar),
+        }
+    }
+}
+
 /// How a command counts time.
 #[derive(Clone, Copy)]
 pub(super) struct Time {
@@ -65,18 +85,19 @@ impl Time {
         self.command
     }
 
-    /// The milliseconds since 1970 that a number means.
-    pub(super) fn unix_ms(self, writer: &Writer<'_>, number: i64) -> Result<i64, Value> {
+    /// The moment that a number means.
+    pub(super) fn until(self, writer: &Writer<'_>, number: i64) -> Result<Until, Value> {
         let since = if self.is_relative { writer.unix().of_log(writer.time_ms()) } else { 0 };
         let at = number.checked_mul(self.unit_ms).and_then(|ms| ms.checked_add(since));
-        at.ok_or_else(|| errors::invalid_expiry(self.command))
+        let unix_ms = at.ok_or_else(|| errors::invalid_expiry(self.command))?;
+        Ok(Until { unix_ms, is_relative: self.is_relative })
     }
 
     /// The same, where only a time above 0 will do.
-    pub(super) fn unix_ms_of(self, writer: &Writer<'_>, arg: &Bytes) -> Result<i64, Value> {
+    pub(super) fn until_of(self, writer: &Writer<'_>, arg: &Bytes) -> Result<Until, Value> {
         match integer(std::slice::from_ref(arg), 0)? {
             ..=0 => Err(errors::invalid_expiry(self.command)),
-            number => self.unix_ms(writer, number),
+            number => self.until(writer, number),
         }
     }
 }
@@ -132,10 +153,10 @@ impl Only {
 
 fn expire(writer: &mut Writer<'_>, args: &[Bytes], time: Time) -> Answer {
     let only = Only::read(&args[3..])?;
-    let at = time.unix_ms(writer, integer(args, 2)?)?;
+    let at = time.until(writer, integer(args, 2)?)?;
     let (key, unix) = (&args[1], writer.unix());
     let Some(entry) = writer.entry(key).cloned() else { return Ok(Value::Integer(0)) };
-    if !only.allows(entry.deadline().map(|deadline| unix.of_log(deadline)), at) {
+    if !only.allows(entry.deadline().map(|deadline| deadline.unix_ms(unix)), at.unix_ms) {
         return Ok(Value::Integer(0));
     }
     live_until(writer, key, entry.content(), at)?;
@@ -147,10 +168,10 @@ pub(super) fn live_until(
     writer: &mut Writer<'_>,
     key: &[u8],
     content: Content<'_>,
-    at: i64,
+    at: Until,
 ) -> Answer {
-    match writer.unix().to_log(at) {
-        Some(deadline) if deadline > writer.time_ms() => writer.keep(key, content, Some(deadline)),
+    match at.deadline(writer) {
+        Some(deadline) => writer.keep(key, content, Some(deadline)),
         _ => {
             writer.remove(key);
             Ok(Value::OK)
@@ -171,8 +192,8 @@ fn told(reader: &Reader<'_>, args: &[Bytes], of: fn(i64, i64) -> i64) -> Value {
         None => -2,
         Some(None) => -1,
         Some(Some(deadline)) => {
-            let left = deadline.saturating_sub(reader.time_ms());
-            of(reader.unix().of_log(deadline), i64::try_from(left).unwrap_or(i64::MAX))
+            let left = deadline.left_ms(reader.now);
+            of(deadline.unix_ms(reader.unix()), i64::try_from(left).unwrap_or(i64::MAX))
         }
     })
 }

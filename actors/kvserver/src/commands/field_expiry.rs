@@ -104,8 +104,8 @@ fn expire(writer: &mut Writer<'_>, args: &[Bytes], time: Time) -> Answer {
     if number < 0 {
         return Err(Value::error("ERR invalid expire time, must be >= 0"));
     }
-    let at = time.unix_ms(writer, number)?;
-    if at > UNIX_MS_MAX {
+    let at = time.until(writer, number)?;
+    if at.unix_ms > UNIX_MS_MAX {
         return Err(errors::invalid_expiry(time.command()));
     }
     let conditions = usize::from(["NX", "XX", "GT", "LT"].iter().any(|word| is(&args[3], word)));
@@ -113,12 +113,12 @@ fn expire(writer: &mut Writer<'_>, args: &[Bytes], time: Time) -> Answer {
     let fields = fields(args, 3 + conditions)?;
 
     let unix = writer.unix();
-    let deadline = unix.to_log(at).filter(|deadline| *deadline > writer.time_ms());
+    let deadline = at.deadline(writer);
     let refusal = |hash: &Hash, field: &Bytes| match hash.fields().has(field) {
         false => Some(ABSENT),
         true => {
-            let former = hash.deadline(field).map(|deadline| unix.of_log(deadline));
-            (!only.allows(former, at)).then_some(REFUSED)
+            let former = hash.deadline(field).map(|deadline| deadline.unix_ms(unix));
+            (!only.allows(former, at.unix_ms)).then_some(REFUSED)
         }
     };
     // What changes nothing leaves the version as it is.
@@ -171,8 +171,8 @@ fn told(reader: &Reader<'_>, args: &[Bytes], of: fn(i64, i64) -> i64) -> Answer 
     let (hash, fields) = (reader.typed::<Hash>(&args[1])?, fields(args, 2)?);
     let answers = fields.iter().map(|field| match hash.deadline(field) {
         Some(deadline) => {
-            let left = deadline.saturating_sub(reader.time_ms());
-            of(reader.unix().of_log(deadline), left as i64)
+            let left = deadline.left_ms(reader.now);
+            of(deadline.unix_ms(reader.unix()), left as i64)
         }
         None if hash.fields().has(field) => FOREVER,
         None => ABSENT,

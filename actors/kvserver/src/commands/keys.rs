@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     ANSWER_BYTES_MAX, Database, HASH_SLOT_COUNT, Value, canonical_i64,
-    store::{Collection, ENTRY_BYTES, Entry, Fields, List, Order, Set},
+    store::{Collection, ENTRY_BYTES, Entry, Fields, List, Now, Order, Set},
 };
 
 /// A subcommand of OBJECT, which says something of a key that is there.
@@ -393,6 +393,6 @@ fn scan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 }
 
 /// Entries outside the database, and those that are due, are passed over.
-pub(super) fn is_seen(entry: &Entry, database: Database, time_ms: u64) -> bool {
-    entry.address().database == database && entry.deadline().is_none_or(|at| at > time_ms)
+pub(super) fn is_seen(entry: &Entry, database: Database, now: Now) -> bool {
+    entry.address().database == database && !entry.has_expired(now)
 }

@@ -52,8 +52,8 @@ use crate::{
     CollectionPart, Database, Form, HASH_SLOT_COUNT, KEY_BYTES_MAX, KvError, MemoryLimit,
     RedisCall, Store, Value, Version,
     store::{
-        Address, CORRECTIONS, Collection, Content, Entry, FunctionLibraries, Stream, Text, Typed,
-        Unix,
+        Address, CORRECTIONS, Collection, Content, Deadline, Entry, FunctionLibraries, Now, Stream,
+        Text, Typed, Unix,
     },
 };
 
@@ -78,8 +78,8 @@ pub(crate) enum Run {
 pub(crate) struct Reader<'a> {
     store: &'a Store,
     database: Database,
-    /// Log time when it is answered.
-    time_ms: u64,
+    /// When it is answered.
+    now: Now,
     /// The time of day when it was asked.
     unix_us: u64,
     /// Which hash slots it is about, if it names no keys.
@@ -134,7 +134,7 @@ impl Reader<'_> {
         let slots = self.slots.iter();
         let entries =
             slots.flat_map(move |(first, last)| self.store.entries_from(*first..=*last, place));
-        entries.filter(|(_, entry)| keys::is_seen(entry, self.database, self.store.time_ms()))
+        entries.filter(|(_, entry)| keys::is_seen(entry, self.database, self.store.now()))
     }
 
     /// How many keys the database has.
@@ -189,11 +189,11 @@ impl Reader<'_> {
     }
 
     pub(crate) fn time_ms(&self) -> u64 {
-        self.time_ms
+        self.now.time_ms
     }
 
     pub(crate) fn unix(&self) -> Unix {
-        self.store.unix()
+        self.now.unix
     }
 }
 
@@ -361,7 +361,7 @@ impl Writer<'_> {
         let slots = self.slots.iter();
         let entries =
             slots.flat_map(|(first, last)| self.store.entries_from(*first..=*last, (0, 0)));
-        let is_seen = |entry: &&Entry| keys::is_seen(entry, self.database, self.store.time_ms());
+        let is_seen = |entry: &&Entry| keys::is_seen(entry, self.database, self.store.now());
         entries.map(|(_, entry)| entry).filter(is_seen).cloned().collect()
     }
 
@@ -373,17 +373,17 @@ impl Writer<'_> {
     }
 
     /// Stores a value that is not too long. Without a deadline it stays for ever.
-    pub(crate) fn put(&mut self, key: &[u8], value: &[u8], deadline: Option<u64>) -> Answer {
+    pub(crate) fn put(&mut self, key: &[u8], value: &[u8], deadline: Option<Deadline>) -> Answer {
         self.keep(key, Content::String(value), deadline)
     }
 
     /// The same, of a value that is given in parts.
-    fn put_parts(&mut self, key: &[u8], value: &[&[u8]], deadline: Option<u64>) -> Answer {
+    fn put_parts(&mut self, key: &[u8], value: &[&[u8]], deadline: Option<Deadline>) -> Answer {
         self.keep(key, Content::Parts(value), deadline)
     }
 
     /// The same, of anything.
-    fn keep(&mut self, key: &[u8], content: Content<'_>, deadline: Option<u64>) -> Answer {
+    fn keep(&mut self, key: &[u8], content: Content<'_>, deadline: Option<Deadline>) -> Answer {
         let address = Address { database: self.database, key };
         match self.store.put_checked(address, content, deadline) {
             true => Ok(Value::OK),
@@ -397,7 +397,7 @@ impl Writer<'_> {
         key: &[u8],
         (value, part): (&[u8], Option<CollectionPart>),
         version: Version,
-        (at, since): (Option<u64>, i64),
+        (at, since): (Option<Deadline>, i64),
     ) -> Answer {
         let address = Address { database: self.database, key };
         let stored = match part {
@@ -430,8 +430,8 @@ impl Writer<'_> {
 /// Carries out a command.
 pub(crate) fn apply(store: &mut Store, call: &RedisCall) -> Value {
     let (time_ms, is_old) = (store.time_ms(), call.form == Form::Old);
-    if !is_old && store.due().is_some_and(|due| due <= time_ms) {
-        store.remove_due_of(call.database, call.keys());
+    if !is_old || call.unix_us > 0 {
+        store.expire_for(call);
     }
     let command = match command_of(call) {
         // Replicas of a version that does not know it say so.
@@ -445,7 +445,7 @@ pub(crate) fn apply(store: &mut Store, call: &RedisCall) -> Value {
         Run::Read(_) | Run::ReadOrWait(_) => read(store, call, time_ms, false),
         Run::Write(run) => {
             if !is_old {
-                store.tell_unix(call.unix_us / 1000);
+                store.set_clock(call);
             }
             if store.notes_changes() {
                 store.name_changes(events::name(command.name), "del");
@@ -473,7 +473,8 @@ pub(crate) fn query(store: &Store, call: &RedisCall, time_ms: u64) -> Value {
 
 fn read(store: &Store, call: &RedisCall, time_ms: u64, is_alone: bool) -> Value {
     let (database, unix_us) = (call.database, call.unix_us);
-    let reader = Reader { store, database, time_ms, unix_us, slots: slots_of(call), is_alone };
+    let now = store.now_of(call, time_ms);
+    let reader = Reader { store, database, now, unix_us, slots: slots_of(call), is_alone };
     match command_of(call).map(|command| command.run) {
         Ok(Run::Read(run)) => run(&reader, &call.args).unwrap_or_else(|error| error),
         Ok(run) => {

@@ -27,7 +27,7 @@ pub(super) const UNKNOWN_TYPE: &str =
 /// Adds a collection, its type first.
 pub(super) fn put_collection(bytes: &mut Vec<u8>, collection: &Collection, unix: Unix) {
     if let Collection::Hash(hash) = collection
-        && hash.due().is_some()
+        && hash.deadlines_len() > 0
     {
         bytes.push(packed_hashes::WRITTEN);
         return packed_hashes::put_hash(bytes, hash, unix);

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     canonical_i64,
-    store::{Hash, Unix},
+    store::{Deadline, Hash, Unix},
 };
 
 pub(super) const WRITTEN: u8 = 24;
@@ -29,13 +29,13 @@ pub(super) const OF_VALKEY: u8 = 22;
 
 /// Adds a hash of which a field has a deadline.
 pub(super) fn put_hash(bytes: &mut Vec<u8>, hash: &Hash, unix: Unix) {
-    let earliest = unix.of_log(hash.due().unwrap_or_default());
+    let earliest = unix.of_log(hash.due().time_ms(unix).unwrap_or_default());
     bytes.put_i64_le(earliest);
     put_length(bytes, hash.fields().len());
     for (field, value) in hash.fields().iter() {
-        let since = hash
-            .deadline(field)
-            .map_or(0, |deadline| unix.of_log(deadline).saturating_sub(earliest).saturating_add(1));
+        let since = hash.deadline(field).map_or(0, |deadline| {
+            deadline.unix_ms(unix).saturating_sub(earliest).saturating_add(1)
+        });
         put_length(bytes, since as usize);
         put_text(bytes, field);
         put_text(bytes, value);
@@ -47,7 +47,7 @@ fn add(hash: &mut Hash, field: &[u8], value: &[u8], at: Option<i64>, unix: Unix)
     let is_new = hash.put(field, value);
     if let Some(at) = at {
         (0..=UNIX_MS_MAX).contains(&at).then_some(())?;
-        hash.set_deadline(field, Some(unix.to_log(at).unwrap_or(0)));
+        hash.set_deadline(field, Some(Deadline::in_log(unix.to_log(at).unwrap_or(0))));
     }
     is_new.then_some(())
 }

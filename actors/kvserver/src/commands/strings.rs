@@ -6,7 +6,7 @@ use super::{
     Answer, Reader, Run, StoreCommand, Writer,
     arguments::{integer, is},
     decimal, errors,
-    expiry::{Time, live_until},
+    expiry::{Time, Until, live_until},
 };
 use crate::{
     ANSWER_BYTES_MAX, VALUE_BYTES_MAX, Value, canonical_i64,
@@ -270,7 +270,7 @@ fn msetnx(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 }
 
 fn put_for(writer: &mut Writer<'_>, args: &[Bytes], time: Time) -> Answer {
-    let at = time.unix_ms_of(writer, &args[2])?;
+    let at = time.until_of(writer, &args[2])?;
     let stored = live_until(writer, &args[1], Content::String(&args[3]), at)?;
     note_deadline(writer, &args[1]);
     Ok(stored)
@@ -317,11 +317,11 @@ impl Life {
         writer: &Writer<'_>,
         args: &[Bytes],
         command: &'static str,
-    ) -> Result<Option<i64>, Value> {
+    ) -> Result<Option<Until>, Value> {
         let Life::Until(at, word) = self else { return Ok(None) };
         let unit_ms = if word.starts_with('E') { 1000 } else { 1 };
         let time = Time::new(command, !word.ends_with("AT"), unit_ms);
-        time.unix_ms_of(writer, &args[at]).map(Some)
+        time.until_of(writer, &args[at]).map(Some)
     }
 }
 

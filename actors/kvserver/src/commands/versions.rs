@@ -7,6 +7,7 @@ use super::{
     Answer, Reader, Run, StoreCommand, Writer,
     arguments::{integer, is},
     errors,
+    expiry::Until,
 };
 use crate::{
     CollectionPart, Value, Version,
@@ -35,7 +36,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("write denyoom fast")
         .since("0.1.0")
         .says(
-            "key value version [PXAT unix-time-milliseconds] [DB db] [PART form from last]",
+            "key value version [CALENDAR 0|1] [PXAT unix-time-milliseconds] [DB db] [PART form from last]",
             "Stores a value, or a part of a collection, at this version when the key is absent, or when it is there already",
         ),
 ];
@@ -75,14 +76,16 @@ fn vrestore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     };
     let (mut deadline, mut database, mut part, mut at) = (None, writer.database(), None, 4);
     let mut since = writer.time_ms() as i64;
+    let mut is_relative = true;
     while at < args.len() {
-        if is(&args[at], "PXAT") && at + 1 < args.len() {
-            let until = writer.unix().to_log(integer(args, at + 1)?).unwrap_or(0);
-            if until <= writer.time_ms() {
+        if is(&args[at], "CALENDAR") && at + 1 < args.len() && writer.is_corrected() {
+            is_relative = integer(args, at + 1)? == 0;
+        } else if is(&args[at], "PXAT") && at + 1 < args.len() {
+            deadline = Until { unix_ms: integer(args, at + 1)?, is_relative }.deadline(writer);
+            if deadline.is_none() {
                 // It would be gone at once.
                 return Ok(Value::count(version.0));
             }
-            deadline = Some(until);
         } else if is(&args[at], "SINCE") && at + 1 < args.len() {
             since = writer.unix().since(integer(args, at + 1)?);
         } else if is(&args[at], "DB") && at + 1 < args.len() {

@@ -9,7 +9,7 @@ use quorate_shardmaster::{Configuration, ShardId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    CollectionPart, FunctionLibraries, MemoryLimit,
+    CollectionPart, Deadline, FunctionLibraries, MemoryLimit,
     messages::{Database, Key, Op, Reply, Version, Watched},
     users::Users,
 };
@@ -126,8 +126,8 @@ pub struct Pair {
 pub struct PairExtras {
     /// The database that the key is in.
     pub database: Database,
-    /// How long it has still to live, in milliseconds: two logs do not share a time.
-    pub ttl_ms: Option<u64>,
+    /// When it expires. Log time counts from the moment at which the pair was taken: two logs do not share a time.
+    pub deadline: Option<Deadline>,
     /// It holds a collection, and the value is this part of it.
     #[serde(default)]
     pub part: Option<CollectionPart>,
@@ -174,6 +174,9 @@ pub struct PieceExtras {
     /// Who may do what.
     #[serde(default)]
     pub users: Users,
+    /// The shard has deadlines that are times of day. Needs feature level 2: an older version cannot read the piece.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_calendar: bool,
 }
 
 impl PieceExtras {

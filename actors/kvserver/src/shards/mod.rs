@@ -32,7 +32,7 @@ use crate::{
     FunctionLibraries, HashSlot, Key, KvError, Op, RedisCall, Reply, Store, Value,
     backup::Capture,
     snapshot_parts,
-    store::{Address, Content, Entry, Slots, Text, hash},
+    store::{Address, CORRECTIONS, Content, Entry, Slots, Text, hash},
     users::Users,
 };
 
@@ -200,7 +200,11 @@ impl Machine {
             let is_first = pair.extras.part.is_none_or(|part| part.from == 0);
             is_first && self.store.has(Address { database, key: &key })
         };
-        let PieceExtras { lost, limit, functions, users } = piece.extras;
+        let PieceExtras { lost, limit, functions, users, has_calendar } = piece.extras;
+        if has_calendar && self.store.level() < CORRECTIONS {
+            // A replica of an older version refuses it too.
+            return Reply::Count(0);
+        }
         let foreign_lost = lost.iter().any(|(slot, _)| !slots.contains(slot));
         if foreign_lost || piece.pairs.iter().any(|pair| foreign(pair) || twice(pair)) {
             return Reply::Count(0);
@@ -219,16 +223,15 @@ impl Machine {
             *self.store.users_mut() = users;
         }
         let (keys, bytes) = (self.store.len(), self.store.bytes());
-        let mut is_whole = true;
+        let (mut is_whole, since) = (true, at.time_ms as i64);
         for Pair { key, value, version, extras } in &piece.pairs {
-            let deadline = extras.ttl_ms.map(|ttl_ms| at.time_ms.saturating_add(ttl_ms));
+            let deadline = extras.deadline.map(|deadline| deadline.shifted(since));
             let address = Address { database: extras.database, key };
             let Some(part) = extras.part else {
                 let content = Content::String(value);
                 self.store.restore(Entry::new(address, content, *version, deadline));
                 continue;
             };
-            let since = at.time_ms as i64;
             is_whole &= self.store.restore_part(address, part, value, (*version, deadline), since);
         }
         arrival.here.keys += self.store.len() - keys;
@@ -302,6 +305,7 @@ impl Machine {
                     limit: self.store.limit(),
                     functions: FunctionLibraries::clone(self.store.functions()),
                     users: Users::clone(self.store.users()),
+                    has_calendar: self.store.has_calendar(self.slots(shard)),
                 },
                 _ => PieceExtras::default(),
             },
@@ -327,7 +331,8 @@ impl Machine {
             let Address { database, key } = entry.address();
             let value = entry.text().map(Text::into_bytes).unwrap_or_default();
             let key = Key::copy_from_slice(key);
-            let extras = PairExtras { database, ttl_ms: self.store.ttl_ms(entry), part: None };
+            let deadline = entry.deadline().map(|at| at.since(self.store.time_ms()));
+            let extras = PairExtras { database, deadline, part: None };
             Pair { key, value, version: entry.version(), extras }
         };
         // Another replica may have begun, at another feature level.
@@ -471,10 +476,23 @@ impl StateMachine for Machine {
         let Command::Op(op) = command else { return Some(self.query_at(at.index, command)) };
         match self.refuse(op) {
             Some(error) => Some(Reply::Error(error)),
-            None if self.store.may_be_due(op, at.time_ms) => {
+            None if op.call().is_some_and(|call| self.store.may_be_due(call, at.time_ms)) => {
                 is_planted(Bug::ReplicaDecidesWhatIsDue).then_some(Reply::Redis(Value::NullArray))
             }
             None => Some(self.store.query_at(op, at.time_ms)),
+        }
+    }
+
+    fn before_logged_read(&mut self, command: &Command) {
+        if let Command::Op(Op::Redis(call)) = command
+            && self.store.level() >= CORRECTIONS
+            && self.refusal(command).is_none()
+        {
+            let unix = self.store.unix();
+            self.store.expire_for(call);
+            if self.store.unix() != unix {
+                self.store.remove_due(DUE_KEYS_MAX);
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! What a key holds that is no string.
 
 use super::{
+    Earliest,
     fields::{Fields, Order},
     hash::Hash,
     items::Items,
@@ -154,10 +155,10 @@ impl Collection {
     }
 
     /// When a field is due, if it has one with a deadline.
-    pub(crate) fn due(&self) -> Option<u64> {
+    pub(crate) fn due(&self) -> Earliest {
         match self {
             Collection::Hash(hash) => hash.due(),
-            _ => None,
+            _ => Earliest::NEVER,
         }
     }
 

@@ -1,39 +1,42 @@
 //! The earliest deadline of each hash slot.
 
+use super::{Earliest, Unix};
 use crate::HASH_SLOT_COUNT;
 
 const SLOTS: usize = HASH_SLOT_COUNT as usize;
 
-/// The deadline of a slot that has none.
-const NEVER: u64 = u64::MAX;
-
 /// A tree of minima in one row: node `n` has the lesser of `2n` and `2n + 1`, and the slots are its leaves. Empty until
 /// there is a deadline.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Due(Vec<u64>);
+pub(super) struct Due(Vec<Earliest>);
 
 impl Due {
-    /// The earliest deadline, and the first slot that has it.
-    pub(super) fn first(&self) -> Option<(u64, usize)> {
-        let earliest = self.0.get(1).copied().filter(|earliest| *earliest != NEVER)?;
+    /// Of all slots.
+    pub(super) fn earliest(&self) -> Earliest {
+        self.0.get(1).copied().unwrap_or(Earliest::NEVER)
+    }
+
+    /// The log time of the earliest deadline, and the first slot that has it.
+    pub(super) fn first(&self, unix: Unix) -> Option<(u64, usize)> {
+        let earliest = self.earliest().time_ms(unix)?;
         let mut node = 1;
         while node < SLOTS {
             node *= 2;
-            node += usize::from(self.0[node] != earliest);
+            node += usize::from(self.0[node].time_ms(unix) != Some(earliest));
         }
         Some((earliest, node - SLOTS))
     }
 
     /// The earliest deadline of a slot is this one from now on.
-    pub(super) fn set(&mut self, slot: usize, due: Option<u64>) {
+    pub(super) fn set(&mut self, slot: usize, due: Earliest) {
         if self.0.is_empty() {
-            if due.is_none() {
+            if due == Earliest::NEVER {
                 return;
             }
-            self.0 = vec![NEVER; 2 * SLOTS];
+            self.0 = vec![Earliest::NEVER; 2 * SLOTS];
         }
         let mut node = SLOTS + slot;
-        self.0[node] = due.unwrap_or(NEVER);
+        self.0[node] = due;
         while node > 1 {
             node /= 2;
             let least = self.0[2 * node].min(self.0[2 * node + 1]);
@@ -51,7 +54,7 @@ mod tests {
     use rand::{Rng, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
-    use super::*;
+    use super::{super::Deadline, *};
 
     #[test]
     fn the_earliest_comes_first() {
@@ -60,13 +63,17 @@ mod tests {
         for _ in 0..20_000 {
             let slot = match rng.random_bool(0.5) {
                 true => rng.random_range(0..SLOTS),
-                false => due.first().map_or(SLOTS - 1, |(_, slot)| slot),
+                false => due.first(Unix(500)).map_or(SLOTS - 1, |(_, slot)| slot),
             };
             let next = rng.random_bool(0.5).then(|| rng.random_range(0..1000));
             model.retain(|(_, other)| *other != slot);
             model.extend(next.map(|next| (next, slot)));
-            due.set(slot, next);
-            assert_eq!(due.first(), model.first().copied());
+            let deadline = next.map(|next| match rng.random_bool(0.5) {
+                true => Deadline::in_log(next),
+                false => Deadline::by_calendar(next + 500),
+            });
+            due.set(slot, Earliest::of(deadline));
+            assert_eq!(due.first(Unix(500)), model.first().copied());
         }
     }
 }

@@ -11,7 +11,10 @@ use std::{fmt, iter::repeat_n};
 use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 
-use super::collection::{Collection, Kind};
+use super::{
+    Deadline, Earliest, Now,
+    collection::{Collection, Kind},
+};
 use crate::{Database, Version};
 
 /// Flags: the database, and whether there is a deadline.
@@ -72,7 +75,7 @@ impl Entry {
         address: Address<'_>,
         content: Content<'_>,
         version: Version,
-        deadline: Option<u64>,
+        deadline: Option<Deadline>,
     ) -> Entry {
         let collection = match content {
             Content::Collection(collection) => Some(collection.clone()),
@@ -86,12 +89,12 @@ impl Entry {
         value: &[&[u8]],
         collection: Option<Arc<Collection>>,
         version: Version,
-        deadline: Option<u64>,
+        deadline: Option<Deadline>,
     ) -> Entry {
         let mut head = [0; 20];
         head[0] = database.0 | if deadline.is_some() { HAS_DEADLINE } else { 0 };
         head[1..9].copy_from_slice(&version.0.to_le_bytes());
-        head[9..17].copy_from_slice(&deadline.unwrap_or_default().to_le_bytes());
+        head[9..17].copy_from_slice(&deadline.map_or(0, |at| at.0).to_le_bytes());
         let at = if deadline.is_some() { 17 } else { 9 };
         head[at..at + 3].copy_from_slice(&(key.len() as u32).to_le_bytes()[..3]);
         let head = &head[..at + 3];
@@ -114,7 +117,7 @@ impl Entry {
         &mut self,
         content: Content<'_>,
         version: Version,
-        deadline: Option<u64>,
+        deadline: Option<Deadline>,
     ) -> bool {
         let (_, from) = self.key_range();
         let is_string = self.kind() == Kind::String && !matches!(content, Content::Collection(_));
@@ -127,7 +130,7 @@ impl Entry {
             let block = block.slice_mut();
             block[1..9].copy_from_slice(&version.0.to_le_bytes());
             if let Some(deadline) = deadline {
-                block[9..17].copy_from_slice(&deadline.to_le_bytes());
+                block[9..17].copy_from_slice(&deadline.0.to_le_bytes());
             }
             content.with_parts(|value| fill(&mut block[from..], value));
             true
@@ -211,15 +214,20 @@ impl Entry {
         Version(self.number(1))
     }
 
-    /// The log time from which on it is not there any more, in milliseconds.
-    pub(crate) fn deadline(&self) -> Option<u64> {
-        self.has_deadline().then(|| self.number(9))
+    /// When it expires.
+    pub(crate) fn deadline(&self) -> Option<Deadline> {
+        self.has_deadline().then(|| Deadline(self.number(9)))
     }
 
     /// When something of it is due first: itself, or a field of its hash.
-    pub(crate) fn due(&self) -> Option<u64> {
-        let field = self.collection().and_then(|collection| collection.due());
-        self.deadline().into_iter().chain(field).min()
+    pub(crate) fn due(&self) -> Earliest {
+        let field = self.collection().map_or(Earliest::NEVER, |collection| collection.due());
+        Earliest::of(self.deadline()).min(field)
+    }
+
+    /// Whether its deadline has passed: then it is gone, though it may not be removed yet.
+    pub(crate) fn has_expired(&self, now: Now) -> bool {
+        self.deadline().is_some_and(|deadline| deadline.has_passed(now))
     }
 
     fn value(&self) -> &[u8] {
@@ -253,7 +261,7 @@ impl fmt::Debug for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (key, value) = (self.key().escape_ascii(), self.value().len());
         write!(f, "{key}={value} bytes {}", self.version())?;
-        self.deadline().map_or(Ok(()), |deadline| write!(f, " until {deadline}"))
+        self.deadline().map_or(Ok(()), |deadline| write!(f, " until {deadline:?}"))
     }
 }
 
@@ -278,7 +286,7 @@ impl Text {
         self.0.version()
     }
 
-    pub(crate) fn deadline(&self) -> Option<u64> {
+    pub(crate) fn deadline(&self) -> Option<Deadline> {
         self.0.deadline()
     }
 }
@@ -298,8 +306,8 @@ mod tests {
         let long = vec![7; 70_000];
         for (database, key, value, version, deadline) in [
             (0, &b""[..], &b""[..], 1, None),
-            (15, b"k", b"value", u64::MAX, Some(0)),
-            (3, &long[..65_536], &long, 5, Some(u64::MAX)),
+            (15, b"k", b"value", u64::MAX, Some(Deadline::in_log(0))),
+            (3, &long[..65_536], &long, 5, Some(Deadline::by_calendar(u64::MAX))),
         ] {
             let address = Address { database: Database(database), key };
             let (first, second) = value.split_at(value.len() / 2);

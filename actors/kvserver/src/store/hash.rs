@@ -5,6 +5,7 @@ use std::ops::Bound;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use super::{
+    Deadline, Earliest, Now,
     fields::{Fields, Order},
     sorted_set::SortedSet,
 };
@@ -13,8 +14,7 @@ use super::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Hash {
     fields: Fields,
-    /// The log time from which on a field is not there any more, in milliseconds, as its score: so the first one is
-    /// due first. There is none without a member.
+    /// The fields that expire, by the [`score`] of their deadlines. There is none without a member.
     deadlines: Option<Box<SortedSet>>,
 }
 
@@ -25,10 +25,26 @@ pub(crate) struct Hash {
 /// ```
 const DEADLINE: [u8; 8] = [0xff; 8];
 
+/// The score of the year 1970: all times of day stand below 0, and log times from there on.
+const CALENDAR_SCORE: f64 = -((1_u64 << 52) as f64);
+
+/// Orders the deadlines of each clock.
+fn score(deadline: Deadline) -> f64 {
+    let ms = deadline.ms() as f64;
+    if deadline.is_calendar() { (CALENDAR_SCORE + ms).min(-1.0) } else { ms }
+}
+
+fn of_score(score: f64) -> Deadline {
+    match score < 0.0 {
+        true => Deadline::by_calendar((score - CALENDAR_SCORE) as u64),
+        false => Deadline::in_log(score as u64),
+    }
+}
+
 /// The deadline and the field of an item that is one.
-fn deadline_of(item: &[u8]) -> Option<(u64, &[u8])> {
+fn deadline_of(item: &[u8]) -> Option<(Deadline, &[u8])> {
     let (at, field) = item.strip_prefix(&DEADLINE)?.split_first_chunk()?;
-    Some((u64::from_be_bytes(*at), field))
+    Some((Deadline(u64::from_be_bytes(*at)), field))
 }
 
 impl Hash {
@@ -59,15 +75,15 @@ impl Hash {
         self.fields.remove(field)
     }
 
-    /// The log time from which on a field is not there any more.
-    pub(crate) fn deadline(&self, field: &[u8]) -> Option<u64> {
-        self.deadlines.as_ref()?.score(field).map(|at| at as u64)
+    /// When a field expires.
+    pub(crate) fn deadline(&self, field: &[u8]) -> Option<Deadline> {
+        self.deadlines.as_ref()?.score(field).map(of_score)
     }
 
     /// Sets or removes the deadline of a field, which must be there.
-    pub(crate) fn set_deadline(&mut self, field: &[u8], deadline: Option<u64>) {
+    pub(crate) fn set_deadline(&mut self, field: &[u8], deadline: Option<Deadline>) {
         match deadline {
-            Some(at) => self.deadlines.get_or_insert_default().put(field, at as f64),
+            Some(at) => self.deadlines.get_or_insert_default().put(field, score(at)),
             None => {
                 if let Some(deadlines) = &mut self.deadlines {
                     deadlines.remove(field);
@@ -78,19 +94,27 @@ impl Hash {
     }
 
     /// The earliest deadline of a field.
-    pub(crate) fn due(&self) -> Option<u64> {
-        self.deadlines.as_ref().map(|deadlines| deadlines.at(0).1 as u64)
+    pub(crate) fn due(&self) -> Earliest {
+        let Some(deadlines) = &self.deadlines else { return Earliest::NEVER };
+        let at = |place| {
+            Earliest::of((place < deadlines.len()).then(|| of_score(deadlines.at(place).1)))
+        };
+        at(0).min(at(deadlines.below(Bound::Included(0.0))))
     }
 
     /// Removes fields that are due at this time, but no more than so many. Tells how many.
-    pub(crate) fn remove_due(&mut self, time_ms: u64, most: usize) -> usize {
+    pub(crate) fn remove_due(&mut self, now: Now, most: usize) -> usize {
         let Some(deadlines) = &self.deadlines else { return 0 };
-        let due = deadlines.below(Bound::Excluded(time_ms as f64)).min(most);
+        let through = |deadline| deadlines.below(Bound::Excluded(score(deadline)));
+        let by_calendar = 0..through(Deadline::by_calendar(now.unix_ms()));
+        let in_log = deadlines.below(Bound::Included(0.0))..through(Deadline::in_log(now.time_ms));
+        let due = (by_calendar.len() + in_log.len()).min(most);
         if due == self.fields.len() {
             *self = Hash::new(self.fields.order());
             return due;
         }
-        let gone: Vec<Vec<u8>> = deadlines.range(0..due).map(|(field, _)| field.to_vec()).collect();
+        let gone = deadlines.range(by_calendar).chain(deadlines.range(in_log)).take(due);
+        let gone: Vec<Vec<u8>> = gone.map(|(field, _)| field.to_vec()).collect();
         gone.iter().for_each(|field| _ = self.remove(field));
         due
     }
@@ -110,7 +134,7 @@ impl Hash {
     pub(crate) fn deadline_items(&self, from: usize, since: u64) -> impl Iterator<Item = Vec<u8>> {
         let deadlines = self.deadlines.iter().flat_map(move |set| set.range(from..set.len()));
         deadlines.map(move |(field, at)| {
-            let left = (at as u64).saturating_sub(since);
+            let left = of_score(at).since(since).0;
             [&DEADLINE, &left.to_be_bytes(), field].concat()
         })
     }
@@ -130,8 +154,7 @@ impl Hash {
     pub(crate) fn take_deadline(&mut self, item: &[u8], since: i64) -> bool {
         let deadline = deadline_of(item);
         if let Some((left, field)) = deadline.filter(|(_, field)| self.fields.has(field)) {
-            let at = since.saturating_add_unsigned(left).max(0);
-            self.set_deadline(field, Some(at.unsigned_abs()));
+            self.set_deadline(field, Some(left.shifted(since)));
         }
         deadline.is_some()
     }

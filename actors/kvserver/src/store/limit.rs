@@ -218,7 +218,9 @@ impl Store {
                 let often = u64::from(used.often(now, self.totals.keys));
                 often << 32 | u64::from(u32::MAX - used.steps_ago(now))
             }
-            EvictionPolicy::VolatileTtl => entry.deadline().unwrap_or(u64::MAX),
+            EvictionPolicy::VolatileTtl => {
+                entry.deadline().map_or(u64::MAX, |at| at.left_ms(self.now()))
+            }
             _ => 0,
         };
         let (mut chosen, mut found) = (BTreeSet::new(), vec![]);

@@ -7,8 +7,10 @@
 
 mod changes;
 mod collection;
+mod deadline;
 mod due;
 mod entry;
+mod expiry;
 mod fields;
 mod functions;
 mod hash;
@@ -39,10 +41,12 @@ use self::{changes::Notes, due::Due, limit::Uses};
 pub use self::{
     changes::{Changes, KeyEvent},
     collection::Kind,
+    deadline::Deadline,
     part::CollectionPart,
 };
 pub(crate) use self::{
     collection::{Collection, List, Set, Typed},
+    deadline::{Earliest, Now},
     entry::{Address, Content, Entry, Text},
     fields::{Fields, Order},
     hash::Hash,
@@ -58,8 +62,8 @@ pub use self::{
     limit::{EvictionPolicy, MemoryLimit},
 };
 use crate::{
-    Database, HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, Key, Op, Snapshot, VALUE_BYTES_MAX,
-    Version, Versioned,
+    Database, HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, Key, Snapshot, VALUE_BYTES_MAX, Version,
+    Versioned,
     snapshot_parts::{UNITS, Unit, slots_of, unit_of},
     users::Users,
 };
@@ -93,7 +97,7 @@ pub struct Store {
     /// The earliest deadline of each slot that has one.
     due: Due,
     /// The entry of the log that is being applied, and by unit the one that has changed it last.
-    now: Index,
+    index: Index,
     changed: Vec<Index>,
     /// Log time, in milliseconds, as of the last entry.
     time_ms: u64,
@@ -144,7 +148,7 @@ impl Store {
             slots: vec![None; usize::from(HASH_SLOT_COUNT)],
             totals: Totals::default(),
             due: Due::default(),
-            now: Index(0),
+            index: Index(0),
             changed: vec![Index(0); UNITS],
             time_ms: 0,
             unix: Unix::default(),
@@ -166,7 +170,7 @@ impl Store {
 
     /// What is applied from now on stands in this entry of the log, of this log time.
     pub(crate) fn at(&mut self, index: Index, time_ms: u64) {
-        (self.now, self.time_ms) = (index, time_ms);
+        (self.index, self.time_ms) = (index, time_ms);
     }
 
     /// Log time as of the last entry, in milliseconds.
@@ -181,11 +185,6 @@ impl Store {
     /// For a store that was restored.
     pub(crate) fn set_unix(&mut self, began: i64) {
         self.unix = Unix(began);
-    }
-
-    /// A client's node had this time of day when the client asked for what is being applied.
-    pub(crate) fn tell_unix(&mut self, unix_ms: u64) {
-        self.unix = self.unix.told(unix_ms, self.time_ms);
     }
 
     /// What is applied next may be about these hash slots.
@@ -326,17 +325,7 @@ impl Store {
         if self.counts_uses() {
             self.uses.note(used, self.totals.keys);
         }
-        entry.deadline().is_none_or(|deadline| deadline > self.time_ms).then_some(entry)
-    }
-
-    /// Whether a key that a read names seems to be due at this time, and the log has not said so yet.
-    pub(crate) fn may_be_due(&self, read: &Op, time_ms: u64) -> bool {
-        let database = read.call().map_or(Database::FIRST, |call| call.database);
-        let seems_due = |key: &Key| {
-            let entry = self.entry(Address { database, key });
-            entry.and_then(Entry::due).is_some_and(|due| due <= time_ms)
-        };
-        self.due().is_some_and(|due| due <= time_ms) && read.keys().any(seems_due)
+        (!entry.has_expired(self.now())).then_some(entry)
     }
 
     fn version(&self, address: Address<'_>) -> Version {
@@ -375,7 +364,7 @@ impl Store {
         &mut self,
         address: Address<'_>,
         content: Content<'_>,
-        deadline: Option<u64>,
+        deadline: Option<Deadline>,
     ) -> bool {
         let fits = fits(address.key, content.len());
         if fits {
@@ -400,7 +389,7 @@ impl Store {
         let found = self.slots[at].as_ref().and_then(|slot| {
             let place = slot.place(address);
             let entry = slot.entry_at(place)?;
-            let is_there = entry.deadline().is_none_or(|deadline| deadline > self.time_ms);
+            let is_there = !entry.has_expired(self.now());
             is_there.then(|| (place, entry.collection().and_then(|held| C::of(held)).is_some()))
         });
         let Some((place, is_of_type)) = found else {
@@ -430,7 +419,7 @@ impl Store {
 
     /// Changes a hash slot, and keeps what is known of all of them.
     fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Slot) -> T) -> T {
-        self.changed[unit_of(at)] = self.now;
+        self.changed[unit_of(at)] = self.index;
         if let Some(undo) = &mut self.undo {
             undo.entry(at).or_insert_with(|| self.slots[at].clone());
         }
@@ -454,16 +443,14 @@ impl Store {
         &mut self,
         address: Address<'_>,
         content: Content<'_>,
-        deadline: Option<u64>,
+        deadline: Option<Deadline>,
     ) -> Version {
-        let time_ms = self.time_ms;
+        let now = self.now();
         self.filled += u64::from(matches!(content, Content::Collection(_)));
         let version = self.change(HashSlot::of(address.key).index(), |slot| {
             let lost = slot.lost;
             slot.put(address, content, deadline, |former| match former {
-                Some(former) if former.deadline().is_none_or(|at| at > time_ms) => {
-                    former.version().next()
-                }
+                Some(former) if !former.has_expired(now) => former.version().next(),
                 // What is due is gone, though nobody has removed it yet.
                 Some(former) => former.version().max(lost).next(),
                 None => lost.next(),
@@ -482,7 +469,7 @@ impl Store {
         let at = HashSlot::of(address.key).index();
         self.slots[at].as_ref()?.get(address)?;
         let lasts = self.level >= LASTING_VERSIONS && !is_planted(Bug::LostVersionForgotten);
-        let time_ms = self.time_ms;
+        let now = self.now();
         let removed = self.change(at, |slot| {
             let removed = slot.remove(address)?;
             if lasts {
@@ -490,8 +477,7 @@ impl Store {
             }
             Some(removed)
         });
-        let removed =
-            removed.filter(|entry| entry.deadline().is_none_or(|deadline| deadline > time_ms));
+        let removed = removed.filter(|entry| !entry.has_expired(now));
         match &removed {
             Some(_) => self.note_removed(address),
             None => self.note(address, "expired"),
@@ -499,89 +485,10 @@ impl Store {
         removed
     }
 
-    /// The log time at which a key is due, or a field of a hash, if there is one that nobody has removed.
-    pub(crate) fn due(&self) -> Option<u64> {
-        self.due.first().map(|(due, _)| due)
-    }
-
-    /// Removes keys and fields of hashes that are due, but no more than so many.
-    pub(crate) fn remove_due(&mut self, mut most: usize) {
-        while let Some((due, at)) = self.due.first()
-            && due <= self.time_ms
-            && most > 0
-        {
-            let time_ms = self.time_ms;
-            let removed = self.change(at, |slot| {
-                let removed = slot.take_due(time_ms, most);
-                let versions = removed.iter().map(Entry::version);
-                slot.lost = versions.max().unwrap_or_default().max(slot.lost);
-                removed
-            });
-            removed.iter().for_each(|entry| self.note(entry.address(), "expired"));
-            most -= removed.len();
-            self.expired += removed.len() as u64;
-            let slot = self.slots[at].as_ref().filter(|_| most > 0);
-            if let Some(entry) = slot.and_then(|slot| slot.first_due(time_ms)).cloned() {
-                most -= self.remove_due_fields(entry.address(), most);
-            }
-        }
-    }
-
-    /// Removes fields of a hash that are due, but no more than so many. Tells how many.
-    fn remove_due_fields(&mut self, address: Address<'_>, most: usize) -> usize {
-        let time_ms = self.time_ms;
-        let removed = self.change(HashSlot::of(address.key).index(), |slot| {
-            slot.change_collection(slot.place(address), Version::next, |collection| {
-                let hash = Hash::of_mut(collection);
-                let removed = hash.map_or(0, |hash| hash.remove_due(time_ms, most));
-                (removed, collection.is_empty())
-            })
-        });
-        let (removed, is_empty) = removed.unwrap_or_default();
-        self.note(address, "hexpired");
-        if is_empty {
-            self.name_changes("", "del");
-            self.remove(address);
-        }
-        removed
-    }
-
-    /// Before an operation: the hashes that it names have no field that is due, however many there were.
-    pub(crate) fn remove_due_of<'a>(
-        &mut self,
-        database: Database,
-        keys: impl Iterator<Item = &'a Key>,
-    ) {
-        for key in keys {
-            let address = Address { database, key };
-            let due = self.entry(address).and_then(Entry::due);
-            if due.is_some_and(|due| due <= self.time_ms) {
-                self.remove_due_fields(address, usize::MAX);
-            }
-        }
-    }
-
-    /// Keys of these hash slots stay though they are due: others count on finding them.
-    pub(crate) fn keep_due(&mut self, slots: RangeInclusive<u16>) {
-        slots.for_each(|slot| self.due.set(slot.into(), None));
-    }
-
-    /// They go again when they are due.
-    pub(crate) fn let_due_go(&mut self, slots: RangeInclusive<u16>) {
-        for slot in slots.map(usize::from) {
-            self.due.set(slot, self.slots[slot].as_ref().and_then(|slot| slot.due()));
-        }
-    }
-
     /// Whether an entry is there, due or not.
     pub(crate) fn has(&self, address: Address<'_>) -> bool {
         let slot = self.slots[HashSlot::of(address.key).index()].as_ref();
         slot.is_some_and(|slot| slot.get(address).is_some())
-    }
-
-    /// How long an entry has still to live; `None`: for ever.
-    pub(crate) fn ttl_ms(&self, entry: &Entry) -> Option<u64> {
-        entry.deadline().map(|deadline| deadline.saturating_sub(self.time_ms))
     }
 
     /// Puts back an entry of a snapshot or of another group, which must not be present.
@@ -673,9 +580,9 @@ impl Store {
         self.note_many();
         let cut = |at: usize| {
             let slot = self.slots[at].take()?;
-            self.changed[unit_of(at)] = self.now;
+            self.changed[unit_of(at)] = self.index;
             self.totals.subtract(&slot.totals());
-            self.due.set(at, None);
+            self.due.set(at, Earliest::NEVER);
             Some(slot)
         };
         slots.map(usize::from).map(cut).collect()

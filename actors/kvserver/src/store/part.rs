@@ -102,7 +102,7 @@ pub(super) fn are_deadlines(part: CollectionPart, items: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{
-        super::{collection::Typed, hash::Hash},
+        super::{Deadline, Earliest, Now, collection::Typed, hash::Hash},
         *,
     };
 
@@ -110,7 +110,9 @@ mod tests {
     fn a_collection_is_made_again_of_its_parts_and_of_nothing_else() {
         let mut hash = Hash::default();
         (0..1000).for_each(|number: u32| _ = hash.put(&number.to_le_bytes(), b"value"));
-        (0..500).for_each(|number: u32| hash.set_deadline(&number.to_le_bytes(), Some(1000)));
+        (0..500).for_each(|number: u32| {
+            hash.set_deadline(&number.to_le_bytes(), Some(Deadline::in_log(1000)))
+        });
         let hash = hash.into_collection();
         for bytes_max in [0, 100, 5000, usize::MAX] {
             let (first, items, _) = hash.part(0, bytes_max, 300);
@@ -134,13 +136,16 @@ mod tests {
     fn deadlines_of_fields_that_are_gone_are_passed_over() {
         let mut hash = Hash::default();
         ["one", "other"].iter().for_each(|field| _ = hash.put(field.as_bytes(), b"value"));
-        hash.set_deadline(b"one", Some(70));
-        hash.set_deadline(b"other", Some(90));
+        hash.set_deadline(b"one", Some(Deadline::in_log(70)));
+        hash.set_deadline(b"other", Some(Deadline::in_log(90)));
         let mut copy = hash.clone();
         let (part, items, _) = hash.into_collection().part(2, 1000, 60);
-        assert_eq!(copy.remove_due(80, 10), 1);
+        assert_eq!(copy.remove_due(Now { time_ms: 80, ..Now::default() }, 10), 1);
         let mut copy = copy.into_collection();
         assert!(copy.extend(part, &items, 1000) && part.is_last);
-        assert_eq!((copy.items().len(), copy.due()), (1, Some(1030)));
+        assert_eq!(
+            (copy.items().len(), copy.due()),
+            (1, Earliest::of(Some(Deadline::in_log(1030))))
+        );
     }
 }

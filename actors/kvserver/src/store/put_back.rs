@@ -1,7 +1,7 @@
 //! Entries that come back: from a backup, and from another group.
 
 use super::{
-    Address, Collection, CollectionPart, Content, Entry, Store, fits, part::are_deadlines,
+    Address, Collection, CollectionPart, Content, Deadline, Entry, Store, fits, part::are_deadlines,
 };
 use crate::{HashSlot, KvError, Version};
 
@@ -12,7 +12,7 @@ impl Store {
         address: Address<'_>,
         content: Content<'_>,
         version: Version,
-        deadline: Option<u64>,
+        deadline: Option<Deadline>,
     ) -> Result<Version, KvError> {
         if !fits(address.key, content.len()) {
             return Err(KvError::TooLong);
@@ -47,7 +47,7 @@ impl Store {
         address: Address<'_>,
         part: CollectionPart,
         items: &[u8],
-        (version, deadline): (Version, Option<u64>),
+        (version, deadline): (Version, Option<Deadline>),
         since: i64,
     ) -> bool {
         if part.from > 0 {
@@ -70,7 +70,7 @@ impl Store {
         address: Address<'_>,
         part: CollectionPart,
         items: &[u8],
-        (version, deadline): (Version, Option<u64>),
+        (version, deadline): (Version, Option<Deadline>),
         since: i64,
     ) -> Result<Version, KvError> {
         let slot = self.slots[HashSlot::of(address.key).index()].as_ref();

@@ -11,6 +11,7 @@
 use std::{cmp::Ordering, iter, sync::Arc};
 
 use super::{
+    Deadline, Earliest, Now,
     collection::{Collection, Kind},
     entry::{Address, Content, Entry},
     limit::Used,
@@ -20,7 +21,7 @@ use crate::{Database, Version};
 const LEAF_MAX: usize = 64;
 
 /// The deadline of what has none.
-const NEVER: u64 = u64::MAX;
+const NEVER: Earliest = Earliest::NEVER;
 
 /// What entries are ordered by: the same on all replicas, and for ever.
 pub(crate) fn hash(key: &[u8]) -> u32 {
@@ -40,8 +41,8 @@ impl Row {
         self.hash.cmp(&hash).then_with(|| self.entry.address().cmp(&address))
     }
 
-    fn due(&self) -> u64 {
-        self.entry.due().unwrap_or(NEVER)
+    fn due(&self) -> Earliest {
+        self.entry.due()
     }
 }
 
@@ -49,9 +50,9 @@ impl Row {
 struct Leaf {
     rows: Vec<Row>,
     /// When each row is due, or none if no row ever is: to look into the entries would cost a cache miss for each.
-    deadlines: Vec<u64>,
+    deadlines: Vec<Earliest>,
     /// The earliest of them, or [`NEVER`].
-    due: u64,
+    due: Earliest,
 }
 
 impl Default for Leaf {
@@ -100,14 +101,14 @@ impl Leaf {
     }
 
     fn find_due(&mut self) {
-        self.due = self.deadlines.iter().copied().min().unwrap_or(NEVER);
+        self.due = self.deadlines.iter().copied().fold(NEVER, Earliest::min);
         if self.due == NEVER {
             self.deadlines = vec![];
         }
     }
 
     /// To be called before a row with this deadline is put in.
-    fn expect(&mut self, deadline: u64) {
+    fn expect(&mut self, deadline: Earliest) {
         if deadline != NEVER && self.deadlines.is_empty() {
             self.deadlines = vec![NEVER; self.rows.len()];
         }
@@ -115,10 +116,10 @@ impl Leaf {
     }
 
     /// The row at a place has this deadline from now on.
-    fn set_deadline(&mut self, place: usize, deadline: u64) {
+    fn set_deadline(&mut self, place: usize, deadline: Earliest) {
         self.expect(deadline);
         let former = self.deadlines.get_mut(place).map(|at| std::mem::replace(at, deadline));
-        if former.is_some_and(|former| former == self.due && former != deadline) {
+        if former.is_some_and(|former| former.meets(self.due) && former != deadline) {
             self.find_due();
         }
     }
@@ -134,11 +135,11 @@ impl Leaf {
         place: usize,
         content: Content<'_>,
         version: Version,
-        deadline: Option<u64>,
+        deadline: Option<Deadline>,
     ) -> bool {
         let is_renewed = self.rows[place].entry.renew(content, version, deadline);
         if is_renewed {
-            self.set_deadline(place, deadline.unwrap_or(NEVER));
+            self.set_deadline(place, Earliest::of(deadline));
         }
         is_renewed
     }
@@ -155,19 +156,18 @@ impl Leaf {
     }
 
     fn remove(&mut self, place: usize) -> Entry {
-        if self.due != NEVER && self.deadlines.remove(place) == self.due {
+        if self.due != NEVER && self.deadlines.remove(place).meets(self.due) {
             self.find_due();
         }
         self.rows.remove(place).entry
     }
 
     /// Removes what is due at this time, but no more than so many: the first ones.
-    fn take_due(&mut self, time_ms: u64, most: usize) -> Vec<Entry> {
+    fn take_due(&mut self, now: Now, most: usize) -> Vec<Entry> {
         let mut room = most;
         let goes = self.deadlines.iter().zip(&self.rows).map(|(due, row)| {
             // Of others a field is due.
-            let is_due = |entry: &Entry| entry.deadline().is_some_and(|at| at <= time_ms);
-            let goes = *due <= time_ms && room > 0 && is_due(&row.entry);
+            let goes = due.has_passed(now) && room > 0 && row.entry.has_expired(now);
             room -= usize::from(goes);
             goes
         });
@@ -208,7 +208,7 @@ pub(crate) struct Slot {
 #[derive(Clone, Debug)]
 struct Next {
     first: u32,
-    due: u64,
+    due: Earliest,
     leaf: Arc<Leaf>,
 }
 
@@ -360,7 +360,7 @@ impl Slot {
         &mut self,
         address: Address<'_>,
         content: Content<'_>,
-        deadline: Option<u64>,
+        deadline: Option<Deadline>,
         next: impl FnOnce(Option<&Entry>) -> Version,
     ) -> Version {
         let place = self.place(address);
@@ -476,27 +476,26 @@ impl Slot {
     }
 
     /// The earliest deadline of its entries.
-    pub(crate) fn due(&self) -> Option<u64> {
-        let due = self.rest.iter().map(|next| next.due).fold(self.first.due, u64::min);
-        (due != NEVER).then_some(due)
+    pub(crate) fn due(&self) -> Earliest {
+        self.rest.iter().map(|next| next.due).fold(self.first.due, Earliest::min)
     }
 
     /// The first entry of which something is due at this time.
-    pub(crate) fn first_due(&self, time_ms: u64) -> Option<&Entry> {
+    pub(crate) fn first_due(&self, now: Now) -> Option<&Entry> {
         let mut leaves = (0..=self.rest.len()).filter_map(|at| self.leaf(at));
-        let leaf = leaves.find(|leaf| leaf.due <= time_ms)?;
-        let place = leaf.deadlines.iter().position(|due| *due <= time_ms)?;
+        let leaf = leaves.find(|leaf| leaf.due.has_passed(now))?;
+        let place = leaf.deadlines.iter().position(|due| due.has_passed(now))?;
         Some(&leaf.rows[place].entry)
     }
 
     /// Removes entries that are due at this time, but no more than so many: the first ones.
-    pub(crate) fn take_due(&mut self, time_ms: u64, most: usize) -> Vec<Entry> {
+    pub(crate) fn take_due(&mut self, now: Now, most: usize) -> Vec<Entry> {
         let (mut taken, mut changed) = (vec![], vec![]);
         for at in 0..=self.rest.len() {
-            let is_due = self.leaf(at).is_some_and(|leaf| leaf.due <= time_ms);
+            let is_due = self.leaf(at).is_some_and(|leaf| leaf.due.has_passed(now));
             if is_due && taken.len() < most {
                 let room = most - taken.len();
-                taken.extend(self.change(at, |leaf| leaf.take_due(time_ms, room)));
+                taken.extend(self.change(at, |leaf| leaf.take_due(now, room)));
                 changed.push(at);
             }
         }
@@ -512,7 +511,7 @@ impl Slot {
 
     /// Whether nothing is left to be known of it.
     pub(crate) fn is_forgotten(&self) -> bool {
-        self.totals() == Totals::default()
+        self.held.keys == 0 && self.lost == Version(0)
     }
 
     fn rows(&self) -> impl Iterator<Item = &Row> {
@@ -594,6 +593,8 @@ mod tests {
                     let mut former = None;
                     let deadline =
                         rng.random_ratio(seed as u32, 8).then(|| rng.random_range(0..50));
+                    let deadline = deadline
+                        .map([Deadline::in_log, Deadline::by_calendar][step as usize % 3 % 2]);
                     slot.put(address(&text), Content::String(b"v"), deadline, |entry| {
                         former = entry.map(|entry| (entry.version().0, entry.deadline()));
                         Version(step + 1)
@@ -609,16 +610,17 @@ mod tests {
                 }
                 if rng.random_range(0..50) == 0 {
                     let (time, most) = (rng.random_range(0..50), rng.random_range(0..200));
-                    let is_due = |at: &Option<u64>| at.is_some_and(|at| at <= time);
+                    let is_due = |at: &Option<Deadline>| at.is_some_and(|at| at.ms() <= time);
                     let due = model.iter().filter(|(_, (_, at))| is_due(at));
                     let mut due: Vec<String> = due.map(|(text, _)| text.clone()).collect();
                     due.sort_by_key(|text| (hash(address(text).key), text.clone()));
                     due.truncate(most);
-                    let taken = slot.take_due(time, most);
+                    let taken = slot.take_due(Now { time_ms: time, ..Now::default() }, most);
                     assert!(taken.iter().map(Entry::address).eq(due.iter().map(|t| address(t))));
                     due.iter().for_each(|text| _ = model.remove(text));
                 }
-                assert_eq!(slot.due(), model.values().filter_map(|(_, deadline)| *deadline).min());
+                let deadlines = model.values().map(|(_, deadline)| Earliest::of(*deadline));
+                assert_eq!(slot.due(), deadlines.fold(NEVER, Earliest::min));
             }
             for (slot, model) in [(&slot, &model), (&then.0, &then.1)] {
                 let by_key = slot.by_key();

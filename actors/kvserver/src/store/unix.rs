@@ -26,6 +26,11 @@ impl Unix {
         unix_ms.saturating_sub(self.0)
     }
 
+    /// The same as [`Unix::told`], but never earlier than before: a read does not set the clock back.
+    pub(super) fn advanced(self, unix_ms: u64, time_ms: u64) -> Unix {
+        Unix(self.0.max(self.told(unix_ms, time_ms).0))
+    }
+
     /// It was this time of day, at this log time or before.
     pub(super) fn told(self, unix_ms: u64, time_ms: u64) -> Unix {
         let began = i64::try_from(unix_ms).unwrap_or(i64::MAX);

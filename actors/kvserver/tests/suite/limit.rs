@@ -137,7 +137,7 @@ fn a_snapshot_knows_the_limit() {
     for size in [1, 13, 1000] {
         let mut restore = Machine::restore();
         snapshot.chunks(size).for_each(|chunk| restore.feed(chunk).unwrap());
-        let log = Log { machine: restore.finish().unwrap(), at: log.at };
+        let log = Log { machine: restore.finish().unwrap(), at: log.at, began: log.began };
         let expected = [("maxmemory", "375"), ("maxmemory-policy", "volatile-ttl")];
         let expected = expected.map(|(name, value)| (Value::bulk(name), Value::bulk(value)));
         assert_eq!(log.read(1, "config get maxmemory*"), Some(Value::Map(expected.into())));

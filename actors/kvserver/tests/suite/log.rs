@@ -12,13 +12,15 @@ pub(crate) const BEGAN: u64 = 1_700_000_000_000;
 pub(crate) struct Log {
     pub(crate) machine: Machine,
     pub(crate) at: At,
+    /// The time of day at log time 0, by the clients' clocks.
+    pub(crate) began: u64,
 }
 
 impl Log {
     pub(crate) fn new() -> Log {
         let mut machine = Machine::whole();
         machine.on_feature_level(FeatureLevel(1));
-        Log { machine, at: At { index: Index(0), time_ms: 0 } }
+        Log { machine, at: At { index: Index(0), time_ms: 0 }, began: BEGAN }
     }
 
     /// A command, its words separated by spaces.
@@ -29,7 +31,7 @@ impl Log {
     pub(crate) fn call_of<'a>(&self, args: impl IntoIterator<Item = &'a str>) -> Op {
         let args: Vec<Bytes> = args.into_iter().map(|word| word.to_string().into()).collect();
         let is_read = commands::find(&args[0]).expect("a command").part(&args).is_read();
-        let unix_us = (BEGAN + self.at.time_ms) * 1000;
+        let unix_us = (self.began + self.at.time_ms) * 1000;
         Op::Redis(RedisCall { args, is_read, unix_us, ..RedisCall::default() })
     }
 
@@ -42,7 +44,11 @@ impl Log {
         }
         let op = self.call(line);
         let reply = match op.is_read() {
-            true => self.machine.read(self.at, &op.into()).expect("the log has decided"),
+            true => {
+                let read = op.into();
+                self.machine.before_logged_read(&read);
+                self.machine.read(self.at, &read).expect("the log has decided")
+            }
             false => self.machine.apply(self.at, op.into()),
         };
         match reply {

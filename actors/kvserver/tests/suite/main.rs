@@ -1,6 +1,7 @@
 //! The suites of this crate, in one program: what they call is compiled and linked once.
 
 mod backup;
+mod calendar;
 mod collections;
 mod corrected;
 mod expiry;

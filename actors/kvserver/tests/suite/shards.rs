@@ -760,3 +760,19 @@ fn a_group_that_was_just_formed_passes_collections_on() {
     c.fetch(&b, S2, 3, WHOLE);
     assert!(*c.machine.store() == former);
 }
+
+#[test]
+fn a_time_of_day_moves_with_its_shard_to_a_group_that_has_the_feature_level() {
+    let newest = quorate_protocol::FeatureLevel::NEWEST;
+    let (mut a, mut b) = pair();
+    a.machine.on_feature_level(newest);
+    let (key, end) = (key(S2, "day"), 1_800_000_000_000);
+    let set = ["set".into(), key.clone(), "v".into(), "pxat".into(), end.to_string().into()];
+    assert_eq!(a.apply(Op::command(set).into()), Reply::Redis(Value::OK));
+    assert_eq!(a.give_up(S2, 2), 1);
+    let piece = a.piece(S2, 2, &Cursor::Start, WHOLE).unwrap();
+    assert_eq!(b.receive(S2, 2, &piece), 0, "an older replica could not read it");
+    b.machine.on_feature_level(newest);
+    b.fetch(&a, S2, 2, 100);
+    assert_eq!(b.machine.query(&Op::command(["pexpiretime".into(), key]).into()), number(end));
+}

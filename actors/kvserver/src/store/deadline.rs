@@ -1,0 +1,132 @@
+//! When keys and fields expire.
+//!
+//! There are two clocks. A time to live (`EX`) counts in log time, which stands still while a group has no leader: so a
+//! lock never ends early. A time of day (`EXAT`) counts by the calendar, which goes on while all nodes are off.
+
+use serde::{Deserialize, Serialize};
+
+use super::Unix;
+
+/// The bit that marks a time of day.
+const CALENDAR: u64 = 1 << 63;
+/// The time of something that never expires.
+const NEVER: u64 = u64::MAX;
+
+/// One moment, on both clocks.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Now {
+    pub(crate) time_ms: u64,
+    pub(crate) unix: Unix,
+}
+
+impl Now {
+    /// The time of day, in milliseconds since 1970.
+    pub(crate) fn unix_ms(self) -> u64 {
+        self.unix.of_log(self.time_ms).max(0).unsigned_abs()
+    }
+}
+
+/// The moment from which on a key or a field is gone. It is written as one number of milliseconds, whose highest bit
+/// marks a time of day.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Deadline(pub(crate) u64);
+
+impl Deadline {
+    pub(crate) fn in_log(time_ms: u64) -> Deadline {
+        Deadline(time_ms.min(!CALENDAR))
+    }
+
+    /// Needs [`CORRECTIONS`](super::CORRECTIONS).
+    pub(crate) fn by_calendar(unix_ms: u64) -> Deadline {
+        Deadline(unix_ms | CALENDAR)
+    }
+
+    /// Whether it is a time of day.
+    pub fn is_calendar(self) -> bool {
+        self.0 & CALENDAR != 0
+    }
+
+    /// Milliseconds on its own clock.
+    pub fn ms(self) -> u64 {
+        self.0 & !CALENDAR
+    }
+
+    /// Milliseconds until it has passed.
+    pub(crate) fn left_ms(self, now: Now) -> u64 {
+        self.ms().saturating_sub(if self.is_calendar() { now.unix_ms() } else { now.time_ms })
+    }
+
+    pub(crate) fn has_passed(self, now: Now) -> bool {
+        self.left_ms(now) == 0
+    }
+
+    /// Its time of day, if log time does not stand still until then.
+    pub(crate) fn unix_ms(self, unix: Unix) -> i64 {
+        if self.is_calendar() { self.ms() as i64 } else { unix.of_log(self.ms()) }
+    }
+
+    /// The same deadline in a log whose time is so far ahead. All logs share the calendar.
+    pub fn shifted(self, by_ms: i64) -> Deadline {
+        match self.is_calendar() {
+            true => self,
+            false => Deadline::in_log(self.0.saturating_add_signed(by_ms)),
+        }
+    }
+
+    /// The same deadline, counted from this log time on: two logs do not share a time.
+    pub(crate) fn since(self, time_ms: u64) -> Deadline {
+        self.shifted(0_i64.saturating_sub_unsigned(time_ms))
+    }
+}
+
+/// The earliest of some deadlines, on each clock: which of the two comes first is not known beforehand.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Earliest {
+    time_ms: u64,
+    unix_ms: u64,
+}
+
+impl Earliest {
+    /// Of no deadline at all.
+    pub(crate) const NEVER: Earliest = Earliest { time_ms: NEVER, unix_ms: NEVER };
+
+    pub(crate) fn of(deadline: Option<Deadline>) -> Earliest {
+        match deadline {
+            None => Earliest::NEVER,
+            Some(at) if at.is_calendar() => Earliest { unix_ms: at.ms(), ..Earliest::NEVER },
+            Some(at) => Earliest { time_ms: at.ms(), ..Earliest::NEVER },
+        }
+    }
+
+    pub(crate) fn min(self, other: Earliest) -> Earliest {
+        Earliest {
+            time_ms: self.time_ms.min(other.time_ms),
+            unix_ms: self.unix_ms.min(other.unix_ms),
+        }
+    }
+
+    /// Whether both have the same deadline on one of the clocks.
+    pub(crate) fn meets(self, other: Earliest) -> bool {
+        self.time_ms == other.time_ms && self.time_ms != NEVER
+            || self.unix_ms == other.unix_ms && self.has_calendar()
+    }
+
+    /// Whether one of the deadlines is a time of day.
+    pub(crate) fn has_calendar(self) -> bool {
+        self.unix_ms != NEVER
+    }
+
+    /// The log time of the first one, if log time does not stand still until then.
+    pub(crate) fn time_ms(self, unix: Unix) -> Option<u64> {
+        let calendar = match self.has_calendar() {
+            true => unix.to_log(self.unix_ms as i64).unwrap_or(0),
+            false => NEVER,
+        };
+        Some(self.time_ms.min(calendar)).filter(|first| *first != NEVER)
+    }
+
+    pub(crate) fn has_passed(self, now: Now) -> bool {
+        self.time_ms(now.unix).is_some_and(|first| first <= now.time_ms)
+    }
+}

@@ -1,0 +1,96 @@
+//! A deadline that was given as a time of day passes also while log time stands still.
+
+use quorate_kvserver::{Machine, Value};
+use quorate_protocol::FeatureLevel;
+use quorate_rsm::StateMachine;
+
+use super::log::{BEGAN, Log};
+
+const HOUR: u64 = 3_600_000;
+const END: u64 = BEGAN + HOUR;
+
+fn log() -> Log {
+    let mut log = Log::new();
+    log.machine.on_feature_level(FeatureLevel::NEWEST);
+    log
+}
+
+/// All nodes are off for so long, and start from a snapshot.
+fn switch_off(log: &mut Log, ms: u64) {
+    let mut restore = Machine::restore();
+    log.machine.snapshot().for_each(|bytes| restore.feed(&bytes).unwrap());
+    log.machine = restore.finish().unwrap();
+    log.machine.on_feature_level(FeatureLevel::NEWEST);
+    log.began += ms;
+}
+
+#[test]
+fn every_time_of_day_passes_while_the_nodes_are_off_and_no_time_to_live_does() {
+    let seconds = END / 1000;
+    for lines in [
+        format!("set k v EXAT {seconds}"),
+        format!("set k v PXAT {END};append k w;setbit k 1 1;set k 1 KEEPTTL;incr k"),
+        format!("set k v;getex k PXAT {END}"),
+        format!("rpush k v;expireat k {seconds};rpush k w"),
+        format!("sadd j v;pexpireat j {END};rename j k"),
+        format!("hset k f v;hpexpireat k {END} FIELDS 1 f"),
+        format!("vrestore k v 1 CALENDAR 1 PXAT {END}"),
+    ] {
+        for (read, expected) in [("exists k", 0), ("dbsize", 1), ("del k", 0)] {
+            let mut log = log();
+            log.entry(0, "set lock v PX 5000");
+            lines.split(';').for_each(|line| _ = log.entry(0, line));
+            switch_off(&mut log, HOUR - 1000);
+            assert_eq!(log.read(0, "exists k"), Some(Value::Integer(1)), "{lines}");
+            switch_off(&mut log, 1000);
+            assert_eq!(log.read(0, read), None, "{lines}: the log decides");
+            assert_eq!(log.entry(0, read), Value::Integer(expected), "{lines}: {read}");
+            assert_eq!(log.entry(0, "pttl lock"), Value::Integer(5000));
+        }
+    }
+}
+
+#[test]
+fn a_time_of_day_stays_the_same_and_comes_nearer() {
+    let mut log = log();
+    log.entry(0, &format!("set k v PXAT {END}"));
+    switch_off(&mut log, HOUR - 1000);
+    assert_eq!(log.read(0, "pttl k"), Some(Value::Integer(1000)));
+    log.entry(0, "set other v");
+    assert_eq!(log.read(0, "pexpiretime k"), Some(Value::Integer(END as i64)));
+    assert_eq!(log.machine.due(), Some(1000));
+}
+
+#[test]
+fn the_fields_of_one_hash_expire_by_both_clocks() {
+    let mut log = log();
+    log.entry(0, "hset h day v span v never v");
+    log.entry(0, &format!("hpexpireat h {END} FIELDS 1 day"));
+    log.entry(0, "hpexpire h 500 FIELDS 1 span");
+    switch_off(&mut log, HOUR);
+    let fields =
+        |names: &[&'static str]| Value::Array(names.iter().copied().map(Value::bulk).collect());
+    assert_eq!(log.entry(499, "hkeys h"), fields(&["span", "never"]));
+    assert_eq!(log.entry(500, "hkeys h"), fields(&["never"]));
+}
+
+#[test]
+fn a_clock_that_is_set_back_brings_no_key_back() {
+    let mut log = log();
+    (0..5000).for_each(|key| _ = log.entry(0, &format!("set {key} v PXAT {END}")));
+    log.began += HOUR;
+    log.entry(0, "set other v");
+    log.began -= HOUR;
+    log.entry(0, "set other v");
+    assert_eq!(log.machine.size().0, 1);
+}
+
+/// Replicas of commit `008dd5c` may be in the group.
+#[test]
+fn below_feature_level_2_a_time_of_day_counts_in_log_time() {
+    let mut log = Log::new();
+    log.entry(0, &format!("set k v PXAT {END}"));
+    log.began += HOUR;
+    log.entry(0, "set other v");
+    assert_eq!(log.entry(0, "pttl k"), Value::Integer(HOUR as i64));
+}

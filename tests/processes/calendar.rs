@@ -1,0 +1,41 @@
+//! A key that expires at a time of day does so also while all nodes are off.
+
+use crate::common::{Cluster, ask, on_each_engine, quorate, run, wait_until};
+
+#[expect(clippy::disallowed_methods, reason = "the nodes read the same clock")]
+fn unix_ms() -> u128 {
+    let now = std::time::SystemTime::now();
+    now.duration_since(std::time::UNIX_EPOCH).unwrap().as_millis()
+}
+
+#[test]
+fn a_time_of_day_passes_while_all_nodes_are_off_also_after_a_restore() {
+    on_each_engine(|engine| {
+        // The second node has no replica of the keys: its GET crosses a link, in a form that has no time.
+        let mut cluster = Cluster::of(engine, 2).divided(1, 1);
+        for config in &mut cluster.configs {
+            config.sharding.as_mut().unwrap().groups[0].nodes = vec![1];
+        }
+        cluster.start_all();
+        let mut restored = Cluster::started_on(engine, 1);
+        let end = unix_ms() + 8000;
+        ask::<()>(&cluster, 0, &["SET", "day", "v", "PXAT", &end.to_string()]);
+        ask::<()>(&cluster, 0, &["SET", "later", "v", "PXAT", &(2 * end).to_string()]);
+        let (file, debug) =
+            (cluster.dir.path().join("backup"), format!("http://{}", cluster.debug(0)));
+        let saved = run(quorate().arg("backup").arg(&file).args(["--debug", &debug]));
+        assert_eq!(saved.0, Some(0), "{saved:?}");
+        let node = restored.resp(0).to_string();
+        let loaded = run(quorate().arg("restore").arg(&file).args(["--node", &node]));
+        assert_eq!(loaded.0, Some(0), "{loaded:?}");
+        (0..2).for_each(|i| cluster.kill(i));
+        restored.kill(0);
+        wait_until("the deadline", || (unix_ms() > end + 200).then_some(()));
+        (0..2).for_each(|i| cluster.start(i));
+        restored.start(0);
+        for (cluster, via) in [(&cluster, 1), (&restored, 0)] {
+            assert_eq!(ask::<Option<String>>(cluster, via, &["GET", "day"]), None);
+            assert_eq!(ask::<u128>(cluster, via, &["PEXPIRETIME", "later"]), 2 * end);
+        }
+    });
+}
