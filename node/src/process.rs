@@ -312,12 +312,13 @@ async fn serve(
         (gateway.name(), gateway.inbox()),
         (monitor.name(), monitor.inbox()),
     ]);
-    let (engines, users) = (replicas.links(), gateway.clone());
+    let (engines, users, routes) = (replicas.links(), gateway.clone(), clerk.clone());
     let peer_events = Sender::from_fn(move |from, (node, up)| {
         engines.send(from, (node, up));
         reachable.set(node, up);
         memberships.iter().for_each(|membership| membership.send(from, (node, up)));
         users.send(from, ToGateway::Peer(node, up));
+        routes.send(from, ToClerk::Peer(node, up));
     });
     let peers = shared.peer_directory().peers();
     links::start(&resources, &node, &links, (&files, &inboxes), peers, peer_events)?;

@@ -245,6 +245,17 @@ bugs! {
     FieldDeadlineNotRestored = "field-deadline-not-restored",
     /// A full store refuses what comes again, though it has carried it out.
     DoneAndRefusedForMemory = "done-and-refused-for-memory",
+
+    // Waits, elections and copies.
+
+    /// The clerk takes a read that waits for an operation, whose server is silent.
+    WaitIsAnOperation = "wait-is-an-operation",
+    /// Proposers that miss a slot campaign for it at once, each time that their learners say so.
+    RepairsDuel = "repairs-duel",
+    /// A node hears any process that has a member's directory, wherever it runs.
+    CopyElsewhereHeard = "copy-elsewhere-heard",
+    /// A node hears a member whose directory is older than it remembers.
+    OlderCopyHeard = "older-copy-heard",
 }
 
 impl fmt::Display for Bug {

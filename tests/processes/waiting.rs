@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, thread, time::Duration};
 
-use crate::common::{Cluster, ask, now, on_each_engine, pause, wait_until};
+use crate::common::{
+    Cluster, ask, http_get, http_post, metric, now, on_each_engine, pause, wait_until,
+};
 
 fn waits(connection: &mut redis::Connection, words: &[&str]) -> Option<Vec<String>> {
     redis::cmd(words[0]).arg(&words[1..]).query(connection).expect("an answer")
@@ -129,4 +131,47 @@ fn who_waits_is_served_in_turn_in_time_or_not_at_all() {
     let left: BTreeMap<String, f64> =
         ask(&cluster, other, &["ZRANGE", "z", "0", "-1", "WITHSCORES"]);
     assert_eq!(left, BTreeMap::from([("a".into(), 1.5)]));
+}
+
+/// Has a client wait for an element, and returns once the node says that so many do.
+fn waiter(
+    cluster: &Cluster,
+    seconds: &'static str,
+    count: u64,
+) -> thread::JoinHandle<(Option<Vec<String>>, Duration)> {
+    let mut connection = cluster.connect(0);
+    let waiter = thread::spawn(move || {
+        let begun = now();
+        (waits(&mut connection, &["BLPOP", &format!("q{count}"), seconds]), begun.elapsed())
+    });
+    wait_until("the client waits", || {
+        let info: String = ask(cluster, 0, &["INFO", "clients"]);
+        (waiter.is_finished() || info.contains(&format!("blocked_clients:{count}\r\n")))
+            .then_some(())
+    });
+    waiter
+}
+
+#[test]
+fn each_client_waits_for_its_own_time_and_no_longer() {
+    let cluster = Cluster::started(1);
+    let waiters: Vec<_> = (1..=3).map(|count| waiter(&cluster, "6", count)).collect();
+    for waiter in waiters {
+        let (found, took) = waiter.join().unwrap();
+        assert_eq!(found, None);
+        assert!((6.0..9.0).contains(&took.as_secs_f64()), "{took:?}");
+    }
+}
+
+#[test]
+fn a_client_is_served_that_waited_while_the_clerk_crashed() {
+    let cluster = Cluster::started(1);
+    let waiter = waiter(&cluster, "0", 1);
+    http_post(cluster.debug(0), "/debug/actors/n1/clerk/crash").expect("an answer");
+    wait_until("the clerk has restarted", || {
+        let metrics = http_get(cluster.debug(0), "/metrics")?;
+        (metric(&metrics, "quorate_actor_restarts_total", "n1/clerk") > 0.0).then_some(())
+    });
+    ask::<u64>(&cluster, 0, &["RPUSH", "q1", "job"]);
+    assert_eq!(waiter.join().unwrap().0, Some(vec!["q1".into(), "job".into()]));
 }

@@ -24,7 +24,8 @@ use crate::{
         COPIES_MAX, Pending, To, Whole, copy_name, is_other_version, is_versioned, named, too_long,
     },
     retry_time::RetryTime,
-    routes::{Layout, Routes, Servers},
+    routes::{Lane, Layout, Routes, Servers},
+    waits::Waits,
 };
 
 /// What a clerk is told once.
@@ -60,6 +61,8 @@ const DETOUR: Duration = Duration::from_millis(4);
 pub enum Timer {
     /// Look for operations that have waited too long.
     Patience,
+    /// Send the reads that wait, and are due.
+    Waits,
 }
 
 /// The clerk's actor.
@@ -84,6 +87,9 @@ pub struct Clerk {
     /// Those that no shard is known for yet: they wait for a configuration.
     pub(crate) unplaced: Vec<(u64, Op, Sender<Outcomes>, Instant)>,
     pub(crate) calls: Calls,
+    waits: Waits,
+    /// Whether some of those have come, or were answered, in this turn.
+    waits_changed: bool,
     /// Which of the shardmasters is asked, and whether it owes us a configuration.
     pub(crate) master: usize,
     pub(crate) awaiting: bool,
@@ -101,12 +107,15 @@ impl Clerk {
             Layout::Sharded { nodes, .. } => nodes.iter().position(|node| *node == me),
             Layout::Whole { .. } => None,
         };
+        let client_id = ctx.rng().number();
         Clerk {
             config,
             retry: RetryTime::new(config.retry, config.deadline),
             servers,
             routes,
-            client_id: ctx.rng().number(),
+            client_id,
+            waits: Waits::new(!client_id, config.retry),
+            waits_changed: false,
             last_serial: 0,
             sent: 0,
             pending: BTreeMap::new(),
@@ -282,7 +291,7 @@ impl Clerk {
         for serial in serials {
             let Some(pending) = self.pending.get_mut(serial) else { continue };
             pending.due = now + pending.patience.time(retry, bytes);
-            let Some((group, node)) = self.routes.find(pending.shard, now) else {
+            let Some((group, node)) = self.routes.find(Lane::Operations, pending.shard, now) else {
                 pending.group = None;
                 continue;
             };
@@ -509,9 +518,7 @@ impl Clerk {
         }
         self.ask_again(now, ctx);
         if self.awaiting_needed() {
-            self.awaiting = false;
-            self.master = self.master.wrapping_add(1);
-            self.ask_master(ctx);
+            self.ask_next_master(ctx);
         }
         if !self.calls.is_empty() {
             self.master = self.master.wrapping_add(1);
@@ -549,9 +556,37 @@ impl Clerk {
         }
         let groups: BTreeSet<GroupId> = silent.into_iter().map(|(group, _)| group).collect();
         for group in groups {
-            self.routes.turn(group, now);
+            self.routes.turn(Lane::Operations, group, now);
         }
         self.send(&slow, ctx);
+    }
+
+    fn on_wait(&mut self, token: u64, op: Op, reply: Sender<Outcomes>, ctx: &mut Context<Self>) {
+        if self.stopped || !op.is_read() || is_planted(Bug::WaitIsAnOperation) {
+            return self.on_submit(vec![(token, op)], reply, ctx);
+        }
+        self.waits.add(token, op, reply, ctx.now());
+        self.waits_changed = true;
+        ctx.request_flush();
+    }
+
+    fn on_waits_served(&mut self, served: Served, ctx: &mut Context<Self>) {
+        if self.waits.on_served(served, &mut self.routes, ctx.name(), ctx.now()) {
+            self.ask_next_master(ctx);
+        }
+        self.waits_changed = true;
+        ctx.request_flush();
+    }
+
+    fn send_waits(&mut self, ctx: &mut Context<Self>) {
+        let now = ctx.now();
+        if self.waits.send(&mut self.routes, &self.servers.servers, ctx.name(), now) {
+            self.ask_next_master(ctx);
+        }
+        match self.waits.due() {
+            Some(due) => ctx.set_timer(Timer::Waits, due - now),
+            None => ctx.cancel_timer(&Timer::Waits),
+        }
     }
 
     fn on_notice(&mut self, notice: Notice, ctx: &mut Context<Self>) {
@@ -567,6 +602,7 @@ impl Clerk {
 
     fn stop(&mut self, ctx: &mut Context<Self>) {
         self.stopped = true;
+        self.waits.stop(ctx.name());
         let all = self.pending.iter();
         let all: Vec<(u64, Outcome)> = all
             .map(|(serial, pending)| (*serial, Clerk::given_up(pending, Refusal::NotReady)))
@@ -604,6 +640,11 @@ impl Actor for Clerk {
                 self.awaiting = false;
                 self.ask_master(ctx);
             }
+            Message::Wait { token, op, reply } => self.on_wait(token, op, reply, ctx),
+            Message::Peer(node, is_up) => self.routes.set_link(node, is_up),
+            Message::Served(served) if served.client_id == self.waits.client_id() => {
+                self.on_waits_served(served, ctx);
+            }
             Message::Served(served) => self.on_served(served, ctx),
             Message::Stop => self.stop(ctx),
             Message::Nodes(group, nodes) => self.routes.learn_group(group, &nodes),
@@ -612,9 +653,15 @@ impl Actor for Clerk {
 
     fn flush(&mut self, ctx: &mut Context<Self>) {
         self.send_fresh(ctx);
+        if std::mem::take(&mut self.waits_changed) {
+            self.send_waits(ctx);
+        }
     }
 
-    fn on_timer(&mut self, Timer::Patience: Timer, ctx: &mut Context<Self>) {
-        self.on_patience(ctx);
+    fn on_timer(&mut self, timer: Timer, ctx: &mut Context<Self>) {
+        match timer {
+            Timer::Patience => self.on_patience(ctx),
+            Timer::Waits => self.send_waits(ctx),
+        }
     }
 }

@@ -32,6 +32,13 @@ impl Clerk {
         }
     }
 
+    /// The same of the next shardmaster: the last question may be lost.
+    pub(crate) fn ask_next_master(&mut self, ctx: &Context<Self>) {
+        self.awaiting = false;
+        self.master = self.master.wrapping_add(1);
+        self.ask_master(ctx);
+    }
+
     /// Whether the node has a shardmaster: then every configuration is heard of at once, and at no cost.
     pub(crate) fn has_own_master(&self, me: NodeId) -> bool {
         match &self.servers.layout {

@@ -25,6 +25,7 @@
 //!     also to a clerk whose process was stopped meanwhile.
 //! CLERK-7. A write names the one before it that is under way in its shard, and is applied after that: what is
 //!     sent one after the other takes effect in that order, whatever had to be sent again.
+//! CLERK-8. A read that waits ([`Message::Wait`]) changes neither the server, the time-outs nor the bounds of operations.
 //!
 //! # Finding the group
 //! Where the store is divided, a clerk sends each operation to the group of its shard, by the newest
@@ -55,6 +56,7 @@ mod messages;
 mod operations;
 mod retry_time;
 mod routes;
+mod waits;
 
 pub use actor::{Clerk, Config, Timer};
 pub use messages::*;

@@ -40,6 +40,19 @@ pub enum Message {
     /// From the node: these have the replicas of a group, where the store is not divided.
     #[serde(skip)]
     Nodes(GroupId, Vec<NodeId>),
+    /// From a user: a read that a replica holds for a while, until it finds something to take.
+    #[serde(skip)]
+    Wait {
+        /// It comes back with the outcome.
+        token: u64,
+        /// The read.
+        op: Op,
+        /// Where the outcome goes.
+        reply: Sender<Outcomes>,
+    },
+    /// From the node: whether another node can be reached.
+    #[serde(skip)]
+    Peer(NodeId, bool),
 }
 
 impl From<Notice> for Message {
@@ -54,7 +67,17 @@ pub type Outcomes = Vec<(u64, Outcome)>;
 /// Outcomes of what the shardmaster was asked, each with the token of its call.
 pub type Administered = Vec<(u64, Outcome<quorate_shardmaster::Reply>)>;
 
-quorate_runtime::kinds!(Message { Submit, Administer, Served, Notice, MasterStarted, Stop, Nodes });
+quorate_runtime::kinds!(Message {
+    Submit,
+    Administer,
+    Served,
+    Notice,
+    MasterStarted,
+    Stop,
+    Nodes,
+    Wait,
+    Peer
+});
 
 impl quorate_runtime::WireMessage for Message {
     fn class(&self) -> quorate_runtime::Class {
@@ -94,6 +117,8 @@ impl fmt::Display for Message {
             }
             Message::Notice(notice) => write!(f, "{notice}"),
             Message::MasterStarted => f.write_str("MasterStarted"),
+            Message::Wait { op, .. } => write!(f, "Wait {}", op.kind()),
+            Message::Peer(node, up) => write!(f, "Peer {node} up={up}"),
             Message::Stop => f.write_str("Stop"),
             Message::Nodes(group, nodes) => {
                 write!(f, "Nodes {group}")?;

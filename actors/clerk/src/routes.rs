@@ -1,6 +1,10 @@
 //! Whom to ask for what: the groups of the shards, and the nodes of the groups.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use quorate_kvserver::Message as ToServer;
 use quorate_protocol::{GroupId, NodeId};
@@ -41,6 +45,13 @@ pub struct Servers {
     pub started: Option<Sender<()>>,
     /// Who is told of configurations.
     pub configured: Option<Sender<Arc<Configuration>>>,
+}
+
+/// Requests that choose their server together.
+#[derive(Clone, Copy)]
+pub(crate) enum Lane {
+    Operations,
+    Waits,
 }
 
 /// The nodes of a group, and which of them is asked now.
@@ -88,8 +99,10 @@ pub(crate) struct Routes {
     pub(crate) configuration: Option<Arc<Configuration>>,
     /// The one group there is, where there are no shards.
     whole: Option<GroupId>,
-    /// The nodes of every group that was ever heard of.
-    groups: BTreeMap<GroupId, Turn>,
+    /// The nodes of every group that was ever heard of, for each lane.
+    groups: BTreeMap<GroupId, [Turn; 2]>,
+    /// Nodes whose link is down.
+    down: BTreeSet<NodeId>,
     /// Where a shard may be found that is not where the configuration has it.
     hints: BTreeMap<ShardId, GroupId>,
 }
@@ -97,7 +110,14 @@ pub(crate) struct Routes {
 impl Routes {
     pub(crate) fn new(me: NodeId, layout: &Layout) -> Self {
         let (whole, groups, configuration) = (None, BTreeMap::new(), None);
-        let mut routes = Routes { me, configuration, whole, groups, hints: BTreeMap::new() };
+        let mut routes = Routes {
+            me,
+            configuration,
+            whole,
+            groups,
+            down: BTreeSet::new(),
+            hints: BTreeMap::new(),
+        };
         if let Layout::Whole { group, nodes } = layout {
             routes.whole = Some(*group);
             routes.learn_group(*group, nodes);
@@ -107,8 +127,17 @@ impl Routes {
 
     /// These have the replicas of a group.
     pub(crate) fn learn_group(&mut self, group: GroupId, nodes: &[NodeId]) {
-        if self.groups.get(&group).is_none_or(|turn| turn.nodes != nodes) {
-            self.groups.insert(group, Turn::of(nodes, self.me));
+        if self.groups.get(&group).is_none_or(|[turn, _]| turn.nodes != nodes) {
+            self.groups.insert(group, std::array::from_fn(|_| Turn::of(nodes, self.me)));
+        }
+    }
+
+    /// The link to a node is up, or down: then other nodes are asked.
+    pub(crate) fn set_link(&mut self, node: NodeId, is_up: bool) {
+        if is_up {
+            self.down.remove(&node);
+        } else {
+            self.down.insert(node);
         }
     }
 
@@ -155,21 +184,32 @@ impl Routes {
     }
 
     /// Whom to ask for a shard: its group, and a node of that.
-    pub(crate) fn find(&mut self, shard: ShardId, now: Instant) -> Option<(GroupId, NodeId)> {
+    pub(crate) fn find(
+        &mut self,
+        lane: Lane,
+        shard: ShardId,
+        now: Instant,
+    ) -> Option<(GroupId, NodeId)> {
         let owner = || self.configuration.as_ref()?.owner(shard);
         let group = self.whole.or_else(|| self.hints.get(&shard).copied()).or_else(owner)?;
-        Some((group, self.groups.get_mut(&group)?.node(now)?))
+        let turn = &mut self.groups.get_mut(&group)?[lane as usize];
+        for _ in 0..self.down.len() {
+            if self.down.contains(&turn.node(now)?) {
+                turn.turn(now);
+            }
+        }
+        Some((group, turn.node(now)?))
     }
 
     /// How many nodes a group has.
     pub(crate) fn nodes(&self, group: GroupId) -> usize {
-        self.groups.get(&group).map_or(0, |turn| turn.nodes.len())
+        self.groups.get(&group).map_or(0, |[turn, _]| turn.nodes.len())
     }
 
     /// Asks the next node of a group from now on, for some time if it has left the clerk's own.
-    pub(crate) fn turn(&mut self, group: GroupId, now: Instant) {
-        if let Some(turn) = self.groups.get_mut(&group) {
-            turn.turn(now);
+    pub(crate) fn turn(&mut self, lane: Lane, group: GroupId, now: Instant) {
+        if let Some(turns) = self.groups.get_mut(&group) {
+            turns[lane as usize].turn(now);
         }
     }
 }

@@ -705,7 +705,9 @@ impl Actor for Gateway {
             Message::ClerkStarted => {
                 self.clients.values_mut().for_each(|client| client.connection.abandon());
                 self.ask_users_again(ctx);
+                self.blocked.forget_questions();
                 self.advance_all(ctx);
+                self.ask_for_blocked(ctx);
             }
             Message::Administered(id, outcomes) => self.on_administered(id, outcomes, ctx),
             Message::Peer(node, up) => {

@@ -41,8 +41,8 @@ pub enum Timer {
     Awaited,
 }
 
-/// For so long at most: clerks ask again a little later.
-const AWAITED_FOR: Duration = Duration::from_millis(400);
+/// A read that waits for something is held for so long at least, and twice as long at most.
+pub const AWAITED_FOR: Duration = Duration::from_millis(400);
 
 /// The rsm's actor, hosting a machine.
 pub struct RsmActor<M: StateMachine> {

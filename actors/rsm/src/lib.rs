@@ -79,7 +79,7 @@ mod stages;
 #[cfg(test)]
 mod text_machine;
 
-pub use actor::{RsmActor, Timer};
+pub use actor::{AWAITED_FOR, RsmActor, Timer};
 pub use checkpoint::Restored;
 pub use config::{Config, Empty, Wiring};
 pub use machine::{At, Garbage, Part, Restore, Restoring, StateMachine};

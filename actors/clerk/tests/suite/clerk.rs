@@ -345,3 +345,35 @@ fn without_a_session_nothing_is_taken_that_could_be_carried_out_twice() {
         assert_eq!(scene.sent().len(), 1);
     });
 }
+
+#[test]
+fn reads_that_wait_take_neither_the_server_nor_the_room_of_operations() {
+    scene(None, async |scene| {
+        for token in 0..10 {
+            let reply = Sender::from_fn(|_, _| {});
+            scene.clerk.send(scene.clerk.name(), Message::Wait { token, op: get(), reply });
+        }
+        let nodes = |sent: Vec<Sent>| sent.iter().map(|sent| sent.node.0).collect::<Vec<_>>();
+        scene.after(850).await;
+        assert_eq!(nodes(scene.sent()), [1; 10], "a replica may hold them for so long");
+        scene.after(100).await;
+        assert_eq!(nodes(scene.sent()), [2; 10]);
+        scene.submit(vec![(7, put("a"))]);
+        scene.after(1).await;
+        assert_eq!(nodes(scene.sent()), [1]);
+    });
+}
+
+#[test]
+fn a_node_is_not_asked_while_its_link_is_down() {
+    scene(None, async |scene| {
+        scene.clerk.send(scene.clerk.name(), Message::Peer(NodeId(2), false));
+        scene.submit(vec![(7, put("a"))]);
+        scene.after(350).await;
+        let sent = scene.sent();
+        assert!(sent.len() > 2 && sent.iter().all(|sent| sent.node == NodeId(1)));
+        scene.clerk.send(scene.clerk.name(), Message::Peer(NodeId(2), true));
+        scene.after(200).await;
+        assert_eq!(scene.sent()[0].node, NodeId(2));
+    });
+}

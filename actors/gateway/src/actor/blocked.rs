@@ -47,7 +47,9 @@ pub(super) struct Blocked {
     queues: BTreeMap<What, Queue>,
     /// What each client tries to take, or waits for.
     clients: BTreeMap<ConnectionId, What>,
-    questions: u64,
+    /// The questions that the clerk has, by number.
+    questions: BTreeMap<u64, What>,
+    last_question: u64,
     /// Calls that are to end the waiting of a client whose command is still under way.
     unblocking: Vec<Unblocking>,
 }
@@ -60,6 +62,12 @@ pub(super) struct Unblocking {
 }
 
 impl Blocked {
+    /// The clerk has restarted, and will answer no question that it had.
+    pub(super) fn forget_questions(&mut self) {
+        self.questions.clear();
+        self.queues.values_mut().for_each(|queue| queue.asked = None);
+    }
+
     /// How many clients wait.
     pub(super) fn len(&self) -> u64 {
         self.clients.len() as u64
@@ -141,26 +149,25 @@ impl Gateway {
         if queue.asked.is_some() || queue.trying.is_some() {
             return;
         }
-        self.blocked.questions += 1;
-        let question = self.blocked.questions;
+        self.blocked.last_question += 1;
+        let question = self.blocked.last_question;
+        self.blocked.questions.insert(question, what.clone());
         queue.asked = Some(question);
         let read = Op::Redis(RedisCall { is_read: true, ..waiting.call.clone() });
         let mailbox = ctx.mailbox().clone();
         let reply = Sender::from_fn(move |from, outcomes| {
             mailbox.send(from, Message::Outcomes(OWN, outcomes));
         });
-        let submit = ToClerk::Submit { ops: vec![(question, read)], reply };
-        self.config.clerk.send(ctx.name(), submit);
+        self.config.clerk.send(ctx.name(), ToClerk::Wait { token: question, op: read, reply });
     }
 
     /// A replica has answered.
     pub(super) fn on_ready(&mut self, outcomes: Outcomes, ctx: &mut Context<Self>) {
+        self.update_time(ctx);
         for (question, outcome) in outcomes {
-            let mut queues = self.blocked.queues.iter_mut();
-            let asked = queues.find(|(_, queue)| queue.asked == Some(question));
-            let Some((what, queue)) = asked.map(|(what, queue)| (what.clone(), queue)) else {
-                continue;
-            };
+            let Some(what) = self.blocked.questions.remove(&question) else { continue };
+            let queue = self.blocked.queues.get_mut(&what);
+            let Some(queue) = queue.filter(|queue| queue.asked == Some(question)) else { continue };
             queue.asked = None;
             match outcome {
                 Outcome::Done(Reply::Redis(ready @ (Value::Boolean(true) | Value::Array(_)))) => {
@@ -186,7 +193,9 @@ impl Gateway {
         while let Some((id, seq, waiting)) = queue.waiting.pop_front() {
             let Some(client) = self.clients.get_mut(&id) else { continue };
             let args = commands::narrowed(&waiting.call.args, &queue.ready);
-            let op = Op::Redis(RedisCall { args, ..waiting.call.clone() });
+            // The time at which it began to wait would set the store's clock back.
+            let unix_us = self.info.clock_us;
+            let op = Op::Redis(RedisCall { args, unix_us, ..waiting.call.clone() });
             if !client.connection.try_again(seq, waiting) {
                 continue;
             }
@@ -221,7 +230,8 @@ impl Gateway {
     /// Those whose time is over are told that nothing has come.
     pub(super) fn unblock(&mut self, ctx: &mut Context<Self>) {
         self.blocked_until_us = None;
-        let now_us = self.began_us + ctx.uptime().as_micros() as u64;
+        self.update_time(ctx);
+        let now_us = self.info.now_us;
         let (mut over, mut next) = (vec![], None);
         for queue in self.blocked.queues.values() {
             for (id, _, waiting) in &queue.waiting {

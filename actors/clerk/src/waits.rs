@@ -1,0 +1,170 @@
+//! Reads on behalf of clients that wait (BLPOP and its like). A replica holds such a read until it finds something.
+//!
+//! A late answer is normal here, so these reads share nothing with operations (CLERK-8). They have their own client id,
+//! timer and choice of server, and they count towards no bound of the operations.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use quorate_kvserver::{KvError, Message as ToServer, Op, Reply, Served, Value};
+use quorate_protocol::{GroupId, Name, NodeId, pending::in_messages};
+use quorate_rsm::{AWAITED_FOR, Outcome as Answer, Request};
+use quorate_runtime::{Directory, Sender};
+use quorate_shardmaster::ShardId;
+use tokio::time::Instant;
+
+use crate::{
+    messages::{Outcome, Outcomes, Refusal},
+    routes::{Lane, Routes},
+};
+
+/// The pause before a read is sent again that a replica could not hold.
+const PAUSE: Duration = Duration::from_millis(20);
+/// A read is given up after so long: its clients may have gone. Its user asks again if they have not.
+const LIFETIME: Duration = Duration::from_secs(10);
+
+struct Wait {
+    op: Op,
+    token: u64,
+    reply: Sender<Outcomes>,
+    since: Instant,
+    /// When it is sent next.
+    due: Instant,
+    /// The group that has it and has not answered.
+    group: Option<GroupId>,
+}
+
+impl Wait {
+    fn shard(&self, routes: &Routes) -> Option<ShardId> {
+        Some(ShardId::of_slot(self.op.hash_slots().next()?.number(), routes.shards()?))
+    }
+
+    fn finish(self, outcome: Outcome, me: Name) {
+        self.reply.send(me, vec![(self.token, outcome)]);
+    }
+}
+
+/// The reads that wait. There is at most one for each connection of the node.
+pub(crate) struct Waits {
+    client_id: u64,
+    /// How long a server may be silent.
+    timeout: Duration,
+    last_serial: u64,
+    messages_sent: u64,
+    by_serial: BTreeMap<u64, Wait>,
+}
+
+impl Waits {
+    /// `retry` is the time in which a server answers what it does not hold.
+    pub(crate) fn new(client_id: u64, retry: Duration) -> Waits {
+        let timeout = retry + 2 * AWAITED_FOR;
+        Waits { client_id, timeout, last_serial: 0, messages_sent: 0, by_serial: BTreeMap::new() }
+    }
+
+    pub(crate) fn client_id(&self) -> u64 {
+        self.client_id
+    }
+
+    pub(crate) fn add(&mut self, token: u64, op: Op, reply: Sender<Outcomes>, now: Instant) {
+        self.last_serial += 1;
+        let wait = Wait { op, token, reply, since: now, due: now, group: None };
+        self.by_serial.insert(self.last_serial, wait);
+    }
+
+    /// Takes answers. True if a shard was elsewhere: there may be a newer configuration.
+    pub(crate) fn on_served(
+        &mut self,
+        served: Served,
+        routes: &mut Routes,
+        me: Name,
+        now: Instant,
+    ) -> bool {
+        let mut has_moved = false;
+        for (serial, answer) in served.answers {
+            let Some(wait) = self.by_serial.remove(&serial) else { continue };
+            match answer {
+                Answer::Done(Reply::Error(KvError::WrongGroup { ask, .. })) => {
+                    wait.shard(routes).into_iter().for_each(|shard| routes.hint(shard, ask));
+                    has_moved = true;
+                }
+                // A read that goes through the log is not held. To ask again at once would fill the log.
+                Answer::Done(Reply::Redis(Value::Boolean(false)))
+                    if now - wait.since < AWAITED_FOR => {}
+                Answer::Done(reply) => {
+                    wait.finish(Outcome::Done(reply), me);
+                    continue;
+                }
+                // This server cannot serve now, and counts as silent.
+                _ => {
+                    self.by_serial.insert(serial, Wait { due: now + PAUSE, ..wait });
+                    continue;
+                }
+            }
+            self.by_serial.insert(serial, Wait { due: now + PAUSE, group: None, ..wait });
+        }
+        has_moved
+    }
+
+    /// Sends the reads that are due, to the next server where one was silent. True if a group was silent or unknown.
+    pub(crate) fn send(
+        &mut self,
+        routes: &mut Routes,
+        servers: &Directory<ToServer>,
+        me: Name,
+        now: Instant,
+    ) -> bool {
+        let is_over = |wait: &Wait| wait.due <= now && now - wait.since >= LIFETIME;
+        self.give_up(is_over, Refusal::NoQuorum, me);
+        let (mut silent, mut is_unplaced) = (vec![], false);
+        let mut requests: BTreeMap<(GroupId, NodeId), Vec<(u64, Request<Op>)>> = BTreeMap::new();
+        for (&serial, wait) in self.by_serial.iter_mut().filter(|(_, wait)| wait.due <= now) {
+            let shard = wait.shard(routes);
+            if let (Some(group), Some(shard)) = (wait.group, shard) {
+                routes.drop_hint(shard);
+                if !silent.contains(&group) {
+                    routes.turn(Lane::Waits, group, now);
+                    silent.push(group);
+                }
+            }
+            let server = shard.and_then(|shard| routes.find(Lane::Waits, shard, now));
+            wait.group = server.map(|(group, _)| group);
+            wait.due = now + if server.is_some() { self.timeout } else { AWAITED_FOR };
+            is_unplaced |= server.is_none();
+            if let Some(server) = server {
+                let (client_id, command) = (self.client_id, wait.op.clone());
+                let request = Request { client_id, serial, acked_below: 0, after: 0, command };
+                requests.entry(server).or_default().push((serial, request));
+            }
+        }
+        for ((group, node), requests) in requests {
+            for requests in in_messages(requests, |(_, request)| request.command.weight()) {
+                self.messages_sent += 1;
+                servers.send(
+                    me,
+                    group,
+                    node,
+                    ToServer::Serve { number: self.messages_sent, requests },
+                );
+            }
+        }
+        is_unplaced || !silent.is_empty()
+    }
+
+    /// When the next read is to be sent.
+    pub(crate) fn due(&self) -> Option<Instant> {
+        self.by_serial.values().map(|wait| wait.due).min()
+    }
+
+    /// The node stops.
+    pub(crate) fn stop(&mut self, me: Name) {
+        self.give_up(|_| true, Refusal::NotReady, me);
+    }
+
+    fn give_up(&mut self, is_over: impl Fn(&Wait) -> bool, refusal: Refusal, me: Name) {
+        self.by_serial.retain(|_, wait| {
+            if is_over(wait) {
+                wait.reply.send(me, vec![(wait.token, Outcome::Refused(refusal))]);
+            }
+            !is_over(wait)
+        });
+    }
+}
