@@ -16,6 +16,7 @@ use crate::{
     config::Config,
     leader::Leader,
     messages::{Message, PendingProposal},
+    repair::RepairBackoff,
     sole_survivor::SoleSurvivor,
 };
 
@@ -95,6 +96,7 @@ pub struct Proposer {
     pub(crate) missing: Option<Slot>,
     /// Where the log stands before `missing`.
     pub(crate) missing_before: Option<Position>,
+    pub(crate) repair: RepairBackoff,
     pub(crate) forgotten: Slot,
     /// Of a log: where it stands as far as our learner knows the members now.
     pub(crate) heard: Option<Position>,
@@ -135,6 +137,7 @@ impl Proposer {
             chosen: Slot(0),
             missing: None,
             missing_before: None,
+            repair: RepairBackoff::new(Slot(0)),
             forgotten: Slot(0),
             heard: None,
             view: None,

@@ -76,6 +76,7 @@ mod messages;
 mod notices;
 mod phases;
 mod proposal_queue;
+mod repair;
 mod rounds;
 mod sole_survivor;
 mod timeouts;

@@ -5,6 +5,7 @@ use quorate_learner::{Message as ToLearner, Mode, Notice};
 use quorate_protocol::{
     NodeId, Out,
     log::{Event, Position, ProposalId},
+    planted_bugs::{Bug, is_planted},
 };
 
 use crate::core::{Outbound, Phase, Proposer};
@@ -92,7 +93,11 @@ impl Proposer {
             return;
         }
         let under_way = match &self.phase {
-            Phase::Following => false,
+            Phase::Following if is_planted(Bug::RepairsDuel) => false,
+            Phase::Following => {
+                let has_rival = self.leader().is_some_and(|leader| !self.is_down(leader));
+                has_rival && !self.repair.on_notice(from, self.highest)
+            }
             Phase::Campaigning(campaign) => campaign.first() <= from,
             // What is chosen in our own ballot already will not be chosen once more in it.
             Phase::Leading(lead) => lead.first() <= from && lead.progress().below <= from,
