@@ -245,7 +245,9 @@ impl Peer {
     /// the votes than anybody has waited so far.
     pub(crate) fn arm_election(&self, out: &mut Out<Self>) {
         let (at_least, at_most) = self.shared.config.timing.election;
-        let without = self.shared.term.0.saturating_sub(self.shared.term_led.0);
+        let terms = self.shared.term.0.saturating_sub(self.shared.term_led.0);
+        // The terms that a testimony leaves free had no elections.
+        let without = terms % self.shared.config.limits.terms_left_free.max(1);
         let times = 1 << without.saturating_sub(1).min(DOUBLED_MAX);
         out.set_timer(Timer::Election, at_least * times, at_most * times);
     }
