@@ -16,6 +16,10 @@ use crate::login;
 /// How long a connection may take to be made.
 const CONNECT: Duration = Duration::from_secs(2);
 
+/// How often a request follows MOVED. Nodes may name each other for a moment while the leader changes.
+const MOVES_MAX: u32 = 16;
+const MOVE_PAUSE: Duration = Duration::from_millis(10);
+
 /// Why there is no answer.
 #[derive(Debug)]
 pub(crate) enum Trouble {
@@ -65,6 +69,13 @@ pub(crate) fn connect(address: &str, limit: Duration) -> io::Result<TcpStream> {
     Err(last)
 }
 
+/// The node that an answer sends its client to.
+pub(crate) fn moved_to(answer: &Value) -> Option<String> {
+    let Value::Error(text) = answer else { return None };
+    let (_slot, node) = std::str::from_utf8(text).ok()?.strip_prefix("MOVED ")?.split_once(' ')?;
+    Some(node.to_string())
+}
+
 impl Client {
     /// Connects to `host:port`; each answer must come within `timeout`.
     ///
@@ -95,11 +106,21 @@ impl Client {
         Ok(client)
     }
 
-    /// Asks once, and never again by itself.
+    /// Has a request carried out once. After MOVED, which has no effect, it goes on with the node that is named.
     ///
     /// # Errors
     /// [`Trouble::NoAnswer`]: the request may have been executed.
     pub(crate) fn ask(&mut self, args: &[&[u8]]) -> Result<Value, Trouble> {
+        for moves in 0..MOVES_MAX {
+            let answer = self.ask_here(args)?;
+            let Some(node) = moved_to(&answer) else { return Ok(answer) };
+            clock::pause(MOVE_PAUSE * moves);
+            *self = Client::connect(&node, self.timeout)?;
+        }
+        self.ask_here(args)
+    }
+
+    fn ask_here(&mut self, args: &[&[u8]]) -> Result<Value, Trouble> {
         let node = self.node.clone();
         let answer = self.exchange(args).map(|answer| match answer {
             Value::Error(text) if text.starts_with(b"NOAUTH") => Value::Error(login::NEEDED.into()),

@@ -18,7 +18,7 @@ use crate::backup::{described, groups_of, open_file};
 use crate::exit::{Done, Failure, Kind};
 use crate::output::{bytes as shown, say, thousands};
 use crate::progress::Progress;
-use crate::resp::{Client, Trouble};
+use crate::resp::{Client, Trouble, moved_to};
 use crate::{clock, verify};
 
 /// Pairs that are sent together, and bytes of them: the last pair may be more.
@@ -272,7 +272,7 @@ impl Sender {
                 command.extend(taken.iter().flat_map(|taken| [&b"SINCE"[..], taken.as_bytes()]));
                 encode_command(&command, &mut requests);
             }
-            let count = pairs.len();
+            let (count, mut elsewhere) = (pairs.len(), None);
             let answers = self.client().and_then(|client| client.ask_all(&requests, count));
             let why = match answers {
                 Err(trouble) => {
@@ -283,6 +283,12 @@ impl Sender {
                     let mut open = vec![];
                     let mut why = String::new();
                     for (pair, answer) in pairs.into_iter().zip(answers) {
+                        if let Some(node) = moved_to(&answer) {
+                            why = format!("its keys are at {node}");
+                            elsewhere = Some(node);
+                            open.push(pair);
+                            continue;
+                        }
                         match said(&answer) {
                             Said::Stored => {
                                 let is_whole = pair.extras.part.is_none_or(|part| part.is_last);
@@ -313,6 +319,12 @@ impl Sender {
             }
             if moved.elapsed() >= self.patience {
                 return Err(self.stopped(&why));
+            }
+            if let Some(node) = elsewhere {
+                self.client = Client::connect(&node, LIMIT).ok();
+                if pairs.len() < count {
+                    continue;
+                }
             }
             clock::pause(AGAIN);
         }

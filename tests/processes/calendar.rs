@@ -23,7 +23,7 @@ fn a_time_of_day_passes_while_all_nodes_are_off_also_after_a_restore() {
         ask::<()>(&cluster, 0, &["SET", "later", "v", "PXAT", &(2 * end).to_string()]);
         let (file, debug) =
             (cluster.dir.path().join("backup"), format!("http://{}", cluster.debug(0)));
-        let saved = run(quorate().arg("backup").arg(&file).args(["--debug", &debug]));
+        let saved = run(quorate().args(["backup", "--out"]).arg(&file).args(["--debug", &debug]));
         assert_eq!(saved.0, Some(0), "{saved:?}");
         let node = restored.resp(0).to_string();
         let loaded = run(quorate().arg("restore").arg(&file).args(["--node", &node]));

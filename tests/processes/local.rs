@@ -267,3 +267,38 @@ fn a_lost_majority_is_named_and_nothing_is_stopped_for_it() {
     local.ready();
     local.stop();
 }
+
+#[test]
+fn a_cluster_that_redirects_becomes_ready_and_serves_the_command_line() {
+    let dir = TempDir::new().unwrap();
+    let mut local = Local::start(
+        &dir.path().join("d"),
+        &["--port", "0", "--redirect", "always", "--groups", "2"],
+    );
+    let ready = local.ready();
+    let of_nodes = |field: &str| -> Vec<String> {
+        ready["nodes"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|node| node[field].as_str().unwrap().into())
+            .collect()
+    };
+    let says = |words: &[&str]| {
+        let (code, out, err) = run(quorate().args(words));
+        assert_eq!(code, Some(0), "{words:?}: {err}");
+        out.trim().to_string()
+    };
+    let (nodes, keys) = (of_nodes("resp"), ["a", "b", "c", "d"]);
+    for node in &nodes {
+        keys.iter().for_each(|key| _ = says(&["append", key, "x", "--node", node]));
+    }
+    let backup = dir.path().join("backup").display().to_string();
+    says(&["backup", "--out", &backup, "--debug", &of_nodes("debug").join(",")]);
+    keys.iter().for_each(|key| _ = says(&["delete", key, "--node", &nodes[0]]));
+    says(&["restore", &backup, "--node", &nodes[0]]);
+    for node in &nodes {
+        assert_eq!(keys.map(|key| says(&["get", key, "--node", node])), ["xxx"; 4]);
+    }
+    local.stop();
+}
