@@ -128,6 +128,13 @@ ok "an upgrade starts the node again, with its data and its configuration"
 apt remove quorate
 grep -q 'the data stays in /var/lib/quorate' "$work/apt.log" || die "nothing says where the data is"
 ! redis ping >/dev/null 2>&1 || die "the node runs after its removal"
+apt install /quorate.deb
+wait_for "the key after a removal and an installation" answers green get colour
+inside systemctl --quiet disable --now quorate
+apt remove quorate
+apt install /quorate.deb
+! inside systemctl --quiet is-enabled quorate || die "a removal has enabled the service again"
+ok "after a removal, the next installation leaves the service enabled or disabled"
 apt purge quorate
 apt install /quorate.deb
 wait_for "the key after a purge and an installation" answers green get colour
