@@ -23,16 +23,35 @@ use crate::exit::{Failure, Kind};
 struct Formed {
     format: u32,
     dir: PathBuf,
-    /// The disk, by its number in the operating system.
+    /// The number of the disk, for older versions. Another disk may have it after the next boot.
     device: u64,
+    /// From format 2 on.
+    #[serde(default)]
+    volume: Option<Volume>,
+}
+
+/// A file system, by what stays the same from boot to boot.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Volume {
+    mount_point: PathBuf,
+    /// Most file systems derive it from their UUID.
+    id: u64,
 }
 
 /// The format of the file that this version writes.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 
 impl Formed {
+    /// With the disk on which a directory is, or would be made.
     fn now(dir: &Path) -> io::Result<Formed> {
-        Ok(Formed { format: FORMAT, dir: dir.into(), device: device(dir)? })
+        let nearest = std::path::absolute(dir)?.ancestors().find_map(|dir| dir.canonicalize().ok());
+        let nearest = nearest.ok_or(io::ErrorKind::NotFound)?;
+        let device = fs::metadata(&nearest)?.dev();
+        let is_on_it = |dir: &&Path| fs::metadata(dir).is_ok_and(|found| found.dev() == device);
+        let mount_point =
+            nearest.ancestors().take_while(is_on_it).last().unwrap_or(&nearest).into();
+        let volume = Some(Volume { mount_point, id: rustix::fs::statvfs(&nearest)?.f_fsid });
+        Ok(Formed { format: FORMAT, dir: dir.into(), device, volume })
     }
 }
 
@@ -42,24 +61,17 @@ fn path(config_file: &Path) -> PathBuf {
     name.into()
 }
 
-/// The disk on which a directory is, or would be made.
-fn device(dir: &Path) -> io::Result<u64> {
-    let dir = std::path::absolute(dir)?;
-    let found = dir.ancestors().find_map(|dir| fs::metadata(dir).ok());
-    found.map(|found| found.dev()).ok_or_else(|| io::ErrorKind::NotFound.into())
-}
-
 fn is_empty(dir: &Path) -> bool {
     let names = fs::read_dir(dir).into_iter().flatten().flatten();
     !names.into_iter().any(|entry| entry.file_name() == "identity")
 }
 
-/// Whether a directory is on the disk on which it was when the cluster was formed; `None` if that is not known.
+/// Whether a directory is known to be on the disk on which the cluster was formed; `None` without the file.
 pub(crate) fn is_on_its_disk(config_file: &Path, config: &NodeConfig) -> Option<bool> {
     let text = fs::read(path(config_file)).ok()?;
     let formed: Formed = serde_json::from_slice(&text).ok()?;
-    let found = device(&config.dir).ok()?;
-    (formed.dir == config.dir).then_some(formed.device == found)
+    let found = Formed::now(&config.dir).ok()?;
+    (formed.dir == config.dir).then_some(formed.volume == found.volume)
 }
 
 /// Whether the node may begin: not as a founder where its data was on another disk.
@@ -72,7 +84,7 @@ pub(crate) fn check(config_file: &Path, config: &NodeConfig) -> Result<(), Failu
         return Ok(());
     }
     let text = format!(
-        "{} holds no data, and is on another disk than the data that this node has had there. Is its disk mounted? Then \
+        "{} holds no data, and may be on another disk than the data that this node has had there. Is its disk mounted? Then \
          start the node again. If the data is lost, take `bootstrap = true` (or `initial = true`) out of {}, and the other nodes take this one \
          in again. To form a new and empty cluster, remove {}",
         config.dir.display(),
@@ -128,12 +140,16 @@ mod tests {
         assert!(check(&file, &config).is_ok(), "its data is there");
         fs::remove_dir_all(&dir).unwrap();
         assert!(check(&file, &config).is_ok(), "somebody has removed it, and wants a new one");
-        // As if the disk with the data had been another one.
-        let mut elsewhere = Formed::now(&dir).unwrap();
-        elsewhere.device += 1;
-        fs::write(path(&file), serde_json::to_vec(&elsewhere).unwrap()).unwrap();
-        let failure = check(&file, &config).unwrap_err();
-        assert!(failure.text.contains("Is its disk mounted?"), "{}", failure.text);
+        // The disk with the data had the number that this one has since the last boot.
+        let Volume { mount_point, id } = Formed::now(&dir).unwrap().volume.unwrap();
+        let (unmounted, other) =
+            (Volume { mount_point: dir.clone(), id }, Volume { mount_point, id: !id });
+        for volume in [Some(unmounted), Some(other), None] {
+            let elsewhere = Formed { volume, ..Formed::now(&dir).unwrap() };
+            fs::write(path(&file), serde_json::to_vec(&elsewhere).unwrap()).unwrap();
+            let failure = check(&file, &config).unwrap_err();
+            assert!(failure.text.contains("Is its disk mounted?"), "{}", failure.text);
+        }
         assert!(check(&file, &NodeConfig { bootstrap: false, ..config.clone() }).is_ok());
         let nowhere = home.path().join("none/node.toml");
         assert!(

@@ -13,6 +13,7 @@ mod discovery;
 mod doctor;
 mod encryption;
 mod exit;
+mod fork;
 mod formed_marker;
 mod http;
 mod join;
@@ -116,6 +117,9 @@ enum Command {
     /// When a majority is lost for good: make a backup of what one survivor has
     #[command(after_help = exit::HELP)]
     Recover(recover::Args),
+    /// Set the copy of a node's directory apart, as a node of a new cluster
+    #[command(after_help = exit::HELP)]
+    Fork(fork::Args),
     /// Make an actor of a node panic; it restarts from what is durable
     #[command(after_help = exit::HELP)]
     Crash(crash::Args),
@@ -163,6 +167,7 @@ fn main() -> ExitCode {
         Command::Restore(args) => restore::run(args),
         Command::Verify(args) => verify::run(args),
         Command::Recover(args) => recover::run(args),
+        Command::Fork(args) => fork::run(&args),
         Command::Crash(args) => crash::run(args),
         Command::Bench(args) => bench::run(args),
         Command::Check(args) => check::run(args),

@@ -1,5 +1,7 @@
 //! `quorate members`: which nodes the cluster has, and how to change that.
 
+pub(crate) mod content;
+
 use std::time::Duration;
 
 use clap::{Args as ClapArgs, Subcommand};
@@ -30,7 +32,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Show the members of each group, and how far they are
+    /// Show the members of each group, how far they are, and whether they hold the same data
     List,
     /// Expect a node that was prepared by hand; it becomes a member when it starts. (`quorate node --join`
     /// does all of it by itself)
@@ -168,6 +170,8 @@ pub(crate) struct Member {
     pub(crate) reachable: bool,
     /// What it has applied, if it has said so.
     pub(crate) applied: Option<i64>,
+    /// Of its data, at the same index as those of the others.
+    pub(crate) checksum: Option<i64>,
 }
 
 /// A group, as one node tells it.
@@ -203,6 +207,7 @@ fn read(answer: &Value) -> Option<Vec<Group>> {
             client: text(client)?,
             reachable: integer(reachable)? == 1,
             applied: None,
+            checksum: None,
         })
     };
     let group = |value: &Value| {
@@ -271,6 +276,7 @@ pub(crate) fn groups(node: &str) -> Result<Vec<Group>, Failure> {
 fn told(answer: &Value) -> Result<Vec<Group>, Failure> {
     let mut groups = read(answer).ok_or_else(|| strange(answer))?;
     look(&mut groups);
+    groups.iter_mut().for_each(content::compare);
     Ok(groups)
 }
 
@@ -302,7 +308,7 @@ fn to_json(group: &Group) -> Json {
         json!({
             "node": member.number, "life": member.life, "name": name(member), "role": member.role,
             "leads": member.number == group.leader, "reachable": member.reachable,
-            "applied": member.applied, "lag": lag(group, member),
+            "applied": member.applied, "lag": lag(group, member), "content": content::word(group, member),
             "peer": member.peer, "client": member.client,
         })
     };
@@ -313,8 +319,18 @@ fn to_json(group: &Group) -> Json {
 
 fn show(groups: &[Group]) -> String {
     let none = || "-".to_string();
-    let head =
-        ["group", "node", "role", "leads", "reachable", "applied", "lag", "nodes", "clients"];
+    let head = [
+        "group",
+        "node",
+        "role",
+        "leads",
+        "reachable",
+        "applied",
+        "lag",
+        "nodes",
+        "clients",
+        "content",
+    ];
     let row = |group: &Group, member: &Member| {
         let known = |number: Option<i64>| number.map_or_else(none, |number| number.to_string());
         let yes = |is: bool| if is { "yes".to_string() } else { "no".to_string() };
@@ -328,11 +344,15 @@ fn show(groups: &[Group]) -> String {
             known(lag(group, member)),
             member.peer.clone(),
             if member.client.is_empty() { none() } else { member.client.clone() },
+            content::word(group, member).map_or_else(none, Into::into),
         ]
     };
     let rows =
         groups.iter().flat_map(|group| group.members.iter().map(|member| row(group, member)));
-    output::table(&head, &rows.collect::<Vec<_>>())
+    let warnings = groups.iter().filter_map(content::difference);
+    let warnings: String =
+        warnings.map(|text| format!("\n{text}\n{}\n", content::REMEDY)).collect();
+    output::table(&head, &rows.collect::<Vec<_>>()) + &warnings
 }
 
 #[cfg(test)]
@@ -360,9 +380,9 @@ mod tests {
         groups[0].members[0].applied = Some(70);
         groups[0].members[1].applied = Some(64);
         let expected = "\
-group  node  role     leads  reachable  applied  lag  nodes  clients
-g1     n1    voter    yes    yes             70    0  h:1    h:11
-g1     n4.2  learner  -      no              64    6  h:4    h:14
+group  node  role     leads  reachable  applied  lag  nodes  clients  content
+g1     n1    voter    yes    yes             70    0  h:1    h:11           -
+g1     n4.2  learner  -      no              64    6  h:4    h:14           -
 ";
         assert_eq!(show(&groups), expected);
         let json = to_json(&groups[0]);

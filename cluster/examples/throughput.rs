@@ -52,6 +52,7 @@ fn start(id: u32, listen: TcpListener, peer: (u32, SocketAddr), inbox: Count) ->
                 removed: false,
             }],
             pins: [1, 2].map(|node| (NodeId(node), member(node).incarnation)).into(),
+            copy_check: None,
             save_pins: Sender::from_fn(|_, _| ()),
             inboxes: [(actor(id), inbox)].into_iter().collect(),
             encryption: None,

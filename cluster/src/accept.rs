@@ -2,7 +2,7 @@
 
 use std::{io::ErrorKind, net::SocketAddr, rc::Rc, time::Duration};
 
-use quorate_protocol::NodeId;
+use quorate_protocol::{Member, NodeId};
 use quorate_tls::is_for;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -13,9 +13,10 @@ use tokio::{
 
 use crate::{
     counters::{Dropped, NOBODY},
-    frame::{self, Decoder, Frame, HELLO_BYTES_MAX, Hello, Welcome},
-    handshake::{Refusal, judge_hello},
+    frame::{self, Decoder, Frame, HELLO_BYTES_MAX, Hello, Outdated, Welcome},
+    handshake::{Identity, Refusal, judge_hello},
     hub::Hub,
+    lineage::Mismatch,
     link::{Opening, OpeningError, read_opening, tune},
     stream::{self, Stream},
 };
@@ -105,8 +106,8 @@ async fn serve(mut guest: Guest, stream: TcpStream, address: SocketAddr) {
             return hub.complain(NOBODY, text);
         }
     };
-    if hub.accept_peer(guest.connection, peer.node) {
-        guest.peer = Some(peer.node);
+    if hub.accept_peer(guest.connection, peer.member.node) {
+        guest.peer = Some(peer.member.node);
         decoder.allow(hub.bounds.frame_bytes_max);
         take_envelopes(&hub, peer, &mut stream, &mut decoder).await;
     }
@@ -122,7 +123,7 @@ struct Turned {
 /// Who has shaken hands.
 #[derive(Clone, Copy)]
 struct Peer {
-    node: NodeId,
+    member: Member,
     founder: bool,
 }
 
@@ -140,6 +141,46 @@ fn judge_stream(hub: &Hub, stream: &Stream, hello: &Hello) -> Result<(), Refusal
     }
 }
 
+/// Whether the caller is known to be no copy. False: this node has yet to reach it at its address.
+fn judge_copy(hub: &Hub, hello: &Hello) -> Result<bool, Refusal> {
+    let Err(mismatch) = hub.kept.copies.on_called(hello.from, hello.history.as_ref()) else {
+        return Ok(true);
+    };
+    if let (Mismatch::Place, Some(queue)) = (mismatch, hub.queue(hello.from.node)) {
+        if !queue.is_linked() {
+            queue.kick.notify_one();
+            return Ok(false);
+        }
+        queue.try_newest_address();
+    }
+    Err(Refusal::Copy { at: hub.identity.me.node, from: hello.from.node, mismatch })
+}
+
+fn own_welcome(hub: &Hub) -> Welcome {
+    let Identity { cluster_id, me, founder, protocol } = hub.identity.clone();
+    Welcome { cluster_id, from: me, founder, protocol, history: hub.kept.copies.history() }
+}
+
+/// Answers a Hello, then waits until this node has reached the caller too. The caller waits for the same, so the answer
+/// has to come first.
+async fn welcome(hub: &Hub, stream: &mut Stream, hello: &Hello) -> Result<Peer, Turned> {
+    let (me, peer, mut out) = (hub.identity.me, hello.from.node, Vec::new());
+    frame::encode_welcome(&own_welcome(hub), &mut out);
+    let lost = |error: std::io::Error| Turned { peer, text: error.to_string(), refusal: false };
+    stream.io.write_all(&out).await.map_err(lost)?;
+    stream.io.flush().await.map_err(lost)?;
+    let reached = async {
+        while !judge_copy(hub, hello)? {
+            hub.kept.copies.next_reached().await;
+        }
+        Ok(Peer { member: hello.from, founder: hello.founder })
+    };
+    let elsewhere = Refusal::Copy { at: me.node, from: peer, mismatch: Mismatch::Place };
+    let reached =
+        timeout(hub.bounds.handshake_timeout / 2, reached).await.unwrap_or(Err(elsewhere));
+    reached.map_err(|refusal| Turned { peer, text: refusal.to_string(), refusal: true })
+}
+
 async fn greet(hub: &Hub, stream: &mut Stream, decoder: &mut Decoder) -> Result<Peer, Turned> {
     let identity = &hub.identity;
     let at = identity.me.node;
@@ -151,25 +192,13 @@ async fn greet(hub: &Hub, stream: &mut Stream, decoder: &mut Decoder) -> Result<
                 Ok(()) => hub.pinned(|pins| judge_hello(identity, known, pins, &hello)).await,
                 refused => refused,
             };
-            match judged {
-                Ok(()) => {
-                    let (cluster_id, from) = (identity.cluster_id.clone(), identity.me);
-                    let (founder, protocol) = (identity.founder, identity.protocol);
-                    let accept_peer = Welcome { cluster_id, from, founder, protocol };
-                    frame::encode_welcome(&accept_peer, &mut out);
-                    let lost = |error: std::io::Error| Turned {
-                        peer: hello.from.node,
-                        text: error.to_string(),
-                        refusal: false,
-                    };
-                    stream.io.write_all(&out).await.map_err(lost)?;
-                    stream.io.flush().await.map_err(lost)?;
-                    return Ok(Peer { node: hello.from.node, founder: hello.founder });
-                }
+            match judged.and_then(|()| judge_copy(hub, &hello)) {
+                Ok(_) => return welcome(hub, stream, &hello).await,
                 Err(refusal) => (hello.from.node, refusal),
             }
         }
-        Ok(Opening::Welcome(_) | Opening::Refuse(_)) | Err(OpeningError::NoOpening) => {
+        Ok(Opening::Welcome(_) | Opening::Refuse(_) | Opening::Outdated(_))
+        | Err(OpeningError::NoOpening) => {
             (NOBODY, Refusal::Garbled { at, what: "another frame than Hello came".into() })
         }
         Err(OpeningError::Frame(error)) => (NOBODY, Refusal::of_frame(at, error)),
@@ -178,7 +207,13 @@ async fn greet(hub: &Hub, stream: &mut Stream, decoder: &mut Decoder) -> Result<
         }
     };
     let text = refusal.to_string();
-    frame::encode_refuse(&text, &mut out);
+    match refusal {
+        Refusal::Copy { mismatch: Mismatch::Past, .. } => {
+            let outdated = Outdated { by: own_welcome(hub), is_expelled: hub.may_expel(peer) };
+            frame::encode_outdated(&outdated, &mut out);
+        }
+        _ => frame::encode_refuse(&text, &mut out),
+    }
     // Whether the other side hears it is its own affair.
     let _ = stream.io.write_all(&out).await;
     let _ = stream.io.shutdown().await;
@@ -187,7 +222,7 @@ async fn greet(hub: &Hub, stream: &mut Stream, decoder: &mut Decoder) -> Result<
 
 /// Takes what a peer sends until the connection ends or the peer breaks the rules.
 async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &mut Decoder) {
-    let (peer, mut unreadable_told) = (guest.node, false);
+    let (peer, mut unreadable_told) = (guest.member.node, false);
     loop {
         loop {
             match decoder.next_frame() {
@@ -208,6 +243,9 @@ async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &m
                         let text = format!("{peer} sends what {to} cannot read; it is dropped");
                         hub.alarm(peer, text);
                     }
+                }
+                Ok(Some(Frame::Commits(commits))) => {
+                    hub.kept.copies.on_commits(guest.member, commits)
                 }
                 Ok(Some(other)) => {
                     let kind = other.kind();

@@ -19,6 +19,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use crate::{
     accept,
     bounds::Bounds,
+    copies::{Copies, CopyCheck},
     counters::Counters,
     faults::Faults,
     handshake::{Identity, Pins},
@@ -57,6 +58,8 @@ pub struct Config {
     /// Makes pins durable: all of them, each time. To be answered by [`Message::PinsSaved`] with
     /// the same members.
     pub save_pins: Sender<Vec<Member>>,
+    /// Tells directories from their copies; `None` where nodes have no directories.
+    pub copy_check: Option<CopyCheck>,
     /// The actors of this node that others may send to.
     pub inboxes: Inboxes,
     /// Who wants to know about the peers.
@@ -114,6 +117,7 @@ pub fn spawn(node: &Node, config: Config) -> ClusterHandle {
     let counters = Arc::new(Counters::new(peers.keys().copied().chain([config.me.node]), &names));
     let kept = Rc::new(Kept {
         pins: RefCell::new(Pins::new(config.pins)),
+        copies: Copies::new(config.copy_check),
         faults: RefCell::new(config.faults),
         told_up: RefCell::new(BTreeSet::new()),
         peers: RefCell::new(peers),
@@ -177,6 +181,7 @@ impl Actor for Cluster {
         let hub = self.hub.clone();
         let delays = async move { hub.delays.run(|delayed| hub.release(delayed)).await };
         self.hub.launch(&mut self.tasks, delays);
+        self.hub.launch(&mut self.tasks, self.hub.clone().report_commits());
         match self.listener() {
             Ok(listener) => {
                 let task = accept::listen(self.hub.clone(), listener);

@@ -6,6 +6,8 @@
 //!   Welcome  2  magic: 4 bytes  version: u16  rmp-serde of `Welcome`, by names
 //!   Refuse   3  magic: 4 bytes  version: u16  rmp-serde of the reason, a text
 //!   Envelope   4  class: u8  from: role u8, group u32, node u32  to: the same  message: the rest
+//!   Outdated 5  magic: 4 bytes  version: u16  rmp-serde of `Outdated`, by names
+//!   Commits  6  count: u64
 //! ```
 //!
 //! The version in the header is the oldest protocol that the sender understands. The newest one is a field
@@ -24,6 +26,8 @@ use bytes::{Buf, BufMut, BytesMut, buf::Limit};
 use quorate_protocol::{GroupId, Member, Name, NodeId, Protocol, Role};
 use quorate_runtime::{Class, Envelope};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::lineage::History;
 
 /// What a connection of ours begins with, after the length and the kind.
 pub const MAGIC: [u8; 4] = *b"QRT1";
@@ -47,6 +51,8 @@ const HELLO: u8 = 1;
 const WELCOME: u8 = 2;
 const REFUSE: u8 = 3;
 const ENVELOPE: u8 = 4;
+const OUTDATED: u8 = 5;
+const COMMITS: u8 = 6;
 
 /// The first frame of a connection, from the node that opened it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +68,9 @@ pub struct Hello {
     /// The newest protocol that it speaks.
     #[serde(default = "oldest")]
     pub protocol: Protocol,
+    /// Its process and the past of its directory, from protocol 11 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<History>,
 }
 
 /// What a node speaks that does not say what.
@@ -81,6 +90,18 @@ pub struct Welcome {
     /// The newest protocol that it speaks.
     #[serde(default = "oldest")]
     pub protocol: Protocol,
+    /// Its process and the past of its directory, from protocol 11 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<History>,
+}
+
+/// The answer to a Hello from a directory that lacks what it has confirmed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outdated {
+    /// The node that answers. The caller checks it too: directories that have run apart refuse each other.
+    pub by: Welcome,
+    /// A majority goes on without the caller's directory.
+    pub is_expelled: bool,
 }
 
 /// A frame that has come. Borrowed from the bytes it came in.
@@ -95,6 +116,10 @@ pub enum Frame<'a> {
         /// Both values that do not fit, and what to do.
         reason: String,
     },
+    /// It may not: its directory lacks what it has confirmed.
+    Outdated(Outdated),
+    /// The sender's journals have so many durable commits. It comes before the envelopes that rest on them.
+    Commits(u64),
     /// A message for an actor.
     Envelope {
         /// Who sends it.
@@ -115,6 +140,8 @@ impl Frame<'_> {
             Frame::Hello(_) => "Hello",
             Frame::Welcome(_) => "Welcome",
             Frame::Refuse { .. } => "Refuse",
+            Frame::Outdated(_) => "Outdated",
+            Frame::Commits(_) => "Commits",
             Frame::Envelope { .. } => "Parcel",
         }
     }
@@ -183,6 +210,18 @@ pub fn encode_welcome(welcome: &Welcome, out: &mut Vec<u8>) {
 /// Appends the frame of a refusal. A very long reason is cut.
 pub fn encode_refuse(reason: &str, out: &mut Vec<u8>) {
     encode_opening(REFUSE, &cut(reason, REASON_BYTES_MAX), out);
+}
+
+/// Appends a [`Frame::Outdated`].
+pub fn encode_outdated(outdated: &Outdated, out: &mut Vec<u8>) {
+    encode_opening(OUTDATED, outdated, out);
+}
+
+/// Appends a [`Frame::Commits`].
+pub fn encode_commits(commits: u64, out: &mut Vec<u8>) {
+    out.put_u32_le(1 + 8);
+    out.put_u8(COMMITS);
+    out.put_u64_le(commits);
 }
 
 /// The beginning of a text, at most `bytes_max` long.
@@ -299,6 +338,11 @@ pub fn decode_body(body: &[u8]) -> Result<Frame<'_>, FrameError> {
         Some(&WELCOME) => Ok(Frame::Welcome(decode_opening(body, true)?)),
         Some(&REFUSE) => Ok(Frame::Refuse { reason: decode_opening(body, false)? }),
         Some(&ENVELOPE) => decode_envelope(body),
+        Some(&OUTDATED) => Ok(Frame::Outdated(decode_opening(body, true)?)),
+        Some(&COMMITS) => {
+            let count = body[1..].try_into().map_err(|_| FrameError::Truncated)?;
+            Ok(Frame::Commits(u64::from_le_bytes(count)))
+        }
         Some(&other) => Err(FrameError::UnknownKind(other)),
     }
 }

@@ -26,7 +26,10 @@ use std::{collections::BTreeMap, fmt};
 
 use quorate_protocol::{Incarnation, Member, NodeId, Protocol};
 
-use crate::frame::{FrameError, Hello, Welcome, cut};
+use crate::{
+    frame::{FrameError, Hello, Welcome, cut},
+    lineage::Mismatch,
+};
 
 /// Longer names of clusters are cut in texts.
 const CLUSTER_ID_SHOWN_MAX: usize = 100;
@@ -89,6 +92,15 @@ pub enum Refusal {
         /// The life that is pinned.
         pinned: Incarnation,
     },
+    /// A copy of a member's directory.
+    Copy {
+        /// The node that refuses.
+        at: NodeId,
+        /// The node that is refused.
+        from: NodeId,
+        /// What gives it away.
+        mismatch: Mismatch,
+    },
     /// A connection that is not encrypted, where it has to be.
     NotEncrypted {
         /// Who refuses.
@@ -146,6 +158,18 @@ impl fmt::Display for Refusal {
                  `bootstrap = true` (or `initial = true`): then the group takes it in again",
                 from.node, from.incarnation,
             ),
+            Refusal::Copy { at, from, mismatch: Mismatch::Place } => write!(
+                f,
+                "a process calls {at} as {from}, but does not answer at the address that {at} has for {from}. If it \
+                 runs on a copy of this cluster's directories, set the copy apart with `quorate fork`. If {from} has \
+                 moved, give its address with `quorate members replace`",
+            ),
+            Refusal::Copy { at, from, mismatch: Mismatch::Past } => write!(
+                f,
+                "{}. Put its newest directory back, or start the other nodes: a majority takes {from} in again like a \
+                 node with a lost disk. If no majority is left, see `quorate recover --help`",
+                outdated(*at, *from),
+            ),
             Refusal::NotEncrypted { at, from } => write!(
                 f,
                 "{at} takes encrypted links only, and {} does not encrypt: give it a [tls] section in its \
@@ -161,6 +185,13 @@ impl fmt::Display for Refusal {
             Refusal::Garbled { at, what } => write!(f, "{at} expected a handshake: {what}"),
         }
     }
+}
+
+/// What is wrong with a directory that has another past than a node remembers.
+pub(crate) fn outdated(at: NodeId, from: NodeId) -> String {
+    format!(
+        "the directory of {from} is an older copy, or has run in another cluster: it lacks what {from} has confirmed to {at}"
+    )
 }
 
 impl std::error::Error for Refusal {}

@@ -19,12 +19,15 @@ use tokio::{
 
 use crate::{
     bounds::Bounds,
+    complaints::Complaints,
+    copies::{Copies, REPORT_INTERVAL},
     counters::{Counters, Dropped, NOBODY},
     delay::DelayLine,
     faults::{Faults, Verdict},
     frame::ENVELOPE_OVERHEAD,
     handshake::{Identity, Pinned, Pins, Refusal},
     inboxes::Inboxes,
+    lineage,
     messages::{LinkEvent, Message, Peer, TaskPanic, Way},
     queue::Queue,
 };
@@ -33,6 +36,7 @@ use crate::{
 /// for), what an operator has set (faults), and what others have been told and believe.
 pub(crate) struct Kept {
     pub(crate) pins: RefCell<Pins>,
+    pub(crate) copies: Copies,
     pub(crate) faults: RefCell<Faults>,
     pub(crate) told_up: RefCell<BTreeSet<NodeId>>,
     /// The other nodes.
@@ -73,8 +77,7 @@ pub(crate) struct Hub {
     rng: RefCell<Rng>,
     guests: RefCell<Guests>,
     connections: Cell<u64>,
-    /// The last complaint about each node, to say it once.
-    said: RefCell<BTreeMap<NodeId, String>>,
+    complaints: RefCell<Complaints>,
 }
 
 impl Hub {
@@ -108,7 +111,7 @@ impl Hub {
             rng: RefCell::new(rng),
             guests: RefCell::default(),
             connections: Cell::new(0),
-            said: RefCell::default(),
+            complaints: RefCell::default(),
         }
     }
 
@@ -281,6 +284,23 @@ impl Hub {
         }
     }
 
+    /// Whether this node is linked with a majority without that one.
+    pub(crate) fn may_expel(&self, node: NodeId) -> bool {
+        let (peers, up) = (self.kept.peers.borrow(), self.kept.told_up.borrow());
+        let members = peers.values().filter(|peer| !peer.removed);
+        let linked = members.clone().filter(|peer| peer.node != node && up.contains(&peer.node));
+        lineage::may_expel(linked.count(), members.count() + 1)
+    }
+
+    /// Tells new commits over links that carry nothing else, and saves those of the others.
+    pub(crate) async fn report_commits(self: Rc<Self>) {
+        loop {
+            tokio::time::sleep(REPORT_INTERVAL).await;
+            self.queues.borrow().values().for_each(|queue| queue.filled.notify_one());
+            self.kept.copies.save();
+        }
+    }
+
     // Accepted connections.
 
     pub(crate) fn next_connection(&self) -> u64 {
@@ -311,7 +331,7 @@ impl Hub {
             former.abort();
         }
         drop(guests);
-        self.said.borrow_mut().remove(&peer);
+        self.complaints.borrow_mut().forget(peer);
         self.tell(Message::Connected, peer, Way::In, connection);
         true
     }
@@ -341,12 +361,10 @@ impl Hub {
         self.mailbox.send(self.name, what(event));
     }
 
-    /// Says something at warn, once per change of what is to be said about a node.
+    /// Logs a warning about a node, unless the same one was logged lately.
     pub(crate) fn complain(&self, about: NodeId, text: String) {
-        let mut said = self.said.borrow_mut();
-        if said.get(&about) != Some(&text) {
+        if self.complaints.borrow_mut().is_new(about, &text, tokio::time::Instant::now()) {
             tracing::warn!(node = %self.me(), "{text}");
-            said.insert(about, text);
         }
     }
 

@@ -18,7 +18,7 @@
 //! CLUSTER-1. Envelopes from one actor to another over one connection arrive in the order in which they
 //!     were sent; a peer has one connection at a time that is heard, and a new one ends the old.
 //! CLUSTER-2. What is heard from a node comes from the life that is pinned for it, and the pin was
-//!     durable before ([`handshake`]).
+//!     durable before ([`handshake`]). It does not come from a copy of that directory ([`lineage`]).
 //! CLUSTER-3. An envelope's sender lives on the node whose connection it came over.
 //! CLUSTER-4. Every queue is bounded, in bytes and in number ([`Bounds`]); what is beyond is dropped and
 //!     counted ([`Counters`]). Whoever has not shaken hands holds a few KiB for a few seconds.
@@ -34,6 +34,8 @@
 mod accept;
 mod actor;
 mod bounds;
+mod complaints;
+mod copies;
 pub mod counters;
 mod delay;
 pub mod faults;
@@ -41,6 +43,7 @@ pub mod frame;
 pub mod handshake;
 mod hub;
 mod inboxes;
+pub mod lineage;
 mod link;
 mod messages;
 mod queue;
@@ -51,6 +54,7 @@ pub use bounds::{
     Bounds, HANDSHAKE_TIMEOUT, LINK_BYTES_MAX, LINK_ENVELOPES_MAX, STRANGERS_MAX,
     UNLINKED_BYTES_MAX, UNLINKED_ENVELOPES_MAX,
 };
+pub use copies::CopyCheck;
 pub use counters::{Counters, Dropped, PeerCounters, PeerView};
 pub use faults::{Faults, FaultsError, LinkFaults, Loss, Switches, Verdict};
 pub use inboxes::Inboxes;

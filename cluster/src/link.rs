@@ -6,7 +6,7 @@
 //! ```
 //! So heartbeats and votes do not wait behind the values of clients, nor these for ever.
 
-use std::{collections::BTreeMap, fmt, io, net::SocketAddr, rc::Rc, time::Duration};
+use std::{fmt, io, net::SocketAddr, rc::Rc, time::Duration};
 
 use quorate_protocol::{NodeId, Protocol};
 use quorate_runtime::Rng;
@@ -20,9 +20,10 @@ use tokio::{
 };
 
 use crate::{
-    frame::{self, Decoder, Frame, FrameError, HELLO_BYTES_MAX, Hello, Welcome},
-    handshake::{Refusal, judge_welcome},
+    frame::{self, Decoder, Frame, FrameError, HELLO_BYTES_MAX, Hello, Outdated, Welcome},
+    handshake::{Refusal, judge_welcome, outdated},
     hub::Hub,
+    lineage::Mismatch,
     messages::{Message, Way},
     queue::{Queue, WRITE_BYTES_MAX},
     stream::{self, Stream},
@@ -97,24 +98,24 @@ pub(crate) async fn keep(hub: Rc<Hub>, peer: NodeId) {
     let queue = &*queue;
     let counters = hub.counters.of(peer);
     let mut backoff = BackOff::new(hub.rng());
-    // What was said last of each address.
-    let mut told = BTreeMap::new();
     loop {
         if queue.removed.get() {
             queue.kick.notified().await;
         }
         match connect(&hub, queue).await {
             Ok((stream, protocol)) => {
-                told.clear();
                 counters.connected();
                 tracing::info!(node = %hub.name.node, %peer, %protocol, "linked");
                 let (since, connection) = (Instant::now(), hub.next_connection());
                 queue.set_linked(Some(protocol));
                 hub.tell(Message::Connected, peer, Way::Out, connection);
-                let end = write_all(&hub, queue, stream).await;
+                let end = write_all(&hub, queue, stream, protocol).await;
                 queue.set_linked(None);
                 hub.tell(Message::Disconnected, peer, Way::Out, connection);
                 tracing::info!(node = %hub.name.node, %peer, "link lost: {end}");
+                if hub.kept.copies.is_one_sided(peer) && !queue.hang_up.get() {
+                    queue.turn();
+                }
                 if since.elapsed() >= STEADY {
                     backoff.reset();
                 }
@@ -125,13 +126,9 @@ pub(crate) async fn keep(hub: Rc<Hub>, peer: NodeId) {
                     DialError::Refusal(_) => counters.refused(),
                     _ => {}
                 }
-                let (address, text) = (queue.address(), error.to_string());
+                let address = queue.address();
+                hub.complain(peer, format!("no link to {peer} at {address}, retrying: {error}"));
                 queue.turn();
-                if told.get(&address) != Some(&text) {
-                    let node = hub.name.node;
-                    tracing::warn!(%node, "no link to {peer} at {address}, retrying: {text}");
-                    told.insert(address, text);
-                }
             }
         }
         let wait = backoff.next();
@@ -147,7 +144,7 @@ pub(crate) async fn keep(hub: Rc<Hub>, peer: NodeId) {
 async fn connect(hub: &Hub, queue: &Queue) -> Result<(Stream, Protocol), DialError> {
     // A name server that is down costs the resolver seconds before it asks the next one. That is no time of the
     // handshake's, and it ends by itself.
-    let addresses: Vec<SocketAddr> = lookup_host(queue.address()).await?.collect();
+    let addresses: Vec<SocketAddr> = lookup_host(queue.dial()).await?.collect();
     let limit = hub.bounds.handshake_timeout;
     let dialled = timeout(limit, dial_as_agreed(hub, queue, &addresses)).await;
     dialled.unwrap_or(Err(DialError::TimedOut(limit)))
@@ -184,14 +181,16 @@ async fn dial(
     let (cluster_id, from) = (identity.cluster_id.clone(), identity.me);
     let mut out = Vec::new();
     let (founder, to, protocol) = (identity.founder, queue.peer, identity.protocol);
-    frame::encode_hello(&Hello { cluster_id, from, founder, to, protocol }, &mut out);
+    let history = hub.kept.copies.history();
+    frame::encode_hello(&Hello { cluster_id, from, founder, to, protocol, history }, &mut out);
     stream.io.write_all(&out).await?;
     stream.io.flush().await?;
     let mut decoder = Decoder::new(HELLO_BYTES_MAX);
     let garbled = |what: String| Refusal::Garbled { at: identity.me.node, what };
-    let welcome = match read_opening(&mut stream.io, &mut decoder).await {
-        Ok(Opening::Welcome(welcome)) => welcome,
+    let (welcome, verdict) = match read_opening(&mut stream.io, &mut decoder).await {
+        Ok(Opening::Welcome(welcome)) => (welcome, None),
         Ok(Opening::Refuse(reason)) => return Err(DialError::Refused(printable(&reason))),
+        Ok(Opening::Outdated(Outdated { by, is_expelled })) => (by, Some(is_expelled)),
         Ok(Opening::Hello(_)) => return Err(DialError::Refusal(garbled("a Hello came".into()))),
         Err(OpeningError::Io(error)) => return Err(error.into()),
         Err(OpeningError::Frame(error)) => {
@@ -203,6 +202,15 @@ async fn dial(
     };
     let judge = |pins: &mut _| judge_welcome(identity, queue.peer, pins, &welcome);
     hub.pinned(judge).await.map_err(DialError::Refusal)?;
+    if verdict == Some(true) {
+        hub.kept.copies.on_expelled(hub.name, outdated(to, from.node));
+    }
+    let copy = |mismatch| DialError::Refusal(Refusal::Copy { at: from.node, from: to, mismatch });
+    hub.kept.copies.on_reached(welcome.from, welcome.history.as_ref()).map_err(copy)?;
+    if verdict.is_some() {
+        let refusal = Refusal::Copy { at: to, from: from.node, mismatch: Mismatch::Past };
+        return Err(DialError::Refused(refusal.to_string()));
+    }
     if decoder.held() > 0 {
         hub.counters.of(queue.peer).alarm();
         return Err(DialError::Refusal(garbled(answers(queue.peer))));
@@ -225,6 +233,7 @@ pub(crate) enum Opening {
     Hello(Hello),
     Welcome(Welcome),
     Refuse(String),
+    Outdated(Outdated),
 }
 
 /// Why there is none.
@@ -244,7 +253,10 @@ pub(crate) async fn read_opening(
             Some(Frame::Hello(hello)) => return Ok(Opening::Hello(hello)),
             Some(Frame::Welcome(welcome)) => return Ok(Opening::Welcome(welcome)),
             Some(Frame::Refuse { reason }) => return Ok(Opening::Refuse(reason)),
-            Some(Frame::Envelope { .. }) => return Err(OpeningError::NoOpening),
+            Some(Frame::Outdated(outdated)) => return Ok(Opening::Outdated(outdated)),
+            Some(Frame::Envelope { .. } | Frame::Commits(_)) => {
+                return Err(OpeningError::NoOpening);
+            }
             None => {}
         }
         if stream.read_buf(&mut decoder.room()).await.map_err(OpeningError::Io)? == 0 {
@@ -255,14 +267,23 @@ pub(crate) async fn read_opening(
 }
 
 /// Writes until the connection ends; answers why it did.
-async fn write_all(hub: &Hub, queue: &Queue, stream: Stream) -> String {
+async fn write_all(hub: &Hub, queue: &Queue, stream: Stream, protocol: Protocol) -> String {
     let (mut reader, mut writer) = split(stream.io);
     let mut out = Vec::new();
     let mut unexpected = [0; 16];
+    let mut reported = 0;
     loop {
+        if queue.hang_up.get() {
+            return "the peer may be at another address".into();
+        }
         out.clear();
         if out.capacity() > 4 * WRITE_BYTES_MAX {
             out = Vec::new();
+        }
+        let commits = hub.kept.copies.commits();
+        if commits > reported && protocol >= Protocol::LINEAGE {
+            frame::encode_commits(commits, &mut out);
+            reported = commits;
         }
         queue.drain(&mut out);
         let came = if out.is_empty() {

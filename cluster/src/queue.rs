@@ -32,6 +32,10 @@ pub(crate) struct Queue {
     /// The peer has just shaken hands with us, or is elsewhere now: a good time to dial.
     pub(crate) kick: Notify,
     pub(crate) filled: Notify,
+    /// The address that the link was made to.
+    dialled: RefCell<String>,
+    /// The link is to end, and to be made again.
+    pub(crate) hang_up: Cell<bool>,
     counters: Arc<PeerCounters>,
     bounds: Bounds,
     state: RefCell<State>,
@@ -95,7 +99,20 @@ impl Queue {
         counters.set_protocol(None);
         let (addresses, removed) = (RefCell::new(peer.addresses.clone()), Cell::new(peer.removed));
         let turns = Cell::new(0);
-        Queue { peer: peer.node, addresses, turns, removed, kick, filled, counters, bounds, state }
+        let (dialled, hang_up) = Default::default();
+        Queue {
+            peer: peer.node,
+            dialled,
+            hang_up,
+            addresses,
+            turns,
+            removed,
+            kick,
+            filled,
+            counters,
+            bounds,
+            state,
+        }
     }
 
     /// Where the peer is from now on, for the next dial.
@@ -114,6 +131,26 @@ impl Queue {
     pub(crate) fn address(&self) -> String {
         let addresses = self.addresses.borrow();
         addresses.get(self.turns.get() % addresses.len().max(1)).cloned().unwrap_or_default()
+    }
+
+    /// The address to dial now.
+    pub(crate) fn dial(&self) -> String {
+        self.hang_up.set(false);
+        self.dialled.replace(self.address());
+        self.address()
+    }
+
+    pub(crate) fn is_linked(&self) -> bool {
+        self.state.borrow().linked.is_some()
+    }
+
+    /// Another process calls in the peer's name. If the link leads to a former address, the newest one is tried.
+    pub(crate) fn try_newest_address(&self) {
+        if self.addresses.borrow().first().is_some_and(|newest| *newest != *self.dialled.borrow()) {
+            self.turns.set(0);
+            self.hang_up.set(true);
+            self.filled.notify_one();
+        }
     }
 
     /// It was not found there.

@@ -39,6 +39,8 @@ use crate::{
 
 /// How long a change of the members may take before nothing is known of it. It may have to wait for a checkpoint.
 const CHANGE: Duration = Duration::from_secs(10);
+/// How long a call waits for a checksum. A later call gets one that takes longer.
+const CHECKSUM: Duration = Duration::from_secs(5);
 /// Calls about the members under way at one time.
 const CALLS_MAX: usize = 64;
 
@@ -160,6 +162,11 @@ impl AdminService {
     }
 
     async fn answer(&self, call: Manage) -> Managed {
+        if let Manage::Checksum(group, from) = call {
+            let asked = ask(|reply| self.replicas.checksum(group, from, reply, self.me));
+            let checksum = timeout(CHECKSUM, asked).await.ok().flatten().flatten();
+            return Managed::Checksum(checksum.map(|checksum| (checksum.index, checksum.crc)));
+        }
         if call == Manage::List {
             // What is known here, when no majority can be reached: who asks wants to know why.
             let _ = self.catch_up().await;
@@ -200,7 +207,7 @@ impl AdminService {
             Manage::Join(ticket, address) => (now.joined(*ticket), Some(address)),
             Manage::Add(node, address) => (Some(*node), Some(address)),
             Manage::Replace(node, address) => (Some(*node), address.as_ref()),
-            Manage::List | Manage::Remove(_) => (None, None),
+            Manage::List | Manage::Checksum(..) | Manage::Remove(_) => (None, None),
         };
         if let Some(Address { peer, .. }) = wanted
             && let Some(other) = peer_directory.at(peer).filter(|other| Some(*other) != own)
@@ -210,7 +217,7 @@ impl AdminService {
             ));
         }
         match call {
-            Manage::List => refused("a list changes nothing".into()),
+            Manage::List | Manage::Checksum(..) => refused("a question changes nothing".into()),
             Manage::Remove(node) => Ok(Change::Remove(*node)),
             Manage::Join(ticket, address) => {
                 Ok(Change::Join { ticket: *ticket, address: address.clone() })

@@ -364,8 +364,15 @@ impl NodeConfig {
     /// # Errors
     /// What is wrong, and where.
     pub fn read(path: &Path) -> Result<NodeConfig, ConfigError> {
-        let text = fs::read_to_string(path)
-            .map_err(|error| ConfigError::Unreadable(path.into(), error))?;
+        let unreadable = |error| ConfigError::Unreadable(path.into(), error);
+        // UTF-16 without a byte order mark is valid UTF-8, with a zero beside each letter.
+        let text = String::from_utf8(fs::read(path).map_err(unreadable)?)
+            .ok()
+            .filter(|text| !text.contains('\0'));
+        let other_encoding = "it is in UTF-16 or another encoding; save it as UTF-8";
+        let text = text.ok_or_else(|| {
+            unreadable(io::Error::new(io::ErrorKind::InvalidData, other_encoding))
+        })?;
         let mut config: NodeConfig = toml::from_str(&text)
             .map_err(|error| ConfigError::Malformed(path.into(), Box::new(error)))?;
         let home = std::env::var_os("HOME").map(PathBuf::from);

@@ -28,19 +28,22 @@ pub(crate) fn heal(disk: &dyn Disk, dir: &Path, damage: &str) -> Result<String, 
     ))
 }
 
-/// After something fatal: if what is on the disk is not what was written, the directory is set aside,
-/// and the next start heals the node.
-pub(crate) fn heal_if_damaged(disk: &dyn Disk, dir: &Path) {
+/// After something fatal: if the directory is damaged, or the others have expelled it, it is set aside. The next start
+/// heals the node.
+pub(crate) fn heal_if_damaged(disk: &dyn Disk, dir: &Path, expulsion: Option<&String>) {
+    let Some(damage) = expulsion.cloned().or_else(|| damage(disk, dir)) else { return };
+    match heal(disk, dir, &damage) {
+        Ok(said) => say(&format!("{said}. Start the node again")),
+        Err(said) => say(&said),
+    }
+}
+
+/// What is on the disk that was not written.
+fn damage(disk: &dyn Disk, dir: &Path) -> Option<String> {
     let look = || inspect(disk, dir, &mut |_| {}).ok().filter(|found| found.is_corrupt);
     // Other threads still write, and a file that is read meanwhile may look torn: damage is there each
     // time.
-    let Some(inspection) = look() else { return };
-    if look().is_none_or(|again| again.damage != inspection.damage) {
-        return;
-    }
-    let damage: Vec<String> = inspection.damage.iter().map(ToString::to_string).collect();
-    match heal(disk, dir, &damage.join("; ")) {
-        Ok(said) => say(&format!("{said}: start it again")),
-        Err(said) => say(&said),
-    }
+    let inspection =
+        look().filter(|first| look().is_some_and(|again| again.damage == first.damage))?;
+    Some(inspection.damage.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
 }

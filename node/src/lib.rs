@@ -4,6 +4,7 @@ mod admin_service;
 mod ask;
 mod clients;
 pub mod config;
+mod copies;
 mod damage;
 mod descriptors;
 mod encryption;
@@ -30,6 +31,7 @@ mod timeouts;
 mod usage;
 
 pub use clients::client_id;
+pub use copies::fork;
 pub use descriptors::share;
 pub use engine::engine;
 pub use group::{Directories, Group, KvGroup, Services, kv_group, master_group, replicated};

@@ -7,9 +7,9 @@ use quorate_cluster::{
 };
 use quorate_persistence::{FileEvent, FilesMessage, Writer, encode_pins};
 use quorate_protocol::{Member, NodeId, Protocol};
-use quorate_runtime::{Envelope, Mailbox, Node, Sender, Transport};
+use quorate_runtime::{Envelope, Sender, Transport};
 
-use crate::resources::Resources;
+use crate::{copies, host::Host, resources::Resources};
 
 /// The links to other nodes, once they are there: groups are wired before.
 #[derive(Clone, Default)]
@@ -34,13 +34,13 @@ impl Transport for Links {
 /// Starts the links; from then on `links` carries messages. `peer_events` hears which nodes can be reached.
 pub(crate) fn start(
     resources: &Resources,
-    node: &Node,
+    host: &Host,
     links: &Links,
-    (files, inboxes): (&Mailbox<FilesMessage>, &Inboxes),
+    inboxes: &Inboxes,
     peers: Vec<Peer>,
     peer_events: Sender<(NodeId, bool)>,
 ) -> Result<(), String> {
-    let (path, files, late) = (resources.dir.peers(), files.clone(), links.clone());
+    let (path, files, late) = (resources.dir.peers(), host.files.clone(), links.clone());
     let save_pins = Sender::from_fn(move |from, members: Vec<Member>| {
         let bytes = encode_pins(members.clone());
         let late = late.clone();
@@ -61,7 +61,7 @@ pub(crate) fn start(
         peer_events.send(from, event);
     });
     let handle = quorate_cluster::spawn(
-        node,
+        &host.node,
         ClusterConfig {
             cluster_id: resources.config.cluster(),
             me: resources.me,
@@ -72,6 +72,7 @@ pub(crate) fn start(
             protocol: Protocol::NEWEST,
             pins: resources.pins.clone(),
             save_pins,
+            copy_check: Some(copies::check(resources, host)),
             inboxes: inboxes.clone(),
             peer_events: vec![peer_events],
             faults: Faults::none(),

@@ -82,6 +82,8 @@ pub(crate) struct PeerDirectory {
     founders: BTreeSet<NodeId>,
     /// The newest configuration that was heard of.
     newest: Configuration,
+    /// Addresses in the log that belong to the cluster which this one was copied from.
+    foreign: Vec<String>,
 }
 
 impl PeerDirectory {
@@ -98,7 +100,13 @@ impl PeerDirectory {
             told: told.collect(),
             founders: founders.map(|peer| NodeId(peer.node)).collect(),
             newest: remembered.unwrap_or_default(),
+            foreign: vec![],
         }
+    }
+
+    /// The same, which sends neither nodes nor clients to the machines at these addresses.
+    pub(crate) fn without(self, foreign: Vec<String>) -> Self {
+        PeerDirectory { foreign, ..self }
     }
 
     /// A configuration that is chosen. False if it says nothing new; an engine that starts tells older ones
@@ -138,7 +146,8 @@ impl PeerDirectory {
     pub(crate) fn address(&self, machine: NodeId) -> Address {
         let told = self.told.get(&machine).cloned().unwrap_or_default();
         let life = self.newest.lives.get(&machine);
-        match life.and_then(|life| life.address.clone()) {
+        let address = life.and_then(|life| life.address.clone());
+        match address.filter(|address| !self.foreign.contains(&address.peer)) {
             // Only the machine itself may know where its clients come.
             Some(Address { peer, client }) if client.is_empty() => {
                 Address { peer, client: told.client }

@@ -132,22 +132,23 @@ async fn serve(
     let ports = ClientPorts::open(&resources)?;
     let me = resources.me.node;
     let (disk, dir) = (resources.disk.clone(), resources.config.dir.clone());
-    let ends = Mutex::new(());
+    let (ends, expulsion) = (Mutex::new(()), resources.expulsion.clone());
     let on_fatal = move |fatal: quorate_runtime::Fatal| {
         // One at a time, and the first one ends the process: the others may only miss what it has set
         // aside.
         let _first = ends.lock();
         tracing::error!("{fatal}");
         say(&format!("the node stops: {fatal}"));
-        heal_if_damaged(disk.as_ref(), &dir);
+        heal_if_damaged(disk.as_ref(), &dir, expulsion.get());
         exit(EXIT_FATAL);
     };
-    let Host { node, journal, files, subscribers, .. } = Host::start(&resources, on_fatal)?;
+    let host = Host::start(&resources, on_fatal)?;
+    let Host { node, journal, files, subscribers, .. } = &host;
     let name = Name::of_node(me, Role::Outside);
 
-    let clerk_actor = PendingActor::<Clerk>::new(&node, Name::of_node(me, Role::Clerk));
-    let gateway_actor = PendingActor::<Gateway>::new(&node, Name::of_node(me, Role::Gateway));
-    let monitor_actor = PendingActor::<Monitor>::new(&node, Name::of_node(me, Role::Monitor));
+    let clerk_actor = PendingActor::<Clerk>::new(node, Name::of_node(me, Role::Clerk));
+    let gateway_actor = PendingActor::<Gateway>::new(node, Name::of_node(me, Role::Gateway));
+    let monitor_actor = PendingActor::<Monitor>::new(node, Name::of_node(me, Role::Monitor));
     let (clerk, gateway) = (clerk_actor.mailbox(), gateway_actor.mailbox());
     let monitor = monitor_actor.mailbox();
     let links = Links::default();
@@ -172,7 +173,8 @@ async fn serve(
     });
     let founder = resources.dir.identity().founder;
     let reachable = Reachable::default();
-    let peer_directory = PeerDirectory::new(&resources.config, resources.members.clone());
+    let peer_directory = PeerDirectory::new(&resources.config, resources.members.clone())
+        .without(resources.dir.identity().foreign.clone());
     let describe = describe(&resources.config, &reachable);
     let info = NodeInfo {
         users: ports.users.clone(),
@@ -301,7 +303,7 @@ async fn serve(
     let meters = Meters {
         node: node.clone(),
         replicas: replicas.clone(),
-        journal,
+        journal: journal.clone(),
         subscribers: subscribers.clone(),
         counts: counts.clone(),
     };
@@ -321,13 +323,13 @@ async fn serve(
         routes.send(from, ToClerk::Peer(node, up));
     });
     let peers = shared.peer_directory().peers();
-    links::start(&resources, &node, &links, (&files, &inboxes), peers, peer_events)?;
+    links::start(&resources, &host, &links, &inboxes, peers, peer_events)?;
     // What was learned before they were there.
     shared.tell(name);
 
     let measured = Measured { gateway: counts.totals(), stages, host: host_usage(&resources) };
-    let counted = (subscribers, measured);
-    let http = dashboard((&resources, &ports), &node, &links, counted, &replicas, &monitor)?;
+    let counted = (subscribers.clone(), measured);
+    let http = dashboard((&resources, &ports), node, &links, counted, &replicas, &monitor)?;
     let status = replicas.ask(name);
     let own = |group: &GroupStatus| !awaited.contains(&GroupId(group.group));
     let ready = |groups: Vec<GroupStatus>| {

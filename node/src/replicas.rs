@@ -9,8 +9,10 @@ use actix_rt::{Arbiter, ArbiterHandle};
 use quorate_dashboard::{AskCapture, Captured, GroupStatus, Members, MovingShard, Shards};
 use quorate_kvserver::{Command, Phase, Reply, View};
 use quorate_membership::Replica;
-use quorate_protocol::{Configuration, GroupId, Name, NodeId};
-use quorate_rsm::{Answers, Changed, Message as ToRsm, Outcome, Placing, Request, Status, Submit};
+use quorate_protocol::{Configuration, GroupId, Name, NodeId, log::Index};
+use quorate_rsm::{
+    Answers, Changed, Checksum, Message as ToRsm, Outcome, Placing, Request, Status, Submit,
+};
 use quorate_runtime::Sender;
 use quorate_shardmaster::ShardMaster;
 
@@ -139,6 +141,22 @@ impl Replicas {
                 group.rsm.send(me, ToRsm::TakeCheckpoint);
             }
         })
+    }
+
+    /// Asks the replica of a group for a checksum, see [`ToRsm::AskChecksum`].
+    pub(crate) fn checksum(
+        &self,
+        group: GroupId,
+        from: Option<Index>,
+        reply: Sender<Option<Checksum>>,
+        me: Name,
+    ) {
+        let all = self.all();
+        match (all.stores.get(&group), all.master.as_ref().filter(|_| group == MASTERS)) {
+            (Some(store), _) => store.group.rsm.send(me, ToRsm::AskChecksum { from, reply }),
+            (None, Some(master)) => master.rsm.send(me, ToRsm::AskChecksum { from, reply }),
+            (None, None) => reply.send(me, None),
+        }
     }
 
     /// Asks a group for all that it holds, on behalf of backups.

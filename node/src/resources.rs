@@ -6,10 +6,11 @@ use std::{
     net::{SocketAddr, TcpListener},
     path::Path,
     rc::Rc,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
+use quorate_cluster::lineage::Lineage;
 use quorate_kvserver::users::Users;
 use quorate_persistence::{
     DataDir, Disk, Expected, FileError, FullDiskSwitch, LayoutError, RealDisk, SwitchableDisk,
@@ -20,6 +21,7 @@ use rand::{TryRngCore, rngs::OsRng};
 
 use crate::{
     config::NodeConfig,
+    copies,
     damage::{heal, say},
     descriptors,
     encryption::{self, Encryptions},
@@ -34,6 +36,9 @@ pub(crate) struct Resources {
     pub(crate) dir: Rc<DataDir>,
     pub(crate) me: Member,
     pub(crate) pins: BTreeMap<NodeId, Incarnation>,
+    pub(crate) lineage: Lineage,
+    /// Why a majority refuses the directory, once it does.
+    pub(crate) expulsion: Arc<OnceLock<String>>,
     /// Who the members were when that was last heard.
     pub(crate) members: Option<Configuration>,
     pub(crate) peer: TcpListener,
@@ -150,6 +155,7 @@ pub(crate) fn open(mut config: NodeConfig) -> Result<Resources, String> {
         // So that nodes that join are too.
         config.protected_mode = Some(true);
     }
+    let lineage = copies::begin_run(disk.as_ref(), &dir)?;
     let dir = Rc::new(dir);
     Ok(Resources {
         config,
@@ -158,6 +164,8 @@ pub(crate) fn open(mut config: NodeConfig) -> Result<Resources, String> {
         dir,
         me,
         pins,
+        lineage,
+        expulsion: Arc::default(),
         members,
         peer,
         encryptions,

@@ -40,11 +40,11 @@ impl Timeouts {
                 done_after: ms(10),
                 done_after_max: ms(2000),
             },
-            // The labs want a leader soon, and few requests of it; over TCP a message takes well under a tenth
+            // The labs allow ten heartbeats a second. Over TCP a message takes well under a tenth
             // of the shortest election time-out, also on a busy machine.
             raft: RaftTiming {
-                heartbeat: if lossy { ms(50) } else { ms(100) },
-                election: if lossy { (ms(150), ms(300)) } else { (ms(250), ms(500)) },
+                heartbeat: ms(100),
+                election: (ms(250), ms(500)),
                 linger: ms(5),
                 retry: if lossy { ms(100) } else { ms(250) },
                 resend_after: if lossy { 1 } else { 5 },

@@ -93,26 +93,51 @@ fn of_machine(meminfo: &str) -> Option<Room> {
 
 /// The limits of the control group that the process is in, and of those around it. `read` gives a file of one.
 fn of_control_groups(own: &str, read: impl Fn(&Path, &str) -> Option<String>) -> Vec<Room> {
+    let of_version_1 = own.lines().find_map(|line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        controllers.split(',').any(|name| name == "memory").then(|| Path::new("memory").join(group))
+    });
+    let of_version_2 = own.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
+    let (own, files) =
+        of_version_1.map_or((of_version_2.into(), &VERSION_2), |own| (own, &VERSION_1));
     // A container sees its own group as the root.
-    let own = own.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
-    Path::new(own)
-        .ancestors()
-        .filter_map(|group| of_control_group(|name| read(group, name)))
-        .collect()
+    own.ancestors().filter_map(|group| of_control_group(files, |name| read(group, name))).collect()
 }
 
-fn of_control_group(read: impl Fn(&str) -> Option<String>) -> Option<Room> {
+/// Where a version of control groups tells of memory.
+struct MemoryFiles {
+    limits: &'static [&'static str],
+    taken: &'static str,
+    /// The lines of `memory.stat` that count cached files. Those can go at any time.
+    cached: [&'static str; 2],
+}
+
+const VERSION_1: MemoryFiles = MemoryFiles {
+    limits: &["memory.limit_in_bytes"],
+    taken: "memory.usage_in_bytes",
+    cached: ["total_active_file ", "total_inactive_file "],
+};
+
+const VERSION_2: MemoryFiles = MemoryFiles {
+    // Above the second one the kernel slows a process down until it stands still.
+    limits: &["memory.max", "memory.high"],
+    taken: "memory.current",
+    cached: ["active_file ", "inactive_file "],
+};
+
+/// Without a limit version 1 says a number above this one, and version 2 says `max`.
+const NO_LIMIT: u64 = 1 << 62;
+
+fn of_control_group(files: &MemoryFiles, read: impl Fn(&str) -> Option<String>) -> Option<Room> {
     let number = |name: &str| read(name)?.trim().parse::<u64>().ok();
-    // Without a limit it says `max`.
-    let (all, taken) = (number("memory.max")?, number("memory.current")?);
-    // What is kept of files can go at any time.
-    let stat = read("memory.stat")?;
-    let of_files = |name: &str| {
-        let mut lines = stat.lines();
-        lines.find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok()).unwrap_or(0)
+    let all =
+        files.limits.iter().filter_map(|name| number(name)).min().filter(|all| *all < NO_LIMIT)?;
+    let (taken, stat) = (number(files.taken)?, read("memory.stat")?);
+    let line = |name: &&str| {
+        stat.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok())
     };
-    let of_files = of_files("active_file ") + of_files("inactive_file ");
-    Some(Room { left: all.saturating_sub(taken.saturating_sub(of_files)), all })
+    let cached: u64 = files.cached.iter().filter_map(line).sum();
+    Some(Room { left: all.saturating_sub(taken.saturating_sub(cached)), all })
 }
 
 #[cfg(test)]
@@ -131,6 +156,26 @@ mod tests {
         let expected = Room { left: 9000 * 1024, all: 24_000 * 1024 };
         assert_eq!(of_machine(meminfo), Some(expected));
         assert_eq!(of_machine("MemTotal: 5 kB"), None);
+    }
+
+    #[test]
+    fn limits_of_version_1_count_and_so_does_memory_high() {
+        let read = |group: &Path, name: &str| {
+            let text = match (group.to_str()?, name) {
+                ("memory/node", "memory.limit_in_bytes") | ("node", "memory.high") => "1000\n",
+                ("memory", "memory.limit_in_bytes") => "9223372036854771712\n",
+                ("node", "memory.max") => "max\n",
+                (_, "memory.usage_in_bytes" | "memory.current") => "900\n",
+                (_, "memory.stat") => {
+                    "active_file 50\ntotal_active_file 100\ntotal_inactive_file 200\n"
+                }
+                _ => return None,
+            };
+            Some(text.to_string())
+        };
+        let both = "5:cpu:/other\n4:memory:/node\n0::/\n";
+        assert_eq!(of_control_groups(both, read), [Room { left: 400, all: 1000 }]);
+        assert_eq!(of_control_groups("0::/node\n", read), [Room { left: 150, all: 1000 }]);
     }
 
     #[test]

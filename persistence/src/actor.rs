@@ -31,6 +31,8 @@ pub struct JournalSubscribers {
     senders: Arc<Mutex<BTreeMap<GroupId, Sender<JournalEvent>>>>,
     watchers: Arc<Mutex<BTreeMap<GroupId, Sender<Room>>>>,
     syncs: Arc<AtomicU64>,
+    /// The durable commits of each journal since it was made.
+    commits: Arc<Mutex<BTreeMap<GroupId, u64>>>,
     bytes: Arc<AtomicU64>,
     records: Arc<AtomicU64>,
     sync_timings: Arc<Timings>,
@@ -75,6 +77,16 @@ impl JournalSubscribers {
     fn watcher(&self, group: GroupId) -> Option<Sender<Room>> {
         let watchers = self.watchers.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         watchers.get(&group).cloned()
+    }
+
+    /// The durable commits of all open journals since they were made. It counts a commit before its owner hears of it.
+    pub fn commits(&self) -> u64 {
+        self.commits.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).values().sum()
+    }
+
+    fn count_commits(&self, group: GroupId, journal: &Journal) {
+        let mut commits = self.commits.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        commits.insert(group, journal.commits());
     }
 
     /// Group commits so far: one write and one sync each.
@@ -243,6 +255,7 @@ impl JournalActor {
         let opened = Journal::open(self.disk.clone(), &dir, self.options);
         let (journal, records) = opened.map_err(|error| error.to_string())?;
         self.subscribers.add(group, reply.clone());
+        self.subscribers.count_commits(group, &journal);
         reply.send(ctx.name(), JournalEvent::Recovered(records));
         let stream = Stream {
             group,
@@ -397,6 +410,7 @@ impl JournalActor {
                 stream.extent.say(extent).map_err(|error| error.to_string())?;
             }
             subscribers.synced(took);
+            subscribers.count_commits(stream.group, &stream.journal);
             let number = match is_planted(Bug::LaterRecordsReported) {
                 true => stream.appended,
                 false => number,

@@ -71,6 +71,11 @@ enum Work {
     },
     /// Of the directory that is the job's path.
     Sweep,
+    Checksum {
+        writer: Writer,
+        sum: crc32fast::Hasher,
+        reply: Sender<u32>,
+    },
 }
 
 /// What became of a step.
@@ -220,6 +225,7 @@ impl FilesActor {
                 self.read(&path, (image, cursor, reader), id, &reply, me)?
             }
             Work::Lacking { cursor } => self.lacking(&path, cursor, id, &reply, me)?,
+            Work::Checksum { writer, sum, reply } => self.checksum(writer, sum, reply, me),
             Work::Sweep => {
                 let more = images::sweep_some(self.disk.as_ref(), &path, &self.busy(&path))?;
                 more.then_some(Work::Sweep)
@@ -271,6 +277,25 @@ impl FilesActor {
         }
         sink.sync()?;
         Ok(Some(Work::Save { sink: Some(sink), writer }))
+    }
+
+    fn checksum(
+        &self,
+        mut writer: Writer,
+        mut sum: crc32fast::Hasher,
+        reply: Sender<u32>,
+        me: Name,
+    ) -> Option<Work> {
+        let mut bytes = 0;
+        while bytes < self.step_bytes {
+            let Some(piece) = writer.next() else {
+                reply.send(me, sum.finalize());
+                return None;
+            };
+            sum.update(&piece);
+            bytes += piece.len() as u64;
+        }
+        Some(Work::Checksum { writer, sum, reply })
     }
 
     /// Images in this directory that checkpoints under way will name.
@@ -617,6 +642,10 @@ impl Actor for FilesActor {
             FilesMessage::Sweep { dir: path } => {
                 let (id, reply, work) = (0, Sender::from_fn(|_, _| {}), Work::Sweep);
                 self.begin(Job { path, id, reply, work }, ctx)
+            }
+            FilesMessage::Checksum { path, writer, reply } => {
+                let work = Work::Checksum { writer, sum: crc32fast::Hasher::new(), reply };
+                self.begin(Job { path, id: 0, reply: Sender::from_fn(|_, _| {}), work }, ctx)
             }
             FilesMessage::Drop(what) => {
                 drop(what);

@@ -169,7 +169,8 @@ fn directory(
 
 /// Whether a node writes atomic files of this name. What is wrong with others is no damage to it.
 fn is_atomic(name: &str) -> bool {
-    matches!(name, "identity" | "peers" | "member" | "users") || Numbered::of(name).is_some()
+    matches!(name, "identity" | "peers" | "lineage" | "member" | "users")
+        || Numbered::of(name).is_some()
 }
 
 /// Whether the images are there that a checkpoint names. They are read by themselves.

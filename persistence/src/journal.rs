@@ -54,7 +54,7 @@ use bytes::Bytes;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use crate::disk::{Disk, DiskError, DiskFile};
-pub use look::{Looked, Torn, look};
+pub use look::{Looked, Torn, commits, look};
 use segment::{BadHeader, FRAME_BYTES, Found, HEADER_BYTES, SegmentHeader};
 
 /// Longer blocks are large.
@@ -196,7 +196,7 @@ struct Scanned {
     torn: bool,
 }
 
-/// Reads one segment and adds its records to `records`. `below` is the first block of the next
+/// Reads one segment and adds its records to `records`, if they are wanted. `below` is the first block of the next
 /// segment, if there is one: whoever began that had synced, or read, exactly what comes before it, and
 /// wrote no block into this one from then on (`begin_segment`). Whatever lies behind in this one was
 /// never durable, and may be there all the same, whole or in part, after a failed sync that has also
@@ -206,7 +206,7 @@ fn scan(
     content: &[u8],
     first_sequence: u64,
     below: Option<u64>,
-    records: &mut Vec<Bytes>,
+    mut records: Option<&mut Vec<Bytes>>,
 ) -> Result<Scanned, JournalError> {
     let corrupt = |offset: usize, what| JournalError::Corrupt {
         file: file.to_path_buf(),
@@ -229,12 +229,16 @@ fn scan(
         }
         match segment::read_block(content, offset, header.salt, sequence) {
             Found::Block { payload, end } => {
-                // One copy per block, so that a record does not keep its whole segment.
-                let payload = Bytes::copy_from_slice(&content[payload]);
-                let frames = segment::records(&payload)
+                let payload = &content[payload];
+                let frames = segment::records(payload)
                     .ok_or_else(|| corrupt(offset, "the records do not fill their block"))?;
+                // One copy per block, so that a record does not keep its whole segment.
+                let mut kept =
+                    records.as_mut().map(|records| (records, Bytes::copy_from_slice(payload)));
                 for (range, mark) in frames {
-                    records.push(payload.slice(range));
+                    if let Some((records, payload)) = &mut kept {
+                        records.push(payload.slice(range));
+                    }
                     mark_max = mark.max(mark_max);
                 }
                 (offset, sequence) = (end, sequence + 1);
@@ -263,7 +267,7 @@ pub(crate) fn verify(disk: &dyn Disk, file: &Path, below: u64) -> Result<(), Jou
     let name = file.file_name().and_then(|name| name.to_str());
     let first = name.and_then(sequence_of).unwrap_or_default();
     let content = disk.read(file)?;
-    let scanned = scan(file, &content, first, Some(below), &mut Vec::new())?;
+    let scanned = scan(file, &content, first, Some(below), None)?;
     match scanned.sequence_next == below {
         true => Ok(()),
         false => {
@@ -305,6 +309,11 @@ impl Journal {
         Ok((journal, records))
     }
 
+    /// How many commits it has had since it was made. All are durable after `open` and after `sync`.
+    pub fn commits(&self) -> u64 {
+        self.sequence_next.saturating_sub(1)
+    }
+
     fn recover(&mut self) -> Result<Vec<Bytes>, JournalError> {
         let names = match self.disk.list(&self.dir) {
             Err(error) if error.is_not_found() => return Ok(Vec::new()),
@@ -321,7 +330,7 @@ impl Journal {
             }
             let below = firsts.get(index + 1).copied();
             let content = self.disk.read(&file)?;
-            let scanned = scan(&file, &content, *first, below, &mut records)?;
+            let scanned = scan(&file, &content, *first, below, Some(&mut records))?;
             if below.is_none() {
                 self.settle(&file, &scanned, &content)?;
             }

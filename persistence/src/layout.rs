@@ -4,6 +4,7 @@
 //! <dir>/lock                     held by the one process that uses the directory
 //! <dir>/identity                 cluster, node, incarnation: written once, first of all
 //! <dir>/peers                    which incarnations of the other nodes are heard
+//! <dir>/lineage                  the runs of this directory, and how far the others had come
 //! <dir>/members                  who the members were and where, when this was last heard
 //! <dir>/journal-g<N>-<first>-<last>   which segments the journal of group N has at least
 //! <dir>/groups/g<N>/member       who this directory is in group N, if that has taken it in later
@@ -29,6 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::{DirLock, Disk, DiskError, Kind, remove_leftovers};
 use crate::files::{FileError, read_atomic, write_atomic};
+use crate::journal::{JournalError, commits};
 use crate::pins::read_pins;
 use crate::quarantine;
 
@@ -37,8 +39,9 @@ use crate::quarantine;
 pub const IDENTITY_FORMAT: u32 = 2;
 
 pub(crate) const IDENTITY_FILE: &str = "identity";
+const LINEAGE_FILE: &str = "lineage";
 
-/// Whose a data directory is. It never changes once it is written.
+/// Whose a data directory is. Only [`DataDir::fork`] changes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// Format of this record, [`IDENTITY_FORMAT`].
@@ -52,6 +55,9 @@ pub struct Identity {
     /// Whether the directory was made when the cluster was formed.
     #[serde(default = "yes")]
     pub founder: bool,
+    /// Addresses in its log that belong to the cluster which it was copied from.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub foreign: Vec<String>,
 }
 
 /// Of directories that say nothing: there were no others when they were made.
@@ -69,6 +75,11 @@ impl Identity {
         let file = dir.join(IDENTITY_FILE);
         let bytes = read_atomic(disk, &file)?;
         bytes.map(|bytes| decode(&file, &bytes)).transpose()
+    }
+
+    fn write(&self, disk: &dyn Disk, file: &Path) -> Result<(), FileError> {
+        let bytes = rmp_serde::to_vec_named(self).expect("numbers and strings can be encoded");
+        write_atomic(disk, file, &bytes).map(drop)
     }
 }
 
@@ -151,6 +162,39 @@ impl DataDir {
     /// The atomic file that says who the members were, and where.
     pub fn members(&self) -> PathBuf {
         self.path.join("members")
+    }
+
+    /// The atomic file that tells directories from their copies, see `quorate-cluster`.
+    pub fn lineage(&self) -> PathBuf {
+        self.path.join(LINEAGE_FILE)
+    }
+
+    /// How many commits the journals of all groups have had.
+    ///
+    /// # Errors
+    /// Why one of them cannot be read.
+    pub fn commits(&self, disk: &dyn Disk) -> Result<u64, JournalError> {
+        let names = match disk.list(&self.path.join("groups")) {
+            Err(error) if error.is_not_found() => vec![],
+            names => names?,
+        };
+        let groups = names.iter().filter_map(|name| name.strip_prefix('g')?.parse().ok());
+        groups.map(|group| commits(disk, &self.journal(group))).sum()
+    }
+
+    /// Gives the directory to another cluster, for which these addresses are not its own.
+    ///
+    /// # Errors
+    /// Why the identity cannot be written; then it stays as it was.
+    pub fn fork(
+        self,
+        disk: &dyn Disk,
+        cluster_id: String,
+        foreign: Vec<String>,
+    ) -> Result<(), FileError> {
+        let mut identity = Identity { cluster_id, ..self.identity };
+        identity.foreign.extend(foreign);
+        identity.write(disk, &self.path.join(IDENTITY_FILE))
     }
 
     /// The atomic file that says who the users were.
@@ -269,6 +313,8 @@ fn refuse_old_checkpoints(disk: &dyn Disk, path: &Path) -> Result<(), LayoutErro
 /// one.
 fn check_names(disk: &dyn Disk, path: &Path) -> Result<(), LayoutError> {
     read_pins(disk, &path.join("peers")).map_err(|error| LayoutError::of_file(path, error))?;
+    read_atomic(disk, &path.join(LINEAGE_FILE))
+        .map_err(|error| LayoutError::of_file(path, error))?;
     let groups = path.join("groups");
     let names = match disk.list(&groups) {
         Err(error) if error.is_not_found() => vec![],
@@ -313,7 +359,9 @@ fn create(
 ) -> Result<Identity, LayoutError> {
     quarantine::finish(disk, path).map_err(|error| LayoutError::of(path, error))?;
     let names = disk.list(path).map_err(|error| LayoutError::of(path, error))?;
-    if let Some(found) = names.into_iter().find(|name| !quarantine::is_no_data(name)) {
+    // A save of the lineage may have been under way when the directory was set aside.
+    let is_data = |name: &String| !quarantine::is_no_data(name) && name != LINEAGE_FILE;
+    if let Some(found) = names.into_iter().find(is_data) {
         return Err(LayoutError::NoIdentity { path: path.into(), found });
     }
     let identity = Identity {
@@ -322,9 +370,9 @@ fn create(
         node: expected.node,
         incarnation: expected.incarnation,
         founder: expected.initial,
+        foreign: vec![],
     };
-    let bytes = rmp_serde::to_vec_named(&identity).expect("numbers and a string can be encoded");
-    write_atomic(disk, file, &bytes).map_err(|error| LayoutError::of_file(path, error))?;
+    identity.write(disk, file).map_err(|error| LayoutError::of_file(path, error))?;
     Ok(identity)
 }
 
@@ -446,7 +494,7 @@ impl fmt::Display for LayoutError {
             LayoutError::OtherCluster { path, found, expected } => write!(
                 f,
                 "the data directory {} belongs to cluster {found}, this node to {expected}: \
-                 choose the directory of this cluster, or an empty one",
+                 choose the directory of this cluster, or an empty one. `quorate fork` gives a copy to a new cluster",
                 path.display()
             ),
             LayoutError::OtherNode { path, found, expected } => write!(

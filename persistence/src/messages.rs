@@ -222,6 +222,15 @@ pub enum FilesMessage {
         /// Which directory.
         dir: PathBuf,
     },
+    /// Compute the checksum of some content, and write nothing.
+    Checksum {
+        /// Names the request: it takes the place of a former one of this name.
+        path: PathBuf,
+        /// The content.
+        writer: Writer,
+        /// Gets the CRC-32.
+        reply: Sender<u32>,
+    },
     /// Drop this here: freeing much memory takes long. No answer.
     Drop(Box<dyn Send>),
     /// Read some bytes of a file as they lie on the disk. Answer: [`FileEvent::Part`].
@@ -298,6 +307,7 @@ quorate_runtime::kinds!(FilesMessage {
     Ask,
     Remove,
     Sweep,
+    Checksum,
     Drop,
     ReadPart,
     WritePart,
@@ -327,6 +337,7 @@ impl fmt::Display for FilesMessage {
                 paths.iter().try_for_each(|path| write!(f, " {}", name(path)))
             }
             FilesMessage::Sweep { dir } => write!(f, "Sweep {}", name(dir)),
+            FilesMessage::Checksum { path, .. } => write!(f, "Checksum {}", name(path)),
             FilesMessage::Drop(_) => f.write_str("Drop"),
             FilesMessage::ReadPart { path, id, offset, .. } => {
                 write!(f, "ReadPart {} #{id} from={offset}", name(path))

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 /// | 8 | 0a50b4f | `Ask` and `Told` between monitors |
 /// | 9 | `5fba000` | `Published` between gateways |
 /// | 10 | 121db9b | `UsersChanged` and `UsersKnown` between gateways |
+/// | 11 | LINEAGECOMMIT | histories in handshakes; the frames `Commits` and `Outdated` |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -26,11 +27,13 @@ impl Protocol {
     /// The oldest that is understood here.
     pub const OLDEST: Protocol = Protocol(6);
     /// The newest that is spoken here. A new message, or a new field of one, raises it.
-    pub const NEWEST: Protocol = Protocol(10);
+    pub const NEWEST: Protocol = Protocol(11);
     /// The oldest in which clients of different nodes hear each other.
     pub const MESSAGES: Protocol = Protocol(9);
     /// The oldest in which nodes tell each other that the users have changed.
     pub const USERS: Protocol = Protocol(10);
+    /// The oldest in which nodes tell each other how many commits their journals have.
+    pub const LINEAGE: Protocol = Protocol(11);
 }
 
 impl fmt::Display for Protocol {

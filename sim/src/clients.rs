@@ -171,6 +171,38 @@ impl Client {
         Some(done.into_values().collect())
     }
 
+    /// Waits until a list has an element, as the gateway does for BLPOP.
+    pub async fn wait_for(&self, key: &str) {
+        let call = RedisCall::new(["blpop", key, "0"].map(|word| word.to_owned().into()).into());
+        let op = Op::Redis(RedisCall { is_read: true, ..call });
+        loop {
+            let op = op.clone();
+            let outcomes = ask(|reply| {
+                self.clerk.send(self.clerk.name(), ToClerk::Wait { token: 0, op, reply })
+            });
+            match outcomes.await.and_then(|mut outcomes| outcomes.pop()) {
+                Some((_, Outcome::Done(Reply::Redis(Value::Boolean(false))))) => {}
+                Some((_, Outcome::Done(Reply::Redis(_)))) => return,
+                _ => tokio::time::sleep(FULL_PAUSE).await,
+            }
+        }
+    }
+
+    /// Waits for a list that no other client uses, pushes to it after a while, and takes the element.
+    ///
+    /// # Panics
+    /// If the wait ends before the push, or the element is not there.
+    pub(crate) async fn waits_for_its_push(&self, key: &str, after: Duration) {
+        let mut wait = std::pin::pin!(self.wait_for(key));
+        let early = tokio::time::timeout(after, &mut wait).await;
+        assert!(early.is_err(), "{key} has an element that nobody has pushed");
+        if self.redis(&[b"rpush", key.as_bytes(), b"job"], 0).await.is_some() {
+            wait.await;
+            let taken = self.redis(&[b"lpop", key.as_bytes()], 0).await;
+            assert!(taken.as_ref().is_none_or(|taken| *taken == Value::bulk("job")), "{taken:?}");
+        }
+    }
+
     /// Asks the shardmaster; blocks until it has an answer.
     ///
     /// # Panics

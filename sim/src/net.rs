@@ -81,6 +81,8 @@ struct State {
     is_reordering: bool,
     partition: Option<Partition>,
     cut: BTreeSet<(NodeId, NodeId)>,
+    /// Links whose handshake fails. Healing does not help them.
+    refused: BTreeSet<(NodeId, NodeId)>,
     /// What an envelope from the one to the other takes longer.
     slow: BTreeMap<(NodeId, NodeId), Duration>,
     /// What a link carries in a millisecond, and how long each is busy.
@@ -125,6 +127,7 @@ impl Net {
             is_reordering: false,
             partition: None,
             cut: BTreeSet::new(),
+            refused: BTreeSet::new(),
             slow: BTreeMap::new(),
             bytes_per_ms: None,
             busy: BTreeMap::new(),
@@ -260,6 +263,16 @@ impl Net {
         self.state().cut = cuts;
     }
 
+    /// The handshakes of these links fail, and no others.
+    pub(crate) fn set_refused(&self, links: BTreeSet<(NodeId, NodeId)>) {
+        let mut state = self.state();
+        // What was under way has ended with its connection.
+        state.heap.retain(|Reverse(UnderWay { envelope, .. })| {
+            !links.contains(&(envelope.from.node.home(), envelope.to.node.home()))
+        });
+        state.refused = links;
+    }
+
     /// From the first to the second of each pair an envelope takes so much longer; any other link is
     /// as quick as usual.
     pub fn set_slow(&self, slow: BTreeMap<(NodeId, NodeId), Duration>) {
@@ -331,7 +344,7 @@ impl State {
         if self.servers.contains(&to) && envelope.protocol > spoken {
             return true;
         }
-        if self.cut.contains(&(from, to)) {
+        if self.cut.contains(&(from, to)) || self.refused.contains(&(from, to)) {
             return true;
         }
         let is_away = |node| self.disconnected.contains(node);

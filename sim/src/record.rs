@@ -503,6 +503,11 @@ impl Recorded {
         }
     }
 
+    /// Its client, for keys that no other one uses.
+    pub(crate) fn unrecorded(&self) -> &Client {
+        &self.client
+    }
+
     /// Whether every server has what the newest version has.
     pub fn has_newest(&self) -> bool {
         let world = &self.record.world;

@@ -174,6 +174,16 @@ impl Trace {
         self.hold(|checkers| checkers.on_power_lost(node, group, saved));
     }
 
+    /// No fault comes any more.
+    pub(crate) fn on_healed(&self) {
+        self.state().checkers.on_healed();
+    }
+
+    /// A server has an older copy of its disk, until that is wiped.
+    pub(crate) fn on_outdated(&self, node: NodeId) {
+        self.state().checkers.on_outdated(node);
+    }
+
     /// A server has another disk than before.
     pub(crate) fn on_other_disk(&self, node: NodeId) {
         self.state().checkers.on_other_disk(node);

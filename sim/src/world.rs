@@ -176,29 +176,9 @@ fn judge_any(seed: u64, options: Options, test: AnyTest<'_>) -> Option<Violation
     let violation = local.block_on(&runtime, async {
         let keep_trace = options.keep_trace || std::env::var(TRACE_FILE).is_ok();
         let options = Options { keep_trace, ..options };
-        let members = members(&options);
-        let trace = Arc::new(Trace::new(&options, &members));
-        let _write = WriteTrace(trace.clone());
-        let net = Net::new(seed, trace.clone());
-        let carrier = tokio::task::spawn_local(net.clone().run());
-        let world = World {
-            seed,
-            options,
-            net,
-            trace,
-            rng: Rc::new(RefCell::new(Rng::new(seed))),
-            nodes: Rc::default(),
-            disks: Rc::default(),
-            lost: Rc::default(),
-            versions: Rc::default(),
-            excused: Arc::default(),
-            struck: Arc::default(),
-            striking: Arc::default(),
-            clients: Rc::default(),
-            epoch: tokio::time::Instant::now(),
-            members: Rc::new(members),
-            starts: Rc::default(),
-        };
+        let world = World::new(seed, options);
+        let _write = WriteTrace(world.trace.clone());
+        let carrier = tokio::task::spawn_local(world.net.clone().run());
         test(world.clone()).await;
         assert!(!carrier.is_finished(), "the network has stopped: a message could not be read");
         world.trace.violation()
@@ -238,6 +218,30 @@ pub(crate) async fn ask<A: Send + 'static>(question: impl FnOnce(Sender<A>)) -> 
 }
 
 impl World {
+    /// A world in which nothing runs yet, not even its network.
+    pub(crate) fn new(seed: u64, options: Options) -> World {
+        let members = members(&options);
+        let trace = Arc::new(Trace::new(&options, &members));
+        World {
+            seed,
+            options,
+            net: Net::new(seed, trace.clone()),
+            trace,
+            rng: Rc::new(RefCell::new(Rng::new(seed))),
+            nodes: Rc::default(),
+            disks: Rc::default(),
+            lost: Rc::default(),
+            versions: Rc::default(),
+            excused: Arc::default(),
+            struck: Arc::default(),
+            striking: Arc::default(),
+            clients: Rc::default(),
+            epoch: tokio::time::Instant::now(),
+            members: Rc::new(members),
+            starts: Rc::default(),
+        }
+    }
+
     /// A number below `bound`, from the seed.
     pub fn below(&self, bound: u64) -> u64 {
         self.rng.borrow_mut().below(bound)
@@ -421,6 +425,11 @@ impl World {
     pub(crate) fn new_disk(&self, node: NodeId) -> SimDisk {
         let lost = self.lost.borrow().get(&node).copied().unwrap_or_default();
         let disk = SimDisk::new(self.seed ^ (u64::from(node.0) << 32) ^ (lost << 48));
+        self.mount(node, disk)
+    }
+
+    /// Makes a disk ready to be a server's.
+    pub(crate) fn mount(&self, node: NodeId, disk: SimDisk) -> SimDisk {
         disk.set_sync_delay(Duration::ZERO..=self.options.sync_delay_max);
         let (struck, striking) = (self.struck.clone(), self.striking.clone());
         disk.on_stop(move || {

@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use quorate_cluster::lineage::Lineage;
 use quorate_kvserver::{
     Command, Machine, Op, Reply, Restore, Store,
     backup::{Decoder, Encoder, Heading},
@@ -110,8 +111,14 @@ pub(super) fn atomic_files() -> Target {
 
 /// What an identity says is damaged behind a checksum that is right: other code has written it.
 pub(super) fn identities() -> Target {
-    let identity =
-        Identity { format: 1, cluster_id: "test".into(), node: 2, incarnation: 77, founder: true };
+    let identity = Identity {
+        format: 1,
+        cluster_id: "test".into(),
+        node: 2,
+        incarnation: 77,
+        founder: true,
+        foreign: vec![],
+    };
     let sample = rmp_serde::to_vec_named(&identity).unwrap();
     let expected = Expected { cluster_id: "test".into(), node: 2, incarnation: 1, initial: false };
     Target::new(vec![sample], &[b"format", b"\xa6"], Bound::SERDE, move |input, _| {
@@ -143,6 +150,19 @@ pub(super) fn pins() -> Target {
         let Ok(found) = read_pins(&disk, path) else { return false };
         write_atomic(&disk, path, &encode_pins(found.clone())).unwrap();
         assert_eq!(read_pins(&disk, path), Ok(found), "written again it is the same");
+        true
+    })
+}
+
+pub(super) fn lineages() -> Target {
+    let peer = Member { node: NodeId(2), incarnation: Incarnation(5) };
+    let mut lineage = Lineage::default().opened_by(7).with_run(9);
+    let history = lineage.history().clone();
+    lineage.on_reached(peer, Some(&history)).and(lineage.on_called(peer, Some(&history))).unwrap();
+    Target::new(vec![lineage.encode()], &[b"format", b"commits"], Bound::SERDE, |input, _| {
+        let Ok(found) = Lineage::decode(input) else { return false };
+        let found = found.with_run(u64::MAX);
+        assert_eq!(Lineage::decode(&found.encode()), Ok(found), "written again it is the same");
         true
     })
 }

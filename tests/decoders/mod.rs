@@ -16,7 +16,7 @@ macro_rules! for_all {
             requests answers connections dumps
             frames acceptors proposers learners rafts memberships snapshots kvservers clerks monitors
             known_votes known_logs
-            votes terms pins rosters journal_begins journal_ends atomic_files identities machines
+            votes terms pins lineages rosters journal_begins journal_ends atomic_files identities machines
             checkpoints images backups
             configurations histories names faults scripts users
         }
@@ -54,6 +54,7 @@ pub(crate) fn target(name: &str) -> Option<Target> {
         "votes" => nodes::votes(),
         "terms" => nodes::terms(),
         "pins" => disk::pins(),
+        "lineages" => disk::lineages(),
         "rosters" => disk::rosters(),
         "journal_begins" => disk::journal(true),
         "journal_ends" => disk::journal(false),

@@ -8,6 +8,7 @@ use quorate_acceptor::{
 };
 use quorate_clerk::Message as ToClerk;
 use quorate_cluster::frame::{self, FRAME_BYTES_MAX, Frame, FrameError, Hello, Welcome};
+use quorate_cluster::lineage::Lineage;
 use quorate_dashboard::{Figures, GroupFigures, History, Message as ToMonitor};
 use quorate_kvserver::{KvError, Message as ToKvServer, Op, Reply, Served, Version, Versioned};
 use quorate_learner::{Message as ToLearner, Notice};
@@ -74,6 +75,8 @@ fn frame_encoded(frame: &Frame<'_>) -> Vec<u8> {
         Frame::Hello(hello) => frame::encode_hello(hello, &mut out),
         Frame::Welcome(welcome) => frame::encode_welcome(welcome, &mut out),
         Frame::Refuse { reason } => frame::encode_refuse(reason, &mut out),
+        Frame::Outdated(outdated) => frame::encode_outdated(outdated, &mut out),
+        Frame::Commits(commits) => frame::encode_commits(*commits, &mut out),
         Frame::Envelope { from, to, class, body } => {
             let body = Bytes::copy_from_slice(body);
             let (class, protocol) = (*class, Protocol::OLDEST);
@@ -94,11 +97,19 @@ pub(super) fn frames_and_handshakes() -> Target {
         body: b"a message",
     };
     let (cluster_id, from, founder, protocol) = ("test", member(), true, Protocol::NEWEST);
-    let hello = Hello { cluster_id: cluster_id.into(), from, founder, to: NodeId(1), protocol };
-    let welcome = Welcome { cluster_id: cluster_id.into(), from, founder, protocol };
+    let hello = Hello {
+        cluster_id: cluster_id.into(),
+        from,
+        founder,
+        to: NodeId(1),
+        protocol,
+        history: Some(Lineage::default().opened_by(7).with_run(9).history().clone()),
+    };
+    let welcome = Welcome { cluster_id: cluster_id.into(), from, founder, protocol, history: None };
+    let expel = Frame::Outdated(frame::Outdated { by: welcome.clone(), is_expelled: true });
     let refuse = Frame::Refuse { reason: "another cluster".into() };
     let mut samples: Vec<Vec<u8>> =
-        [Frame::Hello(hello), Frame::Welcome(welcome), refuse, envelope]
+        [Frame::Hello(hello), Frame::Welcome(welcome), refuse, expel, Frame::Commits(9), envelope]
             .iter()
             .map(frame_encoded)
             .collect();

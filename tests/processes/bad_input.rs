@@ -211,3 +211,18 @@ fn a_configuration_that_cannot_work_is_refused_by_name() {
     let error = try_for(taken.to_toml().unwrap(), COULD_NOT_START);
     assert_says(&error, &["listen_resp", "in use"]);
 }
+
+#[test]
+fn a_configuration_in_another_encoding_is_to_be_saved_as_utf_8() {
+    let cluster = Cluster::new(1);
+    let file = cluster.config_file(0);
+    let text = fs::read_to_string(&file).unwrap();
+    let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in
+        [[b"\xff\xfe", &utf_16[..]].concat(), utf_16, [b"# caf\xe9\n", text.as_bytes()].concat()]
+    {
+        fs::write(&file, bytes).unwrap();
+        let (code, _, said) = run(quorate().args(["node", "--config"]).arg(&file));
+        assert!(code == Some(2) && said.contains("save it as UTF-8"), "{said}");
+    }
+}

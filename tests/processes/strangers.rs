@@ -111,6 +111,7 @@ fn hello() -> Vec<u8> {
         founder: false,
         to: NodeId(1),
         protocol: Protocol::NEWEST,
+        history: None,
     };
     let mut bytes = vec![];
     encode_hello(&hello, &mut bytes);

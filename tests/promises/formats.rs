@@ -18,6 +18,7 @@ use std::{
 
 use bytes::Bytes;
 use quorate_acceptor::{Ballot, Record as Vote, Round, Slot};
+use quorate_cluster::lineage::{LINEAGE_FORMAT, Lineage};
 use quorate_kvserver::{
     Command, FORMAT, Machine, Op, Reply, Version,
     backup::{BACKUP_FORMAT, BackupError, Decoder, Encoder, Heading, Held, HeldAs, Point},
@@ -62,7 +63,15 @@ struct Kind {
     newer: fn(&[u8]) -> Vec<u8>,
 }
 
-const KINDS: [Kind; 10] = [
+const KINDS: [Kind; 11] = [
+    Kind {
+        name: "lineage",
+        format: LINEAGE_FORMAT,
+        written: lineage,
+        read: read_lineage,
+        path: "/data/lineage",
+        newer: newer_content,
+    },
     Kind {
         name: "identity",
         format: IDENTITY_FORMAT,
@@ -216,6 +225,22 @@ fn configuration() -> Members {
         .into(),
         ..Members::of([NodeId(1), NodeId(2), NodeId(3).in_life(1), NodeId(4).in_life(1)])
     }
+}
+
+fn lineage() -> Vec<u8> {
+    let [mut own, other] = [7, 8].map(|process| Lineage::default().opened_by(process).with_run(5));
+    let member = Member { node: NodeId(2), incarnation: Incarnation(0xfeed) };
+    own.on_reached(member, Some(other.history())).unwrap();
+    own.on_called(member, Some(other.history())).unwrap();
+    own.on_commits(member, 70);
+    atomic(&own.encode())
+}
+
+fn read_lineage(file: &[u8]) -> Result<String, String> {
+    let path = "/data/lineage";
+    let content = read_atomic(disk_with(path, file).as_ref(), Path::new(path)).unwrap().unwrap();
+    let found = Lineage::decode(&content).map_err(|why| format!("{path}: {why}"))?;
+    Ok(format!("{found:?}"))
 }
 
 fn read_members(file: &[u8]) -> Result<String, String> {

@@ -29,3 +29,4 @@ mod shardmaster;
 mod shards;
 mod slow_disks;
 mod snapshots;
+mod stalls;

@@ -64,8 +64,11 @@ fn groups(bug: Bug, turn: u64) -> u32 {
 }
 
 /// What shows in a moment that hardly any run meets, or nowhere in a simulation, is found by a test of its own:
-/// persistence's `scrub.rs`, rsm's `own_batches.rs` and `liveness.rs`, the proposer's `forgetting.rs` and `alone.rs`, `migrator.rs`.
-const ELSEWHERE: [Bug; 13] = [
+/// persistence's `scrub.rs`, rsm's `own_batches.rs` and `liveness.rs`, the proposer's `forgetting.rs` and `alone.rs`, `migrator.rs`,
+/// and `stalls.rs` here.
+const ELSEWHERE: [Bug; 15] = [
+    Bug::WaitIsAnOperation,
+    Bug::RepairsDuel,
     Bug::BatchesOutliveASnapshot,
     Bug::ExhaustionTakenForDamage,
     Bug::RemovalTakenForDamage,

@@ -396,7 +396,8 @@ fn count_3b() {
             let before = net.received();
             logs.world().sleep_ms(1000).await;
             let idle = net.received() - before;
-            assert!(idle <= 60, "{idle} RPCs in an idle second");
+            // The labs' test allows 60, and their text ten heartbeats a second for each follower.
+            assert!(idle <= 2 * 11, "{idle} RPCs in an idle second");
             return;
         }
         panic!("the term changed too often");

@@ -14,7 +14,7 @@
 //!   POST /debug/faults                       set them                    (only with faults on)
 //!   GET  /debug/disk                         whether the disk is to seem full
 //!   POST /debug/disk?full=true               have it so; false: no more  (only with faults on)
-//!   GET  /metrics                            OpenMetrics text
+//!   GET  /metrics                            OpenMetrics text, or Prometheus' older one, by Accept
 //!   GET  /healthz                            200 as long as the process lives
 //!   GET  /readyz                             200 when it can serve, 503 and the reason otherwise
 //! ```

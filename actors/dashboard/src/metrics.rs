@@ -3,6 +3,7 @@
 //! Nothing is counted here. The counters live with those who count; a scrape reads them, and
 //! writes them through a registry of its own, so that many nodes fit into one process.
 
+pub(crate) mod classic;
 mod families;
 mod groups;
 mod measured;

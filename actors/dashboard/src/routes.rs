@@ -318,7 +318,7 @@ fn known_nodes(read: &[u8], cluster: &ClusterHandle) -> Result<(), String> {
     }
 }
 
-async fn metrics(inside: Here) -> Answer {
+async fn metrics(inside: Here, request: HttpRequest) -> Answer {
     let sources = &inside.sources;
     let look = sources.measured.host.clone();
     let host = timeout(STATUS_TIMEOUT, web::block(move || look()));
@@ -339,7 +339,11 @@ async fn metrics(inside: Here) -> Answer {
         let text = "a number that the format cannot hold; /debug/actors and /debug/status have it";
         Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text)
     })?;
-    Ok(HttpResponse::Ok().content_type(metrics::CONTENT_TYPE).body(text))
+    let (content_type, text) = match metrics::classic::is_preferred(&request) {
+        true => (metrics::classic::CONTENT_TYPE, metrics::classic::convert(&text)),
+        false => (metrics::CONTENT_TYPE, text),
+    };
+    Ok(HttpResponse::Ok().content_type(content_type).insert_header(("Vary", "Accept")).body(text))
 }
 
 async fn healthz(inside: Here) -> HttpResponse {

@@ -298,6 +298,22 @@ fn who_only_holds_connections_is_closed_and_others_get_through() {
 }
 
 #[test]
+fn the_metrics_come_in_the_format_that_is_asked_for() {
+    let scene = scene(false);
+    let ask = |accept: &str| scene.ask("GET", "/metrics", &format!("Accept: {accept}\r\n"), "");
+    for accept in ["*/*", "text/plain;version=0.0.4;q=0.3,application/openmetrics-text;q=0.5"] {
+        assert!(ask(accept).text.ends_with("# EOF\n"), "{accept}");
+    }
+    let classic = ask("application/vnd.google.protobuf;q=0.7,text/plain;version=0.0.4;q=0.3");
+    assert!(classic.head.contains("content-type: text/plain; version=0.0.4"), "{}", classic.head);
+    for line in
+        ["# TYPE quorate_build_info gauge\n", "# TYPE quorate_actor_restarts_total counter\n"]
+    {
+        assert!(classic.text.contains(line) && !classic.text.contains("# EOF"), "{}", classic.text);
+    }
+}
+
+#[test]
 fn the_metrics_have_names_and_types() {
     let scene = build(Plan { linked: true, ..Plan::default() });
     scene.send(&scene.acceptor, Told::Ping);

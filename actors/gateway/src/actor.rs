@@ -15,7 +15,6 @@ use quorate_kvserver::{KvError, Op, Reply, users::Users};
 use quorate_protocol::{GroupId, Name, NodeId};
 use quorate_runtime::{Actor, Context, Mailbox, Sender};
 use quorate_tls::Encryption;
-use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     task::{AbortHandle, spawn_local},
     time::Instant,
@@ -60,13 +59,6 @@ const LOOK_SOON: Duration = Duration::from_millis(50);
 const TRY_PAUSE: Duration = Duration::from_secs(1);
 /// What a client is told that comes when there are too many; Redis' own text.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
-
-/// As Redis does by default: a client that is silent for so long is asked whether it is still there.
-const KEEPALIVE: Duration = Duration::from_secs(300);
-
-fn keepalive() -> TcpKeepalive {
-    TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3)
-}
 
 /// What a gateway is made from.
 pub struct Config {
@@ -275,10 +267,6 @@ impl Gateway {
                 match listen.accept().await {
                     Ok((stream, peer)) => {
                         let Ok(local) = stream.local_addr() else { continue };
-                        // A client that waits for an answer must not wait for a timer of TCP.
-                        let _ = stream.set_nodelay(true);
-                        // One whose machine is gone gives its place back.
-                        let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive());
                         let id = totals.last_connection.fetch_add(1, Relaxed) + 1;
                         let socket = Arc::new(Socket::new(stream, (peer, local), is_sentinel));
                         mailbox.send(mailbox.name(), Message::Opened(ConnectionId(id), socket));

@@ -36,6 +36,10 @@ pub const OUTSTANDING_MAX: usize = 1024;
 /// on every replica, and other clients wait meanwhile. One request may name more.
 const ITEMS_MAX: usize = 8192;
 
+/// Bytes of the requests of one connection that are under way (2 MiB). The writes of other clients stand behind them in the
+/// log, on the links and on the disks. One request may be longer.
+const UNDER_WAY_BYTES_MAX: usize = 2 * 1024 * 1024;
+
 /// Bytes of answers that may wait for the client to read them (64 MiB), before its further requests
 /// are left in the socket. A client that writes all its requests before it reads needs more, see
 /// [`Connection::allow_output`].
@@ -598,6 +602,7 @@ impl Connection {
         !self.awaits
             && self.answers.len() < OUTSTANDING_MAX
             && self.operation_items < ITEMS_MAX
+            && self.operation_bytes < UNDER_WAY_BYTES_MAX
             && self.local_bytes < LOCAL_BYTES_MAX
             && self.output.len() < self.output_bytes_max
     }

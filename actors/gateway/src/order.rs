@@ -59,7 +59,7 @@ impl Footprint {
 
     /// That of a call about the members, which is in nobody's way.
     pub(crate) fn of_members(call: &Manage) -> Footprint {
-        Footprint { keys: Keys::None, is_read: matches!(call, Manage::List) }
+        Footprint { keys: Keys::None, is_read: matches!(call, Manage::List | Manage::Checksum(..)) }
     }
 
     /// Whether the operation leaves the store as it is.

@@ -15,7 +15,7 @@ use std::{
 use bytes::{Buf, BytesMut};
 use quorate_runtime::Mailbox;
 use quorate_tls::Encryption;
-use socket2::SockRef;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::{io::Interest, net::TcpStream, sync::Notify, time::timeout};
 
 use crate::{
@@ -29,6 +29,14 @@ const READ_BYTES: usize = 64 * 1024;
 const UNREAD_AFTER: Duration = Duration::from_secs(1);
 /// A client may go on writing for so long after its connection has ended.
 const LINGER: Duration = Duration::from_secs(1);
+
+/// As Redis does by default: a client that is silent for so long is asked whether it is still there.
+const KEEPALIVE: Duration = Duration::from_secs(300);
+
+/// Three questions without an answer end the connection, after ten minutes in all.
+fn keepalive() -> TcpKeepalive {
+    TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3)
+}
 
 /// What a client is told that does not encrypt where it has to.
 const ONLY_TLS: &[u8] =
@@ -77,6 +85,10 @@ impl Socket {
         (peer, local): (SocketAddr, SocketAddr),
         is_sentinel: bool,
     ) -> Socket {
+        // A client that waits for an answer must not wait for a timer of TCP.
+        let _ = stream.set_nodelay(true);
+        // One whose machine is gone gives its place back.
+        let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive());
         Socket {
             stream,
             encrypted: OnceLock::new(),
@@ -307,4 +319,20 @@ pub(crate) async fn write_rest(
         }
     }
     gateway.send(gateway.name(), Message::Written(id));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_whose_machine_is_gone_is_dropped_after_ten_minutes() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let socket =
+            Socket::new(TcpStream::connect(address).await.unwrap(), (address, address), false);
+        let set = SockRef::from(&socket.stream);
+        let probes = set.tcp_keepalive_interval().unwrap() * set.tcp_keepalive_retries().unwrap();
+        assert_eq!(set.tcp_keepalive_time().unwrap() + probes, Duration::from_secs(600));
+    }
 }

@@ -13,6 +13,7 @@ use quorate_runtime::{Actor, Context, Sender};
 use crate::{
     batch::{Read, RequestId, answer},
     batch_sources::Origins,
+    checksums::Checksums,
     config::{Config, Empty, Wiring},
     idle::IdleWatch,
     machine::{At, StateMachine},
@@ -74,6 +75,7 @@ pub struct RsmActor<M: StateMachine> {
     pub(crate) once: Once<M>,
     pub(crate) reads: WaitingReads<M>,
     pub(crate) checkpoints: Checkpoints,
+    pub(crate) checksums: Checksums,
     pub(crate) install: Install,
     pub(crate) idle: IdleWatch,
     /// Where the log stands after what is applied.
@@ -118,6 +120,7 @@ impl<M: StateMachine> RsmActor<M> {
             errand: None,
             reads: WaitingReads::default(),
             checkpoints: Checkpoints::default(),
+            checksums: Checksums::default(),
             install: Install::default(),
             idle: IdleWatch::default(),
             position: Position::default(),
@@ -387,6 +390,8 @@ impl<M: StateMachine> Actor for RsmActor<M> {
             Message::TakeCheckpoint => self.checkpoint_if(true, ctx),
             Message::Raise { to, reply } => self.on_raise(to, &reply, ctx),
             Message::Listen(listener) => self.listen(listener, ctx),
+            Message::AskChecksum { from, reply } => self.on_ask_checksum(from, reply, ctx),
+            Message::Checksum(sum) => self.checksums.on_computed(sum, ctx.uptime(), ctx.name()),
             Message::Stop => self.stop(ctx.name()),
             Message::AskStatus(reply) => reply.send(ctx.name(), self.status()),
         }

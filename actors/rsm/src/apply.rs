@@ -136,6 +136,9 @@ impl<M: StateMachine> RsmActor<M> {
                 self.checkpoints.garbage_bytes.saturating_add(garbage.bytes);
             self.wiring.files.send(ctx.name(), FilesMessage::Drop(garbage.what));
         }
+        if batch.checksum {
+            self.begin_checksum(index, ctx);
+        }
         if let Some(waiters) = waiters {
             answer(waiters.into_iter().zip(answers), ctx.name());
         }

@@ -28,6 +28,9 @@ pub(crate) struct Batch<C> {
     /// version that knows no levels can read it.
     #[serde(default, skip_serializing_if = "FeatureLevel::is_first")]
     pub(crate) level: FeatureLevel,
+    /// Replicas take a checksum after the requests. Fields are known by their places, so `level` is written with it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) checksum: bool,
 }
 
 /// A client, and the serial of one of its commands.

@@ -62,6 +62,7 @@ mod apply;
 mod batch;
 mod batch_sources;
 mod checkpoint;
+mod checksums;
 mod config;
 mod idle;
 mod install;

@@ -3,7 +3,10 @@
 use std::{any::Any, collections::BTreeMap, fmt};
 
 use quorate_persistence::{FileEvent, Room};
-use quorate_protocol::{FeatureLevel, NodeId, log::Event};
+use quorate_protocol::{
+    FeatureLevel, NodeId,
+    log::{Event, Index},
+};
 use quorate_runtime::Sender;
 use quorate_snapshots::Event as SnapshotsEvent;
 use serde::{Deserialize, Serialize};
@@ -111,6 +114,24 @@ pub enum Message<M: StateMachine> {
     Stop,
     /// From whoever looks: where are you?
     AskStatus(Sender<Status>),
+    /// From an operator: what is the checksum of the state?
+    AskChecksum {
+        /// Wait for one of this index or a later one. `None`: have all replicas take one, unless they just have.
+        from: Option<Index>,
+        /// Gets `None` where the log cannot ask for one: below feature level 2, or with full disks.
+        reply: Sender<Option<Checksum>>,
+    },
+    /// From the files: it is computed.
+    Checksum(Checksum),
+}
+
+/// The checksum of a machine's snapshot. It is the same on all replicas (RSM-6).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Checksum {
+    /// The last entry that was applied.
+    pub index: Index,
+    /// CRC-32.
+    pub crc: u32,
 }
 
 /// To who listens to a machine: what [`StateMachine::take_changes`] gives. `None`: anything may have changed, since
@@ -181,6 +202,8 @@ impl<M: StateMachine> quorate_runtime::Message for Message<M> {
         "Room",
         "Raise",
         "Listen",
+        "AskChecksum",
+        "Checksum",
     ];
 
     fn kind(&self) -> usize {
@@ -197,6 +220,8 @@ impl<M: StateMachine> quorate_runtime::Message for Message<M> {
             Message::Room(_) => 9,
             Message::Raise { .. } => 10,
             Message::Listen(_) => 11,
+            Message::AskChecksum { .. } => 12,
+            Message::Checksum(_) => 13,
         }
     }
 }
@@ -280,6 +305,8 @@ impl<M: StateMachine> fmt::Display for Message<M> {
             Message::Listen(listener) => write!(f, "Listen {}", listener.is_some()),
             Message::Stop => f.write_str("Stop"),
             Message::AskStatus(_) => f.write_str("AskStatus"),
+            Message::AskChecksum { .. } => f.write_str("AskChecksum"),
+            Message::Checksum(Checksum { index, crc }) => write!(f, "Checksum {index} {crc:08x}"),
         }
     }
 }

@@ -108,7 +108,7 @@ impl<M: StateMachine> RsmActor<M> {
     pub(crate) fn pump(&mut self, ctx: &mut Context<Self>) {
         while self.own.has_room(&self.config) {
             let goes_at = self.own.goes_at(&self.config);
-            let is_wanted = self.raise_to > self.level || self.is_due;
+            let is_wanted = self.raise_to > self.level || self.is_due || self.checksums.is_wanted();
             let now = ctx.uptime();
             if !is_wanted && goes_at.is_none_or(|at| at > now) {
                 if let Some(at) = goes_at
@@ -154,7 +154,7 @@ impl<M: StateMachine> RsmActor<M> {
     }
 
     pub(crate) fn encode(
-        &self,
+        &mut self,
         mut requests: Vec<Request<M::Command>>,
         once: bool,
         level: FeatureLevel,
@@ -162,7 +162,9 @@ impl<M: StateMachine> RsmActor<M> {
     ) -> Bytes {
         let time_ms = self.clock.now_ms(now);
         requests.iter_mut().for_each(|request| M::enter_log(&mut request.command, self.level));
-        quorate_protocol::encode(&Batch { time_ms, once, requests, level })
+        let checksum = !once && self.checksums.take_wanted();
+        let level = if checksum { level.max(self.level) } else { level };
+        quorate_protocol::encode(&Batch { time_ms, once, requests, level, checksum })
     }
 
     /// Answers the feature level of the group, and has it raised to `to` if that is higher.

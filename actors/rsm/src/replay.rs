@@ -193,7 +193,7 @@ mod tests {
         let command = command.to_string();
         let request = Request { client_id: 7, serial, acked_below: 0, after, command };
         let (requests, level) = (vec![request], FeatureLevel::FIRST);
-        let batch = Batch { time_ms: 1, once: false, requests, level };
+        let batch = Batch { time_ms: 1, once: false, requests, level, checksum: false };
         let id = ProposalId { node: NodeId(1), life: 5, seq };
         Proposal::new(id, quorate_protocol::encode(&batch))
     }

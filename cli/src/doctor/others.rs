@@ -7,13 +7,14 @@ use quorate_gateway::resp::Value;
 use quorate_node::config::Peer;
 
 use super::finding::Finding;
-use crate::members::{self, Group};
+use crate::members::{self, Group, content};
 use crate::resp::{Client, connect};
 use crate::{clock, output};
 
 const NODES: &str = "nodes";
 const MAJORITY: &str = "majority";
 const LAG: &str = "lag";
+const CONTENT: &str = "content";
 const VERSIONS: &str = "versions";
 const CLOCKS: &str = "clocks";
 
@@ -124,6 +125,7 @@ fn judge(machines: &[Machine], groups: &[Group]) -> Vec<Finding> {
     let mut findings = judge_reached(machines, groups);
     findings.push(judge_majority(machines, groups));
     findings.extend(judge_lag(groups));
+    findings.extend(judge_content(groups));
     findings.extend(judge_answers(machines));
     findings
 }
@@ -180,6 +182,20 @@ fn judge_majority(machines: &[Machine], groups: &[Group]) -> Finding {
             "start those that are down. If their data is lost for good, see `quorate recover --help`",
         ),
     }
+}
+
+fn judge_content(groups: &[Group]) -> Vec<Finding> {
+    let differences = groups.iter().filter_map(content::difference);
+    let wrong: Vec<Finding> =
+        differences.map(|text| Finding::wrong(CONTENT, text, content::REMEDY)).collect();
+    let all =
+        groups.iter().flat_map(|group| group.members.iter().map(|it| content::is_same(group, it)));
+    let (compared, all) = (all.clone().flatten().count(), all.count());
+    if wrong.is_empty() && compared > 0 {
+        let text = format!("{compared} of {all} replicas were compared, and hold the same data");
+        return vec![Finding::well(CONTENT, text)];
+    }
+    wrong
 }
 
 fn judge_lag(groups: &[Group]) -> Vec<Finding> {
@@ -270,6 +286,7 @@ mod tests {
 
     fn group(up: &[bool]) -> Group {
         let member = |(reachable, number): (&bool, i64)| Member {
+            checksum: None,
             number,
             life: 0,
             role: "voter".into(),

@@ -31,7 +31,7 @@ fn member(node: u32) -> Member {
 
 fn hello() -> Hello {
     let (cluster_id, from, to, protocol) = ("alpha", member(1), NodeId(2), Protocol::NEWEST);
-    Hello { cluster_id: cluster_id.into(), from, founder: true, to, protocol }
+    Hello { cluster_id: cluster_id.into(), from, founder: true, to, protocol, history: None }
 }
 
 fn envelope(role: Role, class: Class, body: &[u8]) -> Envelope {
@@ -67,7 +67,7 @@ fn samples() -> (Vec<u8>, Vec<String>) {
     encode_hello(&hello(), &mut bytes);
     expected.push(words(&Frame::Hello(hello())));
     let (cluster_id, from, protocol) = ("alpha".into(), member(2), Protocol::NEWEST);
-    let welcome = Welcome { cluster_id, from, founder: true, protocol };
+    let welcome = Welcome { cluster_id, from, founder: true, protocol, history: None };
     encode_welcome(&welcome, &mut bytes);
     expected.push(words(&Frame::Welcome(welcome)));
     encode_refuse("no", &mut bytes);

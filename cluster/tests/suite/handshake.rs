@@ -23,7 +23,7 @@ fn pins(known: &[Member]) -> Pins {
 
 fn hello(cluster_id: &str, from: Member, to: u32) -> Hello {
     let (cluster_id, to, protocol) = (cluster_id.into(), NodeId(to), Protocol::NEWEST);
-    Hello { cluster_id, from, founder: true, to, protocol }
+    Hello { cluster_id, from, founder: true, to, protocol, history: None }
 }
 
 /// The text of the refusal of a Hello, at n1 of alpha, which knows n2@b1 and n3.
@@ -64,7 +64,7 @@ fn the_dialler_asks_the_same_questions() {
     let mut pins = pins(&[member(2, 0xb1)]);
     let mut refused = |cluster_id: &str, from, wanted| {
         let (cluster_id, protocol) = (cluster_id.into(), Protocol::NEWEST);
-        let welcome = Welcome { cluster_id, from, founder: true, protocol };
+        let welcome = Welcome { cluster_id, from, founder: true, protocol, history: None };
         judge_welcome(&identity(), NodeId(wanted), &mut pins, &welcome).map_err(|r| r.to_string())
     };
     names(&refused("beta", member(2, 0xb1), 2).unwrap_err(), &["`alpha`", "`beta`"]);

@@ -5,5 +5,6 @@ mod encryption;
 mod faults;
 mod frames;
 mod handshake;
+mod lineage;
 mod links;
 mod strangers;

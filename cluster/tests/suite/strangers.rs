@@ -313,6 +313,7 @@ fn a_directory_that_came_later_speaks_only_under_a_name_that_it_was_given() {
             founder: false,
             to: NodeId(1),
             protocol: Protocol::NEWEST,
+            history: None,
         };
         let mut wire = Wire::connect(address).await;
         wire.hello_of(hello).await;

@@ -103,7 +103,7 @@ async fn serve<M: StateMachine>(
     };
     host.stop();
     if outcome.is_err() {
-        heal_if_damaged(resources.disk.as_ref(), &resources.config.dir);
+        heal_if_damaged(resources.disk.as_ref(), &resources.config.dir, resources.expulsion.get());
     }
     outcome
 }
@@ -152,9 +152,8 @@ fn begin<M: StateMachine>(
         engine.get().into_iter().for_each(|group| group.links.send(from, event));
         memberships.iter().for_each(|membership| membership.send(from, event));
     });
-    let files_and_inboxes = (&host.files, &inboxes);
     let peers = peer_directory.peers();
-    links::start(resources, &host.node, &links, files_and_inboxes, peers, peer_events)?;
+    links::start(resources, host, &links, &inboxes, peers, peer_events)?;
     Ok(replica)
 }
 

@@ -52,7 +52,8 @@ pub fn look(
         }
         let content = disk.read(&file)?;
         let mut records = vec![];
-        let scanned = scan(&file, &content, *first, firsts.get(at + 1).copied(), &mut records)?;
+        let scanned =
+            scan(&file, &content, *first, firsts.get(at + 1).copied(), Some(&mut records))?;
         records.into_iter().for_each(&mut record);
         looked.segments += 1;
         looked.bytes += content.len() as u64;
@@ -60,4 +61,19 @@ pub fn look(
         next = Some(scanned.sequence_next);
     }
     Ok(looked)
+}
+
+/// How many commits the journal in `dir` has had since it was made. Reads its last segment only.
+///
+/// # Errors
+/// As those of [`Journal::open`](super::Journal::open).
+pub fn commits(disk: &dyn Disk, dir: &Path) -> Result<u64, JournalError> {
+    let names = match disk.list(dir) {
+        Err(error) if error.is_not_found() => vec![],
+        names => names?,
+    };
+    let Some(first) = names.iter().filter_map(|name| sequence_of(name)).max() else { return Ok(0) };
+    let file = dir.join(segment_name(first));
+    let scanned = scan(&file, &disk.read(&file)?, first, None, None)?;
+    Ok(scanned.sequence_next.saturating_sub(1))
 }

@@ -166,6 +166,35 @@ pub enum Fault {
         /// It starts again after so long.
         down_ms: u64,
     },
+    /// A server's disk is copied, and the copy is put back later. That is left out if another server cannot know that
+    /// the copy is old, or if the server could not lose its disk.
+    OldCopy {
+        /// This one.
+        node: NodeId,
+        /// After so long.
+        ms: u64,
+    },
+    /// Copies of all disks run elsewhere, and call a server of the original. Then its copy is put back, as above.
+    CopyElsewhere {
+        /// This one.
+        node: NodeId,
+        /// For so long.
+        ms: u64,
+    },
+    /// A client subscribes to the changes of keys, so the replicas of one server note them.
+    Subscribe {
+        /// This one.
+        node: NodeId,
+        /// For so long.
+        ms: u64,
+    },
+    /// A client stands still in the midst of what it does.
+    PauseClient {
+        /// This one.
+        client: usize,
+        /// For so long.
+        ms: u64,
+    },
 }
 
 /// Faults by kind, as `--faults` names them.
@@ -214,9 +243,13 @@ pub enum Kind {
     Loads,
     /// The newest version from the start, and clients that use what it has. It is no fault either.
     Newest,
+    /// [`Fault::OldCopy`] and [`Fault::CopyElsewhere`].
+    Copies,
+    /// Clients that wait for elements, on the newest version; [`Fault::Subscribe`] and [`Fault::PauseClient`].
+    Waits,
 }
 
-const KINDS: [(Kind, &str); 21] = [
+const KINDS: [(Kind, &str); 23] = [
     (Kind::Loss, "loss"),
     (Kind::Duplicates, "duplicates"),
     (Kind::Delays, "delays"),
@@ -238,6 +271,8 @@ const KINDS: [(Kind, &str); 21] = [
     (Kind::Upgrades, "upgrades"),
     (Kind::Loads, "loads"),
     (Kind::Newest, "newest"),
+    (Kind::Copies, "copies"),
+    (Kind::Waits, "waits"),
 ];
 
 impl Kind {
@@ -269,7 +304,7 @@ impl Profile {
     pub const HELP: &str = "swarm (each seed draws its own), all, none, network, process, disk, or \
         any of loss, duplicates, delays, slow-links, partitions, cuts, crashes, kills, power, \
         power-points, disk-errors, full-disks, slow-disks, pauses, clocks, vanish, checkpoints, \
-        wipes, upgrades, loads, newest, with commas between";
+        wipes, upgrades, loads, newest, copies, waits, with commas between";
 
     /// The kinds of a run.
     pub fn draw(&self, rng: &mut Rng) -> BTreeSet<Kind> {
@@ -431,6 +466,10 @@ pub(super) fn draw(rng: &mut Rng, kind: Kind, servers: &[NodeId], clients: usize
         // Where there is much, a checkpoint takes its time.
         Kind::Checkpoints | Kind::Loads | Kind::Newest => Fault::Checkpoint { node },
         Kind::Wipes => Fault::Wipe { node, down_ms },
+        Kind::Copies if rng.permille(300) => Fault::CopyElsewhere { node, ms },
+        Kind::Copies => Fault::OldCopy { node, ms },
+        Kind::Waits if rng.permille(500) => Fault::Subscribe { node, ms },
+        Kind::Waits => Fault::PauseClient { client: rng.below(clients.max(1) as u64) as usize, ms },
         Kind::Upgrades => {
             // Mostly forward: only where all have arrived the level rises.
             let FeatureLevel(newest) = FeatureLevel::NEWEST;
@@ -496,6 +535,12 @@ impl fmt::Display for Fault {
             Fault::Pause { node, ms } => write!(f, "pause {node} for {ms} ms"),
             Fault::Clock { node, by_ms } => write!(f, "clock of {node} by {by_ms} ms"),
             Fault::Vanish { client } => write!(f, "client {client} vanishes"),
+            Fault::OldCopy { node, ms } => {
+                write!(f, "copy {node}'s disk, to put back after {ms} ms")
+            }
+            Fault::CopyElsewhere { node, ms } => write!(f, "copies of all call {node} for {ms} ms"),
+            Fault::Subscribe { node, ms } => write!(f, "subscribe at {node} for {ms} ms"),
+            Fault::PauseClient { client, ms } => write!(f, "client {client} pauses for {ms} ms"),
             Fault::Checkpoint { node } => write!(f, "checkpoint of {node}"),
             Fault::Upgrade { node, level, down_ms } => {
                 write!(f, "{node} gets a version of level {level}, and is down for {down_ms} ms")

@@ -19,10 +19,12 @@
 //! CHAOS-3. After the last step everything is healed. Then every client is answered, every server serves
 //!     and holds the same state within [`play::CONVERGE_MAX`], and what clients saw is linearizable.
 
+mod copies;
 pub mod fault;
 mod groups;
 pub mod play;
 pub mod schedule;
+mod settled;
 pub mod shrink;
 pub mod transcript;
 mod workers;

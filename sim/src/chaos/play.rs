@@ -10,7 +10,9 @@ use std::{
     time::Duration,
 };
 
-use quorate_protocol::{FeatureLevel, GroupId, Name, NodeId};
+use quorate_protocol::{FeatureLevel, Name, NodeId};
+use quorate_rsm::Message as ToRsm;
+use quorate_runtime::Sender;
 use tokio::{
     sync::Notify,
     task::AbortHandle,
@@ -18,9 +20,11 @@ use tokio::{
 };
 
 use super::{
+    copies::{Copies, Image},
     fault::Fault,
     groups::{self, Change},
-    schedule::{Action, Ask, Load, Schedule},
+    schedule::{Action, Ask, Load, Schedule, Step},
+    settled::check_group,
     workers::{administer, work},
 };
 use crate::{
@@ -34,21 +38,14 @@ use crate::{
 
 /// How long after the last fault anything may take.
 pub const CONVERGE_MAX: Duration = Duration::from_secs(60);
-/// Replicas without a checkpoint of all that is applied are asked for one again after so long.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// How often servers tell each other their commits, in runs with copies.
+const HANDSHAKE_MS: u64 = 300;
 /// A server that has ended itself is started again after so long.
 const RESTART: Duration = Duration::from_millis(500);
 /// A message has so many bytes at most, and a large value: those that are longer are cut where they are made.
 const PARCEL_BYTES_MAX: usize = 1024 * 1024 + 256 * 1024;
 /// More messages than this do not wait for one actor.
 const DEPTH_MAX: u64 = 20_000;
-/// After all has settled and a checkpoint was made, the log has at most so many times the bytes at
-/// which one is due (the labs' bound) ...
-const LOG_TIMES_MAX: u64 = 8;
-/// ... or this, if that is more: what the last batches take ...
-const LOG_BYTES_MAX: u64 = 64 * 1024;
-/// ... and what a replica that lags is handed at one go, with no checkpoint in between.
-const LOG_ENTRIES_MAX: u64 = 512;
 
 /// A run without violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -203,11 +200,20 @@ struct Player {
     down_for: RefCell<BTreeMap<NodeId, Duration>>,
     healed: Cell<bool>,
     sync_delay_max: Duration,
+    /// In runs in which disks are copied.
+    copies: Option<RefCell<Copies>>,
 }
 
 impl Player {
     fn new(world: &World, schedule: &Schedule) -> Rc<Self> {
+        let copies_disks = |step: &Step| {
+            matches!(
+                step.action,
+                Action::Fault(Fault::OldCopy { .. } | Fault::CopyElsewhere { .. })
+            )
+        };
         Rc::new(Player {
+            copies: schedule.steps.iter().any(copies_disks).then(|| Copies::new(world).into()),
             world: world.clone(),
             record: Record::new(world),
             sessions: schedule.clients.clone(),
@@ -240,6 +246,10 @@ impl Player {
             world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
         }
         world.start_all(false);
+        if let Some(copies) = &self.copies {
+            copies.borrow_mut().on_start(&world.servers());
+            world.spawn(self.clone().expel_copies());
+        }
         let admin = match schedule.divided {
             Some(divided) => {
                 let admin = Client::new(world, vec![]);
@@ -294,7 +304,9 @@ impl Player {
             }
             groups::settle(world, admin).await?;
         }
-        self.check_replicas().await?;
+        for group in world.groups() {
+            check_group(world, schedule, group).await?;
+        }
         self.record.verdict()?;
         Ok(Played {
             answered: self.answered.get(),
@@ -374,6 +386,9 @@ impl Player {
             |fault: &Fault| matches!(fault, Fault::DiskFull { node: on, .. } if *on == node);
         let full = self.active.borrow().values().any(is_full);
         self.world.start(node, false);
+        if let Some(copies) = &self.copies {
+            copies.borrow_mut().on_start(&[node]);
+        }
         if full {
             self.world.excuse(node);
         }
@@ -391,6 +406,7 @@ impl Player {
             | Fault::Partition { ms: lasts, .. }
             | Fault::Cut { ms: lasts, .. }
             | Fault::SlowDisk { ms: lasts, .. }
+            | Fault::PauseClient { ms: lasts, .. }
             | Fault::Pause { ms: lasts, .. } => {
                 self.clone().last(fault, ms(*lasts));
                 true
@@ -417,15 +433,31 @@ impl Player {
                 }
                 struck
             }
-            Fault::Wipe { node, .. } if !world.can_lose(*node) => false,
+            Fault::Wipe { node, .. } if !world.can_lose(*node) || self.outdated().is_some() => {
+                false
+            }
             Fault::Wipe { node, down_ms } => {
-                if world.runs(*node) {
-                    world.kill(*node);
-                    self.clone().start_after(*node, ms(*down_ms));
-                }
-                world.wipe(*node);
-                self.set_conditions();
+                self.change_disk(*node, ms(*down_ms), || world.wipe(*node));
                 true
+            }
+            Fault::OldCopy { node, ms: age } => self.copies.as_ref().is_some_and(|copies| {
+                let (image, later) = (copies.borrow().image(*node), tokio::time::sleep(ms(*age)));
+                world.spawn(self.clone().put_back(*node, async {
+                    later.await;
+                    image
+                }));
+                true
+            }),
+            Fault::CopyElsewhere { .. } if self.outdated().is_some() => false,
+            Fault::CopyElsewhere { node, ms: lasts } => {
+                self.copies.as_ref().is_some_and(|copies| {
+                    let image = copies.borrow_mut().run_elsewhere(*node, ms(*lasts));
+                    world.spawn(self.clone().put_back(*node, image));
+                    true
+                })
+            }
+            Fault::Subscribe { node, ms: lasts } => {
+                world.runs(*node) && self.subscribe(*node, ms(*lasts))
             }
             Fault::Upgrade { node, level, .. } if !world.may_run(*node, *level) => false,
             Fault::Upgrade { node, level, down_ms } => {
@@ -491,6 +523,52 @@ impl Player {
         self.faults.set(self.faults.get() + u64::from(strikes));
     }
 
+    /// Stops a server for a while, and changes its disk.
+    fn change_disk(self: &Rc<Self>, node: NodeId, down: Duration, change: impl FnOnce()) {
+        if self.world.runs(node) {
+            self.world.kill(node);
+            self.clone().start_after(node, down);
+        }
+        change();
+        self.set_conditions();
+    }
+
+    fn outdated(&self) -> Option<NodeId> {
+        self.copies.as_ref()?.borrow().outdated()
+    }
+
+    async fn put_back(self: Rc<Self>, node: NodeId, image: impl Future<Output = Image>) {
+        let (image, Some(copies)) = (image.await, &self.copies) else { return };
+        if !self.healed.get() && copies.borrow().may_put_back(&image) {
+            self.change_disk(node, RESTART, || copies.borrow_mut().put_back(image));
+        }
+    }
+
+    /// A server that the others expel sets its directory aside, and starts again.
+    async fn expel_copies(self: Rc<Self>) {
+        loop {
+            self.world.sleep_ms(HANDSHAKE_MS).await;
+            let expelled =
+                self.copies.as_ref().and_then(|copies| copies.borrow_mut().shake_hands());
+            if let Some(node) = expelled {
+                self.change_disk(node, RESTART, || self.world.wipe(node));
+            }
+        }
+    }
+
+    /// Has the replicas of a server note their changes for a while. False if it has none.
+    fn subscribe(&self, node: NodeId, lasts: Duration) -> bool {
+        let groups = self.world.node(node).groups();
+        for rsm in groups.values().map(|replica| replica.group.rsm.clone()) {
+            rsm.send(rsm.name(), ToRsm::Listen(Some(Sender::from_fn(|_, _| {}))));
+            self.world.spawn(async move {
+                tokio::time::sleep(lasts).await;
+                rsm.send(rsm.name(), ToRsm::Listen(None));
+            });
+        }
+        !groups.is_empty()
+    }
+
     /// A fault lasts for a while.
     fn last(self: Rc<Self>, fault: &Fault, lasts: Duration) {
         let number = self.numbers.get();
@@ -549,6 +627,15 @@ impl Player {
                 _ => {}
             }
         }
+        for (number, worker) in self.workers.borrow().iter().enumerate() {
+            let pauses = |fault: &Fault| matches!(fault, Fault::PauseClient { client, .. } if *client == number);
+            let gate = worker.client.ctx().gate();
+            match (active.values().any(pauses), gate.is_closed()) {
+                (true, false) => gate.close(),
+                (false, true) => gate.open(),
+                _ => {}
+            }
+        }
         world.net.set_loss(loss);
         world.net.set_duplicates(twice);
         world.net.set_delay(Duration::ZERO, Duration::from_millis(delay_ms));
@@ -583,6 +670,7 @@ impl Player {
             self.world.disk(node).disarm();
         }
         self.healed.set(true);
+        self.world.trace.on_healed();
         let down: Vec<NodeId> = self.down.borrow().iter().copied().collect();
         for node in down {
             self.start(node);
@@ -621,6 +709,15 @@ impl Player {
             }
             self.world.sleep_ms(10).await;
         }
+        while let Some(node) = self
+            .outdated()
+            .or(self.copies.as_ref().and_then(|_| self.down.borrow().first().copied()))
+        {
+            if healed.elapsed() > CONVERGE_MAX {
+                return stuck(format!("{node} keeps an older copy of its disk"));
+            }
+            self.world.sleep_ms(10).await;
+        }
         // What they say is judged with the history.
         for server in self.world.servers() {
             let client = self.record.client(Client::new(&self.world, vec![server]));
@@ -628,70 +725,6 @@ impl Player {
                 if timeout(CONVERGE_MAX, client.get(&format!("k{key}"))).await.is_err() {
                     return stuck(format!("{server} does not answer, all is healed"));
                 }
-            }
-        }
-        Ok(())
-    }
-
-    /// Replicas that have applied the same are the same, to the byte, sessions included; and what
-    /// they keep is bounded.
-    async fn check_replicas(&self) -> Result<(), Violation> {
-        for group in self.world.groups() {
-            self.check_group(group).await?;
-        }
-        Ok(())
-    }
-
-    async fn check_group(&self, group: GroupId) -> Result<(), Violation> {
-        let world = &self.world;
-        let members = world.members(group);
-        let settled = Instant::now();
-        // A replica that is writing a checkpoint makes no other one: it is asked again.
-        let mut asked: Option<(u64, Instant)> = None;
-        loop {
-            if settled.elapsed() > CONVERGE_MAX {
-                let text =
-                    format!("the replicas of {group} do not come to checkpoints of one index");
-                return Err(Violation::new("all-converge", text));
-            }
-            let mut statuses = vec![];
-            for node in &members {
-                statuses.extend(groups::status(world, *node, group).await);
-            }
-            let applied: BTreeSet<u64> = statuses.iter().map(|status| status.applied).collect();
-            let saved: BTreeSet<u64> = statuses.iter().map(|status| status.checkpointed).collect();
-            let same = applied.len() == 1 && statuses.len() == members.len();
-            if same && applied == saved {
-                break;
-            }
-            if let (true, Some(at)) = (same, applied.first())
-                && asked.is_none_or(|(index, when)| index != *at || when.elapsed() > ASK_AGAIN)
-            {
-                asked = Some((*at, Instant::now()));
-                members.iter().for_each(|node| groups::take_checkpoints(world, *node));
-            }
-            world.sleep_ms(50).await;
-        }
-        let mut first: Option<(NodeId, Vec<u8>)> = None;
-        for node in members {
-            let Some(newest) = world.newest_checkpoint_of(node, group) else { continue };
-            match &first {
-                Some((other, known)) if *known != newest => {
-                    let text = format!("the checkpoints of {group} on {node} and {other} differ");
-                    return Err(Violation::new("replicas-are-the-same", text));
-                }
-                Some(_) => {}
-                None => first = Some((node, newest)),
-            }
-        }
-        let max = Some(world.options.log_bytes_max).filter(|max| *max < u64::MAX);
-        if let Some(max) = max.filter(|_| world.options.sharding.is_none()) {
-            let large = self.load.map_or(0, |load| load.large_bytes);
-            let at_one_go = LOG_BYTES_MAX + LOG_ENTRIES_MAX * self.value_bytes.max(large);
-            let (most, size) = ((LOG_TIMES_MAX * max).max(at_one_go), world.log_size().await);
-            if size > most {
-                let text = format!("{size} bytes of log are kept, a checkpoint is due after {max}");
-                return Err(Violation::new("logs-are-bounded", text));
             }
         }
         Ok(())

@@ -72,6 +72,8 @@ pub enum Op {
     Queue,
     /// Gives a member of a sorted set a score, or takes the lowest one. Nothing until all servers have it.
     SortedSet,
+    /// Waits for an element of a list while it pushes one. Nothing until all servers have it.
+    Wait,
 }
 
 /// One operation.
@@ -274,7 +276,30 @@ impl Schedule {
             // What is kept of a log is no matter of a few large values.
             schedule.log_bytes_max = Some(4 * 1024 * 1024);
         }
+        let apart = &mut Rng::new(plan.seed ^ 0x636f_7079);
+        if plan.faults.has(Kind::Copies, apart) {
+            schedule.add_faults(Kind::Copies, 4, &nodes, apart);
+        }
+        let apart = &mut Rng::new(plan.seed ^ 0x7761_6974);
+        if plan.faults.has(Kind::Waits, apart) {
+            schedule.newest |= !has_upgrades;
+            schedule.ask_to_wait(apart);
+            schedule.add_faults(Kind::Waits, 6, &nodes, apart);
+        }
         schedule
+    }
+
+    /// Has clients wait for elements in the place of some reads.
+    fn ask_to_wait(&mut self, rng: &mut Rng) {
+        for step in &mut self.steps {
+            if let Action::Ask(ask) = &mut step.action
+                && self.clients[ask.client]
+                && ask.op == Op::Get
+                && rng.permille(100)
+            {
+                ask.op = Op::Wait;
+            }
+        }
     }
 
     /// Has servers upgraded meanwhile, and clients ask for what only the newer version has.
@@ -289,9 +314,14 @@ impl Schedule {
                 ask.op = Op::DeleteIf;
             }
         }
+        self.add_faults(Kind::Upgrades, 3 * nodes.len(), nodes, rng);
+    }
+
+    /// Adds so many faults of a kind.
+    fn add_faults(&mut self, kind: Kind, count: usize, nodes: &[NodeId], rng: &mut Rng) {
         let end = self.steps.last().map_or(0, |step| step.at_ms);
-        for _ in 0..3 * nodes.len() {
-            let fault = fault::draw(rng, Kind::Upgrades, nodes, self.clients.len());
+        for _ in 0..count {
+            let fault = fault::draw(rng, kind, nodes, self.clients.len());
             // The last ones have some time left.
             let at_ms = rng.below(end * 3 / 4 + 1);
             self.steps.push(Step { at_ms, action: Action::Fault(fault) });
@@ -427,7 +457,7 @@ impl Fault {
     fn nodes(&self) -> Vec<NodeId> {
         match self {
             Fault::Loss { .. } | Fault::Duplicates { .. } | Fault::Delays { .. } => vec![],
-            Fault::Vanish { .. } => vec![],
+            Fault::Vanish { .. } | Fault::PauseClient { .. } => vec![],
             Fault::SlowLink { from, to, .. } | Fault::Cut { from, to, .. } => vec![*from, *to],
             Fault::Partition { sets, .. } => sets.concat(),
             Fault::Kill { nodes, .. } | Fault::Power { nodes, .. } => nodes.clone(),
@@ -441,6 +471,9 @@ impl Fault {
             | Fault::Pause { node, .. }
             | Fault::Clock { node, .. }
             | Fault::Upgrade { node, .. }
+            | Fault::OldCopy { node, .. }
+            | Fault::CopyElsewhere { node, .. }
+            | Fault::Subscribe { node, .. }
             | Fault::Checkpoint { node } => vec![*node],
         }
     }
@@ -453,6 +486,10 @@ impl Fault {
             | Fault::Partition { ms, .. }
             | Fault::Cut { ms, .. }
             | Fault::DiskFull { ms, .. }
+            | Fault::OldCopy { ms, .. }
+            | Fault::CopyElsewhere { ms, .. }
+            | Fault::Subscribe { ms, .. }
+            | Fault::PauseClient { ms, .. }
             | Fault::Pause { ms, .. } => vec![*ms],
             Fault::Delays { up_to_ms, ms } => vec![*up_to_ms, *ms],
             Fault::SlowLink { by_ms, ms, .. } => vec![*by_ms, *ms],

@@ -25,6 +25,8 @@ const MEMBERS: u64 = 5;
 const SCORES: u64 = 7;
 /// How long a store is full.
 const FULL: Duration = Duration::from_millis(300);
+/// A client waits for less than this before its element is pushed.
+const PUSH_AFTER_MS_MAX: u64 = 900;
 /// How long values live that are put for a while.
 const LIVES_MS: [u64; 3] = [50, 600, 4_000];
 
@@ -87,7 +89,11 @@ pub(super) async fn work(
             }
             Op::AppendOnce if client.has_newest() => client.append_once(&key, &value).await,
             Op::Append | Op::AppendOnce => client.append(&key, &value).await,
-            Op::Queue | Op::SortedSet if !client.has_newest() => {}
+            Op::Queue | Op::SortedSet | Op::Wait if !client.has_newest() => {}
+            Op::Wait => {
+                let after = Duration::from_millis(ask.number * 37 % PUSH_AFTER_MS_MAX);
+                client.unrecorded().waits_for_its_push(&format!("w{}", ask.number), after).await;
+            }
             Op::Queue => {
                 let kind = if ask.key.is_multiple_of(2) { "q" } else { STREAM };
                 let ask = match ask.number % 2 {

@@ -17,8 +17,11 @@
 //!
 //! Of shards: at most one group carries out operations on a shard, at any time.
 //!
+//! Of elections: once all is healed, few campaigns go by without a new entry.
+//!
 //! Memory is bounded: only the newest [`WINDOW`] entries are remembered.
 
+mod elections;
 mod members;
 mod paxos;
 mod raft;
@@ -113,9 +116,15 @@ impl<K: Ord + Copy, V> Window<K, V> {
 struct Delivered(Window<Index, Option<ProposalId>>);
 
 impl Delivered {
-    fn on_event(&mut self, node: NodeId, event: &Event) -> Checked {
+    fn on_event(
+        &mut self,
+        node: NodeId,
+        event: &Event,
+        elections: &mut elections::Elections,
+    ) -> Checked {
         let Event::Chosen { entries, .. } = event else { return Ok(()) };
         for entry in entries {
+            elections.on_handed(entry.index);
             let id = entry.proposal.as_ref().map(|proposal| proposal.id);
             match self.0.get(&entry.index) {
                 Some(known) if *known != id => {
@@ -141,6 +150,7 @@ fn s(id: Option<ProposalId>) -> String {
 struct Group {
     members: members::Members,
     delivered: Delivered,
+    elections: elections::Elections,
     paxos: paxos::Checker,
     raft: raft::Checker,
 }
@@ -150,6 +160,7 @@ impl Group {
         Group {
             members: members::Members::new(founders),
             delivered: Delivered::default(),
+            elections: elections::Elections::default(),
             paxos: paxos::Checker::new(Configuration::of(founders.iter().copied())),
             raft: raft::Checker::default(),
         }
@@ -162,6 +173,8 @@ pub(crate) struct Checkers {
     /// Which directory a machine has that has lost its disk.
     incarnations: BTreeMap<NodeId, Incarnation>,
     shards: shards::Checker,
+    /// The machine that runs on an older copy of its disk. What it says must count for nothing.
+    outdated: Option<NodeId>,
 }
 
 impl Checkers {
@@ -169,11 +182,14 @@ impl Checkers {
     pub(crate) fn new(members: &BTreeMap<GroupId, Vec<NodeId>>) -> Self {
         let groups = members.iter().map(|(group, nodes)| (*group, Group::new(nodes))).collect();
         let (incarnations, shards) = (BTreeMap::new(), shards::Checker::default());
-        Checkers { groups, incarnations, shards }
+        Checkers { groups, incarnations, shards, outdated: None }
     }
 
     /// A core has taken a step.
     pub(crate) fn on_step(&mut self, actor: Name, core: &dyn Any) -> Checked {
+        if self.outdated == Some(actor.node.home()) {
+            return Ok(());
+        }
         self.on_act(actor)?;
         let Some(group) = self.groups.get_mut(&actor.group) else { return Ok(()) };
         if let Some(core) = core.downcast_ref::<acceptor::Acceptor>() {
@@ -191,9 +207,13 @@ impl Checkers {
 
     /// A core says something.
     pub(crate) fn on_say(&mut self, actor: Name, said: &dyn Any) -> Checked {
+        if self.outdated == Some(actor.node.home()) {
+            return Ok(());
+        }
         self.on_act(actor)?;
         let node = actor.node;
-        let Some(Group { members, delivered, paxos, raft }) = self.groups.get_mut(&actor.group)
+        let Some(Group { members, delivered, elections, paxos, raft }) =
+            self.groups.get_mut(&actor.group)
         else {
             return Ok(());
         };
@@ -207,7 +227,12 @@ impl Checkers {
             }
         } else if let Some(said) = said.downcast_ref::<proposer::Outbound>() {
             match said {
-                proposer::Outbound::Acceptors(_, message) => paxos.on_proposal(node, message),
+                proposer::Outbound::Acceptors(_, message) => {
+                    if let acceptor::Message::Prepare { ballot, .. } = message {
+                        elections.on_campaign(ballot.round)?;
+                    }
+                    paxos.on_proposal(node, message)
+                }
                 proposer::Outbound::Learner(_, learner::Message::Decided { entries }) => {
                     paxos.on_decided(node, entries, members)
                 }
@@ -224,13 +249,18 @@ impl Checkers {
                 }
                 learner::Outbound::Log(event) => {
                     paxos.on_event(node, event)?;
-                    delivered.on_event(node, event)
+                    delivered.on_event(node, event, elections)
                 }
                 _ => Ok(()),
             }
         } else if let Some(said) = said.downcast_ref::<raft_peer::Outbound>() {
             match said {
-                raft_peer::Outbound::Peers(to, message) => raft.on_message(node, to, message),
+                raft_peer::Outbound::Peers(to, message) => {
+                    if let raft_peer::Message::RequestVote { term, pre_vote: false, .. } = message {
+                        elections.on_campaign(term.0)?;
+                    }
+                    raft.on_message(node, to, message)
+                }
                 raft_peer::Outbound::Log(Event::Configured { configuration }) => {
                     members.on_told(node, configuration)
                 }
@@ -240,7 +270,7 @@ impl Checkers {
                 }
                 raft_peer::Outbound::Log(event) => {
                     raft.on_event(node, event)?;
-                    delivered.on_event(node, event)
+                    delivered.on_event(node, event, elections)
                 }
                 _ => Ok(()),
             }
@@ -281,7 +311,7 @@ impl Checkers {
     /// A server has lost power: its newest checkpoint is of this index, so that nothing above may be
     /// forgotten there.
     pub(crate) fn on_power_lost(&self, node: NodeId, group: GroupId, saved: Index) -> Checked {
-        if let Some(group) = self.groups.get(&group) {
+        if let Some(group) = self.groups.get(&group).filter(|_| self.outdated != Some(node)) {
             let forgotten = group.paxos.forgotten(node).max(group.raft.forgotten(node));
             if forgotten > saved {
                 let text = format!(
@@ -292,6 +322,16 @@ impl Checkers {
             }
         }
         Ok(())
+    }
+
+    /// No fault comes any more.
+    pub(crate) fn on_healed(&mut self) {
+        self.groups.values_mut().for_each(|group| group.elections.on_healed());
+    }
+
+    /// A server has an older copy of its disk, until that is wiped.
+    pub(crate) fn on_outdated(&mut self, node: NodeId) {
+        self.outdated = Some(node);
     }
 
     /// A server has another disk than before: what it said binds nobody any more.
@@ -305,6 +345,7 @@ impl Checkers {
     /// A server has lost its disk, and gets an empty one in this incarnation. What it has said stays said.
     pub(crate) fn on_wiped(&mut self, node: NodeId, incarnation: Incarnation) {
         self.incarnations.insert(node, incarnation);
+        self.outdated.take_if(|outdated| *outdated == node);
         for group in self.groups.values_mut() {
             group.paxos.on_wiped(node);
             group.raft.on_wiped(node);

@@ -220,6 +220,7 @@ fn links(node: &Node) -> (ClusterHandle, Alive) {
                 removed: false,
             }],
             pins: BTreeMap::new(),
+            copy_check: None,
             save_pins: Sender::from_fn(|_, _| ()),
             inboxes: Inboxes::default(),
             encryption: None,

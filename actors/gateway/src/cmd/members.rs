@@ -3,7 +3,7 @@
 use std::fmt;
 
 use quorate_kvserver::canonical_i64;
-use quorate_protocol::{Address, Incarnation, NodeId};
+use quorate_protocol::{Address, GroupId, Incarnation, NodeId, log::Index};
 
 use super::table::Spec;
 use super::{Action, Call, Parsed, error};
@@ -20,6 +20,10 @@ const SUBCOMMANDS: &[Spec] = &[
     sub("members|add", -4, add).says(
         "number peer-address [client-address]",
         "Expects a node that was prepared by hand, which becomes a member when it starts",
+    ),
+    sub("members|checksum", -3, checksum).says(
+        "group [index]",
+        "Has all replicas take a checksum of their data, or gives the one taken at an index",
     ),
     Spec::help("members|help", "cluster").since("0.1.0"),
     sub("members|join", 5, join).says(
@@ -43,6 +47,8 @@ const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -
 pub enum Manage {
     /// Who are they?
     List,
+    /// The checksum of this group's replica: a new one, or the one of this index.
+    Checksum(GroupId, Option<Index>),
     /// Expect this node there.
     Add(NodeId, Address),
     /// Take this node out.
@@ -58,6 +64,8 @@ pub enum Manage {
 pub enum Managed {
     /// The members of each group that has a replica here.
     Members(Vec<GroupMembers>),
+    /// An index, and the checksum of the replica there; `None`: there is none yet.
+    Checksum(Option<(Index, u32)>),
     /// It is made, and these are the members now.
     Done(String),
     /// It had been made before.
@@ -106,6 +114,7 @@ impl fmt::Display for Managed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Managed::Members(groups) => write!(f, "members of {} groups", groups.len()),
+            Managed::Checksum(_) => f.write_str("checksum"),
             Managed::Done(members) => write!(f, "done: {members}"),
             Managed::AlreadySo(members) => write!(f, "already so: {members}"),
             Managed::Joined(node, _) => write!(f, "joined as {node}"),
@@ -167,6 +176,19 @@ fn list(_: &mut Call<'_>) -> Parsed {
     Ok(Action::Manage(Manage::List))
 }
 
+fn checksum(call: &mut Call<'_>) -> Parsed {
+    fn number<T: TryFrom<i64>>(text: &[u8]) -> Result<T, Value> {
+        let number = canonical_i64(text).and_then(|number| T::try_from(number).ok());
+        number.ok_or_else(|| error::fixed("ERR the group and the index are numbers from 0 on"))
+    }
+    let index = match call.len() {
+        3 => None,
+        4 => Some(Index(number(call.arg(3))?)),
+        _ => return Err(error::wrong_arity(call.spec.name)),
+    };
+    Ok(Action::Manage(Manage::Checksum(GroupId(number(call.arg(2))?), index)))
+}
+
 fn add(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Manage(Manage::Add(node(call)?, address(call, 3)?)))
 }
@@ -196,6 +218,10 @@ fn join(call: &mut Call<'_>) -> Parsed {
 pub(crate) fn managed(managed: Managed) -> Value {
     match managed {
         Managed::Members(groups) => Value::Array(groups.iter().map(describe).collect()),
+        Managed::Checksum(None) => Value::NullArray,
+        Managed::Checksum(Some((index, crc))) => {
+            Value::Array(vec![Value::count(index.0), Value::Integer(crc.into())])
+        }
         Managed::Done(members) => Value::Array(vec![Value::bulk("done"), Value::bulk(members)]),
         Managed::AlreadySo(members) => {
             Value::Array(vec![Value::bulk("already"), Value::bulk(members)])

@@ -85,6 +85,7 @@ impl Actor for Clerk {
                     self.submit(vec![(token, op)], reply, ctx.name());
                 }
             }
+            ToClerk::Wait { token, op, reply } => self.submit(vec![(token, op)], reply, ctx.name()),
             ToClerk::Administer { calls, reply } => {
                 let at = At { index: Index(1), time_ms: 0 };
                 let done = |(token, call)| (token, Outcome::Done(self.master.apply(at, call)));
@@ -97,6 +98,7 @@ impl Actor for Clerk {
             | ToClerk::Notice(_)
             | ToClerk::MasterStarted
             | ToClerk::Nodes(..)
+            | ToClerk::Peer(..)
             | ToClerk::Stop => {}
         }
     }

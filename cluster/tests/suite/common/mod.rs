@@ -213,6 +213,7 @@ impl Plan {
                 listen,
                 peers: self.peers.into_iter().map(|(node, at)| peer(node, at)).collect(),
                 pins: self.pins,
+                copy_check: None,
                 save_pins: Sender::from_fn(move |_, members| _ = ask.send(members)),
                 inboxes: inboxes.into_iter().collect(),
                 founder: true,
@@ -330,8 +331,15 @@ impl Wire {
 
     pub(crate) async fn hello(&mut self, cluster_id: &str, from: Member, to: u32) {
         let (cluster_id, to) = (cluster_id.into(), NodeId(to));
-        self.hello_of(Hello { cluster_id, from, founder: true, to, protocol: Protocol::NEWEST })
-            .await;
+        self.hello_of(Hello {
+            cluster_id,
+            from,
+            founder: true,
+            to,
+            protocol: Protocol::NEWEST,
+            history: None,
+        })
+        .await;
     }
 
     pub(crate) async fn hello_of(&mut self, hello: Hello) {
@@ -343,7 +351,10 @@ impl Wire {
     pub(crate) async fn welcome(&mut self, cluster_id: &str, from: Member) {
         let mut out = vec![];
         let (cluster_id, protocol) = (cluster_id.into(), Protocol::NEWEST);
-        encode_welcome(&Welcome { cluster_id, from, founder: true, protocol }, &mut out);
+        encode_welcome(
+            &Welcome { cluster_id, from, founder: true, protocol, history: None },
+            &mut out,
+        );
         self.write(&out).await;
     }
 

@@ -1,0 +1,46 @@
+//! `quorate fork`: sets the copy of a node's directory apart, as a node of a new cluster.
+
+use std::path::PathBuf;
+
+use clap::Args as ClapArgs;
+use quorate_node::config::NodeConfig;
+use serde_json::json;
+
+use crate::exit::{Done, Failure, Kind};
+use crate::output;
+
+/// `quorate fork`.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct Args {
+    /// The configuration of the copy: its directory, its addresses, and a new `cluster_id`
+    #[arg(long, value_name = "FILE")]
+    config: PathBuf,
+    /// Answer in JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs `quorate fork`.
+pub(crate) fn run(args: &Args) -> Done {
+    fork(args).map_err(|failure| failure.in_json(args.json))
+}
+
+fn fork(args: &Args) -> Done {
+    let config =
+        NodeConfig::read(&args.config).map_err(|error| Failure::usage(error.to_string()))?;
+    let former = quorate_node::fork(&config).map_err(|why| Failure::new(Kind::Refused, why))?;
+    let NodeConfig { node, cluster_id, dir, .. } = &config;
+    let line = match args.json {
+        true => {
+            json!({ "node": node, "dir": dir, "cluster": cluster_id, "former": former }).to_string()
+        }
+        false => format!(
+            "{} now belongs to cluster `{cluster_id}`, and no longer to `{former}`. Do the same for the other nodes of \
+             the copy, then start them: quorate node --config {}",
+            dir.display(),
+            args.config.display()
+        ),
+    };
+    let _ = output::say(&line);
+    Ok(())
+}

@@ -1,0 +1,96 @@
+//! Applies the rules of [`lineage`](crate::lineage) to the links, and has what they remember saved.
+
+use std::{cell::RefCell, sync::Arc, time::Duration};
+
+use quorate_protocol::{Member, Name, NodeId};
+use quorate_runtime::Sender;
+use tokio::sync::Notify;
+
+use crate::lineage::{History, Lineage, Mismatch};
+
+/// How often commits are told over quiet links, and how often those of others are saved.
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the links need to tell directories from their copies.
+pub struct CopyCheck {
+    /// As it is on the disk, with this run.
+    pub lineage: Lineage,
+    /// Counts the durable commits of this node's journals.
+    pub commits: Arc<dyn Fn() -> u64 + Send + Sync>,
+    /// Begins to save the file of the lineage. False: not now.
+    pub save: Arc<dyn Fn(Vec<u8>) -> bool + Send + Sync>,
+    /// Gets the reason when a majority refuses this node's directory for good.
+    pub expelled: Sender<String>,
+}
+
+/// The state of that check. Without one the node behaves like a version that has none.
+pub(crate) struct Copies {
+    check: Option<RefCell<CopyCheck>>,
+    saved: RefCell<Vec<u8>>,
+    reached: Notify,
+}
+
+impl Copies {
+    pub(crate) fn new(check: Option<CopyCheck>) -> Copies {
+        let saved = check.as_ref().map(|check| check.lineage.encode()).unwrap_or_default();
+        Copies { check: check.map(RefCell::new), saved: saved.into(), reached: Notify::new() }
+    }
+
+    fn with<T>(&self, act: impl FnOnce(&mut CopyCheck) -> T) -> Option<T> {
+        self.check.as_ref().map(|check| act(&mut check.borrow_mut()))
+    }
+
+    pub(crate) fn history(&self) -> Option<History> {
+        self.with(|check| check.lineage.history().clone())
+    }
+
+    pub(crate) fn commits(&self) -> u64 {
+        self.with(|check| (check.commits)()).unwrap_or(0)
+    }
+
+    pub(crate) fn on_reached(
+        &self,
+        member: Member,
+        history: Option<&History>,
+    ) -> Result<(), Mismatch> {
+        self.reached.notify_waiters();
+        self.with(|check| check.lineage.on_reached(member, history)).unwrap_or(Ok(()))
+    }
+
+    pub(crate) fn on_called(
+        &self,
+        member: Member,
+        history: Option<&History>,
+    ) -> Result<(), Mismatch> {
+        self.with(|check| check.lineage.on_called(member, history)).unwrap_or(Ok(()))?;
+        self.save();
+        Ok(())
+    }
+
+    /// Waits until a process has answered at the address of any node.
+    pub(crate) async fn next_reached(&self) {
+        self.reached.notified().await;
+    }
+
+    pub(crate) fn on_commits(&self, member: Member, commits: u64) {
+        self.with(|check| check.lineage.on_commits(member, commits));
+    }
+
+    pub(crate) fn is_one_sided(&self, node: NodeId) -> bool {
+        self.with(|check| check.lineage.is_one_sided(node)).unwrap_or(false)
+    }
+
+    pub(crate) fn on_expelled(&self, me: Name, reason: String) {
+        self.with(|check| check.expelled.send(me, reason));
+    }
+
+    /// Has the lineage saved if it has changed.
+    pub(crate) fn save(&self) {
+        self.with(|check| {
+            let bytes = check.lineage.encode();
+            if *self.saved.borrow() != bytes && (check.save)(bytes.clone()) {
+                self.saved.replace(bytes);
+            }
+        });
+    }
+}

@@ -1,0 +1,67 @@
+//! Which directories are heard, and which are copies (LINEAGE-1 to LINEAGE-4).
+
+use quorate_cluster::lineage::{Lineage, Mismatch, may_expel};
+use quorate_protocol::{Incarnation, Member, NodeId};
+
+const MEMBER: Member = Member { node: NodeId(2), incarnation: Incarnation(7) };
+
+/// A process starts on a directory whose journals have so many commits.
+fn start(directory: &Lineage, process: u64, commits: u64) -> Lineage {
+    Lineage::decode(&directory.encode()).unwrap().opened_by(process).with_run(commits)
+}
+
+fn meet(own: &mut Lineage, other: &Lineage) -> Result<(), Mismatch> {
+    let reached = own.on_reached(MEMBER, Some(other.history()));
+    assert_eq!(own.on_called(MEMBER, Some(other.history())), reached, "both ways agree");
+    reached
+}
+
+/// A node that has restarted since it heard commit 100 of a member, and that member's directory.
+fn acquainted() -> (Lineage, Lineage) {
+    let (mut own, other) = (Lineage::default(), start(&Lineage::default(), 1, 0));
+    meet(&mut own, &other).unwrap();
+    own.on_commits(MEMBER, 100);
+    (start(&own, 99, 0), other)
+}
+
+#[test]
+fn only_the_process_at_the_address_is_heard() {
+    let (mut own, directory) = acquainted();
+    let (original, copy) = (start(&directory, 2, 100), start(&directory, 3, 100));
+    assert_eq!(own.on_called(MEMBER, Some(copy.history())), Err(Mismatch::Place));
+    assert_eq!(meet(&mut own, &original), Ok(()), "the copy has left no trace");
+    assert_eq!(own.on_called(MEMBER, Some(copy.history())), Err(Mismatch::Place));
+    assert_eq!(own.on_called(MEMBER, None), Err(Mismatch::Place), "nor in an older version");
+    assert_eq!(meet(&mut own, &start(&copy, 4, 5000)), Err(Mismatch::Past), "nor in its place");
+}
+
+#[test]
+fn one_missing_commit_gives_a_copy_away_however_often_it_restarts() {
+    for (commits, expected) in [(99, Err(Mismatch::Past)), (100, Ok(()))] {
+        let (own, mut directory) = acquainted();
+        for process in 2..100 {
+            directory = start(&directory, process, commits);
+            assert_eq!(meet(&mut own.clone(), &directory), expected);
+        }
+    }
+}
+
+#[test]
+fn later_commits_do_not_hide_the_missing_ones() {
+    let (mut own, directory) = acquainted();
+    assert_eq!(meet(&mut own, &start(&start(&directory, 2, 50), 3, 900)), Err(Mismatch::Past));
+}
+
+#[test]
+fn a_member_is_heard_with_a_full_disk_in_an_older_version_and_after_that() {
+    let (mut own, directory) = acquainted();
+    assert_eq!(meet(&mut own, &directory.clone().opened_by(2)), Ok(()));
+    assert_eq!((own.on_reached(MEMBER, None), own.on_called(MEMBER, None)), (Ok(()), Ok(())));
+    assert_eq!(meet(&mut own, &start(&directory, 3, 700)), Ok(()));
+}
+
+#[test]
+fn it_takes_a_majority_to_expel() {
+    assert!(may_expel(1, 3) && may_expel(2, 5));
+    assert!(!may_expel(0, 2) && !may_expel(0, 3) && !may_expel(1, 4));
+}

@@ -1,0 +1,117 @@
+//! Copies of data directories: what a node keeps to find them out, and how one becomes a cluster of its own.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use quorate_cluster::{CopyCheck, lineage::Lineage};
+use quorate_persistence::{
+    DataDir, Disk, Expected, FileError, FileEvent, FilesMessage, Identity, JournalError, RealDisk,
+    Writer, read_atomic, write_atomic,
+};
+use quorate_protocol::{Name, Role};
+use quorate_runtime::Sender;
+
+use crate::{
+    config::{Engine, NodeConfig},
+    host::Host,
+    peer_directory,
+    resources::{Resources, random},
+};
+
+/// The pause after a save of the lineage that has failed, or was never answered.
+const SAVE_AGAIN: Duration = Duration::from_secs(30);
+
+/// Reads the lineage of a directory, and adds the run that begins now.
+pub(crate) fn begin_run(disk: &dyn Disk, dir: &DataDir) -> Result<Lineage, String> {
+    let path = dir.lineage();
+    let bytes = read_atomic(disk, &path).map_err(|error| error.to_string())?;
+    let lineage = bytes.map(|bytes| Lineage::decode(&bytes)).transpose();
+    let lineage = lineage.map_err(|why| format!("{}: {why}", path.display()))?;
+    let lineage = lineage.unwrap_or_default().opened_by(random()?);
+    let next = match dir.commits(disk) {
+        Ok(commits) => lineage.clone().with_run(commits),
+        // The journal's actor meets the same, and ends the node before it votes.
+        Err(JournalError::Corrupt { .. } | JournalError::NewerFormat { .. }) => return Ok(lineage),
+        Err(error) => return Err(error.to_string()),
+    };
+    match write_atomic(disk, &path, &next.encode()) {
+        Ok(_) => Ok(next),
+        // A node with a full disk still answers reads.
+        Err(FileError::Disk(error)) if error.is_full() => Ok(lineage),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Connects the links' check for copies to the journals and the files.
+pub(crate) fn check(resources: &Resources, host: &Host) -> CopyCheck {
+    let (path, files, node) = (resources.dir.lineage(), host.files.clone(), host.node.clone());
+    let me = Name::of_node(node.id(), Role::Cluster);
+    // One save at a time: on a slow disk they would pile up.
+    let busy_until = Arc::new(Mutex::new(Duration::ZERO));
+    let save = Arc::new(move |bytes: Vec<u8>| {
+        let mut until = busy_until.lock().unwrap_or_else(PoisonError::into_inner);
+        if node.uptime() < *until {
+            return false;
+        }
+        *until = node.uptime() + SAVE_AGAIN;
+        let busy_until = busy_until.clone();
+        let reply = Sender::from_fn(move |_, event| {
+            if let FileEvent::Saved { .. } = event {
+                *busy_until.lock().unwrap_or_else(PoisonError::into_inner) = Duration::ZERO;
+            }
+        });
+        let (path, writer) = (path.clone(), Writer::of(bytes));
+        files.send(me, FilesMessage::Save { path, id: 0, writer, reply });
+        true
+    });
+    let (node, expulsion) = (host.node.clone(), resources.expulsion.clone());
+    let expelled = Sender::from_fn(move |from, why: String| {
+        if expulsion.set(why).is_ok() {
+            node.fatal(from, "the other nodes refuse its directory".to_string());
+        }
+    });
+    let journals = host.subscribers.clone();
+    let commits = Arc::new(move || journals.commits());
+    CopyCheck { lineage: resources.lineage.clone(), commits, save, expelled }
+}
+
+/// Gives the copied directory of a stopped node to the cluster that `config` names. Answers the cluster that it was in.
+///
+/// # Errors
+/// Why nothing was changed, and what to do.
+pub fn fork(config: &NodeConfig) -> Result<String, String> {
+    let (disk, path): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), config.dir.display());
+    let identity = Identity::read(disk.as_ref(), &config.dir).map_err(|error| error.to_string())?;
+    let former = identity
+        .ok_or_else(|| format!("{path} holds no data: copy a node's directory there first"))?
+        .cluster_id;
+    if former == config.cluster() {
+        return Err(format!(
+            "{path} belongs to cluster `{}` already. To set it apart, first write a new `cluster_id` into the configuration",
+            config.cluster_id
+        ));
+    }
+    let (engine, name) = match former.strip_suffix(" on raft") {
+        Some(name) => (Engine::Raft, name.to_string()),
+        None => (Engine::Paxos, former.clone()),
+    };
+    if engine != config.engine {
+        return Err(format!(
+            "{path} was written by {engine}: set `engine = \"{engine}\"` in the configuration"
+        ));
+    }
+    let expected =
+        Expected { cluster_id: former, node: config.node, incarnation: 0, initial: false };
+    let dir = DataDir::open(&disk, &config.dir, &expected).map_err(|error| error.to_string())?;
+    let members = peer_directory::read(disk.as_ref(), &dir.members())?.unwrap_or_default();
+    let mut machines = members.members().into_iter().map(|member| member.home());
+    if let Some(node) = machines.find(|node| config.nodes.iter().all(|peer| peer.node != node.0)) {
+        return Err(format!(
+            "{node} is a member, and the configuration has no address for its copy: add it to `nodes`, with `joined = true`"
+        ));
+    }
+    let addresses = members.lives.into_values().filter_map(|life| life.address);
+    let foreign = addresses.map(|address| address.peer).collect();
+    dir.fork(disk.as_ref(), config.cluster(), foreign).map_err(|error| error.to_string())?;
+    Ok(name)
+}

@@ -1,0 +1,195 @@
+//! Operators copy disks, put old copies back, and start copies elsewhere.
+//!
+//! The simulated network has no connections. So the handshakes are made here, by the rules of the real links and with
+//! the commits of the real journals.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use quorate_cluster::lineage::{Lineage, may_expel};
+use quorate_persistence::{SimDisk, journal};
+use quorate_protocol::{Member, NodeId};
+use quorate_runtime::Transport;
+use tokio::time::timeout;
+
+use crate::{
+    checkers::Violation,
+    clients::Client,
+    layout::group_dir,
+    world::{Options, World},
+};
+
+/// The pause between the writes to a copy that runs elsewhere.
+const WRITE_PAUSE_MS: u64 = 50;
+
+/// A copy of a server's disk.
+pub(super) struct Image {
+    member: Member,
+    disk: SimDisk,
+    lineage: Lineage,
+    /// The commits that it shares with its original.
+    commits: u64,
+}
+
+/// What the links of all servers know of each other.
+pub(super) struct Copies {
+    world: World,
+    lineages: BTreeMap<Member, Lineage>,
+    /// The commits of the second that the first has heard of, whatever its lineage makes of them.
+    heard: BTreeMap<(Member, Member), u64>,
+    /// The directory that was replaced by an older copy last.
+    outdated: Option<Member>,
+    processes: u64,
+}
+
+/// A disk's content, without its faults.
+fn copy_of(disk: &SimDisk) -> SimDisk {
+    let copy = disk.fork();
+    copy.disarm();
+    copy.set_bytes_max(None);
+    if copy.is_stopped() {
+        copy.crash();
+        copy.restart();
+    }
+    copy
+}
+
+impl Copies {
+    pub(super) fn new(world: &World) -> Copies {
+        let (lineages, heard) = Default::default();
+        Copies { world: world.clone(), lineages, heard, outdated: None, processes: 0 }
+    }
+
+    fn member(&self, node: NodeId) -> Member {
+        Member { node, incarnation: self.world.incarnation(node) }
+    }
+
+    /// The server that has an older copy of its disk.
+    pub(super) fn outdated(&self) -> Option<NodeId> {
+        self.outdated.filter(|member| *member == self.member(member.node)).map(|member| member.node)
+    }
+
+    pub(super) fn image(&self, node: NodeId) -> Image {
+        let (member, disk) = (self.member(node), copy_of(&self.world.disk(node)));
+        let groups = self.world.groups_on(node).into_iter();
+        let commits = groups.map(|group| journal::commits(&disk, &group_dir(group)));
+        let commits = commits.sum::<Result<u64, _>>().expect("no fault damages a journal");
+        let lineage = self.lineages.get(&member).cloned().unwrap_or_default();
+        Image { member, disk, lineage, commits }
+    }
+
+    /// The same, on which a process has begun a run.
+    fn opened(&mut self, node: NodeId) -> Image {
+        let image = self.image(node);
+        self.processes += 1;
+        Image { lineage: image.lineage.opened_by(self.processes).with_run(image.commits), ..image }
+    }
+
+    /// These servers have started, and have said nothing yet.
+    pub(super) fn on_start(&mut self, nodes: &[NodeId]) {
+        for node in nodes {
+            let Image { member, lineage, .. } = self.opened(*node);
+            self.lineages.insert(member, lineage);
+        }
+        self.shake_hands();
+    }
+
+    /// All servers that run shake hands, and tell their commits. Answers the one that a majority expels.
+    pub(super) fn shake_hands(&mut self) -> Option<NodeId> {
+        let servers = self.world.servers();
+        let running = servers.iter().filter(|node| self.world.runs(**node));
+        let running: Vec<Member> = running.map(|node| self.member(*node)).collect();
+        let (mut refused, mut expelled) = (BTreeSet::new(), None);
+        for &caller in &running {
+            let history = self.lineages[&caller].history().clone();
+            let commits = self.world.node(caller.node).owners.commits();
+            for &own in running.iter().filter(|own| **own != caller) {
+                let lineage = self.lineages.entry(own).or_default();
+                let reached = lineage.on_reached(caller, Some(&history));
+                if reached.and(lineage.on_called(caller, Some(&history))).is_ok() {
+                    lineage.on_commits(caller, commits);
+                    self.heard.insert((own, caller), commits);
+                } else if self.outdated == Some(caller) {
+                    refused.extend([(own.node, caller.node), (caller.node, own.node)]);
+                    expelled = may_expel(running.len() - 2, servers.len()).then_some(caller.node);
+                } else {
+                    let text = format!("{own} refuses {caller}, whose disk is its own");
+                    self.world.trace.accuse(Violation::new("only-copies-are-refused", text));
+                }
+            }
+        }
+        self.world.net.set_refused(refused);
+        expelled
+    }
+
+    /// Whether all other servers can know that an image is old, and can do without its server.
+    pub(super) fn may_put_back(&self, image: &Image) -> bool {
+        let node = image.member.node;
+        let knows = |other: NodeId| {
+            let heard = self.heard.get(&(self.member(other), image.member));
+            other == node || heard.is_some_and(|commits| *commits > image.commits)
+        };
+        self.outdated().is_none()
+            && self.member(node) == image.member
+            && self.world.can_lose(node)
+            && self.world.servers().into_iter().all(knows)
+    }
+
+    /// An image replaces the disk of its server, which does not run.
+    pub(super) fn put_back(&mut self, image: Image) {
+        let (world, node) = (&self.world, image.member.node);
+        world.trace.note(format_args!("put back {node}"));
+        world.trace.on_outdated(node);
+        world.disks.borrow_mut().insert(node, world.mount(node, image.disk));
+        self.lineages.insert(image.member, image.lineage);
+        self.outdated = Some(image.member);
+    }
+
+    /// Runs copies of all disks in a world of their own, with a client that writes. The copies also call the original of
+    /// one server, whose address their log has. Gives the copy of that server as it is in the end.
+    pub(super) fn run_elsewhere(
+        &mut self,
+        called: NodeId,
+        lasts: Duration,
+    ) -> impl Future<Output = Image> + use<> {
+        let world = self.world.clone();
+        let options = Options { keep_trace: false, hash_trace: false, ..world.options };
+        let elsewhere = World::new(!world.seed ^ self.processes, options);
+        elsewhere.lost.replace(world.lost.borrow().clone());
+        let mut listener = self.image(called).lineage;
+        let (image, mut heard) = (self.opened(called), BTreeSet::new());
+        for node in world.servers() {
+            let Image { member, disk, lineage, .. } = self.opened(node);
+            if listener.on_called(member, Some(lineage.history())).is_ok() {
+                heard.insert(node);
+            }
+            elsewhere.disks.borrow_mut().insert(node, disk);
+            elsewhere.install(node, world.supports(node));
+        }
+        let net = world.net.clone();
+        elsewhere.net.set_tamper(move |envelope| {
+            if envelope.to.node.home() == called && heard.contains(&envelope.from.node.home()) {
+                net.send(envelope.clone());
+            }
+        });
+        async move {
+            let carrier = elsewhere.spawn(elsewhere.net.clone().run());
+            elsewhere.start_all(false);
+            let client = Client::new(&elsewhere, elsewhere.servers());
+            let write = async {
+                loop {
+                    client.put("k0", "written to a copy;").await;
+                    elsewhere.sleep_ms(WRITE_PAUSE_MS).await;
+                }
+            };
+            // It ends in no other way.
+            let _ = timeout(lasts, write).await;
+            client.end(&elsewhere);
+            elsewhere.servers().into_iter().for_each(|node| elsewhere.kill_process(node));
+            carrier.abort();
+            Image { disk: copy_of(&elsewhere.disk(called)), ..image }
+        }
+    }
+}

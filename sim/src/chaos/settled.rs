@@ -1,0 +1,77 @@
+//! What holds of a group once all is healed and answered.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use quorate_protocol::{GroupId, NodeId};
+use tokio::time::Instant;
+
+use super::{groups, play::CONVERGE_MAX, schedule::Schedule};
+use crate::{checkers::Violation, world::World};
+
+/// Replicas without a checkpoint of all that is applied are asked for one again after so long.
+const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// After all has settled and a checkpoint was made, the log has at most so many times the bytes at
+/// which one is due (the labs' bound) ...
+const LOG_TIMES_MAX: u64 = 8;
+/// ... or this, if that is more: what the last batches take ...
+const LOG_BYTES_MAX: u64 = 64 * 1024;
+/// ... and what a replica that lags is handed at one go, with no checkpoint in between.
+const LOG_ENTRIES_MAX: u64 = 512;
+
+/// Replicas that have applied the same are the same, to the byte, sessions included; and what they keep is bounded.
+pub(super) async fn check_group(
+    world: &World,
+    schedule: &Schedule,
+    group: GroupId,
+) -> Result<(), Violation> {
+    let members = world.members(group);
+    let settled = Instant::now();
+    // A replica that is writing a checkpoint makes no other one: it is asked again.
+    let mut asked: Option<(u64, Instant)> = None;
+    loop {
+        if settled.elapsed() > CONVERGE_MAX {
+            let text = format!("the replicas of {group} do not come to checkpoints of one index");
+            return Err(Violation::new("all-converge", text));
+        }
+        let mut statuses = vec![];
+        for node in &members {
+            statuses.extend(groups::status(world, *node, group).await);
+        }
+        let applied: BTreeSet<u64> = statuses.iter().map(|status| status.applied).collect();
+        let saved: BTreeSet<u64> = statuses.iter().map(|status| status.checkpointed).collect();
+        let same = applied.len() == 1 && statuses.len() == members.len();
+        if same && applied == saved {
+            break;
+        }
+        if let (true, Some(at)) = (same, applied.first())
+            && asked.is_none_or(|(index, when)| index != *at || when.elapsed() > ASK_AGAIN)
+        {
+            asked = Some((*at, Instant::now()));
+            members.iter().for_each(|node| groups::take_checkpoints(world, *node));
+        }
+        world.sleep_ms(50).await;
+    }
+    let mut first: Option<(NodeId, Vec<u8>)> = None;
+    for node in members {
+        let Some(newest) = world.newest_checkpoint_of(node, group) else { continue };
+        match &first {
+            Some((other, known)) if *known != newest => {
+                let text = format!("the checkpoints of {group} on {node} and {other} differ");
+                return Err(Violation::new("replicas-are-the-same", text));
+            }
+            Some(_) => {}
+            None => first = Some((node, newest)),
+        }
+    }
+    let max = Some(world.options.log_bytes_max).filter(|max| *max < u64::MAX);
+    if let Some(max) = max.filter(|_| world.options.sharding.is_none()) {
+        let large = schedule.load.map_or(0, |load| load.large_bytes);
+        let at_one_go = LOG_BYTES_MAX + LOG_ENTRIES_MAX * schedule.value_bytes.max(large);
+        let (most, size) = ((LOG_TIMES_MAX * max).max(at_one_go), world.log_size().await);
+        if size > most {
+            let text = format!("{size} bytes of log are kept, a checkpoint is due after {max}");
+            return Err(Violation::new("logs-are-bounded", text));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,44 @@
+//! Once all is healed, elections come to an end.
+//!
+//! Candidates that depose each other mostly stop by luck, long before a client gives up. So the rule counts their campaigns.
+
+use quorate_protocol::log::Index;
+
+use super::{Checked, broken};
+
+/// Campaigns of a healed group without a new entry in between.
+const CAMPAIGNS_MAX: u32 = 16;
+
+/// The campaigns of one group.
+#[derive(Default)]
+pub(super) struct Elections {
+    is_healed: bool,
+    /// The highest term, or round of a ballot.
+    round: u64,
+    /// The highest index that any replica was handed.
+    handed: Index,
+    campaigns: u32,
+}
+
+impl Elections {
+    pub(super) fn on_healed(&mut self) {
+        (self.is_healed, self.campaigns) = (true, 0);
+    }
+
+    pub(super) fn on_handed(&mut self, index: Index) {
+        if index > self.handed {
+            (self.handed, self.campaigns) = (index, 0);
+        }
+    }
+
+    pub(super) fn on_campaign(&mut self, round: u64) -> Checked {
+        self.campaigns += u32::from(round > self.round);
+        self.round = self.round.max(round);
+        if self.is_healed && self.campaigns > CAMPAIGNS_MAX {
+            let text =
+                format!("all is healed, and {} campaigns have brought no entry", self.campaigns);
+            return broken("elections-end", text);
+        }
+        Ok(())
+    }
+}

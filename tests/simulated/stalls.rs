@@ -1,0 +1,65 @@
+//! The service does not stand still: not for clients that wait, and not for proposers that miss a slot.
+#![cfg(debug_assertions)]
+
+use std::time::Duration;
+
+use quorate_node::config::Engine;
+use quorate_protocol::{
+    FeatureLevel,
+    planted_bugs::{Bug, plant},
+};
+use quorate_sim::{
+    Client, ENGINES, Options,
+    chaos::{Schedule, play},
+    run,
+};
+
+/// The longest put of a clerk that has twenty clients wait, while a follower is down.
+fn longest_put(engine: Engine) -> Duration {
+    run(1, Options { engine, expects_loss: false, ..Options::servers(3) }, async |world| {
+        world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
+        world.start_all(false);
+        let first = Client::new(&world, world.servers());
+        while first.redis(&[b"rpush", b"other", b"v"], 0).await.is_none() {}
+        let (leader, mut servers) =
+            (world.leader().await.expect("it has answered"), world.servers());
+        servers.sort_by_key(|node| *node != leader);
+        world.kill(servers[1]);
+        let client = Client::new(&world, servers);
+        for number in 0..20 {
+            let client = client.clone();
+            world.spawn(async move { client.wait_for(&format!("q{number}")).await });
+            world.sleep_ms(30).await;
+        }
+        let mut longest = Duration::ZERO;
+        for _ in 0..300 {
+            let begun = world.elapsed();
+            client.put("k", "v").await;
+            longest = longest.max(world.elapsed() - begun);
+            world.sleep_ms(10).await;
+        }
+        longest
+    })
+}
+
+#[test]
+fn clients_that_wait_delay_no_put_while_a_node_is_down() {
+    for engine in ENGINES {
+        let longest = longest_put(engine);
+        assert!(longest < Duration::from_millis(20), "{engine}: {longest:?}");
+        plant(Some(Bug::WaitIsAnOperation));
+        let planted = longest_put(engine);
+        plant(None);
+        assert!(planted >= Duration::from_millis(500), "{engine}: {planted:?}");
+    }
+}
+
+/// `chaos.rs` plays the same schedule without the error.
+#[test]
+fn proposers_that_depose_each_other_are_found_before_a_client_gives_up() {
+    let text = include_str!("../regressions/two-proposers-miss-one-slot.json");
+    plant(Some(Bug::RepairsDuel));
+    let played = play(&Schedule::parse(text).unwrap());
+    plant(None);
+    assert_eq!(played.unwrap_err().violation.rule, "elections-end");
+}
