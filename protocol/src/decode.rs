@@ -63,6 +63,21 @@ impl<'de> Decoder<'de> {
     }
 
     fn unsigned(&mut self) -> Result<u64, Unreadable> {
+        // The markers of MessagePack's unsigned numbers. Each request in a log has seven.
+        let (number, length) = match *self.rest {
+            [small @ ..0x80, ..] => (small.into(), 1),
+            [0xcc, a, ..] => (a.into(), 2),
+            [0xcd, a, b, ..] => (u16::from_be_bytes([a, b]).into(), 3),
+            [0xce, a, b, c, d, ..] => (u32::from_be_bytes([a, b, c, d]).into(), 5),
+            [0xcf, a, b, c, d, e, f, g, h, ..] => (u64::from_be_bytes([a, b, c, d, e, f, g, h]), 9),
+            _ => return self.unsigned_of_any_form(),
+        };
+        self.rest = &self.rest[length..];
+        Ok(number)
+    }
+
+    #[cold]
+    fn unsigned_of_any_form(&mut self) -> Result<u64, Unreadable> {
         read::read_int(&mut self.rest).map_err(|error| refused("a number from 0 on", error))
     }
 

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 /// | 8 | 0a50b4f | `Ask` and `Told` between monitors |
 /// | 9 | `5fba000` | `Published` between gateways |
 /// | 10 | 121db9b | `UsersChanged` and `UsersKnown` between gateways |
-/// | 11 | LINEAGECOMMIT | histories in handshakes; the frames `Commits` and `Outdated` |
+/// | 11 | d5019e8 | histories in handshakes; the frames `Commits` and `Outdated` |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);

@@ -75,7 +75,8 @@ pub struct Clerk {
     pub(crate) last_serial: u64,
     /// Messages to servers, each of another number.
     pub(crate) sent: u64,
-    pub(crate) pending: BTreeMap<u64, Pending>,
+    /// Boxed: the map moves its values about whenever one is removed.
+    pub(crate) pending: BTreeMap<u64, Box<Pending>>,
     /// What those take, in bytes: see [`Pending::cost`].
     pub(crate) bytes: usize,
     /// Serials that were not sent yet. What comes in one turn is sent together.
@@ -177,46 +178,50 @@ impl Clerk {
         reply: &Sender<Outcomes>,
         (since, shards): (Instant, u16),
     ) {
-        let parts = match shards {
-            1 => vec![Part::whole(op)],
-            shards => gather::parts(op, shards),
-        };
+        if shards == 1 {
+            return self.add(Part::whole(op), token, To::User(reply.clone()), since);
+        }
+        let parts = gather::parts(op, shards);
         let several = parts.len() > 1;
         if several {
             let gather = Gather::new(&parts);
             self.wholes.insert(self.last_serial + 1, Whole { gather, token, reply: reply.clone() });
         }
         let whole = self.last_serial + 1;
-        for (part, Part { shard, op, .. }) in parts.into_iter().enumerate() {
-            self.last_serial += 1;
+        for (place, part) in parts.into_iter().enumerate() {
             let reply = match several {
-                true => To::Gather { gather: whole, part },
+                true => To::Gather { gather: whole, part: place },
                 false => To::User(reply.clone()),
             };
-            let mut pending = Pending {
-                op,
-                shard,
-                token,
-                reply,
-                since,
-                limit: Duration::ZERO,
-                due: since,
-                group: None,
-                copies: 0,
-                patience: AdaptiveTimeout::default(),
-                again: false,
-                void: true,
-                detours: 0,
-            };
-            self.bytes += pending.cost();
-            pending.limit = self.limit();
-            self.pending.insert(self.last_serial, pending);
-            self.shards.entry(shard).or_default().insert(self.last_serial);
-            self.fresh.push(self.last_serial);
+            self.add(part, token, reply, since);
         }
     }
 
-    pub(crate) fn remove(&mut self, serial: u64) -> Option<Pending> {
+    fn add(&mut self, Part { shard, op, .. }: Part, token: u64, reply: To, since: Instant) {
+        self.last_serial += 1;
+        let mut pending = Box::new(Pending {
+            op,
+            shard,
+            token,
+            reply,
+            since,
+            limit: Duration::ZERO,
+            due: since,
+            group: None,
+            copies: 0,
+            patience: AdaptiveTimeout::default(),
+            again: false,
+            void: true,
+            detours: 0,
+        });
+        self.bytes += pending.cost();
+        pending.limit = self.limit();
+        self.pending.insert(self.last_serial, pending);
+        self.shards.entry(shard).or_default().insert(self.last_serial);
+        self.fresh.push(self.last_serial);
+    }
+
+    pub(crate) fn remove(&mut self, serial: u64) -> Option<Box<Pending>> {
         let pending = self.pending.remove(&serial)?;
         self.bytes -= pending.cost();
         if let Some(serials) = self.shards.get_mut(&pending.shard) {

@@ -391,9 +391,12 @@ impl Gateway {
         self.judge_users();
         let (mut ops, mut calls, mut asked) = (vec![], vec![], vec![]);
         // An answer at once may let the connection go on.
-        let mut answered = true;
+        let (mut answered, mut has_side_effects) = (true, !self.info.monitors.is_empty());
         while std::mem::take(&mut answered) {
             let Some(client) = self.clients.get_mut(&id) else { return };
+            if client.connection.has_requests() {
+                self.config.counts.tell(&mut self.info);
+            }
             for Submission { seq, work } in client.connection.advance(&self.info) {
                 let refused = match work {
                     Work::Operate(op) if self.info.lacks_memory_for(&op) => {
@@ -438,18 +441,22 @@ impl Gateway {
                     _ => client.connection.complete(seq, Outcome::Refused(why)),
                 }
             }
+            has_side_effects |= client.connection.has_side_effects();
             for (seq, call) in asked.drain(..) {
                 answered = true;
                 self.on_call(id, seq, call, ctx);
             }
         }
-        self.await_users(id, ctx);
-        let own_calls = self.clients.get_mut(&id).map(|client| client.connection.take_own_calls());
-        for call in own_calls.into_iter().flatten() {
-            // It was answered as a part of EXEC.
-            self.on_call(id, Seq(u64::MAX), call, ctx);
+        if has_side_effects {
+            self.await_users(id, ctx);
+            let own_calls =
+                self.clients.get_mut(&id).map(|client| client.connection.take_own_calls());
+            for call in own_calls.into_iter().flatten() {
+                // It was answered as a part of EXEC.
+                self.on_call(id, Seq(u64::MAX), call, ctx);
+            }
+            self.note_reads(id, ctx);
         }
-        self.note_reads(id, ctx);
         let Some(client) = self.clients.get_mut(&id) else { return };
         if !ops.is_empty() {
             let submit = ToClerk::Submit { ops, reply: client.outcomes.clone() };
@@ -459,12 +466,19 @@ impl Gateway {
             let administer = ToClerk::Administer { calls, reply: client.administered.clone() };
             self.config.clerk.send(ctx.name(), administer);
         }
-        self.note_stranger(id, ctx);
-        self.look_what_is_published(id, ctx);
-        self.show_requests(id, ctx);
+        let begins_to_wait = client.connection.begins_to_wait();
+        if !self.strangers.is_empty() || client.connection.session().is_stranger(&self.info) {
+            self.note_stranger(id, ctx);
+        }
+        if has_side_effects {
+            self.look_what_is_published(id, ctx);
+            self.show_requests(id, ctx);
+        }
         self.write(id, ctx);
         self.tell_later(id, ctx);
-        self.look_whether_blocked(id, ctx);
+        if begins_to_wait || self.blocked.has(id) {
+            self.look_whether_blocked(id, ctx);
+        }
         self.read_on(id);
         self.read_those_that_wait();
         self.unblock_those_that_wait(ctx);
@@ -557,7 +571,7 @@ impl Gateway {
         let line = if refused.is_empty() { String::new() } else { line(client) };
         let unread = client.writing + client.connection.output_bytes();
         self.unread = self.unread - std::mem::replace(&mut client.unread, unread) + unread;
-        let moved = self.config.counts.add(&client.connection.tally(), &mut client.tally);
+        let moved = self.config.counts.add(client.connection.tally(), &mut client.tally);
         if client.connection.is_finished() && client.writing == 0 {
             self.close(id);
         }
@@ -572,7 +586,6 @@ impl Gateway {
             self.try_leaders(ctx);
             self.look_soon(ctx);
         }
-        self.count();
     }
 
     fn close(&mut self, id: ConnectionId) {

@@ -134,4 +134,8 @@ impl Subscriptions {
     pub(crate) fn take_changes(&mut self) -> Vec<(Subject, bool)> {
         std::mem::take(&mut self.changes)
     }
+
+    pub(crate) fn has_changes(&self) -> bool {
+        !self.changes.is_empty()
+    }
 }

@@ -234,8 +234,8 @@ impl Connection {
     }
 
     /// What the connection has answered.
-    pub fn tally(&self) -> Tally {
-        self.tally
+    pub fn tally(&self) -> &Tally {
+        &self.tally
     }
 
     /// Where to put what was read from the socket.
@@ -400,6 +400,11 @@ impl Connection {
         } else {
             self.output.extend_from_slice(message);
         }
+    }
+
+    /// Whether a command has found nothing, and [`Connection::take_waiting`] gives it.
+    pub(crate) fn begins_to_wait(&self) -> bool {
+        self.waiting.is_some()
     }
 
     /// Whether a command waits, or is under way that may wait.

@@ -286,6 +286,11 @@ impl NodeInfo {
     /// Whether every group that an operation needs can be reached. What nobody serves is the clerk's to
     /// find out about.
     pub fn reaches(&self, op: &Op) -> bool {
+        if let [only] = self.map.ranges()
+            && only.row.reachable
+        {
+            return true;
+        }
         let reaches = |slot: u16| {
             let row = self.map.row(slot);
             row.reachable || !row.owned

@@ -68,6 +68,11 @@ impl Blocked {
         self.queues.values_mut().for_each(|queue| queue.asked = None);
     }
 
+    /// Whether a client waits, or tries to take what it has waited for.
+    pub(super) fn has(&self, id: ConnectionId) -> bool {
+        self.clients.contains_key(&id)
+    }
+
     /// How many clients wait.
     pub(super) fn len(&self) -> u64 {
         self.clients.len() as u64
@@ -92,7 +97,7 @@ impl Gateway {
         let (waits, is_blocked) = client.map_or((None, false), |client| {
             (client.connection.take_waiting(), client.connection.is_blocked())
         });
-        let is_known = !self.blocked.clients.is_empty() && self.blocked.clients.contains_key(&id);
+        let is_known = self.blocked.has(id);
         if waits.is_none() && (is_blocked || !is_known) {
             return;
         }
@@ -126,6 +131,9 @@ impl Gateway {
 
     /// Makes the calls that were kept for clients of which it is known now.
     pub(super) fn unblock_those_that_wait(&mut self, ctx: &mut Context<Self>) {
+        if self.blocked.unblocking.is_empty() {
+            return;
+        }
         let may_wait = |unblocking: &mut Unblocking| {
             let client = self.clients.get(&unblocking.client);
             !client.is_some_and(|client| client.connection.may_wait())

@@ -64,8 +64,7 @@ impl Gateway {
                 Value::Integer(has_waited.into())
             }
             GatewayCall::ResetCounters => {
-                self.config.counts.reset.set(self.counted());
-                self.count();
+                self.config.counts.reset(&self.info);
                 self.info.commands = CommandStats::default();
                 Value::OK
             }

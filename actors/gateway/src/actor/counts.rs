@@ -1,7 +1,7 @@
 //! What a gateway counts, and what it looks at from time to time.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::RefCell,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -13,7 +13,7 @@ use quorate_runtime::{Context, Timings, TimingsView};
 
 use super::{Gateway, LOOK_EVERY, Timer};
 use crate::{
-    Counters, Errors, LoadInterval, Rates, Tally, Usage,
+    Counters, Errors, LoadInterval, NodeInfo, Rates, Tally, Usage,
     command_stats::{Access, Answered},
     load::Load,
 };
@@ -81,7 +81,7 @@ impl Totals {
 pub struct Counts {
     pub(super) totals: Arc<Totals>,
     /// What there was when they were set to 0 (CONFIG RESETSTAT).
-    pub(super) reset: Cell<Counters>,
+    reset: RefCell<Counters>,
     pub(super) load: RefCell<Load>,
 }
 
@@ -95,6 +95,24 @@ impl Counts {
     /// last one last. `uptime` is the time since the node began.
     pub fn load(&self, uptime: Duration) -> Vec<LoadInterval> {
         self.load.borrow_mut().past(uptime)
+    }
+
+    /// Brings the counters up to date that INFO tells.
+    pub(super) fn tell(&self, info: &mut NodeInfo) {
+        info.counters = self.since_start(info).since(&self.reset.borrow());
+    }
+
+    /// CONFIG RESETSTAT.
+    pub(super) fn reset(&self, info: &NodeInfo) {
+        self.reset.replace(self.since_start(info));
+    }
+
+    fn since_start(&self, info: &NodeInfo) -> Counters {
+        Counters {
+            expired: info.held.expired,
+            evicted: info.held.evicted,
+            ..self.totals.counters()
+        }
     }
 
     /// Adds what a connection has answered since it was counted last. Gives how many of its answers sent the client
@@ -114,9 +132,9 @@ impl Counts {
             for (total, count) in totals.errors.iter().zip(errors.counts()) {
                 total.fetch_add(count, Relaxed);
             }
-            moved = errors.moved();
+            (moved, then.errors) = (errors.moved(), now.errors);
         }
-        *then = *now;
+        (then.commands, then.hits, then.misses) = (now.commands, now.hits, now.misses);
         moved
     }
 }
@@ -155,16 +173,6 @@ impl Gateway {
         (self.info.client_input_max, self.info.client_output_max) = (input as u64, output as u64);
         self.config.look.send(ctx.name(), ());
         ctx.set_timer(Timer::Look, LOOK_EVERY);
-    }
-
-    pub(super) fn count(&mut self) {
-        self.info.counters = self.counted().since(&self.config.counts.reset.get());
-    }
-
-    /// All that was counted since the node began.
-    pub(super) fn counted(&self) -> Counters {
-        let (expired, evicted) = (self.info.held.expired, self.info.held.evicted);
-        Counters { expired, evicted, ..self.config.counts.totals.counters() }
     }
 
     /// To be called when one has come or gone.

@@ -10,6 +10,25 @@ use crate::{
 };
 
 impl Connection {
+    /// Whether its requests have done something besides asking the store. Most have not.
+    pub(crate) fn has_side_effects(&self) -> bool {
+        let session = &self.session;
+        self.wants_users
+            || session.monitors
+            || session.subscriptions.has_changes()
+            || !(self.reads.is_empty()
+                && session.published.is_empty()
+                && session.seen.is_empty()
+                && session.masters.is_empty()
+                && session.own_calls.is_empty()
+                && session.scripts.is_empty())
+    }
+
+    /// Whether there may be a request to read.
+    pub(crate) fn has_requests(&self) -> bool {
+        self.decoder.buffered() > 0 || self.again.is_some()
+    }
+
     /// Gives the commands that were answered since the last time.
     pub(crate) fn drain_answered(&mut self) -> impl Iterator<Item = Answered> {
         self.answered.drain(..)

@@ -267,3 +267,13 @@ fn few_requests_that_name_much_are_under_way_at_one_time() {
     c.complete(Seq(0), Outcome::Done(Reply::Redis(Value::Integer(0))));
     assert_eq!(seqs(&c.advance(&node())), [3]);
 }
+
+/// What other clients write stands behind these in the log.
+#[test]
+fn a_pipeline_of_large_values_has_few_of_them_under_way() {
+    let (mut c, set) = (connection(), format!("SET k {}", "v".repeat(1 << 20)));
+    assert_eq!(seqs(&send(&mut c, &[set.as_str(); 10])), [0, 1]);
+    assert!(!c.wants_input());
+    c.complete(Seq(0), Outcome::Done(Reply::Redis(Value::OK)));
+    assert_eq!(seqs(&c.advance(&node())), [2]);
+}

@@ -426,8 +426,7 @@ impl Store {
         let slot = Arc::make_mut(self.slots[at].get_or_insert_default());
         let (totals, due) = (slot.totals(), slot.due());
         let answer = change(slot);
-        self.totals.subtract(&totals);
-        self.totals.add(&slot.totals());
+        self.totals.replace(&totals, &slot.totals());
         let next = slot.due();
         if next != due {
             self.due.set(at, next);

@@ -287,6 +287,17 @@ impl Totals {
         self.keys - self.kinds[Kind::String as usize]
     }
 
+    /// A part of these has changed. Most writes change nothing but its bytes.
+    pub(crate) fn replace(&mut self, before: &Totals, after: &Totals) {
+        let counts = |totals: &Totals| (totals.deadlines, totals.lost, totals.elsewhere);
+        if before.elsewhere == 0 && counts(before) == counts(after) && before.kinds == after.kinds {
+            self.bytes = self.bytes - before.bytes + after.bytes;
+        } else {
+            self.subtract(before);
+            self.add(after);
+        }
+    }
+
     pub(crate) fn add(&mut self, other: &Totals) {
         self.keys += other.keys;
         self.bytes += other.bytes;
