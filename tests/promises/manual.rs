@@ -153,6 +153,9 @@ fn told(name: &str) -> Vec<(String, bool)> {
 /// Commands that no script follows word by word: where they stand, how they begin, and what tries them instead.
 const OTHERWISE: &[(&str, &str, &str)] = &[
     ("README.md", "cargo test", "this test is a part of it"),
+    ("docs/copies.md", "quorate fork", "tests/processes/copies.rs"),
+    ("docs/kubernetes.md", "quorate certs", "tests/processes/kubernetes.rs"),
+    ("docs/kubernetes.md", "kubectl ", "nothing: it needs a cluster, and the page says so"),
     ("docs/machines.md", "cd ", "packaging/three-machines.sh is there"),
     ("docs/packages.md", "cargo build", "cargo"),
     ("docs/packages.md", "packaging/debian.sh", "packaging/test.sh and .ci/run"),
