@@ -381,8 +381,8 @@ mod tests {
         groups[0].members[1].applied = Some(64);
         let expected = "\
 group  node  role     leads  reachable  applied  lag  nodes  clients  content
-g1     n1    voter    yes    yes             70    0  h:1    h:11           -
-g1     n4.2  learner  -      no              64    6  h:4    h:14           -
+g1     n1    voter    yes    yes             70    0  h:1    h:11     -
+g1     n4.2  learner  -      no              64    6  h:4    h:14     -
 ";
         assert_eq!(show(&groups), expected);
         let json = to_json(&groups[0]);

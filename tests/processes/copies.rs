@@ -147,15 +147,15 @@ fn an_older_copy_makes_no_majority_and_returns_like_a_lost_disk() {
             stop(&mut cluster);
 
             copy_dir(&image, &dir);
+            (1..3).for_each(|i| cluster.configs[i].request_deadline_ms = 1800);
             (1..3).for_each(|i| cluster.start(i));
             wait_for_line(&cluster, &[1], OUTDATED);
             for i in 1..3 {
                 let node = cluster.resp(i).to_string();
-                let (code, read, _) =
-                    run(quorate().args(["get", "0", "--node", &node, "--timeout-ms", "1500"]));
+                let (code, read, error) = run(quorate().args(["get", "0", "--node", &node]));
                 assert!(
-                    code == Some(3) && read.is_empty(),
-                    "{code:?} {read:?}: neither has what was written at noon"
+                    code == Some(1) && error.contains("majority"),
+                    "{read:?} {error}: neither has what was written at noon"
                 );
             }
             cluster.start(0);
