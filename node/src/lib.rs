@@ -27,6 +27,7 @@ pub mod recover;
 mod replicas;
 mod resources;
 pub mod service;
+mod startup;
 mod timeouts;
 mod usage;
 

@@ -1,0 +1,416 @@
+//! Starts the actors of a node, in stages. Each stage is built from the one before, so the types fix the order.
+//!
+//! ```text
+//!   Wiring      every actor has an address; none of them runs
+//!   Groups      the replicas run
+//!   Frontend    the clerk, the gateway and the monitor run; every inbox is open
+//!   LiveNode    other nodes and the debug endpoints reach them
+//! ```
+
+use std::{collections::BTreeSet, net::TcpListener, rc::Rc, sync::Arc, time::Duration};
+
+use quorate_clerk::{Clerk, Config as ClerkConfig, Layout, Message as ToClerk, Servers};
+use quorate_cluster::{Faults, Inboxes};
+use quorate_dashboard::{
+    BackupOf, GroupStatus, Measured, Message as ToMonitor, Monitor, NodeStatus, Sources,
+};
+use quorate_gateway::{
+    Config as GatewayConfig, Counts, Gateway, Message as ToGateway, NodeInfo,
+    Redirect as GatewayRedirect,
+};
+use quorate_protocol::{GroupId, Name, NodeId, Role};
+use quorate_rsm::Stages;
+use quorate_runtime::{Mailbox, Peers, PendingActor, Sender, Transport};
+use quorate_shardmaster::Configuration;
+use tokio::sync::mpsc::unbounded_channel;
+
+use crate::{
+    admin_service::{self, AdminService, Shared, Subscribers},
+    ask::ask,
+    clients::{Newest, changes, describe, look, node_info},
+    config::{NodeConfig, Redirect},
+    group::{Directories, Services},
+    group_config::GroupConfig,
+    groups::{GROUP, form, group_configs, groups, masters},
+    host::{Host, wall_ms, wall_us},
+    links::{self, Links},
+    membership::{self, GroupReplica},
+    monitor::{self, Meters},
+    peer_directory::PeerDirectory,
+    protection::remember_users,
+    reachable::Reachable,
+    replicas::Replicas,
+    resources::{ClientPorts, Resources},
+    usage::{host_usage, usage},
+};
+
+/// How long clients get for their last answers when the node stops.
+const GOODBYE: Duration = Duration::from_millis(50);
+
+/// Starts a node. `removed` gets the reason if a group no longer has it as a member.
+pub(crate) fn start<'a>(
+    resources: &'a Resources,
+    ports: &'a ClientPorts,
+    host: &'a Host,
+    removed: &Sender<(GroupId, String)>,
+) -> Result<LiveNode<'a>, String> {
+    let (wiring, actors) = Wiring::new(resources, ports, host);
+    wiring.start_groups(removed)?.start_frontend(actors)?.connect()
+}
+
+/// The addresses and the shared state of a node's actors.
+struct Wiring<'a> {
+    resources: &'a Resources,
+    ports: &'a ClientPorts,
+    host: &'a Host,
+    /// The sender of messages that come from no actor.
+    name: Name,
+    clerk: Mailbox<ToClerk>,
+    gateway: Mailbox<ToGateway>,
+    monitor: Mailbox<ToMonitor>,
+    links: Links,
+    inboxes: Inboxes,
+    reachable: Reachable,
+    shared: Shared,
+}
+
+/// Actors that have an address, and do not run yet.
+struct PendingActors {
+    clerk: PendingActor<Clerk>,
+    gateway: PendingActor<Gateway>,
+    monitor: PendingActor<Monitor>,
+}
+
+/// A node whose replicas run.
+struct Groups<'a> {
+    wiring: Wiring<'a>,
+    directories: Directories,
+    replicas: Replicas,
+    /// The groups that have yet to take this node in.
+    awaited: BTreeSet<GroupId>,
+    /// Tells the membership actors that a link is up or down.
+    memberships: Vec<Sender<(NodeId, bool)>>,
+    stages: Arc<Stages>,
+}
+
+/// A node whose actors all run.
+struct Frontend<'a> {
+    groups: Groups<'a>,
+    counts: Rc<Counts>,
+}
+
+/// A node that clients, other nodes and the debug endpoints reach.
+pub(crate) struct LiveNode<'a> {
+    groups: Groups<'a>,
+    http: quorate_dashboard::Handle,
+}
+
+impl<'a> Wiring<'a> {
+    fn new(
+        resources: &'a Resources,
+        ports: &'a ClientPorts,
+        host: &'a Host,
+    ) -> (Self, PendingActors) {
+        let name = |role| Name::of_node(resources.me.node, role);
+        let actors = PendingActors {
+            clerk: PendingActor::new(&host.node, name(Role::Clerk)),
+            gateway: PendingActor::new(&host.node, name(Role::Gateway)),
+            monitor: PendingActor::new(&host.node, name(Role::Monitor)),
+        };
+        let (links, reachable) = (Links::default(), Reachable::default());
+        let peer_directory = PeerDirectory::new(&resources.config, resources.members.clone())
+            .without(resources.dir.identity().foreign.clone());
+        let late = links.clone();
+        let subscribers = Subscribers {
+            links: Arc::new(move || late.get().cloned()),
+            gateway: actors.gateway.mailbox(),
+            clerk: actors.clerk.mailbox(),
+            files: host.files.clone(),
+            file: resources.dir.members(),
+            describe: describe(&resources.config, &reachable),
+        };
+        let wiring = Wiring {
+            resources,
+            ports,
+            host,
+            name: name(Role::Outside),
+            clerk: actors.clerk.mailbox(),
+            gateway: actors.gateway.mailbox(),
+            monitor: actors.monitor.mailbox(),
+            links,
+            inboxes: Inboxes::default(),
+            reachable,
+            shared: Shared::new(peer_directory, subscribers),
+        };
+        (wiring, actors)
+    }
+
+    fn start_groups(self, removed: &Sender<(GroupId, String)>) -> Result<Groups<'a>, String> {
+        let Wiring { resources, host, shared, inboxes, .. } = &self;
+        let transport: Arc<dyn Transport> = Arc::new(self.links.clone());
+        let directories = Directories::new(resources.me.node, &transport);
+        let services = Services {
+            node: host.node.clone(),
+            transport,
+            journal: host.journal.clone(),
+            files: host.files.clone(),
+            clerk: Some(self.clerk.clone()),
+            directories: directories.clone(),
+        };
+        let (begin, begun) = unbounded_channel();
+        let (founder, stages) = (resources.dir.identity().founder, Arc::new(Stages::default()));
+        let configs = group_configs(resources, &shared.peer_directory());
+        let own_replicas = configs.into_iter().map(|mut config| {
+            config.rsm.stages = stages.clone();
+            if admin_service::watched(&resources.config, config.group) {
+                config.configured = Some(shared.configured());
+            }
+            let record = (resources.disk.as_ref(), resources.dir.member(config.group.0));
+            GroupReplica::take(&services, record, founder, config, (&begin, removed))
+        });
+        let own_replicas: Vec<GroupReplica> = own_replicas.collect::<Result<_, String>>()?;
+        inboxes.open(own_replicas.iter().map(GroupReplica::inbox));
+        let memberships: Vec<_> = own_replicas.iter().map(GroupReplica::links).collect();
+        let replicas = Replicas::new(resources.config.group_threads, &own_replicas);
+        let awaited = replicas.awaited();
+        let (beginning, opened) = (replicas.clone(), inboxes.clone());
+        let mut start = move |config: GroupConfig| {
+            let (own, replica) = beginning.begin(&services, config)?;
+            opened.open(own);
+            Ok(replica)
+        };
+        let waiting = membership::begin(own_replicas, &mut start)?;
+        actix_rt::spawn(membership::wait(waiting, begun, Box::new(start)));
+        Ok(Groups { wiring: self, directories, replicas, awaited, memberships, stages })
+    }
+}
+
+impl<'a> Groups<'a> {
+    fn start_frontend(self, actors: PendingActors) -> Result<Frontend<'a>, String> {
+        let Wiring { host, clerk, gateway, monitor, links, shared, inboxes, .. } = &self.wiring;
+        let (newest, counts) = (Newest::default(), Rc::new(Counts::default()));
+        self.start_clerk(actors.clerk, &newest);
+        self.start_gateway(actors.gateway, &newest, &counts)?;
+        let meters = Meters {
+            node: host.node.clone(),
+            replicas: self.replicas.clone(),
+            journal: host.journal.clone(),
+            subscribers: host.subscribers.clone(),
+            counts: counts.clone(),
+        };
+        let config = monitor::config(monitor.clone(), (links, shared), meters);
+        actors.monitor.spawn(move |_| Monitor::new(config.clone()));
+        inboxes.open([
+            (clerk.name(), clerk.inbox()),
+            (gateway.name(), gateway.inbox()),
+            (monitor.name(), monitor.inbox()),
+        ]);
+        Ok(Frontend { groups: self, counts })
+    }
+
+    fn start_clerk(&self, actor: PendingActor<Clerk>, newest: &Newest) {
+        let Wiring { resources, gateway, shared, .. } = &self.wiring;
+        let (me, directories) = (resources.me.node, self.directories.clone());
+        let clerk_config = ClerkConfig {
+            retry: Duration::from_millis(if resources.config.lossy_network { 100 } else { 500 }),
+            deadline: Some(Duration::from_millis(resources.config.request_deadline_ms)),
+            under_way_max: 8192,
+            sessions: true,
+        };
+        let (users, members) = (gateway.clone(), shared.clone());
+        let started = Sender::from_fn(move |from, ()| {
+            users.send(from, ToGateway::ClerkStarted);
+            members.tell_clerk(from);
+        });
+        let (users, newest) = (gateway.clone(), newest.clone());
+        let configured = Sender::from_fn(move |from, configuration: Arc<Configuration>| {
+            newest.set(configuration.clone());
+            users.send(from, ToGateway::Configured(configuration));
+        });
+        let masters: Vec<NodeId> = masters(&resources.config);
+        // A node without a replica asks the others, until its group has taken it in.
+        let all = shared.peer_directory().machines().into_iter();
+        let servers: Vec<NodeId> =
+            all.filter(|node| (*node == me) != self.awaited.contains(&GROUP)).collect();
+        actor.spawn(move |ctx| {
+            let layout = match masters.is_empty() {
+                true => Layout::Whole { group: GROUP, nodes: servers.clone() },
+                false => {
+                    let (nodes, masters) = (masters.clone(), directories.masters.clone());
+                    Layout::Sharded { nodes, masters }
+                }
+            };
+            let servers = Servers {
+                layout,
+                servers: directories.servers.clone(),
+                started: Some(started.clone()),
+                configured: Some(configured.clone()),
+            };
+            Clerk::new(clerk_config, servers, ctx)
+        });
+    }
+
+    fn start_gateway(
+        &self,
+        actor: PendingActor<Gateway>,
+        newest: &Newest,
+        counts: &Rc<Counts>,
+    ) -> Result<(), String> {
+        let Groups { wiring, directories, replicas, .. } = self;
+        let Wiring { resources, ports, host, clerk, gateway, links, reachable, shared, .. } =
+            wiring;
+        let (me, name) = (resources.me.node, wiring.name);
+        let info = NodeInfo {
+            users: ports.users.clone(),
+            is_protected: resources.config.protected_mode == Some(true),
+            ..node_info(&shared.peer_directory(), &describe(&resources.config, reachable))
+        };
+        let admin = AdminService {
+            me: name,
+            config: resources.config.clone(),
+            clerk: clerk.clone(),
+            memberships: directories.memberships.clone(),
+            replicas: replicas.clone(),
+            reachable: reachable.clone(),
+            shared: shared.clone(),
+        };
+        let (members, calls) = admin_service::calls();
+        actix_rt::spawn(admin.serve(calls));
+        let (others, peers) =
+            (shared.clone(), Peers::new(gateway.clone(), Arc::new(links.clone())));
+        let others = Sender::from_fn(move |from, (to, message): (Option<NodeId>, ToGateway)| {
+            let machines = others.peer_directory().machines().into_iter();
+            let is_meant = |node: &NodeId| *node != me && to.is_none_or(|to| to == *node);
+            let machines: Vec<NodeId> = machines.filter(is_meant).collect();
+            peers.send_all(from, &machines, message);
+        });
+        let gateway_config = Rc::new(GatewayConfig {
+            others,
+            listen: duplicate(&ports.resp)?,
+            listen_sentinel: ports.sentinel.as_ref().map(duplicate).transpose()?,
+            clerk: clerk.clone(),
+            encryption: resources.encryptions.as_ref().map(|both| both.clients.clone()),
+            info,
+            redirect: match resources.config.redirect {
+                Redirect::Never => GatewayRedirect::Never,
+                Redirect::Always => GatewayRedirect::Always,
+            },
+            groups: groups(resources.config.sharding.as_ref()),
+            clients_max: resources.clients_max,
+            login_deadline: Duration::from_millis(resources.config.login_deadline_ms),
+            clock: Some(wall_us),
+            usage: Some(usage),
+            look: look(replicas, newest, gateway, (name, shared)),
+            remember_users: remember_users(host.files.clone(), &resources.dir.users()),
+            changes: changes(replicas, gateway, name),
+            members,
+            counts: counts.clone(),
+        });
+        let reachable = reachable.clone();
+        actor.spawn(move |_| Gateway::new(gateway_config.clone(), &reachable.all()));
+        Ok(())
+    }
+}
+
+impl<'a> Frontend<'a> {
+    fn connect(self) -> Result<LiveNode<'a>, String> {
+        let Groups { wiring, replicas, memberships, .. } = &self.groups;
+        let Wiring { resources, host, clerk, gateway, links, inboxes, shared, .. } = wiring;
+        let (reachable, memberships) = (wiring.reachable.clone(), memberships.clone());
+        let (engines, users, routes) = (replicas.links(), gateway.clone(), clerk.clone());
+        let peer_events = Sender::from_fn(move |from, (node, up)| {
+            engines.send(from, (node, up));
+            reachable.set(node, up);
+            memberships.iter().for_each(|membership| membership.send(from, (node, up)));
+            users.send(from, ToGateway::Peer(node, up));
+            routes.send(from, ToClerk::Peer(node, up));
+        });
+        let peers = shared.peer_directory().peers();
+        links::start(resources, host, links, inboxes, peers, peer_events)?;
+        // The members may have changed while there were no links.
+        shared.tell(wiring.name);
+        Ok(LiveNode { http: self.start_dashboard()?, groups: self.groups })
+    }
+
+    fn start_dashboard(&self) -> Result<quorate_dashboard::Handle, String> {
+        let Groups { wiring, replicas, stages, .. } = &self.groups;
+        let Wiring { resources, ports, host, links, monitor, .. } = wiring;
+        let measured = Measured {
+            gateway: self.counts.totals(),
+            stages: stages.clone(),
+            host: host_usage(resources),
+        };
+        let name = wiring.name;
+        let ask = replicas.ask(name);
+        let sources = Sources {
+            node: host.node.clone(),
+            cluster: links.get().cloned(),
+            journal: host.subscribers.clone(),
+            measured,
+            ask_status: Sender::from_fn(move |from, reply: Sender<NodeStatus>| {
+                let reply = Sender::from_fn(move |from, groups| {
+                    reply.send(from, NodeStatus::of(groups));
+                });
+                ask.send(from, reply);
+            }),
+            look: monitor.sender(),
+            take_checkpoint: replicas.take_checkpoint(name),
+            backup: BackupOf {
+                cluster_id: resources.config.cluster_id.clone(),
+                engine: resources.config.engine.to_string(),
+                wall_ms,
+                capture: replicas.capture(name),
+            },
+            faults: Faults::none(),
+            full_disk: resources.full_disk.clone(),
+            faults_allowed: resources.config.allow_fault_injection,
+            version: env!("CARGO_PKG_VERSION").to_string(),
+            names: names(&resources.config),
+            token: resources.config.debug_token.clone(),
+        };
+        quorate_dashboard::spawn_thread(duplicate(&ports.debug)?, sources)
+            .map_err(|error| error.to_string())
+    }
+}
+
+impl LiveNode<'_> {
+    /// The groups that have yet to take this node in.
+    pub(crate) fn awaited(&self) -> Vec<u32> {
+        self.groups.awaited.iter().map(|group| group.0).collect()
+    }
+
+    /// Waits until the replicas of all other groups have read their state. Then a divided store begins to form its groups.
+    pub(crate) async fn recover(&self) {
+        let Groups { wiring, replicas, awaited, .. } = &self.groups;
+        let (name, status) = (wiring.name, replicas.ask(wiring.name));
+        let is_ready =
+            |group: &GroupStatus| group.status.ready || awaited.contains(&GroupId(group.group));
+        let are_ready = |groups: Vec<GroupStatus>| groups.iter().all(is_ready);
+        while !ask(|reply| status.send(name, reply)).await.is_some_and(are_ready) {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        if let Some(sharding) = &wiring.resources.config.sharding {
+            actix_rt::spawn(form(wiring.clerk.clone(), sharding.clone(), name));
+        }
+    }
+
+    pub(crate) async fn stop(self) {
+        let Wiring { name, gateway, clerk, .. } = &self.groups.wiring;
+        gateway.send(*name, ToGateway::Stop);
+        clerk.send(*name, ToClerk::Stop);
+        self.groups.replicas.stop(*name);
+        tokio::time::sleep(GOODBYE).await;
+        self.http.stop();
+    }
+}
+
+fn duplicate(listener: &TcpListener) -> Result<TcpListener, String> {
+    listener.try_clone().map_err(|error| error.to_string())
+}
+
+/// The names that the configuration gives to nodes.
+fn names(config: &NodeConfig) -> Vec<String> {
+    let addresses = config.nodes.iter().flat_map(|node| [&node.peer, &node.resp]);
+    let hosts = addresses.filter_map(|address| Some(address.rsplit_once(':')?.0.to_string()));
+    hosts.collect::<BTreeSet<String>>().into_iter().collect()
+}
