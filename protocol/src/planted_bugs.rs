@@ -256,6 +256,8 @@ bugs! {
     CopyElsewhereHeard = "copy-elsewhere-heard",
     /// A node hears a member whose directory is older than it remembers.
     OlderCopyHeard = "older-copy-heard",
+    /// A replica says that an early write had no effect, though it has proposed the same batch in an earlier epoch.
+    RenumberedBatchRefused = "renumbered-batch-refused",
 }
 
 impl fmt::Display for Bug {

@@ -7,6 +7,7 @@
 //! `QUORATE_MODEL_STATES` goes, the shortest runs first; `docs/testing.md` says how to explore all
 //! of it.
 
+mod exactly_once;
 mod explore;
 mod transcripts;
 

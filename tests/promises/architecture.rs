@@ -305,6 +305,7 @@ fn only_the_cluster_connects_nodes() {
         "actors/dashboard/src/",
         "node/src/process.rs",
         "node/src/resources.rs",
+        "node/src/startup.rs",
         // Clients of nodes, from outside.
         "cli/src/",
         "client/src/",
@@ -365,6 +366,7 @@ fn rules_and_messages_are_plain_code() {
             "actors/raft/src/forwarding.rs",
             "cluster/src/frame.rs",
             "cluster/src/handshake.rs",
+            "cluster/src/lineage.rs",
             "cluster/src/faults.rs",
         ];
         let names =
@@ -377,7 +379,7 @@ fn rules_and_messages_are_plain_code() {
     let pure = |path: &str| pure(path) && path != "protocol/src/planted_bugs.rs";
     let sources: Vec<_> = sources().into_iter().filter(|(path, _)| pure(path)).collect();
     let cores = sources.iter().filter(|(path, _)| path.ends_with("/core.rs")).count();
-    assert!(cores >= 4, "the cores have moved: {cores} are left; tell this test where they are");
+    assert!(cores >= 6, "the cores have moved: {cores} are left; tell this test where they are");
     let world = [
         "actix",
         "actix_rt",

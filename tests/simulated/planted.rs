@@ -65,8 +65,9 @@ fn groups(bug: Bug, turn: u64) -> u32 {
 
 /// What shows in a moment that hardly any run meets, or nowhere in a simulation, is found by a test of its own:
 /// persistence's `scrub.rs`, rsm's `own_batches.rs` and `liveness.rs`, the proposer's `forgetting.rs` and `alone.rs`, `migrator.rs`,
-/// and `stalls.rs` here.
-const ELSEWHERE: [Bug; 15] = [
+/// `stalls.rs` here, and the model of exactly-once.
+const ELSEWHERE: [Bug; 16] = [
+    Bug::RenumberedBatchRefused,
     Bug::WaitIsAnOperation,
     Bug::RepairsDuel,
     Bug::BatchesOutliveASnapshot,

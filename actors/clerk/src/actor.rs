@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_kvserver::{KvError, Message as ToServer, Op, Reply, Served, translated};
+use quorate_kvserver::{Message as ToServer, Op, Served, translated};
 use quorate_protocol::{
     AdaptiveTimeout, GroupId, Name, NodeId,
     pending::in_messages,
@@ -18,11 +18,10 @@ use tokio::time::Instant;
 
 use crate::{
     calls::Calls,
+    core::{Attempts, Circumstances, Decision, Session, serial_of},
     gather::{self, Gather, Part},
     messages::{Message, Outcome, Outcomes, Refusal},
-    operations::{
-        COPIES_MAX, Pending, To, Whole, copy_name, is_other_version, is_versioned, named, too_long,
-    },
+    operations::{Pending, To, Whole, too_long},
     retry_time::RetryTime,
     routes::{Lane, Layout, Routes, Servers},
     waits::Waits,
@@ -49,13 +48,6 @@ pub struct Config {
 /// in themselves they do not carry out when it is older than this.
 const KNOWN: Duration = Duration::from_millis(STALE_MS);
 
-/// How long before another server is asked when one has said that it cannot serve.
-const PAUSE: Duration = Duration::from_millis(50);
-/// How long after the first node is ready a new group has its feature level, at most.
-const FORMED: Duration = Duration::from_millis(500);
-/// How long before a shard is looked for again that was not where it was said to be: it is on its way.
-const DETOUR: Duration = Duration::from_millis(4);
-
 /// What a clerk asks to be woken for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
@@ -67,24 +59,21 @@ pub enum Timer {
 
 /// The clerk's actor.
 pub struct Clerk {
-    pub(crate) config: Config,
-    pub(crate) retry: RetryTime,
+    config: Config,
+    retry: RetryTime,
     pub(crate) servers: Servers,
     pub(crate) routes: Routes,
-    pub(crate) client_id: u64,
-    pub(crate) last_serial: u64,
+    session: Session,
     /// Messages to servers, each of another number.
-    pub(crate) sent: u64,
+    sent: u64,
     /// Boxed: the map moves its values about whenever one is removed.
     pub(crate) pending: BTreeMap<u64, Box<Pending>>,
     /// What those take, in bytes: see [`Pending::cost`].
-    pub(crate) bytes: usize,
+    bytes: usize,
     /// Serials that were not sent yet. What comes in one turn is sent together.
     pub(crate) fresh: Vec<u64>,
-    /// The serials of `pending`, by shard.
-    pub(crate) shards: BTreeMap<ShardId, BTreeSet<u64>>,
     /// Operations in parts.
-    pub(crate) wholes: BTreeMap<u64, Whole>,
+    wholes: BTreeMap<u64, Whole>,
     /// Those that no shard is known for yet: they wait for a configuration.
     pub(crate) unplaced: Vec<(u64, Op, Sender<Outcomes>, Instant)>,
     pub(crate) calls: Calls,
@@ -96,7 +85,7 @@ pub struct Clerk {
     pub(crate) awaiting: bool,
     pub(crate) stopped: bool,
     /// When the timer runs out, if it is set.
-    pub(crate) wakes: Option<Instant>,
+    wakes: Option<Instant>,
 }
 
 impl Clerk {
@@ -114,15 +103,13 @@ impl Clerk {
             retry: RetryTime::new(config.retry, config.deadline),
             servers,
             routes,
-            client_id,
+            session: Session::new(client_id),
             waits: Waits::new(!client_id, config.retry),
             waits_changed: false,
-            last_serial: 0,
             sent: 0,
             pending: BTreeMap::new(),
             bytes: 0,
             fresh: vec![],
-            shards: BTreeMap::new(),
             wholes: BTreeMap::new(),
             unplaced: vec![],
             calls: Calls::new(ctx.rng().number()),
@@ -185,9 +172,10 @@ impl Clerk {
         let several = parts.len() > 1;
         if several {
             let gather = Gather::new(&parts);
-            self.wholes.insert(self.last_serial + 1, Whole { gather, token, reply: reply.clone() });
+            self.wholes
+                .insert(self.session.next_serial(), Whole { gather, token, reply: reply.clone() });
         }
-        let whole = self.last_serial + 1;
+        let whole = self.session.next_serial();
         for (place, part) in parts.into_iter().enumerate() {
             let reply = match several {
                 true => To::Gather { gather: whole, part: place },
@@ -198,7 +186,7 @@ impl Clerk {
     }
 
     fn add(&mut self, Part { shard, op, .. }: Part, token: u64, reply: To, since: Instant) {
-        self.last_serial += 1;
+        let serial = self.session.open(shard, !op.is_read());
         let mut pending = Box::new(Pending {
             op,
             shard,
@@ -208,67 +196,36 @@ impl Clerk {
             limit: Duration::ZERO,
             due: since,
             group: None,
-            copies: 0,
+            attempts: Attempts::default(),
             patience: AdaptiveTimeout::default(),
-            again: false,
-            void: true,
-            detours: 0,
         });
         self.bytes += pending.cost();
         pending.limit = self.limit();
-        self.pending.insert(self.last_serial, pending);
-        self.shards.entry(shard).or_default().insert(self.last_serial);
-        self.fresh.push(self.last_serial);
+        self.pending.insert(serial, pending);
+        self.fresh.push(serial);
     }
 
     pub(crate) fn remove(&mut self, serial: u64) -> Option<Box<Pending>> {
         let pending = self.pending.remove(&serial)?;
         self.bytes -= pending.cost();
-        if let Some(serials) = self.shards.get_mut(&pending.shard) {
-            serials.remove(&serial);
-            if serials.is_empty() {
-                self.shards.remove(&pending.shard);
-            }
-        }
+        self.session.close(pending.shard, serial);
         Some(pending)
     }
 
-    /// The client waits for nothing below, among what it asks of this shard.
-    pub(crate) fn acked_below(&self, shard: ShardId) -> u64 {
-        if is_planted(Bug::AcknowledgedTooEarly) {
-            return self.last_serial + 1;
-        }
-        let first = self.shards.get(&shard).and_then(|serials| serials.first());
-        first.copied().unwrap_or(self.last_serial + 1)
-    }
-
-    /// The last write of the same shard before this one that somebody still waits for. It must have been
-    /// applied before: so a pipeline takes effect in its order, whoever is asked, and however often.
-    pub(crate) fn after(&self, serial: u64, pending: &Pending) -> u64 {
-        if pending.op.is_read() || is_planted(Bug::PipelineReversed) {
-            return 0;
-        }
-        let serials = self.shards.get(&pending.shard).into_iter().flat_map(|s| s.range(..serial));
-        let is_write = |serial: &u64| self.pending.get(serial).is_some_and(|p| !p.op.is_read());
-        serials.copied().rfind(is_write).unwrap_or_default()
-    }
-
     pub(crate) fn message(&mut self, serials: &[u64]) -> Option<ToServer> {
-        let client_id = self.client_id;
+        let client_id = self.session.client_id();
         if !self.config.sessions {
             let op = |serial: &u64| {
                 let pending = self.pending.get(serial)?;
-                Some((copy_name(*serial, pending.copies), pending.op.clone()))
+                Some((pending.attempts.token(*serial), pending.op.clone()))
             };
             let ops: Vec<(u64, Op)> = serials.iter().filter_map(op).collect();
             return (!ops.is_empty()).then_some(ToServer::ServeSessionless { client_id, ops });
         }
         let requests = serials.iter().filter_map(|serial| {
             let pending = self.pending.get(serial)?;
-            let (acked_below, command) = (self.acked_below(pending.shard), pending.op.clone());
-            let after = self.after(*serial, pending);
-            let request = Request { client_id, serial: *serial, acked_below, after, command };
-            Some((copy_name(*serial, pending.copies), request))
+            let request = self.session.request(pending.shard, *serial, pending.op.clone());
+            Some((pending.attempts.token(*serial), request))
         });
         let mut requests: Vec<(u64, Request<Op>)> = requests.collect();
         if is_planted(Bug::PipelineReversed) {
@@ -283,7 +240,7 @@ impl Clerk {
     pub(crate) fn send_fresh(&mut self, ctx: &mut Context<Self>) {
         let mut fresh = std::mem::take(&mut self.fresh);
         // Some may have been given up meanwhile, or were late already.
-        fresh.retain(|serial| self.pending.get(serial).is_some_and(|p| p.copies == 0));
+        fresh.retain(|serial| self.pending.get(serial).is_some_and(|p| p.attempts.count() == 0));
         self.send(&fresh, ctx);
     }
 
@@ -301,12 +258,10 @@ impl Clerk {
                 continue;
             };
             pending.group = Some(group);
-            if pending.copies > 0 && !pending.void {
+            if pending.attempts.is_last_in_doubt() {
                 pending.patience.grow();
             }
-            pending.again |= !pending.void;
-            pending.void = false;
-            pending.copies += 1;
+            pending.attempts.on_send();
             match to.iter_mut().find(|(known, _)| *known == (group, node)) {
                 Some((_, serials)) => serials.push(*serial),
                 None => to.push(((group, node), vec![*serial])),
@@ -353,7 +308,7 @@ impl Clerk {
     }
 
     fn on_served(&mut self, served: Served, ctx: &mut Context<Self>) {
-        if served.client_id != self.client_id {
+        if served.client_id != self.session.client_id() {
             return;
         }
         let now = ctx.now();
@@ -363,92 +318,35 @@ impl Clerk {
             pause = Some(pause.map_or(after, |pause: Duration| pause.min(after)));
         };
         let mut newer = false;
-        for (copy, answer) in served.answers {
-            let (serial, copy) = named(copy);
+        for (token, answer) in served.answers {
+            let serial = serial_of(token);
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
-            // What is said of a former copy, or of one that cannot be told from others, makes nothing void.
-            let is_last = copy == pending.copies && copy < COPIES_MAX;
-            let nodes = pending.group.map_or(0, |group| self.routes.nodes(group));
+            let (op, age) = (&pending.op, now - pending.since);
+            let has_other_server = pending.group.is_some_and(|group| self.routes.nodes(group) > 1);
+            let case =
+                Circumstances { op, age, has_session: self.config.sessions, has_other_server };
             let answer = match answer {
-                Answer::Done(reply) => Answer::Done(translated(&pending.op, reply)),
+                Answer::Done(reply) => Answer::Done(translated(op, reply)),
                 other => other,
             };
-            let outcome = match answer {
-                Answer::Done(Reply::Error(KvError::WrongGroup { .. })) | Answer::Early
-                    if !is_last =>
-                {
-                    continue;
-                }
-                Answer::Done(Reply::Error(KvError::WrongGroup { ask, number })) => {
-                    pending.void = true;
+            match pending.attempts.on_answer(token, answer, case) {
+                Decision::Wait => {}
+                Decision::Retry(pause) => later(&mut pending.due, pause),
+                Decision::Redirect { ask, number, pause } => {
                     self.routes.hint(pending.shard, ask);
                     newer |= number > self.routes.number() || ask == GroupId(0);
-                    pending.detours += 1;
-                    match pending.detours {
-                        1 => at_once.push(serial),
-                        detours => later(&mut pending.due, DETOUR * (1 << detours.min(5)) / 4),
+                    match pause.is_zero() {
+                        true => at_once.push(serial),
+                        false => later(&mut pending.due, pause),
                     }
-                    continue;
                 }
-                Answer::Early => {
-                    pending.void = true;
-                    later(&mut pending.due, DETOUR);
-                    continue;
+                Decision::Finish(outcome) => {
+                    if let Outcome::Done(_) = outcome {
+                        self.retry.on_answer(age, !pending.attempts.is_last(token));
+                    }
+                    outcomes.push((serial, outcome));
                 }
-                // Of this copy only: a replica that lags knows of a lower level, and another one may have taken in a former
-                // copy.
-                Answer::Done(Reply::Error(KvError::FeatureLevel { .. })) if pending.again => {
-                    continue;
-                }
-                // A group that was just formed is about to reach its level.
-                Answer::Done(Reply::Error(KvError::FeatureLevel { .. }))
-                    if is_last && now - pending.since < FORMED =>
-                {
-                    pending.void = true;
-                    later(&mut pending.due, PAUSE);
-                    continue;
-                }
-                // An earlier copy may have found room, or may yet.
-                Answer::Done(Reply::Error(KvError::OutOfMemory))
-                    if !self.config.sessions && pending.again =>
-                {
-                    later(&mut pending.due, PAUSE);
-                    continue;
-                }
-                Answer::Done(reply)
-                    if !self.config.sessions
-                        && pending.again
-                        && is_other_version(&reply)
-                        && is_versioned(&pending.op)
-                        && !is_planted(Bug::RetryTakenForRefused) =>
-                {
-                    Outcome::Maybe
-                }
-                Answer::Done(reply) => {
-                    self.retry.on_answer(now - pending.since, copy < pending.copies);
-                    Outcome::Done(reply)
-                }
-                _ if !self.config.sessions => {
-                    // Another server may do better. Of a copy that was refused nothing will come.
-                    pending.void |= is_last
-                        && matches!(answer, Answer::Busy | Answer::Full | Answer::NotPlaced);
-                    later(&mut pending.due, PAUSE);
-                    continue;
-                }
-                Answer::Forgotten if is_versioned(&pending.op) => Outcome::Maybe,
-                Answer::Forgotten => Outcome::Unknown,
-                // An earlier copy may be under way elsewhere: ask again later.
-                _ if pending.again => continue,
-                Answer::Busy => Outcome::Refused(Refusal::Busy),
-                Answer::Full => Outcome::Refused(Refusal::DiskFull),
-                Answer::NotPlaced => Outcome::Refused(Refusal::NotReady),
-                Answer::Stopped | Answer::Displaced if pending.op.is_read() => {
-                    Outcome::Refused(Refusal::NotReady)
-                }
-                Answer::Stopped | Answer::Displaced if nodes > 1 => continue,
-                Answer::Stopped | Answer::Displaced => Outcome::Unknown,
-            };
-            outcomes.push((serial, outcome));
+            }
         }
         self.finish(outcomes, ctx.name());
         if newer {
@@ -462,7 +360,7 @@ impl Clerk {
 
     /// Tells users what has become of their operations, those of neighbours together.
     fn finish(&mut self, outcomes: Vec<(u64, Outcome)>, me: Name) {
-        let mut told: Vec<(Sender<Outcomes>, Outcomes)> = vec![];
+        let mut reports: Vec<(Sender<Outcomes>, Outcomes)> = vec![];
         for (serial, outcome) in outcomes {
             let Some(pending) = self.remove(serial) else { continue };
             let (reply, token, outcome) = match pending.reply {
@@ -477,24 +375,13 @@ impl Clerk {
                     (whole.reply, whole.token, outcome)
                 }
             };
-            match told.last_mut() {
+            match reports.last_mut() {
                 Some((last, list)) if *last == reply => list.push((token, outcome)),
-                _ => told.push((reply, vec![(token, outcome)])),
+                _ => reports.push((reply, vec![(token, outcome)])),
             }
         }
-        for (reply, list) in told {
+        for (reply, list) in reports {
             reply.send(me, list);
-        }
-    }
-
-    /// What becomes of an operation that is given up.
-    pub(crate) fn given_up(pending: &Pending, refusal: Refusal) -> Outcome {
-        match (pending.op.is_read(), pending.void && !pending.again) {
-            (true, _) => Outcome::Refused(refusal),
-            // No copy of it was taken in by anybody.
-            (false, true) if pending.detours > 0 => Outcome::Refused(Refusal::Moving),
-            (false, true) => Outcome::Refused(refusal),
-            (false, false) => Outcome::Unknown,
         }
     }
 
@@ -506,9 +393,8 @@ impl Clerk {
         let is_over = |since: Instant| now - since >= limit;
         let is_late = |pending: &Pending| now - pending.since >= pending.limit.max(limit);
         let over = self.pending.iter().filter(|(_, pending)| is_late(pending));
-        let over: Vec<(u64, Outcome)> = over
-            .map(|(serial, pending)| (*serial, Clerk::given_up(pending, Refusal::NoQuorum)))
-            .collect();
+        let over: Vec<(u64, Outcome)> =
+            over.map(|(serial, pending)| (*serial, pending.give_up(Refusal::NoQuorum))).collect();
         self.finish(over, ctx.name());
         let (over, unplaced) = std::mem::take(&mut self.unplaced)
             .into_iter()
@@ -542,9 +428,7 @@ impl Clerk {
         if is_planted(Bug::RetryIsAnotherCommand) {
             for serial in &mut slow {
                 let Some(pending) = self.remove(*serial) else { continue };
-                self.last_serial += 1;
-                *serial = self.last_serial;
-                self.shards.entry(pending.shard).or_default().insert(*serial);
+                *serial = self.session.open(pending.shard, !pending.op.is_read());
                 self.bytes += pending.cost();
                 self.pending.insert(*serial, pending);
             }
@@ -552,7 +436,7 @@ impl Clerk {
         // Groups that have not answered: another node of theirs is asked. Not those that have said that
         // they do not have the shard.
         let silent = slow.iter().filter_map(|serial| {
-            let pending = self.pending.get(serial).filter(|p| !p.void || p.detours % 8 == 7)?;
+            let pending = self.pending.get(serial).filter(|p| p.attempts.doubts_server())?;
             Some((pending.group?, pending.shard))
         });
         let silent: BTreeSet<(GroupId, ShardId)> = silent.collect();
@@ -596,7 +480,7 @@ impl Clerk {
 
     fn on_notice(&mut self, notice: Notice, ctx: &mut Context<Self>) {
         match notice {
-            Notice::Told(configuration) => self.on_told(configuration, ctx),
+            Notice::Told(configuration) => self.on_configuration(configuration, ctx),
             Notice::Called { client_id, answers } => {
                 for (reply, outcomes) in self.calls.settle(client_id, answers) {
                     reply.send(ctx.name(), outcomes);
@@ -609,9 +493,8 @@ impl Clerk {
         self.stopped = true;
         self.waits.stop(ctx.name());
         let all = self.pending.iter();
-        let all: Vec<(u64, Outcome)> = all
-            .map(|(serial, pending)| (*serial, Clerk::given_up(pending, Refusal::NotReady)))
-            .collect();
+        let all: Vec<(u64, Outcome)> =
+            all.map(|(serial, pending)| (*serial, pending.give_up(Refusal::NotReady))).collect();
         self.finish(all, ctx.name());
         for (token, _, reply, _) in std::mem::take(&mut self.unplaced) {
             let refused = Outcome::Refused(Refusal::NotReady);

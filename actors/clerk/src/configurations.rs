@@ -18,7 +18,7 @@ impl Clerk {
         !self.unplaced.is_empty()
             || self.pending.values().any(|pending| {
                 // A group that is silent may have nothing to do with the shard any more.
-                pending.group.is_none() || pending.detours > 0 || pending.again
+                pending.group.is_none() || pending.attempts.doubts_group()
             })
     }
 
@@ -47,7 +47,11 @@ impl Clerk {
         }
     }
 
-    pub(crate) fn on_told(&mut self, configuration: Arc<Configuration>, ctx: &mut Context<Self>) {
+    pub(crate) fn on_configuration(
+        &mut self,
+        configuration: Arc<Configuration>,
+        ctx: &mut Context<Self>,
+    ) {
         self.awaiting = false;
         if self.routes.learn(configuration.clone()) {
             if let Some(configured) = &self.servers.configured {
@@ -59,7 +63,10 @@ impl Clerk {
                 }
             }
             // What had nowhere to go may have now.
-            let placed = self.pending.iter().filter(|(_, p)| p.group.is_none() || p.void);
+            let placed = self
+                .pending
+                .iter()
+                .filter(|(_, p)| p.group.is_none() || !p.attempts.is_last_in_doubt());
             let placed: BTreeSet<u64> = placed.map(|(serial, _)| *serial).collect();
             let placed: Vec<u64> = placed.into_iter().collect();
             self.send(&placed, ctx);

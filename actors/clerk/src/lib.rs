@@ -51,6 +51,7 @@
 mod actor;
 mod calls;
 mod configurations;
+pub mod core;
 mod gather;
 mod messages;
 mod operations;

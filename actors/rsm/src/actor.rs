@@ -1,28 +1,30 @@
 //! The rsm's mailbox: batches in, the log through the machine, answers out.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use quorate_persistence::{FileEvent, Room};
 use quorate_protocol::{
-    FeatureLevel, LogClock, Name, NodeId,
+    FeatureLevel, Name, NodeId,
     log::{Event, Index, Position, ProposalId},
     planted_bugs::{Bug, is_planted},
 };
-use quorate_runtime::{Actor, Context, Sender};
+use quorate_runtime::{Actor, Context};
 
 use crate::{
+    backlog::Backlog,
     batch::{Read, RequestId, answer},
-    batch_sources::Origins,
     checksums::Checksums,
     config::{Config, Empty, Wiring},
+    core::Replica,
     idle::IdleWatch,
+    log_time::LogTime,
     machine::{At, StateMachine},
-    messages::{Changed, Message, Outcome, Status, Stirred},
+    messages::{Message, Outcome, Status},
+    observers::Observers,
     offers::Once,
     own_batches::OwnBatches,
     reads::WaitingReads,
     saved_state::{Checkpoints, Install, Reading},
-    sessions::Scopes,
 };
 
 /// What an rsm asks to be woken for.
@@ -50,27 +52,15 @@ pub struct RsmActor<M: StateMachine> {
     pub(crate) config: Config,
     pub(crate) wiring: Wiring,
     pub(crate) node: NodeId,
-    /// Drawn at random: the identities of this life's proposals begin with it.
-    pub(crate) life: u64,
-    /// None until the checkpoint has been read; what comes meanwhile waits.
-    pub(crate) machine: Option<M>,
-    pub(crate) early: Vec<(Name, Message<M>)>,
-    pub(crate) early_requests: usize,
+    /// `None` until the checkpoint has been read.
+    pub(crate) replica: Option<Replica<M>>,
+    pub(crate) backlog: Backlog<M>,
     pub(crate) empty: Empty<M>,
-    pub(crate) scopes: Scopes<M::Reply>,
-    pub(crate) origins: Arc<Origins>,
-    pub(crate) next: Index,
-    /// Log time at the last batch applied, and how it has gone on since.
-    pub(crate) time_ms: u64,
-    pub(crate) clock: LogClock,
-    /// While our engine leads: what it was told, and how it has gone on since.
-    pub(crate) told: Option<LogClock>,
-    /// The machine is due: the next batch may be empty.
-    pub(crate) is_due: bool,
+    pub(crate) time: LogTime,
     /// What is proposed until it is applied.
     pub(crate) own: OwnBatches<M>,
-    /// What the machine has wanted last by itself.
-    pub(crate) errand: Option<RequestId>,
+    /// The last request that the machine made on its own initiative.
+    pub(crate) own_request: Option<RequestId>,
     /// What is to be placed once.
     pub(crate) once: Once<M>,
     pub(crate) reads: WaitingReads<M>,
@@ -81,16 +71,12 @@ pub struct RsmActor<M: StateMachine> {
     /// Where the log stands after what is applied.
     pub(crate) position: Position,
     pub(crate) leader: Option<NodeId>,
-    /// What was told to the watcher.
-    pub(crate) stirred: u64,
-    /// Who listens to what changes.
-    pub(crate) listener: Option<Sender<Changed>>,
+    pub(crate) observers: Observers,
     pub(crate) stopped: bool,
     /// Whether the journal of this node has no room to spare.
     pub(crate) full: bool,
-    /// The feature level of the group, as of what is applied; and the one that the next batch raises it to.
-    pub(crate) level: FeatureLevel,
-    pub(crate) raise_to: FeatureLevel,
+    /// The next batch raises the group to this feature level.
+    pub(crate) target_level: FeatureLevel,
     pub(crate) commands: u64,
     pub(crate) duplicates: u64,
 }
@@ -100,24 +86,16 @@ impl<M: StateMachine> RsmActor<M> {
     pub fn new(config: Config, wiring: Wiring, empty: Empty<M>, ctx: &mut Context<Self>) -> Self {
         let node = ctx.name().node;
         RsmActor {
+            backlog: Backlog::new(config.waiting_max),
             config,
             wiring,
             node,
-            life: ctx.rng().number(),
+            own: OwnBatches::new(node, ctx.rng().number()),
             once: Once::new(node, ctx.rng().number()),
-            machine: None,
-            early: vec![],
-            early_requests: 0,
+            replica: None,
             empty,
-            scopes: Scopes::default(),
-            origins: Arc::default(),
-            next: Index(1),
-            time_ms: 0,
-            clock: LogClock::new(ctx.node().uptime()),
-            told: None,
-            is_due: false,
-            own: OwnBatches::default(),
-            errand: None,
+            time: LogTime::new(ctx.node().uptime()),
+            own_request: None,
             reads: WaitingReads::default(),
             checkpoints: Checkpoints::default(),
             checksums: Checksums::default(),
@@ -125,12 +103,10 @@ impl<M: StateMachine> RsmActor<M> {
             idle: IdleWatch::default(),
             position: Position::default(),
             leader: None,
-            stirred: 0,
-            listener: None,
+            observers: Observers::default(),
             stopped: false,
             full: false,
-            level: FeatureLevel::FIRST,
-            raise_to: FeatureLevel::FIRST,
+            target_level: FeatureLevel::FIRST,
             commands: 0,
             duplicates: 0,
         }
@@ -141,8 +117,18 @@ impl<M: StateMachine> RsmActor<M> {
         self.own.waiting() + self.once.waiting() + self.reads.len()
     }
 
-    pub(crate) fn id(&self, seq: u64) -> ProposalId {
-        ProposalId { node: self.node, life: self.life, seq }
+    pub(crate) fn machine(&self) -> Option<&M> {
+        self.replica.as_ref().map(Replica::machine)
+    }
+
+    /// The index of the next entry to apply.
+    pub(crate) fn next(&self) -> Index {
+        self.replica.as_ref().map_or(Index(1), Replica::next)
+    }
+
+    /// The group's feature level, as far as the log is applied.
+    pub(crate) fn level(&self) -> FeatureLevel {
+        self.replica.as_ref().map_or(FeatureLevel::FIRST, Replica::level)
     }
 
     /// While no majority answers reads gather, and clients send theirs again and again. The oldest go:
@@ -152,43 +138,8 @@ impl<M: StateMachine> RsmActor<M> {
         answer(old.map(|read| (read.waiter, Outcome::Busy)), me);
     }
 
-    pub(crate) fn tell_watcher(&mut self, ctx: &Context<Self>) {
-        let Some(machine) = &self.machine else { return };
-        self.stirred = machine.stirred();
-        ctx.observe(machine);
-        if let Some(watcher) = &self.wiring.watcher {
-            watcher.send(ctx.name(), Stirred { leader: self.leader });
-        }
-    }
-
-    /// What has changed is to be noted from now on, or no longer.
-    pub(crate) fn listen(&mut self, listener: Option<Sender<Changed>>, ctx: &Context<Self>) {
-        let is_new = self.listener.is_none() && listener.is_some();
-        self.listener = listener;
-        if is_new {
-            self.begin_to_note(ctx);
-        } else if let Some(machine) = &mut self.machine {
-            machine.note_changes(self.listener.is_some());
-        }
-    }
-
-    /// The machine has noted nothing so far.
-    pub(crate) fn begin_to_note(&mut self, ctx: &Context<Self>) {
-        let (Some(machine), Some(listener)) = (&mut self.machine, &self.listener) else { return };
-        machine.note_changes(true);
-        listener.send(ctx.name(), Changed(None));
-    }
-
-    /// Tells who listens what has changed.
-    pub(crate) fn tell_listener(&mut self, ctx: &Context<Self>) {
-        let (Some(machine), Some(listener)) = (&mut self.machine, &self.listener) else { return };
-        if let Some(changes) = machine.take_changes() {
-            listener.send(ctx.name(), Changed(Some(changes)));
-        }
-    }
-
     fn on_barrier(&mut self, id: ProposalId, from: Index, ctx: &mut Context<Self>) {
-        if id.life != self.life {
+        if id.life != self.own.in_flight().epoch() {
             return;
         }
         self.reads.on_barrier(id.seq, from);
@@ -203,15 +154,15 @@ impl<M: StateMachine> RsmActor<M> {
 
     /// The same. `all`: also those that have waited long enough for something to be there.
     fn answer_reads(&mut self, all: bool, ctx: &mut Context<Self>) {
-        let Some(machine) = &self.machine else { return };
+        let Some(machine) = self.replica.as_ref().map(Replica::machine) else { return };
         let reached = match is_planted(Bug::ReadNotAwaited) {
             true => Index(u64::MAX),
-            false => self.next,
+            false => self.next(),
         };
         let awaiting = self.reads.take_awaiting(machine.fulfilled(), all);
         let reads = self.reads.take_passed(reached).chain(awaiting);
-        let time_ms = self.clock.now_ms(ctx.node().uptime());
-        let at = At { index: Index(self.next.0.saturating_sub(1)), time_ms };
+        let time_ms = self.time.now_ms(ctx.node().uptime());
+        let at = At { index: Index(self.next().0.saturating_sub(1)), time_ms };
         let (mut answered, mut undecided) = (vec![], vec![]);
         for Read { request, waiter } in reads {
             let is_read = M::is_read(&request.command);
@@ -241,6 +192,55 @@ impl<M: StateMachine> RsmActor<M> {
         self.stopped = true;
         let all = self.own.release().chain(self.once.release()).chain(self.reads.release());
         answer(all.map(|waiter| (waiter, Outcome::Stopped)), me);
+    }
+
+    fn on_engine(&mut self, event: Event, ctx: &mut Context<Self>) {
+        match event {
+            Event::Chosen { entries, position } => self.on_chosen(entries, position, ctx),
+            // The batch waits until it is applied or dropped.
+            Event::Offered { at: Some(_), .. } => {}
+            Event::Offered { id, at: None } => {
+                self.once.give_up(id, &Outcome::NotPlaced, ctx.name());
+                self.pump(ctx);
+            }
+            Event::Dropped { id } => {
+                self.once.give_up(id, &Outcome::Displaced, ctx.name());
+                self.pump(ctx);
+            }
+            Event::Behind { ask, index } => self.on_behind(ask, index, ctx),
+            Event::Barrier { id, from } => self.on_barrier(id, from, ctx),
+            Event::Role { leader } => self.on_leader(leader, ctx),
+            // The membership actor handles these.
+            Event::Configured { .. } | Event::Testified(_) => {}
+            Event::SubscribeAgain => self.go_on(ctx),
+            Event::ProposeAgain => {
+                self.propose_again(false, ctx.name());
+                self.once.forgotten(ctx.name());
+                self.pump(ctx);
+            }
+            // A checkpoint that did not fit waits for its timer: the journal needs the last free space.
+            Event::Save if ctx.timer_is_set(&Timer::Save) => {}
+            Event::Save => {
+                self.checkpoint_if(true, ctx);
+                self.hurry(ctx);
+            }
+        }
+    }
+
+    fn on_leader(&mut self, leader: Option<NodeId>, ctx: &mut Context<Self>) {
+        let group = ctx.name().group;
+        match (std::mem::replace(&mut self.leader, leader), leader) {
+            (former, Some(leader)) if former != Some(leader) => {
+                self.config.stages.leader_changed();
+                tracing::info!(%group, %leader, "new leader");
+            }
+            (Some(former), None) => tracing::info!(%group, %former, "no leader: electing one"),
+            _ => {}
+        }
+        self.time.on_leader();
+        self.keep_time(ctx);
+        self.wake_when_due(ctx);
+        self.tell_watcher(ctx);
     }
 
     fn on_file(&mut self, event: FileEvent, ctx: &mut Context<Self>) {
@@ -273,20 +273,20 @@ impl<M: StateMachine> RsmActor<M> {
     fn status(&self) -> Status {
         Status {
             leader: self.leader.map(|node| node.0),
-            applied: self.next.0 - 1,
+            applied: self.next().0 - 1,
             checkpointed: self.checkpoints.last.index.0,
             commands: self.commands,
             duplicates: self.duplicates,
             waiting: self.waiting() as u64,
-            ready: self.machine.is_some(),
-            size: self.machine.as_ref().map_or((0, 0), M::size),
-            figures: self.machine.as_ref().map(figures).unwrap_or_default(),
+            ready: self.replica.is_some(),
+            size: self.machine().map_or((0, 0), M::size),
+            figures: self.machine().map(figures).unwrap_or_default(),
             log_bytes: self.checkpoints.bytes_since,
             taken: self.checkpoints.taken,
             installed: self.install.count,
             fetched: self.install.carried,
             full: self.full,
-            feature_level: self.level,
+            feature_level: self.level(),
         }
     }
 }
@@ -304,88 +304,22 @@ impl<M: StateMachine> Actor for RsmActor<M> {
     }
 
     fn receive(&mut self, from: Name, message: Message<M>, ctx: &mut Context<Self>) {
-        let waits = |message: &Message<M>| {
-            matches!(
-                message,
-                Message::Submit(_)
-                    | Message::Peek { .. }
-                    | Message::Engine(_)
-                    | Message::Snapshots(_)
-                    | Message::Raise { .. }
-            )
-        };
-        if self.machine.is_none() && waits(&message) {
-            if let Message::Submit(submit) = &message {
-                let requests = self.early_requests + submit.requests.len();
-                if requests > self.config.waiting_max {
-                    let busy = |(token, _): &(u64, _)| (*token, Outcome::Busy);
-                    let answers = submit.requests.iter().map(busy).collect();
-                    return submit.reply.send(ctx.name(), answers);
-                }
-                self.early_requests = requests;
-            }
-            return self.early.push((from, message));
+        if self.replica.is_none() && Backlog::takes(&message) {
+            return self.backlog.push(from, message, ctx.name());
         }
         match message {
             Message::Submit(submit) => self.on_submit(submit, ctx),
             Message::Peek { commands, reply } => {
-                let Some(machine) = &self.machine else { return };
+                let Some(machine) = self.machine() else { return };
                 let answer = |(token, command): &(u64, M::Command)| {
                     (*token, Outcome::Done(machine.query(command)))
                 };
                 reply.send(ctx.name(), commands.iter().map(answer).collect());
             }
-            Message::Engine(Event::Chosen { entries, position }) => {
-                self.on_chosen(entries, position, ctx);
-            }
-            // It waits until it is applied, or dropped.
-            Message::Engine(Event::Offered { at: Some(_), .. }) => {}
-            Message::Engine(Event::Offered { id, at: None }) => {
-                self.once.give_up(id, &Outcome::NotPlaced, ctx.name());
-                self.pump(ctx);
-            }
-            Message::Engine(Event::Dropped { id }) => {
-                self.once.give_up(id, &Outcome::Displaced, ctx.name());
-                self.pump(ctx);
-            }
-            Message::Engine(Event::Behind { ask, index }) => self.on_behind(ask, index, ctx),
-            Message::Engine(Event::Barrier { id, from }) => self.on_barrier(id, from, ctx),
-            Message::Engine(Event::Role { leader }) => {
-                let group = ctx.name().group;
-                match (self.leader, leader) {
-                    (former, Some(leader)) if former != Some(leader) => {
-                        self.config.stages.leader_changed();
-                        tracing::info!(%group, %leader, "new leader");
-                    }
-                    (Some(former), None) => {
-                        tracing::info!(%group, %former, "no leader: electing one")
-                    }
-                    _ => {}
-                }
-                self.leader = leader;
-                // Each lead counts anew.
-                self.told = None;
-                self.keep_time(ctx);
-                self.wake_when_due(ctx);
-                self.tell_watcher(ctx);
-            }
-            // Of no concern to a machine: see the membership actor.
-            Message::Engine(Event::Configured { .. } | Event::Testified(_)) => {}
-            Message::Engine(Event::SubscribeAgain) => self.go_on(ctx),
-            Message::Engine(Event::ProposeAgain) => {
-                self.propose_again(false, ctx.name());
-                self.once.forgotten(ctx.name());
-                self.pump(ctx);
-            }
+            Message::Engine(event) => self.on_engine(event, ctx),
             Message::File(event) => self.on_file(event, ctx),
             Message::Restored(restored) => self.on_restored(*restored, ctx),
             Message::Snapshots(event) => self.on_snapshots(event, ctx),
-            // One that did not fit is tried again in its time: the last room is for the journal.
-            Message::Engine(Event::Save) if ctx.timer_is_set(&Timer::Save) => {}
-            Message::Engine(Event::Save) => {
-                self.checkpoint_if(true, ctx);
-                self.hurry(ctx);
-            }
             Message::Room(room) => self.on_room(room, ctx),
             Message::TakeCheckpoint => self.checkpoint_if(true, ctx),
             Message::Raise { to, reply } => self.on_raise(to, &reply, ctx),
@@ -409,11 +343,11 @@ impl<M: StateMachine> Actor for RsmActor<M> {
             Timer::Idle => return self.on_idle_timer(ctx),
             Timer::Awaited => return self.answer_reads(true, ctx),
             Timer::Due => {
-                self.is_due = true;
+                self.time.set_needs_entry(true);
                 return self.pump(ctx);
             }
         }
-        if self.machine.is_none() {
+        if self.replica.is_none() {
             match self.install.reading {
                 Reading::File(_) => {
                     self.ask_files(ctx);

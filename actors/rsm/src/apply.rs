@@ -1,10 +1,9 @@
 //! Applies what the engine hands over, in the order of the log.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use quorate_persistence::FilesMessage;
 use quorate_protocol::{
-    FeatureLevel,
     log::{Chosen, Index, Position, Proposal, ProposalId},
     planted_bugs::{Bug, is_planted},
 };
@@ -12,11 +11,10 @@ use quorate_runtime::Context;
 
 use crate::{
     actor::RsmActor,
-    batch::{Batch, answer},
-    machine::{At, StateMachine},
+    batch::answer,
+    core::{BatchResult, Ownership},
+    machine::StateMachine,
     messages::Outcome,
-    replay::{BatchFlags, Carried, carry_out},
-    sessions::STALE_MS,
 };
 
 /// What an entry of the log takes besides its command, as far as an rsm can tell: its identity, its
@@ -32,30 +30,27 @@ impl<M: StateMachine> RsmActor<M> {
     ) {
         let (begun, is_empty) = (ctx.uptime(), chosen.is_empty());
         for Chosen { index, proposal } in chosen {
-            // RSM-1. What is above was meant for a former life of ours, and comes again: we have
-            // subscribed from `next` on.
-            let gap = index > self.next && is_planted(Bug::GapApplied);
-            if index != self.next && !gap {
+            // RSM-1. Later entries belong to the subscription before a restart. They will come again.
+            let gap = index > self.next() && is_planted(Bug::GapApplied);
+            if index != self.next() && !gap {
                 continue;
             }
-            self.next = index.next();
             // Entries without a command take their place in the log too.
             self.checkpoints.bytes_since += ENTRY_BYTES;
-            if let Some(Proposal { id, command, time_ms }) = proposal {
-                self.checkpoints.bytes_since += command.len() as u64;
-                self.apply(index, id, (&command, time_ms), begun, ctx);
+            if let Some(proposal) = proposal {
+                self.checkpoints.bytes_since += proposal.command.len() as u64;
+                self.apply(index, &proposal, begun, ctx);
+            } else if let Some(replica) = &mut self.replica {
+                replica.pass(index);
             }
         }
         if !is_empty {
             self.config.stages.applied.observe(ctx.node().uptime().saturating_sub(begun));
         }
-        if position.index.next() == self.next {
+        if position.index.next() == self.next() {
             self.position = position;
         }
-        self.tell_listener(ctx);
-        if self.machine.as_ref().is_some_and(|machine| machine.stirred() != self.stirred) {
-            self.tell_watcher(ctx);
-        }
+        self.tell_observers(ctx);
         self.settle_behind(ctx);
         self.keep_time(ctx);
         self.wake_when_due(ctx);
@@ -66,89 +61,56 @@ impl<M: StateMachine> RsmActor<M> {
         self.pump(ctx);
     }
 
-    pub(crate) fn apply(
+    fn apply(&mut self, index: Index, proposal: &Proposal, now: Duration, ctx: &mut Context<Self>) {
+        let Some(replica) = &mut self.replica else { return };
+        let (id, level, time_ms) = (proposal.id, replica.level(), replica.time_ms());
+        let is_offered = self.once.is_offered(id);
+        let ownership =
+            if is_offered { Ownership::Own } else { self.own.in_flight().ownership(id) };
+        let result = replica.apply(index, proposal, ownership);
+        let is_from_leader = replica.time_ms() > time_ms && !level.is_first();
+        self.time.learn(replica.time_ms(), is_from_leader, ctx.uptime());
+        if replica.level() > level {
+            tracing::info!(group = %ctx.name().group, level = %replica.level(), "feature level raised");
+        }
+        match result {
+            Ok(Some(result)) => self.on_applied(index, id, result, now, ctx),
+            // It came after its successor, so it will never be applied.
+            Ok(None) if is_offered => self.once.give_up(id, &Outcome::NotPlaced, ctx.name()),
+            // It came before its predecessor.
+            Ok(None) if ownership != Ownership::Foreign => self.begin_epoch(ctx),
+            Ok(None) => {}
+            Err(error) => ctx.fatal(error.to_string()),
+        }
+    }
+
+    fn on_applied(
         &mut self,
         index: Index,
         id: ProposalId,
-        (command, placed_ms): (&[u8], u64),
+        result: BatchResult<M::Reply>,
         now: Duration,
-        ctx: &mut Context<Self>,
+        ctx: &Context<Self>,
     ) {
-        let batch: Batch<M::Command> = match quorate_protocol::decode(command) {
-            Ok(batch) => batch,
-            Err(error) => {
-                // The same bytes on every replica: none of them may go on differently.
-                return ctx.fatal(format!(
-                    "the command at index {index} cannot be read ({error}); was it proposed by \
-                     another version of quorate?"
-                ));
-            }
-        };
-        self.pass_time(if self.level.is_first() { batch.time_ms } else { placed_ms }, ctx);
-        let Some(machine) = &mut self.machine else { return };
-        machine.on_time(At { index, time_ms: self.time_ms });
-        let stale = batch.time_ms.saturating_add(STALE_MS) < self.time_ms;
-        let at = At { index, time_ms: self.time_ms };
-        let mine = id.node == self.node && id.life == self.life;
-        // A checkpoint that is being written has them too: then they are copied first.
-        if !Arc::make_mut(&mut self.origins).admit(id, batch.once, self.time_ms) {
-            // RSM-4. Not the next one of its origin: a copy of one that was applied, or one that came
-            // before its predecessor.
-            if mine && self.own.contains(id.seq) {
-                self.begin_new_life(ctx);
-            }
-            // One that came after its successor will never be applied.
-            self.once.give_up(id, &Outcome::NotPlaced, ctx.name());
-            return;
-        }
-        if batch.level > self.level {
-            if batch.level > self.config.supports {
-                return ctx.fatal(above(batch.level, self.config.supports));
-            }
-            self.level = batch.level;
-            machine.on_feature_level(batch.level);
-            tracing::info!(group = %ctx.name().group, level = %self.level, "feature level raised");
-        }
-        let own = if mine { self.own.take(id.seq) } else { None };
-        if let Some(own) = &own {
-            self.config.stages.chosen.observe(now.saturating_sub(own.proposed));
-        }
-        let copied = own.as_ref().is_some_and(|own| own.copied);
-        let waiters = match mine {
-            true => own.map(|own| own.waiters),
-            false => self.once.settle(id),
-        };
-        let mut answers = Vec::with_capacity(waiters.as_ref().map_or(0, Vec::len));
-        for request in batch.requests {
-            let flags = BatchFlags { stale, copied };
-            let (outcome, carried) = carry_out(at, request, flags, machine, &mut self.scopes);
-            match carried {
-                Carried::Out => {}
-                Carried::Applied => self.commands += 1,
-                Carried::Duplicate => self.duplicates += 1,
-            }
-            if waiters.is_some() {
-                answers.push(outcome);
-            }
-        }
-        if let Some(garbage) = machine.take_garbage() {
+        self.commands += result.writes;
+        self.duplicates += result.duplicates;
+        if let Some(garbage) =
+            self.replica.as_mut().and_then(|replica| replica.machine_mut().take_garbage())
+        {
             self.checkpoints.garbage_bytes =
                 self.checkpoints.garbage_bytes.saturating_add(garbage.bytes);
             self.wiring.files.send(ctx.name(), FilesMessage::Drop(garbage.what));
         }
-        if batch.checksum {
+        if result.wants_checksum {
             self.begin_checksum(index, ctx);
         }
-        if let Some(waiters) = waiters {
-            answer(waiters.into_iter().zip(answers), ctx.name());
-        }
+        let waiters = match self.own.take(id) {
+            Some(own) => {
+                self.config.stages.chosen.observe(now.saturating_sub(own.proposed));
+                own.waiters
+            }
+            None => self.once.settle(id).unwrap_or_default(),
+        };
+        answer(waiters.into_iter().zip(result.outcomes), ctx.name());
     }
-}
-
-/// Why a replica cannot take part.
-pub(crate) fn above(level: FeatureLevel, supports: FeatureLevel) -> String {
-    format!(
-        "the group is at feature level {level}, and this version of quorate supports levels up to \
-         {supports}: start the node with a newer version"
-    )
 }

@@ -18,7 +18,7 @@ use crate::{
 
 /// What goes into the log, encoded once for all replicas.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Batch<C> {
+pub struct Batch<C> {
     /// Log time when it was proposed.
     pub(crate) time_ms: u64,
     /// Whether it is placed once only: see RSM-4.
@@ -31,6 +31,13 @@ pub(crate) struct Batch<C> {
     /// Replicas take a checksum after the requests. Fields are known by their places, so `level` is written with it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) checksum: bool,
+}
+
+impl<C> Batch<C> {
+    /// A batch of these requests at log time 0, which asks for nothing else.
+    pub fn of(requests: Vec<Request<C>>) -> Self {
+        Batch { time_ms: 0, once: false, requests, level: FeatureLevel::FIRST, checksum: false }
+    }
 }
 
 /// A client, and the serial of one of its commands.
@@ -58,8 +65,6 @@ pub(crate) struct OwnBatch<R> {
     pub(crate) proposed: Duration,
     /// Was under way already when the timer was set.
     pub(crate) old: bool,
-    /// Was proposed in a former life too: that copy may be applied before this one.
-    pub(crate) copied: bool,
 }
 
 /// Commands that wait for room in a batch.

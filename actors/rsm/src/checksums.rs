@@ -76,7 +76,7 @@ impl<M: StateMachine> RsmActor<M> {
         reply: Sender<Option<Checksum>>,
         ctx: &mut Context<Self>,
     ) {
-        if self.level < LEVEL || self.full {
+        if self.level() < LEVEL || self.full {
             return reply.send(ctx.name(), None);
         }
         let checksums = &mut self.checksums;
@@ -94,8 +94,8 @@ impl<M: StateMachine> RsmActor<M> {
 
     /// The entry at this index is applied, and asks for a checksum.
     pub(crate) fn begin_checksum(&mut self, index: Index, ctx: &Context<Self>) {
-        let Some(machine) = &self.machine else { return };
         self.checksums.begin(ctx.uptime());
+        let Some(machine) = self.machine() else { return };
         let mailbox = ctx.mailbox().clone();
         let reply = Sender::from_fn(move |from, crc| {
             mailbox.send(from, Message::Checksum(Checksum { index, crc }))

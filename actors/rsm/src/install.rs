@@ -28,13 +28,12 @@ use quorate_snapshots::{Event as SnapshotsEvent, Message as ToSnapshots};
 
 use crate::{
     actor::{RsmActor, Timer},
-    apply::above,
-    batch::{Batch, OwnBatch, answer},
+    batch::answer,
     checkpoint::{self, Books, Restored},
+    core::{Ownership, Replica, check_level},
     machine::{Part, StateMachine},
-    messages::{Outcome, Request},
     saved_state::{Checkpoints, Reading},
-    sessions::{EXPIRY_MS, Scopes, Verdict},
+    sessions::Scopes,
 };
 
 /// How long before a checkpoint that did not fit is tried again: each time it fills the disk up for a
@@ -62,7 +61,7 @@ impl<M: StateMachine> RsmActor<M> {
             Some(index) => self.read(Index(index), ctx),
             None => {
                 self.install.reading = Reading::Nothing;
-                self.machine = Some((self.empty)());
+                self.replica = Some(Replica::new((self.empty)(), self.config.supports));
                 self.begin(ctx);
             }
         }
@@ -93,7 +92,7 @@ impl<M: StateMachine> RsmActor<M> {
             return;
         }
         self.install.reading = Reading::Nothing;
-        if !found && self.machine.is_none() {
+        if !found && self.replica.is_none() {
             self.list(ctx);
         }
     }
@@ -133,7 +132,7 @@ impl<M: StateMachine> RsmActor<M> {
             // Whether it was due or asked for.
             self.checkpoint_if(true, ctx);
         } else if self.install.reading == Reading::File(Index(id)) {
-            match self.machine {
+            match self.replica {
                 None => self.list(ctx),
                 Some(_) => self.read(Index(id), ctx),
             }
@@ -142,33 +141,25 @@ impl<M: StateMachine> RsmActor<M> {
 
     pub(crate) fn on_restored(&mut self, restored: Restored<M>, ctx: &mut Context<Self>) {
         let index = restored.position.index;
-        let late = match self.machine {
+        let late = match self.replica {
             // The log was quicker.
-            Some(_) => index < self.next,
+            Some(_) => index < self.next(),
             // Asked for by a former life of ours, and perhaps not the newest.
             None => self.install.reading != Reading::File(index),
         };
         if late {
             return self.wiring.files.send(ctx.name(), FilesMessage::Drop(Box::new(restored)));
         }
-        let Restored { mut machine, scopes, origins, time_ms, position, images, level } = restored;
-        if level > self.config.supports {
-            return ctx.fatal(above(level, self.config.supports));
+        if let Err(error) = check_level(restored.level, self.config.supports) {
+            return ctx.fatal(error.to_string());
         }
-        self.level = level;
-        machine.on_feature_level(level);
-        let former = self.machine.replace(machine);
-        let former = (former, std::mem::replace(&mut self.scopes, scopes));
-        if !is_planted(Bug::OriginsNotRestored) {
-            self.origins = origins;
-        }
-        self.time_ms = time_ms;
-        self.clock.learn(time_ms, ctx.node().uptime());
-        self.next = position.index.next();
+        let (position, images) = (restored.position.clone(), restored.images.clone());
+        self.time.learn(restored.time_ms, false, ctx.node().uptime());
+        let former = self.replica.replace(Replica::restore(restored, self.config.supports));
         self.position = position.clone();
         (self.checkpoints.last, self.checkpoints.images) = (position, images);
         (self.checkpoints.bytes_since, self.checkpoints.garbage_bytes) = (0, 0);
-        if former.0.is_none() {
+        if former.is_none() {
             // What the engine has kept below, it may keep: others may lag.
             self.checkpoints.kept_from = Index(1);
             self.checkpoints.generation_bytes = self.config.log_bytes_max;
@@ -177,7 +168,7 @@ impl<M: StateMachine> RsmActor<M> {
         }
         let from = self.install.behind.map_or_else(String::new, |(from, _)| format!(" of {from}"));
         tracing::info!(group = %ctx.name().group, %index, "took over a snapshot{from}");
-        self.checkpoints.kept_from = self.next;
+        self.checkpoints.kept_from = self.next();
         self.checkpoints.saving = None;
         self.install.count += 1;
         self.begin_to_note(ctx);
@@ -187,7 +178,7 @@ impl<M: StateMachine> RsmActor<M> {
         self.answer_installed(ctx);
         if self.own.under_way() > 0 && !is_planted(Bug::BatchesOutliveASnapshot) {
             // They may stand in what is skipped, and were left out there: nobody would propose them once more.
-            self.begin_new_life(ctx);
+            self.begin_epoch(ctx);
         }
         self.go_on(ctx);
         self.answer_barred(ctx);
@@ -198,10 +189,9 @@ impl<M: StateMachine> RsmActor<M> {
     fn begin(&mut self, ctx: &mut Context<Self>) {
         ctx.cancel_timer(&Timer::Again);
         self.go_on(ctx);
-        self.early_requests = 0;
         self.begin_to_note(ctx);
         self.tell_watcher(ctx);
-        for (from, message) in std::mem::take(&mut self.early) {
+        for (from, message) in self.backlog.take() {
             quorate_runtime::Actor::receive(self, from, message, ctx);
         }
     }
@@ -209,7 +199,7 @@ impl<M: StateMachine> RsmActor<M> {
     /// Tells the engine what is durable here, and from where on the log is wanted.
     pub(crate) fn go_on(&self, ctx: &Context<Self>) {
         self.forget(ctx);
-        self.wiring.log.send(ctx.name(), ToEngine::Subscribe { from: self.next });
+        self.wiring.log.send(ctx.name(), ToEngine::Subscribe { from: self.next() });
     }
 
     /// Keeps nothing of the log behind the last checkpoint.
@@ -232,42 +222,19 @@ impl<M: StateMachine> RsmActor<M> {
     /// applied once, before it was made (RSM-2): to propose them again would be of no effect, since
     /// their origin is further.
     fn answer_installed(&mut self, ctx: &mut Context<Self>) {
-        let through = self.origins.last_seq(self.node, self.life);
-        let covered = self.own.take_through(through);
-        let Some(machine) = &self.machine else { return };
-        let once = self.once.take_covered(&self.origins);
-        for OwnBatch { command, waiters, copied, .. } in covered.into_iter().chain(once) {
-            let Ok(batch) = quorate_protocol::decode::<Batch<M::Command>>(&command) else {
-                continue;
-            };
-            // What had an effect is in a session, unless that is too old. A batch that was placed once, or has a
-            // copy, may have been left out here, and still come.
-            let age_ms = self.time_ms.saturating_sub(batch.time_ms);
-            let is_known = !copied && !batch.once && age_ms < EXPIRY_MS;
-            let outcomes = batch.requests.into_iter().map(|request| {
-                let Request { client_id, serial, command, .. } = request;
-                if M::is_read(&command) {
-                    return Outcome::Done(machine.query(&command));
-                }
-                // It has left, with what was kept of its clients: it may have been carried out before.
-                if machine.refusal(&command).is_some() {
-                    return Outcome::Displaced;
-                }
-                let sessions = self.scopes.get(machine.scope(&command));
-                match sessions.map(|sessions| sessions.check(client_id, serial)) {
-                    Some(Verdict::Replay(reply)) => Outcome::Done(reply),
-                    // Refused where it stood in the log: its shard was away, and is here again.
-                    Some(Verdict::Apply) | None if is_known => Outcome::Early,
-                    _ => Outcome::Forgotten,
-                }
-            });
-            answer(waiters.into_iter().zip(outcomes), ctx.name());
+        let Some(replica) = &self.replica else { return };
+        let covered =
+            self.own.take_through(replica.last_seq(self.node, self.own.in_flight().epoch()));
+        let once = self.once.take_covered(replica.origins()).map(|own| (Ownership::Own, own));
+        for (ownership, own) in covered.into_iter().chain(once) {
+            let Ok(batch) = quorate_protocol::decode(&own.command) else { continue };
+            answer(own.waiters.into_iter().zip(replica.look_up(batch, ownership)), ctx.name());
         }
     }
 
     /// The log that comes next here is forgotten by those who have it.
     pub(crate) fn on_behind(&mut self, ask: NodeId, index: Index, ctx: &mut Context<Self>) {
-        if index < self.next {
+        if index < self.next() {
             // It was applied before our engine has lost it. Only behind a state that is durable can it
             // go on.
             match self.checkpoints.last.index >= index {
@@ -290,7 +257,7 @@ impl<M: StateMachine> RsmActor<M> {
 
     /// Whether what was wanted of others is here by now.
     pub(crate) fn settle_behind(&mut self, ctx: &Context<Self>) {
-        if self.install.behind.is_some_and(|(_, index)| index < self.next) {
+        if self.install.behind.is_some_and(|(_, index)| index < self.next()) {
             self.install.behind = None;
             self.install.carried = None;
             self.wiring.snapshots.send(ctx.name(), ToSnapshots::Enough);
@@ -304,7 +271,7 @@ impl<M: StateMachine> RsmActor<M> {
             }
             SnapshotsEvent::Fetched { index } => {
                 self.install.carried = None;
-                if index >= self.next && self.install.reading != Reading::File(index) {
+                if index >= self.next() && self.install.reading != Reading::File(index) {
                     self.read(index, ctx);
                 }
             }
@@ -337,7 +304,7 @@ impl<M: StateMachine> RsmActor<M> {
 
     /// Makes a checkpoint of what is applied, unless one is under way or there is nothing new.
     pub(crate) fn checkpoint_if(&mut self, due: bool, ctx: &mut Context<Self>) {
-        let whole = self.position.index.next() == self.next;
+        let whole = self.position.index.next() == self.next();
         if !due
             || !whole
             || self.checkpoints.saving.is_some()
@@ -345,21 +312,22 @@ impl<M: StateMachine> RsmActor<M> {
         {
             return;
         }
-        let Some(machine) = &self.machine else { return };
+        let Some(replica) = &self.replica else { return };
+        let machine = replica.machine();
         self.checkpoints.generation_bytes = std::mem::take(&mut self.checkpoints.bytes_since);
         self.checkpoints.garbage_bytes = 0;
         self.checkpoints.lets_go = false;
         let position = self.position.clone();
         let books = Books {
             position: position.clone(),
-            time_ms: self.time_ms,
-            origins: self.origins.clone(),
+            time_ms: replica.time_ms(),
+            origins: replica.origins().clone(),
             scopes: match is_planted(Bug::SessionsNotSaved) {
                 true => Scopes::default(),
-                false => self.scopes.clone(),
+                false => replica.scopes().clone(),
             },
             marks: machine.marks(),
-            level: self.level,
+            level: self.level(),
         };
         let parts = machine.parts(self.config.image_bytes_max);
         let cut = parts.iter().map(|part| part.bytes).sum::<u64>() > self.config.inline_bytes_max;

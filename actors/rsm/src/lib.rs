@@ -59,16 +59,19 @@
 
 mod actor;
 mod apply;
+mod backlog;
 mod batch;
 mod batch_sources;
 mod checkpoint;
 mod checksums;
 mod config;
+pub mod core;
 mod idle;
 mod install;
 mod log_time;
 mod machine;
 mod messages;
+mod observers;
 mod offers;
 mod own_batches;
 mod propose;

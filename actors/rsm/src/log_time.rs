@@ -1,4 +1,4 @@
-//! Log time as this replica knows it: who is told, and when the machine is woken.
+//! Log time as this replica knows it: it informs the engine, and wakes the machine.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use quorate_runtime::Context;
 
 use crate::{
     actor::{RsmActor, Timer},
+    core::Replica,
     machine::StateMachine,
 };
 
@@ -22,41 +23,70 @@ const HALVED_FROM: Duration = Duration::from_secs(10);
 /// The pause before the machine is woken again that is due already.
 const PAUSE: Duration = Duration::from_millis(2);
 
-impl<M: StateMachine> RsmActor<M> {
-    /// An entry has this time.
-    pub(crate) fn pass_time(&mut self, ms: u64, ctx: &Context<Self>) {
-        let now = ctx.uptime();
-        if ms > self.time_ms && !self.level.is_first() {
-            // The leader has counted it. Nobody else does.
-            self.clock = LogClock::new(now);
-        }
-        self.time_ms = self.time_ms.max(ms);
-        self.clock.learn(self.time_ms, now);
+/// Log time between entries. Durations are uptimes of the node.
+pub(crate) struct LogTime {
+    clock: LogClock,
+    /// The engine's clock, while this node leads.
+    engine_clock: Option<LogClock>,
+    /// The machine waits for a time that has come, so the next batch may be empty.
+    needs_entry: bool,
+}
+
+impl LogTime {
+    pub(crate) fn new(now: Duration) -> Self {
+        LogTime { clock: LogClock::new(now), engine_clock: None, needs_entry: false }
     }
 
+    pub(crate) fn now_ms(&self, now: Duration) -> u64 {
+        self.clock.now_ms(now)
+    }
+
+    /// The applied state has this time. A new time from the leader replaces this replica's own count.
+    pub(crate) fn learn(&mut self, ms: u64, is_from_leader: bool, now: Duration) {
+        if is_from_leader {
+            self.clock = LogClock::new(now);
+        }
+        self.clock.learn(ms, now);
+    }
+
+    /// Each leader starts a new count.
+    pub(crate) fn on_leader(&mut self) {
+        self.engine_clock = None;
+    }
+
+    pub(crate) fn needs_entry(&self) -> bool {
+        self.needs_entry
+    }
+
+    pub(crate) fn set_needs_entry(&mut self, needs_entry: bool) {
+        self.needs_entry = needs_entry;
+    }
+}
+
+impl<M: StateMachine> RsmActor<M> {
     /// If our engine leads, it has to know how far log time has come, and goes on from there by itself.
     pub(crate) fn keep_time(&mut self, ctx: &Context<Self>) {
-        if self.level.is_first() || self.leader != Some(self.node) {
-            self.told = None;
+        if self.level().is_first() || self.leader != Some(self.node) {
+            self.time.engine_clock = None;
             return;
         }
-        let now = ctx.uptime();
-        if self.told.is_none_or(|told| told.now_ms(now) < self.time_ms) {
-            self.told.get_or_insert_with(|| LogClock::new(now)).learn(self.time_ms, now);
+        let (now, time_ms) = (ctx.uptime(), self.replica.as_ref().map_or(0, Replica::time_ms));
+        if self.time.engine_clock.is_none_or(|clock| clock.now_ms(now) < time_ms) {
+            self.time.engine_clock.get_or_insert_with(|| LogClock::new(now)).learn(time_ms, now);
             let extra = match is_planted(Bug::LeaderCountsBeforeItsTime) {
                 true => now.as_millis() as u64,
                 false => 0,
             };
-            let ms = self.time_ms + extra;
+            let ms = time_ms + extra;
             self.wiring.proposals.send(ctx.name(), ToEngine::KeepTime { ms });
         }
     }
 
     /// Has an entry made when the machine waits for a time, though nobody may want anything then.
     pub(crate) fn wake_when_due(&mut self, ctx: &mut Context<Self>) {
-        let due = self.machine.as_ref().and_then(M::due).filter(|_| !self.level.is_first());
+        let due = self.machine().and_then(M::due).filter(|_| !self.level().is_first());
         let Some(due) = due else { return ctx.cancel_timer(&Timer::Due) };
-        let left = due.saturating_sub(self.clock.now_ms(ctx.uptime()));
+        let left = due.saturating_sub(self.time.now_ms(ctx.uptime()));
         let left = match Duration::from_millis(left) {
             left if left > HALVED_FROM => left / 2,
             left => left + PAUSE,

@@ -34,7 +34,7 @@ use crate::{
 pub(crate) struct Once<M: StateMachine> {
     node: NodeId,
     /// Drawn at random, and never that of batches which come in order.
-    life: u64,
+    epoch: u64,
     last_seq: u64,
     queue: Queue<M>,
     /// The batch that was offered: which one, its encoding, and who waits for it.
@@ -42,8 +42,8 @@ pub(crate) struct Once<M: StateMachine> {
 }
 
 impl<M: StateMachine> Once<M> {
-    pub(crate) fn new(node: NodeId, life: u64) -> Self {
-        Once { node, life, last_seq: 0, queue: Queue::<M>::new(), offered: None }
+    pub(crate) fn new(node: NodeId, epoch: u64) -> Self {
+        Once { node, epoch, last_seq: 0, queue: Queue::<M>::new(), offered: None }
     }
 
     pub(crate) fn waiting(&self) -> usize {
@@ -72,14 +72,13 @@ impl<M: StateMachine> Once<M> {
         me: Name,
     ) {
         self.last_seq += 1;
-        let id = ProposalId { node: self.node, life: self.life, seq: self.last_seq };
+        let id = ProposalId { node: self.node, life: self.epoch, seq: self.last_seq };
         let batch = OwnBatch {
             command: command.clone(),
             requests: vec![],
             waiters,
             proposed: Duration::ZERO,
             old: false,
-            copied: false,
         };
         self.offered = Some((self.last_seq, batch));
         proposals.send(me, ToEngine::Offer(Proposal::new(id, command)));
@@ -87,16 +86,20 @@ impl<M: StateMachine> Once<M> {
 
     /// The batch under way, if these origins have taken it in.
     pub(crate) fn take_covered(&mut self, origins: &Origins) -> Option<OwnBatch<M::Reply>> {
-        let through = origins.last_seq(self.node, self.life);
+        let through = origins.last_seq(self.node, self.epoch);
         self.offered.take_if(|(seq, _)| *seq <= through).map(|(_, batch)| batch)
+    }
+
+    /// Whether this batch is the one under way.
+    pub(crate) fn is_offered(&self, id: ProposalId) -> bool {
+        let Self { node, epoch, offered, .. } = self;
+        offered.as_ref().is_some_and(|(seq, _)| (id.node, id.life, id.seq) == (*node, *epoch, *seq))
     }
 
     /// Who waits for this batch: it is over with.
     pub(crate) fn settle(&mut self, id: ProposalId) -> Option<Vec<Waiter<M::Reply>>> {
-        if (id.node, id.life) != (self.node, self.life) {
-            return None;
-        }
-        let (_, batch) = self.offered.take_if(|(seq, _)| *seq == id.seq)?;
+        let is_offered = self.is_offered(id);
+        let (_, batch) = self.offered.take_if(|_| is_offered)?;
         Some(batch.waiters)
     }
 

@@ -1,13 +1,13 @@
 //! What this rsm proposes until it is applied: requests that wait for room in a batch, and batches under way.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
+
+use quorate_protocol::{NodeId, log::ProposalId};
 
 use crate::{
     batch::{OwnBatch, Queue, RequestId, Taken, Waiter, next_batch},
     config::Config,
+    core::{InFlight, Ownership},
     machine::StateMachine,
     messages::Request,
 };
@@ -19,21 +19,24 @@ const FEW: usize = 4;
 /// there is one copy of it, however long it takes.
 pub(crate) struct OwnBatches<M: StateMachine> {
     queue: Queue<M>,
-    /// Under way, by the number of their proposal.
-    proposed: BTreeMap<u64, OwnBatch<M::Reply>>,
-    last_seq: u64,
+    proposed: InFlight<OwnBatch<M::Reply>>,
     /// Whatever is in the queue or under way.
     open: BTreeSet<RequestId>,
 }
 
-impl<M: StateMachine> Default for OwnBatches<M> {
-    fn default() -> Self {
-        let (queue, proposed) = (Queue::<M>::new(), BTreeMap::new());
-        OwnBatches { queue, proposed, last_seq: 0, open: BTreeSet::new() }
-    }
-}
-
 impl<M: StateMachine> OwnBatches<M> {
+    pub(crate) fn new(node: NodeId, epoch: u64) -> Self {
+        OwnBatches {
+            queue: Queue::<M>::new(),
+            proposed: InFlight::new(node, epoch),
+            open: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn in_flight(&self) -> &InFlight<OwnBatch<M::Reply>> {
+        &self.proposed
+    }
+
     /// How many requests wait for room in a batch.
     pub(crate) fn queued(&self) -> usize {
         self.queue.len()
@@ -45,14 +48,14 @@ impl<M: StateMachine> OwnBatches<M> {
     }
 
     fn proposed_requests(&self) -> usize {
-        self.proposed.values().map(|batch| batch.waiters.len()).sum()
+        self.proposed.iter().map(|(_, batch)| batch.waiters.len()).sum()
     }
 
     /// Whether another batch may be under way.
     pub(crate) fn has_room(&self, config: &Config) -> bool {
-        let bytes = || self.proposed.values().map(|batch| batch.command.len()).sum::<usize>();
-        self.proposed.len() < config.batches_in_flight_max
-            && (self.proposed.len() < FEW || bytes() < config.bytes_in_flight_max)
+        let bytes = || self.proposed.iter().map(|(_, batch)| batch.command.len()).sum::<usize>();
+        self.proposed.iter().len() < config.batches_in_flight_max
+            && (self.proposed.iter().len() < FEW || bytes() < config.bytes_in_flight_max)
     }
 
     /// When what waits goes as one batch: at once if no more is under way than waits. To have a batch chosen takes the
@@ -66,17 +69,12 @@ impl<M: StateMachine> OwnBatches<M> {
 
     /// How many batches are under way.
     pub(crate) fn under_way(&self) -> usize {
-        self.proposed.len()
+        self.proposed.iter().len()
     }
 
     /// Whether a request is in the queue or under way.
     pub(crate) fn is_open(&self, id: RequestId) -> bool {
         self.open.contains(&id)
-    }
-
-    /// Whether a batch is under way.
-    pub(crate) fn contains(&self, seq: u64) -> bool {
-        self.proposed.contains_key(&seq)
     }
 
     pub(crate) fn push(&mut self, request: Request<M::Command>, waiter: Waiter<M::Reply>) {
@@ -87,7 +85,7 @@ impl<M: StateMachine> OwnBatches<M> {
         // Who asks again waits for that answer, by the name that it has given to it last.
         let queued = self.queue.iter_mut().find(|(request, _)| request.id() == id);
         let former = queued.map(|(_, waiter)| waiter).or_else(|| {
-            self.proposed.values_mut().find_map(|batch| {
+            self.proposed.batches_mut().find_map(|batch| {
                 let place = batch.requests.iter().position(|request| *request == id)?;
                 batch.waiters.get_mut(place)
             })
@@ -103,37 +101,32 @@ impl<M: StateMachine> OwnBatches<M> {
         self.queue.drain(..count).unzip()
     }
 
-    /// A batch is proposed: its number.
-    pub(crate) fn propose(&mut self, batch: OwnBatch<M::Reply>) -> u64 {
-        self.last_seq += 1;
-        self.proposed.insert(self.last_seq, batch);
-        self.last_seq
+    /// Adds a batch, and returns the id under which to propose it.
+    pub(crate) fn propose(&mut self, batch: OwnBatch<M::Reply>) -> ProposalId {
+        self.proposed.push(batch)
     }
 
-    /// The batches under way, by their numbers.
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (u64, &mut OwnBatch<M::Reply>)> {
-        self.proposed.iter_mut().map(|(seq, batch)| (*seq, batch))
+    /// Marks the batches under way: the next retry repeats those that remain.
+    pub(crate) fn mark_old(&mut self) {
+        self.proposed.batches_mut().for_each(|batch| batch.old = true);
     }
 
-    /// A batch is over with.
-    pub(crate) fn take(&mut self, seq: u64) -> Option<OwnBatch<M::Reply>> {
-        let batch = self.proposed.remove(&seq)?;
-        self.close(&batch);
-        Some(batch)
-    }
-
-    /// All batches through this number are over with.
-    pub(crate) fn take_through(&mut self, seq: u64) -> Vec<OwnBatch<M::Reply>> {
-        let later = self.proposed.split_off(&(seq + 1));
-        let covered: Vec<_> = std::mem::replace(&mut self.proposed, later).into_values().collect();
-        covered.iter().for_each(|batch| self.close(batch));
-        covered
-    }
-
-    fn close(&mut self, batch: &OwnBatch<M::Reply>) {
+    /// Removes a batch that was applied; `None` if it is foreign.
+    pub(crate) fn take(&mut self, id: ProposalId) -> Option<OwnBatch<M::Reply>> {
+        let batch = self.proposed.remove(id)?;
         for request in &batch.requests {
             self.open.remove(request);
         }
+        Some(batch)
+    }
+
+    /// Removes all batches up to this number.
+    pub(crate) fn take_through(&mut self, seq: u64) -> Vec<(Ownership, OwnBatch<M::Reply>)> {
+        let ids: Vec<_> =
+            self.proposed.iter().map(|(id, _)| id).filter(|id| id.seq <= seq).collect();
+        ids.into_iter()
+            .filter_map(|id| Some((self.proposed.ownership(id), self.take(id)?)))
+            .collect()
     }
 
     /// Takes those out of the queue that are not to be proposed any more.
@@ -152,19 +145,15 @@ impl<M: StateMachine> OwnBatches<M> {
         withdrawn.into_iter().map(close).collect()
     }
 
-    /// What is under way gets new numbers, in order: it is proposed again.
-    pub(crate) fn renumber(&mut self) {
-        self.last_seq = self.proposed.len() as u64;
-        let proposed = std::mem::take(&mut self.proposed).into_values();
-        let proposed = proposed.map(|batch| OwnBatch { copied: true, ..batch });
-        self.proposed = (1..).zip(proposed).collect();
+    /// See [`InFlight::renumber`].
+    pub(crate) fn renumber(&mut self, epoch: u64) {
+        self.proposed.renumber(epoch);
     }
 
-    /// Everybody who waits.
+    /// Removes all requests, and returns their waiters.
     pub(crate) fn release(&mut self) -> impl Iterator<Item = Waiter<M::Reply>> + use<M> {
-        let OwnBatches { queue, proposed, .. } = std::mem::take(self);
-        let proposed = proposed.into_values().flat_map(|batch| batch.waiters);
-        proposed.chain(queue.into_iter().map(|(_, waiter)| waiter))
+        let proposed = self.take_through(u64::MAX).into_iter().flat_map(|(_, batch)| batch.waiters);
+        proposed.chain(self.withdraw(|_| false))
     }
 }
 
@@ -188,7 +177,7 @@ mod tests {
     }
 
     /// Proposes what waits.
-    fn propose(own: &mut OwnBatches<Text>, config: &Config) -> u64 {
+    fn propose(own: &mut OwnBatches<Text>, config: &Config) -> ProposalId {
         let (requests, waiters) = own.take_next(config);
         let command: String = requests.iter().map(|request| request.command.as_str()).collect();
         own.propose(OwnBatch {
@@ -197,7 +186,6 @@ mod tests {
             waiters,
             proposed: Duration::ZERO,
             old: false,
-            copied: false,
         })
     }
 
@@ -206,14 +194,14 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_again_gets_one_answer_by_the_last_name() {
+    fn a_repeated_request_gets_one_answer_under_its_latest_token() {
         let config = Config::new(PathBuf::new());
-        let mut own = OwnBatches::<Text>::default();
+        let mut own = OwnBatches::<Text>::new(NodeId(1), 5);
         push(&mut own, 1, 1, 10);
         push(&mut own, 2, 1, 20);
         push(&mut own, 1, 1, 11);
         let seq = propose(&mut own, &config);
-        assert_eq!(tokens(&own.proposed[&seq].waiters), [11, 20]);
+        assert_eq!(tokens(&own.proposed.iter().next().unwrap().1.waiters), [11, 20]);
         // Also while it is under way, and no more when it is over with.
         push(&mut own, 2, 1, 21);
         assert_eq!((own.queued(), own.waiting()), (0, 2));
@@ -225,7 +213,7 @@ mod tests {
     #[test]
     fn a_batch_goes_when_as_much_waits_as_is_under_way() {
         let config = Config::new(PathBuf::new());
-        let mut own = OwnBatches::<Text>::default();
+        let mut own = OwnBatches::<Text>::new(NodeId(1), 5);
         assert_eq!(own.goes_at(&config), None, "nothing waits");
         for serial in 1..=2 {
             push(&mut own, serial, 1, serial);
@@ -238,7 +226,7 @@ mod tests {
         assert_eq!(own.goes_at(&config), Some(Duration::ZERO));
         let last = propose(&mut own, &config);
         push(&mut own, 5, 1, 5);
-        own.take_through(last);
+        own.take_through(last.seq);
         assert_eq!(own.goes_at(&config), Some(Duration::ZERO), "nothing is under way any more");
     }
 
@@ -246,7 +234,7 @@ mod tests {
     fn many_batches_are_under_way_if_they_are_small() {
         let config = Config::new(PathBuf::new());
         let under_way = |bytes| {
-            let mut own = OwnBatches::<Text>::default();
+            let mut own = OwnBatches::<Text>::new(NodeId(1), 5);
             for serial in 1.. {
                 if !own.has_room(&config) {
                     break;
@@ -267,7 +255,7 @@ mod tests {
         let config = Config::new(PathBuf::new());
         let batches = |bug| {
             plant(bug);
-            let mut own = OwnBatches::<Text>::default();
+            let mut own = OwnBatches::<Text>::new(NodeId(1), 5);
             (1..=4).for_each(|serial| push(&mut own, serial, 600_000, serial));
             let mut count = 0;
             while own.queued() > 0 {

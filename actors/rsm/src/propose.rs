@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::{
     FeatureLevel, Name,
-    log::{Proposal, ProposalId, Request as ToEngine},
+    log::{Proposal, Request as ToEngine},
     planted_bugs::{Bug, is_planted},
 };
 use quorate_runtime::{Context, Sender};
@@ -37,8 +37,7 @@ impl<M: StateMachine> RsmActor<M> {
         for (token, request) in requests {
             // What is refused as things are here would most likely be refused when it is applied: it is
             // not proposed, and so has certainly no effect.
-            let refusal =
-                self.machine.as_ref().and_then(|machine| machine.refusal(&request.command));
+            let refusal = self.machine().and_then(|machine| machine.refusal(&request.command));
             if let Some(refusal) = refusal {
                 refused.push((token, Outcome::Done(refusal)));
                 continue;
@@ -56,7 +55,7 @@ impl<M: StateMachine> RsmActor<M> {
             } else if M::is_read(&request.command) && !self.config.reads_in_log {
                 let read = Read { request, waiter };
                 match is_planted(Bug::ReadServedLocally) {
-                    true => self.reads.push_barred(self.next, read),
+                    true => self.reads.push_barred(self.next(), read),
                     false => self.reads.push(read),
                 }
             } else {
@@ -78,28 +77,28 @@ impl<M: StateMachine> RsmActor<M> {
 
     /// RSM-8. The refusal of a command that may not enter the log yet: not all members can read it.
     pub(crate) fn lacks_level(&self, command: &M::Command) -> Option<M::Reply> {
-        if self.level >= FeatureLevel::NEWEST {
+        if self.level() >= FeatureLevel::NEWEST {
             return None;
         }
-        M::needs(command).filter(|(level, _)| *level > self.level).map(|(_, refusal)| refusal)
+        M::needs(command).filter(|(level, _)| *level > self.level()).map(|(_, refusal)| refusal)
     }
 
     /// Proposes what the machine wants by itself, if our engine leads: one thing at a time.
     pub(crate) fn take_initiative(&mut self, ctx: &Context<Self>) {
-        let leads = self.leader == Some(self.node) && !self.level.is_first();
-        if !leads || self.errand.is_some_and(|errand| self.own.is_open(errand)) {
+        let leads = self.leader == Some(self.node) && !self.level().is_first();
+        if !leads || self.own_request.is_some_and(|own_request| self.own.is_open(own_request)) {
             return;
         }
         // Not drawn: most of the time nothing is wanted.
-        let chance = self.life ^ self.next.0;
-        let Some(command) = self.machine.as_ref().and_then(|machine| machine.initiative(chance))
-        else {
+        let chance = self.own.in_flight().epoch() ^ self.next().0;
+        let Some(command) = self.machine().and_then(|machine| machine.initiative(chance)) else {
             return;
         };
         // A client of its own, which waits for no answer.
-        let (client_id, serial) = (!self.life, self.errand.map_or(1, |(_, serial)| serial + 1));
+        let (client_id, serial) =
+            (!self.own.in_flight().epoch(), self.own_request.map_or(1, |(_, serial)| serial + 1));
         let request = Request { client_id, serial, acked_below: serial, after: 0, command };
-        self.errand = Some(request.id());
+        self.own_request = Some(request.id());
         let reply = Sender::from_fn(|_, _| {});
         self.own.push(request, Waiter { token: 0, reply, since: ctx.uptime() });
     }
@@ -108,7 +107,9 @@ impl<M: StateMachine> RsmActor<M> {
     pub(crate) fn pump(&mut self, ctx: &mut Context<Self>) {
         while self.own.has_room(&self.config) {
             let goes_at = self.own.goes_at(&self.config);
-            let is_wanted = self.raise_to > self.level || self.is_due || self.checksums.is_wanted();
+            let is_wanted = self.target_level > self.level()
+                || self.time.needs_entry()
+                || self.checksums.is_wanted();
             let now = ctx.uptime();
             if !is_wanted && goes_at.is_none_or(|at| at > now) {
                 if let Some(at) = goes_at
@@ -120,21 +121,20 @@ impl<M: StateMachine> RsmActor<M> {
             }
             let (requests, waiters) = self.own.take_next(&self.config);
             let ids = requests.iter().map(Request::id).collect();
-            let level = std::mem::take(&mut self.raise_to);
-            self.is_due = false;
+            let level = std::mem::take(&mut self.target_level);
+            self.time.set_needs_entry(false);
             if let Some(oldest) = waiters.first() {
                 self.config.stages.queued.observe(now.saturating_sub(oldest.since));
             }
             let command = self.encode(requests, false, level, now);
-            let seq = self.own.propose(OwnBatch {
+            let id = self.own.propose(OwnBatch {
                 command: command.clone(),
                 requests: ids,
                 waiters,
                 proposed: now,
                 old: false,
-                copied: false,
             });
-            let proposal = Proposal::new(self.id(seq), command);
+            let proposal = Proposal::new(id, command);
             self.wiring.proposals.send(ctx.name(), ToEngine::Propose(proposal));
         }
         if let Some((requests, waiters)) = self.once.take(&self.config) {
@@ -143,12 +143,12 @@ impl<M: StateMachine> RsmActor<M> {
             self.once.offer(command, waiters, &self.wiring.proposals, ctx.name());
         }
         if let Some(seq) = self.reads.next_barrier() {
-            let id = self.id(seq);
+            let id = self.own.in_flight().id(seq);
             self.wiring.proposals.send(ctx.name(), ToEngine::ReadBarrier { id });
         }
         let open = self.own.under_way() > 0 || self.reads.last_asked().is_some();
         if open && !ctx.timer_is_set(&Timer::Again) {
-            self.own.iter_mut().for_each(|(_, batch)| batch.old = true);
+            self.own.mark_old();
             ctx.set_timer(Timer::Again, self.config.propose_again);
         }
     }
@@ -160,10 +160,10 @@ impl<M: StateMachine> RsmActor<M> {
         level: FeatureLevel,
         now: Duration,
     ) -> Bytes {
-        let time_ms = self.clock.now_ms(now);
-        requests.iter_mut().for_each(|request| M::enter_log(&mut request.command, self.level));
+        let time_ms = self.time.now_ms(now);
+        requests.iter_mut().for_each(|request| M::enter_log(&mut request.command, self.level()));
         let checksum = !once && self.checksums.take_wanted();
-        let level = if checksum { level.max(self.level) } else { level };
+        let level = if checksum { level.max(self.level()) } else { level };
         quorate_protocol::encode(&Batch { time_ms, once, requests, level, checksum })
     }
 
@@ -174,31 +174,27 @@ impl<M: StateMachine> RsmActor<M> {
         reply: &Sender<FeatureLevel>,
         ctx: &mut Context<Self>,
     ) {
-        reply.send(ctx.name(), self.level);
-        if to > self.level && !self.full {
-            self.raise_to = to;
+        reply.send(ctx.name(), self.level());
+        if to > self.level() && !self.full {
+            self.target_level = to;
             self.pump(ctx);
         }
     }
 
-    pub(crate) fn propose_again(&mut self, old_only: bool, me: Name) {
-        let (node, life) = (self.node, self.life);
-        for (seq, batch) in self.own.iter_mut().filter(|(_, batch)| batch.old || !old_only) {
-            let id = ProposalId { node, life, seq };
+    pub(crate) fn propose_again(&self, old_only: bool, me: Name) {
+        for (id, batch) in self.own.in_flight().iter().filter(|(_, batch)| batch.old || !old_only) {
             let proposal = Proposal::new(id, batch.command.clone());
             self.wiring.proposals.send(me, ToEngine::Propose(proposal));
         }
         if let Some(seq) = self.reads.last_asked() {
-            let id = self.id(seq);
+            let id = self.own.in_flight().id(seq);
             self.wiring.proposals.send(me, ToEngine::ReadBarrier { id });
         }
     }
 
-    /// What is open is proposed again, in order, as the batches of a new life: the old ones may
-    /// not be applied any more. At most once holds all the same, by the sessions.
-    pub(crate) fn begin_new_life(&mut self, ctx: &mut Context<Self>) {
-        self.life = ctx.rng().number();
-        self.own.renumber();
+    /// Proposes the open batches again, in order, in a new epoch. The sessions keep their writes from counting twice.
+    pub(crate) fn begin_epoch(&mut self, ctx: &mut Context<Self>) {
+        self.own.renumber(ctx.rng().number());
         self.reads.ask_anew();
         self.propose_again(false, ctx.name());
         ctx.request_flush();

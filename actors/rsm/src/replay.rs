@@ -1,181 +1,67 @@
-//! What a command in the log does to a replica; and a log that is replayed without any engine.
-
-use std::sync::Arc;
+//! Replays a log without an engine, for the recovery after a disaster. The log may have holes.
 
 use quorate_protocol::{
     FeatureLevel,
     log::{Index, Proposal},
-    planted_bugs::{Bug, is_planted},
 };
 
 use crate::{
-    batch::Batch,
-    batch_sources::Origins,
     checkpoint::Restored,
-    machine::{At, StateMachine},
-    messages::{Outcome, Request},
-    sessions::{STALE_MS, Scopes, Verdict},
+    core::{Ownership, Replica},
+    machine::StateMachine,
 };
 
-/// What became of a command, besides its answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Carried {
-    /// Nothing has changed.
-    Out,
-    /// It was applied.
-    Applied,
-    /// It was applied before.
-    Duplicate,
-}
-
-/// How the batch stands in which a command is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BatchFlags {
-    /// Too old to be carried out: its clients may be forgotten.
-    pub(crate) stale: bool,
-    /// A copy of it may have been applied before.
-    pub(crate) copied: bool,
-}
-
-/// Carries out a command where it stands in the log: RSM-2 and RSM-7.
-pub(crate) fn carry_out<M: StateMachine>(
-    at: At,
-    request: Request<M::Command>,
-    BatchFlags { stale, copied }: BatchFlags,
-    machine: &mut M,
-    scopes: &mut Scopes<M::Reply>,
-) -> (Outcome<M::Reply>, Carried) {
-    let Request { client_id, serial, acked_below, after, command } = request;
-    if M::is_read(&command) {
-        machine.before_logged_read(&command);
-        let reply = machine.read(at, &command);
-        let reply = reply.unwrap_or_else(|| machine.query_at(at.index, &command));
-        return (Outcome::Done(reply), Carried::Out);
-    }
-    if let Some(refusal) = machine.refusal(&command) {
-        // The copy may have been carried out while the machine still took it, and what is known of
-        // its client has gone with the rest.
-        let outcome = match copied {
-            true => Outcome::Displaced,
-            false => Outcome::Done(refusal),
-        };
-        return (outcome, Carried::Out);
-    }
-    if stale {
-        return (Outcome::Forgotten, Carried::Out);
-    }
-    let scope = machine.scope(&command);
-    let session = scopes.get(scope).and_then(|sessions| sessions.of(client_id));
-    let verdict = match session {
-        Some(session) if !is_planted(Bug::DuplicatesApplied) => session.check(serial),
-        _ => Verdict::Apply,
-    };
-    // RSM-7.
-    let early = after > 0 && session.is_none_or(|session| !session.has(after));
-    match verdict {
-        Verdict::Apply if early => (Outcome::Early, Carried::Out),
-        Verdict::Apply => {
-            let reply = machine.apply_among(at, command, scopes);
-            let kept = reply.clone();
-            let sessions = scopes.0.entry(scope).or_default();
-            sessions.applied(client_id, serial, acked_below, kept, at.time_ms);
-            (Outcome::Done(reply), Carried::Applied)
-        }
-        Verdict::Replay(reply) => (Outcome::Done(reply), Carried::Duplicate),
-        Verdict::Forgotten => (Outcome::Forgotten, Carried::Duplicate),
-    }
-}
-
-/// A replica without an engine: a checkpoint, and the log that is found behind it. For what is left after a
-/// disaster, whose log may have holes.
+/// A replica that is built from a checkpoint and the entries that were found after it.
 pub struct Replay<M: StateMachine> {
-    machine: M,
-    scopes: Scopes<M::Reply>,
-    origins: Arc<Origins>,
-    time_ms: u64,
-    level: FeatureLevel,
-    next: Index,
-    holes: u64,
+    replica: Replica<M>,
     commands: u64,
 }
 
 impl<M: StateMachine> Replay<M> {
-    /// Of a log from its first place on.
+    /// Starts before the first entry.
     pub fn new(machine: M) -> Self {
-        let (scopes, origins) = (Scopes::default(), Arc::default());
-        let (time_ms, level, next) = (0, FeatureLevel::FIRST, Index(1));
-        Replay { machine, scopes, origins, time_ms, level, next, holes: 0, commands: 0 }
+        Replay { replica: Replica::new(machine, FeatureLevel::NEWEST), commands: 0 }
     }
 
-    /// Of a log behind a checkpoint.
+    /// Starts after a checkpoint.
     pub fn of(restored: Restored<M>) -> Self {
-        let Restored { mut machine, scopes, origins, time_ms, position, level, .. } = restored;
-        machine.on_feature_level(level);
-        let next = position.index.next();
-        Replay { machine, scopes, origins, time_ms, level, next, holes: 0, commands: 0 }
+        Replay { replica: Replica::restore(restored, FeatureLevel::NEWEST), commands: 0 }
     }
 
-    /// The place that is due.
+    /// The index of the next entry.
     pub fn next(&self) -> Index {
-        self.next
+        self.replica.next()
     }
 
-    /// How many places were missing before the last one.
+    /// How many entries were missing.
     pub fn holes(&self) -> u64 {
-        self.holes
+        self.replica.holes()
     }
 
-    /// How many commands have changed something.
+    /// How many writes took effect.
     pub fn commands(&self) -> u64 {
         self.commands
     }
 
-    /// What has come of it.
+    /// The state so far.
     pub fn machine(&self) -> &M {
-        &self.machine
+        self.replica.machine()
     }
 
-    /// The next place of the log that is there, with what stands in it for the machine. Places before
-    /// it are done with; what is missing between is left out. Behind a hole a batch counts although one
-    /// of its origin that came before is missing (RSM-4): what a client was told is worth more than an
-    /// order that cannot be kept any more.
+    /// Applies the next entry that was found, as [`Replica::apply`] does. It ignores entries below [`Replay::next`].
     ///
     /// # Errors
-    /// A command that cannot be read.
+    /// The entry needs another version.
     pub fn apply(&mut self, index: Index, proposal: Option<&Proposal>) -> Result<(), String> {
-        if index < self.next {
-            return Ok(());
-        }
-        self.holes += index.0 - self.next.0;
-        self.next = index.next();
-        let Some(Proposal { id, command, time_ms }) = proposal else { return Ok(()) };
-        let batch: Batch<M::Command> = quorate_protocol::decode(command).map_err(|error| {
-            format!(
-                "the command at index {index} cannot be read ({error}); was it proposed by another version \
-                 of quorate?"
-            )
-        })?;
-        let placed_ms = if self.level.is_first() { batch.time_ms } else { *time_ms };
-        self.time_ms = self.time_ms.max(placed_ms);
-        self.machine.on_time(At { index, time_ms: self.time_ms });
-        let any = batch.once || self.holes > 0;
-        if !Arc::make_mut(&mut self.origins).admit(*id, any, self.time_ms) {
-            return Ok(());
-        }
-        if batch.level > self.level {
-            self.level = batch.level;
-            self.machine.on_feature_level(batch.level);
-        }
-        let stale = batch.time_ms.saturating_add(STALE_MS) < self.time_ms;
-        let (at, flags) =
-            (At { index, time_ms: self.time_ms }, BatchFlags { stale, copied: false });
-        for request in batch.requests {
-            // RSM-7 as well: who came before it may be missing.
-            let after = if self.holes > 0 { 0 } else { request.after };
-            let request = Request { after, ..request };
-            let (_, carried) = carry_out(at, request, flags, &mut self.machine, &mut self.scopes);
-            self.commands += u64::from(carried == Carried::Applied);
-            self.machine.take_garbage();
+        match proposal {
+            _ if index < self.next() => {}
+            None => self.replica.pass(index),
+            Some(proposal) => {
+                let result = self.replica.apply(index, proposal, Ownership::Foreign);
+                let result = result.map_err(|error| error.to_string())?;
+                self.commands += result.map_or(0, |result| result.writes);
+                self.replica.machine_mut().take_garbage();
+            }
         }
         Ok(())
     }
@@ -183,17 +69,16 @@ impl<M: StateMachine> Replay<M> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_protocol::{FeatureLevel, NodeId, log::ProposalId};
+    use quorate_protocol::{NodeId, log::ProposalId};
 
     use super::*;
-    use crate::text_machine::Text;
+    use crate::{batch::Batch, messages::Request, text_machine::Text};
 
-    /// The batch `seq` of a life, with one command of its client.
+    /// The batch `seq` of an epoch, with one command of its client.
     fn batch(seq: u64, serial: u64, after: u64, command: &str) -> Proposal {
         let command = command.to_string();
         let request = Request { client_id: 7, serial, acked_below: 0, after, command };
-        let (requests, level) = (vec![request], FeatureLevel::FIRST);
-        let batch = Batch { time_ms: 1, once: false, requests, level, checksum: false };
+        let batch = Batch::of(vec![request]);
         let id = ProposalId { node: NodeId(1), life: 5, seq };
         Proposal::new(id, quorate_protocol::encode(&batch))
     }

@@ -1,0 +1,50 @@
+//! Messages that arrive before the checkpoint has been read.
+
+use quorate_protocol::Name;
+
+use crate::{
+    machine::StateMachine,
+    messages::{Message, Outcome},
+};
+
+/// The messages that wait for the replica, with their senders.
+pub(crate) struct Backlog<M: StateMachine> {
+    messages: Vec<(Name, Message<M>)>,
+    requests: usize,
+    requests_max: usize,
+}
+
+impl<M: StateMachine> Backlog<M> {
+    pub(crate) fn new(requests_max: usize) -> Self {
+        Backlog { messages: vec![], requests: 0, requests_max }
+    }
+
+    /// Whether a message needs the replica.
+    pub(crate) fn takes(message: &Message<M>) -> bool {
+        matches!(
+            message,
+            Message::Submit(_)
+                | Message::Peek { .. }
+                | Message::Engine(_)
+                | Message::Snapshots(_)
+                | Message::Raise { .. }
+        )
+    }
+
+    /// Keeps a message, or refuses its requests if too many wait.
+    pub(crate) fn push(&mut self, from: Name, message: Message<M>, me: Name) {
+        if let Message::Submit(submit) = &message {
+            if self.requests + submit.requests.len() > self.requests_max {
+                let answers = submit.requests.iter().map(|(token, _)| (*token, Outcome::Busy));
+                return submit.reply.send(me, answers.collect());
+            }
+            self.requests += submit.requests.len();
+        }
+        self.messages.push((from, message));
+    }
+
+    pub(crate) fn take(&mut self) -> Vec<(Name, Message<M>)> {
+        self.requests = 0;
+        std::mem::take(&mut self.messages)
+    }
+}
