@@ -1,4 +1,4 @@
-//! Tells a release of which commit it is. Other builds do not know: they would begin anew with each commit.
+//! Gives a release build its commit. Other builds go without, or each commit would rebuild them.
 
 use std::{env, path::Path, process::Command};
 

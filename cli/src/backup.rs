@@ -1,8 +1,7 @@
 //! `quorate backup`: what all groups hold, in one file.
 //!
-//! Each group streams what it holds as of one moment. When all have said what they have, it is decided
-//! from which group each shard is taken; then all streams are read at once, so that nobody has to keep
-//! anything for longer than it takes to write it down.
+//! Each group streams its data as of one moment. Once all have listed their shards, the plan picks a group for each
+//! shard. Then all streams are read at once, so no node keeps its capture longer than needed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -249,7 +248,7 @@ fn join(
             scope.spawn(move || read(stream, &send));
         }
         drop(send);
-        // Who cannot go on returns, and drops the receiving end, whereupon the readers stop.
+        // An early return drops the receiver, which stops the readers.
         for block in blocks {
             let block: Block = block.map_err(|text| Failure::new(Kind::Refused, text))?;
             write(plan, &block, &mut encoder, file).map_err(unwritten)?;

@@ -93,7 +93,7 @@ fn make(args: Args) -> Done {
         }
         false => told(&dir, &nodes, days),
     };
-    // The files are there, whoever listens.
+    // The files are written, even if the output is closed.
     let _ = say(&text);
     Ok(())
 }

@@ -172,7 +172,7 @@ fn load(path: &Path) -> Result<History, Failure> {
 fn explain(name: &str, error: &ReadError) -> String {
     match error {
         ReadError::CutOff { line } if *line > 1 => format!(
-            "{name} is cut off in line {line}: whoever wrote it was interrupted. What stands \
+            "{name} is cut off in line {line}: its writer was interrupted. What stands \
              before is a history: head -n {} {name}",
             line - 1
         ),

@@ -1,4 +1,4 @@
-//! Where the debug endpoints of a cluster are, when nobody says so.
+//! Finds the debug endpoints of a cluster when no flag names them.
 
 use std::time::Duration;
 

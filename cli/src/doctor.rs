@@ -59,7 +59,7 @@ pub(crate) fn run(args: &Args) -> Done {
 struct Found {
     /// The configurations of nodes on this machine.
     files: Vec<PathBuf>,
-    /// The nodes of their cluster, if others have told who they are.
+    /// The nodes of their cluster, if other nodes have reported them.
     nodes: Vec<Peer>,
 }
 

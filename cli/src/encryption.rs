@@ -36,7 +36,7 @@ pub(crate) fn config() -> Option<Arc<ClientConfig>> {
     CONFIG.get().cloned()
 }
 
-/// Whom the certificate of `host:port` has to name.
+/// The name that the certificate of `host:port` must have.
 ///
 /// # Errors
 /// The host is no name.
@@ -51,7 +51,7 @@ pub(crate) trait Duplex: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Duplex for T {}
 
-/// A connection to `host:port`, encrypted if that is wanted. Hands are shaken within the time limits of the socket.
+/// A connection to `host:port`, encrypted if that is wanted. The socket's time limits apply to the handshake.
 ///
 /// # Errors
 /// The node does not encrypt, or its certificate is not to be trusted.

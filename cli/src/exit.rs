@@ -96,7 +96,7 @@ impl Failure {
         self
     }
 
-    /// Says what happened, and gives the exit code. Who does not listen any more has the code.
+    /// Prints the failure, and returns the exit code even if the output is closed.
     pub(crate) fn report(&self) -> ExitCode {
         match self.how {
             How::Text => {

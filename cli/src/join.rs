@@ -6,8 +6,8 @@
 //!   DIR/node.toml      the number, and the settings of the cluster; from now on the node is started by this
 //!   DIR/data           what the node must not forget
 //! ```
-//! A ticket is on the disk before it is used, so that whoever is killed over it, or gets no answer, asks
-//! again with the same one, and gets the same number.
+//! A ticket is saved before it is used. After a crash or a lost answer, the node asks with the same ticket and gets the
+//! same number.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
@@ -316,7 +316,7 @@ fn bind(flag: &str, address: SocketAddr) -> Result<TcpListener, Failure> {
     })
 }
 
-/// Who answers at the address belongs to the cluster of the directory, or nobody answers.
+/// Checks that a node at the address, if any answers, belongs to the directory's cluster.
 fn same_cluster(via: &str, config: &NodeConfig, dir: &Path) -> Result<(), Failure> {
     let answer =
         Client::connect(via, CONNECT).and_then(|mut node| node.ask(&[b"CLUSTER", b"MYID"]));

@@ -1,6 +1,6 @@
 //! `quorate get|put|append|delete|cas`: one operation, asked once.
 //!
-//! An outcome that is not known is said to be unknown; nothing is sent a second time.
+//! An unknown outcome is reported as unknown. No command is sent twice.
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read, Write};

@@ -6,9 +6,9 @@
 //!        │ ─── stdin: held open ────────────▶  │   a node stops when it ends
 //! ```
 //!
-//! What always holds: no node outlives this process, however it ends, since each holds the other end of
-//! a pipe from it. A node that ends is reported and not started again; one that was started by hand is
-//! left alone. Whether the cluster serves is never concluded from who runs: the nodes are asked.
+//! What always holds: no node outlives this process, however it ends, since each holds the other end of a pipe from it.
+//! A node that ends is reported and not started again; one that was started by hand is left alone. Whether the cluster
+//! serves is never concluded from the running processes: the nodes are asked.
 
 mod child;
 mod home;
@@ -32,7 +32,7 @@ use self::screen::{Ended, Screen, Shown};
 use crate::exit::{Done, Failure, Kind};
 use crate::{certs, clock, output};
 
-/// How long those that do not answer are waited for before it is said who does not.
+/// How long to wait for silent nodes before they are reported.
 const GRACE: Duration = Duration::from_secs(3);
 /// How soon the nodes are asked again, as long as that is likely to change something.
 const SOON: Duration = Duration::from_millis(20);
@@ -110,7 +110,7 @@ pub(crate) fn run(args: Args) -> Done {
     let runtime = runtime.map_err(|error| Failure::new(Kind::Refused, error.to_string()));
     let done = runtime.and_then(|runtime| {
         let done = runtime.block_on(serve(args));
-        // Whoever still asks a node does not hold up the end.
+        // Open requests to nodes must not delay the exit.
         runtime.shutdown_background();
         done
     });
@@ -209,7 +209,7 @@ fn how_called(program: &Path) -> String {
     shown.display().to_string()
 }
 
-/// Whoever wants the cluster to stop.
+/// The signals that stop the cluster.
 struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -377,7 +377,7 @@ impl<'a> Cluster<'a> {
         }
         self.screen.exited(ended, &home.node_config(ended.node));
         let (running, all) = (self.running().count(), self.nodes.len());
-        // Who is a member of a cluster that was there before is not known here.
+        // This process does not know the members of an existing cluster.
         if !self.is_ready && (running == 0 || self.is_first && running * 2 <= all) {
             return Err(refused(match self.nodes.iter().all(|node| node.is_removed) {
                 true => ELSEWHERE.into(),
@@ -450,7 +450,7 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// Who does not answer although a majority does, and what to do about it.
+    /// The nodes that are silent although a majority answers, and what to do about them.
     fn absent(&self, seen: &Seen) -> Vec<String> {
         let nodes = self.nodes.iter().zip(&seen.answers).zip(1..);
         let silent = nodes.filter(|((node, answer), _)| {

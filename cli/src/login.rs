@@ -1,4 +1,4 @@
-//! Who this command is to the nodes.
+//! The user and password with which commands log in.
 
 use quorate_gateway::resp::Value;
 
@@ -6,7 +6,7 @@ use quorate_gateway::resp::Value;
 const USER: &str = "QUORATE_USER";
 const PASSWORD: &str = "QUORATE_PASSWORD";
 
-/// What a person is told who has not said it.
+/// The error for a missing password.
 pub(crate) const NEEDED: &str = "NOAUTH the cluster has passwords: set QUORATE_PASSWORD, and QUORATE_USER if you are not the user default";
 
 /// What to say first on each connection, if there is a password.

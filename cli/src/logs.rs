@@ -1,6 +1,6 @@
 //! What a node logs, how, and where: standard error or a file, text or JSON.
 //!
-//! SIGHUP opens the file anew, which logrotate has renamed, and reads `log` in `node.toml` again.
+//! SIGHUP reopens the file, for logrotate, and reads `log` in `node.toml` again.
 
 mod file;
 

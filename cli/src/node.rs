@@ -39,7 +39,7 @@ pub(crate) struct Args {
     /// Say `ready` and `stopped` in JSON, one line each
     #[arg(long)]
     json: bool,
-    /// Stop when standard input ends: whoever started the node is gone then
+    /// Stop when standard input ends, as it does when the parent process exits
     #[arg(long)]
     stop_with_stdin: bool,
 }
@@ -74,7 +74,7 @@ pub(crate) fn run(args: Args) -> Done {
     let logs = logs::start(&args.log, &config).map_err(|failure| failure.in_json(json))?;
     logs.obey(file);
     if let Some(tls) = &config.tls {
-        // For who asks the node itself whether it is a member.
+        // The check for membership connects to this node.
         encryption::trust(Some(tls.ca.clone())).map_err(|failure| failure.in_json(json))?;
     }
     let (stop, stopped) = oneshot::channel();
@@ -117,7 +117,7 @@ pub(crate) fn run(args: Args) -> Done {
                 dir.display()
             )
         };
-        // Whoever does not listen can ask the node itself.
+        // The node goes on even if the output is closed.
         let _ = say(&line);
     };
     drop(ports);

@@ -27,7 +27,7 @@ pub(crate) struct Man {
 pub(crate) fn completions(args: &Completions, mut program: Command) -> Done {
     let mut script = vec![];
     generate(args.shell, &mut program, "quorate", &mut script);
-    // Who does not listen any more needs no more.
+    // The output may be closed.
     let _ = std::io::stdout().write_all(&script);
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! `quorate recover`: the way out when a majority is lost for good. What the survivors have becomes a
-//! backup, which a new cluster is restored from. Their directories are left as they are.
+//! `quorate recover`: the way out when a majority is lost for good. The survivors' data becomes a backup, which a new
+//! cluster is restored from. Their directories are left as they are.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};

@@ -1,7 +1,7 @@
-//! `quorate shards`: who serves what, and how to change it.
+//! `quorate shards`: lists and changes the groups of shards.
 //!
-//! A change is made when the shardmaster has it; then the shards move, and that is shown until all of
-//! them are where they belong. Whoever does not want to wait may go: nothing depends on it.
+//! A change is made once the shardmaster has it. The command then shows the shards moving until all have arrived.
+//! Interrupting it changes nothing.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
@@ -114,7 +114,7 @@ fn change(args: Args) -> Done {
         Value::Integer(number) => {
             let number = u64::try_from(number).unwrap_or_default();
             if !args.json {
-                let _ = output::say(&format!("configuration {number} it is"));
+                let _ = output::say(&format!("configuration {number} is in force"));
             }
             let settled = if args.no_wait { None } else { watch(&args, number)? };
             let took_ms = begun.elapsed().as_millis() as u64;

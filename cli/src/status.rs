@@ -66,7 +66,7 @@ pub(crate) struct Status {
 
 /// One node, as far as is known.
 struct Row {
-    /// Who was asked.
+    /// The address that was asked.
     address: String,
     /// What came back.
     answer: Result<Option<Status>, String>,
@@ -109,7 +109,7 @@ pub(crate) fn run(args: Args) -> Done {
     Ok(())
 }
 
-/// Those who do not answer here may only be hidden from this machine: the nodes that do know better.
+/// Asks the nodes that answer, since the silent ones may only be unreachable from this machine.
 fn ask_whether_they_serve(rows: &mut [Row]) {
     let doubted: Vec<usize> = (0..rows.len()).filter(|at| rows[*at].lacks_majority(rows)).collect();
     let serves = |address: &str| {
@@ -247,8 +247,8 @@ fn groups(rows: &[Row]) -> Vec<Vec<String>> {
 }
 
 impl Row {
-    /// Whether a group of this node has lost its majority, as far as can be seen: its other members are
-    /// among those who were asked and did not answer. The node itself may not have noticed.
+    /// Whether a group of this node has lost its majority, as far as can be seen: its other members were asked and did
+    /// not answer. The node itself may not have noticed.
     fn lacks_majority(&self, rows: &[Row]) -> bool {
         let Ok(Some(status)) = &self.answer else { return false };
         if self.serves {
@@ -366,7 +366,7 @@ nobody there";
         assert!(show(&[up(1), down(), down()]).contains("quorate recover --help"));
         let hidden = Row { serves: true, ..up(1) };
         assert_eq!(state(&[hidden, down(), down()]), "ready");
-        // Who was not asked may be there.
+        // A node that was not asked may be up.
         assert_eq!(state(&[up(1)]), "ready");
     }
 }

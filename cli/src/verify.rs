@@ -205,7 +205,7 @@ fn is_forbidden(path: &Path) -> bool {
     }
 }
 
-/// Who may read a directory.
+/// Says which user may read a directory.
 fn as_whom(dir: &Path) -> String {
     match fs::metadata(dir) {
         Ok(found) => format!(

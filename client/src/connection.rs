@@ -126,11 +126,11 @@ async fn write<S: AsyncWrite>(
 }
 
 fn refuse(reply: Reply) {
-    // Whoever has asked may be gone.
+    // The caller may be gone.
     let _ = reply.send(Err(Trouble::NotSent("the connection has ended".into())));
 }
 
-/// Reads answers for those who wait for them.
+/// Reads answers, and passes them to their callers.
 async fn read<S: AsyncRead>(
     mut input: BufReader<ReadHalf<S>>,
     mut unanswered: mpsc::UnboundedReceiver<Reply>,
@@ -147,7 +147,7 @@ async fn read<S: AsyncRead>(
         let Some(reply) = next else { return };
         let answer = protocol::read(&mut input).await;
         let is_over = answer.is_err();
-        // Whoever has asked may be gone.
+        // The caller may be gone.
         let _ = reply.send(answer.map_err(|error| Trouble::Lost(error.to_string())));
         if is_over {
             return;

@@ -1,4 +1,4 @@
-//! What a client is told when a command gives no answer.
+//! The errors of commands that give no answer.
 
 use std::fmt;
 

@@ -49,7 +49,7 @@ impl Term {
         *self.end.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Holds for longer, unless it has ended: who was told so may have acted on it.
+    /// Extends the lease unless it has ended, since the caller may have acted on its end.
     fn extend(&self, until: Instant) -> bool {
         let mut end = self.end.lock().unwrap_or_else(PoisonError::into_inner);
         let is_held = *end > Instant::now();
@@ -133,7 +133,7 @@ async fn renew(client: Client, key: Vec<u8>, holder: String, lease: Duration, te
 }
 
 impl Lock {
-    /// The fencing token: who takes the lock later has a higher one.
+    /// The fencing token. A later holder of the lock has a higher one.
     pub fn token(&self) -> u64 {
         self.token
     }

@@ -1,4 +1,4 @@
-//! The nodes of a cluster: who is asked, and who is asked next.
+//! The nodes of a cluster, and the order in which they are asked.
 
 use std::{
     sync::{
@@ -43,7 +43,7 @@ pub(crate) enum Kind {
 
 /// How nodes are reached.
 pub(crate) struct Settings {
-    /// A user and his password.
+    /// A user name and a password.
     pub(crate) login: Option<(String, String)>,
     pub(crate) tls: Option<TlsConnector>,
     /// How long a command may take, with all that is sent again.
@@ -211,7 +211,7 @@ fn out_of_reach(address: &str) -> Trouble {
 /// The way of one command from node to node.
 pub(crate) struct Way<'a> {
     nodes: &'a Nodes,
-    /// Who is asked now.
+    /// The index of the current node.
     pub(crate) at: usize,
     tries: usize,
     end: Instant,
@@ -237,7 +237,7 @@ impl Way<'_> {
             .and_then(|leader| self.nodes.nodes.iter().position(|node| node.address == leader));
         let next = named.unwrap_or((self.at + 1) % count);
         if leader.is_none() {
-            // Others begin there at once. It does not matter who is first in saying so.
+            // Other requests now begin at that node. It does not matter which one updates this first.
             let _ = self.nodes.first.compare_exchange(self.at, next, Relaxed, Relaxed);
         }
         self.at = next;

@@ -55,7 +55,7 @@ pub(crate) async fn listen(hub: Rc<Hub>, listener: TcpListener) {
 struct Guest {
     hub: Rc<Hub>,
     connection: u64,
-    /// Set once hands are shaken.
+    /// Set after the handshake.
     peer: Option<NodeId>,
 }
 
@@ -102,7 +102,8 @@ async fn serve(mut guest: Guest, stream: TcpStream, address: SocketAddr) {
             return;
         }
         Err(_) => {
-            let text = format!("a connection from {} shook no hands in {limit:?}", address.ip());
+            let text =
+                format!("a connection from {} completed no handshake in {limit:?}", address.ip());
             return hub.complain(NOBODY, text);
         }
     };
@@ -120,7 +121,7 @@ struct Turned {
     refusal: bool,
 }
 
-/// Who has shaken hands.
+/// A node that has completed the handshake.
 #[derive(Clone, Copy)]
 struct Peer {
     member: Member,
@@ -249,7 +250,7 @@ async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &m
                 }
                 Ok(Some(other)) => {
                     let kind = other.kind();
-                    let text = format!("{peer} sends a {kind} among its parcels: closed");
+                    let text = format!("{peer} sends a {kind} among its envelopes: closed");
                     return hub.alarm(peer, text);
                 }
                 Err(error) => {

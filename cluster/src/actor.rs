@@ -62,7 +62,7 @@ pub struct Config {
     pub copy_check: Option<CopyCheck>,
     /// The actors of this node that others may send to.
     pub inboxes: Inboxes,
-    /// Who wants to know about the peers.
+    /// The subscribers to events about peers.
     pub peer_events: Vec<Sender<PeerEvent>>,
     /// What holds at the start.
     pub faults: Faults,

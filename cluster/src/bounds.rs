@@ -19,7 +19,7 @@ pub const UNLINKED_ENVELOPES_MAX: usize = 64;
 /// So many bytes wait for a link that is down.
 pub const UNLINKED_BYTES_MAX: usize = 1 << 20;
 
-/// So many connections may be open that have not shaken hands. One more, and the oldest goes.
+/// The most connections that may wait for their handshakes. One more closes the oldest.
 pub const STRANGERS_MAX: usize = 64;
 
 /// What is bounded, and by what.

@@ -319,12 +319,12 @@ pub struct PeerView {
 #[derive(Debug)]
 pub struct Counters {
     peers: RwLock<BTreeMap<NodeId, Arc<PeerCounters>>>,
-    /// Of whoever is no peer.
+    /// The counts of all nodes that are no peers.
     nobody: Arc<PeerCounters>,
     inboxes: Vec<Name>,
 }
 
-/// Stands for whoever is not a peer.
+/// Stands for any node that is no peer.
 pub const NOBODY: NodeId = NodeId(0);
 
 impl Counters {
@@ -341,7 +341,7 @@ impl Counters {
         peers.entry(peer).or_insert_with(|| Arc::new(PeerCounters::new(&self.inboxes)));
     }
 
-    /// The counts of one peer; of whoever is none, those of [`NOBODY`].
+    /// The counts of a peer, or those of [`NOBODY`] for any other node.
     pub fn of(&self, node: NodeId) -> Arc<PeerCounters> {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
         peers.get(&node).unwrap_or(&self.nobody).clone()

@@ -1,9 +1,8 @@
 //! Faults on purpose: what a network may do to an envelope, per link and direction.
 //!
-//! Pure, and the same for both worlds: the cluster actor asks it about real envelopes, the simulator
-//! about all of them. The switches of the direction a → b are looked up by whoever handles a
-//! envelope from a to b. In a cluster of processes both ends do: set a switch at one of the two, or
-//! chance strikes twice.
+//! The rules are pure, and serve both the cluster actor and the simulator. Any code that handles an envelope from a to
+//! b looks up the switches of a → b. In a real cluster both ends do, so set a switch at one end only, or it strikes
+//! twice.
 
 use std::{fmt, time::Duration};
 

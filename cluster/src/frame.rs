@@ -33,7 +33,7 @@ use crate::lineage::History;
 pub const MAGIC: [u8; 4] = *b"QRT1";
 /// The longest body of a frame, unless a node is told otherwise.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
-/// The longest body of a frame from somebody who has not shaken hands.
+/// The longest body of a frame before the handshake.
 pub const HELLO_BYTES_MAX: usize = 4 << 10;
 /// What an envelope's frame holds besides its message, its length included.
 pub const ENVELOPE_OVERHEAD: usize = LENGTH_BYTES + ENVELOPE_HEADER_BYTES;
@@ -59,11 +59,11 @@ const COMMITS: u8 = 6;
 pub struct Hello {
     /// The cluster that it belongs to.
     pub cluster_id: String,
-    /// Who it is.
+    /// The caller.
     pub from: Member,
     /// Whether its directory was made when the cluster was formed: see [`crate::handshake`].
     pub founder: bool,
-    /// Whom it wants to talk to.
+    /// The node that it wants to reach.
     pub to: NodeId,
     /// The newest protocol that it speaks.
     #[serde(default = "oldest")]
@@ -83,7 +83,7 @@ fn oldest() -> Protocol {
 pub struct Welcome {
     /// The cluster that the answering node belongs to.
     pub cluster_id: String,
-    /// Who it is.
+    /// The node that answers.
     pub from: Member,
     /// Whether its directory was made when the cluster was formed.
     pub founder: bool,
@@ -122,9 +122,9 @@ pub enum Frame<'a> {
     Commits(u64),
     /// A message for an actor.
     Envelope {
-        /// Who sends it.
+        /// The sender.
         from: Name,
-        /// Who shall have it.
+        /// The receiver.
         to: Name,
         /// Request or answer.
         class: Class,
@@ -142,7 +142,7 @@ impl Frame<'_> {
             Frame::Refuse { .. } => "Refuse",
             Frame::Outdated(_) => "Outdated",
             Frame::Commits(_) => "Commits",
-            Frame::Envelope { .. } => "Parcel",
+            Frame::Envelope { .. } => "Envelope",
         }
     }
 }

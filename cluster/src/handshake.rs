@@ -1,4 +1,4 @@
-//! Who may send envelopes to whom. Pure: the rules of the handshake, not its sockets.
+//! The rules of the handshake: which nodes may exchange envelopes. They use no sockets.
 //!
 //! ```text
 //!   dialler                    listener
@@ -9,15 +9,13 @@
 //!      | -- Envelope, Envelope ... ---------> |
 //! ```
 //!
-//! A directory is a founder's if it was made when the cluster was formed: what its node promises and
-//! votes as a member, it does under its plain number (`NodeId::life` 0), so there must be only one such
-//! directory for each number: that is what pins are for. Any later directory of a node, empty at first,
-//! begins as nobody, and becomes a member under a name that its group has given to it and to nobody
-//! else. It needs no pin.
+//! A founder's directory was made when the cluster was formed. Its node promises and votes under its plain number
+//! (`NodeId::life` 0), so each number may have only one such directory. Pins ensure that. A later directory starts
+//! empty, and gets a unique name from its group. It needs no pin.
 //!
 //! # What always holds
-//! HANDSHAKE-1. Envelopes of a founder are heard only in the life (incarnation) that is pinned for it; of any other
-//!     directory none is heard that an engine sends under the plain number of its node.
+//! HANDSHAKE-1. A founder is heard only in its pinned incarnation. No other directory's engine is heard under the
+//!     node's plain number.
 //! HANDSHAKE-2. A pin is durable before the first handshake that rests on it is complete; a node has one
 //!     pin, and a pin that has been asked to be saved is never taken back.
 //! HANDSHAKE-3. A refusal names both values that do not fit, and what to do about it.
@@ -34,7 +32,7 @@ use crate::{
 /// Longer names of clusters are cut in texts.
 const CLUSTER_ID_SHOWN_MAX: usize = 100;
 
-/// Who this node is.
+/// This node's identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// Its cluster.
@@ -53,41 +51,41 @@ pub struct Identity {
 pub enum Refusal {
     /// No protocol that both know.
     Version {
-        /// Who refuses.
+        /// The refusing node.
         at: NodeId,
         /// The oldest that the other side speaks.
         theirs: u16,
     },
     /// Another cluster.
     Cluster {
-        /// Who refuses.
+        /// The refusing node.
         at: NodeId,
         /// Its cluster.
         ours: String,
-        /// Who is refused.
+        /// The refused member.
         from: Member,
         /// Its cluster.
         theirs: String,
     },
     /// The node at this address is not the one that was meant.
     OtherNode {
-        /// Who is there.
+        /// The node at the address.
         found: NodeId,
-        /// Who was meant.
+        /// The intended node.
         wanted: NodeId,
     },
     /// A node that is not in the configuration.
     UnknownNode {
-        /// Who refuses.
+        /// The refusing node.
         at: NodeId,
-        /// Who is refused.
+        /// The refused member.
         from: Member,
     },
     /// A node in another life than the one that is pinned for it.
     OtherLife {
-        /// Who refuses.
+        /// The refusing node.
         at: NodeId,
-        /// Who is refused.
+        /// The refused member.
         from: Member,
         /// The life that is pinned.
         pinned: Incarnation,
@@ -103,21 +101,21 @@ pub enum Refusal {
     },
     /// A connection that is not encrypted, where it has to be.
     NotEncrypted {
-        /// Who refuses.
+        /// The refusing node.
         at: NodeId,
-        /// Who is refused.
+        /// The refused member.
         from: Member,
     },
     /// The certificate of another node.
     OtherCertificate {
-        /// Who refuses.
+        /// The refusing node.
         at: NodeId,
-        /// Who is refused.
+        /// The refused member.
         from: Member,
     },
     /// Not a handshake.
     Garbled {
-        /// Who refuses.
+        /// The refusing node.
         at: NodeId,
         /// What came.
         what: String,

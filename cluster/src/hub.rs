@@ -53,7 +53,7 @@ pub(crate) enum Delayed {
 /// Accepted connections.
 #[derive(Default)]
 struct Guests {
-    /// Those that have not shaken hands, oldest first.
+    /// Connections before their handshakes, oldest first.
     strangers: BTreeMap<u64, AbortHandle>,
     /// The one connection of each peer that may bring envelopes.
     admitted: BTreeMap<NodeId, (u64, AbortHandle)>,
@@ -126,7 +126,7 @@ impl Hub {
 
     // Peers.
 
-    /// The queue of a link; `None` for who is no peer.
+    /// The queue of a link; `None` if the node is no peer.
     pub(crate) fn queue(&self, peer: NodeId) -> Option<Rc<Queue>> {
         self.queues.borrow().get(&peer).cloned()
     }
@@ -322,8 +322,7 @@ impl Hub {
         }
     }
 
-    /// A stranger has shaken hands: its connection replaces the one that the peer had. False if
-    /// it has just been sent away.
+    /// A connection has completed its handshake, and replaces the peer's former one. False if it was just closed.
     pub(crate) fn accept_peer(&self, connection: u64, peer: NodeId) -> bool {
         let mut guests = self.guests.borrow_mut();
         let Some(task) = guests.strangers.remove(&connection) else { return false };

@@ -5,9 +5,9 @@
 //!   actor <---------- cluster (n1) <=== TCP: n2's link to n1 ===== cluster (n2)
 //! ```
 //!
-//! It hears [`Message::Send`] from every actor of its node, through [`ClusterHandle`], and puts
-//! what comes from other nodes straight into the mailboxes of their receivers. It says
-//! [`PeerEvent`]s to whoever asked for them at construction, and has pins saved.
+//! It hears [`Message::Send`] from every actor of its node, through [`ClusterHandle`], and puts what comes from other
+//! nodes straight into the mailboxes of their receivers. It sends [`PeerEvent`]s to its subscribers, and has pins
+//! saved.
 //!
 //! Each node keeps one connection to each other node, and only sends on it; what is answered
 //! comes over the other's own. Sending never waits: what does not fit is dropped and counted, and
@@ -17,13 +17,13 @@
 //! # What always holds
 //! CLUSTER-1. Envelopes from one actor to another over one connection arrive in the order in which they
 //!     were sent; a peer has one connection at a time that is heard, and a new one ends the old.
-//! CLUSTER-2. What is heard from a node comes from the life that is pinned for it, and the pin was
-//!     durable before ([`handshake`]). It does not come from a copy of that directory ([`lineage`]).
+//! CLUSTER-2. An envelope from a node comes from its pinned incarnation, and the pin was durable before
+//!     ([`handshake`]). It does not come from a copy of that directory ([`lineage`]).
 //! CLUSTER-3. An envelope's sender lives on the node whose connection it came over.
-//! CLUSTER-4. Every queue is bounded, in bytes and in number ([`Bounds`]); what is beyond is dropped and
-//!     counted ([`Counters`]). Whoever has not shaken hands holds a few KiB for a few seconds.
-//! CLUSTER-5. A crash of the actor costs its connections and what they held, never its port: the others
-//!     are told `Down`, and then `Up` when hands are shaken again.
+//! CLUSTER-4. Every queue is bounded, in bytes and in number ([`Bounds`]); what is beyond is dropped and counted
+//!     ([`Counters`]). A connection before its handshake holds a few KiB for a few seconds.
+//! CLUSTER-5. A crash of the actor costs its connections and what they held, never its port: the others are told
+//!     `Down`, and then `Up` after the next handshake.
 //! CLUSTER-6. Without faults set, faults draw no chance and take no time.
 //!
 //! # Deliberately missing

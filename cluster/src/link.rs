@@ -290,7 +290,7 @@ async fn write_all(hub: &Hub, queue: &Queue, stream: Stream, protocol: Protocol)
             tokio::select! { biased;
                 came = reader.read(&mut unexpected) => came,
                 () = queue.filled.notified() => {
-                    // Whoever else has something to say in this turn of the loop says it first: one write takes all.
+                    // Let other tasks queue their messages first, so one write takes them all.
                     yield_now().await;
                     continue;
                 }

@@ -20,7 +20,7 @@ pub enum Message {
     SetFaults(Faults),
     /// A task of this actor: a handshake is complete.
     Connected(LinkEvent),
-    /// A task of this actor: a connection that had shaken hands is gone.
+    /// From a task of this actor: an established connection is gone.
     Disconnected(LinkEvent),
     /// A task of this actor panicked, and so does the actor.
     TaskPanicked(TaskPanic),
@@ -136,8 +136,7 @@ impl From<Faults> for Message {
 /// What the cluster actor tells about its peers. It says nothing twice in a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerEvent {
-    /// Hands are shaken in both directions and no fault cuts either: until `Down`, what is sent
-    /// either way is likely to arrive.
+    /// Both directions are connected, and no fault cuts either. Until `Down`, messages are likely to arrive.
     Up(NodeId),
     /// A connection, in either direction, was reset or replaced, or a fault cuts it, or this
     /// node's cluster actor restarted: what was under way may be lost.

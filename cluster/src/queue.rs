@@ -29,7 +29,7 @@ pub(crate) struct Queue {
     turns: Cell<usize>,
     /// It is not looked for: it has to come by itself.
     pub(crate) removed: Cell<bool>,
-    /// The peer has just shaken hands with us, or is elsewhere now: a good time to dial.
+    /// Dial now: the peer has just connected, or has a new address.
     pub(crate) kick: Notify,
     pub(crate) filled: Notify,
     /// The address that the link was made to.
@@ -201,7 +201,7 @@ impl Queue {
         while out.len() < WRITE_BYTES_MAX
             && let Some(envelope) = state.pop(out.len() < WRITE_BYTES_MAX / 2)
         {
-            // Whoever sends it asks again, and by then the other node may be upgraded.
+            // The sender retries, and by then the other node may be upgraded.
             if state.linked.is_some_and(|spoken| envelope.protocol > spoken) {
                 self.counters.drop_one(Dropped::TooNew);
                 continue;

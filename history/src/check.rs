@@ -101,8 +101,7 @@ pub fn check_within(history: &History, budget: Budget) -> Verdict {
     check_while(history, budget, &mut || true)
 }
 
-/// Judges a history within a budget and for as long as the caller wishes, who is asked every few
-/// thousand steps and may look at a clock.
+/// Judges a history within a budget. It calls `go_on` every few thousand steps, which may look at a clock.
 pub fn check_while(history: &History, budget: Budget, go_on: &mut dyn FnMut() -> bool) -> Verdict {
     check_watched(history, budget, &mut |_| go_on())
 }

@@ -38,7 +38,7 @@ pub enum Answer {
 /// One question of one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// Who asked.
+    /// The client that asked.
     pub client: u64,
     /// What was asked.
     pub ask: Ask,

@@ -139,8 +139,8 @@ pub(crate) fn text(window: &Window) -> String {
             row[end] = edge;
         }
         let label = format!(" {} ", bar.label);
-        for (cell, delivery) in row[bar.start + 1..end].iter_mut().zip(label.chars()) {
-            *cell = delivery;
+        for (cell, letter) in row[bar.start + 1..end].iter_mut().zip(label.chars()) {
+            *cell = letter;
         }
     }
     let names: Vec<String> = layout.rows.iter().map(|client| format!("client {client}")).collect();
@@ -183,11 +183,11 @@ pub(crate) fn svg(window: &Window) -> String {
          <rect width=\"{width}\" height=\"{height}\" fill=\"#fff\"/>\n"
     );
     let top = |row: usize| BORDER + (row + 1) * ROW;
-    delivery(&mut svg, "title", BORDER, BORDER + 18, &title);
+    add_text(&mut svg, "title", BORDER, BORDER + 18, &title);
     for (row, name) in names.iter().enumerate() {
         let (left, middle) = (BORDER + margin * COLUMN, top(row) + ROW / 2);
         line(&mut svg, left, width - BORDER, middle);
-        delivery(&mut svg, "client", BORDER, middle + 5, name);
+        add_text(&mut svg, "client", BORDER, middle + 5, name);
     }
     for bar in &layout.bars {
         let left = BORDER + (margin + bar.start) * COLUMN;
@@ -205,9 +205,9 @@ pub(crate) fn svg(window: &Window) -> String {
                  height=\"{bar_height}\" rx=\"5\"/>\n"
             ),
         );
-        delivery(&mut svg, "label", left + COLUMN, top(bar.row) + ROW / 2 + 5, &bar.label);
+        add_text(&mut svg, "label", left + COLUMN, top(bar.row) + ROW / 2 + 5, &bar.label);
     }
-    delivery(&mut svg, "conclusion", BORDER, top(names.len()) + 22, &conclusion);
+    add_text(&mut svg, "conclusion", BORDER, top(names.len()) + 22, &conclusion);
     svg.push_str("</svg>\n");
     svg
 }
@@ -224,7 +224,7 @@ fn line(svg: &mut String, left: usize, right: usize, y: usize) {
 }
 
 /// One line of text; the letters that mean something to XML are escaped.
-fn delivery(svg: &mut String, class: &str, x: usize, y: usize, text: &str) {
+fn add_text(svg: &mut String, class: &str, x: usize, y: usize, text: &str) {
     let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     push(svg, format_args!("<text class=\"{class}\" x=\"{x}\" y=\"{y}\">{text}</text>\n"));
 }

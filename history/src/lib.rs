@@ -1,9 +1,9 @@
 //! Histories: what clients saw, written down, and judged.
 //!
-//! Quorate promises linearizability: every operation seems to take effect at one moment between
-//! its invocation and its answer (Herlihy & Wing, *Linearizability: A Correctness Condition for
-//! Concurrent Objects*, 1990). This crate holds the promise against what clients really saw. It
-//! knows nothing of the cluster, of Paxos or of Raft; whoever breaks the promise, it shows here.
+//! Quorate promises linearizability: every operation seems to take effect at one moment between its invocation and its
+//! answer (Herlihy & Wing, *Linearizability: A Correctness Condition for Concurrent Objects*, 1990). This crate holds
+//! the promise against what clients really saw. It knows nothing of the cluster, of Paxos or of Raft; a violation shows
+//! here, whatever its cause.
 //!
 //! ```text
 //!   clients ──▶ Recorder ──▶ file, one JSON line per event ──▶ read ──▶ History
@@ -44,9 +44,9 @@
 //! ErrNoKey when the key is absent; otherwise a wrong version is ErrVersion.
 //!
 //! # Invariants
-//! HISTORY-1. *Linearizable* is said only with an order in hand, replayed on the bytes themselves.
-//! HISTORY-2. *Violation* is said only when no order exists; every operation of its window is from the
-//!     history, and what was left out or forgotten could only have helped the accused.
+//! HISTORY-1. The verdict *linearizable* needs an order that was replayed on the actual bytes.
+//! HISTORY-2. The verdict *violation* means that no order exists. Every operation of its window is from the history,
+//!     and each omission could only make an order easier to find.
 //! HISTORY-3. An operation of unknown outcome may take effect at any time after its invocation, or never.
 //! HISTORY-4. The verdict depends on the history and the budget alone: no clock, no chance.
 //! HISTORY-5. Steps and memory are bounded by the budget. What lies beyond is *unknown*, never a guess.

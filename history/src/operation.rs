@@ -89,7 +89,7 @@ pub enum Outcome {
 /// One operation of one client on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Who asked.
+    /// The client that asked.
     pub client: u64,
     /// On which key.
     pub key: Blob,

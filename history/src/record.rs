@@ -28,10 +28,9 @@
 //! {"t":40,"client":2,"op":1,"e":"ok","value":"1","version":1}
 //! ```
 //!
-//! Two lines with the same `t` count as concurrent. A [`Recorder`] therefore uses each moment once,
-//! and moves a later line of the same microsecond on by one: the order of the file is the order of
-//! time. Whoever shares a recorder must write `invoke` before the request leaves and the completion
-//! after the answer came.
+//! Two lines with the same `t` count as concurrent. A [`Recorder`] therefore uses each moment once, and moves a later
+//! line of the same microsecond on by one: the order of the file is the order of time. Clients that share a recorder
+//! must write `invoke` before the request leaves and the completion after the answer came.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -369,8 +368,8 @@ pub enum ReadError {
         /// Why.
         source: io::Error,
     },
-    /// The last line has no end and is not whole: whoever wrote it was interrupted. The lines before
-    /// it are a history of their own, in which what was not answered is unknown.
+    /// The last line is incomplete, since its writer was interrupted. The lines before it are a history of their own,
+    /// in which what was not answered is unknown.
     CutOff {
         /// Which line, from 1.
         line: usize,

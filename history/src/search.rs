@@ -8,16 +8,15 @@
 //! Most histories would still be hopeless without what the answers say in advance. The rules, each
 //! of which keeps at least one linearization if there is one:
 //!
-//! SEARCH-1. A read takes effect as soon as the state agrees: it disturbs nobody.
+//! SEARCH-1. A read takes effect as soon as the state agrees: it changes nothing.
 //! SEARCH-2. When no write is left that could begin the string a read saw, the state must be a prefix of
 //!     that string until the read has taken effect (equal to it, when the key has no appends).
 //! SEARCH-3. A write whose version is known from answers happens at that version and no other does.
 //! SEARCH-4. A write that alone explains some reads waits for all others that fix the state, and appends
 //!     that no read contains, which are due before the last of those reads is invoked: in between,
 //!     there is no room for them.
-//! SEARCH-5. Where only Gets observe, and only values, and nothing is deleted: a Put that no remaining
-//!     read can descend from, or an append that none can contain, happens just before the next Put,
-//!     where nobody looks.
+//! SEARCH-5. Where only Gets observe, and only values, and nothing is deleted: a Put that no remaining read can descend
+//!     from, or an append that none can contain, happens just before the next Put, where no read sees it.
 //! SEARCH-6. Without versions, an operation of unknown outcome that a later write hides, unobserved, did
 //!     not happen. Of two that are the same, the older happens first. Without lengths, one that no
 //!     remaining read can show happens only to an absent key, which it makes present.

@@ -1,4 +1,4 @@
-//! What operators ask about the members, and who is told when they change.
+//! Answers operators' calls about the members, and announces changes within the node.
 //!
 //! ```text
 //!   gateway -- Manage --> here: a read by the log, so that nothing is said or done on old news
@@ -71,7 +71,7 @@ impl Shared {
         self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where the engine tells who the members are: whoever has to know is told, if it is news.
+    /// The engine reports configurations here. New ones go to the subscribers.
     pub(crate) fn configured(&self) -> Sender<Configuration> {
         let shared = self.clone();
         Sender::from_fn(move |from, configuration: Configuration| {
@@ -168,7 +168,7 @@ impl AdminService {
             return Managed::Checksum(checksum.map(|checksum| (checksum.index, checksum.crc)));
         }
         if call == Manage::List {
-            // What is known here, when no majority can be reached: who asks wants to know why.
+            // Without a majority the local view is used, since it shows the operator what is wrong.
             let _ = self.catch_up().await;
             return Managed::Members(self.list().await);
         }

@@ -12,7 +12,7 @@ pub(crate) fn answer<A: Send + 'static>() -> (Sender<A>, oneshot::Receiver<A>) {
     let reply = Sender::from_fn(move |_, answer| {
         let tell = tell.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
         if let Some(tell) = tell {
-            // Whoever has stopped waiting does not need it.
+            // The receiver may be gone.
             let _ = tell.send(answer);
         }
     });

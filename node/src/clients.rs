@@ -1,4 +1,4 @@
-//! What clients are told of the cluster: its nodes, its shards, and who leads.
+//! What clients are told about the cluster: its nodes, shards and leaders.
 
 use std::{
     collections::BTreeMap,

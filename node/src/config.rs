@@ -169,8 +169,8 @@ pub struct Peer {
     pub peer: String,
     /// `host:port` where clients reach it by the Redis protocol.
     pub resp: String,
-    /// Whether it joined after the cluster was formed. The others are the founders, for ever: on all nodes
-    /// the same ones, whoever of them is still a member.
+    /// Whether it joined after the cluster was formed. All nodes list the same founders for ever, removed ones
+    /// included.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joined: bool,
 }
@@ -275,7 +275,7 @@ fn request_deadline_ms() -> u64 {
     1_800
 }
 
-/// Enough for somebody who types his password.
+/// Enough time to type a password.
 fn login_deadline_ms() -> u64 {
     60_000
 }

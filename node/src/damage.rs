@@ -7,8 +7,8 @@ use std::{
 
 use quorate_persistence::{Disk, inspect, set_aside};
 
-/// Tells whoever reads standard error, if anybody does. `eprintln!` panics where nobody does, and the node would
-/// neither end nor heal.
+/// Writes to standard error, which may be closed. `eprintln!` would panic then, and the node would neither end nor
+/// heal.
 pub(crate) fn say(text: &str) {
     let _ = writeln!(io::stderr(), "quorate: {text}");
 }

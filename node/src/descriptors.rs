@@ -1,4 +1,4 @@
-//! How many files and connections a node may have open, and who gets them.
+//! The limit of open files and connections, and how a node divides it.
 //!
 //! A process that has none left cannot open its own journal, so clients never get the last ones.
 

@@ -161,7 +161,7 @@ pub struct Services {
     pub files: Mailbox<FilesMessage>,
     /// The clerk of this node, if it has one; others are answered over the network.
     pub clerk: Option<Mailbox<ToClerk>>,
-    /// Who else is there.
+    /// The addresses of other groups' actors.
     pub directories: Directories,
 }
 

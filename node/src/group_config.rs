@@ -28,7 +28,7 @@ use crate::{config::Engine as Kind, timeouts::Timeouts};
 pub struct GroupConfig {
     /// Which group.
     pub group: GroupId,
-    /// Who we are.
+    /// This member.
     pub me: Member,
     /// Which protocol agrees on the log.
     pub engine: Kind,
@@ -36,13 +36,13 @@ pub struct GroupConfig {
     pub nodes: Vec<NodeId>,
     /// Other machines that are said to be members now.
     pub joined: Vec<NodeId>,
-    /// Who the members were when this node was taken in; `None` for one that was there from the first.
+    /// The members when this node joined; `None` for a founder.
     pub admitted: Option<Configuration>,
-    /// Who is told who the members are.
+    /// Gets each new configuration.
     pub configured: Option<Sender<Configuration>>,
-    /// Who is told what the engine testifies for a newcomer.
+    /// Gets the engine's testimony for a newcomer.
     pub testified: Option<Sender<Testimony>>,
-    /// Who is told whether the journal has room; `None`: the rsm itself.
+    /// Told whether the journal has room; `None` means the rsm.
     pub room: Option<Sender<Room>>,
     /// Bounds of the proposer.
     pub limits: Limits,
@@ -142,7 +142,7 @@ pub struct Engine {
     pub log: Sender<Request>,
     /// Hears whether a node can be reached.
     pub links: Sender<(NodeId, bool)>,
-    /// The peer, if the engine is Raft: for whoever looks into it, or changes the group.
+    /// The Raft peer, for status queries and changes of the group. `None` on Paxos.
     pub raft: Option<Mailbox<ToRaft>>,
     /// Answers how many bytes of log are kept.
     pub bytes: Sender<Sender<u64>>,

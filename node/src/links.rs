@@ -1,4 +1,4 @@
-//! The links to other nodes, and who hears of a node that comes or goes.
+//! The links to other nodes, and the events when a node comes or goes.
 
 use std::sync::{Arc, OnceLock};
 

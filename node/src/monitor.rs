@@ -92,7 +92,7 @@ impl Meters {
     }
 }
 
-/// `is_majority_linked` counts as long as nothing tells who the members are: a new group has chosen nothing.
+/// `is_majority_linked` applies while the members are unknown, as in a new group that has chosen nothing.
 fn of_group(of: &GroupStatus, is_majority_linked: bool) -> GroupFigures {
     let GroupStatus { group, status, members, .. } = of;
     GroupFigures {

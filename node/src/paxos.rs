@@ -82,7 +82,7 @@ fn roles(
     inboxes.insert(acceptor.name(), acceptor.inbox());
     inboxes.insert(proposer.name(), proposer.inbox());
     inboxes.insert(learner.name(), learner.inbox());
-    // Who lags may not know which life of ours to ask.
+    // A node that lags may not know this member's generation.
     inboxes.insert(learner.name().on(config.me.node.home()), learner.inbox());
 
     let (group, me) = (config.group, acceptor.name());
@@ -101,7 +101,7 @@ fn roles(
         log: log.clone(),
     };
     let formation = Configuration::of(config.nodes.iter().copied());
-    // Who was taken in later learns from the log, or from a checkpoint, who ruled before.
+    // A member that joined later learns earlier configurations from the log or a checkpoint.
     let told = config.admitted.clone().unwrap_or_else(|| formation.clone());
     let (timing, me) = (config.learner_timing, config.me);
     aborts.push(learner_actor.spawn(move |_| {

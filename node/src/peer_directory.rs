@@ -1,10 +1,8 @@
 //! Where the machines of the group are, and what a node remembers of that.
 //!
-//! The nodes were told when the cluster was formed where its founders are. Where any other one is, or a
-//! founder that has moved, stands in the log with the configuration, so that everybody learns it who
-//! learns who the members are, at whatever time he comes back. A node that starts has to find somebody
-//! before it can learn anything: so it keeps the newest configuration that it has heard of in a file of
-//! its own.
+//! Each node's settings have the founders' addresses. The log has those of later members and of founders that moved, so
+//! a node learns them with the configuration. A node that starts must reach another one before it can learn anything.
+//! So it keeps its newest configuration in a file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -64,7 +62,7 @@ pub fn decode(bytes: &[u8]) -> Result<Configuration, String> {
 pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Configuration>, String> {
     let bytes = match read_atomic(disk, path) {
         Err(error @ FileError::Corrupt { .. }) => {
-            tracing::warn!("{error}; asking the other nodes who the members are");
+            tracing::warn!("{error}; asking the other nodes for the members");
             None
         }
         read => read.map_err(|error| error.to_string())?,
@@ -176,7 +174,7 @@ impl PeerDirectory {
         self.all().into_iter().filter(|machine| self.is_here(*machine)).collect()
     }
 
-    /// Who is reached by other nodes at an address.
+    /// The node with this peer address.
     pub(crate) fn at(&self, peer: &str) -> Option<NodeId> {
         self.machines().into_iter().find(|machine| self.address(*machine).peer == peer)
     }
@@ -233,7 +231,7 @@ impl PeerDirectory {
             nodes,
             // Each machine has ports of its own.
             listen_sentinel: None,
-            // A secret is not for whoever asks to join.
+            // A node that asks to join gets no secrets.
             debug_token: None,
             // Each machine logs in its own way.
             log: None,
@@ -315,7 +313,7 @@ mod tests {
         let removed = peer_directory.peers().into_iter().find(|peer| peer.removed);
         assert_eq!(removed.map(|peer| peer.node), Some(NodeId(2)), "it can be told");
         assert_eq!(peer_directory.machines(), [1, 3, 4].map(NodeId));
-        // The next one is told all it needs: the founders, whoever of them is left, and who else is there.
+        // The next node gets all that it needs: the founders, removed or not, and the other members.
         let settings = peer_directory.settings(&config(1, &[1, 2, 3]), NodeId(5));
         let numbers: Vec<(u32, bool)> =
             settings.nodes.iter().map(|peer| (peer.node, peer.joined)).collect();

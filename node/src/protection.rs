@@ -1,4 +1,4 @@
-//! Whom a node lets in from other machines.
+//! Protected mode: what a node accepts from other machines.
 //!
 //! A cluster that was formed by a version that knows protection listens beyond loopback only with it, unless its
 //! configuration says otherwise by name. Older ones go on as configured, and say what is open.
@@ -55,14 +55,14 @@ fn openings(config: &NodeConfig) -> Vec<String> {
     let mut openings = vec![];
     if is_open(config.listen_peer) && !encrypts {
         openings.push(format!(
-            "whoever reaches listen_peer {} can take part as a node: encrypt the links, [tls] with nodes = \"require\" \
+            "any program that reaches listen_peer {} can take part as a node: encrypt the links, [tls] with nodes = \"require\" \
              (`quorate certs` makes what that needs)",
             config.listen_peer
         ));
     }
     if is_open(config.listen_debug) && config.debug_token.is_none() {
         openings.push(format!(
-            "whoever reaches listen_debug {} can read all that is stored: set `debug_token`, or listen on loopback",
+            "any program that reaches listen_debug {} can read all that is stored: set `debug_token`, or listen on loopback",
             config.listen_debug
         ));
     }
@@ -87,7 +87,7 @@ pub(crate) fn check(config: &NodeConfig, is_protected: bool) -> Result<(), Strin
 pub(crate) fn remembered_users(disk: &dyn Disk, path: &Path) -> Result<Arc<Users>, String> {
     let text = match read_atomic(disk, path) {
         Err(error @ FileError::Corrupt { .. }) => {
-            tracing::warn!("{error}; asking the other nodes who the users are");
+            tracing::warn!("{error}; asking the other nodes for the users");
             None
         }
         read => read.map_err(|error| error.to_string())?,

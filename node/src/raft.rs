@@ -25,7 +25,7 @@ pub(crate) fn engine(
     let inboxes = NamedInboxes::from([(mailbox.name(), mailbox.inbox())]);
     let peer = Config {
         me: config.me.node,
-        // Also for who was taken in later: what stands in a checkpoint is the same on every replica.
+        // This holds for later members too, since a checkpoint is the same on every replica.
         formation: Configuration::of(config.nodes.iter().copied()),
         limits: config.raft_limits,
         timing: config.raft_timing,

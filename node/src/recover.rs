@@ -1,15 +1,13 @@
 //! What the directories of survivors hold, when a majority is lost for good.
 //!
-//! The newest checkpoint of each group, and the log behind it, applied without asking anybody: also
-//! what nobody knows to be chosen. So nothing is left out that was acknowledged and reached one of
-//! these disks, and something may be in it that nobody was ever told of. Nothing is changed in the
-//! directories.
+//! Recovery applies each group's newest checkpoint and the log after it, including entries that are not known to be
+//! chosen. So it keeps every acknowledged write that reached one of these disks, and may include unacknowledged ones.
+//! It changes nothing in the directories.
 //!
-//! Who has more of a log is not who has a longer one: a leader that was cut off has gone on writing. Of
-//! Paxos the vote of the highest ballot counts for each slot, as in phase 1 (Paxos Made Simple, 2.2).
-//! Of Raft it is the log with the later last term, and of those the longer one (Raft 5.4.1). Both can
-//! be wrong only about what those who are lost have agreed on later, among themselves, in the same
-//! place.
+//! The longest log need not be the best, since a leader that was cut off has gone on writing. On Paxos the vote of the
+//! highest ballot counts for each slot, as in phase 1 (Paxos Made Simple, 2.2). On Raft the log with the latest last
+//! term counts, then the longest (Raft 5.4.1). Both rules err only where the lost nodes later agreed on another value
+//! among themselves.
 
 use std::{
     collections::BTreeMap,

@@ -33,7 +33,7 @@ struct All {
     master: Option<Group<ShardMaster>>,
     /// Groups that have not taken the node in yet.
     awaited: BTreeSet<GroupId>,
-    /// Who the members of the groups are.
+    /// The members of each group.
     memberships: BTreeMap<GroupId, MembershipView>,
     /// Where the groups live, by turns; none: on the main thread.
     threads: Vec<ArbiterHandle>,
@@ -72,7 +72,7 @@ impl Replicas {
         self.all().awaited.clone()
     }
 
-    /// What is known of the members of each group: which of them this node is, and who they are.
+    /// For each group: this node's name in it, and its configuration.
     pub(crate) fn members(&self) -> BTreeMap<GroupId, (Option<NodeId>, Configuration)> {
         self.all().memberships.iter().map(|(group, view)| (*group, view.members())).collect()
     }
@@ -189,7 +189,7 @@ impl Replicas {
         }
     }
 
-    /// The node stops: lets everybody go who waits.
+    /// Answers all waiters, since the node stops.
     pub(crate) fn stop(&self, me: Name) {
         let all = self.all();
         for replica in all.stores.values() {

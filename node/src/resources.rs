@@ -39,7 +39,7 @@ pub(crate) struct Resources {
     pub(crate) lineage: Lineage,
     /// Why a majority refuses the directory, once it does.
     pub(crate) expulsion: Arc<OnceLock<String>>,
-    /// Who the members were when that was last heard.
+    /// The last known members.
     pub(crate) members: Option<Configuration>,
     pub(crate) peer: TcpListener,
     /// How connections are encrypted, if they are.
@@ -53,7 +53,7 @@ pub(crate) struct ClientPorts {
     pub(crate) resp: TcpListener,
     pub(crate) sentinel: Option<TcpListener>,
     pub(crate) debug: TcpListener,
-    /// Who the users were when that was last heard.
+    /// The last known users.
     pub(crate) users: Arc<Users>,
 }
 

@@ -24,8 +24,8 @@ use crate::{
     messages::{JournalEvent, JournalMessage, Room},
 };
 
-/// Who must be told when the journal's actor has started anew, and what it counts. Kept outside
-/// of the actor: it is wiring, not memory.
+/// The actors to notify when the journal's actor restarts, and its counters. They live outside the actor, so they
+/// survive the restart.
 #[derive(Clone, Default)]
 pub struct JournalSubscribers {
     senders: Arc<Mutex<BTreeMap<GroupId, Sender<JournalEvent>>>>,
@@ -167,8 +167,8 @@ pub enum Due {
     Look,
 }
 
-/// Segments that must fit for new commands to be taken: with a write that is stuck on a majority reads
-/// would stop too, since whoever leads comes to be doubted and no promise can be written down.
+/// New commands are taken only while this many segments fit. A write that is stuck on a majority would stop reads too:
+/// the leader would be doubted, and no promise could be written.
 pub const RESERVE_SEGMENTS: u64 = 8;
 /// How often the room is looked at, at most, unless much is written.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
@@ -351,7 +351,7 @@ impl JournalActor {
         Ok(true)
     }
 
-    /// Looks at the room that is left, if it is time to, and tells those who watch.
+    /// Checks the free space when that is due, and tells the watchers.
     fn look(&mut self, ctx: &mut Context<Self>) -> Result<(), String> {
         let (now, bytes) = (ctx.node().uptime(), self.subscribers.bytes());
         let reserve = RESERVE_SEGMENTS * self.options.segment_bytes;
@@ -359,7 +359,7 @@ impl JournalActor {
         let is_time = self.looked.is_none_or(|looked| now - looked >= LOOK_PAUSE);
         let told = self.streams.values().any(|stream| stream.told);
         if !(is_time && (written > 0 || told) || written >= reserve / 8) {
-            // Whoever was told that there is none is to hear when there is.
+            // A watcher that heard of a full disk must hear when there is room again.
             if told && !ctx.timer_is_set(&Due::Look) {
                 ctx.set_timer(Due::Look, LOOK_PAUSE);
             }
@@ -374,7 +374,7 @@ impl JournalActor {
                 let is_short = free.map_err(|error| error.to_string())? < reserve;
                 let should = is_short || stream.full;
                 match should {
-                    // Again and again: whoever watches may have started anew.
+                    // This repeats, since the watcher may have restarted.
                     true => Self::tell(*group, &self.subscribers, Room::Full, ctx.name()),
                     false if stream.told => {
                         Self::tell(*group, &self.subscribers, Room::Free, ctx.name());

@@ -10,8 +10,8 @@
 //!     returned `Ok`. Until then a crash may keep the old or the new entry, never a mixture.
 //! DISK-3. A sector of 512 bytes is written whole or not at all. What was never written reads as
 //!     zeros (inside the file) or is not there (beyond its end).
-//! DISK-4. After a failed sync nothing is known about the bytes it covered; a later `Ok` does not
-//!     cover them. Whoever sees a failed sync stops using the file.
+//! DISK-4. After a failed sync nothing is known about the bytes it covered; a later `Ok` does not cover them. The
+//!     caller must stop using the file.
 //! DISK-5. After a failed `sync_dir` a crash may keep the old or the new entries that it covered, and the
 //!     file system takes no further change, of names or of bytes, until it is mounted anew: so it is
 //!     with those that keep a journal of their metadata (ext4 aborts it, XFS shuts down, btrfs turns
@@ -131,7 +131,7 @@ pub struct DirLock {
 }
 
 impl DirLock {
-    /// A lock that lasts as long as `held`; for those who implement [`Disk`].
+    /// A lock that lasts as long as `held`; for implementations of [`Disk`].
     pub fn new(held: Box<dyn Send + Sync>) -> DirLock {
         DirLock { _held: held }
     }

@@ -1,7 +1,7 @@
 //! Which segments of a journal must be there, said outside of it.
 //!
-//! Sums tell what has changed in a journal, and gaps what is missing between others. What is missing at
-//! an end of it, or that all of it is, only something else can tell: a name in the data directory.
+//! Checksums reveal changed bytes in a journal, and sequence numbers reveal gaps. Neither reveals a missing end or a
+//! missing journal. A file name in the data directory does.
 //!
 //! ```text
 //! journal-g<group>-<first>-<last>    an empty file; the segments of that name, and all between, are there
@@ -9,9 +9,9 @@
 //! It changes by renaming: at once, and also when the disk is full.
 //!
 //! # Invariants
-//! EXTENT-1. A segment that the durable name speaks of is there, unless somebody has taken it away: the name
-//!     grows after the first block of a segment is durable, and shrinks before one is dropped.
-//! EXTENT-2. Nobody hears that a block is durable before the name speaks of its segment.
+//! EXTENT-1. Every segment that the durable name covers exists, unless it was removed from outside. The name grows
+//!     after a segment's first block is durable, and shrinks before a segment is dropped.
+//! EXTENT-2. No block is reported durable before the name covers its segment.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

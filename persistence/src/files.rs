@@ -270,7 +270,7 @@ impl<'a> AtomicReader<'a> {
     }
 }
 
-/// A place in an atomic file that is read chunk by chunk, by whoever has the disk at hand.
+/// A position in an atomic file that is read chunk by chunk. The caller supplies the disk.
 pub struct Cursor {
     path: PathBuf,
     offset: u64,

@@ -27,9 +27,8 @@ use crate::{
 /// Bytes of a long request that are carried out, and synced, at one go: 1 MiB. Short requests, and
 /// the journal's syncs on the same disk, get their turn in between.
 pub const STEP_BYTES: u64 = 1024 * 1024;
-/// The pause after each step of a Save, so that a checkpoint is written at 64 MiB a second at most:
-/// nobody waits for it, and whoever waits for the disk or the processor comes first. Where somebody does
-/// ([`FilesMessage::Hurry`]) there is none.
+/// The pause after each step of a Save. It limits a checkpoint to 64 MiB a second, so other work gets the disk and the
+/// processor first. [`FilesMessage::Hurry`] removes the pause.
 pub const SAVE_PAUSE: Duration = Duration::from_millis(16);
 /// While the journal has nothing to write nobody waits for the disk: so many steps of a checkpoint are one.
 const QUIET_STEPS: u64 = 8;
@@ -124,8 +123,8 @@ impl FilesActor {
         FilesActor { journal: Some((journal, 0)), ..self }
     }
 
-    /// The same, which also reads at leisure what nobody else reads. It says what is damaged, and does
-    /// nothing about it: whoever hears it knows whether others have the same.
+    /// The same, and it also scrubs files in the background. It only reports damage, since the receiver knows whether
+    /// other nodes have the data.
     pub fn scrubbing(self, scrub: Scrub) -> Self {
         FilesActor { scrub: Some(scrub), ..self }
     }
@@ -653,7 +652,7 @@ impl Actor for FilesActor {
             }
             FilesMessage::ReadPart { path, id, offset, bytes_max, reply } => {
                 let part = self.read_part(&path, offset, bytes_max).unwrap_or_else(|error| {
-                    // Whoever asked can ask somebody else; this node reads it when it must.
+                    // The requester can ask another node. This node reads the file when it needs it.
                     tracing::warn!(actor = %me, "cannot read a part of a file: {error}");
                     None
                 });

@@ -298,7 +298,7 @@ pub(crate) fn sweep_some(
             }
             // Nothing was fetched for it yet.
             None if coming => {}
-            // Whoever can read it needs what it names.
+            // A version that can read it needs the images that it names.
             None => return Ok(false),
         }
     }

@@ -32,11 +32,10 @@
 //!   changes them. Something that was acknowledged is lost: [`JournalError::Corrupt`] names
 //!   file and offset, and the owner must not go on with this journal.
 //!
-//! Under DISK-1 to DISK-3 (see [`disk`](crate::disk)) this is exact: a torn tail is never taken for
-//! damage, and changed bits are never taken for a torn tail, even in the very last block.
-//! User data cannot mislead it: every checksum is salted per segment and bound to its place.
-//! Out of reach is only a disk that turns the last synced sectors back into zeros. Whole segments that
-//! are gone from an end are missed by whoever keeps the `extent`, as `JournalActor` does.
+//! Under DISK-1 to DISK-3 (see [`disk`](crate::disk)) this is exact: a torn tail is never taken for damage, and changed
+//! bits are never taken for a torn tail, even in the very last block. User data cannot mislead it: every checksum is
+//! salted per segment and bound to its place. Out of reach is only a disk that turns the last synced sectors back into
+//! zeros. A caller that keeps the `extent`, as `JournalActor` does, notices whole segments that are gone from an end.
 //!
 //! `open` also syncs what it has read, because a process that was killed may have left bytes
 //! which the next process sees and the next power cut takes away. Apart from cutting a torn
@@ -197,10 +196,9 @@ struct Scanned {
 }
 
 /// Reads one segment and adds its records to `records`, if they are wanted. `below` is the first block of the next
-/// segment, if there is one: whoever began that had synced, or read, exactly what comes before it, and
-/// wrote no block into this one from then on (`begin_segment`). Whatever lies behind in this one was
-/// never durable, and may be there all the same, whole or in part, after a failed sync that has also
-/// lost the cut that was to undo it.
+/// segment, if there is one: the writer that began it had synced, or read, exactly what comes before it, and wrote no
+/// block into this one from then on (`begin_segment`). Whatever lies behind in this one was never durable, and may be
+/// there all the same, whole or in part, after a failed sync that has also lost the cut that was to undo it.
 fn scan(
     file: &Path,
     content: &[u8],

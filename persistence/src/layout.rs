@@ -16,10 +16,9 @@
 //!     incoming-image-<part>-<index>   an image that is on its way
 //! <dir>/damaged-<N>/             what was set aside, and is not used any more
 //! ```
-//! A directory without an identity is blank. Whether a blank node may simply begin depends on
-//! whether its cluster was formed already, which only the caller knows: a node that lost its
-//! disk has forgotten promises that it gave. Its new directory is no founder's, and it is nobody
-//! until its groups take it in.
+//! A directory without an identity is blank. Whether a blank node may simply begin depends on whether its cluster was
+//! formed already, which only the caller knows: a node that lost its disk has forgotten promises that it gave. Its new
+//! directory is no founder's, and it is no member until its groups take it in.
 
 use std::fmt;
 use std::io;
@@ -66,8 +65,7 @@ fn yes() -> bool {
 }
 
 impl Identity {
-    /// Whose the directory `dir` is, `None` when nothing says so. For whoever only looks: nothing is
-    /// checked against anything, and nothing is changed.
+    /// Reads the identity of `dir`, if it has one. It checks and changes nothing.
     ///
     /// # Errors
     /// Why it cannot be read.
@@ -83,7 +81,7 @@ impl Identity {
     }
 }
 
-/// Who wants to use a directory.
+/// The node that wants to use a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expected {
     /// The cluster that the directory must belong to.
@@ -159,7 +157,7 @@ impl DataDir {
         &self.path
     }
 
-    /// The atomic file that says who the members were, and where.
+    /// The atomic file with the last known members and their addresses.
     pub fn members(&self) -> PathBuf {
         self.path.join("members")
     }
@@ -197,7 +195,7 @@ impl DataDir {
         identity.write(disk, &self.path.join(IDENTITY_FILE))
     }
 
-    /// The atomic file that says who the users were.
+    /// The atomic file with the last known users.
     pub fn users(&self) -> PathBuf {
         self.path.join("users")
     }
@@ -309,8 +307,7 @@ fn refuse_old_checkpoints(disk: &dyn Disk, path: &Path) -> Result<(), LayoutErro
     Ok(())
 }
 
-/// What else says who the directory is, and whom it hears, must be whole: a directory without is a lost
-/// one.
+/// Checks the other files that name the directory and its peers. If one is damaged, the directory counts as lost.
 fn check_names(disk: &dyn Disk, path: &Path) -> Result<(), LayoutError> {
     read_pins(disk, &path.join("peers")).map_err(|error| LayoutError::of_file(path, error))?;
     read_atomic(disk, &path.join(LINEAGE_FILE))

@@ -21,12 +21,13 @@
 //! ```
 //!
 //! # Invariants
-//! DISK-1 to DISK-5 stand in [`disk`], what a disk promises; JOURNAL-1 to JOURNAL-5 in [`journal`]; EXTENT-1 and EXTENT-2 in `extent`.
+//! [`disk`] has DISK-1 to DISK-5, the promises of a disk. [`journal`] has JOURNAL-1 to JOURNAL-5, and `extent` has
+//! EXTENT-1 and EXTENT-2.
 //!
 //! # What is deliberately missing
-//! - Retries. After a failed write or sync the journal refuses everything; the node ends. Only
-//!   a full disk is tried again, because then nothing has changed: `JournalActor` keeps what waits for
-//!   room, which nobody has been told is durable, and says so; a file that does not fit is given up.
+//! - Retries. After a failed write or sync the journal refuses everything; the node ends. Only a full disk is tried
+//!   again, because then nothing has changed: `JournalActor` keeps the unacknowledged records and reports the full
+//!   disk; a file that does not fit is given up.
 //! - Meaning. Records, preambles and images are bytes; their owners encode and merge them.
 
 mod actor;

@@ -39,11 +39,11 @@ pub enum JournalMessage {
         /// First slot that is.
         below: u64,
     },
-    /// From who wires a group: its rsm is to hear of room, whichever life it or the journal is in.
+    /// From a group's wiring: report free space to its rsm, across restarts of either actor.
     Watch {
         /// Whose journal.
         group: GroupId,
-        /// Who hears: [`Room::Full`] again and again while it is, [`Room::Free`] once.
+        /// Gets [`Room::Full`] repeatedly while the disk is full, and [`Room::Free`] once.
         reply: Sender<Room>,
     },
     /// From the monitor: see how much is free on the disk. [`crate::JournalSubscribers::free_bytes`] has it when the
@@ -77,8 +77,8 @@ pub enum JournalEvent {
     Recovered(Vec<Bytes>),
     /// Every record appended under a number up to this one is durable.
     Durable(u64),
-    /// The actor has started anew: what was appended and not reported durable is lost. Whoever
-    /// hears it must recover from [`JournalMessage::Open`].
+    /// The actor has started anew: what was appended and not reported durable is lost. The receiver must recover from
+    /// [`JournalMessage::Open`].
     Lost,
 }
 
@@ -140,8 +140,7 @@ pub trait Reader: Send {
         Ok(None)
     }
 
-    /// The content was complete. Whatever was made of it is sent from here to whoever wants it;
-    /// `me` is who sends.
+    /// The content is complete. The reader sends its result, with `me` as the sender.
     ///
     /// # Errors
     /// What is missing.
@@ -202,8 +201,8 @@ pub enum FilesMessage {
         /// Which file.
         path: PathBuf,
     },
-    /// What has become of a long request about this file? Answer: [`FileEvent::Asked`]. Whoever
-    /// is told that it is not under way, and has no answer, knows that the actor crashed over it.
+    /// What has become of a long request about this file? Answer: [`FileEvent::Asked`]. A request that is neither under
+    /// way nor answered was lost in a crash of the actor.
     Ask {
         /// Which file.
         path: PathBuf,

@@ -1,5 +1,5 @@
-//! Damaged directories are set aside, as they are, and never used again: their node begins with an empty one, as
-//! nobody, and its groups take it in again.
+//! A damaged directory is set aside unchanged, and never used again. Its node starts with an empty one, and its groups
+//! take it in again.
 //!
 //! ```text
 //! <dir>.damaged-<N>    beside it, where the directory can be renamed

@@ -1,5 +1,4 @@
-//! Scrub: reads at leisure what nobody has read for long, so that damage is found while others still
-//! have what is damaged.
+//! Reads old files in the background, to find damage while other nodes still have the data.
 //!
 //! Complete checkpoints and their images are read chunk by chunk, closed segments of journals one at a
 //! time. The last segment of a journal is being written, and checked whenever it is opened.
@@ -39,7 +38,7 @@ impl fmt::Display for Damage {
     }
 }
 
-/// What is scrubbed, how fast, and who hears of damage.
+/// What to scrub, how fast, and where to report damage.
 pub struct Scrub {
     groups: PathBuf,
     pub(crate) pause: Duration,
@@ -93,8 +92,7 @@ impl Scrub {
                     }
                 };
                 journal::verify(disk, &path, below).map_err(damage).map_err(|damage| {
-                    // A large file that is removed loses its name first and is then cut step by step, under
-                    // the eyes of whoever had opened it.
+                    // A large file is unlinked first and then truncated in steps, even while it is open here.
                     let is_there = || disk.exists(&path).unwrap_or(false);
                     damage.filter(|_| is_there() || is_planted(Bug::RemovalTakenForDamage))
                 })

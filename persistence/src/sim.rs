@@ -702,7 +702,7 @@ impl Drop for SimFile {
             && !state.read_only
             && let Some((dir, name)) = split(&self.path)
         {
-            // Whoever drops it cannot be told; it is a leftover then.
+            // `drop` cannot report an error, so the file then stays behind.
             let _ = state.rename("remove", &dir, NameChange::Remove { name });
         }
     }

@@ -1,4 +1,4 @@
-//! How long to wait for an answer before something is said again.
+//! How long to wait for an answer before a retry.
 
 use std::time::Duration;
 

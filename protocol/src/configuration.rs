@@ -1,4 +1,4 @@
-//! Who decides in a group: the majorities that count, also while they change.
+//! The members of a group, and the majorities that count, also during a change.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,10 +20,10 @@ pub struct Configuration {
     pub voters: BTreeSet<NodeId>,
     /// The voters of the old configuration, while it still rules too.
     pub outgoing: BTreeSet<NodeId>,
-    /// Who gets the log and has no vote.
+    /// The members that get the log and have no vote.
     pub learners: BTreeSet<NodeId>,
-    /// By machine, the last life in which one was taken in since the group was formed. Whoever is removed
-    /// gets one more, which is nobody's: an earlier life is never a member again.
+    /// Each machine's last generation since the group was formed. A removal adds a generation without an owner, so an
+    /// earlier one is never a member again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lives: BTreeMap<NodeId, Life>,
 }
@@ -36,10 +36,10 @@ pub const EXPECTED_MAX: usize = 16;
 pub struct Life {
     /// Which one, from 1; 0 for a machine that was never taken in.
     pub number: u16,
-    /// To whom it was given. Whoever asks again is told the same. Of a machine that is expected: the
-    /// ticket with which it has joined; 0 for none.
+    /// The directory that got this generation, so a repeated request gets the same one. For an expected machine it is
+    /// the ticket of its join; 0 for none.
     pub incarnation: Incarnation,
-    /// Where it is, if the nodes were not told when the group was formed. None for who was removed.
+    /// Its address, unless the nodes have it from the founding. `None` for a removed member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Address>,
 }
@@ -76,7 +76,7 @@ pub enum Change {
     Remove(NodeId),
     /// Somebody is to get the number of a machine that there never was, which is expected from then on.
     Join {
-        /// Drawn at random by whoever asks. Should he ask again, he gets the same number.
+        /// The requester draws it at random. A repeated request gets the same number.
         ticket: Incarnation,
         /// Where the machine is.
         address: Address,
@@ -305,7 +305,7 @@ impl Configuration {
         self.voters.contains(&node) || self.outgoing.contains(&node)
     }
 
-    /// Everybody who gets the log, in order.
+    /// All members that get the log, in order.
     pub fn members(&self) -> BTreeSet<NodeId> {
         let all = self.voters.iter().chain(&self.outgoing).chain(&self.learners);
         all.copied().collect()
@@ -424,7 +424,7 @@ mod tests {
         assert_eq!(taken_in.admitted(member(4, 70)), Some(NodeId(4).in_life(1)));
         assert_eq!(taken_in.lives[&NodeId(4)].address, Some(at(1)), "it is still there");
         assert!(!taken_in.is_expected(NodeId(4)));
-        // Whoever was removed, or did not come, keeps its number; nobody else gets it.
+        // The number of a node that was removed, or never came, is not given again.
         let gone = taken_in.after(&Change::Remove(NodeId(4))).unwrap();
         let gone = gone.after(&Change::Remove(NodeId(5))).unwrap();
         assert_eq!(gone.after(&Change::Remove(NodeId(5))), Err(Unchanged::AlreadySo));

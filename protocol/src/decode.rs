@@ -1,8 +1,7 @@
 //! The way back from [`encode`](crate::encode).
 //!
-//! `rmp-serde` reads MessagePack that nobody has described, and so each type that it makes can come in any
-//! form: a third of all the code of a node was that, once for each of 250 types. What is read here was
-//! written by `encode`, whose forms a type knows: it asks for a number, and there is one, or it is refused.
+//! `rmp-serde` accepts each type in every form that MessagePack allows. For 250 types that was a third of a node's
+//! code. This decoder reads only what `encode` writes: where a type expects a number, anything else is refused.
 
 use std::fmt;
 
@@ -258,7 +257,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         Ok(value)
     }
 
-    /// For types that take what comes, as an untagged enum: whoever hosts a machine of their own may have one.
+    /// For self-describing types, such as an untagged enum in a user's state machine.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
         match self.marker()? {
             Marker::Null => self.deserialize_unit(visitor),

@@ -1,5 +1,4 @@
-//! Words that every actor shares: who is who, what a protocol core is, and the log interface that
-//! both engines offer.
+//! The vocabulary of all actors: names, protocol cores, and the log interface of both engines.
 //!
 //! Nothing here knows actix, tokio, a clock, a disk or a random number.
 

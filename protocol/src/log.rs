@@ -16,8 +16,8 @@
 //!    | <- SubscribeAgain, ... ----- |   what I was told is gone: tell me again
 //! ```
 //!
-//! An engine never looks inside a command. It may choose one proposal in two slots (after a crash
-//! or a change of leader): whoever applies recognises it by its identity.
+//! An engine never looks inside a command. It may choose one proposal in two slots (after a crash or a change of
+//! leader): the rsm recognizes it by its id.
 
 use std::fmt;
 
@@ -56,7 +56,7 @@ pub struct Position {
     pub log_index: u64,
     /// Raft: the term of the entry there. Paxos: 0.
     pub term: u64,
-    /// Who rules there.
+    /// The configuration at this position.
     pub configuration: Configuration,
 }
 
@@ -107,14 +107,14 @@ impl Proposal {
     }
 }
 
-/// What a voter of a group of three knows, carried to the second by the newcomer that is to take the
-/// place of the third. Those two are what is left of the group, so nothing can be agreed on without
-/// either; and who holds what the other one knew may go on alone. Only engines look at `known`.
+/// What one survivor of three voters knows. The newcomer that replaces the lost voter carries it to the other survivor.
+/// Every majority needs both survivors, so one that holds what the other knew may continue alone. Only engines read
+/// `known`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Testimony {
-    /// Who says so.
+    /// The author.
     pub by: NodeId,
-    /// Whose life is over: nothing that it says is heard any more by who says so.
+    /// The lost member. The author ignores it from now on.
     pub lost: NodeId,
     /// What it has promised and voted for, or written.
     pub known: Bytes,
@@ -135,8 +135,7 @@ pub enum Request {
     /// Have this chosen if this node leads: it is placed once, never forwarded and never repeated.
     /// Answered by [`Event::Offered`], and by [`Event::Dropped`] should it lose its place.
     Offer(Proposal),
-    /// Log time has come so far. Whoever leads stamps what it places from now on, and counts from here. Needs
-    /// feature level 1.
+    /// Log time has reached this value. A leader counts on from it, and stamps new entries. Needs feature level 1.
     KeepTime {
         /// A time that is in the log, in milliseconds.
         ms: u64,
@@ -146,8 +145,8 @@ pub enum Request {
         /// Comes back in the answer; an answer to a later one of the same life answers this too.
         id: ProposalId,
     },
-    /// Have the members changed. To be repeated until it is seen in [`Event::Configured`]: whoever does
-    /// not lead, or has another change under way, does nothing.
+    /// Change the members. Repeat it until [`Event::Configured`] shows it: a node ignores it if it does not lead, or
+    /// has another change under way.
     Reconfigure(Change),
     /// This voter has lost its disk, and the third one cannot be reached from here: hear the lost one
     /// no more, and say what you know. Answered by [`Event::Testified`], or by nothing if there are not
@@ -201,15 +200,15 @@ pub enum Event {
         /// First index that need not be applied.
         from: Index,
     },
-    /// Who leads, as far as is known here.
+    /// The leader, as far as this node knows.
     Role {
-        /// Who would be asked.
+        /// The node that requests would go to.
         leader: Option<NodeId>,
     },
     /// The newest configuration that is known here to be chosen: at the start, and whenever there is a
     /// newer one.
     Configured {
-        /// Who the members are.
+        /// The members.
         configuration: Configuration,
     },
     /// The answer to Testify, for the third voter.
@@ -231,10 +230,9 @@ pub enum Event {
         /// Which one.
         id: ProposalId,
     },
-    /// The log that is wanted here is forgotten by those who have it: a snapshot through `index`
-    /// or later must be fetched.
+    /// The other nodes have forgotten the entries that are needed here. Fetch a snapshot through `index` or later.
     Behind {
-        /// Who has one.
+        /// A node that has one.
         ask: NodeId,
         /// The least that it must hold.
         index: Index,

@@ -5,10 +5,10 @@
 //! time. The time of day is no help, since anybody may set it. So the leader counts on from the highest
 //! stamp that is known to be in the log, by its own monotonic clock, and stamps what it places with that.
 //!
-//! Why no key expires early: its deadline rests on a stamp that was given after its command had been sent. All
-//! later stamps of that leader are further by the time that has passed. The next leader begins with a stamp
-//! that is in the log already, and counts from then on. So nobody ever adds more than has passed; what passes
-//! between the last stamp and the next leader is lost, and keys live that much longer.
+//! Why no key expires early: its deadline rests on a stamp that was given after its command had been sent. All later
+//! stamps of that leader are further by the time that has passed. The next leader begins with a stamp that is in the
+//! log already, and counts from then on. So no leader ever adds more than has passed; what passes between the last
+//! stamp and the next leader is lost, and keys live that much longer.
 //!
 //! Below feature level 1 each replica stamps its own batches.
 

@@ -44,7 +44,7 @@ pub enum Role {
     Cluster,
     /// Tells how all nodes are.
     Monitor,
-    /// Whoever asks from outside: a test, a debug endpoint.
+    /// A sender that is no actor, such as a test or a debug endpoint.
     Outside,
 }
 
@@ -138,8 +138,8 @@ impl FromStr for Name {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let bad = || ParseNameError(text.chars().take(64).collect());
-        let number = |part: &str, delivery: char| -> Option<u32> {
-            part.strip_prefix(delivery).and_then(|digits| digits.parse().ok())
+        let number = |part: &str, letter: char| -> Option<u32> {
+            part.strip_prefix(letter).and_then(|digits| digits.parse().ok())
         };
         let node_of = |part: &str| {
             let (machine, life) = part.split_once('.').unwrap_or((part, "0"));

@@ -108,8 +108,8 @@ pub struct PendingRequests<R> {
     watched: Option<Watched>,
     patience: AdaptiveTimeout,
     me: NodeId,
-    /// The last requests of our node that were done. Whoever has not heard so yet may want one of them again, and nobody
-    /// would ever say once more that it is done.
+    /// This node's last completed requests. The rsm may repeat one before it learns the result, and no second report of
+    /// its completion would come.
     settled: VecDeque<ProposalId>,
 }
 
@@ -161,7 +161,7 @@ impl<R: Sendable> PendingRequests<R> {
         self.open.values().map(|pending| &pending.request)
     }
 
-    /// A request is done, whoever has seen to it.
+    /// Notes that a request is complete, through any leader.
     pub fn settle(&mut self, id: ProposalId) {
         if let Some(pending) = self.open.remove(&id) {
             self.done = self.done.max(pending.turn);

@@ -132,7 +132,7 @@ bugs! {
     DuplicatesApplied = "duplicates-applied",
     /// The rsm leaves the sessions of clients out of its checkpoints.
     SessionsNotSaved = "sessions-not-saved",
-    /// The rsm that takes over a checkpoint keeps its own list of who has proposed what.
+    /// An rsm that restores a checkpoint ignores the origins of batches in it.
     OriginsNotRestored = "origins-not-restored",
     /// The rsm that takes over a checkpoint leaves what it has under way as it is.
     BatchesOutliveASnapshot = "batches-outlive-a-snapshot",
@@ -193,9 +193,9 @@ bugs! {
 
     /// The rsm puts as many large commands into a batch as small ones.
     LargeCommandsShareABatch = "large-commands-share-a-batch",
-    /// Whoever reads through the files takes a lack of file descriptors for damage.
+    /// The scrubber takes a lack of file descriptors for damage.
     ExhaustionTakenForDamage = "exhaustion-taken-for-damage",
-    /// Whoever reads through the files takes one that is being removed for a damaged one.
+    /// The scrubber takes a file that is being removed for a damaged one.
     RemovalTakenForDamage = "removal-taken-for-damage",
 
     // Shards.
@@ -215,7 +215,7 @@ bugs! {
 
     /// A directory that is empty, and no founder's, acts under the old name at once.
     BlankKeepsItsName = "blank-keeps-its-name",
-    /// Whoever hears a testimony goes on alone, whether it holds all of that or not.
+    /// A voter that gets a testimony continues alone, even if it lacks some of that state.
     TestimonyNotCompared = "testimony-not-compared",
     /// A member that has not said which feature level it supports is taken to support the newest.
     SupportAssumed = "support-assumed",

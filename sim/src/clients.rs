@@ -144,7 +144,7 @@ impl Client {
         let reply = Sender::from_fn(move |_, outcomes: quorate_clerk::Outcomes| {
             let done = done.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
             if let (Some(done), Some((_, outcome))) = (done, outcomes.into_iter().next()) {
-                // Whoever has stopped waiting does not need it.
+                // The receiver may be gone.
                 let _ = done.send(outcome);
             }
         });
@@ -157,7 +157,7 @@ impl Client {
     pub async fn pipeline(&self, ops: Vec<Op>) -> Option<Vec<Outcome>> {
         let (tell, mut told) = unbounded_channel();
         let reply = Sender::from_fn(move |_, outcomes: quorate_clerk::Outcomes| {
-            // Whoever has stopped waiting does not need them.
+            // The receiver may be gone.
             outcomes.into_iter().for_each(|outcome| _ = tell.send(outcome));
         });
         let count = ops.len();

@@ -12,7 +12,7 @@
 //!   time from the paused runtime, and nothing iterates over an unordered map.
 //! - Time passes only when every actor waits, so that ten minutes of waiting cost seconds.
 //!
-//! - A panic that nobody injected, or an actor's alarm that a peer broke the rules, fails the test.
+//! - A panic that was not injected, or an actor's alarm that a peer broke the rules, fails the test.
 //!
 //! # Seeds and traces
 //! `QUORATE_SEEDS=100` runs every test with 100 seeds (the soak), `QUORATE_SEED=n` with that one,

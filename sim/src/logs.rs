@@ -58,7 +58,7 @@ struct App {
     open: BTreeMap<ProposalId, Bytes>,
     barriers: BTreeMap<u64, oneshot::Sender<Index>>,
     leader: Option<NodeId>,
-    /// Who the members are, as its engine has said.
+    /// The members that its engine has reported.
     configuration: Configuration,
     installed: u64,
 }
@@ -71,7 +71,7 @@ struct Apps {
     /// Whether a snapshot is taken when an index `i` with 10 | i + 1 was applied.
     snapshots: bool,
     seed: u64,
-    /// Who asked for whose snapshot.
+    /// Requests for snapshots.
     behind: Vec<(NodeId, u64, NodeId)>,
     wrong: Vec<String>,
 }
@@ -339,7 +339,7 @@ impl Logs {
             let tell = Mutex::new(Some(tell));
             let reply = Sender::from_fn(move |_, status| {
                 if let Some(tell) = lock(&tell).take() {
-                    // Whoever has stopped waiting does not need it.
+                    // The receiver may be gone.
                     let _ = tell.send(status);
                 }
             });
@@ -349,7 +349,7 @@ impl Logs {
         timeout(Duration::from_millis(100), told).await.ok()?.ok()
     }
 
-    /// Who leads, as a server believes.
+    /// The leader, as a server believes.
     pub fn leader_of(&self, node: NodeId) -> Option<NodeId> {
         lock(&self.apps).servers.get(&node)?.leader
     }
@@ -502,7 +502,7 @@ impl Apps {
             Event::Save | Event::Testified(_) => vec![],
             Event::Offered { id, at } => {
                 if let Some(answer) = app.offers.remove(&id.seq) {
-                    // Whoever has stopped waiting does not need it.
+                    // The receiver may be gone.
                     let _ = answer.send(at);
                 }
                 vec![]
@@ -523,7 +523,7 @@ impl Apps {
             Event::Barrier { id, from } => {
                 let later = app.barriers.split_off(&(id.seq + 1));
                 for answer in std::mem::replace(&mut app.barriers, later).into_values() {
-                    // Whoever has stopped waiting does not need it.
+                    // The receiver may be gone.
                     let _ = answer.send(from);
                 }
                 vec![]

@@ -1,4 +1,4 @@
-//! Any state machine on a simulated cluster, for whoever writes one.
+//! Runs any state machine on a simulated cluster.
 //!
 //! ```text
 //!   test ── call(n1, command) ──> rsm of n1 ──> engine ──> the machine on n1, n2, n3
@@ -139,7 +139,7 @@ impl<M: StateMachine> Replicas<M> {
         answers.await?.into_iter().next().map(|(_, outcome)| outcome)
     }
 
-    /// Has the replica on `node` let go everybody who waits, as a node does that stops.
+    /// Has the replica on `node` answer all waiters, as when a node stops.
     pub fn stop(&self, node: NodeId) {
         if let Some(replica) = self.running.borrow().get(&node) {
             let stop = Message::Stop;

@@ -1,4 +1,4 @@
-//! The simulated network. It carries between machines: in which life a member speaks is the same to it.
+//! The simulated network. It connects machines, whatever the generations of their members.
 
 use std::{
     cmp::Reverse,
@@ -289,7 +289,7 @@ impl Net {
         self.state().envelope_bytes_max = bytes;
     }
 
-    /// How many envelopes of a thousand are lost, whoever sends them.
+    /// How many of a thousand envelopes are lost, on all links.
     pub fn set_loss(&self, permille: u64) {
         self.state().loss_permille = permille;
     }

@@ -90,7 +90,7 @@ impl Peer {
         let reply = Sender::from_fn(move |_, view: View| {
             let answer = answer.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
             if let Some(answer) = answer {
-                // Whoever has stopped waiting does not need it.
+                // The receiver may be gone.
                 let _ = answer.send(view);
             }
         });

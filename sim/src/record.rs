@@ -165,10 +165,9 @@ fn leave_out_versions(history: &mut History) {
     }
 }
 
-/// ErrMaybe says: carried out, or refused for its version, before this answer. Who made the next
-/// version tells which of the two it was, and is known if anybody has seen that version: each
-/// version is made once, unless the key is removed in between. If nobody has, it may be either, for
-/// all that the history shows.
+/// ErrMaybe means that the Put took effect, or was refused for its version, before this answer. Each version is made
+/// once unless the key is removed, so a client that saw the next version shows which it was. Otherwise the history
+/// allows both.
 pub fn resolve_maybes(history: &mut History, maybes: &BTreeSet<Blob>) {
     let mut makers: BTreeMap<(Blob, u64), Blob> = BTreeMap::new();
     let removals = history.ops.iter().filter(|op| matches!(op.input, Input::Delete));

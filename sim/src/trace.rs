@@ -49,7 +49,7 @@ struct State {
 pub struct Line {
     /// When, since the world began.
     pub at: Duration,
-    /// Who said it to whom, if it was a message.
+    /// The sender and the receiver, if it was a message.
     pub way: Option<(Name, Name)>,
     /// What.
     pub text: String,

@@ -210,7 +210,7 @@ pub(crate) async fn ask<A: Send + 'static>(question: impl FnOnce(Sender<A>)) -> 
     question(Sender::from_fn(move |_, answer| {
         let tell = tell.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
         if let Some(tell) = tell {
-            // Whoever has stopped waiting does not need it.
+            // The receiver may be gone.
             let _ = tell.send(answer);
         }
     }));
@@ -336,7 +336,7 @@ impl World {
         self.start_all(false);
     }
 
-    /// Who leads, by the word of the server itself. `None`: nobody says so.
+    /// A server that claims to lead, if any does.
     pub async fn leader(&self) -> Option<NodeId> {
         for node in self.servers().into_iter().filter(|node| self.runs(*node)) {
             let status = self.status(node).await;

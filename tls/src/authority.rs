@@ -26,11 +26,11 @@ pub struct KeyPair {
     pub key: String,
 }
 
-/// Who signs the certificates of a cluster's nodes.
+/// Signs the certificates of a cluster's nodes.
 pub struct Authority(Issuer<'static, Key>);
 
-/// All of it follows from the key, so that the key is enough to sign again. Two authorities have different names: whoever
-/// is shown a certificate of the wrong one is told so.
+/// The key determines all of it, so the key is enough to sign again. Different authorities have different names, so a
+/// certificate of the wrong one gets a clear error.
 fn authority(key: &Key) -> CertificateParams {
     let mut params = CertificateParams::default();
     let id =

@@ -1,4 +1,4 @@
-//! What a node shows and whom it trusts, as rustls wants it.
+//! A node's certificate and trusted authorities, in the forms of rustls.
 
 use std::{
     io,

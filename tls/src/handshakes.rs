@@ -1,5 +1,4 @@
-//! Where hands are shaken: it takes the processor for longer than all else that a connection begins with, and anybody
-//! may ask for it.
+//! Runs TLS handshakes. They cost more processor time than the rest of a new connection, and any client can cause one.
 
 use std::{io, sync::Arc, thread};
 

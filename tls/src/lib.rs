@@ -1,4 +1,4 @@
-//! Encryption for clients and between nodes: whom a node trusts, and what it shows.
+//! Encryption for clients and between nodes: certificates and trust.
 //!
 //! ```text
 //!   ca.crt    the authority that has signed the certificates of all nodes

@@ -8,7 +8,7 @@ use crate::{
     messages::{Answer, Report},
 };
 
-/// Whom the acceptor speaks to.
+/// The actors that the acceptor sends to.
 #[derive(Clone)]
 pub struct Wiring {
     /// The proposers of its group.

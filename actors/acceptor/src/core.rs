@@ -37,7 +37,7 @@ pub struct Acceptor {
     fenced: Fenced,
 }
 
-/// What an acceptor says, and to whom.
+/// The acceptor's outgoing messages, by receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outbound {
     /// To the proposer on this node.
@@ -46,7 +46,7 @@ pub enum Outbound {
     Heard(Ballot),
     /// To the learner of our own node.
     Report(Report),
-    /// To whoever asks how many bytes of log are kept.
+    /// The reply to a query for the bytes of log that are kept.
     Bytes(Sender<u64>, u64),
 }
 
@@ -173,7 +173,7 @@ impl Acceptor {
         // A repeated Prepare is answered again, since the first answer may have been lost.
         if ballot > self.promised {
             self.promised = ballot;
-            // However long the disk takes: whoever is about to campaign too would only hinder it.
+            // This does not wait for the disk: a second campaign would only hinder the first.
             out.send_at_once(Outbound::Heard(ballot));
             if !is_planted(Bug::PromiseNotRecorded) {
                 out.persist(Record::Promised(ballot));
@@ -257,8 +257,8 @@ impl Acceptor {
         if ballot < self.promised && !is_planted(Bug::ConfirmsTheDeposed) {
             return self.nack(from, ballot, out);
         }
-        // At once: only what is durable here can have let somebody else lead, and we would know of it. A read does not
-        // wait for a slow disk so, and nor does whoever wants to know that there is a leader.
+        // Another proposer can lead only by a promise that is durable here, and this acceptor would know it. So the
+        // answer does not wait for the disk, and neither do reads or probes for a leader.
         out.send_at_once(Outbound::Answer(from, Answer::Confirmed { ballot, id }));
     }
 

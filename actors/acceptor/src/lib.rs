@@ -17,12 +17,12 @@
 //! ACCEPTOR-1. `promised` never decreases, across crashes too.
 //! ACCEPTOR-2. No vote stands above `promised` (PMS section 2.2, P1a).
 //! ACCEPTOR-3. Nothing is answered before every promise and vote it rests on is durable.
-//! ACCEPTOR-4. No vote is kept for a forgotten slot, and none is cast or seems to be: whoever asks for one is
-//!     told that the slot is forgotten.
+//! ACCEPTOR-4. The acceptor keeps, casts and reports no vote for a forgotten slot. It answers that the slot is
+//!     forgotten.
 //!
 //! # Forgetting
-//! An acceptor of a log forgets what its own node needs no more, whatever the others need: what is
-//! chosen below `forgotten` is in a checkpoint of this node. Why that is safe:
+//! The acceptor of a log forgets slots that its own node no longer needs, whatever other nodes need. A checkpoint of
+//! this node covers all slots below `forgotten`. This is safe for these reasons:
 //!
 //! - A slot that is forgotten anywhere is chosen, since it was applied before.
 //! - A majority that promises a ballot shares a member with the one that voted for the value of a
@@ -32,16 +32,15 @@
 //!   not take an acceptor that has forgotten the slot, perhaps without ever having voted there,
 //!   for one that votes for its value: so the answer is Forgotten, never Accepted.
 //!
-//! ACCEPTOR-5. On a node that was taken in later it promises, votes and confirms nothing before everything that
-//!     was chosen before its first slot is durable on its node. So whoever agrees on the next change of
-//!     the members has it, and the last one who had it from the first may be replaced.
-//! ACCEPTOR-6. Whoever has testified of a lost voter hears it no more, in any life of its own, and has promised
-//!     a ballot that nobody proposes in, above all that it knew of: see the proposer, on going on
-//!     alone.
+//! ACCEPTOR-5. On a node that joined later, it promises, votes and confirms nothing until all that was chosen before
+//!     its first slot is durable on that node. So each voter on the next change of members has that state, and the last
+//!     original member may be replaced.
+//! ACCEPTOR-6. An acceptor that has testified about a lost voter ignores that voter, also after restarts. It has
+//!     promised a ballot above all that it knew, which no proposer uses: see the proposer's `sole_survivor.rs`.
 //!
 //! # Members
-//! An acceptor answers whoever asks. Whose answers count is for the proposer to say, by who rules the slot:
-//! see [`Membership`].
+//! An acceptor answers every proposer. The proposer decides which answers count, by the configuration of the slot: see
+//! [`Membership`].
 //!
 //! # Deviations
 //! - One promise covers every slot (multi-decree), as PMMC does.

@@ -1,12 +1,12 @@
-//! Who rules which slots of a log.
+//! Maps the slots of a log to their configurations.
 //!
-//! The configuration is part of the replicated state (PMS, section 3; *Reconfiguring a State Machine*,
-//! Lamport, Malkhi and Zhou, 2010, R-alpha): one that is chosen in slot i rules from slot i + [`ALPHA`]
-//! on. Who knows everything below a slot knows who rules the next [`ALPHA`] slots from it on.
+//! The configuration is part of the replicated state (PMS, section 3; *Reconfiguring a State Machine*, Lamport, Malkhi
+//! and Zhou, 2010, R-alpha): one that is chosen in slot i rules from slot i + [`ALPHA`] on. So the log below a slot
+//! determines the configurations of the next [`ALPHA`] slots.
 //!
-//! At most one configuration is pending, chosen and not ruling yet: an entry that stands less than
-//! [`ALPHA`] above the last one that had an effect is void. So each configuration that has an effect was
-//! made out of the one before it, whoever proposed it.
+//! At most one configuration is pending, chosen and not ruling yet: an entry that stands less than [`ALPHA`] above the
+//! last one that had an effect is void. So each configuration that has an effect was made out of the one before it,
+//! whichever node proposed it.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -77,8 +77,8 @@ pub fn foreseen(position: &Position) -> Slot {
     Slot(position.index.0.saturating_add(1).saturating_add(ALPHA))
 }
 
-/// Who rules a slot above a position and below what it [foresees](foreseen), and the first slot that
-/// is known to be ruled by somebody else.
+/// The configuration of a slot between a position and what it [foresees](foreseen), and the first slot known to have
+/// another one.
 pub fn ruler(position: &Position, slot: Slot) -> (Configuration, Option<Slot>) {
     let newest = &position.configuration;
     match pending_until(position) {
@@ -117,13 +117,13 @@ impl Membership {
         Membership::after(Position { configuration, ..Position::default() })
     }
 
-    /// Of whoever knows a position, and nothing that stands above.
+    /// The membership at a position, with no later entries known.
     pub fn after(position: Position) -> Self {
         let known = Slot(position.index.0 + 1);
         Membership { base: position, entries: BTreeMap::new(), known }
     }
 
-    /// Every entry below is taken account of: who rules is known below [`ALPHA`] above this.
+    /// All entries below this slot are accounted for. Configurations are known for [`ALPHA`] more slots.
     pub fn known(&self) -> Slot {
         self.known
     }

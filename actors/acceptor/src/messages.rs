@@ -9,15 +9,13 @@ use quorate_protocol::{
 use quorate_runtime::{Durability, Sender};
 use serde::{Deserialize, Serialize};
 
-/// A ballot: who proposes, and in which of his rounds. Totally ordered; no two proposers share one,
-/// and no life of a proposer uses one of a former life (Paxos Made Simple, section 2.2, on the
-/// numbering of proposals).
+/// A ballot: a proposer and one of its rounds. Ballots are totally ordered. No two proposers share one, and a proposer
+/// reuses none after a restart (Paxos Made Simple, section 2.2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
     /// Grows with every campaign. 0: no ballot at all.
     pub round: u64,
-    /// Who proposes. `None` in the ballot that stands for none, and in one that is promised so that
-    /// nobody uses it.
+    /// `None` in the null ballot, and in a ballot that is promised so that no proposer uses it.
     pub proposer: Option<Member>,
 }
 
@@ -169,7 +167,7 @@ pub enum Message {
         /// How many rounds above.
         above: u64,
     },
-    /// From whoever looks: how many bytes of log do you keep?
+    /// A query for the bytes of log that are kept.
     #[serde(skip)]
     AskBytes(Sender<u64>),
     /// From the journal: what was remembered.
@@ -191,8 +189,8 @@ pub enum Answer {
         below: Option<Slot>,
         /// Those votes.
         votes: Vec<(Slot, Vote)>,
-        /// Votes below this slot are forgotten here: they cannot be shown, though something is
-        /// chosen there. Nothing may be proposed below by whoever counts this promise.
+        /// Slots below are chosen, but this acceptor has forgotten its votes. A proposer that counts this promise must
+        /// not propose there.
         forgotten: Slot,
     },
     /// Phase 2b: voted for everything in the round.
@@ -230,7 +228,7 @@ pub enum Answer {
     Promised {
         /// That ballot.
         promised: Ballot,
-        /// Whom nobody here hears any more.
+        /// The voters that this node ignores.
         #[serde(default)]
         fenced: Fenced,
     },
@@ -253,7 +251,7 @@ pub struct Known {
     pub forgotten: Slot,
     /// The votes that stand: from a slot through another one, in this ballot.
     pub votes: Vec<(Slot, Slot, Ballot)>,
-    /// Who is not heard here any more.
+    /// The voters that this node ignores.
     pub fenced: Fenced,
 }
 
@@ -311,7 +309,7 @@ pub enum Record {
         /// Through which round of the ballot everything is chosen.
         through: Round,
     },
-    /// In the place of HardState, of who is intact and does not hear everybody any more.
+    /// Replaces HardState for an intact acceptor that ignores some voters.
     StandingWithout {
         /// As in HardState.
         promised: Ballot,

@@ -277,8 +277,8 @@ impl Clerk {
         }
     }
 
-    /// Sets the timer, unless it is set. It is coarse, half the patience, but for the end of an operation: whoever
-    /// waits has a time-out of his own.
+    /// Sets the timer unless it is set. It fires after half the retry time, or exactly at the next deadline, since
+    /// clients have time-outs of their own.
     pub(crate) fn watch(&mut self, ctx: &mut Context<Self>) {
         let idle = self.pending.is_empty() && self.unplaced.is_empty() && self.calls.is_empty();
         if idle || self.wakes.is_some() {

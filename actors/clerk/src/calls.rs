@@ -1,4 +1,4 @@
-//! What is asked of the shardmaster: few calls, each carried out once.
+//! Calls to the shardmaster. Each takes effect once.
 
 use std::collections::BTreeMap;
 
@@ -71,7 +71,7 @@ impl Calls {
         Some(ToMaster::Call { requests: self.open.iter().map(request).collect() })
     }
 
-    /// Takes answers; gives the outcomes, and whom to tell.
+    /// Takes answers, and returns the outcomes with their receivers.
     pub(crate) fn settle(
         &mut self,
         client_id: u64,

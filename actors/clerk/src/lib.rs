@@ -1,5 +1,4 @@
-//! The clerk: the client of the store. Each operation is carried out once, however often it has
-//! to be sent.
+//! The clerk: the client of the store. Each operation takes effect once, however often it is sent.
 //!
 //! Raft, section 8 (client interaction); the Clerk of the 6.824 labs.
 //!
@@ -12,12 +11,12 @@
 //! ```
 //!
 //! # What always holds
-//! CLERK-1. A serial names one operation for ever. What is sent again is sent under its serial.
+//! CLERK-1. A serial names one operation for ever. A retry keeps the serial.
 //! CLERK-2. An outcome that is not known is reported as [`Outcome::Unknown`], never as failure or
 //!     success. [`Outcome::Refused`] means that the operation had no effect and will have none.
-//! CLERK-3. A clerk that starts anew is another client: it takes no answer that was meant for a former
-//!     life, and its users are told that what they have asked will not be answered.
-//! CLERK-4. `acked_below` never passes a serial that somebody still waits for, among those of one shard.
+//! CLERK-3. A restarted clerk is another client. It ignores answers to its former id, and tells its users that their
+//!     open operations will get no outcome.
+//! CLERK-4. `acked_below` never passes an open serial of the same shard.
 //! CLERK-5. A clerk without a session says ErrVersion only of a Put that was sent one time, and
 //!     [`Outcome::Maybe`] only of one that was sent again and then met another version. It is never
 //!     said because time has passed. That the store is full it says only of a Put that was sent one time.
@@ -28,12 +27,11 @@
 //! CLERK-8. A read that waits ([`Message::Wait`]) changes neither the server, the time-outs nor the bounds of operations.
 //!
 //! # Finding the group
-//! Where the store is divided, a clerk sends each operation to the group of its shard, by the newest
-//! configuration that it has heard of, and divides what is about several shards. A group that does not have
-//! the shard says so, and whom to ask: the operation goes there under the same serial, for the sessions
-//! travel with the shard. A shardmaster on the clerk's own node tells it of every configuration; others are
-//! asked when a group is silent, or says that there is a newer one. A group that cannot be reached holds up
-//! what is asked of it, and nothing else.
+//! In a divided store the clerk sends each operation to its shard's group, by the newest configuration that it knows.
+//! It splits operations on several shards. A group that lacks the shard names another group. The operation goes there
+//! under the same serial, since sessions move with the shard. A shardmaster on the clerk's node reports every
+//! configuration. The clerk asks other shardmasters when a group is silent or reports a newer configuration. An
+//! unreachable group delays only its own operations.
 //!
 //! # Without a session
 //! The clerk of 6.5840 2026 asks the servers to remember nothing. It may read, and put at a version:

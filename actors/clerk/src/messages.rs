@@ -31,10 +31,10 @@ pub enum Message {
     Served(Served),
     /// From a shardmaster.
     Notice(Notice),
-    /// From the node: its shardmaster has started anew, and knows nobody who waits.
+    /// From the node: its shardmaster has restarted and lost its waiters.
     #[serde(skip)]
     MasterStarted,
-    /// From the node: it stops; let everybody go who waits.
+    /// From the node: it stops, so all waiters get an answer.
     #[serde(skip)]
     Stop,
     /// From the node: these have the replicas of a group, where the store is not divided.

@@ -25,7 +25,7 @@ pub(crate) struct Pending {
     pub(crate) limit: Duration,
     /// When to ask again, and perhaps somebody else.
     pub(crate) due: Instant,
-    /// Whom it was sent to.
+    /// The group that it was sent to.
     pub(crate) group: Option<GroupId>,
     pub(crate) attempts: Attempts,
     pub(crate) patience: AdaptiveTimeout,
@@ -45,13 +45,13 @@ impl Pending {
     }
 }
 
-/// Who waits for an outcome: a user, or an operation of which this is a part.
+/// The receiver of an outcome: a user, or the operation that this is a part of.
 pub(crate) enum To {
     User(Sender<Outcomes>),
     Gather { gather: u64, part: usize },
 }
 
-/// An operation in parts, and the user who waits for all of them.
+/// An operation in parts, and the receiver of its outcome.
 pub(crate) struct Whole {
     pub(crate) gather: Gather,
     pub(crate) token: u64,

@@ -1,4 +1,4 @@
-//! Whom to ask for what: the groups of the shards, and the nodes of the groups.
+//! Routes: the group of each shard, and the nodes of each group.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +26,7 @@ pub enum Layout {
         /// Its nodes.
         nodes: Vec<NodeId>,
     },
-    /// Into shards; who has them, a shardmaster tells.
+    /// Into shards. A shardmaster knows their groups.
     Sharded {
         /// The nodes that the shardmaster has replicas on.
         nodes: Vec<NodeId>,
@@ -35,15 +35,15 @@ pub enum Layout {
     },
 }
 
-/// Whom a clerk may ask, and whom it tells.
+/// The servers that a clerk asks, and the actors that it notifies.
 pub struct Servers {
     /// How the store is divided.
     pub layout: Layout,
     /// The kvservers of all groups.
     pub servers: Directory<ToServer>,
-    /// Who is told when the clerk starts: outcomes that a former life owed will not come.
+    /// Notified when the clerk starts: outcomes from before a restart will not come.
     pub started: Option<Sender<()>>,
-    /// Who is told of configurations.
+    /// Gets each new configuration.
     pub configured: Option<Sender<Arc<Configuration>>>,
 }
 
@@ -178,12 +178,12 @@ impl Routes {
         };
     }
 
-    /// Whoever was said to have a shard is silent: who has it by the configuration may have it by now.
+    /// The hinted group is silent. The configured group may have the shard by now.
     pub(crate) fn drop_hint(&mut self, shard: ShardId) {
         self.hints.remove(&shard);
     }
 
-    /// Whom to ask for a shard: its group, and a node of that.
+    /// The group of a shard, and the node to ask there.
     pub(crate) fn find(
         &mut self,
         lane: Lane,

@@ -1,4 +1,4 @@
-//! Who may ask.
+//! Access control for the debug endpoints.
 
 use std::net::IpAddr;
 

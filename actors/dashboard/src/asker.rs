@@ -1,4 +1,4 @@
-//! Asks an actor on behalf of everybody: one question at a time, and with a limit.
+//! Asks an actor on behalf of all requests, with one question at a time and a time limit.
 
 use std::{
     fmt,
@@ -32,8 +32,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
-/// A question under way, and who waits for its answer; None once it has come. Only the sender
-/// that the actor was given keeps it alive, so that a lost question is known to be lost.
+/// The waiters of an open question; `None` once it is answered. Only the actor's sender keeps it alive, so a lost
+/// question is noticed.
 struct Question<A>(Mutex<Option<Vec<oneshot::Sender<A>>>>);
 
 /// Asks on behalf of everybody.
@@ -75,7 +75,7 @@ impl<A: Clone + Send + 'static> Asker<A> {
         drop(current);
         let reply = Sender::from_fn(move |_, found: A| {
             for waiter in lock(&question.0).take().into_iter().flatten() {
-                // Who has gone away meanwhile needs no answer.
+                // The waiter may be gone.
                 let _ = waiter.send(found.clone());
             }
         });

@@ -1,4 +1,4 @@
-//! A backup of one group, streamed to whoever reads it, at the pace of the reader.
+//! Streams the backup of one group at the reader's pace.
 //!
 //! ```text
 //!   reader       here                        rsm
@@ -7,8 +7,8 @@
 //!     | <- block - |   encoded when there is room in the socket
 //!     | <- ...  -- |
 //! ```
-//! What is captured is kept until it is sent. A reader who takes nothing for [`BACKUP_STALL`] loses it: his
-//! connection ends, and no memory is held on his behalf.
+//! The captured state is kept until it is sent. If a reader takes nothing for [`BACKUP_STALL`], its connection ends and
+//! the memory is freed.
 
 use std::{
     fmt, io,
@@ -65,7 +65,7 @@ pub struct AskCapture {
     pub reply: Sender<Captured>,
 }
 
-/// What a group answers who asks for all that it holds.
+/// A group's answer to a request for all its data.
 #[derive(Clone, Debug)]
 pub enum Captured {
     /// This.
@@ -140,7 +140,7 @@ async fn ask(of: &BackupOf, group: u32, me: Name) -> Result<Captured, String> {
     let reply = Sender::from_fn(move |_, captured: Captured| {
         let tell = tell.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
         if let Some(tell) = tell {
-            // Whoever has stopped waiting does not need it.
+            // The receiver may be gone.
             let _ = tell.send(captured);
         }
     });

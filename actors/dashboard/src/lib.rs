@@ -24,32 +24,32 @@
 //! becomes a request is answered without words: 400, 408 or 431, and the connection ends.
 //!
 //! # When a node is ready
-//! `/readyz` says 200 when the rsm answers, has recovered its state, is linked with a majority of its group, and
-//! either knows a leader or has nobody waiting. Without the last clause a Paxos group would never be ready before
-//! its first command: it elects nobody, and says nothing, while it is idle.
+//! `/readyz` says 200 when the rsm answers, has recovered its state, is linked with a majority of its group, and either
+//! knows a leader or has no waiting request. Without the last clause a Paxos group would never be ready before its
+//! first command: an idle group holds no election.
 //!
 //! # What always holds
 //! DASHBOARD-1. Looking changes nothing: a GET reads counters, and sends no message but two, `AskStatus` to
 //!     the rsm and `Look` to the [`Monitor`]. An idle group stays idle, on the network and on the disk. A backup is
 //!     a read like any other: it asks for one read barrier.
-//! DASHBOARD-2. At most one `AskStatus` and one `Look` are under way, however many ask: a stuck rsm finds one
-//!     question in its mailbox, not one per scrape. Nobody waits longer than [`STATUS_TIMEOUT`] and [`LOOK_TIMEOUT`].
+//! DASHBOARD-2. At most one `AskStatus` and one `Look` are under way, however many ask: a stuck rsm finds one question
+//!     in its mailbox, not one per scrape. No request waits longer than [`STATUS_TIMEOUT`] and [`LOOK_TIMEOUT`].
 //! DASHBOARD-3. Nothing can be broken from here unless [`Sources::faults_allowed`] says so, nor by a page of
 //!     another site in the operator's browser.
-//! DASHBOARD-4. Every request is bounded in size and time, and so is their number ([`CONNECTIONS_MAX`]).
-//!     A backup takes as long as its reader does, and no longer: of one that is not read for
-//!     [`BACKUP_STALL`] what it holds is let go, and no more than [`BACKUPS_MAX`] are under way.
+//! DASHBOARD-4. Every request is bounded in size and time, and so is their number ([`CONNECTIONS_MAX`]). A backup lasts
+//!     as long as its reader reads. It is dropped after [`BACKUP_STALL`] without a read, and at most [`BACKUPS_MAX`]
+//!     are under way.
 //! DASHBOARD-5. HTTP never runs on the thread of an actor, so a stuck actor can be looked at.
-//! DASHBOARD-6. Whoever asks by a name that the node does not have learns only what monitoring asks for: the page of a
-//!     site whose name leads here reads nothing.
-//! DASHBOARD-7. Where there is a token ([`Sources::token`]), whoever asks from another machine without it learns only
-//!     whether the node serves.
-//! DASHBOARD-8. Monitors ask each other only while somebody looks, and a node that does not answer is not asked again
-//!     and again. One of an older version, which has no monitor, is never asked.
+//! DASHBOARD-6. A request with a foreign host name reaches only the monitoring routes. So a web page whose name
+//!     resolves to this node reads nothing.
+//! DASHBOARD-7. If a token is set ([`Sources::token`]), a request from another machine without it learns only whether
+//!     the node serves.
+//! DASHBOARD-8. Monitors ask each other only to answer a query, and do not keep asking a silent node. They never ask an
+//!     older version that has no monitor.
 //!
 //! # Deviations
-//! - But for the monitor it is no actor of the runtime: actix-web brings its own threads, and it speaks to actors as
-//!   somebody from outside. It reads counters that are shared memory; see `runtime`.
+//! - Only the monitor is an actor of the runtime. actix-web has its own threads, and sends to actors from outside. It
+//!   reads counters in shared memory; see `runtime`.
 //! - Nothing is encrypted. The address belongs on loopback, or into a network of its own.
 //! - `GET /debug/faults` shows what was set at the start or from here; what is set behind its back,
 //!   through the cluster's handle, does not show.

@@ -1,7 +1,7 @@
 //! `/metrics`: what is counted, as OpenMetrics text.
 //!
-//! Nothing is counted here. The counters live with those who count; a scrape reads them, and
-//! writes them through a registry of its own, so that many nodes fit into one process.
+//! The counters live with the actors that count. A scrape reads them into a registry of its own, so many nodes fit into
+//! one process.
 
 pub(crate) mod classic;
 mod families;
@@ -213,7 +213,7 @@ fn write_peers(peers: &[PeerView], page: &mut Page<'_>) -> fmt::Result {
     )?;
     page.counters(
         "cluster_dropped_parcels",
-        "Messages to or from a peer that were lost here; n0 is whoever is not a peer",
+        "Messages to or from a peer that were lost here; n0 stands for all that are no peers",
         named.iter().flat_map(|(peer, view)| {
             view.dropped.iter().map(move |(reason, count)| {
                 ([("peer", peer.as_str()), ("reason", reason.as_str())], *count)

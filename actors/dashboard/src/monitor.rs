@@ -6,7 +6,7 @@
 //!        |                 |                               |   each has its own node measured
 //!        | <- [NodeView] - | <- Told {figures} ----------- |
 //! ```
-//! Nobody is asked unless somebody looks: an idle cluster says nothing.
+//! It asks other nodes only to answer a query, so an idle cluster sends nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::messages::{Figures, GroupFigures, MONITORS, Message, NodeView};
 
-/// Whoever looks is answered after so long, whoever has not told by then.
+/// A query is answered after this time, even if some nodes have not reported.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(800);
 /// A question that is not answered for so long counts as lost.
 const LOST: Duration = Duration::from_secs(2);
@@ -44,19 +44,19 @@ pub struct MonitorConfig {
 /// The actor.
 pub struct Monitor {
     config: MonitorConfig,
-    /// Since when somebody looks, and waits for those who were asked then.
+    /// The open query: when it began, and where its answer goes.
     looking: Option<(Instant, Sender<Vec<NodeView>>)>,
     /// Questions under way: since when.
     asked: BTreeMap<NodeId, Instant>,
     /// What each node has told last, and when.
     told: BTreeMap<NodeId, (Instant, Figures)>,
-    /// Who wants to know how this node is.
+    /// The nodes that wait for this node's report.
     askers: BTreeSet<NodeId>,
     /// Since when that is being measured.
     measuring: Option<Instant>,
 }
 
-/// Whoever looks has waited long enough.
+/// The time-out of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Late;
 
@@ -119,7 +119,7 @@ impl Monitor {
         self.answer_if_complete(ctx);
     }
 
-    /// Who was asked before has had its time.
+    /// Answers once no report is outstanding. It does not wait for nodes that were asked earlier.
     fn answer_if_complete(&mut self, ctx: &mut Context<Self>) {
         let since = self.looking.as_ref().map(|(since, _)| *since);
         if since.is_some_and(|since| self.asked.values().all(|asked| *asked < since)) {

@@ -123,10 +123,10 @@ pub(crate) async fn bounded<B: MessageBody + 'static>(
     next.call(request).await
 }
 
-/// How all nodes are, and who says so.
+/// The state of all nodes, and the node that reports it.
 async fn cluster(inside: Here) -> Answer {
     let nodes = inside.looker.ask().await.map_err(|why| {
-        let text = format!("the monitor {why}; see /debug/actors for who is stuck");
+        let text = format!("the monitor {why}; /debug/actors shows which actor is stuck");
         Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
     })?;
     let (node, cluster) = (inside.sources.node.id(), &inside.sources.backup.cluster_id);
@@ -162,7 +162,7 @@ async fn actor(request: HttpRequest, inside: Here) -> Answer {
     Ok(if in_full { json(mailbox.mailbox()) } else { json(mailbox.actor()) })
 }
 
-/// Whoever only looks is told where the last one stands.
+/// Reports the position of the last checkpoint, and takes no new one.
 async fn checkpointed(inside: Here) -> Answer {
     match inside.asker.ask().await {
         Ok(NodeStatus { whole: Status { checkpointed, taken, applied, .. }, .. }) => {
@@ -368,8 +368,10 @@ async fn readyz(inside: Here) -> Answer {
 /// See the crate's documentation: when a node is ready.
 fn readiness(status: &Status) -> Result<(), &'static str> {
     if !status.ready {
-        return Err("the state has not been recovered yet; wait, and see /debug/actors for who \
-                    works on it");
+        return Err(
+            "the state has not been recovered yet; wait, and see /debug/actors for the actor that \
+                    works on it",
+        );
     }
     if status.leader.is_none() && status.waiting > 0 {
         return Err(

@@ -50,12 +50,11 @@ const UNREAD_BYTES_MAX: usize = 1024 * 1024 * 1024;
 const INPUT_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// A client that has sent no more waits for nobody.
 const INPUT_BYTES_FREE: usize = 64 * 1024;
-/// How often the replicas are asked who leads and how much they hold.
+/// How often the replicas are asked for their leaders and sizes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How soon they are asked when who leads may have changed: a client has been sent elsewhere, or a node
-/// has come or gone.
+/// How soon they are asked when a leader may have changed: a client was redirected, or a node has come or gone.
 const LOOK_SOON: Duration = Duration::from_millis(50);
-/// How often it is tried at most whether those lead to whom clients are sent.
+/// The shortest pause between checks that the targets of redirects still lead.
 const TRY_PAUSE: Duration = Duration::from_secs(1);
 /// What a client is told that comes when there are too many; Redis' own text.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -72,7 +71,7 @@ pub struct Config {
     pub encryption: Option<Encryption>,
     /// What is known of the node at the start.
     pub info: NodeInfo,
-    /// Whether clients are sent to whoever leads.
+    /// Whether clients are redirected to the leader.
     pub redirect: Redirect,
     /// The groups that there may be, with their nodes. Empty where the store is not divided.
     pub groups: BTreeMap<GroupId, Vec<NodeId>>,
@@ -87,7 +86,7 @@ pub struct Config {
     /// Asks for a [`crate::ClusterStatus`] and, where the store is divided, for the newest configuration. They
     /// come as messages; a gateway that has begun anew has no other way to learn them.
     pub look: Sender<()>,
-    /// Who keeps the users for the next start.
+    /// Saves the users for the next start.
     pub remember_users: Sender<Arc<Users>>,
     /// To the gateway of another node, or to those of all others.
     pub others: Sender<(Option<NodeId>, Message)>,
@@ -102,7 +101,7 @@ pub struct Config {
 /// What a gateway asks to be woken for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
-    /// Ask the replicas who leads and how much they hold.
+    /// Ask the replicas for their leaders and sizes.
     Look,
     /// The time of CLIENT PAUSE is over.
     Resume,
@@ -112,8 +111,7 @@ pub enum Timer {
     Change,
 }
 
-/// A client that is connected. Dropped, it closes its socket: whoever waits for an answer that
-/// will not come must not wait for ever.
+/// A connected client. Dropping it closes the socket, so the client does not wait for an answer that will never come.
 struct Client {
     connection: Connection,
     socket: Arc<Socket>,
@@ -173,9 +171,9 @@ pub struct Gateway {
     /// The one that is read though there is none, and what it had sent when that was looked at last: so one request
     /// after the other is complete, and makes room.
     favoured: Option<(ConnectionId, usize)>,
-    /// Who leads may have changed since the replicas were asked last.
+    /// A leader may have changed since the replicas were last asked.
     doubted: bool,
-    /// When it was last tried whether those lead to whom clients are sent.
+    /// When the targets of redirects were last checked.
     tried: Option<Instant>,
     stopped: bool,
     slow_log: SlowLog,
@@ -186,9 +184,9 @@ pub struct Gateway {
     blocked_until_us: Option<u64>,
     /// Clients that were given something that they have not asked for.
     pushed: Vec<ConnectionId>,
-    /// Messages for clients of whom it is not known yet whether they may hear them.
+    /// Messages that wait until the clients' rights are known.
     held_messages: messages::Held,
-    /// Who is to hear of changes.
+    /// The clients that track changes.
     caches: caches::Caches,
     /// What clients of Sentinel know.
     masters: masters::Masters,
@@ -780,7 +778,7 @@ impl Actor for Gateway {
         self.look_at_favoured();
         self.look_at_strangers(ctx);
         self.end_idle(ctx);
-        // Also without clients: who comes only to ask INFO is told of now.
+        // This runs without clients too, so a new client's INFO is current.
         self.look(ctx);
         self.look_at_users(ctx);
         self.listen_to_changes(ctx);

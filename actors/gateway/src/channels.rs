@@ -1,4 +1,4 @@
-//! Who hears what is published.
+//! Subscriptions to channels and patterns.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,9 +51,9 @@ impl Channels {
         names.any(|(name, _)| name.starts_with(KEY_EVENTS))
     }
 
-    /// Who hears a message: the clients, and the pattern by which they do. One that listens in several ways hears it as
-    /// often. Keyspace events go only to those that have asked for them: others listen to all channels, and do not expect
-    /// a message for each write.
+    /// The subscribers of a message, each with its matching pattern. A client gets the message once for each
+    /// subscription that matches. Keyspace events go only to clients that asked for them: a subscriber of all channels
+    /// does not expect a message for each write.
     pub fn listeners(
         &self,
         message: &Publication,

@@ -138,7 +138,8 @@ pub struct Connection {
     waiting: Option<(Seq, Waiting)>,
     /// Somebody else knows of that.
     is_waiting: Option<Seq>,
-    /// The answer to a change of the users, which waits until the gateway knows them: who has it finds them on this node.
+    /// The answer to a change of users. It waits until this gateway has the change, so the client's next command sees
+    /// it.
     changed_users: Option<(Seq, Value)>,
     /// What comes next must wait for the newest users.
     wants_users: bool,
@@ -647,7 +648,7 @@ impl Connection {
                 return self.push_local(&value, silent);
             }
             Action::Each(values) => {
-                // As Redis does: who listens is told so, also with CLIENT REPLY OFF.
+                // As in Redis, a subscription is confirmed even with CLIENT REPLY OFF.
                 return values.iter().for_each(|value| self.push_local(value, false));
             }
             Action::AskUsers(args) => {

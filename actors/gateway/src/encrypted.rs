@@ -20,7 +20,7 @@ const PIECE_BYTES: usize = 4096;
 /// So much is read before the gateway looks at it, or a little more.
 const READ_BYTES: usize = 64 * 1024;
 
-/// TLS of one client. Its reader and its writer share it once hands are shaken.
+/// The TLS state of one client. Its reader and writer share it after the handshake.
 pub(crate) struct Encrypted(Mutex<ServerConnection>);
 
 /// A socket, as rustls wants it.

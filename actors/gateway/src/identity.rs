@@ -1,4 +1,4 @@
-//! Who a connection is, and what it may do.
+//! The user of a connection, and its rights.
 
 use std::sync::Arc;
 
@@ -7,20 +7,20 @@ use quorate_kvserver::users::{DEFAULT, User, Users};
 
 use crate::{NodeInfo, UsersCopy};
 
-/// Who a connection is.
+/// The login state of a connection.
 #[derive(Clone, Debug, Default)]
 enum Who {
     /// Nothing was asked yet.
     #[default]
     New,
-    /// It has to say who it is.
+    /// It has to log in.
     Unknown,
     Known(Bytes, Arc<User>),
     /// The user was removed.
     Removed,
 }
 
-/// Who a connection is, by the users that there are.
+/// A connection's user, among the current users.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Identity {
     who: Who,
@@ -32,16 +32,16 @@ pub(crate) struct Identity {
 
 /// What a request may expect of somebody.
 pub(crate) enum Standing<'a> {
-    /// He has to say who he is first.
+    /// The client has to log in first.
     Unknown,
-    /// He has these rules.
+    /// The client has this user's rules.
     Known(&'a Arc<User>),
     /// There is no such user any more.
     Removed,
 }
 
 impl Identity {
-    /// These are the users now. Who is there stays there when his password changes, as in Redis.
+    /// Takes the current users. As in Redis, a connection stays logged in when its password changes.
     fn follow(&mut self, users: &Arc<Users>) {
         if self.users.as_ref().is_some_and(|known| Arc::ptr_eq(known, users)) {
             return;
@@ -81,7 +81,7 @@ impl Identity {
         true
     }
 
-    /// Whether it has yet to say who it is, by these users.
+    /// Whether the connection has yet to log in, given these users.
     pub(crate) fn is_unknown(&self, users: &Users) -> bool {
         let is_open = || users.get(DEFAULT).is_some_and(|user| user.is_open());
         matches!(self.who, Who::New | Who::Unknown) && !is_open()
@@ -106,7 +106,7 @@ impl Identity {
         }
     }
 
-    /// The name of a user who may not do everything.
+    /// The user's name, if its rights are limited.
     pub(crate) fn limited(&self) -> Bytes {
         match &self.who {
             Who::Known(name, user) if !user.is_free() => name.clone(),

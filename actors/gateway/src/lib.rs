@@ -18,16 +18,15 @@
 //!     not. Operations are handed over in the order of their requests.
 //! GATEWAY-3. An error that makes client libraries send a command again (TRYAGAIN, CLUSTERDOWN, LOADING)
 //!     is given only when the command was certainly not executed.
-//! GATEWAY-4. What a connection holds is bounded: one incomplete request, [`OUTSTANDING_MAX`] operations, and about
-//!     [`OUTPUT_BYTES_MAX`] bytes of answers that the client does not read. A client that only writes may leave
-//!     more, as long as all clients together leave less than 1 GiB.
+//! GATEWAY-4. A connection's memory is bounded: one incomplete request, [`OUTSTANDING_MAX`] operations, and about
+//!     [`OUTPUT_BYTES_MAX`] bytes of answers that the client does not read. A client that only writes may leave more,
+//!     as long as all clients together leave less than 1 GiB.
 //! GATEWAY-5. No input harms anything but its own connection.
-//! GATEWAY-6. The map of hash slots has somebody to ask for each of the 16384, whoever is known, alive, or a
-//!     member. Nobody is redirected to the node that he has asked, nor to one that may not lead.
-//! GATEWAY-7. Whoever may do nothing before a login is bounded, in time and in the size of requests, and keeps no place
-//!     from anybody who comes.
-//! GATEWAY-8. When a change of the users is acknowledged, the gateway of every node knows it, or serves nobody before it
-//!     has asked the store. It answers what is about the node itself in any case: whoever heals a cluster needs that.
+//! GATEWAY-6. The map names a node for each of the 16384 hash slots, whichever nodes are known, alive or members. No
+//!     client is redirected to the node that it asked, or to one that may not lead.
+//! GATEWAY-7. A client that has yet to log in is bounded in time and request size, and never keeps a new client out.
+//! GATEWAY-8. When a change of users is acknowledged, each gateway knows it, or asks the store before it serves again.
+//!     A gateway always answers commands about its node, since an operator needs them to repair a cluster.
 //!
 //! # Deviations
 //! From Redis, and each answered by name: values are at most 16 MiB, keys at most 64 KiB, a request at most
@@ -40,9 +39,9 @@
 //!   shards are read and written at several moments, and an error may come after some have been written.
 //! - One port takes encrypted connections and others. The first byte tells which one it is.
 //! - READONLY costs no freshness: a replica's reads are linearizable. It only ends their being redirected.
-//! - A slot that no group serves has somebody to ask in the map all the same, since clients take a gap for
-//!   an error; CLUSTER INFO tells it.
-//! - SHARDS and MEMBERS are commands of our own, for operators.
+//! - The map names a node even for an unassigned slot, since clients take a gap for an error. CLUSTER INFO reports such
+//!   slots.
+//! - SHARDS and MEMBERS are Quorate's own commands, for operators.
 
 mod access_log;
 mod actor;

@@ -45,7 +45,7 @@ pub enum Message {
     /// From the cluster: another node answers, or does not.
     #[serde(skip)]
     Peer(NodeId, bool),
-    /// From the node: who leads the groups that have a replica here, and how much is stored in each.
+    /// From the node: the leader and size of each group with a replica here.
     #[serde(skip)]
     Status(ClusterStatus),
     /// From the node: the newest configuration that it knows. Never where the store is not divided.
@@ -100,7 +100,7 @@ pub struct ClusterStatus {
 /// Where this node's replica of a group stands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupSummary {
-    /// Who leads, as far as is known here.
+    /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
     /// Bytes of the keys and values in the replica.
     pub bytes: u64,

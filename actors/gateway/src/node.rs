@@ -95,7 +95,7 @@ pub struct NodeInfo {
     pub uptime_s: u64,
     /// Whether it is still recovering, or already stopping.
     pub loading: bool,
-    /// Whether clients are sent to whoever leads.
+    /// Whether clients are redirected to the leader.
     pub redirect: Redirect,
     /// The groups that there may be, with their nodes. Empty where the store is not divided.
     pub groups: BTreeMap<GroupId, Vec<NodeId>>,
@@ -127,7 +127,7 @@ pub struct NodeInfo {
     pub levels: BTreeMap<GroupId, FeatureLevel>,
     /// The node that clients of Sentinel are led to.
     pub master: NodeId,
-    /// Whom to ask for what. Follows from the rest, see [`NodeInfo::remap`].
+    /// The node for each hash slot. [`NodeInfo::remap`] derives it from the other fields.
     pub map: SlotMap,
     /// Bytes of the keys and values in this node's replicas.
     pub bytes: u64,
@@ -155,7 +155,7 @@ pub struct NodeInfo {
     pub is_protected: bool,
     /// The users, and what each may do.
     pub users: Arc<Users>,
-    /// Nobody knows yet who they are: nothing is read before that.
+    /// The users are not known yet, so no request is read.
     pub awaits_users: bool,
     /// Whether that is what they are now.
     pub users_copy: UsersCopy,
@@ -270,7 +270,7 @@ impl NodeInfo {
         let configuration = self.is_divided().then_some(&*self.configuration);
         let view = View { nodes: &nodes, configuration, leaders: &self.leaders };
         self.map = SlotMap::new(&view, &self.map);
-        // Whoever led last is as good as any other until it is known who leads now, unless it is gone.
+        // Until the new leader is known, the last one is a good guess, unless it is gone.
         let row = self.map.row(0);
         if row.leads || !self.is_alive(self.master) {
             self.master = self.member(row.first).node;
@@ -308,7 +308,7 @@ impl NodeInfo {
         op.slots().all(reaches_all) && op.keys().all(|key| reaches(HashSlot::of(key).number()))
     }
 
-    /// A hash slot whose group can be asked who the users are: all groups know it. `None`: none of them can be reached.
+    /// A hash slot of a reachable group. Any group can be asked for the users.
     pub(crate) fn slot_of_users(&self, turn: u64) -> Option<u16> {
         let ranges = self.map.ranges().iter();
         let mut slots: BTreeMap<Option<GroupId>, u16> = BTreeMap::new();

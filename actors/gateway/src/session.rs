@@ -78,7 +78,7 @@ pub struct Session {
     pub lib_name: Bytes,
     /// See [`Session::lib_name`].
     pub lib_version: Bytes,
-    /// Who it is.
+    /// Its user.
     pub(crate) identity: Identity,
     /// What it listens to.
     pub(crate) subscriptions: Subscriptions,

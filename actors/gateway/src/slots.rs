@@ -1,8 +1,7 @@
-//! Whom to ask for which hash slot.
+//! Maps hash slots to nodes.
 //!
-//! One row for each of the 16384 slots, made anew when something changes: a request is looked up in one
-//! step, however many groups there are. What the map says is where a request goes with the fewest steps;
-//! what is not known, or not true any more, costs a step and nothing else.
+//! The map has a row for each of the 16384 slots, and is rebuilt at each change. So a lookup takes one step, however
+//! many groups there are. A row names the shortest route; a missing or stale row only costs one more hop.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -24,7 +23,7 @@ pub struct SlotRange {
 /// What is known of a slot. Nodes are told by their place: 0 is this node, then its peers in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Row {
-    /// Whom to ask.
+    /// The node to ask.
     pub first: usize,
     /// Whether that is the leader; otherwise it is a guess, and this node may as well be asked.
     pub leads: bool,
@@ -56,7 +55,7 @@ impl Default for SlotMap {
 pub(crate) struct View<'a> {
     /// The nodes, this one first, and whether each answers.
     pub(crate) nodes: &'a [(NodeId, bool)],
-    /// Who serves what; `None` where the store is not divided: then g1, on all nodes, serves all.
+    /// The groups of the shards. `None` in an undivided store, where g1 serves everything on all nodes.
     pub(crate) configuration: Option<&'a Configuration>,
     /// The leaders that are known.
     pub(crate) leaders: &'a BTreeMap<GroupId, NodeId>,
@@ -92,7 +91,7 @@ impl View<'_> {
 }
 
 impl SlotMap {
-    /// The map of what is known now. What nobody serves stays with whom it was with in the `former` one.
+    /// The map for the current view. An unassigned slot keeps its node from the `former` map.
     pub(crate) fn new(view: &View<'_>, former: &SlotMap) -> SlotMap {
         let Some(configuration) = view.configuration else {
             return SlotMap::of([(ALL, view.row(GroupId(1), 0..view.nodes.len()))]);

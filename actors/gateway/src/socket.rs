@@ -48,7 +48,7 @@ pub(crate) type ReadBuffer = Rc<RefCell<BytesMut>>;
 /// A client's socket, shared by the gateway and the task that reads it.
 pub struct Socket {
     stream: TcpStream,
-    /// Set when hands are shaken, where the client begins with TLS.
+    /// Set after the handshake, if the client uses TLS.
     encrypted: OnceLock<Encrypted>,
     pub(crate) peer: SocketAddr,
     pub(crate) local: SocketAddr,
@@ -102,15 +102,15 @@ impl Socket {
         }
     }
 
-    /// Waits for a client's first byte, which tells whether it encrypts, and shakes hands with one that does. Gives what
-    /// has come behind that. An error: the client must encrypt and does not, or takes too long.
+    /// Waits for the client's first byte, and makes the handshake if that begins TLS. Returns the bytes that follow. It
+    /// fails if the client must encrypt and does not, or takes too long.
     async fn begin(
         self: &Arc<Self>,
         encryption: &Encryption,
         deadline: Duration,
     ) -> io::Result<BytesMut> {
         let mut first = [0];
-        // Who need not encrypt may as well be silent.
+        // If TLS is optional, a client may stay silent.
         let silence = if encryption.is_required { deadline } else { Duration::MAX };
         let length = timeout(silence, self.stream.peek(&mut first)).await??;
         if length > 0 && first == [FIRST_BYTE] {

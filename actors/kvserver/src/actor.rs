@@ -123,7 +123,7 @@ impl KvServer {
         ctx: &Context<Self>,
     ) -> Option<Sender<Answers<Reply>>> {
         if self.known.len() >= CLERKS_MAX {
-            // Whoever asks again gets another one. What a network repeats at this moment is taken for new.
+            // A retry gets a new entry. A duplicate from the network counts as new at this moment.
             self.known.clear();
         }
         let new = || {

@@ -25,7 +25,7 @@ pub struct RedisCall {
     /// For a command about all keys: those of these hash slots, each pair from the first through the last. Without
     /// any: all there are.
     pub slots: Vec<(u16, u16)>,
-    /// Of a script: the user whose rules its commands have to keep. Empty: one who may do anything.
+    /// For a script: the user whose rules apply to its commands. Empty means no limits.
     pub user: Bytes,
     /// How it is written, and answered.
     pub form: Form,

@@ -2,8 +2,7 @@
 //!
 //! Before there were commands in logs, there were operations on strings of database 0. Logs that hold them are read for
 //! ever. Links have them still, and so have logs below feature level 2: a node of those versions may have to read them.
-//! Each is a command here as soon as it is read. Its answer goes back in the old form, and whoever has asked translates
-//! it.
+//! Each is a command here as soon as it is read. Its answer goes back in the old form, and the clerk translates it.
 
 use bytes::Bytes;
 use quorate_protocol::FeatureLevel;

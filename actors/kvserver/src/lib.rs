@@ -35,12 +35,12 @@
 //! KV-3. An operation that answers an error has changed nothing.
 //! KV-4. A snapshot never changes, whatever is applied after it was taken.
 //! KV-5. Nothing that is stored keeps the buffer alive that it arrived in.
-//! KV-6. A serial of the server's session names one transmission of one clerk for ever, and its
-//!     answer goes to nobody else.
-//! KV-7. An operation on a shard is carried out only between the entry of the log with which all of the
-//!     shard is here, the sessions of its clients included, and the one that gives it up.
-//! KV-8. What is answered with ErrWrongGroup leaves no trace, neither in the store nor in a session.
-//! KV-9. What a part holds is a function of its number and of the last entry that has changed it.
+//! KV-6. A serial of the server's session names one transmission of one clerk for ever, and its answer goes only to
+//!     that clerk.
+//! KV-7. A group executes operations on a shard only between two entries: the one that completes the shard with its
+//!     sessions, and the one that gives it up.
+//! KV-8. An operation that is answered with ErrWrongGroup leaves no trace, neither in the store nor in a session.
+//! KV-9. The content of a part is a function of its number and of the last entry that has changed it.
 //! KV-10. An operation that a client names by its session is carried out once, through whichever node it comes, as long
 //!     as the client is remembered: an hour after its last one.
 //! KV-11. Items of a collection are asked for at places that it has.

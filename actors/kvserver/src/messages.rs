@@ -296,7 +296,7 @@ pub enum Reply {
     View(View),
     /// A part of a shard, encoded; `None` if it has not been given up, or has been deleted.
     Piece(Option<Bytes>),
-    /// The state at one moment, for whoever is on this node: it never travels as a message.
+    /// The state at one moment. It stays on this node, and never crosses a link.
     #[serde(skip)]
     Captured(Arc<Capture>),
 }
@@ -352,7 +352,7 @@ pub enum KvError {
     /// ErrWrongGroup: the group does not serve the shard, at this place of its log. The operation had no
     /// effect, and its identity is not used up.
     WrongGroup {
-        /// Who may serve it; group 0 if that is not known here.
+        /// The group that may serve it; group 0 if unknown.
         ask: GroupId,
         /// The newest configuration that the group has taken over.
         number: u64,

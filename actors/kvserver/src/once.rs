@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{Command, KvError, Machine, Reply, Value, store::CORRECTIONS};
 
-/// Longer answers are not kept: whoever asks again is told only that the operation was settled.
+/// Longer answers are not kept. A retry then learns only that the operation was settled.
 pub const KEPT_ANSWER_BYTES_MAX: usize = 4096;
 
 /// Clients that a group remembers. With their answers they take 300 MB at most.

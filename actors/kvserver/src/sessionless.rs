@@ -14,7 +14,7 @@ use crate::{
 /// that are kept for one session.
 pub(crate) const SESSIONLESS_MAX: usize = REPLIES_MAX / 2;
 
-/// Whom an answer goes to: the clerk's node, its life, and its number.
+/// The receiver of an answer: the clerk's node, its client id, and its number.
 type Clerk = (NodeId, u64, u64);
 
 /// What is under way on behalf of clerks without sessions.

@@ -14,8 +14,8 @@
 //! is a deadline (bit 4), and its type (bits 5 to 7; 0 is a string). Of another type the value length is a number of
 //! items, and the value is `form u8` and so many times `length u32   item`: see `store::collection`.
 //!
-//! Equal states give equal bytes. There is no checksum here: whoever stores or sends chunks guards
-//! them. What arrives is nevertheless checked for everything that the machine relies on.
+//! Equal states give equal bytes. Chunks have no checksums here: the code that stores or sends them adds those. The
+//! reader still checks everything that the machine relies on.
 
 use std::fmt;
 use std::ops::Range;

@@ -9,7 +9,7 @@ use crate::{
     messages::{Message, Notice},
 };
 
-/// Whom the learner speaks to.
+/// The actors that the learner sends to.
 #[derive(Clone)]
 pub struct Wiring {
     /// The acceptor of its node.

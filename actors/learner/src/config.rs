@@ -21,6 +21,6 @@ pub struct Timing {
     pub fetch_after_max: Duration,
     /// Before telling the others what is done here: more may be done soon.
     pub done_after: Duration,
-    /// Longest pause before telling it again to who has not answered.
+    /// The longest pause before it is repeated to peers that have not answered.
     pub done_after_max: Duration,
 }

@@ -39,7 +39,7 @@ pub enum Timer {
     Recall,
 }
 
-/// What a learner says, and to whom.
+/// The learner's outgoing messages, by receiver.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outbound {
     /// To the acceptor of this node.
@@ -50,7 +50,7 @@ pub enum Outbound {
     Proposer(NodeId, Notice),
     /// To the rsm of this node.
     Log(Event),
-    /// To whoever asks through the labs' library.
+    /// The reply to a query of the labs' library.
     Answer(Sender<View>, View),
 }
 
@@ -74,13 +74,13 @@ pub struct Learner {
     /// The newest ballot seen at work, and through which of its rounds everything is chosen.
     pub(crate) ballot: Ballot,
     pub(crate) through: Round,
-    /// The highest claim that everything below a slot is chosen, and who made it.
+    /// The highest claim that everything below a slot is chosen, and the node that made it.
     pub(crate) claimed: (Slot, NodeId),
     pub(crate) fetches: u32,
     pub(crate) fetch_armed: bool,
-    /// Who was asked for `below` and does not know it either.
+    /// The nodes that were asked for `below` and do not know it either.
     pub(crate) ignorant: BTreeSet<NodeId>,
-    /// Who was asked for `below` and has forgotten it: a checkpoint is needed.
+    /// The nodes that were asked for `below` and have forgotten it, so a checkpoint is needed.
     pub(crate) forgetful: BTreeSet<NodeId>,
     /// Next slot to hand over, once somebody has subscribed.
     pub(crate) next: Option<Slot>,
@@ -207,12 +207,12 @@ impl Learner {
     fn due(&self) -> Option<(Slot, Slot)> {
         let (next, membership) = (self.next?, self.members.membership.as_ref()?);
         let below = self.below.min(membership.known());
-        // A position says who the members are there.
+        // A position includes its configuration.
         let is_due = next.0 > membership.base().index.0 && next < below;
         (is_due && self.chosen.contains_key(&next)).then_some((next, below))
     }
 
-    /// Hands over what has come to be known, whatever has brought that about: a slot, or who the members are there.
+    /// Hands over what has become ready, through a new slot or a new configuration.
     fn hand_over(&mut self, out: &mut Out<Self>) {
         let (Some((mut next, below)), Some(membership)) = (self.due(), &self.members.membership)
         else {

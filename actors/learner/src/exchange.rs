@@ -1,4 +1,4 @@
-//! What learners tell each other: whoever misses something that is chosen asks, and is taught.
+//! The exchange between learners: one that misses a chosen value asks the others.
 
 use std::collections::BTreeSet;
 
@@ -39,9 +39,8 @@ impl Learner {
         if !self.lacks() {
             return;
         }
-        // First whoever made the claim, then everybody in turn. The members that are known may all be dead
-        // by now, others having taken their places. What is chosen is true whoever says it: so machines are
-        // asked, in whatever life.
+        // Ask the claim's author first, then each machine in turn. All known members may have been replaced. A chosen
+        // value is true from any source, so the generation of a machine does not matter.
         let me = self.me.home();
         let known = self.others().into_iter().chain(self.members.told()).chain([self.claimed.1]);
         let others: BTreeSet<NodeId> = known.map(NodeId::home).filter(|node| *node != me).collect();
@@ -51,11 +50,9 @@ impl Learner {
             n if !others.is_empty() => others[n % others.len()],
             _ => return,
         };
-        // Learners forget when they start anew, and votes of an old ballot do not tell what came of
-        // them. So it can be that nobody knows a slot that is chosen. Then it must be proposed
-        // again, as a distinguished learner would ask for (PMS 2.3).
-        // Who has forgotten it knows more than any vote can show: as long as one answers, wait for
-        // its checkpoint.
+        // Learners forget at a restart, and old votes do not show their result. So a chosen slot may be known to no
+        // learner, and must be proposed again (PMS 2.3). A node that has forgotten the slot knows more than any vote
+        // shows: while one answers, wait for its checkpoint.
         let ignorant = |node| node == self.me || self.ignorant.contains(&node);
         if (self.fetches as usize).is_multiple_of((others.len() * FORGETFUL_ROUNDS).max(1)) {
             self.forgetful.clear();
@@ -84,9 +81,8 @@ impl Learner {
 
     pub(crate) fn on_learn(&mut self, asker: NodeId, from: Slot, below: Slot, out: &mut Out<Self>) {
         let (mut entries, mut bytes) = (vec![], 0);
-        // What is known here of a checkpoint only, nobody may be able to propose again: those who ruled
-        // there may be dead. That may also be so of a slot further on, which a newcomer cannot ask for
-        // before it knows how the log begins.
+        // A slot that is only in a checkpoint may be impossible to propose again, since its voters may be dead. The
+        // same may hold for a later slot, which a newcomer cannot ask for until it knows how the log begins.
         let (saved, known) = (self.saved(), self.chosen.range(from..self.saved().max(from)));
         let is_whole = from >= saved || known.count() as u64 == saved.0 - from.0;
         let is_here = from < self.forgotten || (self.chosen.contains_key(&from) && is_whole);

@@ -1,4 +1,4 @@
-//! What nobody needs any more: the labs' Done, and what a snapshot covers.
+//! Forgets slots that are no longer needed: by the labs' Done, or by a snapshot.
 
 use quorate_acceptor::{Message as ToAcceptor, Slot};
 use quorate_protocol::{NodeId, Out};

@@ -1,4 +1,4 @@
-//! What a learner knows of the members: who rules, whom it has heard, what it has told.
+//! The learner's view of the members: their configurations, the nodes that it has heard, and what it has reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,13 +10,11 @@ use crate::config::Mode;
 /// What a learner knows of the members.
 #[derive(Clone, Debug)]
 pub(crate) struct Members {
-    /// As they were told to us: those who formed the group or, on a node that was taken in later, those
-    /// of that moment.
+    /// The initial members: the founders, or the members at the time when this node joined.
     pub(crate) told: Configuration,
     /// Whether the group was formed with them, and this is its log.
     pub(crate) formed: bool,
-    /// Of a log, who rules, as far as it is known; `None` on a node that was taken in later, before it
-    /// has heard where the log begins.
+    /// The known configurations of the log. `None` on a node that joined later, until it learns where the log begins.
     pub(crate) membership: Option<Membership>,
     /// Everybody in the newest configuration.
     pub(crate) nodes: Vec<NodeId>,
@@ -34,8 +32,7 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// A configuration that gives lives is none that a group was formed with, and nobody has had one
-    /// who was there then.
+    /// A configuration with generations is not the founding one, and no founder starts with such a configuration.
     pub(crate) fn new(me: NodeId, told: Configuration, mode: Mode) -> Self {
         let formed = mode == Mode::Log && told.lives.is_empty() && me.life() == 0;
         let mut members = Members {
@@ -73,7 +70,7 @@ impl Members {
         *last = node.max(*last);
     }
 
-    /// Whom to ask: the members and whoever has been heard of, each machine in its last life.
+    /// The nodes to ask: the members and all others that were heard, each machine in its last generation.
     pub(crate) fn others(&self, me: NodeId) -> Vec<NodeId> {
         let mut last = self.heard.clone();
         for node in &self.nodes {
@@ -83,12 +80,12 @@ impl Members {
         last.into_values().filter(|node| node.home() != me.home()).collect()
     }
 
-    /// Everybody who has part in the newest configuration.
+    /// All members of the newest configuration.
     pub(crate) fn nodes(&self) -> &[NodeId] {
         &self.nodes
     }
 
-    /// Whether those for whom `agrees` holds are a majority of the newest configuration.
+    /// Whether the nodes that agree are a majority of the newest configuration.
     pub(crate) fn has_quorum(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
         match &self.membership {
             Some(membership) => membership.newest().configuration.has_quorum(agrees),

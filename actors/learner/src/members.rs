@@ -1,4 +1,4 @@
-//! Who the members are, as far as this learner knows: taken out of what is chosen, in order.
+//! Derives the configurations from the chosen values, in order.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl Learner {
-    /// Every slot below is taken account of in who the members are.
+    /// The configurations account for every slot below.
     pub fn known(&self) -> Slot {
         match (&self.members.membership, self.mode) {
             (Some(membership), _) => membership.known(),
@@ -25,8 +25,8 @@ impl Learner {
         }
     }
 
-    /// The same, as far as our proposer was told who the members are. That begins when our acceptor has said what it
-    /// remembers: a proposer that leads must not go on by a configuration that others have followed.
+    /// The same, as reported to the local proposer. Reports begin once the local acceptor has recovered, since a leader
+    /// must not continue with a superseded configuration.
     pub(crate) fn known_to_proposer(&self) -> Slot {
         match (self.mode, self.recalled) {
             (Mode::Log, false) => Slot(1),
@@ -39,10 +39,9 @@ impl Learner {
         self.members.membership.as_ref().map(Membership::newest)
     }
 
-    /// What is to be fetched begins here: values that are missing, also where only who the members are
-    /// depends on them.
+    /// The first slot to fetch. It includes values that are missing only for the configurations.
     pub(crate) fn reach(&self) -> Slot {
-        // What our acceptor has forgotten is in the state of this node, which says who they are.
+        // The node's state covers the slots that its acceptor has forgotten, and has their configuration.
         match self.known() < self.forgotten {
             true => self.below,
             false => self.below.min(self.known()),
@@ -54,8 +53,8 @@ impl Learner {
         self.is_newcomer() || self.reach() < self.end()
     }
 
-    /// What is to be fetched ends here. Below what is known to be chosen there may be slots of which nobody has
-    /// said that they are: whoever led may be gone. What stands above them is of no use before they are known.
+    /// The end of the slots to fetch. Below a chosen slot there may be slots that were never announced, if their leader
+    /// is gone. Later slots are useless until those are known.
     pub(crate) fn end(&self) -> Slot {
         let last = match self.mode {
             Mode::Log => self.chosen.last_key_value().map(|(slot, _)| slot.next()),
@@ -108,8 +107,8 @@ impl Learner {
         self.me.life() > 0 && ruling.contains(&self.me)
     }
 
-    /// Until the state that we came to is durable here, our acceptor does not count; nor does anybody
-    /// go who was removed.
+    /// Asks for a checkpoint. Until the state is durable here, the local acceptor does not count, and no removed member
+    /// may leave.
     pub(crate) fn want_saved(&self, out: &mut Out<Self>) {
         let Some(newest) = self.members() else { return };
         let is_saved = self.members.saved.as_ref().is_some_and(|saved| self.is_voter(saved));
@@ -119,9 +118,8 @@ impl Learner {
         }
     }
 
-    /// Whoever had a vote since what is durable here, if one of them was removed without another in its
-    /// place: what they agreed on may be durable only there (LEARNER-7). So it is where not all of them are
-    /// known.
+    /// The voters since the last durable state, if one was removed without a replacement or some are unknown. What they
+    /// agreed on may be durable only with them (LEARNER-7).
     fn leaving(&self, newest: &Configuration) -> Option<BTreeSet<NodeId>> {
         let Members { told, saved, membership, .. } = &self.members;
         let (durable, through) = match saved {
@@ -148,8 +146,8 @@ impl Learner {
         self.want_saved(out);
     }
 
-    /// Another learner says where its knowledge of the members begins. Who has handed over what is below,
-    /// or got it in a state, can begin there too.
+    /// Another learner reports where its configurations begin. This one can begin there too, if it has handed over all
+    /// earlier slots or has them in its state.
     pub(crate) fn on_before(&mut self, before: Position, out: &mut Out<Self>) {
         let is_news = before.index.0 >= self.known().0
             || (self.members.membership.is_none() && self.forgotten <= Slot(1));
@@ -160,7 +158,7 @@ impl Learner {
         }
     }
 
-    /// Takes account of what is chosen in who the members are, and says what is new of them.
+    /// Updates the configurations from the chosen values, and reports changes.
     pub(crate) fn learn_members(&mut self, out: &mut Out<Self>) {
         let (below, members) = (self.below, &mut self.members);
         let known = members.membership.as_ref().map_or(0, |membership| membership.known().0);
@@ -176,7 +174,7 @@ impl Learner {
             let Some(value) = self.chosen.get(&slot) else { break };
             match membership.learn(value) {
                 Ok(is_newer) => members.news |= is_newer,
-                // Nobody leads who would have proposed that; it is void on every replica.
+                // No correct leader proposes this. It is void on every replica.
                 Err(error) => out.alarm(format!("slot {slot}: {error}")),
             }
         }
@@ -187,8 +185,7 @@ impl Learner {
         }
     }
 
-    /// Tells our proposer who the members are and, once all that is chosen here is taken account of, the
-    /// rsm.
+    /// Reports the members to the local proposer, and to the rsm once all chosen values are accounted for.
     pub(crate) fn tell_members(&mut self, out: &mut Out<Self>) {
         let Some(position) = self.members() else { return };
         let members = &mut self.members;
@@ -200,8 +197,7 @@ impl Learner {
         self.tell_configuration(out);
     }
 
-    /// Tells the rsm's node who the members are, if that is news. Who was removed is outgoing until its
-    /// vote is not needed any more.
+    /// Reports a new configuration to the rsm's node. A removed member is outgoing until its vote is no longer needed.
     fn tell_configuration(&mut self, out: &mut Out<Self>) {
         let Some(Position { mut configuration, .. }) = self.members() else { return };
         if let Some(voters) = self.leaving(&configuration) {

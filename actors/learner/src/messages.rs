@@ -48,7 +48,7 @@ pub enum Message {
     /// From the proposer of this node: teach the learner on `node` what you know of these slots.
     #[serde(skip)]
     Teach {
-        /// Whom.
+        /// The node.
         node: NodeId,
         /// What.
         slots: Vec<Slot>,
@@ -60,11 +60,10 @@ pub enum Message {
         from: Slot,
         /// What, and where.
         entries: Vec<Entry>,
-        /// Everything below is chosen, and is forgotten there or not known there but in a checkpoint:
-        /// whoever needs it needs that.
+        /// All slots below are chosen, and the sender has them only in a checkpoint.
         forgotten: Slot,
-        /// Where knowledge of who the members are begins there, if the question was about slots that do
-        /// not lie above: whoever has what is below, but not its values, goes on from here.
+        /// Where the sender's configurations begin, if the question was not about later slots. A learner that has the
+        /// earlier state but not its values continues from here.
         #[serde(default)]
         before: Option<Position>,
     },
@@ -172,7 +171,7 @@ pub enum Notice {
         slots: Vec<(Slot, Option<ProposalId>)>,
         /// Every slot below is known here.
         below: Slot,
-        /// Every slot below is taken account of in who the members are: see [`Notice::Members`].
+        /// The configurations account for every slot below: see [`Notice::Members`].
         known: Slot,
     },
     /// To the proposer of this node: where the log stands as far as the members are known, whenever that

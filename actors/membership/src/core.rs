@@ -76,7 +76,7 @@ pub enum Outbound {
     Room(Sender<Room>, Room),
     /// To the rsm of this node: at which feature level is the group? It should be at this one.
     Raise(Sender<Raise>, FeatureLevel),
-    /// To the files: this is who we are.
+    /// To the files: save this member's name and configuration.
     Record(NodeId, Configuration),
     /// To the node: begin as this member.
     Begin(NodeId, Configuration),
@@ -96,7 +96,7 @@ pub struct Membership {
     pub(crate) config: Config,
     pub(crate) state: MembershipState,
     pub(crate) replica: Option<Replica>,
-    /// Who the members are, as far as is known here to be chosen.
+    /// The newest configuration that this node knows to be chosen.
     pub(crate) configuration: Configuration,
     /// Our engine has said so, and not only others.
     pub(crate) sure: bool,
@@ -114,7 +114,7 @@ pub struct Membership {
     pub(crate) removal_notices: RemovalNotices,
     /// By machine, what it has testified for others, while nobody takes us in.
     pub(crate) testimonies: BTreeMap<NodeId, Testimony>,
-    /// Whom our engine hears no more, as far as we have heard it say so.
+    /// The voters that the local engine has reported to ignore.
     pub(crate) fenced: Fenced,
     /// Machines that have asked to be taken in, with the last directory that has.
     pub(crate) newcomers: BTreeMap<NodeId, Incarnation>,
@@ -272,8 +272,7 @@ impl Membership {
         }
     }
 
-    /// Whether a majority of those who stay can do without a machine that was removed: each of them has
-    /// said that it was (MEMBERSHIP-3).
+    /// Whether a majority of the remaining members has confirmed the removal of a machine (MEMBERSHIP-3).
     pub(crate) fn is_dispensable(&self, machine: NodeId, now: &Configuration) -> bool {
         let knows = |told: &Configuration| {
             told.member_at(machine).is_none() && told.last_life(machine) >= now.last_life(machine)
@@ -282,7 +281,7 @@ impl Membership {
             && now.has_quorum(|node| self.told.get(&node.home()).is_some_and(knows))
     }
 
-    /// Looks at who the members are.
+    /// Reacts to a configuration.
     fn on_configuration(&mut self, configuration: &Configuration, out: &mut Out<Self>) {
         let me = self.config.me;
         let last = configuration.last_life(me.node);
@@ -312,8 +311,7 @@ impl Membership {
                 }
             }
             MembershipState::Named(..) | MembershipState::Gone => {}
-            // MEMBERSHIP-3. Lives only end, so that another has taken its place is true whoever says it, and for
-            //     ever.
+            // MEMBERSHIP-3. A generation never returns, so a report of its replacement stays true, from any source.
             MembershipState::Member(node)
                 if last > node.life()
                     && (configuration.member_at(*node).is_some_and(|next| next != *node)
@@ -379,7 +377,7 @@ impl Core for Membership {
                     if std::mem::replace(&mut self.sure, true) {
                         self.notify_removed(&former, out);
                     } else {
-                        // Whoever was reached before has heard nothing.
+                        // Nodes that were linked earlier have not been told.
                         self.tell_members(self.up.iter().copied().collect(), out);
                         self.tell_support(out);
                     }

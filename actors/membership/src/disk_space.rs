@@ -10,7 +10,7 @@ use crate::{
     messages::Message,
 };
 
-/// A journal without room says so every second. Who has not for so long has some, or is down.
+/// A full journal reports so every second. After this time without a report, the node has room or is down.
 const KNOWN: Duration = Duration::from_secs(4);
 
 impl Membership {
@@ -45,13 +45,13 @@ impl Membership {
     /// speaks of room: the rsm may have started anew.
     pub(crate) fn tell_room(&self, out: &mut Out<Self>) {
         let Some(replica) = &self.replica else { return };
-        // Who does not answer has none to offer: without it those that are short would be needed.
+        // Nodes that do not answer count as full: without them a majority needs the full ones.
         let (me, anybody) =
             (self.config.me.node.home(), self.up.is_empty() || self.short.is_empty());
         let answers = |node: NodeId| anybody || node == me || self.up.contains(&node);
         let has_room =
             |node: NodeId| !self.short.contains_key(&node.home()) && answers(node.home());
-        // Who is outgoing may be gone for good.
+        // An outgoing member may be gone for good.
         let voters = &self.configuration.voters;
         let enough = match voters.is_empty() {
             true => has_room(me),

@@ -1,9 +1,9 @@
 //! The feature level of the group: raised when all its members support a higher one.
 //!
-//! Until then nodes tell each other what they support, once a second. The first of them has the level raised. When it has
-//! heard that all others support more, it asks them once more, and counts the answers of those processes that had
-//! said so before: so there was a moment at which all nodes ran the newer version. What a node has said before it went
-//! back to an older version may arrive late. An older version does not know the messages: they are not sent there.
+//! Until then nodes report their supported level once a second. The first node raises the level. When all others
+//! support more, it asks them again, and counts only the processes that had said so before. So there was a moment when
+//! all nodes ran the newer version, even if a report from before a downgrade arrives late. Older versions do not know
+//! these messages, and get none.
 
 use std::time::Duration;
 
@@ -127,7 +127,7 @@ impl Membership {
         if !self.raises(others) {
             return FeatureLevel::FIRST;
         }
-        // Who has not said so may run a version that knows no levels.
+        // A silent member may run a version without feature levels.
         let silent = match is_planted(Bug::SupportAssumed) {
             true => self.config.supports,
             false => FeatureLevel::FIRST,

@@ -1,9 +1,8 @@
 //! Membership: a node joins its group, and the group adds, replaces and removes nodes.
 //!
-//! 2015 Lab 5; DESIGN 5. A node that has lost its disk has forgotten what it promised and voted for, so as
-//! a member it is dead for ever. It comes back as nobody, asks to be let in, and becomes a member under a
-//! name that nobody had before: the same machine in its next life. The group says so in its log, in which
-//! a majority of intact members must agree on it: nothing else is needed, and nothing less is enough.
+//! 2015 Lab 5. A node that has lost its disk has forgotten its promises and votes, so that member is gone for good. The
+//! node asks to join, and becomes a member under a new name: the same machine in its next generation. A majority of
+//! intact members must agree on this in the group's log. That is necessary and sufficient.
 //!
 //! ```text
 //!   n3, blank                  n1                       engine of n1
@@ -27,18 +26,17 @@
 //! # Invariants
 //! MEMBERSHIP-1. An engine begins only under a name that its group has given to this directory, and after that is on
 //!     the disk; or, in a directory that was made when the group was formed, under the plain number.
-//! MEMBERSHIP-2. A directory that was given a name and is killed before it has written that down is given the
-//!     same name again, and no other directory ever is. A join_request says which life it replaces, as far
-//!     as is known, so that one of a directory that is lost as well, and was long under way, takes
-//!     nobody's place.
-//! MEMBERSHIP-3. A life that has ended is told so, and its node stops; not before what removes it is chosen, and
-//!     rules alone: until then its vote may be needed. Nor does a machine go, or its operator hear that
-//!     it may, that was removed without another in its place before a majority of those who stay have
-//!     said so: each says it once all that was agreed on with its vote is durable there (on Paxos LEARNER-7 of
-//!     the learner; on Raft whoever commits the removal has the log before it).
+//! MEMBERSHIP-2. A directory that crashes before it saves its name gets the same name again, and no other directory
+//!     ever gets it. A join request names the generation that it replaces, as far as it knows. So a delayed request
+//!     from a directory that was lost too replaces no member.
+//! MEMBERSHIP-3. A member whose generation has ended is told so, and its node stops. This waits until the removal is
+//!     chosen and rules alone, since its vote may be needed until then. A machine that is removed without a replacement
+//!     also waits, as does its operator, until a majority of the remaining members confirms. Each confirms once all
+//!     that was agreed with the machine's vote is durable there (Paxos: LEARNER-7; Raft: a node that commits the
+//!     removal has the log before it).
 //! MEMBERSHIP-4. A machine that is no member becomes one only if the log expects it.
-//! MEMBERSHIP-5. An operator is told that a change is made when a majority has agreed on it, and that it is not
-//!     when nobody was asked for it or it cannot be made; otherwise that it is not known.
+//! MEMBERSHIP-5. A change is reported as made when a majority has agreed on it. It is reported as not made when it was
+//!     never proposed or is impossible. Otherwise its outcome is reported as unknown.
 //!
 //! MEMBERSHIP-6. The feature level of the group is raised only to what every member has said to support within the last
 //!     seconds: see `feature_level.rs`.
@@ -48,9 +46,9 @@
 //! `sole_survivor.rs`.
 //!
 //! # Deviations
-//! - Lab 5 lets a blank replica return when it has heard from a majority of intact ones. It is not enough
-//!   to ask them what was promised: a ballot that counted a promise of the old life may finish its quorum
-//!   after they have answered. So whoever is asked by a newcomer promises something itself.
+//! - Lab 5 lets a blank replica return when it has heard from a majority of intact ones. It is not enough to ask them
+//!   what was promised: a ballot that counted a promise of the old generation may finish its quorum after they have
+//!   answered. So each member that a newcomer asks makes a promise itself.
 
 mod actor;
 mod core;

@@ -27,14 +27,13 @@ pub type Raise = (FeatureLevel, Sender<FeatureLevel>);
 /// A message to the membership actor of a group on a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Message {
-    /// From another node: who are the members, and may this node join them? Answered by Members.
+    /// From another node: it asks for the members, and may ask to join them. Answered by Members.
     #[serde(rename = "Petition")]
     JoinRequest {
         /// The directory that asks.
         incarnation: Incarnation,
-        /// `None` only asks who the members are. Otherwise the directory wants to join in the place of the
-        /// member that its machine was; this is the last life of that machine that it knows of. A request
-        /// comes too late if the group knows of a later one.
+        /// `None` only asks for the members. Otherwise the directory wants to replace its machine's member, and this is
+        /// the last generation that it knows. The request is stale if the group knows a later one.
         wants: Option<u16>,
     },
     /// The answer to JoinRequest: the last configuration that the sender knows to be chosen.
@@ -43,7 +42,7 @@ pub enum Message {
         /// That configuration.
         configuration: Configuration,
     },
-    /// From the engine of this node: who the members are.
+    /// From the local engine: the current members.
     #[serde(skip)]
     Configured(Configuration),
     /// From the node: the replica has begun.

@@ -13,7 +13,7 @@ use crate::{
 const CHANGES_MAX: usize = 16;
 /// How often a change is asked for before its outcome is given up.
 const CHANGE_TRIES_MAX: u32 = 60;
-/// How often who was removed is told so while it answers.
+/// How often a removed member that still answers is notified.
 const REMOVAL_NOTICES_MAX: u32 = 8;
 
 impl Membership {
@@ -63,8 +63,8 @@ impl Membership {
         }
     }
 
-    /// Why a machine must not be removed just now: those who answer would be no majority of the others,
-    /// or are none of the present members, who have to agree.
+    /// Why a machine must not be removed now: the nodes that answer are no majority of the remaining members, or of the
+    /// current ones.
     fn danger_without(&self, machine: NodeId) -> Option<String> {
         let now = &self.configuration;
         let me = self.config.me.node.home();
@@ -87,7 +87,7 @@ impl Membership {
         })
     }
 
-    /// Asks everybody for a change: who leads makes it.
+    /// Sends a change to all members. The leader makes it.
     fn say(&self, change: &Change, out: &mut Out<Self>) {
         self.pass_on(change, out);
         let others = self.others();
@@ -165,7 +165,7 @@ impl Membership {
         }
     }
 
-    /// Those who were members and are none any more: they get no log that would tell them.
+    /// Notifies removed members, since they no longer get the log.
     pub(crate) fn notify_removed(&mut self, former: &Configuration, out: &mut Out<Self>) {
         let me = self.config.me.node.home();
         let now = &self.configuration;
@@ -202,7 +202,7 @@ impl Membership {
             self.supported.remove(&machine);
         }
         if !self.short.is_empty() {
-            // Whoever comes back says again what is so.
+            // A node that returns reports its disk space again.
             self.short.remove(&machine);
             self.tell_room(out);
         }
@@ -212,7 +212,7 @@ impl Membership {
         }
     }
 
-    /// Tells machines who the members are: they may have been removed, or not know where the others are.
+    /// Sends the configuration to machines, which may have been removed or may lack addresses.
     pub(crate) fn tell_members(&self, machines: Vec<NodeId>, out: &mut Out<Self>) {
         if self.sure && !self.configuration.lives.is_empty() && !machines.is_empty() {
             let configuration = self.configuration.clone();

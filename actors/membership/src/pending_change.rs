@@ -1,4 +1,4 @@
-//! Changes of members that somebody waits for, and machines that are to hear that they are members no more.
+//! Changes of members that an operator waits for, and removed machines that have yet to be notified.
 
 use std::collections::BTreeMap;
 

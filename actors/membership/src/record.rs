@@ -12,7 +12,7 @@ pub struct MembershipRecord {
     format: u32,
     /// The member: this machine, in the life that was given to this directory.
     pub node: NodeId,
-    /// Who the members were when it was taken in, itself included.
+    /// The members when it joined, itself included.
     pub configuration: Configuration,
 }
 

@@ -1,8 +1,8 @@
 //! What one member knows, carried to another one that it cannot reach.
 //!
-//! Where one of three has lost its disk, its newcomer may meet the other two at different times. It
-//! asks each for a testimony, once nobody has taken it in for a while, and tells both what the other
-//! one has said: with that one of them can go on alone, and take it in.
+//! When one of three nodes has lost its disk, its newcomer may meet the other two only at different times. After
+//! waiting a while, it asks each for a testimony and carries it to the other. With that, one of them can continue alone
+//! and take the newcomer in.
 
 use quorate_protocol::{
     Change, Incarnation, Member, NodeId, Out,

@@ -11,7 +11,7 @@ use crate::{
     messages::Message,
 };
 
-/// Whom the migrator speaks to.
+/// The actors that the migrator sends to.
 #[derive(Clone)]
 pub struct Wiring {
     /// The rsm of its replica.

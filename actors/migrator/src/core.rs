@@ -60,7 +60,7 @@ pub enum Timer {
     Poll,
 }
 
-/// What a migrator says, and to whom.
+/// The migrator's outgoing messages, by receiver.
 #[derive(Clone, Debug)]
 pub enum Outbound {
     /// To the rsm of its replica: answer this from what is applied here.
@@ -281,7 +281,7 @@ impl Migrator {
         if self.next.as_ref().is_some_and(|next| next.number <= number) {
             self.next = None;
         }
-        // Everybody listens, so that whoever comes to act knows.
+        // Every replica follows the configurations, so the next leader knows them.
         if self.next.is_none() && self.awaiting != Some(number) {
             self.ask_master(out);
         }

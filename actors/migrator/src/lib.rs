@@ -1,8 +1,7 @@
 //! Moves shards between groups: one migrator on each replica.
 //!
-//! 6.824 2015, Lab 4B. What is decided, and what has arrived, stands in the logs of the two groups; a
-//! migrator remembers nothing that matters. It looks at what its replica has applied, does what comes next,
-//! and looks again.
+//! 6.824 2015, Lab 4B. The logs of the two groups hold all decisions and all pieces, so a migrator has no state that
+//! matters. It looks at its replica's state, takes the next step, and looks again.
 //!
 //! ```text
 //!   shardmaster      migrator of g2              rsm of g2        migrator of g1         rsm of g1
@@ -25,8 +24,8 @@
 //! MIGRATOR-4. An answer counts only if it answers the last question about its shard.
 //!
 //! # Who acts
-//! The migrator beside the leader. When nobody leads, or nothing moves for a while, any: everything here may
-//! be done twice, since the log takes each step once.
+//! The leader's migrator acts. Without a leader, or without progress for a while, any migrator does. Each step may be
+//! repeated, since the log applies it once.
 //!
 //! # Deviations
 //! - The labs poll for configurations and freeze every shard of a change at once. Here the shardmaster

@@ -20,7 +20,7 @@ pub enum Message {
     /// From the rsm: what became of commands.
     #[serde(skip)]
     Answered(Answers<Reply>),
-    /// From the node: its shardmaster has started anew, and knows nobody who waits.
+    /// From the node: its shardmaster has restarted and lost its waiters.
     #[serde(skip)]
     MasterStarted,
     /// From a shardmaster: the next configuration.

@@ -1,4 +1,4 @@
-//! Shards on their way to us: they are pulled in pieces from whoever has them.
+//! Incoming shards. They are pulled in pieces from their former groups.
 
 use bytes::Bytes;
 use quorate_kvserver::{Command, Piece};
@@ -113,7 +113,7 @@ impl Migrator {
         nodes: &[NodeId],
         out: &mut Out<Self>,
     ) {
-        // One is enough: who has given it up asks, should this be lost.
+        // One message is enough. If it is lost, the former group asks.
         let near = nodes.iter().find(|node| **node == self.config.me).or(nodes.first());
         if let Some(node) = near {
             let shards = vec![(shard, number)];

@@ -1,4 +1,4 @@
-//! Shards on their way to others: pieces for whoever pulls, and what is let go once it has arrived.
+//! Outgoing shards. The new group pulls pieces, and a shard is deleted once it has arrived.
 
 use std::collections::BTreeSet;
 

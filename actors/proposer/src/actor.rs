@@ -10,7 +10,7 @@ use crate::{
     messages::Message,
 };
 
-/// Whom the proposer speaks to.
+/// The actors that the proposer sends to.
 #[derive(Clone)]
 pub struct Wiring {
     /// The acceptors of its group.

@@ -13,7 +13,7 @@ use quorate_protocol::{NodeId, log::ProposalId};
 /// Questions about our ballot under way at one time; reads that come meanwhile share the next.
 const CONFIRMS_MAX: usize = 2;
 
-/// The number of a barrier that no read waits for: whoever asks for it wants to know whether anybody leads.
+/// The number of a barrier without a read. It only probes for a leader.
 pub(crate) const NOBODYS: u64 = 0;
 
 /// A question about our ballot, on behalf of reads.
@@ -29,8 +29,8 @@ struct Confirm {
 pub(crate) struct ReadBarriers {
     wanted: Vec<(NodeId, ProposalId)>,
     asked: BTreeMap<u64, Confirm>,
-    /// With something below them that is not chosen yet: whoever is answered counts on it, and would wait for
-    /// ever were nobody to go on after us.
+    /// Confirmed barriers above a slot that is not chosen yet. If they were answered and no leader followed, their
+    /// reads would wait for ever.
     confirmed: BTreeMap<NodeId, (ProposalId, Slot)>,
     last: u64,
     own_answers: Vec<(ProposalId, Slot)>,

@@ -121,7 +121,7 @@ impl Campaign {
         std::mem::take(&mut self.forwarded)
     }
 
-    /// The votes that bind us, and who rules.
+    /// The binding votes, and the configuration.
     pub(crate) fn into_parts(self) -> (BTreeMap<Slot, Vote>, Configuration, Option<Position>) {
         (self.votes, self.configuration, self.position)
     }

@@ -1,4 +1,4 @@
-//! What a proposer is told once: who it is, its bounds, its patience.
+//! The proposer's settings: its identity, bounds and time-outs.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ pub struct Limits {
     pub bytes_per_round_max: usize,
     /// Rounds kept for members that have not accepted them; beyond, they ask for what they miss.
     pub rounds_kept_max: usize,
-    /// Rounds of ballots that a voter leaves out when it testifies (PROPOSER-8): whoever is silent may have
-    /// begun as many in the meantime.
+    /// The rounds that a voter skips when it testifies (PROPOSER-8). A silent proposer may have begun that many
+    /// meanwhile.
     pub rounds_left_free: u64,
 }
 
@@ -56,10 +56,9 @@ pub struct Timing {
 /// What a proposer is, from its first to its last day.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Who it is.
+    /// Its identity.
     pub me: Member,
-    /// The members when the group was formed. They rule the labs' library; of a log the learner says who
-    /// does.
+    /// The founders. The labs' library keeps them; for a log, the learner reports the configurations.
     pub formation: Configuration,
     /// How slots are used.
     pub mode: Mode,

@@ -25,7 +25,7 @@ pub(crate) enum LeadStatus {
 /// The slots that one configuration rules, as far as is known.
 #[derive(Clone, Debug)]
 pub(crate) struct ConfigurationWindow {
-    /// Every slot below is taken account of in who rules.
+    /// The configurations account for every slot below.
     known: Slot,
     /// First slot that others are known to rule.
     until: Option<Slot>,
@@ -38,7 +38,7 @@ pub(crate) struct ConfigurationWindow {
 }
 
 impl ConfigurationWindow {
-    /// Begins with who ruled when phase 1 was asked, and the slots for which that has shown configurations.
+    /// Starts from the configuration of phase 1, and the slots in which phase 1 found configurations.
     pub(crate) fn new(newest: Configuration, unjudged: BTreeSet<Slot>) -> Self {
         ConfigurationWindow { known: Slot(0), until: None, newest, unjudged, changes: 0 }
     }
@@ -48,7 +48,7 @@ impl ConfigurationWindow {
         self.until
     }
 
-    /// First slot that must not be proposed for: it is not known who rules there.
+    /// The first slot with an unknown configuration. Nothing may be proposed for it.
     fn limit(&self) -> Slot {
         let foreseen = Slot(self.known.0.saturating_add(ALPHA));
         self.until.map_or(foreseen, |until| foreseen.min(until))
@@ -73,7 +73,7 @@ impl ConfigurationWindow {
     }
 }
 
-/// A proposal, a read barrier or both, and who has forwarded them.
+/// A proposal, a read barrier or both, and the node that forwarded them.
 pub(crate) type Forwarded = (NodeId, Vec<PendingProposal>, Option<ProposalId>);
 
 impl Leader {
@@ -89,7 +89,7 @@ impl Leader {
         }
         let at = known.max(self.first);
         let (configuration, until) = ruler(position, at);
-        // Further ahead it is not known who rules, and nothing is proposed before it is.
+        // Later slots have no known configuration, and get no proposal until they have one.
         if at < foreseen(position) && configuration.voters != self.voters {
             return LeadStatus::Finished;
         }
@@ -203,7 +203,7 @@ impl Leader {
         }
     }
 
-    /// Proposes something, if there is nothing else to propose: whoever has it knows what is chosen below.
+    /// Proposes something even if nothing waits, so its receivers learn what is chosen below.
     pub(crate) fn show_itself(&mut self) {
         let is_silent = self.queue.is_empty() && self.rounds.last() == Round(0);
         let is_due = is_silent && self.lined_up >= self.end && self.next_slot < self.limit();
@@ -214,7 +214,7 @@ impl Leader {
         }
     }
 
-    /// Brings the end of our slots about, so that who rules next can begin.
+    /// Fills the remaining slots of this configuration, so the next one can begin.
     pub(crate) fn fill_up(&mut self, config: &Config, out: &mut Out<Proposer>) {
         let is_due = self.queue.is_empty() || self.is_alone();
         let Some(until) = self.window.until.filter(|_| is_due) else { return };

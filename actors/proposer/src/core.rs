@@ -1,4 +1,4 @@
-//! The rules of the proposer: whom to ask, when to campaign, when to step down.
+//! The rules of the proposer: where to forward, when to campaign, when to step down.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ pub enum Timer {
     Resend,
 }
 
-/// What a proposer says, and to whom.
+/// The proposer's outgoing messages, by receiver.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outbound {
     /// To the acceptors on these nodes.
@@ -49,7 +49,7 @@ pub enum Outbound {
 /// How often the time for the leader is doubled at most.
 const DOUBLED_MAX: u32 = 4;
 
-/// Whether those who agree are a majority of the voters; `extra` is for a planted error.
+/// Whether the nodes that agree are a majority of the voters; `extra` is for a planted error.
 pub(crate) fn is_majority(
     voters: &BTreeSet<NodeId>,
     agree: &BTreeSet<NodeId>,
@@ -81,7 +81,7 @@ pub struct Proposer {
     pub(crate) decided_known: bool,
     /// Whose life is over, though it may still be named as a voter: it is not heard.
     pub(crate) fenced: Fenced,
-    /// What the other one has testified who is left of three voters, if we may go on alone (PROPOSER-8).
+    /// The testimony of the other survivor of three voters, if this one may continue alone (PROPOSER-8).
     pub(crate) testimony: Option<SoleSurvivor>,
     /// What is wanted here and not known to be chosen.
     pub(crate) pending: PendingRequests<PendingProposal>,
@@ -198,8 +198,7 @@ impl Proposer {
         self.pending.len()
     }
 
-    /// Who is to be asked: the proposer of the highest ballot, if that is somebody else and has part in the
-    /// group, as far as is known.
+    /// The node to forward to: the proposer of the highest ballot, if it is another known member.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         let proposer = self.highest.proposer.map(|p| p.node)?;
         let is_there = !self.has_left(proposer) && !self.fenced.holds(proposer);
@@ -290,8 +289,8 @@ impl Proposer {
             // It ends, and what has no place in it has to wait for the next one.
             Phase::Leading(_) => None,
             Phase::Following | Phase::Campaigning(_) => {
-                // Ask who leads, as a read would: so one that is dead, or none, is noticed, and
-                // the next offer finds somebody. The answer is nobody's barrier.
+                // Probe the leader as a read would. This reveals a dead or missing leader before the next offer. No
+                // read waits for the answer.
                 self.probe(id);
                 None
             }
@@ -310,7 +309,7 @@ impl Proposer {
         }
     }
 
-    /// Takes what is fresh to whoever can get it chosen.
+    /// Takes new requests to a proposer that can get them chosen.
     fn pursue(&mut self, out: &mut Out<Self>) {
         if !self.ready() || !self.wants_something() {
             return;
@@ -339,7 +338,7 @@ impl Proposer {
         }
     }
 
-    /// Asks another one for what we want: the leader or, with an appeal, a voter who may lead.
+    /// Forwards this node's requests to the leader or, with an appeal, to a voter that may lead.
     pub(crate) fn forward(
         &mut self,
         to: NodeId,
@@ -349,7 +348,7 @@ impl Proposer {
     ) {
         let mut change = self.change.take();
         if change.is_some() {
-            // Nobody answers that, and whoever wants it says so again. The barrier shows whether there is a leader.
+            // That request has no answer, and its sender repeats it. The barrier shows whether there is a leader.
             let nobodys = self.nobodys_barrier();
             self.probe(nobodys);
             barrier = barrier.or(self.pending.take_unsent_barrier());
@@ -575,7 +574,7 @@ impl Core for Proposer {
             );
             lead.invariants();
         } else {
-            assert!(self.offers.is_empty(), "PROPOSER-6: an offer is kept by who does not lead");
+            assert!(self.offers.is_empty(), "PROPOSER-6: only a leader keeps offers");
         }
     }
 }

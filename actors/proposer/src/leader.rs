@@ -84,7 +84,7 @@ pub(crate) struct Leader {
     /// or chosen. They stay until they are forgotten: a second value for one would break PROPOSER-2, and an
     /// acceptor that missed the first would vote for it.
     pub(crate) held_slots: BTreeSet<Slot>,
-    /// Who asked again for something that is chosen already.
+    /// The nodes that repeated a proposal which is already chosen.
     pub(crate) inform_again: BTreeSet<NodeId>,
     peers: BTreeMap<NodeId, Peer>,
     pub(crate) barriers: ReadBarriers,
@@ -148,7 +148,7 @@ impl Leader {
         };
         lead.add_peers(members, down);
         if let Some(position) = &position {
-            // The campaign was for who rules after it.
+            // The campaign was for the configuration after that position.
             let _ = lead.on_members(position, down);
         }
         lead
@@ -327,7 +327,7 @@ impl Leader {
             return;
         }
         let Some((carried, again)) = self.rounds.vote(round, from) else { return };
-        // Whoever votes with us is there: from now on it takes both, and clients need not wait.
+        // The other voter is back. From now on both votes are needed, and clients need not wait.
         let is_joined = self.alone && from != self.me && self.voters.contains(&from);
         self.alone &= !is_joined;
         if let Some(peer) = self.peers.get_mut(&from) {
@@ -376,8 +376,7 @@ impl Leader {
         false
     }
 
-    /// Moves up what is chosen without gaps; says so to who waits, on the next Accept if there is
-    /// one, else by itself.
+    /// Advances the chosen prefix. Waiting nodes learn of it with the next Accept, or by a message of its own.
     fn advance(&mut self, config: &Config, out: &mut Out<Proposer>) {
         let (last, mut waiters) = self.rounds.advance();
         if let (Mode::Log, Some(slot)) = (self.mode, last) {
@@ -392,11 +391,11 @@ impl Leader {
         }
     }
 
-    /// Tells those who wait and have not heard it otherwise.
+    /// Informs the waiting nodes that have not heard it otherwise.
     fn inform(&mut self, waiters: BTreeSet<NodeId>, out: &mut Out<Proposer>) {
         let (ballot, progress) = (self.ballot, self.progress());
         for node in waiters {
-            // Who has no part in the group hears it no other way.
+            // A node outside the group has no other way to learn it.
             let told = self.peers.get_mut(&node).map(|peer| &mut peer.told);
             if told.as_ref().is_none_or(|told| **told < progress.through) {
                 if let Some(told) = told {
@@ -407,7 +406,7 @@ impl Leader {
         }
     }
 
-    /// Answers those who forwarded again what is chosen already: the first answer was lost.
+    /// Answers nodes that repeated a chosen proposal, since their first answer was lost.
     pub(crate) fn inform_again(&mut self, out: &mut Out<Proposer>) {
         let (ballot, progress) = (self.ballot, self.progress());
         for node in std::mem::take(&mut self.inform_again) {
@@ -517,8 +516,8 @@ impl Leader {
     /// The resend timer has run out: repeats what was said before it was set.
     pub(crate) fn resend(&mut self, config: &Config, out: &mut Out<Proposer>) {
         self.resend_armed = false;
-        // Counted in timers, each of which takes up to twice `resend`: nobody who can be reached
-        // again waits for longer than `backoff_max` and one timer.
+        // The pause counts timers of up to twice `resend` each. A node that is reachable again waits at most
+        // `backoff_max` and one timer.
         let pause_max = (config.timing.backoff_max.as_micros()
             / (2 * config.timing.resend.as_micros()).max(1))
         .max(1) as u32;
@@ -534,7 +533,7 @@ impl Leader {
             .filter(|(node, peer)| self.owes((**node, peer), old))
             .map(|(node, _)| *node)
             .collect();
-        // Who is there though its answers were lost is not left alone while a majority is missing.
+        // While a majority is missing, keep sending to a live node whose answers were lost.
         let is_stuck = self.rounds.through() < old.round;
         self.is_left = is_stuck || self.barriers.is_asking(old.confirm);
         for node in owing {

@@ -16,53 +16,48 @@
 //! ```
 //!
 //! # Invariants
-//! PROPOSER-1. A ballot is sent to others only after our own acceptor has promised it durably; a proposer
-//!     that starts surpasses what that acceptor has promised. So no ballot is used twice.
+//! PROPOSER-1. A ballot is sent to others only after the local acceptor has promised it durably; a proposer that starts
+//!     surpasses what that acceptor has promised. So no ballot is used twice.
 //! PROPOSER-2. One value per slot and ballot. A slot with votes is proposed the value of the highest one, and
 //!     none is proposed below what a counted promise has forgotten, or counted where it is forgotten.
-//! PROPOSER-3. Who leads has heard of no higher ballot.
+//! PROPOSER-3. A leader has heard of no higher ballot.
 //! PROPOSER-4. The number of rounds under way is bounded.
 //! PROPOSER-5. What is announced as chosen was accepted by a majority, round by round without gaps.
-//! PROPOSER-6. What is offered (to be placed once) gets a place only from who leads. Whoever offered it
-//!     hears when that lead is over; after that only phase 1 can bring it up again (PROPOSER-2).
+//! PROPOSER-6. Only a leader gives a slot to an offer, which is placed once. The offer's sender hears when that lead
+//!     ends. After that only phase 1 can bring the offer up again (PROPOSER-2).
 //! PROPOSER-7. A lead is of one configuration. Only promises and votes of its voters count, and nothing is proposed
 //!     for a slot unless it is known that they rule it.
-//! PROPOSER-8. Where one of three voters is dead for ever, who knows what the other one knew may choose alone: see
-//!     `sole_survivor.rs`.
+//! PROPOSER-8. If one of three voters is lost for good, a survivor that knows what the other one knew may choose alone:
+//!     see `sole_survivor.rs`.
 //!
 //! # Members
-//! A configuration that is chosen in slot i rules from i + ALPHA on (`quorate_acceptor::Membership`).
-//! So who leads runs at most ALPHA slots ahead of what its learner knows. When it has had one chosen it
-//! fills the slots below i + ALPHA with no-ops, and campaigns anew, among the new voters, once all of
-//! them are chosen. Whoever has no vote then leads no more: it asks a voter, who campaigns on its
-//! behalf.
+//! A configuration that is chosen in slot i rules from i + ALPHA on (`quorate_acceptor::Membership`). So a leader runs
+//! at most ALPHA slots ahead of what its learner knows. When it has had one chosen it fills the slots below i + ALPHA
+//! with no-ops, and campaigns anew, among the new voters, once all of them are chosen. A leader that has lost its vote
+//! steps down, and asks a voter to campaign.
 //!
-//! What one configuration has chosen is durable with its voters. Those who rule next learn it, which
-//! does not make it durable; so whoever was taken in later votes for nothing before it has everything
-//! in a state of its own (ACCEPTOR-5 of the acceptor): any majority that agrees on the next change has what was
-//! chosen.
+//! What a configuration has chosen is durable with its voters. The next voters learn it, which does not make it
+//! durable. So a member that joined later does not vote until it has saved all of it (ACCEPTOR-5). Any majority that
+//! agrees on the next change then has what was chosen.
 //!
 //! # Reads
-//! A read is linearizable at an index if every write that was acknowledged before the read came
-//! stands below it. Who leads answers the first slot above all that is chosen (also behind a gap,
-//! which a learner may fill from another ballot) and all that phase 1 brought up, once a majority has
-//! confirmed that it has promised nothing higher: had another proposer completed phase 1 before, some
-//! member of that majority would have refused. And once all below is chosen: who is answered then only
-//! has to learn it, whatever becomes of this lead.
+//! A read is linearizable at an index if every write that was acknowledged before the read lies below it. The leader
+//! answers with the first slot above all that is chosen and all that phase 1 found. That includes slots after a gap,
+//! which a learner may fill from another ballot. It first waits until a majority confirms that it has promised nothing
+//! higher: had another proposer completed phase 1, a member of that majority would refuse. It also waits until all
+//! slots below are chosen, so the reader only has to learn them, even if this lead ends.
 //!
-//! One who leads other voters is refused by nobody here. But it could begin only when a newer configuration
-//! was chosen, by our voters. In a higher ballot than ours: then some member of our majority refuses. In
-//! ours: then we know. In a lower one: then our phase 1 has shown it, or that something is forgotten which
-//! we do not know. So nothing is answered while there may be a configuration that we have not taken account
-//! of, or while one is pending.
+//! No acceptor here refuses the leader of other voters. But it could begin only when a newer configuration was chosen,
+//! by our voters. In a higher ballot than ours: then some member of our majority refuses. In ours: then we know. In a
+//! lower one: then our phase 1 has shown it, or that something is forgotten which we do not know. So nothing is
+//! answered while there may be a configuration that we have not taken account of, or while one is pending.
 //!
 //! # Deviations
-//! - No heartbeats. An idle group sends nothing: a dead leader is noticed by whoever wants
-//!   something of it.
-//! - Wishes of others are forwarded once and then campaigned for by their owner, who alone repeats
-//!   them: the leader owes nothing but its own ballot.
-//! - What has been chosen is announced by round numbers, on the next Accept or after a short
-//!   linger, and repeated until acknowledged. What is acknowledged by all is forgotten.
+//! - No heartbeats. An idle group sends nothing, and the next request reveals a dead leader.
+//! - A node forwards its requests once, and then campaigns for them. Only that node repeats them, so the leader owes
+//!   nothing beyond its own ballot.
+//! - Chosen rounds are announced by number, with the next Accept or after a short pause, until they are acknowledged. A
+//!   round that all have acknowledged is forgotten.
 
 mod actor;
 mod barriers;

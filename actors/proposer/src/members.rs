@@ -1,4 +1,4 @@
-//! Who rules: for whom a ballot is campaigned, when a lead is over, and how the members change.
+//! Configurations: which voters a campaign asks, when a lead ends, and how the members change.
 
 use quorate_acceptor::{Ballot, Slot, foreseen, is_former, ruler};
 use quorate_learner::Mode;
@@ -22,15 +22,15 @@ fn known(position: &Position) -> Slot {
 }
 
 impl Proposer {
-    /// Where a campaign would begin, who rules there, and what is known of the log then; `None` while it
-    /// is not known who rules.
+    /// The slot where a campaign would begin, its configuration, and the position there; `None` while the configuration
+    /// is unknown.
     pub(crate) fn configuration_window(&self) -> Option<(Slot, Configuration, Option<Position>)> {
         if self.config.mode == Mode::Instances {
             let first = self.missing.map_or(self.below, |missing| missing.min(self.below));
             return Some((first, self.config.formation.clone(), None));
         }
-        // Who ruled where something is missing is what our learner knows now, which may be less than it
-        // has known: later configurations have no business there.
+        // A missing slot needs its own configuration, not a later one. The learner supplies it, and may know less now
+        // than before.
         if let (Some(missing), Some(before)) = (self.missing, &self.missing_before)
             && missing == known(before)
         {
@@ -79,7 +79,7 @@ impl Proposer {
                 configuration.voters != campaign.configuration().voters
             })
         {
-            // Nobody whom we have asked can help us any more.
+            // None of the nodes that were asked can help any more.
             self.campaign_on(out);
         }
     }
@@ -110,7 +110,7 @@ impl Proposer {
             LeadStatus::Overtaken => self.step_down(out),
             LeadStatus::Finished => {
                 if let Phase::Leading(lead) = &mut self.phase {
-                    // Who is no member any more hears of it before it hears no more.
+                    // Tell removed members before they stop getting messages.
                     lead.announce(out);
                 }
                 self.hands_over = true;
@@ -119,7 +119,7 @@ impl Proposer {
         }
     }
 
-    /// Campaigns anew, among those who rule now, for what was asked of us too.
+    /// Campaigns again among the current voters, and keeps the forwarded requests.
     pub(crate) fn campaign_on(&mut self, out: &mut Out<Self>) {
         let forwarded = match &mut self.phase {
             Phase::Leading(lead) => lead.take_forwarded(),
@@ -134,7 +134,7 @@ impl Proposer {
         }
     }
 
-    /// The members are to be changed: by us if we lead, else by whoever does.
+    /// Changes the members, or forwards the change to the leader.
     pub(crate) fn on_change(&mut self, change: Change, out: &mut Out<Self>) {
         if self.config.mode == Mode::Instances {
             return out.alarm("the members of the library do not change".into());
@@ -152,7 +152,7 @@ impl Proposer {
         ProposalId { node: me.node, life: me.incarnation.0, seq: NOBODYS }
     }
 
-    /// We have no vote, and nobody who leads answers: asks one of those who may campaign.
+    /// Asks a voter to campaign, since this node has no vote and no leader answers.
     pub(crate) fn appeal(&mut self, out: &mut Out<Self>) {
         let (me, configuration_window) = (self.config.me.node, self.configuration_window());
         let voters =
@@ -169,7 +169,7 @@ impl Proposer {
         self.arm_retry(out);
     }
 
-    /// Whether to campaign for somebody who has no vote: not if we know somebody better to ask.
+    /// Whether to campaign for a node without a vote. It does not if it knows a better leader.
     pub(crate) fn heeds(&self, over: Ballot) -> bool {
         let knows_better =
             self.highest > over && self.leader().is_some_and(|leader| !self.is_down(leader));

@@ -52,8 +52,8 @@ pub enum Message {
         /// What it wants to become of the members, if anything.
         #[serde(default)]
         change: Option<Change>,
-        /// The highest ballot that it has heard of, if whoever holds that one, or nobody, does not answer
-        /// and it may not campaign itself: do you.
+        /// Asks the receiver to campaign above this ballot, the highest that the sender knows. The sender has no vote,
+        /// and no leader answers it.
         #[serde(default)]
         appeal: Option<Ballot>,
     },

@@ -1,4 +1,4 @@
-//! What our learner tells: what is chosen, what is missing, who is at work.
+//! Notices from the local learner: chosen slots, missing slots, and active proposers.
 
 use quorate_acceptor::{Ballot, Progress, Round, Slot};
 use quorate_learner::{Message as ToLearner, Mode, Notice};
@@ -27,7 +27,7 @@ impl Proposer {
             Notice::Members(position) => self.on_members(position, out),
             Notice::Missing { from, before } => self.on_missing(from, before, out),
             Notice::Gap => {
-                // Whoever leads fills it, and whoever answers leads.
+                // The leader fills the slot, and an answer proves that there is one.
                 let nobodys = self.nobodys_barrier();
                 self.probe(nobodys);
                 out.want_drained();
@@ -65,7 +65,7 @@ impl Proposer {
         }
     }
 
-    /// What our learner or a leader has told of what is chosen, whoever led.
+    /// What the local learner or any leader has reported as chosen.
     fn progress(&self) -> Progress {
         let below = match self.config.mode {
             Mode::Log => self.below.max(self.chosen),
@@ -138,7 +138,7 @@ impl Proposer {
             self.attempts = 0;
         }
         if !slots.is_empty() {
-            // Whoever it is, somebody leads.
+            // Some node leads.
             self.ballots_in_vain = 0;
         }
     }

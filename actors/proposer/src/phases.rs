@@ -1,4 +1,4 @@
-//! How a proposer comes from one phase to another: it campaigns, leads, and follows whoever has a higher ballot.
+//! The proposer's phases: it campaigns, leads, and follows higher ballots.
 
 use quorate_acceptor::{Ballot, Slot, Vote};
 use quorate_learner::{Message as ToLearner, Mode};
@@ -24,7 +24,7 @@ impl Proposer {
         let me = self.config.me;
         self.drop_offers(out);
         let Some((first, configuration, position)) = self.configuration_window() else {
-            // Our learner has to catch up before we can know who rules.
+            // The configuration is unknown until the local learner catches up.
             return self.follow(out);
         };
         if !configuration.voters.contains(&me.node) {
@@ -66,7 +66,7 @@ impl Proposer {
         if !is_due || !campaign.configuration().voters.contains(&from) {
             return;
         }
-        // Also from a part that does not complete a promise: it is true whoever says it.
+        // This holds even if the part completes no promise.
         campaign.on_forgotten(forgotten);
         if !campaign.on_promise(from, (first, below), votes) {
             // A part of a long promise: the rest is on its way.
@@ -158,7 +158,7 @@ impl Proposer {
         self.step_down(out);
     }
 
-    /// Follows whoever has the highest ballot heard of, or nobody if that is ours.
+    /// Follows the proposer of the highest known ballot, or none if that ballot is its own.
     pub(crate) fn step_down(&mut self, out: &mut Out<Self>) {
         if !matches!(self.phase, Phase::Following) {
             self.drop_offers(out);

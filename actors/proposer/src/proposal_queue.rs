@@ -10,7 +10,7 @@ use crate::messages::PendingProposal;
 /// Chosen proposals remembered, so that one that is forwarded again is not proposed again.
 const CHOSEN_MAX: usize = 8192;
 
-/// A proposal, and who has forwarded it and waits to hear of it.
+/// A proposal, and the node that forwarded it and waits for the result.
 pub(crate) type Waiting = (PendingProposal, Option<NodeId>);
 
 /// What waits to be proposed, what is under way, and what was chosen last.

@@ -1,4 +1,4 @@
-//! The rounds of a lead: Accept messages that were sent, who has voted in each, and what is chosen.
+//! The rounds of a lead: the Accept messages, their votes, and what is chosen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,7 @@ struct Sent {
     carried: Round,
     votes: BTreeSet<NodeId>,
     chosen: bool,
-    /// Who has forwarded something in it and waits to hear of it.
+    /// The nodes that forwarded a proposal of this round, and wait for the result.
     waiters: BTreeSet<NodeId>,
 }
 
@@ -38,7 +38,7 @@ fn bytes_of(entries: &[Entry]) -> usize {
 pub(crate) enum Standing {
     /// No round that is kept has one.
     Unknown,
-    /// Votes are missing, and whoever asks hears of it when they are there.
+    /// Votes are missing. The asking node is informed once they arrive.
     UnderWay,
     /// It is chosen.
     Chosen,
@@ -111,7 +111,7 @@ impl Rounds {
         Some((sent.carried, !sent.votes.insert(node)))
     }
 
-    /// Who has voted in a round.
+    /// The voters of a round.
     pub(crate) fn votes(&self, round: Round) -> Option<&BTreeSet<NodeId>> {
         self.kept.get(&round).map(|sent| &sent.votes)
     }
@@ -127,7 +127,7 @@ impl Rounds {
         sent.entries.clone()
     }
 
-    /// Moves up what is chosen without gaps: the last slot of it, and who waits to hear of it.
+    /// Advances the chosen prefix, and returns its last slot and the waiting nodes.
     pub(crate) fn advance(&mut self) -> (Option<Slot>, BTreeSet<NodeId>) {
         let (mut last, mut waiters) = (None, BTreeSet::new());
         let passes = |sent: &&mut Sent| sent.chosen || is_planted(Bug::ProgressPastAGap);
@@ -163,7 +163,7 @@ impl Rounds {
         }
     }
 
-    /// Nobody needs the slots below: whoever still wants one will ask for it, and be told how to get it.
+    /// Forgets the slots below. A node that still needs one asks, and is told how to get it.
     pub(crate) fn forget(&mut self, below: Slot, members: &[NodeId]) {
         for sent in self.kept.values_mut().filter(|sent| sent.chosen) {
             sent.entries.retain(|(slot, _)| *slot >= below);

@@ -15,13 +15,13 @@
 //! it votes for later is in a ballot that n2 has promised too.
 //!
 //! It holds because
-//! - n1 hears n3 no more, also after a restart, and should the lost directory come back;
+//! - n1 ignores n3 from then on, also after a restart, and even if the lost directory returns;
 //! - n2 has begun no ballot above the promised one before it hears of it: in such a one a vote of n3
 //!   might be counted together with one that n1 has cast since;
-//! - whoever testifies goes on alone no more. So of two that have testified to each other one can at
-//!   most: the one whose own promise is the lower;
-//! - no testimony is heard by whom its author has fenced, nor one of an author whom the hearer has: a
-//!   disk that was believed to be lost may be back, and each may have testified of another one.
+//! - a voter that testifies no longer continues alone. Of two that have testified to each other, only the one with the
+//!   lower promise can;
+//! - a voter ignores a testimony if its author has fenced the voter, or the voter has fenced its author. A disk that
+//!   was believed lost may be back, and each may have testified about another node.
 //!
 //! Until the newcomer is a member, or the other voter answers, nothing new is proposed for clients: it
 //! would be on one disk.
@@ -71,7 +71,7 @@ impl Proposer {
             let voters = configuration.voters;
             voters.len() == 3 && voters.contains(&me) && voters.contains(&lost)
         });
-        // Whoever has a leader needs no testimony, nor does one that leads.
+        // A node that leads or has a leader needs no testimony.
         let is_left = match &self.phase {
             Phase::Following => false,
             Phase::Campaigning(campaign) => campaign.promised_by(me) && campaign.is_unanswered(),

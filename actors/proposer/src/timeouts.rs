@@ -99,9 +99,8 @@ impl Proposer {
         }
     }
 
-    /// Nobody promises. Those whom we ask may all have been replaced since our learner has heard of the
-    /// members, and whoever is there now may lead without a word to it: has their machines teach it
-    /// what they know.
+    /// Has the learner ask the machines of silent voters. They may all have been replaced, and a new leader may not
+    /// contact this node.
     fn look_around(&self, silent: &[NodeId], out: &mut Out<Self>) {
         if self.config.mode == Mode::Log {
             let known = self.heard.as_ref().map_or(Slot(1), |heard| Slot(heard.index.0 + 1));

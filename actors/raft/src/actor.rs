@@ -8,7 +8,7 @@ use crate::{
     messages::Message,
 };
 
-/// Whom a peer speaks to.
+/// The actors that a peer sends to.
 #[derive(Clone)]
 pub struct Wiring {
     /// The peers of its group.

@@ -23,9 +23,9 @@ pub(crate) struct Candidate {
     pre_vote: bool,
     /// The leader has asked for this campaign.
     transfer: bool,
-    /// Who has answered, and what.
+    /// The answer of each voter.
     votes: BTreeMap<NodeId, bool>,
-    /// Whom one of them does not hear any more.
+    /// The nodes that any of these voters ignores.
     fenced: Fenced,
 }
 
@@ -100,7 +100,7 @@ impl Peer {
         (pre_vote, transfer): (bool, bool),
         out: &mut Out<Self>,
     ) {
-        // Who has a leader lets nobody depose it (section 6, at its end; thesis, 4.2.3).
+        // A peer with a live leader does not help to depose it (end of section 6; thesis, 4.2.3).
         let content = match &self.role {
             Role::Follower(follower) => follower.has_heard,
             Role::Candidate(_) => false,

@@ -1,4 +1,4 @@
-//! What a peer is told once: who it is, its bounds, its patience.
+//! The peer's settings: its identity, bounds and time-outs.
 
 use std::time::Duration;
 
@@ -22,8 +22,7 @@ pub struct Limits {
     pub read_rounds_max: usize,
     /// How many entries a new voter may lack when its vote begins to count.
     pub newcomer_lag_max: u64,
-    /// Terms that a voter leaves out when it testifies (RAFT-10): whoever is silent may have been in as
-    /// many in the meantime.
+    /// The terms that a voter skips when it testifies (RAFT-10). A silent peer may have entered that many meanwhile.
     pub terms_left_free: u64,
 }
 
@@ -45,7 +44,7 @@ impl Default for Limits {
 /// How long a peer waits.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Between two heartbeats of a leader, and before a candidate asks again who has not answered.
+    /// The time between heartbeats, and before a candidate repeats unanswered requests.
     pub heartbeat: Duration,
     /// Without a word of a leader before campaigning: drawn between the two (section 5.2). The
     /// lower one is also how long others' campaigns are ignored after a word of the leader.
@@ -65,10 +64,9 @@ pub struct Timing {
 /// What a peer is, from its first to its last day.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Who it is.
+    /// Its identity.
     pub me: NodeId,
-    /// The members when the group was formed; empty for a node that was added later, which hears
-    /// from the leader who they are.
+    /// The founders. Empty for a node that was added later, which learns the members from the leader.
     pub formation: Configuration,
     /// Its bounds.
     pub limits: Limits,

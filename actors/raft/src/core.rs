@@ -33,7 +33,7 @@ pub enum Timer {
     Open,
     /// No word of a leader, or too few votes.
     Election,
-    /// Say something, so that nobody campaigns; ask again who has not voted.
+    /// Send heartbeats, or repeat unanswered requests for votes.
     Heartbeat,
     /// A commit has not been told.
     Linger,
@@ -45,14 +45,14 @@ pub enum Timer {
     Retry,
 }
 
-/// What a peer says, and to whom.
+/// The peer's outgoing messages, by receiver.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outbound {
     /// To the peers on these nodes; to ourselves too, which shows that all before it is durable.
     Peers(Vec<NodeId>, Message),
     /// To the rsm of this node.
     Log(Event),
-    /// To who looks in.
+    /// The reply to a status query.
     Status(Sender<Status>, Status),
 }
 
@@ -164,7 +164,7 @@ impl Peer {
         self.shared.term
     }
 
-    /// Whom it has voted for in its term.
+    /// The candidate that it voted for in its term.
     pub fn voted_for(&self) -> Option<NodeId> {
         self.shared.voted_for
     }
@@ -193,7 +193,7 @@ impl Peer {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// Who leads, as far as it knows.
+    /// The leader, as far as it knows.
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
             Role::Follower(follower) => follower.leader,
@@ -230,7 +230,7 @@ impl Peer {
         }
     }
 
-    /// Tells who the members are, by what is committed.
+    /// Reports the committed configuration.
     fn tell_configured(&mut self, out: &mut Out<Self>) {
         let (configuration, log_index) = self.shared.log.configuration_at(self.shared.commit);
         let told = self.configured_told.as_ref();

@@ -15,7 +15,7 @@ use crate::{
 /// What belongs to a follower alone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Follower {
-    /// Whom it follows, once that is known.
+    /// Its leader, once known.
     pub(crate) leader: Option<NodeId>,
     /// Heard from the leader within the shortest election timeout.
     pub(crate) has_heard: bool,

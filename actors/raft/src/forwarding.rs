@@ -11,9 +11,9 @@
 //!    |            |                                | <- PassOn --------- |
 //! ```
 //!
-//! A leader that can open an exchange, but with whom none can be opened, goes on leading: its followers
-//! hear its heartbeats, and it hears their answers. So what they want comes to it in these. If not even
-//! the answers of one follower come to it, another follower passes them on.
+//! A leader that can send requests but receives none keeps leading: followers hear its heartbeats, and it hears their
+//! answers. So followers put their requests into those answers. If a follower's answers are lost too, another follower
+//! passes them on.
 
 use std::{
     collections::BTreeSet,
@@ -131,7 +131,7 @@ impl Forwarding {
 }
 
 impl Shared {
-    /// Everything that is wanted here is to be taken to the leader, whoever it is.
+    /// Marks all open requests to be sent to the current leader.
     pub(crate) fn refresh(&mut self, out: &mut Out<Peer>) {
         let forwarding = &mut self.forwarding;
         forwarding.take(Route::Direct);
@@ -150,7 +150,7 @@ impl Shared {
         }
     }
 
-    /// Whoever leads needs no reminder.
+    /// A leader needs no retry.
     pub(crate) fn stop_retry(&mut self, out: &mut Out<Peer>) {
         self.forwarding.pending.unwatch();
         out.cancel_timer(Timer::Retry);
@@ -179,7 +179,7 @@ impl Shared {
         }
     }
 
-    /// Answers the leader, once all before is durable; and says with that what starves here.
+    /// Answers the leader once earlier records are durable, and attaches the overdue requests.
     pub(crate) fn answer(
         &mut self,
         leader: NodeId,
@@ -237,14 +237,13 @@ impl Peer {
                     }
                 }
             }
-            // Whoever comes to lead is asked for everything.
+            // The next leader gets all open requests.
             None => self.shared.forwarding.pending.unwatch(),
         }
         self.shared.arm_retry(out);
     }
 
-    /// Looks whether the route to the leader is still the right one. Who does not hear the leader has
-    /// other worries.
+    /// Checks whether the route to the leader still works. This applies only while the leader is heard.
     fn detour(&mut self, leader: NodeId, overdue: &Overdue) {
         let Role::Follower(follower) = &self.role else { return };
         let Shared { forwarding, down, log, config, .. } = &mut self.shared;
@@ -265,7 +264,7 @@ impl Peer {
         barrier: Option<ProposalId>,
         out: &mut Out<Self>,
     ) {
-        // Who does not lead says nothing: whoever leads makes itself heard.
+        // Only a leader answers. The sender learns of the real one by its heartbeats.
         if let Role::Leader(leader) = &mut self.role {
             leader.on_forward(&self.shared, from, proposals, barrier);
             out.want_drained();
@@ -279,8 +278,7 @@ impl Peer {
         self.on_forward(of, proposals, barrier, out);
     }
 
-    /// What `of` says to the leader, who does not hear it. It is passed on once, so it cannot go in
-    /// circles.
+    /// Passes a message from `of` to the leader, which cannot hear `of`. It is passed on once, so it cannot loop.
     pub(crate) fn on_pass_on(
         &mut self,
         from: NodeId,

@@ -1,5 +1,5 @@
-//! The leader: replicates, commits by counting, answers reads (sections 5.3, 5.4 and 8), and
-//! changes who rules (section 6).
+//! The leader: replicates, commits by counting, answers reads (sections 5.3, 5.4 and 8), and changes the members
+//! (section 6).
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -23,7 +23,7 @@ use crate::{
 /// What belongs to a leader alone.
 #[derive(Clone, Debug)]
 pub(crate) struct Leader {
-    /// Everybody who gets the log, but ourselves.
+    /// All other nodes that get the log.
     progress: BTreeMap<NodeId, Progress>,
     /// Our own log is durable through here.
     own_match: LogIndex,
@@ -38,7 +38,7 @@ pub(crate) struct Leader {
     proposed: BTreeSet<ProposalId>,
     /// What was forwarded, until all that has come is handled.
     inbox: Vec<(NodeId, Proposal)>,
-    /// Who has forwarded what stands at a log index that is not committed.
+    /// The node that forwarded each uncommitted entry.
     forwarders: VecDeque<(LogIndex, NodeId)>,
     reads: ReadBarriers,
     /// Stamps what is placed, once log time is kept.
@@ -184,8 +184,7 @@ impl Leader {
         }
     }
 
-    /// Who gets the log: the members of the newest configuration and, until that is committed, of
-    /// the one before it.
+    /// Chooses the nodes that get the log: the newest configuration and, until that is committed, the one before.
     pub(crate) fn retarget(&mut self, shared: &Shared) {
         let (newest, log_index) = shared.log.configuration();
         let mut members = newest.members();
@@ -226,7 +225,7 @@ impl Leader {
         out.set_timer(Timer::Heartbeat, heartbeat, heartbeat);
     }
 
-    /// Whoever has not been told of a commit is told now.
+    /// Sends the commit index to all followers that lack it.
     pub(crate) fn tell_all(&mut self) {
         self.linger_is_set = false;
         for progress in self.progress.values_mut() {
@@ -398,7 +397,7 @@ impl Leader {
         }
         let (_, log_index) = shared.log.configuration();
         if before < log_index && log_index <= shared.commit {
-            // Who is no member any more hears of it before it hears no more.
+            // Tell removed members before they stop getting messages.
             self.tell_all();
         }
         out.want_drained();

@@ -51,14 +51,14 @@
 //! RAFT-2. Terms of entries never fall along the log, and none is above the peer's term.
 //! RAFT-3. base <= commit <= last entry, and neither base nor commit ever decreases.
 //! RAFT-4. A leader only appends to its log (section 5.3).
-//! RAFT-5. What is committed is never cut off, and never replaced.
+//! RAFT-5. A committed entry is never removed or replaced.
 //! RAFT-6. A leader commits by counting only what is of its own term; all before goes with it
 //!     (section 5.4.2).
 //! RAFT-7. Commands are handed over in the order of their indexes, without gaps, and committed.
 //! RAFT-8. A leader has the durable votes of a majority, its own too if it counts.
-//! RAFT-9. What a follower is known to have lies before what it gets next, and in the leader's log.
-//! RAFT-10. Where one of three voters is dead for ever, who has what the other one had may go on alone: see
-//!      `sole_survivor.rs`.
+//! RAFT-9. A follower's match index is below its next index, and within the leader's log.
+//! RAFT-10. If one of three voters is lost for good, a survivor that has what the other one had may continue alone: see
+//!     `sole_survivor.rs`.
 //!
 //! # Places and indexes
 //! A [`LogIndex`] counts all entries; the log interface's index counts commands. So the first command
@@ -68,27 +68,24 @@
 //! - *InstallSnapshot carries no state.* The follower asks its rsm for a snapshot, which fetches it as a
 //!   file, in parts that can be resumed; the peer hears of it by Forget. One mechanism serves both
 //!   engines, the receiver sets the pace, and the leader keeps no state for each transfer.
-//! - *A leader's entries leave before they are durable here*, as the thesis allows (10.2.1): its own log
-//!   counts towards a majority only when it is durable. Terms and votes always are before anything
-//!   that rests on them is said.
+//! - *A leader's entries leave before they are durable here*, as the thesis allows (10.2.1): its own log counts towards
+//!   a majority only when it is durable. Terms and votes are always durable before a message depends on them.
 //! - *What is committed is handed over at once*, also where this peer's disk does not have it yet: a
 //!   majority has.
 //! - *Vote and log are records of one journal*, not a file that is replaced. A segment begins with all
 //!   that is not an entry.
 //! - *A follower that has heard a leader ignores campaigns for the shortest election timeout* (section 6)
 //!   unless the leader itself has asked for one (thesis, 3.10).
-//! - *A leader that hears of no majority steps down* (thesis, 6.2), in its term. What was offered to it
-//!   stays open until another term begins, since it may still be committed.
+//! - *A leader that hears of no majority steps down* (thesis, 6.2), in its term. Its offers stay open until another
+//!   term begins, since they may still be committed.
 //! - *A new voter is a learner first*, until it has nearly all of the log (section 6 leaves open for how
 //!   long).
-//! - *Who hears answers only is not deposed, and not left behind.* The paper's leader is one that can be
-//!   asked. What is forwarded to a leader in vain comes with the answers to its AppendEntries (Appeal), or
-//!   by way of another follower (PassOn). A leader answers a pre-vote of a follower in its own term with
-//!   the entries that it lacks as well: they have not come otherwise. No campaign is needed, nobody's term
-//!   moves, and where nothing starves no byte is said. A learner asks for no votes, so a deaf one is fed by
-//!   nobody.
-//! - *A forwarded proposal may be committed twice*, if it was forwarded twice: whoever applies it knows
-//!   it by its identity.
+//! - *A node that receives only answers is neither deposed nor left behind.* The paper assumes that a leader receives
+//!   requests. Here a request that was forwarded in vain travels with an answer to AppendEntries (Appeal), or through
+//!   another follower (PassOn). A leader answers a pre-vote in its own term with the entries that the follower lacks.
+//!   This needs no campaign and no new term, and healthy links send no extra messages. A learner asks for no votes, so
+//!   a deaf learner gets nothing.
+//! - *A forwarded proposal may be committed twice*, if it was forwarded twice: the rsm recognizes it by its id.
 //!
 //! [`Position`]: quorate_protocol::log::Position
 

@@ -66,7 +66,7 @@ impl Leader {
         if target.voters.difference(&newest.voters).any(lags) {
             return None;
         }
-        // Where machines are, and who may come, is agreed on by who rules anyway.
+        // Addresses and expected nodes need only the current voters.
         let is_same = target.voters == newest.voters;
         let outgoing = if is_same { BTreeSet::new() } else { newest.voters.clone() };
         Some(Configuration { outgoing, ..target.clone() })

@@ -60,7 +60,7 @@ pub enum Payload {
     NoOp,
     /// The machine.
     Command(Proposal),
-    /// Raft itself: who rules from here on (section 6).
+    /// The configuration from this entry on (section 6).
     Configuration(Configuration),
 }
 
@@ -131,7 +131,7 @@ pub enum Message {
         pre_vote: bool,
         /// Yes?
         granted: bool,
-        /// Whom the voter does not hear any more: no vote of theirs counts together with this one.
+        /// The nodes that the voter ignores. Their votes do not count together with this one.
         #[serde(default, skip_serializing_if = "Fenced::is_empty")]
         fenced: Fenced,
     },
@@ -171,7 +171,7 @@ pub enum Message {
         /// As in AppendEntries.
         round: u64,
     },
-    /// From the leader, to whom it hands over the lead: campaign at once (thesis, 3.10).
+    /// From the leader to its successor: campaign at once (thesis, 3.10).
     TimeoutNow {
         /// The leader's term.
         term: Term,
@@ -210,10 +210,10 @@ pub enum Message {
     /// From an operator: hand the lead over to this voter (thesis, 3.10). For the leader.
     #[serde(skip)]
     Transfer {
-        /// To whom.
+        /// The successor.
         to: NodeId,
     },
-    /// From whoever looks in.
+    /// A status query.
     #[serde(skip)]
     AskStatus(Sender<Status>),
     /// From the cluster: the link to a node has come up.
@@ -233,7 +233,7 @@ pub struct Known {
     pub last_log_index: LogIndex,
     /// Term of that entry.
     pub last_log_term: Term,
-    /// Whom it does not hear any more.
+    /// The nodes that it ignores.
     pub fenced: Fenced,
 }
 
@@ -255,7 +255,7 @@ pub struct Status {
     pub term: Term,
     /// Its role.
     pub role: PeerRole,
-    /// Who leads, as far as it knows.
+    /// The leader, as far as it knows.
     pub leader: Option<NodeId>,
     /// Through which log index everything is committed.
     pub commit: LogIndex,
@@ -281,7 +281,7 @@ pub enum Record {
     HardState {
         /// Latest term seen.
         term: Term,
-        /// Who got the vote in it.
+        /// The candidate that got the vote in this term.
         voted_for: Option<NodeId>,
         /// Where the log begins.
         base: Position,
@@ -293,7 +293,7 @@ pub enum Record {
     Voted {
         /// Latest term seen.
         term: Term,
-        /// Who got the vote in it.
+        /// The candidate that got the vote in this term.
         voted_for: Option<NodeId>,
     },
     /// These entries stand from here on, and whatever stood there or behind is gone.

@@ -40,7 +40,7 @@ pub(crate) struct Shared {
     pub(crate) down: BTreeSet<NodeId>,
     /// Whose life is over, though it may still be named as a voter: it is not heard.
     pub(crate) fenced: Fenced,
-    /// The voters among whom we alone may decide (RAFT-10); nobody as a rule.
+    /// The voters among which this peer may decide alone (RAFT-10). Usually empty.
     pub(crate) alone: BTreeSet<NodeId>,
 }
 
@@ -160,8 +160,8 @@ impl Shared {
                 }
                 log_index = log_index.next();
             }
-            // Where the last command stands, not behind what the engine has added: so a position is
-            // a function of the index, and whoever has applied that index has the entry as well.
+            // Use the position of the last command, not of later entries of the engine. So the index determines the
+            // position, and a replica that has applied the index has the entry.
             let position = self.log.position(last);
             out.send_at_once(Outbound::Log(Event::Chosen { entries, position }));
         }

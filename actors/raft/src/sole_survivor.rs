@@ -2,11 +2,11 @@
 //! by the newcomer that is to take the place of the third. `quorate_proposer` tells why that is safe,
 //! and draws it; here a term is what a ballot is there.
 //!
-//! Whoever testifies enters a term that is far above all that it knows of, and hears the lost voter no
-//! more. The other one, if it has been in no such term and its log is at least as up to date (section
-//! 5.4.1), has its vote for every later term, and its word for every entry: nobody is elected any more
-//! without the two of them, so what either has is found. Until the newcomer has a vote, or the other
-//! one answers, it takes up nothing of clients: that would be on one disk.
+//! A voter that testifies enters a term far above all that it knows, and ignores the lost voter from then on. The other
+//! survivor must have been in no such term, and its log must be at least as up to date (section 5.4.1). It then has the
+//! first one's vote for every later term and entry. No election succeeds without both, so no entry of either is lost.
+//! It takes no client requests until the newcomer has a vote or the first one answers, since they would be on one disk
+//! only.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ fn three<'a>(configuration: &'a Configuration, among: &[NodeId]) -> Option<&'a B
 }
 
 impl Shared {
-    /// Whether those who agree may decide: a majority, or we alone (RAFT-10).
+    /// Whether the nodes that agree may decide: a majority, or this peer alone (RAFT-10).
     pub(crate) fn has_quorum(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
         let alone = |voters: &BTreeSet<NodeId>| {
             !voters.is_empty() && self.alone == *voters && agrees(self.me())
@@ -60,7 +60,7 @@ impl Peer {
     /// A voter has lost its disk, and the third one is silent: says what is known here.
     pub(crate) fn on_testify(&mut self, lost: NodeId, out: &mut Out<Self>) {
         let me = self.shared.me();
-        // Whoever has a leader needs none, and who has just begun does not know.
+        // A peer with a leader needs no testimony, and one that has just started cannot tell.
         let is_left = match &self.role {
             Role::Candidate(candidate) => candidate.is_unanswered(&self.shared),
             Role::Follower(_) | Role::Leader(_) => false,

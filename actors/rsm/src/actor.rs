@@ -131,8 +131,7 @@ impl<M: StateMachine> RsmActor<M> {
         self.replica.as_ref().map_or(FeatureLevel::FIRST, Replica::level)
     }
 
-    /// While no majority answers reads gather, and clients send theirs again and again. The oldest go:
-    /// who waits for them has given up, or has sent them again.
+    /// Drops the oldest reads, which pile up while no majority answers. Their clients have given up or sent them again.
     pub(crate) fn shed_reads(&mut self, me: Name) {
         let old = self.reads.shed(self.config.waiting_max).into_iter();
         answer(old.map(|read| (read.waiter, Outcome::Busy)), me);

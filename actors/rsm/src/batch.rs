@@ -1,4 +1,4 @@
-//! Batches of commands, and those who wait for their answers.
+//! Batches of commands, and their waiters.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -58,7 +58,7 @@ pub(crate) struct Waiter<R> {
 
 pub(crate) struct OwnBatch<R> {
     pub(crate) command: Bytes,
-    /// What it holds, in the order of those who wait; empty where nobody asks again.
+    /// Its requests, in the order of the waiters. Empty for a batch without retries.
     pub(crate) requests: Vec<RequestId>,
     pub(crate) waiters: Vec<Waiter<R>>,
     /// Uptime of the node when it was proposed first. Of a batch that is placed once nobody asks.
@@ -71,7 +71,7 @@ pub(crate) struct OwnBatch<R> {
 pub(crate) type Queue<M> =
     VecDeque<(Request<<M as StateMachine>::Command>, Waiter<<M as StateMachine>::Reply>)>;
 
-/// Commands that were taken from the queue, and who waits for them.
+/// Commands from the queue, and their waiters.
 pub(crate) type Taken<M> =
     (Vec<Request<<M as StateMachine>::Command>>, Vec<Waiter<<M as StateMachine>::Reply>>);
 

@@ -1,12 +1,12 @@
-//! Who has proposed what: batches of one origin are applied in order, each once.
+//! The origins of batches. The batches of one origin are applied in order, each once.
 //!
-//! An engine may choose a batch twice, and two batches of one origin in the wrong order (when a
-//! leader dies between them). A replica applies a batch only if it is the next one of its origin;
-//! this is part of the replicated state, so all of them agree. An origin that sees its own batch
-//! left out begins a new life and proposes what is open again, in order.
+//! An engine may choose a batch twice, and two batches of one origin in the wrong order (when a leader dies between
+//! them). A replica applies a batch only if it is the next one of its origin; this is part of the replicated state, so
+//! all of them agree. An origin that sees its own batch skipped begins a new epoch and proposes its open batches again,
+//! in order.
 //!
-//! Batches that are placed once come from lives of another kind: any of them may never be chosen,
-//! so a batch is applied if it was made after all that were.
+//! Batches that are placed once have epochs of their own. Any of them may never be chosen, so one is applied if it is
+//! newer than all applied ones.
 
 use std::collections::BTreeMap;
 

@@ -65,7 +65,7 @@ impl Config {
     }
 }
 
-/// Whom the rsm speaks to.
+/// The actors that the rsm sends to.
 #[derive(Clone)]
 pub struct Wiring {
     /// The engine's part that proposes.
@@ -76,7 +76,7 @@ pub struct Wiring {
     pub files: Sender<FilesMessage>,
     /// The snapshot transfer of its group and node.
     pub snapshots: Sender<ToSnapshots>,
-    /// Who wants to hear that the machine has changed ([`StateMachine::stirred`](crate::StateMachine::stirred)), or who leads.
+    /// Notified when the machine ([`StateMachine::stirred`](crate::StateMachine::stirred)) or the leader changes.
     pub watcher: Option<Sender<Stirred>>,
 }
 

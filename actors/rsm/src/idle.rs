@@ -1,7 +1,7 @@
 //! An idle group lets its log go: a checkpoint takes its place, in memory and on the disk.
 //!
-//! While a group works, a generation of the log stays behind the checkpoint for replicas that lag a little. Once nothing
-//! has come for a while, whoever answers has all of it.
+//! A busy group keeps one generation of the log before its checkpoint, for replicas that lag a little. After a quiet
+//! while, every live replica has all of it.
 
 use std::time::Duration;
 
@@ -73,8 +73,8 @@ impl<M: StateMachine> RsmActor<M> {
         let (before, now) = (&self.idle.seen, self.reached());
         let parts = (IDLE_AFTER_MAX.as_millis() / self.idle.after.as_millis()) as u64;
         let little = self.idle_bytes_max() / 4 / parts;
-        // Where somebody waits, little comes because something is wrong: all of the log may be of use then. So it is to
-        // whoever fetches a checkpoint: without it, the next one would have to follow.
+        // If requests wait, the quiet means trouble, and the whole log may be needed. A replica that fetches a
+        // checkpoint needs the log too, or it would have to fetch the next one.
         let is_useless = self.waiting() == 0 && !self.checkpoints.is_fetched;
         let is_idle = is_useless && before.0 == now.0 && now.1 <= before.1 + little;
         if is_idle && self.checkpoints.saving.is_none() && self.is_log_long() {

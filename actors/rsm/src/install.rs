@@ -232,7 +232,7 @@ impl<M: StateMachine> RsmActor<M> {
         }
     }
 
-    /// The log that comes next here is forgotten by those who have it.
+    /// The other nodes have forgotten the entries that this replica needs next.
     pub(crate) fn on_behind(&mut self, ask: NodeId, index: Index, ctx: &mut Context<Self>) {
         if index < self.next() {
             // It was applied before our engine has lost it. Only behind a state that is durable can it

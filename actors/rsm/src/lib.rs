@@ -18,38 +18,32 @@
 //!
 //! # Invariants
 //! RSM-1. Commands are applied in the order of the log, each index once.
-//! RSM-2. A command that changes something is applied at most once, whoever repeats it and however
-//!     often: the check is made when it is applied ([`Sessions`]).
+//! RSM-2. A write is applied at most once, however it is repeated. [`Sessions`] checks this when the write is applied.
 //! RSM-3. A read is answered from a state that holds every write that was acknowledged before the
 //!     read came: it waits for a barrier that was asked for afterwards.
-//! RSM-4. The batches of one life of an rsm are applied in the order in which it made them, each once;
-//!     so what a client sends one after the other, without waiting, takes effect in that order.
-//!     A batch that is placed once only ([`Placing::Once`]) belongs to a life of its own kind, in
-//!     which batches may be missing: none waits for one before it that is never chosen, and none
-//!     is applied after one that was made later. So each is applied at most once.
+//! RSM-4. The batches of one epoch of an rsm are applied in their order, each once. So a client's pipeline takes effect
+//!     in its order. Batches that are placed once ([`Placing::Once`]) have a separate epoch, which may have gaps: none
+//!     waits for a predecessor, and none is applied after a successor. So each is applied at most once.
 //! RSM-5. The log is forgotten only below a durable checkpoint. One generation of it stays for replicas that lag a
 //!     little: what came between the last checkpoint and the one before. It goes too when the group is idle, or when
 //!     more than `log_bytes_max` would stay.
-//! RSM-6. A checkpoint is a function of its index: the same bytes on every replica. An image is a function
-//!     of its part and of the last entry that has changed that, which name it: whoever has an image
-//!     of that name has the same bytes, and need neither write nor fetch it again. One that is taken
-//!     over is ahead of what is applied here; nothing ever goes back.
+//! RSM-6. A checkpoint is a function of its index: the same bytes on every replica. An image is named by its part and
+//!     the last entry that changed it, and the name determines its bytes. So a replica never writes or fetches an image
+//!     twice. An installed checkpoint is ahead of the applied state, which never goes back.
 //! RSM-7. A command that is to follow another one of its client is not applied before that.
 //! RSM-8. Nothing enters the log, or a checkpoint, that needs a higher feature level than the group has
 //!     ([`StateMachine::needs`]). A batch raises the level, and it never falls.
 //!
 //! # Deviations
-//! - Every replica takes commands and proposes them (2015 Lab 3B); who leads is the engine's
-//!   business. A batch is proposed again until it is seen in the log.
-//! - Who wants the labs' `submit` says so ([`Placing::Once`]): its command is offered to the engine
-//!   one time, and whoever waits is let go when the engine has dropped it.
+//! - Every replica takes commands and proposes them (2015 Lab 3B); the engine deals with leaders. A batch is proposed
+//!   again until it is seen in the log.
+//! - [`Placing::Once`] gives the labs' `submit`. The command is offered to the engine once, and its waiter is released
+//!   if the engine drops it.
 //! - A waiter is known by its batch's identity, not by an index, so there is nothing to release
 //!   when leadership moves: the batch is chosen elsewhere. All are let go when the node stops.
 //!
-//! - A replica that has fallen behind fetches a checkpoint itself, from whoever is said to have one
-//!   (Raft 7 has the leader send it). It is read on the thread of the files, and what makes the old
-//!   state is freed there. What this replica had proposed and finds in it is answered from its
-//!   sessions.
+//! - A replica that has fallen behind fetches a checkpoint itself; in Raft, section 7, the leader sends it. The thread
+//!   of the files reads it and frees the old state. The replica's own proposals in it are answered from its sessions.
 //!
 //! # A whole replicated service
 //! `cargo run -p quorate-rsm --example counter`:

@@ -109,7 +109,7 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
         self.apply(at, command)
     }
 
-    /// Counts the changes that whoever watches the machine ([`crate::Wiring::watcher`]) wants to hear of.
+    /// Counts the changes that matter to the watcher ([`crate::Wiring::watcher`]).
     fn stirred(&self) -> u64 {
         0
     }
@@ -117,8 +117,7 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
     /// Somebody listens to what commands change, from here on; or nobody does any more.
     fn note_changes(&mut self, _wanted: bool) {}
 
-    /// What has changed since this was asked last, for who listens ([`crate::Message::Listen`]). It is no part of the
-    /// state.
+    /// The changes since the last call, for the listener ([`crate::Message::Listen`]). They are no part of the state.
     fn take_changes(&mut self) -> Option<Box<dyn Any + Send>> {
         None
     }
@@ -147,12 +146,12 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
     /// A read has gone through the log and is answered next. The machine may settle what replicas could disagree on.
     fn before_logged_read(&mut self, _command: &Self::Command) {}
 
-    /// How much is stored: things (keys, say) and bytes. For whoever looks.
+    /// The number of stored items, such as keys, and their bytes. For status queries.
     fn size(&self) -> (u64, u64) {
         (0, 0)
     }
 
-    /// More numbers for whoever looks, by name.
+    /// More statistics, by name.
     fn figures(&self) -> Vec<(&'static str, u64)> {
         vec![]
     }

@@ -110,9 +110,9 @@ pub enum Message<M: StateMachine> {
     /// From the node: clients listen to what commands change; or none does any more. To be said again now and then:
     /// a replica that begins anew has forgotten it.
     Listen(Option<Sender<Changed>>),
-    /// From the node: it stops; let everybody go who waits.
+    /// From the node: it stops, so all waiters get an answer.
     Stop,
-    /// From whoever looks: where are you?
+    /// A status query.
     AskStatus(Sender<Status>),
     /// From an operator: what is the checksum of the state?
     AskChecksum {
@@ -134,22 +134,21 @@ pub struct Checksum {
     pub crc: u32,
 }
 
-/// To who listens to a machine: what [`StateMachine::take_changes`] gives. `None`: anything may have changed, since
-/// nothing was noted before, or the state of another replica was taken over.
+/// To the listener: the result of [`StateMachine::take_changes`]. `None` means that anything may have changed, since
+/// noting has just begun or a snapshot was installed.
 pub struct Changed(pub Option<Box<dyn Any + Send>>);
 
-/// To whoever watches a machine: it has changed in a way that was to be told
-/// ([`StateMachine::stirred`]), or another one leads.
+/// To the watcher: the machine ([`StateMachine::stirred`]) or the leader has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stirred {
-    /// Who leads, as far as is known here.
+    /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
 }
 
 /// Where a replica stands.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Who leads, as far as is known here.
+    /// The leader, as far as this node knows.
     pub leader: Option<u32>,
     /// Last index applied.
     pub applied: u64,

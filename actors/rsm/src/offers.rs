@@ -10,8 +10,8 @@
 //!      | <- Displaced
 //! ```
 //!
-//! One such batch is under way at a time. So what a leader gathers that is cut off from the others
-//! stands in one place of the log, and that place is taken by the first command of its successor.
+//! One such batch is under way at a time. So a leader that is cut off fills only one entry, which the first command of
+//! its successor replaces.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ pub(crate) struct Once<M: StateMachine> {
     epoch: u64,
     last_seq: u64,
     queue: Queue<M>,
-    /// The batch that was offered: which one, its encoding, and who waits for it.
+    /// The offered batch, with its number.
     offered: Option<(u64, OwnBatch<M::Reply>)>,
 }
 
@@ -54,7 +54,7 @@ impl<M: StateMachine> Once<M> {
         self.queue.push_back((request, waiter));
     }
 
-    /// What may be offered now, and who waits for it.
+    /// The commands that may be offered now, and their waiters.
     pub(crate) fn take(&mut self, config: &Config) -> Option<Taken<M>> {
         if self.offered.is_some() || self.queue.is_empty() {
             return None;
@@ -96,7 +96,7 @@ impl<M: StateMachine> Once<M> {
         offered.as_ref().is_some_and(|(seq, _)| (id.node, id.life, id.seq) == (*node, *epoch, *seq))
     }
 
-    /// Who waits for this batch: it is over with.
+    /// Removes this batch, and returns its waiters.
     pub(crate) fn settle(&mut self, id: ProposalId) -> Option<Vec<Waiter<M::Reply>>> {
         let is_offered = self.is_offered(id);
         let (_, batch) = self.offered.take_if(|_| is_offered)?;
@@ -116,7 +116,7 @@ impl<M: StateMachine> Once<M> {
         answer(waiters.into_iter().map(|waiter| (waiter, Outcome::Displaced)), me);
     }
 
-    /// Everybody who waits.
+    /// Removes all commands, and returns their waiters.
     pub(crate) fn release(&mut self) -> Vec<Waiter<M::Reply>> {
         let waiters = self.offered.take().map(|(_, batch)| batch.waiters).unwrap_or_default();
         let queued = std::mem::take(&mut self.queue).into_iter().map(|(_, waiter)| waiter);

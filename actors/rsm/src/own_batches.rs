@@ -82,7 +82,7 @@ impl<M: StateMachine> OwnBatches<M> {
         if self.open.insert(id) {
             return self.queue.push_back((request, waiter));
         }
-        // Who asks again waits for that answer, by the name that it has given to it last.
+        // A repeated request waits for the first answer, under its latest token.
         let queued = self.queue.iter_mut().find(|(request, _)| request.id() == id);
         let former = queued.map(|(_, waiter)| waiter).or_else(|| {
             self.proposed.batches_mut().find_map(|batch| {

@@ -128,7 +128,7 @@ impl<M: StateMachine> WaitingReads<M> {
         self.fresh = asked.chain(std::mem::take(&mut self.fresh)).collect();
     }
 
-    /// Everybody who waits.
+    /// Removes all reads, and returns their waiters.
     pub(crate) fn release(&mut self) -> impl Iterator<Item = Waiter<M::Reply>> + use<M> {
         let WaitingReads { fresh, asked, barred, awaiting, .. } = std::mem::take(self);
         let reads = asked.into_values().chain(barred.into_values()).flatten();

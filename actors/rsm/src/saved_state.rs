@@ -68,7 +68,7 @@ impl Default for Checkpoints {
 pub(crate) struct Install {
     /// What is being read from the files.
     pub(crate) reading: Reading,
-    /// The log that comes next is forgotten: who has a checkpoint, and what it must hold.
+    /// Set when the next entries are forgotten: a node with a checkpoint, and the index that it must cover.
     pub(crate) behind: Option<(NodeId, Index)>,
     /// Bytes of it that have come, and how many there are.
     pub(crate) carried: Option<(u64, u64)>,

@@ -1,4 +1,4 @@
-//! At most once: what was applied for whom.
+//! At most once: the commands that were applied for each client.
 //!
 //! Every command carries a client and a serial (Raft, section 8). The check is made when a command
 //! is applied, so it is part of the replicated state: the same on every replica, in every snapshot.

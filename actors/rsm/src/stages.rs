@@ -1,4 +1,4 @@
-//! What the replicas of a node measure and count, for whoever looks at them.
+//! The measurements and counts of a node's replicas.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

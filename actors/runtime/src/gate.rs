@@ -41,7 +41,7 @@ impl Gate {
         self.0.waiting.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Whether whoever asks must wait; it is woken when that changes.
+    /// Whether the calling task must wait. It is woken when that changes.
     pub(crate) fn holds(&self, cx: &Context<'_>) -> bool {
         if !self.is_closed() {
             return false;

@@ -7,14 +7,13 @@
 //! ```
 //!
 //! # What always holds
-//! RUNTIME-1. A panic, real or injected, restarts the actor in place: its address and what waits in its
-//!     mailbox survive, its memory and the message under way do not. Whoever needs memory across a
-//!     restart puts it on the disk and reads it back when the role is made again.
+//! RUNTIME-1. A panic, real or injected, restarts the actor in place: its address and what waits in its mailbox
+//!     survive, its memory and the message under way do not. An actor keeps state across a restart only on the disk.
 //! RUNTIME-2. More than [`Limits::restarts_max`] real panics within [`Limits::restarts_within`] end the
 //!     node with a clear error: a poison message must not spin for ever.
 //! RUNTIME-3. A mailbox keeps the order of its senders, and never blocks one: it is unbounded, and flow
 //!     is controlled by the roles' own windows and admission limits.
-//! RUNTIME-4. What a mailbox shows can be read while its actor is stuck.
+//! RUNTIME-4. A mailbox's statistics can be read while its actor is stuck.
 //! RUNTIME-5. Nothing happens in `stopping` or `stopped`: actix runs them while unwinding.
 //!
 //! # Deviations

@@ -77,7 +77,7 @@ impl<T> Clone for Sender<T> {
 }
 
 impl<T> Sender<T> {
-    /// An sender that hands every message to a function: for tests and for the edges of a node.
+    /// A sender that hands every message to a function: for tests and for the edges of a node.
     pub fn from_fn(deliver: impl Fn(Name, T) + Send + Sync + 'static) -> Self {
         Sender(Arc::new(deliver))
     }

@@ -23,7 +23,7 @@ const WAITING_SEEN_MAX: u64 = 1024;
 pub struct Handled {
     /// Its kind.
     pub kind: &'static str,
-    /// Who sent it.
+    /// The sender.
     pub from: String,
     /// How long it waited, in nanoseconds.
     pub wait_ns: u64,
@@ -117,7 +117,7 @@ struct Counts {
     handled: AtomicU64,
 }
 
-/// Counters of one mailbox, shared between its senders, its actor and those who look.
+/// The counters of one mailbox. Its senders, its actor and the debug endpoints share them.
 pub struct Stats {
     name: Name,
     base: Instant,

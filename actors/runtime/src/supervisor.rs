@@ -1,4 +1,4 @@
-//! Starts an actor, and starts it anew after each of its panics.
+//! Starts an actor, and restarts it after each panic.
 
 use std::{
     any::Any,

@@ -41,9 +41,9 @@ pub trait WireMessage: Message + Serialize + DeserializeOwned {
 /// An encoded message on its way to another node.
 #[derive(Clone, Debug)]
 pub struct Envelope {
-    /// Who sends it.
+    /// The sender.
     pub from: Name,
-    /// Who shall have it.
+    /// The receiver.
     pub to: Name,
     /// Request or answer.
     pub class: Class,
@@ -168,7 +168,7 @@ impl<T> Clone for PeerSender<T> {
 }
 
 impl<T> PeerSender<T> {
-    /// An sender that hands every message to a function.
+    /// A sender that hands every message to a function.
     pub fn from_fn(send: impl Fn(Name, NodeId, T) + Send + Sync + 'static) -> Self {
         PeerSender { send: Arc::new(send) }
     }

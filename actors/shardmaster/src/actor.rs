@@ -13,17 +13,17 @@ use crate::{
     service::{Message, Notice},
 };
 
-/// Askers that may wait for a configuration at one time. Each node has one for each of its groups; who
-/// comes beyond is answered by another replica, or later.
+/// The most requests that may wait for a configuration. Each node has one for each of its groups. Further ones are
+/// answered by another replica, or later.
 const WAITING_MAX: usize = 16 * 1024;
 
 /// After so long a read that was not answered counts as lost.
 const AGAIN: Duration = Duration::from_secs(2);
 
-/// The ways to those who ask.
+/// Sends notices to the actors that asked.
 pub type Askers = Arc<dyn Fn(Name, Name, Notice) + Send + Sync>;
 
-/// Who waits, and for what.
+/// A request that waits for a configuration.
 struct Waiting {
     asker: Name,
     above: u64,

@@ -25,7 +25,7 @@ pub fn rebalance(configuration: &mut Configuration) {
         .enumerate()
         .map(|(place, (group, _))| (group, share + usize::from(place < over)))
         .collect();
-    // Who stays takes room first, the lowest shards of each group.
+    // Shards that stay are placed first, the lowest of each group.
     let mut homeless = vec![];
     for (shard, owner) in configuration.owners.iter().enumerate() {
         match room.get_mut(owner) {

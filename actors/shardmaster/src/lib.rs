@@ -1,4 +1,4 @@
-//! Who serves what: a replicated machine that keeps the configurations of a sharded store.
+//! The shardmaster: a replicated machine that assigns shards to groups.
 //!
 //! It is the shardmaster of 6.824 (2015, Lab 4A; the shard controller of 2016-2020): a state machine
 //! on `rsm`, with either engine beneath. A configuration names the groups of the cluster, the nodes
@@ -9,8 +9,8 @@
 //!   clerks, kvservers ── Query ──▶      ── barrier ──▶
 //! ```
 //!
-//! The service (`ShardMasterActor`) stands in front of the machine. Calls are carried out once, by the
-//! sessions of the rsm; whoever wants to hear of the next configuration is told when there is one.
+//! The service (`ShardMasterActor`) stands in front of the machine. Calls are carried out once, by the sessions of the
+//! rsm; a request for the next configuration waits until there is one.
 //!
 //! # Invariants
 //! SHARDMASTER-1. Configurations are numbered without gaps from 0, and none ever changes.
@@ -21,11 +21,9 @@
 //!     unordered map, on time or on chance.
 //!
 //! # Deviations
-//! - What cannot be done is refused and makes no configuration: a Join of a member or of a group
-//!   without nodes, a Leave of a stranger, a Move to where there is nobody. To the labs' clients
-//!   these are silent, or make a configuration that is the same.
-//! - A Leave of the last group is refused unless it is said that the data may go: the labs' tests say
-//!   so each time.
+//! - An impossible change is refused, and makes no configuration: a Join of a member or of a group without nodes, and a
+//!   Leave of or a Move to an unknown group. The labs ignore these, or make an equal configuration.
+//! - A Leave of the last group is refused unless the caller allows the data to go. The labs' tests always do.
 //! - The number of shards is agreed on by the first command, [`Command::Form`], and is the same for
 //!   ever: a key must have the same shard on all nodes.
 

@@ -38,7 +38,7 @@ impl fmt::Display for ShardId {
     }
 }
 
-/// Who serves what.
+/// The group of each shard, and the nodes of each group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
     /// From 0, one after the other.

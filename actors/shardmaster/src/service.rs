@@ -1,4 +1,4 @@
-//! What a shardmaster hears from those who ask it, and what it answers. Plain data.
+//! The shardmaster's requests and answers. Plain data.
 
 use std::{fmt, sync::Arc};
 
@@ -60,7 +60,7 @@ impl From<Stirred> for Message {
     }
 }
 
-/// What a shardmaster says to those who have asked.
+/// The shardmaster's answers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Notice {
     /// A configuration that was waited for.

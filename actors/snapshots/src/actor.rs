@@ -21,7 +21,7 @@ pub struct Wiring {
     pub files: Sender<FilesMessage>,
     /// The snapshot transfers of its group on the other nodes.
     pub peers: Peers<Message>,
-    /// Whoever wants checkpoints.
+    /// The actor that wants checkpoints.
     pub application: Sender<Event>,
     /// This actor itself, for the answers of the files.
     pub events: Sender<FileEvent>,

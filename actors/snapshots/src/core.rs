@@ -42,7 +42,7 @@ pub enum Timer {
     List,
     /// A transfer is under way: does it move?
     Again,
-    /// Files are kept for those who carry them: do they still ask?
+    /// Check whether the pinned files are still being fetched.
     Pins,
 }
 
@@ -84,8 +84,7 @@ pub struct SnapshotTransfer {
     pub(crate) fetch: Option<Fetch>,
     /// What each asker carries.
     pub(crate) pins: BTreeMap<NodeId, Pin>,
-    /// The one before the newest, at the start: whoever carries it does not know that we have
-    /// started anew.
+    /// The second newest checkpoint at the start. A node that fetches it does not know of the restart.
     pub(crate) former: Option<u64>,
     pub(crate) serving: BTreeMap<NodeId, Serving>,
     pub(crate) pins_armed: bool,

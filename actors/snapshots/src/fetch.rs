@@ -1,4 +1,4 @@
-//! A snapshot on its way to us, in parts that can be resumed.
+//! Fetches a snapshot in parts. An interrupted transfer resumes.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -19,7 +19,7 @@ impl SnapshotTransfer {
             self.nodes.push(from);
         }
         if let Some(fetch) = &mut self.fetch {
-            // Whoever leads now may have an older one than a former leader had, who is gone.
+            // The new leader's checkpoint may be older than that of a former leader, which is gone.
             fetch.least = index;
             if (fetch.file.is_none() || fetch.silent > 0) && from != self.me {
                 fetch.source = from;
@@ -38,7 +38,7 @@ impl SnapshotTransfer {
         let task = self.task();
         let Some(fetch) = &mut self.fetch else { return };
         if let Some(index) = self.here.last().copied().filter(|here| *here >= fetch.least.0) {
-            // It came before, and whoever was told so has started anew.
+            // It has arrived before, and the rsm has restarted since.
             self.end_fetch(out);
             let index = Index(index);
             return out.send(Outbound::Application(Event::Fetched { index }));
@@ -178,8 +178,8 @@ impl SnapshotTransfer {
         self.ask(out);
     }
 
-    /// Whoever was asked has nothing of what is wanted. The timer asks the next one: there may be none
-    /// anywhere for a while.
+    /// The node that was asked has nothing suitable. The timer asks the next one, since there may be none anywhere for
+    /// a while.
     pub(crate) fn on_gone(&mut self, out: &mut Out<Self>) {
         self.next_source();
         let others = self.nodes.len().saturating_sub(1);

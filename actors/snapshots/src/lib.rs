@@ -1,8 +1,8 @@
 //! Transfers snapshots between nodes, as files, a part at a time.
 //!
-//! Raft, section 7, has the leader send its snapshot in chunks (InstallSnapshot). Here whoever
-//! needs one fetches it, from any node that has one, and no engine is involved: it only says who
-//! is behind ([`Behind`](quorate_protocol::log::Event::Behind)).
+//! Raft, section 7, has the leader send its snapshot in chunks (InstallSnapshot). Here the replica that needs one
+//! fetches it, from any node that has one, and no engine is involved: it only reports that the replica is behind
+//! ([`Behind`](quorate_protocol::log::Event::Behind)).
 //!
 //! ```text
 //!   application      snapshots                    snapshots there      files (of each node)
@@ -31,18 +31,17 @@
 //!     actor or either node: the length of the incoming file tells where, once its checksums
 //!     were found right so far, and what is here of the images that its manifest names is not
 //!     fetched again.
-//! SNAPSHOTS-4. Below the newest checkpoint that the application keeps, no file stays but those that
-//!     somebody carries, one for each asker: until it says that it is done, and at most for two
-//!     periods of [`Config::pin`] after it has asked last; and for one period after a start the one
-//!     before the newest. No image stays that none of these names.
+//! SNAPSHOTS-4. Older checkpoints than the application's newest stay only while they are fetched, one for each fetching
+//!     node. One stays until that node is done, and at most two periods of [`Config::pin`] after its last request.
+//!     After a start, the second newest stays for one period. An image stays only while one of these names it.
 //! SNAPSHOTS-5. An answer counts only if it answers the last question: what is late or comes twice is
 //!     without effect.
 //!
 //! # Deviations
 //! - A checkpoint is a function of its index, the same bytes on every node, so another source can
 //!   go on where one has stopped. Where that does not hold (SNAPSHOTS-1 finds it) the transfer begins anew.
-//! - An image is asked for by its name, of whoever has a checkpoint that names it or not: a name stands
-//!   for the same bytes everywhere.
+//! - Any node may be asked for an image by name, whether its checkpoint lists it or not. A name stands for the same
+//!   bytes everywhere.
 //! - The file may be another one than was asked for, if it is newer: the source may have made it
 //!   meanwhile and removed the other.
 //!

@@ -14,7 +14,7 @@ pub enum Message {
     /// [`Event::Fetched`]; until then it may be asked for again.
     #[serde(skip)]
     Fetch {
-        /// Who is said to have one; others are asked when it does not answer.
+        /// A node that should have one. Others are asked if it does not answer.
         from: NodeId,
         /// The least that it must hold.
         index: Index,

@@ -1,4 +1,4 @@
-//! Snapshots for others: parts for whoever asks, and what is kept for them meanwhile.
+//! Serves the parts of snapshots to other nodes, and keeps the files meanwhile.
 
 use bytes::Bytes;
 use quorate_persistence::{Numbered, Stamp};

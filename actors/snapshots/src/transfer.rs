@@ -52,7 +52,7 @@ pub(crate) struct Fetch {
     /// The least that is wanted.
     pub(crate) least: Index,
     pub(crate) source: NodeId,
-    /// Who was asked for anything: they keep it until they hear that it is here.
+    /// The nodes that were asked. They keep the files until they hear that the transfer is done.
     pub(crate) sources: BTreeSet<NodeId>,
     /// The manifest that is being carried, and which file it is, once a part of it has come.
     pub(crate) file: Option<(Index, Option<Stamp>)>,

@@ -24,8 +24,8 @@ impl Pace {
         Pace { every, next: clock::now() + every.unwrap_or_default().mul_f64(turn) }
     }
 
-    /// Waits until the next batch is due. Answers since when it waits for its answers: if those before came too late,
-    /// since it was due, as it would for whoever does not wait for others.
+    /// Waits until the next batch is due, and returns the start of its latency. For a late batch that is its due time,
+    /// as for an independent client.
     pub(crate) async fn next(&mut self) -> Instant {
         let now = clock::now();
         let Some(every) = self.every else { return now };

@@ -1,6 +1,6 @@
 //! What a bench does: options, keys, values, and what each client does next.
 //!
-//! Knows nothing of who is measured: `benches/etcd-load` is built from this same file.
+//! It does not depend on the measured system: `benches/etcd-load` uses this file too.
 
 use std::time::Duration;
 

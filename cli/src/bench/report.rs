@@ -1,4 +1,4 @@
-//! What a bench has seen, and how it is shown. Knows nothing of who is measured.
+//! The results of a benchmark, and their display. It does not depend on the measured system.
 //!
 //! All clients share one thread, and therefore one [`Tally`]: there is nothing to merge, and the
 //! histograms stay in the cache.

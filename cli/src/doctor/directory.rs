@@ -36,7 +36,7 @@ struct Facts {
     bootstrap: bool,
     /// Whether it is on the disk on which it was when the cluster was formed.
     is_on_its_disk: Option<bool>,
-    /// A file that another user has written than the one to whom the directory's identity belongs.
+    /// A file whose owner is not the owner of the directory's identity.
     foreign: Option<PathBuf>,
     /// How long a sync takes; or why nothing can be written.
     sync: Result<Duration, io::ErrorKind>,

@@ -16,7 +16,7 @@ pub(super) enum State {
 }
 
 impl State {
-    /// A sign, a word for it, and a colour: whoever sees only one of them knows.
+    /// A sign, a word and a colour. Each is enough by itself.
     fn shown(self) -> (&'static str, &'static str, u8) {
         match self {
             State::Well => ("✓", "ok", 32),

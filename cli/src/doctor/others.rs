@@ -1,4 +1,4 @@
-//! The cluster: who answers, whether that is a majority, and how far everybody is.
+//! Examines the cluster: which nodes answer, whether they are a majority, and how far each is.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -165,7 +165,7 @@ fn judge_majority(machines: &[Machine], groups: &[Group]) -> Finding {
         (up.len(), up.len() + down.len())
     };
     let reached = machines.iter().filter(|machine| machine.reached.is_ok()).count();
-    // Without anybody who tells, what is seen from here has to do.
+    // No node reports its view, so this machine's view has to do.
     let seen = [(reached, machines.len())];
     let counts: Vec<(usize, usize)> = match groups.is_empty() {
         true => seen.to_vec(),

@@ -1,4 +1,4 @@
-//! The configuration, the addresses that it names, and who can reach them.
+//! Examines the configuration, its addresses, and how exposed they are.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -204,7 +204,8 @@ mod tests {
 
     #[test]
     fn what_is_open_is_wrong_only_where_the_node_refuses() {
-        let openings = || vec!["whoever reaches listen_peer can take part: encrypt".to_string()];
+        let openings =
+            || vec!["any program that reaches listen_peer can take part: encrypt".to_string()];
         let refused = &judge_exposure(openings(), true, None)[0];
         assert_eq!((refused.state, refused.advice.as_deref()), (State::Wrong, Some("encrypt")));
         assert_eq!(states(&judge_exposure(openings(), false, None)), [State::Look]);

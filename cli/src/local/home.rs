@@ -223,7 +223,7 @@ impl Home {
         config.filter(|config| config.cluster_id == self.identity.cluster_id)
     }
 
-    /// The nodes that run, whoever has started them.
+    /// The running nodes, including those that were started by hand.
     pub(crate) fn running(&self) -> BTreeSet<u16> {
         let runs = |node: &u16| {
             let found = peek(&RealDisk, &self.data(*node));
@@ -352,7 +352,7 @@ impl Home {
         let nodes = 1..=self.nodes();
         let mut founders: BTreeSet<u16> =
             nodes.clone().filter(|node| self.has_begun(*node)).collect();
-        // Whoever was heard by another node has had a directory, also if it is gone since.
+        // A node that another one has heard once had a directory, even if that is gone.
         let heard = |node| read_pins(&RealDisk, &self.data(node).join("peers")).unwrap_or_default();
         let heard = nodes.clone().flat_map(heard).filter_map(|pin| u16::try_from(pin.node.0).ok());
         founders.extend(heard.filter(|node| nodes.contains(node)));

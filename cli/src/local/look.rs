@@ -1,7 +1,7 @@
 //! Whether the cluster serves, as its nodes say when they are asked.
 //!
-//! Who runs is no answer to that: a node may have been started by hand, or be a member no more, and
-//! others may have joined that this process knows nothing of.
+//! The running processes do not tell: a node may have been started by hand, or be a member no more, and others may have
+//! joined that this process knows nothing of.
 
 use std::time::Duration;
 

@@ -102,7 +102,7 @@ impl Screen {
         });
     }
 
-    /// The cluster serves; `absent` says who does not, and what to do about it.
+    /// Reports that the cluster serves. `absent` names the silent nodes, and what to do.
     pub(crate) fn ready(&self, nodes: &[Shown], took: Duration, absent: &[String]) {
         let took_ms = took.as_millis() as u64;
         let list: Vec<Json> = nodes.iter().map(Shown::to_json).collect();
@@ -175,7 +175,7 @@ impl Screen {
 
     fn tell(&self, event: Json, text: impl FnOnce() -> String) {
         let line = if self.json { event.to_string() } else { text() };
-        // The nodes do not depend on somebody who listens.
+        // The nodes go on even if the output is closed.
         let _ = say(&line);
     }
 }

@@ -188,7 +188,7 @@ fn a_half_open_handshake_times_out_and_harms_nobody() {
         serves_on(&mut a, address).await;
         assert_eq!(silent.next().await, None);
         assert_eq!(halting.next().await, None);
-        logs.wait_for("shook no hands in 1s").await;
+        logs.wait_for("completed no handshake in 1s").await;
         serves_on(&mut a, address).await;
     });
 }
@@ -280,7 +280,7 @@ fn a_peer_that_breaks_the_rules_is_cut_off_and_the_others_are_served() {
             (Breach::Bytes(vec![0xff; 4]), "bytes is announced"),
             (Breach::Bytes((FRAME_BYTES_MAX as u32 + 1).to_le_bytes().into()), "67108865"),
             (Breach::Bytes(vec![1, 0, 0, 0, 77]), "no frame is of kind 77"),
-            (Breach::Hello, "n2 sends a Hello among its parcels"),
+            (Breach::Hello, "n2 sends a Hello among its envelopes"),
         ] {
             let mut wire = Wire::shake(address, 2, 1).await;
             wire.envelope(envelope(2, 1, "good")).await;

@@ -1,4 +1,4 @@
-//! The functions that stand in no library.
+//! The global functions.
 
 use std::rc::Rc;
 

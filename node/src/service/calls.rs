@@ -40,7 +40,7 @@ pub(super) struct Calls<M: StateMachine> {
 }
 
 impl<M: StateMachine> Calls<M> {
-    /// Passes on what comes, until the node is to stop: then who waits for that, unless all handles are gone.
+    /// Forwards calls until the node is to stop. Returns the waiter for the stop, unless all handles are gone.
     pub(super) async fn serve(
         self,
         orders: &mut UnboundedReceiver<Order<M>>,
@@ -53,7 +53,7 @@ impl<M: StateMachine> Calls<M> {
                 Order::Stop(released) => return Some(released),
             };
             if open.borrow().len() >= UNDER_WAY_MAX {
-                // Whoever has stopped waiting does not need it.
+                // The receiver may be gone.
                 let _ = reply.send(too_many());
                 continue;
             }
@@ -77,7 +77,7 @@ impl<M: StateMachine> Calls<M> {
                         "no majority of the nodes has agreed within {deadline:?}"
                     ))),
                 };
-                // Whoever has stopped waiting does not need it.
+                // The receiver may be gone.
                 let _ = reply.send(match outcome {
                     Err(Error::Unknown(why)) if is_read => Err(Error::Refused(why)),
                     outcome => outcome,

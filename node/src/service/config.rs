@@ -1,4 +1,4 @@
-//! What a node of a service is told.
+//! The settings of a service's node.
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 

@@ -58,11 +58,11 @@ pub(super) fn run<M: StateMachine>(
     };
     // Nobody else sets it.
     let _ = ended.set(why);
-    // Its sockets are closed then, and whoever waits for the end hears of it.
+    // This closes its sockets before the end is reported.
     drop(system);
 }
 
-/// Answers who waits for the end.
+/// Returns the waiter for the end.
 ///
 /// # Errors
 /// Why the node could not start, or go on.

@@ -1,4 +1,4 @@
-//! A look at a journal that nobody uses: its records, and nothing is changed.
+//! Reads the records of a journal that is not in use, and changes nothing.
 
 use std::path::{Path, PathBuf};
 

@@ -96,7 +96,7 @@ impl Copies {
         self.shake_hands();
     }
 
-    /// All servers that run shake hands, and tell their commits. Answers the one that a majority expels.
+    /// All running servers make handshakes, and report their commits. Returns the one that a majority expels.
     pub(super) fn shake_hands(&mut self) -> Option<NodeId> {
         let servers = self.world.servers();
         let running = servers.iter().filter(|node| self.world.runs(**node));

@@ -79,7 +79,7 @@ pub enum Op {
 /// One operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ask {
-    /// Who asks: each asks one thing after the other.
+    /// The client. Each has one request at a time.
     pub client: usize,
     /// Of which key.
     pub key: u64,
@@ -172,7 +172,7 @@ impl fmt::Display for ScheduleError {
 
 impl std::error::Error for ScheduleError {}
 
-/// The most that a schedule may ask for: whoever wants more draws more schedules.
+/// The most steps of a schedule. For more, draw more schedules.
 const STEPS_MAX: usize = 1_000_000;
 const SERVERS_MAX: u32 = 9;
 const CLIENTS_MAX: usize = 256;

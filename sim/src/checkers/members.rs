@@ -1,5 +1,5 @@
-//! Who is a member, and under which name (DESIGN 5): a life is given once, to one directory, and before
-//! anybody acts in it; and whoever has lost its disk acts in no former one.
+//! Checks the names of members. A generation is given once, to one directory, before any actor uses it. A node that has
+//! lost its disk never uses a former one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ pub(super) fn has_majority(of: &Configuration, agrees: impl Fn(NodeId) -> bool) 
     has_majority_or(of, agrees, |_| false)
 }
 
-/// The same, or among some voters whoever may decide there.
+/// The same, or any node that may decide among some voters.
 pub(super) fn has_majority_or(
     of: &Configuration,
     agrees: impl Fn(NodeId) -> bool,
@@ -25,7 +25,7 @@ pub(super) fn has_majority_or(
     decide(&of.voters) && (!of.is_joint() || decide(&of.outgoing))
 }
 
-/// Who has testified of whom, and in which ballots or terms the third voter may decide alone: those above.
+/// Each testimony's author, its lost voter, and the ballot or term above which the third voter may decide alone.
 pub(super) struct Testimonies<T>(Vec<(NodeId, NodeId, T)>);
 
 impl<T> Default for Testimonies<T> {
@@ -36,7 +36,7 @@ impl<T> Default for Testimonies<T> {
 
 impl<T: Ord> Testimonies<T> {
     pub(super) fn on_testified(&mut self, by: NodeId, lost: NodeId, above: T) {
-        // Whoever testifies goes on alone no more.
+        // A voter that testifies no longer continues alone.
         self.0.retain(|(other, about, before)| *about != lost || *other == by || *before > above);
         self.0.push((by, lost, above));
     }
@@ -54,7 +54,7 @@ impl<T: Ord> Testimonies<T> {
 pub(super) struct Members {
     /// The newest configuration that is chosen.
     newest: Configuration,
-    /// To whom each life was given.
+    /// The directory that got each generation.
     given: BTreeMap<NodeId, Incarnation>,
     /// Where, and by the leader of which term, the first configuration was chosen that a member is not in.
     ended: BTreeMap<NodeId, (LogIndex, Term)>,

@@ -11,9 +11,8 @@
 //! | durability | what an acceptor has said it remembers after any crash; what it has forgotten is in a checkpoint | likewise votes, terms and entries |
 //! | evidence | nothing is proposed in a ballot that no majority has promised, or announced or handed over that none has said to hold; a proposer counts what was said | likewise; no entry of an older term is committed by counting; no round is answered that was not begun; a leader counts what was said in its term |
 //!
-//! Of members: a life is given once, to one directory; nobody acts under a name that its group's log
-//! has not given to its directory; no configuration brings a dead life back, and no vote of one is
-//! counted.
+//! For members: a generation is given once, to one directory. No actor uses a name that the log has not given to its
+//! directory. No configuration revives an ended generation, and no vote of one counts.
 //!
 //! Of shards: at most one group carries out operations on a shard, at any time.
 //!
@@ -47,7 +46,7 @@ const WINDOW: usize = 4096;
 pub struct Violation {
     /// Which rule, by a short name that stays the same from run to run.
     pub rule: String,
-    /// Who broke it, and how.
+    /// Which actor broke it, and how.
     pub text: String,
     /// A history that was too hard to judge, as a file of histories has it: then nothing is known to be wrong.
     pub unjudged: Option<Vec<u8>>,
@@ -279,7 +278,7 @@ impl Checkers {
         }
     }
 
-    /// An actor does something. Whoever agrees in a group must have its name from the group.
+    /// Checks that an actor which takes part in consensus has its name from the group.
     fn on_act(&self, actor: Name) -> Checked {
         match self.groups.get(&actor.group).filter(|_| actor.role.is_of_engine()) {
             Some(group) => {

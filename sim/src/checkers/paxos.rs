@@ -51,17 +51,17 @@ struct Seen {
 pub(super) struct Checker {
     said: BTreeMap<NodeId, Said>,
     seen: BTreeMap<NodeId, Seen>,
-    /// Who has promised.
+    /// The acceptors that have promised each ballot.
     promises: Window<Ballot, BTreeSet<NodeId>>,
-    /// Who has answered a round with a vote, or with what makes a vote needless.
+    /// The acceptors that have answered a round with a vote, or with what makes a vote needless.
     answered: Window<(Ballot, Round), BTreeSet<NodeId>>,
-    /// Who has said to have voted so.
+    /// The acceptors that have reported each vote.
     voters: Window<(Slot, Ballot), BTreeSet<NodeId>>,
     proposed: Window<(Slot, Ballot), Id>,
     chosen: Window<Slot, (Id, Ballot)>,
     /// Every slot ever chosen lies below.
     bound: Slot,
-    /// Who rules, by what is chosen.
+    /// The configurations that the chosen values give.
     membership: Membership,
     /// Configurations that are chosen, and that `membership` does not know.
     configurations: BTreeMap<Slot, Value>,
@@ -86,8 +86,8 @@ impl Checker {
         }
     }
 
-    /// Whose majority chooses in a slot. Of an instance of the library, and of a slot so far ahead that
-    /// nobody may propose for it, whoever rules last.
+    /// The voters of a slot. The last configuration stands in for an instance of the library, and for a slot too far
+    /// ahead for proposals.
     fn voters(&self, slot: Slot) -> Configuration {
         let membership = &self.membership;
         let position = match slot < membership.known() {
@@ -98,7 +98,7 @@ impl Checker {
         ruler(&position, slot.min(last)).0
     }
 
-    /// Something is chosen: takes account of it in who rules.
+    /// Updates the configurations from a chosen value.
     fn advance(&mut self, members: &mut Members) -> Checked {
         let membership = &mut self.membership;
         while self.chosen.get(&membership.known()).is_some() {

@@ -249,8 +249,8 @@ impl Checker {
                 self.on_answer(node, leader, (*term, *round), *result)?;
                 (*term, None)
             }
-            // Who passes on what another has said says nothing itself: if it is not what the other
-            // has said, whoever counts it is found.
+            // A relayed message counts for nothing here. If the relay has changed it, the leader that counts it breaks
+            // a rule.
             Message::PassOn { of, appeal } if *of == node => {
                 let Appeal { term, result, round, .. } = appeal;
                 let leader = self.leaders.get(term).copied().unwrap_or(node);

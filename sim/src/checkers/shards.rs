@@ -1,4 +1,4 @@
-//! Who serves a shard: one group at most.
+//! Checks that at most one group serves a shard.
 //!
 //! A replica that lags may still believe that it serves what its group has given up; it finds out before
 //! it answers. So of each group the replica counts that has applied most.
@@ -25,7 +25,7 @@ struct Furthest {
 #[derive(Default)]
 pub(super) struct Checker {
     groups: BTreeMap<GroupId, Furthest>,
-    /// By shard, who serves it.
+    /// The group that serves each shard.
     owners: BTreeMap<ShardId, GroupId>,
 }
 

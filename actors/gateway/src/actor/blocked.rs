@@ -22,7 +22,7 @@ use crate::{
     waiting::Waiting,
 };
 
-/// To whom the answers about them are addressed: no client has this number.
+/// The connection id for answers about blocked clients. No client has it.
 pub(super) const OWN: ConnectionId = ConnectionId(u64::MAX - 1);
 
 /// What a command takes, and from where: its arguments without the time.
@@ -54,7 +54,7 @@ pub(super) struct Blocked {
     unblocking: Vec<Unblocking>,
 }
 
-/// CLIENT UNBLOCK, and who has called it.
+/// CLIENT UNBLOCK and its caller.
 pub(super) struct Unblocking {
     pub(super) client: ConnectionId,
     pub(super) caller: (ConnectionId, Seq),

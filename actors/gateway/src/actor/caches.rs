@@ -1,9 +1,9 @@
 //! Clients that listen to changes of keys: those that cache what they read (CLIENT TRACKING), and those that have
 //! subscribed to keyspace events.
 //!
-//! The replicas of this node tell what they apply, while somebody listens. A key counts as read from the moment when its
-//! read goes to the clerk. Should it change before the answer has come, nobody knows which value that will have: the
-//! client is told at once, and again behind the answer.
+//! The node's replicas report their changes while any client listens. A key counts as read once its read goes to the
+//! clerk. If it changes before the answer comes, the answer may have either value. So the client is notified at once,
+//! and again after the answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 

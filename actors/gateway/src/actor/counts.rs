@@ -18,7 +18,7 @@ use crate::{
     load::Load,
 };
 
-/// All that was counted since the node began, for whoever looks, from any thread.
+/// The counts since the node started. Any thread may read them.
 #[derive(Debug, Default)]
 pub struct Totals {
     pub(super) clients: AtomicU64,

@@ -1,4 +1,4 @@
-//! What clients publish, to all who listen.
+//! Delivers published messages to subscribers.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::{
     resp::{self, Protocol},
 };
 
-/// Messages for clients of whom it is not known yet whether they may hear them.
+/// Messages that wait until the clients' rights are known.
 #[derive(Default)]
 pub(super) struct Held {
     /// Each with whether it tells of a keyspace event.
@@ -93,7 +93,7 @@ impl Gateway {
         }
     }
 
-    /// Keeps a message until it is known who the users are. What is beyond the bound is lost, as if the link were.
+    /// Keeps a message until the users are known. Messages beyond the bound are lost, as on a broken link.
     fn hold(&mut self, publication: &Publication, is_key_event: bool, ctx: &Context<Self>) {
         let held = &mut self.held_messages;
         let bytes = publication.channel.len() + publication.message.len();
@@ -104,7 +104,7 @@ impl Gateway {
         self.refresh_users(ctx);
     }
 
-    /// Sends what was held. Nobody hears it if nobody can tell who may.
+    /// Sends the held messages, or drops them if the users are still unknown.
     pub(super) fn deliver_held(&mut self, is_told: bool, ctx: &mut Context<Self>) {
         let held = std::mem::take(&mut self.held_messages);
         for (publication, is_key_event) in held.messages.iter().filter(|_| is_told) {

@@ -16,7 +16,7 @@ impl Gateway {
         } else if !self.info.monitors.is_empty() {
             self.info.monitors.remove(&id.0);
         }
-        // Who it is that watches may not be known while the store does not answer.
+        // The rights of a monitoring client may be unknown while the store does not answer.
         if seen.is_empty() || self.info.monitors.is_empty() || !self.has_fresh_users(ctx) {
             return;
         }

@@ -1,4 +1,4 @@
-//! Clients that may do nothing before they log in. They keep their places for a while only, and from nobody who does.
+//! Clients that have yet to log in. They hold their connections only briefly, and never displace a client that logs in.
 
 use std::sync::atomic::Ordering::Relaxed;
 

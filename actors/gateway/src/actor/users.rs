@@ -1,4 +1,4 @@
-//! The gateway's copy of the users: the store says who they are.
+//! The gateway's copy of the users in the store.
 //!
 //! ```text
 //!   client     gateway of n1            gateway of n2          store
@@ -10,9 +10,9 @@
 //!     | <---- OK - |                          |                    |
 //! ```
 //!
-//! A copy counts for [`FRESH`] after it was asked for. So a node that does not answer knows the change after
-//! [`CHANGE_MAX`], or serves nobody: the client need not wait for it any longer. While clients want something the copy
-//! is kept fresh, so hardly a command waits for it.
+//! A copy is valid for [`FRESH`] after it was requested. So after [`CHANGE_MAX`] a silent node knows a change or serves
+//! no client, and the change can be acknowledged. While clients are active the copy is kept fresh, so commands rarely
+//! wait for it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -134,7 +134,7 @@ impl Gateway {
         is_fresh
     }
 
-    /// Asks the store who the users are. Gives the number of the question.
+    /// Asks the store for the users, and returns the number of the question.
     pub(super) fn ask_users(&mut self, ctx: &Context<Self>) -> u64 {
         self.users.asked += 1;
         self.update_time(ctx);
@@ -272,12 +272,12 @@ impl Gateway {
         }
     }
 
-    /// Ends the connections of users who were removed, and of those who listen to what they may not hear any more. As in
-    /// Redis, all others go on, and so does what they wait for.
+    /// Ends the connections of removed users, and those with subscriptions that are now forbidden. As in Redis, other
+    /// connections go on, blocked ones included.
     fn end_barred(&mut self, ctx: &mut Context<Self>) {
         let mut barred = vec![];
         for (id, client) in &mut self.clients {
-            // Who has made the change is answered first.
+            // The client that made the change gets its answer first.
             let is_answered = client.awaited_users != Some(Awaited::AllNodes);
             if is_answered && !client.connection.may_stay(&self.info) {
                 barred.push(*id);

@@ -68,7 +68,7 @@ impl Shape {
                 };
                 Value::Array(parts.into_iter().map(answer).collect())
             }
-            // Whoever answered broke the rules; the operation may have taken effect.
+            // The server broke the protocol. The operation may have taken effect.
             (_, _) => error::fixed(
                 "INDETERMINATE the store gave an answer of another kind than the command has: \
                  the command may have been executed",
@@ -103,7 +103,7 @@ impl Shape {
                 "ERR the command needs feature level {needed}, which is reached once all nodes of the \
                  cluster run a version that has it: see `quorate status`"
             )),
-            // A clerk goes on to who serves it; should one give up, nothing has been executed.
+            // A clerk follows redirects. If it gives up, nothing was executed.
             KvError::WrongGroup { .. } => refused(Refusal::Moving),
             // The others are answers of former versions, which the clerk has translated.
             other => Value::error(format!("ERR {other}")),

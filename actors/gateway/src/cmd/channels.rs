@@ -18,10 +18,10 @@ pub(super) const COMMANDS: &[Spec] = &[
         .says("pattern...", "Listens to all channels whose names fit a pattern"),
     pubsub("publish", 3, |call| publish(call, false))
         .flags("pubsub loading stale fast")
-        .says("channel message", "Sends a message to all who listen to a channel"),
+        .says("channel message", "Sends a message to the subscribers of a channel"),
     pubsub("pubsub", -2, |_| Err(error::wrong_arity("pubsub")))
         .since("2.8.0")
-        .says("", "Who listens")
+        .says("", "Inspects subscriptions")
         .subcommands(&[
             pubsub("pubsub|channels", -2, |call| channels(call, Kind::Channel))
                 .flags(ASKS)
@@ -60,7 +60,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     pubsub("spublish", 3, |call| publish(call, true))
         .flags("pubsub loading stale fast")
         .since("7.0.0")
-        .says("shardchannel message", "Sends a message to all who listen to a channel of a shard"),
+        .says("shardchannel message", "Sends a message to the subscribers of a channel of a shard"),
     pubsub("ssubscribe", -2, |call| subscribe(call, Kind::Shard))
         .flags(LISTENS)
         .since("7.0.0")

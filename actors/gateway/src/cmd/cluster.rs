@@ -1,8 +1,8 @@
-//! CLUSTER: where cluster-aware clients learn whom to ask.
+//! CLUSTER: tells cluster-aware clients which node to ask.
 //!
-//! The map says who answers for a hash slot with the fewest steps: the leader of its group where that
-//! is known, otherwise somebody who has a replica. Nodes that lead no slots stand beside them as replicas,
-//! whose reads are as good. Unless clients are redirected, any node answers for any key.
+//! The map names the node that answers a hash slot in the fewest steps: its group's leader if known, otherwise any
+//! replica. Nodes that lead no slots are listed as replicas, and their reads are just as current. Unless clients are
+//! redirected, any node answers for any key.
 
 use std::{collections::BTreeSet, fmt::Write, ops::RangeInclusive};
 
@@ -21,7 +21,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         .says("", "Changes nothing: nobody is sent elsewhere by ASK"),
     Spec::container("cluster", "cluster", SUBCOMMANDS)
         .since("3.0.0")
-        .says("", "Who answers for which keys"),
+        .says("", "Tells which nodes serve which keys"),
     Spec::new("readonly", 1, "cluster", readonly)
         .flags("loading stale fast")
         .since("3.0.0")
@@ -51,7 +51,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("7.0.0")
         .says("", "Gives the hash slots of each leader, and the nodes that hold them"),
     sub("cluster|slaves", 3, replicas).says("node-id", "Does the same as CLUSTER REPLICAS"),
-    sub("cluster|slots", 2, slots).says("", "Gives whom to ask for which hash slots"),
+    sub("cluster|slots", 2, slots).says("", "Lists the nodes of each range of hash slots"),
 ];
 
 const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
@@ -200,7 +200,7 @@ fn master_of(node: &NodeInfo, place: usize, alive: bool) -> Option<&str> {
     Some(&node.member(followed.first).id)
 }
 
-/// Whom to ask for which slots, and who else answers reads: places of nodes.
+/// The indexes of the node to ask for some slots, and of the nodes that also answer reads.
 type Asked = (usize, Vec<usize>);
 
 /// A node that leads slots stands nowhere as a replica: clients take a node for one or the other, and would not send it

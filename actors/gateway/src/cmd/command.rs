@@ -137,7 +137,7 @@ fn describe(spec: &Spec) -> Value {
     ])
 }
 
-/// What tells clients of a cluster whom to send a command to that names no key, and what to make of the answers.
+/// Tips for cluster clients: where to send a command without keys, and how to combine the answers.
 const TIPS: &[(&str, &str)] = &[
     ("config|set", "request_policy:all_nodes response_policy:all_succeeded"),
     ("dbsize", "request_policy:all_shards response_policy:agg_sum"),

@@ -50,7 +50,7 @@ fn parameters(call: &Call<'_>) -> Vec<(&'static str, String)> {
         ("appendonly", "yes"),
         ("cluster-enabled", if call.node.redirects() { "yes" } else { "no" }),
         ("databases", "16"),
-        // All events are told to who subscribes to them: there is nothing to choose.
+        // Subscribers get all events, so there is nothing to configure.
         (EVENTS, "AKE"),
         // Nobody knows it: only its sum is kept.
         (PASSWORD, ""),

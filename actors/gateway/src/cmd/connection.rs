@@ -14,7 +14,7 @@ pub(super) const REDIS_VERSION: &str = "7.2.4";
 pub(super) const COMMANDS: &[Spec] = &[
     connection("auth", -2, auth)
         .flags("noscript loading stale fast no_auth")
-        .says("[username] password", "Says who the connection is"),
+        .says("[username] password", "Logs the connection in"),
     connection("echo", 2, echo).flags("loading stale fast").says("message", "Gives the message"),
     connection("hello", -1, hello)
         .flags("noscript loading stale fast no_auth")

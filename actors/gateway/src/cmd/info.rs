@@ -34,7 +34,7 @@ const SECTIONS: &[Section] = &[
 
 type LongSection = (&'static str, fn(&CommandStats) -> Vec<String>);
 
-/// Told to who asks for them, or for all.
+/// Sections that INFO shows only when asked for by name, or for all.
 const LONG_SECTIONS: &[LongSection] =
     &[("Commandstats", CommandStats::calls), ("Latencystats", CommandStats::latencies)];
 

@@ -1,4 +1,4 @@
-//! MEMBERS: who the nodes are, for operators. The calls go to the membership actor of the node.
+//! MEMBERS: lists and changes the nodes. The calls go to the node's membership actor.
 
 use std::fmt;
 
@@ -45,7 +45,7 @@ const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -
 /// A call about the members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Manage {
-    /// Who are they?
+    /// List the members.
     List,
     /// The checksum of this group's replica: a new one, or the one of this index.
     Checksum(GroupId, Option<Index>),
@@ -55,7 +55,7 @@ pub enum Manage {
     Remove(NodeId),
     /// This member is there from now on, with its directory or with an empty one; or wherever it was.
     Replace(NodeId, Option<Address>),
-    /// Give a number to whoever has this ticket, and is there.
+    /// Give a number to the node with this ticket and address.
     Join(Incarnation, Address),
 }
 
@@ -87,11 +87,11 @@ pub struct GroupMembers {
     pub group: u32,
     /// The node that answers.
     pub node: NodeId,
-    /// Who leads, as far as is known here.
+    /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
     /// The index that is applied here.
     pub applied: u64,
-    /// The members, and who is expected.
+    /// The members, and the nodes that are expected.
     pub members: Vec<MemberView>,
 }
 
@@ -240,8 +240,8 @@ pub(crate) fn managed(managed: Managed) -> Value {
     }
 }
 
-/// A group: its number, who leads (0: not known), which node answers, what is applied there, and for each
-/// member its number, its life, what it is, where nodes and clients reach it, and whether it answers.
+/// Describes a group: its number, its leader (0: unknown), the answering node and its applied index. Each member has
+/// its number, generation, role, peer and client address, and whether it answers.
 fn describe(group: &GroupMembers) -> Value {
     let number = |node: NodeId| Value::Integer(node.home().0.into());
     let member = |member: &MemberView| {

@@ -128,7 +128,7 @@ pub struct Pause {
 /// What a command's function gives: an action, or an error to answer.
 pub(crate) type Parsed = Result<Action, Value>;
 
-/// A request under way: the command, its arguments (its own name among them), and who asks where.
+/// A request under way: the command, its arguments with its name, and its connection and node.
 pub(crate) struct Call<'a> {
     spec: &'static Spec,
     args: Vec<Bytes>,

@@ -1,5 +1,5 @@
-//! Who is sent elsewhere: MOVED and CROSSSLOT, as Redis Cluster has them, where the configuration asks
-//! for it. Whoever is not sent away is answered, from whatever node the answer must come.
+//! Redirects by MOVED and CROSSSLOT, as in Redis Cluster, if the configuration asks for them. Any other request is
+//! answered here, whichever node has its data.
 
 use bytes::Bytes;
 use quorate_kvserver::HashSlot;

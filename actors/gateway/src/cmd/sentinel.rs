@@ -1,7 +1,7 @@
 //! SENTINEL and ROLE: for clients that ask a sentinel where the master is.
 //!
-//! Every node takes reads and writes. Clients of Sentinel want one master, the same whomever they ask, so all nodes name
-//! the one that leads. When that changes, clients that listen are told (`actor/masters.rs`).
+//! Every node takes reads and writes. Sentinel clients expect all sentinels to name one master, so all nodes name the
+//! leader. Subscribers are notified when it changes (`actor/masters.rs`).
 //!
 //! Some clients look whether they talk to a sentinel. They are served at a port of their own, where a node says that it
 //! is one.
@@ -60,7 +60,7 @@ const fn named(name: &'static str, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
     sub(name, 3, run)
 }
 
-/// Whoever asks for a master by its name may listen to what becomes of it.
+/// A client that asks for a master by name may subscribe to its changes.
 fn get_address(call: &mut Call<'_>) -> Parsed {
     let name = call.take(2);
     call.session.masters.push(name);

@@ -1,4 +1,4 @@
-//! SHARDS: who serves what, for operators. The calls go to the shardmaster.
+//! SHARDS: lists and changes the groups of shards. The calls go to the shardmaster.
 
 use std::collections::BTreeMap;
 
@@ -136,8 +136,8 @@ pub(crate) fn administered(outcome: Outcome<Reply>) -> Value {
     }
 }
 
-/// A configuration: its number, the number of shards, the groups with their nodes and how many shards
-/// each has, and who has which shards, from one through another; group 0 where nobody has.
+/// Describes a configuration: its number, the number of shards, each group with its nodes and shard count, and the
+/// group of each range of shards. Group 0 means unassigned.
 fn describe(configuration: &Configuration) -> Value {
     let group = |group: GroupId| Value::Integer(group.0.into());
     let groups = configuration.groups.iter().map(|(id, nodes)| {

@@ -1,4 +1,4 @@
-//! CLIENT TRACKING: clients that keep what they have read are told when it has changed.
+//! CLIENT TRACKING: notifies a caching client when a key that it has read changes.
 
 use bytes::Bytes;
 

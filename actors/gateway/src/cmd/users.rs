@@ -74,8 +74,8 @@ fn is_certain(session: &Session, node: &NodeInfo, is_about_node: bool) -> Option
     }
 }
 
-/// Whether a command is about the node and its connections. It is carried out though nobody can tell who the users are
-/// now: whoever heals a cluster needs that.
+/// Whether a command is about the node and its connections. It runs even while the users are unknown, since an operator
+/// needs it to repair a cluster.
 fn is_about_node(spec: &Spec) -> bool {
     let others = ["command", "info", "role", "sentinel", "time"];
     ["cluster", "connection"].contains(&spec.group) || others.iter().any(|name| is_of(spec, name))

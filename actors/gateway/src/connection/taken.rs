@@ -55,7 +55,7 @@ impl Connection {
         std::mem::take(&mut self.reads)
     }
 
-    /// Takes what the client has asked since the last time, for those who want to see it.
+    /// Takes the client's commands since the last call, for MONITOR.
     pub(crate) fn take_seen(&mut self) -> Vec<String> {
         std::mem::take(&mut self.session.seen)
     }

@@ -1,4 +1,4 @@
-//! The client's side: requests to bytes, and bytes to answers. For our own command line and bench.
+//! The client's side: requests to bytes, and bytes to answers. The command line and the benchmark use it.
 
 use std::fmt;
 

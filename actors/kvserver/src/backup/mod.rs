@@ -1,7 +1,7 @@
 //! Backups: what a store holds, key by key, with the versions; nothing of sessions, logs or members.
 //!
-//! A node streams what one group holds ([`Capture::stream`]); whoever makes a backup puts the streams
-//! of all groups into one file of the same form ([`mod@format`]), each shard from one group ([`plan`]).
+//! A node streams what one group holds ([`Capture::stream`]); `quorate backup` puts the streams of all groups into one
+//! file of the same form ([`mod@format`]), each shard from one group ([`plan`]).
 //!
 //! ```text
 //! backup   "QRBK" | format u32 | crc of both u32 | heading | pairs ... | end
@@ -37,7 +37,7 @@ pub struct Heading {
     pub engine: String,
     /// The version of the program that has written it.
     pub program: String,
-    /// When it was begun, in milliseconds since 1970, by the clock of who has written it.
+    /// When it began, in milliseconds since 1970 by the writer's clock.
     pub taken_ms: u64,
     /// Whether it was made of the directory of one survivor, and not of a running group: some of it may
     /// never have been acknowledged, and some that was may be missing.

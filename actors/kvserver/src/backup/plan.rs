@@ -1,15 +1,13 @@
 //! Which group's copy of a shard is taken, while shards move.
 //!
-//! The points of the groups are taken one after the other, so a shard that moves meanwhile may be seen
-//! twice or not at all. What is taken must hold every write that was acknowledged before the first of
-//! them.
+//! The groups are captured one after another, so a shard that moves meanwhile may appear twice or not at all. The
+//! backup must hold every write that was acknowledged before the first capture.
 //!
-//! A copy that was given up holds everything only as long as nobody serves the shard after it. So all
-//! groups must have taken over one configuration n. By then everything that n - 1 brought has come
-//! where it belonged; only what n itself moves is on its way. A shard is taken from its owner of n, if
-//! that serves it. If the owner still waits for it, it serves it later than we have looked, and the one
-//! that gives it by n has all of it, since it was looked at after the backup had begun. Any other
-//! picture is not good enough, and the groups are looked at again.
+//! A copy that was given up is complete only until another group serves the shard. So all groups must be at one
+//! configuration n. By then all moves of n - 1 are done, and only those of n are under way. A shard is taken from its
+//! owner in n, if that serves it. If the owner still waits for it, the shard is taken from the sender: that was
+//! captured after the backup began, and the owner had served nothing yet. In any other case the groups are captured
+//! again.
 
 use std::{collections::BTreeMap, fmt};
 

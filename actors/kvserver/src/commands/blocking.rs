@@ -163,8 +163,7 @@ pub fn waits_us(args: &[Bytes]) -> Option<u64> {
     args.get(at).and_then(|text| timeout(text).ok())
 }
 
-/// What a command takes, and from where. Those that wait for the same have it alike, whoever they are and however long
-/// they wait.
+/// What a command takes, and from which keys. It is equal for commands that differ only in their client and time-out.
 pub fn awaited(args: &[Bytes]) -> Vec<Bytes> {
     let (mut awaited, name) = (args.to_vec(), args[0].to_ascii_lowercase());
     match &name[..] {

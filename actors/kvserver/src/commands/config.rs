@@ -1,4 +1,4 @@
-//! CONFIG, of the parameters that all nodes share: they stand in the log.
+//! CONFIG, for the parameters that all nodes share through the log.
 
 use bytes::Bytes;
 

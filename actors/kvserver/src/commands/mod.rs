@@ -265,7 +265,7 @@ impl Writer<'_> {
         self.change_to(key, Version::next, change)
     }
 
-    /// The same for what a stream has besides its entries. Redis does not tell those who watch the key.
+    /// The same for a stream's metadata. In Redis such a change does not affect WATCH.
     fn change_unwatched<T>(
         &mut self,
         key: &[u8],
@@ -324,7 +324,7 @@ impl Writer<'_> {
         self.store.note(Address { database: self.database, key }, name);
     }
 
-    /// There is more now for those who wait.
+    /// Notes that blocked clients may find something now.
     fn tell_waiting(&mut self) {
         self.store.more_came();
     }
@@ -457,7 +457,7 @@ pub(crate) fn apply(store: &mut Store, call: &RedisCall) -> Value {
     }
 }
 
-/// Carries out a command for whom nobody waits: it is one of several.
+/// Executes a command without blocking, as one of several.
 pub(crate) fn apply_at_once(store: &mut Store, call: &RedisCall) -> Value {
     match apply(store, call) {
         // What it would wait for.

@@ -180,7 +180,7 @@ fn destroy(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         return Ok(Value::Integer(0));
     }
     writer.change_unwatched(&args[2], |stream: &mut Stream| stream.remove_group(&args[3]))?;
-    // Whoever waits for the group is told that it is gone.
+    // Clients that are blocked on the group learn that it is gone.
     writer.tell_waiting();
     Ok(Value::Integer(1))
 }
@@ -473,7 +473,7 @@ fn take_over(
     given: impl Fn(Option<&Pending>) -> (u64, u64),
 ) {
     let former = stream.consumer(group, consumer);
-    // Who is new and takes nothing is not known yet.
+    // A new consumer that takes nothing is not created.
     if former.is_none() && ids.is_empty() {
         return;
     }
@@ -586,7 +586,7 @@ fn xpending(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     }
 }
 
-/// How many entries of a group are pending, from which to which, and with whom.
+/// A group's pending entries: their count, their first and last id, and their consumers.
 fn pending_summary(stream: &Stream, args: &[Bytes]) -> Answer {
     group_of(stream, args)?;
     let group = &args[2];

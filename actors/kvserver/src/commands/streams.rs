@@ -1,4 +1,4 @@
-//! Streams: entries that are added, and read by whoever wants to. See `stream_groups` for readers that share them.
+//! Streams: appending and reading entries. `stream_groups` has the consumer groups.
 
 use std::fmt::Write as _;
 
@@ -489,7 +489,7 @@ fn xread(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     }
     match found.is_empty() {
         false => Ok(Value::Named(found)),
-        // Who waits is told what it waits for: by then `$` is another entry.
+        // A blocking client gets the ids that it waits for, since `$` will mean another entry later.
         true if wanted.block_ms.is_some() && wanted.ids.iter().any(|id| id == "$") => {
             Ok(Value::Push(ids.into_iter().map(shown_id).collect()))
         }

@@ -1,4 +1,4 @@
-//! ACL, of the users that all nodes share: they stand in the log.
+//! ACL, for the users that all nodes share through the log.
 
 use bytes::Bytes;
 

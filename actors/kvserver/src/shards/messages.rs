@@ -50,7 +50,7 @@ pub enum Command {
     /// From the rsm of the leader's node: remove these to make room, unless they have changed. Needs feature level 1.
     /// Answer: [`Reply::Count`], how many were removed.
     Evict(Vec<Watched>),
-    /// From whoever looks: which shards are here, and which on their way? Answer: [`Reply::View`].
+    /// A query: which shards are here, and which on their way? Answer: [`Reply::View`].
     View,
     /// From a migrator: a part of a shard that has been given up. Answer: [`Reply::Piece`].
     Piece {
@@ -63,8 +63,7 @@ pub enum Command {
         /// Bytes of the piece, about; one session or pair is always there.
         bytes_max: u32,
     },
-    /// From whoever makes a backup: the state as it is, which goes on being that whatever is applied
-    /// later. Answer: [`Reply::Captured`].
+    /// For a backup: the current state, unaffected by later entries. Answer: [`Reply::Captured`].
     Capture,
 }
 
@@ -171,7 +170,7 @@ pub struct PieceExtras {
     pub limit: MemoryLimit,
     /// The functions that clients have loaded.
     pub functions: FunctionLibraries,
-    /// Who may do what.
+    /// The users and their rights.
     #[serde(default)]
     pub users: Users,
     /// The shard has deadlines that are times of day. Needs feature level 2: an older version cannot read the piece.

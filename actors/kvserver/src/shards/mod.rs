@@ -1,11 +1,9 @@
 //! The machine of a group: the store, and which shards of it are the group's.
 //!
-//! A group takes over configurations one by one, each as an entry of its log. A shard that goes is
-//! served until the group that it goes to asks for it; then it is given up, by an entry of this log, and
-//! from there on no operation on it is carried out here. It travels in pieces, each of which is an entry
-//! of the other log, its pairs as well as what its clients were answered. With the last piece it is
-//! served there; that is said here, and here it is deleted. So a shard is not served only for as long as
-//! it takes to carry that one shard.
+//! A group adopts configurations one by one, each as an entry of its log. It serves an outgoing shard until the new
+//! group asks for it. Then an entry gives the shard up, and no more operations on it run here. Its keys and sessions
+//! travel in pieces, each an entry of the other log. The new group serves it after the last piece, and confirms; then
+//! it is deleted here. So a shard is unavailable only during its own transfer.
 
 mod checkpoint;
 mod messages;
@@ -250,7 +248,7 @@ impl Machine {
             (arrival.cursor, arrival.here, arrival.total) = (Cursor::Start, Load::default(), None);
             arrival.sessions = Sessions::default();
             self.discard(shard);
-            // It has not arrived: whoever has it must keep it.
+            // The shard has not arrived, so its sender must keep it.
             return Reply::Count(0);
         }
         Reply::Count(1)

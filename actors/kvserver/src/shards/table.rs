@@ -7,7 +7,7 @@
 //!     │ Delete                     └────────────────┘                        ▼
 //!     └─────────────────────────────────────────────────────────────────  given up
 //! ```
-//! A shard that nobody had is served at once, and one that nobody gets is dropped at once.
+//! A shard without a former group is served at once. One without a next group is dropped at once.
 
 use std::sync::Arc;
 
@@ -118,7 +118,7 @@ impl Table {
         }
     }
 
-    /// Whether operations on a shard are carried out here; if not, who may do that.
+    /// Whether this group serves a shard; if not, the group that may.
     pub(crate) fn serves(&self, shard: ShardId) -> Result<(), GroupId> {
         match self.state(shard) {
             ShardState::Serving | ShardState::Leaving(_) => Ok(()),

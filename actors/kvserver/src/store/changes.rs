@@ -1,6 +1,6 @@
-//! What is told of changes to clients that listen: keyspace events, and which keys their caches must forget.
+//! Changes for clients that listen: keyspace events, and keys that their caches must drop.
 //!
-//! It is noted while entries of the log are applied, as long as somebody listens, and is no part of the state.
+//! They are noted while entries are applied, if any client listens. They are no part of the state.
 
 use super::{Address, Store};
 use crate::{Database, Key};

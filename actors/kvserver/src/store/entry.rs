@@ -41,7 +41,7 @@ pub(crate) enum Content<'a> {
     String(&'a [u8]),
     /// The same, in parts.
     Parts(&'a [&'a [u8]]),
-    /// It is shared, and copied by whoever changes it.
+    /// It is shared, and copied on write.
     Collection(&'a Arc<Collection>),
 }
 
@@ -265,7 +265,7 @@ impl fmt::Debug for Entry {
     }
 }
 
-/// An entry that holds a string. Its bytes are seen through this only, so whoever has them has looked at the type.
+/// An entry that holds a string. Only this type gives access to the bytes, so no command can skip the type check.
 #[derive(Clone)]
 pub(crate) struct Text(Entry);
 

@@ -1,7 +1,7 @@
 //! The functions that clients have loaded (FUNCTION LOAD).
 //!
-//! They stand in the log, so every replica has them. Each call compiles its library anew, as it does with a script, so
-//! what a library keeps in variables between two calls is gone.
+//! They are in the log, so every replica has them. Each call compiles its library again, like a script, so its
+//! variables do not survive between calls.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,8 +1,8 @@
 //! Byte strings in order, each found by its place.
 //!
-//! They lie in the leaves of a tree, packed one behind the other, and every branch knows how many lie below each of its
-//! children. So one of a million is found, put in or taken out with a look at a few hundred bytes, from either end or from
-//! the middle. A clone is a few pointers; whoever changes one of two clones copies what lies on the way to the place.
+//! Items are packed into the leaves of a tree, and each branch counts the items below its children. So finding,
+//! inserting or removing one of a million reads a few hundred bytes, at any position. A clone is a few pointers. A
+//! change to a clone copies only the path to the item.
 
 mod leaf;
 
@@ -137,7 +137,7 @@ impl Node {
         children.insert(child + 1, Child::new(upper));
         let is_full = children.len() > CHILDREN_MAX;
         let upper = is_full.then(|| {
-            // Whoever only adds at an end leaves full branches behind.
+            // Appending at an end leaves full branches behind.
             let cut = match child + 2 == children.len() {
                 true => CHILDREN_MAX,
                 false => CHILDREN_MAX / 2,

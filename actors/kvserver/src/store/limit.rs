@@ -1,7 +1,7 @@
 //! How much a store may hold, and what goes when it holds more.
 //!
-//! The limit stands in the log, so it is the same on all replicas. What was used lately is not: reads are answered by
-//! one replica, mostly the leader's. That one chooses what goes, and an entry of the log removes it.
+//! The limit is in the log, so all replicas agree on it. They do not agree on recent use, since one replica answers
+//! each read, mostly the leader. So the leader chooses the keys to evict, and an entry removes them.
 
 use std::{
     collections::BTreeSet,

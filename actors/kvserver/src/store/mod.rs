@@ -246,7 +246,7 @@ impl Store {
         &mut self.limit
     }
 
-    /// Numbers for whoever looks, by Redis' names where it has them.
+    /// Statistics, under Redis' names where it has them.
     pub(crate) fn figures(&self) -> Vec<(&'static str, u64)> {
         let kinds = Kind::ALL.iter().map(|kind| (kind.plural(), self.totals.kinds[*kind as usize]));
         let others = [
@@ -269,7 +269,7 @@ impl Store {
         self.filled
     }
 
-    /// A key has more than before for those who wait.
+    /// Notes that blocked clients may find more in a key.
     pub(crate) fn more_came(&mut self) {
         self.filled += 1;
     }

@@ -5,8 +5,7 @@
 //! a look-up reads a few lines of those and, as a rule, no entry but the right one. The same order lets SCAN
 //! go on behind a hash, whatever has come and gone meanwhile.
 //!
-//! A clone of a slot is a pointer. Whoever changes a slot that is shared copies one leaf of references, and
-//! the list of leaves.
+//! A clone of a slot is a pointer. A change to a shared slot copies one leaf of references, and the list of leaves.
 
 use std::{cmp::Ordering, iter, sync::Arc};
 

@@ -500,7 +500,7 @@ impl Stream {
         })
     }
 
-    /// An entry is given to a consumer, whoever had it before.
+    /// Assigns an entry to a consumer, in place of any former one.
     pub(crate) fn give(&mut self, group: &[u8], id: Id, pending: &Pending) {
         let former = self.pending(group, id).map(|former| former.consumer);
         if former.as_ref() != Some(&pending.consumer) {

@@ -1,8 +1,8 @@
 //! Users, their passwords, and what each may do, as Redis has them (ACL).
 //!
-//! They stand in the log, so all nodes have the same. One form serves for everything: the lines that `ACL LIST` gives,
-//! each of which makes its user again. Of passwords there is only the SHA-256 sum, as in Redis: it is taken where a
-//! client has asked, before anything is written.
+//! They are in the log, so all nodes have the same. Their only form is the lines of `ACL LIST`, each of which recreates
+//! a user. As in Redis, a password is kept only as its SHA-256 sum. The client's node computes it before anything is
+//! written.
 
 mod categories;
 mod selector;
@@ -20,7 +20,7 @@ pub use self::{
 };
 use crate::Value;
 
-/// The user of whoever has not said who it is.
+/// The user of a connection that has not logged in.
 pub const DEFAULT: &[u8] = b"default";
 
 /// Bytes of all users together: they travel with the first piece of a shard.
@@ -84,7 +84,7 @@ pub fn sum_of(password: &[u8]) -> String {
     Sha256::digest(password).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// What somebody may do, and by which passwords he is known.
+/// A user's rights and passwords.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
     is_on: bool,

@@ -238,7 +238,7 @@ impl<'a, 'w> Redis<'a, 'w> {
         }))
     }
 
-    /// Has the node of the client send a message once the script has ended. Nobody knows yet who will hear it.
+    /// Has the client's node publish a message after the script. The subscribers are not known yet.
     fn publish(&mut self, channel: &Bytes, message: &Bytes, is_of_shard: bool) -> Value {
         let user = self.user.as_ref();
         if user.is_some_and(|user| !user.may_use_channel(channel, false)) {

@@ -26,7 +26,7 @@ use crate::{ANSWER_BYTES_MAX, Value};
 /// What a script may use up. Others wait for it on every replica, so this is about half a second.
 pub const SCRIPT_LIMITS: Limits = Limits { steps: 20_000_000, memory: 128 * 1024 * 1024 };
 
-/// The longest script. All who use a node wait while it is compiled.
+/// The longest script. All clients of a node wait while it is compiled.
 const TEXT_BYTES_MAX: usize = 1024 * 1024;
 
 /// Bytes of text whose compiled scripts a thread keeps.
