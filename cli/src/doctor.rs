@@ -56,7 +56,7 @@ pub(crate) fn run(args: &Args) -> Done {
 }
 
 /// What there is to examine.
-struct Found {
+struct Targets {
     /// The configurations of nodes on this machine.
     files: Vec<PathBuf>,
     /// The nodes of their cluster, if other nodes have reported them.
@@ -64,7 +64,7 @@ struct Found {
 }
 
 fn examine(named: Option<&Path>) -> Result<Vec<Section>, Failure> {
-    let Found { files, mut nodes } = find(named)?;
+    let Targets { files, mut nodes } = find(named)?;
     let (mut sections, mut process, mut own) = (vec![], None, None);
     for file in &files {
         let config = match NodeConfig::read(file) {
@@ -105,13 +105,13 @@ fn examine_node(file: &Path, config: &NodeConfig, node: &Running) -> Section {
 }
 
 /// The configuration that was named, or that of the package, or those of a `quorate local`.
-fn find(named: Option<&Path>) -> Result<Found, Failure> {
+fn find(named: Option<&Path>) -> Result<Targets, Failure> {
     let installed = Path::new(INSTALLED);
     // One that this user may not see is there too.
     let is_installed =
         || !installed.metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
     if let Some(file) = named.or_else(|| is_installed().then_some(installed)) {
-        return Ok(Found { files: vec![file.into()], nodes: vec![] });
+        return Ok(Targets { files: vec![file.into()], nodes: vec![] });
     }
     let nodes = discovery::local_clients().iter().find_map(|client| others::members(client));
     let nodes = nodes.ok_or_else(|| {
@@ -121,5 +121,5 @@ fn find(named: Option<&Path>) -> Result<Found, Failure> {
         ))
     })?;
     let processes = nodes.iter().filter_map(|node| others::ask(&node.resp).ok()?.process);
-    Ok(Found { files: processes.filter_map(running::configuration).collect(), nodes })
+    Ok(Targets { files: processes.filter_map(running::configuration).collect(), nodes })
 }

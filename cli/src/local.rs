@@ -26,9 +26,9 @@ use tokio::sync::mpsc;
 
 use self::child::{Event, Process};
 use self::home::{Common, Home, HomeOptions};
-use self::look::{Answer, Seen, look};
+use self::look::{Answer, ClusterView, look};
 use self::ports::{Ports, reached};
-use self::screen::{Ended, Screen, Shown};
+use self::screen::{Ended, NodeRow, Screen};
 use crate::exit::{Done, Failure, Kind};
 use crate::{certs, clock, output};
 
@@ -277,8 +277,8 @@ struct Cluster<'a> {
     is_first: bool,
     nodes: Vec<Node>,
     events: mpsc::Receiver<Event>,
-    seen: mpsc::Receiver<Seen>,
-    eyes: mpsc::Sender<Seen>,
+    seen: mpsc::Receiver<ClusterView>,
+    eyes: mpsc::Sender<ClusterView>,
     /// `None`: it served when the nodes were last asked, and nothing has happened since.
     doubt: Option<Doubt>,
     /// It has served since it was started.
@@ -416,7 +416,7 @@ impl<'a> Cluster<'a> {
         tokio::task::spawn_blocking(move || eyes.blocking_send(look(&nodes, writes)));
     }
 
-    fn on_seen(&mut self, seen: &Seen, home: &mut Home) -> Result<(), Failure> {
+    fn on_seen(&mut self, seen: &ClusterView, home: &mut Home) -> Result<(), Failure> {
         let Some(doubt) = &mut self.doubt else { return Ok(()) };
         let was_long = doubt.since.elapsed() >= GRACE;
         doubt.next = Some(tokio::time::Instant::now() + if was_long { LATER } else { SOON });
@@ -451,7 +451,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// The nodes that are silent although a majority answers, and what to do about them.
-    fn absent(&self, seen: &Seen) -> Vec<String> {
+    fn absent(&self, seen: &ClusterView) -> Vec<String> {
         let nodes = self.nodes.iter().zip(&seen.answers).zip(1..);
         let silent = nodes.filter(|((node, answer), _)| {
             **answer != Answer::Serves && (node.process.is_some() || node.is_held)
@@ -473,7 +473,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Why nothing is answered, and what to do about it.
-    fn plight(&self, seen: &Seen, home: &Home) -> String {
+    fn plight(&self, seen: &ClusterView, home: &Home) -> String {
         let nodes = self.nodes.iter().zip(&seen.answers).zip(1..);
         let nodes = nodes.filter(|((node, _), _)| !node.is_removed);
         let state = |((node, answer), number): ((&Node, &Answer), u16)| match answer {
@@ -498,8 +498,8 @@ impl<'a> Cluster<'a> {
         )
     }
 
-    fn shown(&self, home: &Home) -> Vec<Shown> {
-        let shown = |(node, number): (&Node, u16)| Shown {
+    fn shown(&self, home: &Home) -> Vec<NodeRow> {
+        let shown = |(node, number): (&Node, u16)| NodeRow {
             node: number,
             pid: node.process.as_ref().map(|process| process.pid),
             is_held: node.is_held,

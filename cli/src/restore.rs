@@ -164,7 +164,7 @@ struct Sender {
 }
 
 /// What an answer says of a pair.
-enum Said {
+enum PairResult {
     Stored,
     /// Not now, or nobody knows: it may be sent again.
     Again(String),
@@ -172,22 +172,22 @@ enum Said {
     Never(String),
 }
 
-fn said(answer: &Value) -> Said {
+fn said(answer: &Value) -> PairResult {
     match answer {
-        Value::Integer(_) => Said::Stored,
+        Value::Integer(_) => PairResult::Stored,
         Value::Error(text) => {
             let text = String::from_utf8_lossy(text).into_owned();
             match text.split(' ').next().unwrap_or_default() {
-                "VERSION" => Said::Other,
+                "VERSION" => PairResult::Other,
                 "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "BUSY" | "INDETERMINATE" => {
-                    Said::Again(text)
+                    PairResult::Again(text)
                 }
                 // A new cluster reaches it a moment after it is ready.
-                _ if text.contains("needs feature level") => Said::Again(text),
-                _ => Said::Never(text),
+                _ if text.contains("needs feature level") => PairResult::Again(text),
+                _ => PairResult::Never(text),
             }
         }
-        other => Said::Never(format!("it has answered {other:?}; is it a node of Quorate?")),
+        other => PairResult::Never(format!("it has answered {other:?}; is it a node of Quorate?")),
     }
 }
 
@@ -223,9 +223,11 @@ impl Sender {
             let answer = self.client().and_then(|client| client.ask(command));
             let (why, kind) = match answer {
                 Ok(answer @ Value::Error(_)) => match said(&answer) {
-                    Said::Again(text) => (text, Kind::Refused),
-                    Said::Never(text) => return Err(Failure::new(Kind::Refused, text)),
-                    Said::Stored | Said::Other => (format!("{answer:?}"), Kind::Refused),
+                    PairResult::Again(text) => (text, Kind::Refused),
+                    PairResult::Never(text) => return Err(Failure::new(Kind::Refused, text)),
+                    PairResult::Stored | PairResult::Other => {
+                        (format!("{answer:?}"), Kind::Refused)
+                    }
                 },
                 Ok(answer) => return Ok(answer),
                 Err(trouble) => {
@@ -290,21 +292,21 @@ impl Sender {
                             continue;
                         }
                         match said(&answer) {
-                            Said::Stored => {
+                            PairResult::Stored => {
                                 let is_whole = pair.extras.part.is_none_or(|part| part.is_last);
                                 self.restored += u64::from(is_whole);
                             }
-                            Said::Other => {
+                            PairResult::Other => {
                                 others.count += 1;
                                 if others.named.len() < NAMED {
                                     others.named.push(shown(&pair.key).to_string());
                                 }
                             }
-                            Said::Again(text) => {
+                            PairResult::Again(text) => {
                                 why = text;
                                 open.push(pair);
                             }
-                            Said::Never(text) => return Err(self.stopped(&text)),
+                            PairResult::Never(text) => return Err(self.stopped(&text)),
                         }
                     }
                     pairs = open;
@@ -348,16 +350,16 @@ mod tests {
     #[test]
     fn only_what_may_be_otherwise_later_is_sent_again() {
         let error = |text: &str| Value::Error(text.to_string().into());
-        assert!(matches!(said(&Value::Integer(3)), Said::Stored));
-        assert!(matches!(said(&error("VERSION stored version is 2")), Said::Other));
+        assert!(matches!(said(&Value::Integer(3)), PairResult::Stored));
+        assert!(matches!(said(&error("VERSION stored version is 2")), PairResult::Other));
         let early = "ERR the command needs feature level 1, which is reached once all nodes run it";
-        assert!(matches!(said(&error(early)), Said::Again(_)));
+        assert!(matches!(said(&error(early)), PairResult::Again(_)));
         for text in ["TRYAGAIN busy", "CLUSTERDOWN none", "LOADING", "INDETERMINATE who knows"] {
-            assert!(matches!(said(&error(text)), Said::Again(_)), "{text}");
+            assert!(matches!(said(&error(text)), PairResult::Again(_)), "{text}");
         }
         for text in ["ERR unknown command", "MOVED 7 127.0.0.1:1", ""] {
-            assert!(matches!(said(&error(text)), Said::Never(_)), "{text}");
+            assert!(matches!(said(&error(text)), PairResult::Never(_)), "{text}");
         }
-        assert!(matches!(said(&Value::Null), Said::Never(_)));
+        assert!(matches!(said(&Value::Null), PairResult::Never(_)));
     }
 }

@@ -95,7 +95,7 @@ fn directory(path: &Path, json: bool) -> Done {
     let found = inspect(&disk, path, &mut |_| {}).map_err(failed)?;
     let Inspection { files, bytes, damage, notes, is_corrupt } = found;
     let (forbidden, damage) = damage.into_iter().partition(|damage| is_forbidden(&damage.path));
-    let found = Found { damage, forbidden, is_corrupt };
+    let found = Findings { damage, forbidden, is_corrupt };
     let (cluster, node) = match &peek.identity {
         Ok(identity) => (Some(identity.cluster_id.as_str()), Some(identity.node)),
         Err(_) => (None, None),
@@ -147,7 +147,7 @@ fn directory(path: &Path, json: bool) -> Done {
 }
 
 /// What is wrong with a directory.
-struct Found {
+struct Findings {
     damage: Vec<Damage>,
     /// What this user may not read, of which nothing is known.
     forbidden: Vec<Damage>,
@@ -156,7 +156,7 @@ struct Found {
     is_corrupt: bool,
 }
 
-impl Found {
+impl Findings {
     fn is_right(&self) -> bool {
         self.damage.is_empty() && self.forbidden.is_empty()
     }
@@ -253,7 +253,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let one = || vec![Damage { path: "f".into(), offset: 0, what: "w".into() }];
         let verdict = |damage, forbidden, is_corrupt| {
-            let found = Found { damage, forbidden, is_corrupt };
+            let found = Findings { damage, forbidden, is_corrupt };
             (found.damaged().len(), found.unread().len(), found.verdict(dir.path()))
         };
         assert_eq!(verdict(vec![], vec![], false).2, "all right");

@@ -78,18 +78,18 @@ async fn serve(mut guest: Guest, stream: TcpStream, address: SocketAddr) {
     let limit = hub.bounds.handshake_timeout;
     let greeted = async {
         let accepted = stream::accept(hub.encryption.as_ref(), stream).await;
-        let mut stream = accepted.map_err(|error| Turned {
+        let mut stream = accepted.map_err(|error| Rejection {
             peer: NOBODY,
             text: error.to_string(),
             // That is what a certificate or a record is called that is not in order.
             refusal: error.kind() == ErrorKind::InvalidData,
         })?;
         let peer = greet(&hub, &mut stream, &mut decoder).await?;
-        Ok::<_, Turned>((peer, stream))
+        Ok::<_, Rejection>((peer, stream))
     };
     let (peer, mut stream) = match timeout(limit, greeted).await {
         Ok(Ok(greeted)) => greeted,
-        Ok(Err(Turned { peer, text, refusal })) => {
+        Ok(Err(Rejection { peer, text, refusal })) => {
             if refusal {
                 hub.counters.of(peer).refused();
                 hub.complain(
@@ -115,7 +115,7 @@ async fn serve(mut guest: Guest, stream: TcpStream, address: SocketAddr) {
 }
 
 /// Why a stranger is not let in.
-struct Turned {
+struct Rejection {
     peer: NodeId,
     text: String,
     refusal: bool,
@@ -164,10 +164,10 @@ fn own_welcome(hub: &Hub) -> Welcome {
 
 /// Answers a Hello, then waits until this node has reached the caller too. The caller waits for the same, so the answer
 /// has to come first.
-async fn welcome(hub: &Hub, stream: &mut Stream, hello: &Hello) -> Result<Peer, Turned> {
+async fn welcome(hub: &Hub, stream: &mut Stream, hello: &Hello) -> Result<Peer, Rejection> {
     let (me, peer, mut out) = (hub.identity.me, hello.from.node, Vec::new());
     frame::encode_welcome(&own_welcome(hub), &mut out);
-    let lost = |error: std::io::Error| Turned { peer, text: error.to_string(), refusal: false };
+    let lost = |error: std::io::Error| Rejection { peer, text: error.to_string(), refusal: false };
     stream.io.write_all(&out).await.map_err(lost)?;
     stream.io.flush().await.map_err(lost)?;
     let reached = async {
@@ -179,10 +179,10 @@ async fn welcome(hub: &Hub, stream: &mut Stream, hello: &Hello) -> Result<Peer, 
     let elsewhere = Refusal::Copy { at: me.node, from: peer, mismatch: Mismatch::Place };
     let reached =
         timeout(hub.bounds.handshake_timeout / 2, reached).await.unwrap_or(Err(elsewhere));
-    reached.map_err(|refusal| Turned { peer, text: refusal.to_string(), refusal: true })
+    reached.map_err(|refusal| Rejection { peer, text: refusal.to_string(), refusal: true })
 }
 
-async fn greet(hub: &Hub, stream: &mut Stream, decoder: &mut Decoder) -> Result<Peer, Turned> {
+async fn greet(hub: &Hub, stream: &mut Stream, decoder: &mut Decoder) -> Result<Peer, Rejection> {
     let identity = &hub.identity;
     let at = identity.me.node;
     let mut out = Vec::new();
@@ -204,7 +204,7 @@ async fn greet(hub: &Hub, stream: &mut Stream, decoder: &mut Decoder) -> Result<
         }
         Err(OpeningError::Frame(error)) => (NOBODY, Refusal::of_frame(at, error)),
         Err(OpeningError::Io(error)) => {
-            return Err(Turned { peer: NOBODY, text: error.to_string(), refusal: false });
+            return Err(Rejection { peer: NOBODY, text: error.to_string(), refusal: false });
         }
     };
     let text = refusal.to_string();
@@ -218,7 +218,7 @@ async fn greet(hub: &Hub, stream: &mut Stream, decoder: &mut Decoder) -> Result<
     // Whether the other side hears it is its own affair.
     let _ = stream.io.write_all(&out).await;
     let _ = stream.io.shutdown().await;
-    Err(Turned { peer, text, refusal: true })
+    Err(Rejection { peer, text, refusal: true })
 }
 
 /// Takes what a peer sends until the connection ends or the peer breaks the rules.

@@ -23,7 +23,7 @@ use crate::{
     counters::Counters,
     faults::Faults,
     handshake::{Identity, Pins},
-    hub::{Hub, Kept},
+    hub::{Hub, LastingState},
     inboxes::Inboxes,
     link,
     messages::{LinkEvent, Message, Peer, PeerEvent, Way},
@@ -115,7 +115,7 @@ pub fn spawn(node: &Node, config: Config) -> ClusterHandle {
     let peers: BTreeMap<NodeId, Peer> = others.map(|peer| (peer.node, peer)).collect();
     let names = config.inboxes.names();
     let counters = Arc::new(Counters::new(peers.keys().copied().chain([config.me.node]), &names));
-    let kept = Rc::new(Kept {
+    let kept = Rc::new(LastingState {
         pins: RefCell::new(Pins::new(config.pins)),
         copies: Copies::new(config.copy_check),
         faults: RefCell::new(config.faults),

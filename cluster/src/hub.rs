@@ -34,7 +34,7 @@ use crate::{
 
 /// What outlives a crash of the actor: what is durable elsewhere (pins, and which have been asked
 /// for), what an operator has set (faults), and what others have been told and believe.
-pub(crate) struct Kept {
+pub(crate) struct LastingState {
     pub(crate) pins: RefCell<Pins>,
     pub(crate) copies: Copies,
     pub(crate) faults: RefCell<Faults>,
@@ -66,7 +66,7 @@ pub(crate) struct Hub {
     pub(crate) identity: Identity,
     pub(crate) encryption: Option<Encryption>,
     pub(crate) bounds: Bounds,
-    pub(crate) kept: Rc<Kept>,
+    pub(crate) kept: Rc<LastingState>,
     pub(crate) pins_changed: Notify,
     queues: RefCell<BTreeMap<NodeId, Rc<Queue>>>,
     pub(crate) delays: DelayLine<Delayed>,
@@ -83,7 +83,7 @@ pub(crate) struct Hub {
 impl Hub {
     #[expect(clippy::too_many_arguments, reason = "made in one place, from parts of one config")]
     pub(crate) fn new(
-        kept: Rc<Kept>,
+        kept: Rc<LastingState>,
         mailbox: Mailbox<Message>,
         identity: Identity,
         encryption: Option<Encryption>,
@@ -318,7 +318,7 @@ impl Hub {
             oldest.abort();
             drop(guests);
             let most = self.bounds.strangers_max;
-            self.complain(NOBODY, format!("more than {most} connections that shake no hands"));
+            self.complain(NOBODY, format!("more than {most} connections wait for a handshake"));
         }
     }
 

@@ -197,7 +197,7 @@ async fn dial(
             return Err(DialError::Refusal(Refusal::of_frame(identity.me.node, error)));
         }
         Err(OpeningError::NoOpening) => {
-            return Err(DialError::Refusal(garbled("a Parcel came".into())));
+            return Err(DialError::Refusal(garbled("an envelope came".into())));
         }
     };
     let judge = |pins: &mut _| judge_welcome(identity, queue.peer, pins, &welcome);

@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::fingerprint::Print;
-use crate::operation::{Blob, History, Input, Operation, Output, Shown};
+use crate::operation::{Blob, History, Input, Operation, Output, ValueDisplay};
 use crate::plan::{Plan, State};
-use crate::search::{Found, Meter, Search};
+use crate::search::{Meter, Search, SearchResult};
 use crate::window::{self, Window};
 
 /// What a judgement may cost.
@@ -78,7 +78,9 @@ impl fmt::Display for Verdict {
         match self {
             Verdict::Linearizable => write!(f, "linearizable"),
             Verdict::Violation(window) => write!(f, "violation\n{}", window.text()),
-            Verdict::Unknown { key, reason } => write!(f, "unknown: key {}: {reason}", Shown(key)),
+            Verdict::Unknown { key, reason } => {
+                write!(f, "unknown: key {}: {reason}", ValueDisplay(key))
+            }
         }
     }
 }
@@ -188,12 +190,12 @@ pub(crate) fn judge(
 ) -> Judgement {
     let plan = Plan::new(ops.iter().copied(), initial_state(initial));
     match Search::new(&plan).run(meter) {
-        Found::Order(order) if replay(&plan, &order, initial) => Judgement::Linearizable,
-        Found::Order(_) => Judgement::Unknown(Reason::Collision),
-        Found::Nothing => Judgement::Violation,
-        Found::OutOfSteps => Judgement::Unknown(Reason::Steps),
-        Found::OutOfMemory => Judgement::Unknown(Reason::Configurations),
-        Found::Stopped => Judgement::Unknown(Reason::Stopped),
+        SearchResult::Order(order) if replay(&plan, &order, initial) => Judgement::Linearizable,
+        SearchResult::Order(_) => Judgement::Unknown(Reason::Collision),
+        SearchResult::Nothing => Judgement::Violation,
+        SearchResult::OutOfSteps => Judgement::Unknown(Reason::Steps),
+        SearchResult::OutOfMemory => Judgement::Unknown(Reason::Configurations),
+        SearchResult::Stopped => Judgement::Unknown(Reason::Stopped),
     }
 }
 

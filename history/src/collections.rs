@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
-use crate::operation::{Blob, Shown};
+use crate::operation::{Blob, ValueDisplay};
 
 /// What a client asked of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,9 +52,9 @@ impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "client {} at {}: ", self.client, self.invoked)?;
         match &self.ask {
-            Ask::Push(element) => write!(f, "push {}", Shown(element))?,
+            Ask::Push(element) => write!(f, "push {}", ValueDisplay(element))?,
             Ask::Pop => write!(f, "pop")?,
-            Ask::Score(member, score) => write!(f, "score {score} for {}", Shown(member))?,
+            Ask::Score(member, score) => write!(f, "score {score} for {}", ValueDisplay(member))?,
             Ask::PopLowest => write!(f, "pop the lowest")?,
         }
         let Some((at, answer)) = &self.returned else { return write!(f, ", no answer") };
@@ -63,8 +63,10 @@ impl fmt::Display for Call {
             Answer::Length(length) => write!(f, "length {length}"),
             Answer::New(true) => write!(f, "new"),
             Answer::New(false) => write!(f, "was there"),
-            Answer::Popped(Some(element)) => write!(f, "{}", Shown(element)),
-            Answer::Lowest(Some((member, score))) => write!(f, "{} with {score}", Shown(member)),
+            Answer::Popped(Some(element)) => write!(f, "{}", ValueDisplay(element)),
+            Answer::Lowest(Some((member, score))) => {
+                write!(f, "{} with {score}", ValueDisplay(member))
+            }
             Answer::Popped(None) | Answer::Lowest(None) => write!(f, "nothing"),
         }
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use crate::operation::{Operation, Shown};
+use crate::operation::{Operation, ValueDisplay};
 use crate::window::Window;
 
 /// The places of a window's operations.
@@ -95,11 +95,11 @@ fn columns(ops: &[Operation]) -> BTreeMap<(u64, bool), usize> {
 
 /// The first line: what the key held before, and how we know.
 fn beginning(window: &Window) -> String {
-    let key = Shown(&window.key);
+    let key = ValueDisplay(&window.key);
     let held = match &window.initial {
         None => "absent".into(),
-        Some((value, 0)) => Shown(value).to_string(),
-        Some((value, version)) => format!("{} v{version}", Shown(value)),
+        Some((value, 0)) => ValueDisplay(value).to_string(),
+        Some((value, version)) => format!("{} v{version}", ValueDisplay(value)),
     };
     match &window.told_by {
         None => format!("key {key}, at first {held}"),

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::fingerprint::{Prefixes, Print, Suffix};
 use crate::operation::Output;
-use crate::plan::{ABSENT, Change, Plan, Role, Seen};
+use crate::plan::{ABSENT, Change, Observation, Plan, Role};
 
 /// Reads of prefixes of one string.
 #[derive(Clone, Debug)]
@@ -113,7 +113,7 @@ fn value<'a>(plan: &Plan<'a>, read: u32) -> &'a [u8] {
 fn split(plan: &Plan<'_>, family: usize) -> Vec<Vec<u32>> {
     let mut groups: Vec<(Prefixes, Vec<u32>)> = Vec::new();
     for read in &plan.families[family].reads {
-        let Role::Read(Seen::Value { print, .. }) = plan.steps[*read as usize].role else {
+        let Role::Read(Observation::Value { print, .. }) = plan.steps[*read as usize].role else {
             continue;
         };
         let begins =
@@ -198,7 +198,9 @@ fn tell_versions(
     tokens: &BTreeMap<Print, Token>,
 ) {
     let versions = reads.iter().filter_map(|read| match plan.steps[*read as usize].role {
-        Role::Read(Seen::Value { print, version: Some(version) }) => Some((print.len, version)),
+        Role::Read(Observation::Value { print, version: Some(version) }) => {
+            Some((print.len, version))
+        }
         _ => None,
     });
     let Some((length, version)) = versions.max() else { return };

@@ -153,12 +153,12 @@ impl History {
 }
 
 /// A value in print: quoted, escaped, its middle left out when it is long.
-pub(crate) struct Shown<'a>(pub(crate) &'a [u8]);
+pub(crate) struct ValueDisplay<'a>(pub(crate) &'a [u8]);
 
 /// How many bytes of a long value are shown, half of them from its end.
 const SHOWN_BYTES_MAX: usize = 24;
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for ValueDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bytes = self.0;
         if bytes.len() <= SHOWN_BYTES_MAX {
@@ -174,10 +174,10 @@ impl fmt::Display for Input {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Input::Get => write!(f, "get"),
-            Input::Put { value } => write!(f, "put {}", Shown(value)),
-            Input::Append { value } => write!(f, "append {}", Shown(value)),
+            Input::Put { value } => write!(f, "put {}", ValueDisplay(value)),
+            Input::Append { value } => write!(f, "append {}", ValueDisplay(value)),
             Input::Delete => write!(f, "delete"),
-            Input::Cas { value, version } => write!(f, "cas v{version} {}", Shown(value)),
+            Input::Cas { value, version } => write!(f, "cas v{version} {}", ValueDisplay(value)),
         }
     }
 }
@@ -185,8 +185,8 @@ impl fmt::Display for Input {
 impl fmt::Display for Output {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Output::Value { value, version: None } => write!(f, "{}", Shown(value)),
-            Output::Value { value, version: Some(v) } => write!(f, "{} v{v}", Shown(value)),
+            Output::Value { value, version: None } => write!(f, "{}", ValueDisplay(value)),
+            Output::Value { value, version: Some(v) } => write!(f, "{} v{v}", ValueDisplay(value)),
             Output::Absent => write!(f, "absent"),
             Output::Done => write!(f, "ok"),
             Output::Length(length) => write!(f, "length {length}"),

@@ -20,7 +20,7 @@ pub(crate) struct State {
 
 /// What a completed operation that changes nothing saw.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Seen {
+pub(crate) enum Observation {
     /// A value, and perhaps its version.
     Value { print: Print, version: Option<u64> },
     /// No key: a Get, a Delete, a versioned Put that met ErrNoKey.
@@ -42,7 +42,7 @@ pub(crate) enum Change {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Role {
     /// Changes nothing and saw something.
-    Read(Seen),
+    Read(Observation),
     /// Changes the key.
     Write(Change),
     /// Got an answer that its question cannot have.
@@ -151,9 +151,9 @@ fn role(op: &Operation) -> Role {
     let print = |value: &[u8]| Print::of(value);
     match (&op.input, op.output()) {
         (Input::Get, Some(Output::Value { value, version })) if *version != Some(0) => {
-            Role::Read(Seen::Value { print: print(value), version: *version })
+            Role::Read(Observation::Value { print: print(value), version: *version })
         }
-        (Input::Get, Some(Output::Absent)) => Role::Read(Seen::Absent),
+        (Input::Get, Some(Output::Absent)) => Role::Read(Observation::Absent),
         (Input::Put { value }, None | Some(Output::Done)) => {
             Role::Write(Change::Put { print: print(value) })
         }
@@ -166,7 +166,9 @@ fn role(op: &Operation) -> Role {
         (Input::Delete, None | Some(Output::Deleted { present: true })) => {
             Role::Write(Change::Delete)
         }
-        (Input::Delete, Some(Output::Deleted { present: false })) => Role::Read(Seen::Absent),
+        (Input::Delete, Some(Output::Deleted { present: false })) => {
+            Role::Read(Observation::Absent)
+        }
         (Input::Cas { value, version }, None) => {
             Role::Write(Change::Cas { print: print(value), version: *version })
         }
@@ -176,10 +178,10 @@ fn role(op: &Operation) -> Role {
             Role::Write(Change::Cas { print: print(value), version: *version })
         }
         (Input::Cas { version, .. }, Some(Output::ErrVersion)) => {
-            Role::Read(Seen::NotVersion(*version))
+            Role::Read(Observation::NotVersion(*version))
         }
         (Input::Cas { version, .. }, Some(Output::ErrNoKey)) if *version > 0 => {
-            Role::Read(Seen::Absent)
+            Role::Read(Observation::Absent)
         }
         _ => Role::Impossible,
     }
@@ -264,7 +266,7 @@ impl<'a> Plan<'a> {
             self.events.push(Event::Return(op));
             self.steps[op as usize].returned = place as u32;
             let reads_value =
-                matches!(self.steps[op as usize].role, Role::Read(Seen::Value { .. }));
+                matches!(self.steps[op as usize].role, Role::Read(Observation::Value { .. }));
             if self.has_appends && reads_value {
                 self.value_returns.push((place as u32, op));
             }
@@ -320,9 +322,11 @@ impl<'a> Plan<'a> {
         for place in 0..self.steps.len() {
             let Role::Read(seen) = self.steps[place].role else { continue };
             let (is_absent, roots) = match seen {
-                Seen::Absent => (true, vec![ABSENT]),
-                Seen::Value { print, .. } => (false, self.roots(place, print, by_print, &lengths)),
-                Seen::NotVersion(_) => continue,
+                Observation::Absent => (true, vec![ABSENT]),
+                Observation::Value { print, .. } => {
+                    (false, self.roots(place, print, by_print, &lengths))
+                }
+                Observation::NotVersion(_) => continue,
             };
             let next = self.families.len() as u32;
             let family = *by_roots.entry((is_absent, roots)).or_insert(next);
@@ -381,7 +385,7 @@ impl<'a> Plan<'a> {
                 continue;
             }
             for read in &family.reads {
-                let Role::Read(Seen::Value { print, version: Some(version) }) =
+                let Role::Read(Observation::Value { print, version: Some(version) }) =
                     self.steps[*read as usize].role
                 else {
                     continue;
@@ -538,17 +542,17 @@ impl<'a> Plan<'a> {
     }
 }
 
-impl Seen {
+impl Observation {
     /// Whether this would be seen in a state.
     pub(crate) fn matches(&self, state: State) -> bool {
         match *self {
-            Seen::Value { print, version } => {
+            Observation::Value { print, version } => {
                 state.is_present
                     && state.print == print
                     && version.is_none_or(|version| version == state.version)
             }
-            Seen::Absent => !state.is_present,
-            Seen::NotVersion(version) => state.is_present && state.version != version,
+            Observation::Absent => !state.is_present,
+            Observation::NotVersion(version) => state.is_present && state.version != version,
         }
     }
 }

@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 
 use crate::fingerprint::{scatter, scatter_wide};
 use crate::memo::Memo;
-use crate::plan::{Change, Event, NEVER, Plan, Role, Seen, State, Step, Tables};
+use crate::plan::{Change, Event, NEVER, Observation, Plan, Role, State, Step, Tables};
 
 /// What one key may still cost.
 pub(crate) struct Meter<'m> {
@@ -41,7 +41,7 @@ pub(crate) struct Meter<'m> {
 
 /// How a search ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum SearchResult {
     /// The operations in an order that explains every answer.
     Order(Vec<u32>),
     /// There is no such order.
@@ -171,9 +171,9 @@ impl<'p, 'a> Search<'p, 'a> {
     }
 
     /// Looks for an order of the operations that explains every answer.
-    pub(crate) fn run(mut self, meter: &mut Meter<'_>) -> Found {
+    pub(crate) fn run(mut self, meter: &mut Meter<'_>) -> SearchResult {
         if self.plan.is_impossible || !self.is_bound_kept() {
-            return Found::Nothing;
+            return SearchResult::Nothing;
         }
         while let Some(required) = self.advance() {
             self.push_frame(required);
@@ -181,7 +181,7 @@ impl<'p, 'a> Search<'p, 'a> {
                 return end;
             }
         }
-        Found::Order(self.order())
+        SearchResult::Order(self.order())
     }
 
     /// Walks to the next return of an operation that has not taken effect.
@@ -229,7 +229,7 @@ impl<'p, 'a> Search<'p, 'a> {
     }
 
     /// Takes the next choice that is possible, going back as far as needed.
-    fn choose(&mut self, meter: &mut Meter<'_>) -> Option<Found> {
+    fn choose(&mut self, meter: &mut Meter<'_>) -> Option<SearchResult> {
         while let Some(frame) = self.frames.last_mut() {
             let (trail, event, required) = (frame.trail, frame.event, frame.required);
             let next = match (frame.preferred.take(), &mut frame.candidates) {
@@ -250,23 +250,23 @@ impl<'p, 'a> Search<'p, 'a> {
                 let memo = frame_memo(self.frames.pop());
                 self.memo.insert(memo);
                 if self.memo.len() > meter.configurations {
-                    return Some(Found::OutOfMemory);
+                    return Some(SearchResult::OutOfMemory);
                 }
                 continue;
             };
             if meter.steps == 0 {
-                return Some(Found::OutOfSteps);
+                return Some(SearchResult::OutOfSteps);
             }
             meter.steps -= 1;
             if meter.steps.is_multiple_of(STEPS_BETWEEN_QUESTIONS) && !(meter.go_on)() {
-                return Some(Found::Stopped);
+                return Some(SearchResult::Stopped);
             }
             self.undo_to(trail, event);
             if self.try_write(op) {
                 return None;
             }
         }
-        Some(Found::Nothing)
+        Some(SearchResult::Nothing)
     }
 
     /// Lets a write take effect, if its answer and the rules allow that.
@@ -332,7 +332,7 @@ impl<'p, 'a> Search<'p, 'a> {
             let longest = first_without_effect(reads, cursor, &self.has_effect);
             let Role::Read(seen) = plan.steps[longest as usize].role else { continue };
             let is_kept = match seen {
-                Seen::Value { version, .. } if plan.has_appends => {
+                Observation::Value { version, .. } if plan.has_appends => {
                     version.is_none_or(|version| self.state.version <= version)
                         && self.tables.begins(plan, longest, self.state.print)
                 }

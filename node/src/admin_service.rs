@@ -133,18 +133,18 @@ pub(crate) struct AdminService {
 }
 
 /// A call, and where its answer goes.
-type Asked = (Manage, Sender<Managed>);
+type AdminCall = (Manage, Sender<Managed>);
 
 /// Where calls go, and where they arrive.
-pub(crate) fn calls() -> (Sender<Asked>, UnboundedReceiver<Asked>) {
-    let (send, calls): (UnboundedSender<Asked>, _) = unbounded_channel();
+pub(crate) fn calls() -> (Sender<AdminCall>, UnboundedReceiver<AdminCall>) {
+    let (send, calls): (UnboundedSender<AdminCall>, _) = unbounded_channel();
     // Nobody listens only if the node ends.
     (Sender::from_fn(move |_, asked| _ = send.send(asked)), calls)
 }
 
 impl AdminService {
     /// Answers calls, each in a task of its own, on this thread.
-    pub(crate) async fn serve(self, mut calls: UnboundedReceiver<Asked>) {
+    pub(crate) async fn serve(self, mut calls: UnboundedReceiver<AdminCall>) {
         let under_way = std::rc::Rc::new(());
         while let Some((call, reply)) = calls.recv().await {
             if std::rc::Rc::strong_count(&under_way) > CALLS_MAX {

@@ -54,7 +54,7 @@ use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use crate::disk::{Disk, DiskError, DiskFile};
 pub use look::{Looked, Torn, commits, look};
-use segment::{BadHeader, FRAME_BYTES, Found, HEADER_BYTES, SegmentHeader};
+use segment::{BadHeader, BlockScan, FRAME_BYTES, HEADER_BYTES, SegmentHeader};
 
 /// Longer blocks are large.
 const BULK_BYTES: usize = 256 * 1024;
@@ -226,7 +226,7 @@ fn scan(
             break false;
         }
         match segment::read_block(content, offset, header.salt, sequence) {
-            Found::Block { payload, end } => {
+            BlockScan::Block { payload, end } => {
                 let payload = &content[payload];
                 let frames = segment::records(payload)
                     .ok_or_else(|| corrupt(offset, "the records do not fill their block"))?;
@@ -241,12 +241,12 @@ fn scan(
                 }
                 (offset, sequence) = (end, sequence + 1);
             }
-            Found::End => break false,
-            Found::Damaged(what) => return Err(corrupt(offset, what)),
-            Found::Torn if below.is_some() => {
+            BlockScan::End => break false,
+            BlockScan::Damaged(what) => return Err(corrupt(offset, what)),
+            BlockScan::Torn if below.is_some() => {
                 return Err(corrupt(offset, "a segment that later ones follow ends torn"));
             }
-            Found::Torn => {
+            BlockScan::Torn => {
                 let above = sequence.saturating_sub(1);
                 match segment::later_block(content, offset, header.salt, above) {
                     Some(_) => return Err(corrupt(offset, "a bad block before a good one")),

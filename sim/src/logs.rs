@@ -78,12 +78,12 @@ struct Apps {
 
 /// The two inboxes of an engine.
 #[derive(Clone)]
-struct Asked {
+struct EngineInboxes {
     proposals: Sender<Request>,
     log: Sender<Request>,
 }
 
-impl Asked {
+impl EngineInboxes {
     fn ask(&self, from: Name, request: Request) {
         match request {
             Request::Subscribe { .. } | Request::Forget { .. } => self.log.send(from, request),
@@ -172,7 +172,7 @@ impl Logs {
             app.barriers.clear();
             app.life
         };
-        let senders = Arc::new(Mutex::new(None::<Asked>));
+        let senders = Arc::new(Mutex::new(None::<EngineInboxes>));
         let (apps, fetch, to) = (self.apps.clone(), self.fetch.clone(), senders.clone());
         let events = Sender::from_fn(move |from: Name, event| {
             let requests = lock(&apps).on_event(node, life, event);
@@ -185,7 +185,7 @@ impl Logs {
         let config = self.world.config(node);
         let engine = engine(&ctx, &config, &transport, &journal, events);
         let (proposals, log) = (engine.proposals.clone(), engine.log.clone());
-        *lock(&senders) = Some(Asked { proposals, log });
+        *lock(&senders) = Some(EngineInboxes { proposals, log });
         // It asks for a subscription when it starts.
         aborts.extend(engine.aborts.iter().cloned());
         self.world.net.plug_in(Some(node), engine.inboxes.clone());

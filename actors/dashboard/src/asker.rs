@@ -94,10 +94,10 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(1);
 
-    type Asked = Arc<Mutex<Vec<Sender<NodeStatus>>>>;
+    type Questions = Arc<Mutex<Vec<Sender<NodeStatus>>>>;
 
-    fn asker() -> (Arc<Asker<NodeStatus>>, Asked, Name) {
-        let (asked, me) = (Asked::default(), Name::of_node(NodeId(1), Role::Outside));
+    fn asker() -> (Arc<Asker<NodeStatus>>, Questions, Name) {
+        let (asked, me) = (Questions::default(), Name::of_node(NodeId(1), Role::Outside));
         let kept = asked.clone();
         let ask = Sender::from_fn(move |_, reply| kept.lock().unwrap().push(reply));
         (Arc::new(Asker::new(me, ask, LIMIT)), asked, me)

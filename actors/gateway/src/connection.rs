@@ -92,7 +92,7 @@ pub enum Work {
 
 /// Whose answer is waited for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Asked {
+enum Responder {
     /// The clerk's, which is given this shape.
     Clerk(Shape),
     /// The same, of a read that goes through the log.
@@ -161,7 +161,7 @@ pub struct Connection {
 /// How to answer what the clerk is at.
 #[derive(Debug)]
 struct Pending {
-    asked: Asked,
+    asked: Responder,
     protocol: Protocol,
     silent: bool,
     footprint: Footprint,
@@ -177,9 +177,11 @@ struct Pending {
 impl Pending {
     fn access(&self) -> Option<Access> {
         match &self.asked {
-            Asked::Clerk(_) if !self.footprint.is_read() => Some(Access::Write),
-            Asked::Clerk(_) | Asked::Ordered(_) | Asked::Versions(_) => Some(Access::Read),
-            Asked::Master | Asked::Membership | Asked::Gateway => None,
+            Responder::Clerk(_) if !self.footprint.is_read() => Some(Access::Write),
+            Responder::Clerk(_) | Responder::Ordered(_) | Responder::Versions(_) => {
+                Some(Access::Read)
+            }
+            Responder::Master | Responder::Membership | Responder::Gateway => None,
         }
     }
 }
@@ -337,10 +339,10 @@ impl Connection {
         let Some(pending) = self.pending(seq) else { return };
         let command = pending.begun.command;
         let mut answer = match pending.asked.clone() {
-            Asked::Clerk(shape @ Shape::Each(_)) => self.executed(shape, outcome),
-            Asked::Clerk(shape) => shape.answer(outcome),
-            Asked::Ordered(shape) => shape.answer(of_read(outcome)),
-            Asked::Versions(call) => self.watch(*call, outcome),
+            Responder::Clerk(shape @ Shape::Each(_)) => self.executed(shape, outcome),
+            Responder::Clerk(shape) => shape.answer(outcome),
+            Responder::Ordered(shape) => shape.answer(of_read(outcome)),
+            Responder::Versions(call) => self.watch(*call, outcome),
             _ => return,
         };
         self.tally.count_keys(command, &answer);
@@ -479,7 +481,7 @@ impl Connection {
 
     /// Takes the outcome of a call to the shardmaster. One that is not waited for is ignored.
     pub fn administered(&mut self, seq: Seq, outcome: Outcome<Administered>) {
-        if self.pending(seq).is_some_and(|pending| pending.asked == Asked::Master) {
+        if self.pending(seq).is_some_and(|pending| pending.asked == Responder::Master) {
             self.answer(seq, cmd::administered(outcome));
             self.flush();
         }
@@ -487,7 +489,7 @@ impl Connection {
 
     /// Takes what became of a call about the members. One that is not waited for is ignored.
     pub fn managed(&mut self, seq: Seq, managed: Managed) {
-        if self.pending(seq).is_some_and(|pending| pending.asked == Asked::Membership) {
+        if self.pending(seq).is_some_and(|pending| pending.asked == Responder::Membership) {
             self.answer(seq, cmd::managed(managed));
             self.flush();
         }
@@ -495,7 +497,7 @@ impl Connection {
 
     /// Takes the answer to a question about all connections. One that is not waited for is ignored.
     pub fn told(&mut self, seq: Seq, answer: Value) {
-        if self.pending(seq).is_some_and(|pending| pending.asked == Asked::Gateway) {
+        if self.pending(seq).is_some_and(|pending| pending.asked == Responder::Gateway) {
             self.awaits = false;
             self.answer(seq, answer);
             self.flush();
@@ -540,13 +542,13 @@ impl Connection {
             // The gateway asks for the users again.
             self.wants_users |= pending.changes_users;
             let value = match pending.asked.clone() {
-                Asked::Clerk(shape @ Shape::Each(_)) => self.executed(shape, lost(is_read)),
-                Asked::Clerk(shape) => shape.answer(lost(is_read)),
-                Asked::Ordered(shape) => shape.answer(lost(true)),
-                Asked::Versions(call) => self.watch(*call, lost(true)),
-                Asked::Master => cmd::administered(lost(is_read)),
+                Responder::Clerk(shape @ Shape::Each(_)) => self.executed(shape, lost(is_read)),
+                Responder::Clerk(shape) => shape.answer(lost(is_read)),
+                Responder::Ordered(shape) => shape.answer(lost(true)),
+                Responder::Versions(call) => self.watch(*call, lost(true)),
+                Responder::Master => cmd::administered(lost(is_read)),
                 // The clerk has nothing to do with it.
-                Asked::Membership | Asked::Gateway => continue,
+                Responder::Membership | Responder::Gateway => continue,
             };
             self.answer(Seq(self.first.0 + place as u64), value);
             self.awaits &= self.may_wait.take().is_none();
@@ -673,26 +675,26 @@ impl Connection {
                 let awaits = changes_users(&op) || self.may_wait.is_some();
                 self.awaits |= awaits || self.session.before_exec.is_some();
                 let (footprint, bytes) = (Footprint::of(&op), op.weight());
-                (Work::Operate(op), Asked::Clerk(shape), footprint, bytes)
+                (Work::Operate(op), Responder::Clerk(shape), footprint, bytes)
             }
             Action::Watch(call) => {
                 self.awaits = true;
                 let op = Op::Redis(call.clone());
                 let (footprint, bytes) = (Footprint::of(&op), op.weight());
-                (Work::Operate(op), Asked::Versions(Box::new(call)), footprint, bytes)
+                (Work::Operate(op), Responder::Versions(Box::new(call)), footprint, bytes)
             }
             Action::Administer(call) => {
                 let footprint = Footprint::of_call(&call);
-                (Work::Administer(call), Asked::Master, footprint, 0)
+                (Work::Administer(call), Responder::Master, footprint, 0)
             }
             Action::Manage(call) => {
                 let footprint = Footprint::of_members(&call);
-                (Work::Manage(call), Asked::Membership, footprint, 0)
+                (Work::Manage(call), Responder::Membership, footprint, 0)
             }
             Action::Gateway(call) => {
                 // What comes next may change what is told of this connection.
                 self.awaits = true;
-                (Work::Gateway(call), Asked::Gateway, Footprint::of_gateway(), 0)
+                (Work::Gateway(call), Responder::Gateway, Footprint::of_gateway(), 0)
             }
         };
         let protocol = self.session.protocol;
@@ -722,14 +724,14 @@ impl Connection {
     /// can be done.
     fn in_order(&self, work: Work, pending: Pending, node: &NodeInfo) -> (Work, Pending) {
         match (work, &pending.asked) {
-            (Work::Operate(read), Asked::Clerk(shape))
+            (Work::Operate(read), Responder::Clerk(shape))
                 if pending.footprint.is_read()
                     && self.operation_bytes < ORDERED_BYTES_MAX
                     && self.under_way.conflicts(&pending.footprint)
                     && node.orders(&read) =>
             {
                 let op = Op::Atomic { conditions: vec![], ops: vec![read] };
-                let (asked, footprint) = (Asked::Ordered(shape.clone()), Footprint::of(&op));
+                let (asked, footprint) = (Responder::Ordered(shape.clone()), Footprint::of(&op));
                 (Work::Operate(op), Pending { asked, footprint, ..pending })
             }
             (work, _) => (work, pending),

@@ -9,7 +9,7 @@ use crate::{NodeInfo, UsersCopy};
 
 /// The login state of a connection.
 #[derive(Clone, Debug, Default)]
-enum Who {
+enum Login {
     /// Nothing was asked yet.
     #[default]
     New,
@@ -23,7 +23,7 @@ enum Who {
 /// A connection's user, among the current users.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Identity {
-    who: Who,
+    who: Login,
     /// What it follows from.
     users: Option<Arc<Users>>,
     /// It has logged in while nobody could tell whether its password is still right.
@@ -49,14 +49,15 @@ impl Identity {
         self.users = Some(users.clone());
         let open = || users.get(DEFAULT).filter(|user| user.is_open());
         self.who = match std::mem::take(&mut self.who) {
-            Who::New | Who::Unknown => open()
-                .map_or(Who::Unknown, |user| Who::Known(Bytes::from_static(DEFAULT), user.clone())),
-            Who::Known(name, user) => match users.get(&name) {
-                Some(now) if self.is_uncertain && *now != user => Who::Unknown,
-                Some(user) => Who::Known(name, user.clone()),
-                None => Who::Removed,
+            Login::New | Login::Unknown => open().map_or(Login::Unknown, |user| {
+                Login::Known(Bytes::from_static(DEFAULT), user.clone())
+            }),
+            Login::Known(name, user) => match users.get(&name) {
+                Some(now) if self.is_uncertain && *now != user => Login::Unknown,
+                Some(user) => Login::Known(name, user.clone()),
+                None => Login::Removed,
             },
-            Who::Removed => Who::Removed,
+            Login::Removed => Login::Removed,
         };
     }
 
@@ -65,9 +66,9 @@ impl Identity {
         self.follow(&node.users);
         self.is_uncertain &= node.users_copy != UsersCopy::Fresh;
         match &self.who {
-            Who::New | Who::Unknown => Standing::Unknown,
-            Who::Known(_, user) => Standing::Known(user),
-            Who::Removed => Standing::Removed,
+            Login::New | Login::Unknown => Standing::Unknown,
+            Login::Known(_, user) => Standing::Known(user),
+            Login::Removed => Standing::Removed,
         }
     }
 
@@ -77,23 +78,23 @@ impl Identity {
         let Some(user) = user else { return false };
         self.users = Some(node.users.clone());
         self.is_uncertain = node.users_copy != UsersCopy::Fresh;
-        self.who = Who::Known(Bytes::copy_from_slice(name), user.clone());
+        self.who = Login::Known(Bytes::copy_from_slice(name), user.clone());
         true
     }
 
     /// Whether the connection has yet to log in, given these users.
     pub(crate) fn is_unknown(&self, users: &Users) -> bool {
         let is_open = || users.get(DEFAULT).is_some_and(|user| user.is_open());
-        matches!(self.who, Who::New | Who::Unknown) && !is_open()
+        matches!(self.who, Login::New | Login::Unknown) && !is_open()
     }
 
     /// Whether it is the default user without having said so: anybody is, where that one needs no password.
     pub(crate) fn is_anybody(&self, users: &Users) -> bool {
         let is_open = || users.get(DEFAULT).is_some_and(|user| user.is_open());
         let is_default = match &self.who {
-            Who::New | Who::Unknown => true,
-            Who::Known(name, _) => name == DEFAULT,
-            Who::Removed => false,
+            Login::New | Login::Unknown => true,
+            Login::Known(name, _) => name == DEFAULT,
+            Login::Removed => false,
         };
         is_default && is_open()
     }
@@ -101,7 +102,7 @@ impl Identity {
     /// The name of the user.
     pub(crate) fn name(&self) -> Bytes {
         match &self.who {
-            Who::Known(name, _) => name.clone(),
+            Login::Known(name, _) => name.clone(),
             _ => Bytes::from_static(DEFAULT),
         }
     }
@@ -109,7 +110,7 @@ impl Identity {
     /// The user's name, if its rights are limited.
     pub(crate) fn limited(&self) -> Bytes {
         match &self.who {
-            Who::Known(name, user) if !user.is_free() => name.clone(),
+            Login::Known(name, user) if !user.is_free() => name.clone(),
             _ => Bytes::new(),
         }
     }

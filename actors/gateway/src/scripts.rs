@@ -20,10 +20,10 @@ const RUN_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// sends the text, but some look only once whether their scripts are known: so a node that starts asks the others for
 /// what was loaded.
 #[derive(Clone, Default)]
-pub struct Scripts(Arc<Mutex<Known>>);
+pub struct Scripts(Arc<Mutex<ScriptCache>>);
 
 #[derive(Default)]
-struct Known {
+struct ScriptCache {
     /// By their names.
     texts: BTreeMap<String, Bytes>,
     loaded_bytes: usize,
@@ -47,7 +47,7 @@ impl PartialEq for Scripts {
 impl Eq for Scripts {}
 
 impl Scripts {
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, ScriptCache> {
         self.0.lock().expect("nothing panics while it is held")
     }
 
@@ -113,7 +113,7 @@ impl Scripts {
     }
 
     pub(crate) fn forget_all(&self) {
-        *self.known() = Known::default();
+        *self.known() = ScriptCache::default();
     }
 }
 

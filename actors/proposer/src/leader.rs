@@ -43,7 +43,7 @@ struct Peer {
 
 /// What was sent, and through which number: rounds, questions of reads, and what is said to be chosen.
 #[derive(Clone, Copy, Debug, Default)]
-struct Said {
+struct SendMarks {
     round: Round,
     confirm: u64,
     through: Round,
@@ -93,7 +93,7 @@ pub(crate) struct Leader {
     /// Whether no majority has answered for as long as that timer takes.
     pub(crate) is_left: bool,
     /// What had been said when the resend timer was set: only that is old enough to be repeated.
-    old: Said,
+    old: SendMarks,
 }
 
 impl Leader {
@@ -144,7 +144,7 @@ impl Leader {
             resend_armed: false,
             patience: AdaptiveTimeout::default(),
             is_left: false,
-            old: Said::default(),
+            old: SendMarks::default(),
         };
         lead.add_peers(members, down);
         if let Some(position) = &position {
@@ -487,16 +487,16 @@ impl Leader {
     }
 
     /// Whether a member has not acknowledged something of what was said up to these.
-    fn owes(&self, (node, peer): (NodeId, &Peer), said: Said) -> bool {
+    fn owes(&self, (node, peer): (NodeId, &Peer), said: SendMarks) -> bool {
         !peer.down
             && (peer.known < said.through
                 || self.rounds.owed_by(node, said.round)
                 || self.barriers.owed_by(node, said.confirm).next().is_some())
     }
 
-    fn said(&self) -> Said {
+    fn said(&self) -> SendMarks {
         let confirm = self.barriers.last();
-        Said { round: self.rounds.last(), confirm, through: self.rounds.through() }
+        SendMarks { round: self.rounds.last(), confirm, through: self.rounds.through() }
     }
 
     /// Sets the resend timer if something said is not acknowledged and it is not set.

@@ -19,7 +19,7 @@ const LIFE_BYTES: u64 = 20;
 
 /// An entry, and the index of the last command up to it.
 #[derive(Clone, Debug)]
-struct Kept {
+struct IndexedEntry {
     entry: Entry,
     index: Index,
 }
@@ -28,7 +28,7 @@ struct Kept {
 #[derive(Clone, Debug)]
 pub struct Log {
     base: Position,
-    entries: VecDeque<Kept>,
+    entries: VecDeque<IndexedEntry>,
     /// The configurations among the entries.
     configurations: BTreeMap<LogIndex, Configuration>,
     bytes: u64,
@@ -85,7 +85,7 @@ impl Log {
         self.bytes
     }
 
-    fn kept(&self, log_index: LogIndex) -> Option<&Kept> {
+    fn kept(&self, log_index: LogIndex) -> Option<&IndexedEntry> {
         let at = log_index.0.checked_sub(self.base.log_index + 1)?;
         self.entries.get(usize::try_from(at).ok()?)
     }
@@ -197,7 +197,7 @@ impl Log {
         if let Payload::Configuration(configuration) = &entry.payload {
             self.configurations.insert(log_index, configuration.clone());
         }
-        self.entries.push_back(Kept { entry, index });
+        self.entries.push_back(IndexedEntry { entry, index });
     }
 
     /// Drops the entries from a log index on.

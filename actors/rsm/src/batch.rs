@@ -72,7 +72,7 @@ pub(crate) type Queue<M> =
     VecDeque<(Request<<M as StateMachine>::Command>, Waiter<<M as StateMachine>::Reply>)>;
 
 /// Commands from the queue, and their waiters.
-pub(crate) type Taken<M> =
+pub(crate) type BatchParts<M> =
     (Vec<Request<<M as StateMachine>::Command>>, Vec<Waiter<<M as StateMachine>::Reply>>);
 
 /// A request that waits for a read barrier: a read, or a command of which it is not known yet whether the group

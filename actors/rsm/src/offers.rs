@@ -23,7 +23,7 @@ use quorate_protocol::{
 use quorate_runtime::Sender;
 
 use crate::{
-    batch::{OwnBatch, Queue, Taken, Waiter, answer, next_batch},
+    batch::{BatchParts, OwnBatch, Queue, Waiter, answer, next_batch},
     batch_sources::Origins,
     config::Config,
     machine::StateMachine,
@@ -55,7 +55,7 @@ impl<M: StateMachine> Once<M> {
     }
 
     /// The commands that may be offered now, and their waiters.
-    pub(crate) fn take(&mut self, config: &Config) -> Option<Taken<M>> {
+    pub(crate) fn take(&mut self, config: &Config) -> Option<BatchParts<M>> {
         if self.offered.is_some() || self.queue.is_empty() {
             return None;
         }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use quorate_protocol::{NodeId, log::ProposalId};
 
 use crate::{
-    batch::{OwnBatch, Queue, RequestId, Taken, Waiter, next_batch},
+    batch::{BatchParts, OwnBatch, Queue, RequestId, Waiter, next_batch},
     config::Config,
     core::{InFlight, Ownership},
     machine::StateMachine,
@@ -96,7 +96,7 @@ impl<M: StateMachine> OwnBatches<M> {
     }
 
     /// Takes what goes into the next batch.
-    pub(crate) fn take_next(&mut self, config: &Config) -> Taken<M> {
+    pub(crate) fn take_next(&mut self, config: &Config) -> BatchParts<M> {
         let count = next_batch::<M>(&self.queue, config);
         self.queue.drain(..count).unzip()
     }

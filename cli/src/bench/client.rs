@@ -33,7 +33,7 @@ pub(crate) struct Shared {
 }
 
 /// An operation that was asked.
-struct Asked {
+struct OpenOperation {
     kind: Kind,
     /// Its name in the history.
     op: u64,
@@ -74,7 +74,7 @@ struct Client {
     first: u64,
     /// Added to the numbers of the keys.
     first_key: u64,
-    batch: Vec<Asked>,
+    batch: Vec<OpenOperation>,
     out: BytesMut,
     /// How many of the batch are answered.
     answered: usize,
@@ -162,7 +162,7 @@ impl Client {
             let op = self.shared.history.as_ref().map_or(0, |history| {
                 history.borrow_mut().invoke(self.first + place, kind, &key, value)
             });
-            self.batch.push(Asked { kind, op });
+            self.batch.push(OpenOperation { kind, op });
         }
     }
 

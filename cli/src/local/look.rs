@@ -29,14 +29,14 @@ pub(crate) enum Answer {
 
 /// What all of them say.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct ClusterView {
     /// Each of the nodes that were asked.
     pub(crate) answers: Vec<Answer>,
     /// Members beside them that the others cannot reach.
     pub(crate) missing: Vec<String>,
 }
 
-impl Seen {
+impl ClusterView {
     /// Whether any node serves: then a majority does.
     pub(crate) fn serves(&self) -> bool {
         self.answers.contains(&Answer::Serves)
@@ -45,7 +45,7 @@ impl Seen {
 
 /// Asks all nodes at once. With `writes` a cluster serves only if a value that one node stores can be
 /// read from another.
-pub(crate) fn look(nodes: &[String], writes: bool) -> Seen {
+pub(crate) fn look(nodes: &[String], writes: bool) -> ClusterView {
     let mut answers: Vec<Answer> = std::thread::scope(|scope| {
         let asked: Vec<_> = nodes.iter().map(|node| scope.spawn(|| ask(node))).collect();
         asked.into_iter().map(|asked| asked.join().unwrap_or(Answer::Silent)).collect()
@@ -64,7 +64,7 @@ pub(crate) fn look(nodes: &[String], writes: bool) -> Seen {
             *answer = Answer::Alone;
         });
     }
-    Seen { answers, missing }
+    ClusterView { answers, missing }
 }
 
 fn ask(node: &str) -> Answer {

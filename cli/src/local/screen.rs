@@ -24,7 +24,7 @@ pub(crate) struct Screen {
 
 /// A node as it is shown.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Shown {
+pub(crate) struct NodeRow {
     pub(crate) node: u16,
     /// `None`: its process has ended, or is not ours.
     pub(crate) pid: Option<u32>,
@@ -103,14 +103,14 @@ impl Screen {
     }
 
     /// Reports that the cluster serves. `absent` names the silent nodes, and what to do.
-    pub(crate) fn ready(&self, nodes: &[Shown], took: Duration, absent: &[String]) {
+    pub(crate) fn ready(&self, nodes: &[NodeRow], took: Duration, absent: &[String]) {
         let took_ms = took.as_millis() as u64;
-        let list: Vec<Json> = nodes.iter().map(Shown::to_json).collect();
+        let list: Vec<Json> = nodes.iter().map(NodeRow::to_json).collect();
         let event = json!({
             "event": "ready", "took_ms": took_ms, "nodes": list, "absent": absent,
         });
         self.tell(event, || {
-            let rows: Vec<Vec<String>> = nodes.iter().map(Shown::to_row).collect();
+            let rows: Vec<Vec<String>> = nodes.iter().map(NodeRow::to_row).collect();
             let head = ["node", "pid", "redis", "debug", "directory"];
             let (shown, next) = (table(&head, &rows), self.next(nodes));
             let absent: String = absent.iter().map(|line| format!("{line}\n")).collect();
@@ -134,12 +134,12 @@ impl Screen {
     }
 
     /// Commands to copy.
-    fn next(&self, nodes: &[Shown]) -> String {
+    fn next(&self, nodes: &[NodeRow]) -> String {
         let program = &self.program;
         let mut alive = nodes.iter().filter(|node| node.pid.is_some() || node.is_held);
         let Some(first) = alive.next() else { return String::new() };
         let last = alive.next_back().unwrap_or(first);
-        let address = |node: &Shown| reached(node.ports.resp);
+        let address = |node: &NodeRow| reached(node.ports.resp);
         let all: Vec<String> = nodes.iter().map(|node| address(node).to_string()).collect();
         let mut lines = vec![
             match address(first).ip().to_string().as_str() {
@@ -180,7 +180,7 @@ impl Screen {
     }
 }
 
-impl Shown {
+impl NodeRow {
     fn to_json(&self) -> Json {
         let Ports { resp, debug, peer } = self.ports;
         json!({
@@ -213,11 +213,11 @@ mod tests {
         Screen { json: false, colours: false, program: "quorate".into() }
     }
 
-    fn shown(node: u16) -> Shown {
+    fn shown(node: u16) -> NodeRow {
         let ports = Ports::local(7000 + node, 7100 + node, 7200 + node);
         let dir = PathBuf::from(format!("/d/n{node}"));
         let (pid, config) = (Some(40 + u32::from(node)), dir.join("node.toml"));
-        Shown { node, pid, is_held: false, ports, config, dir }
+        NodeRow { node, pid, is_held: false, ports, config, dir }
     }
 
     #[test]

@@ -29,7 +29,7 @@ pub(super) struct Matcher<'a> {
     left: u64,
 }
 
-type Found = Result<Option<usize>, Stop>;
+type MatchResult = Result<Option<usize>, Stop>;
 
 impl<'a> Matcher<'a> {
     pub(super) fn new(machine: &Machine<'_>, text: &'a [u8], pattern: &'a [u8]) -> Matcher<'a> {
@@ -42,7 +42,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Where the text ends that fits the pattern from here on.
-    pub(super) fn fits_at(&mut self, at: usize) -> Found {
+    pub(super) fn fits_at(&mut self, at: usize) -> MatchResult {
         self.captures.clear();
         self.fits(at, 0)
     }
@@ -52,7 +52,7 @@ impl<'a> Matcher<'a> {
         Ok(())
     }
 
-    fn fits(&mut self, at: usize, item: usize) -> Found {
+    fn fits(&mut self, at: usize, item: usize) -> MatchResult {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return Err(raised("pattern too complex"));
@@ -62,7 +62,7 @@ impl<'a> Matcher<'a> {
         found
     }
 
-    fn fits_here(&mut self, mut at: usize, mut item: usize) -> Found {
+    fn fits_here(&mut self, mut at: usize, mut item: usize) -> MatchResult {
         loop {
             self.step()?;
             match &self.pattern[item..] {
@@ -121,7 +121,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// As many of one item as there are, and fewer until the rest fits.
-    fn most(&mut self, at: usize, item: usize, end: usize) -> Found {
+    fn most(&mut self, at: usize, item: usize, end: usize) -> MatchResult {
         let mut count = 0;
         while self.fits_one(at + count, item, end) {
             self.step()?;
@@ -137,7 +137,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// As few of one item as the rest allows.
-    fn fewest(&mut self, mut at: usize, item: usize, end: usize) -> Found {
+    fn fewest(&mut self, mut at: usize, item: usize, end: usize) -> MatchResult {
         loop {
             if let Some(found) = self.fits(at, end + 1)? {
                 return Ok(Some(found));
@@ -149,7 +149,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn capture(&mut self, capture: Capture, at: usize, item: usize) -> Found {
+    fn capture(&mut self, capture: Capture, at: usize, item: usize) -> MatchResult {
         if self.captures.len() >= CAPTURES_MAX {
             return Err(raised("too many captures"));
         }
@@ -162,7 +162,7 @@ impl<'a> Matcher<'a> {
         Ok(found)
     }
 
-    fn end_capture(&mut self, at: usize, item: usize) -> Found {
+    fn end_capture(&mut self, at: usize, item: usize) -> MatchResult {
         let open = self.captures.iter().rposition(|capture| matches!(capture, Capture::Open(_)));
         let open = open.ok_or_else(|| raised("invalid pattern capture"))?;
         let former = self.captures[open];
@@ -176,7 +176,7 @@ impl<'a> Matcher<'a> {
         Ok(found)
     }
 
-    fn captured_again(&mut self, at: usize, digit: u8) -> Found {
+    fn captured_again(&mut self, at: usize, digit: u8) -> MatchResult {
         let number = usize::from(digit).checked_sub(usize::from(b'1'));
         let capture = number.and_then(|number| self.captures.get(number));
         let (from, to) = match capture {

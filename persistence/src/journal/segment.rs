@@ -152,7 +152,7 @@ pub(crate) fn seal_block(block: &mut Vec<u8>, salt: u64, offset: usize, sequence
 
 /// What lies where a block may begin.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum BlockScan {
     /// A good block: where its payload lies and where the next block would begin.
     Block { payload: Range<usize>, end: usize },
     /// Zeros up to the end of the file, or the end itself.
@@ -172,35 +172,35 @@ fn block_header(segment: &[u8], offset: usize, salt: u64) -> Option<(usize, u64)
 }
 
 /// Reads what lies at `offset`, where the block `sequence` is due.
-pub(crate) fn read_block(segment: &[u8], offset: usize, salt: u64, sequence: u64) -> Found {
+pub(crate) fn read_block(segment: &[u8], offset: usize, salt: u64, sequence: u64) -> BlockScan {
     let rest = &segment[offset..];
     if rest.len() < HEADER_BYTES || rest[HEADER_BYTES - 1] == 0 {
-        return if is_zero(rest) { Found::End } else { Found::Torn };
+        return if is_zero(rest) { BlockScan::End } else { BlockScan::Torn };
     }
     let Some((payload, found)) = block_header(segment, offset, salt) else {
-        return Found::Damaged("the header of a block is damaged");
+        return BlockScan::Damaged("the header of a block is damaged");
     };
     if found != sequence {
-        return Found::Damaged("a block with another sequence number than is due");
+        return BlockScan::Damaged("a block with another sequence number than is due");
     }
     // Compared before anything of that size is touched: the length is only a claim so far.
     let planted = is_planted(Bug::TornTailTaken);
     let block = match rest.get(..block_bytes(payload)) {
         Some(block) => block,
         None if planted => rest,
-        None => return Found::Torn,
+        None => return BlockScan::Torn,
     };
     let body = &block[HEADER_BYTES..];
     if body.last() == Some(&0) && !planted {
-        return Found::Torn;
+        return BlockScan::Torn;
     }
     if u32_at(block, 16) == body_crc(salt, sequence, body) || planted {
         let (from, end) = (offset + HEADER_BYTES, offset + block.len());
-        return Found::Block { payload: from..end.min(from + payload), end };
+        return BlockScan::Block { payload: from..end.min(from + payload), end };
     }
     match zero_sectors(offset, block) > u32_at(block, 20) {
-        true => Found::Torn,
-        false => Found::Damaged("the content of a block is damaged"),
+        true => BlockScan::Torn,
+        false => BlockScan::Damaged("the content of a block is damaged"),
     }
 }
 
@@ -214,7 +214,7 @@ pub(crate) fn later_block(
     let places = (offset + HEADER_BYTES..segment.len()).step_by(HEADER_BYTES);
     places.into_iter().find(|place| match block_header(segment, *place, salt) {
         Some((_, found)) if found > sequence => {
-            matches!(read_block(segment, *place, salt, found), Found::Block { .. })
+            matches!(read_block(segment, *place, salt, found), BlockScan::Block { .. })
         }
         _ => false,
     })
@@ -258,7 +258,7 @@ mod tests {
         header[4..8].copy_from_slice(&u32::MAX.to_le_bytes());
         let crc = header_crc(SALT, HEADER_BYTES, header);
         header[24..28].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(read_block(&segment, HEADER_BYTES, SALT, 1), Found::Torn);
+        assert_eq!(read_block(&segment, HEADER_BYTES, SALT, 1), BlockScan::Torn);
     }
 
     #[test]
@@ -277,7 +277,7 @@ mod tests {
         let copy = segment[HEADER_BYTES..].to_vec();
         let at = segment.len();
         segment.extend_from_slice(&copy);
-        assert!(matches!(read_block(&segment, at, SALT, 1), Found::Damaged(_)));
+        assert!(matches!(read_block(&segment, at, SALT, 1), BlockScan::Damaged(_)));
         assert_eq!(later_block(&segment, at - HEADER_BYTES, SALT, 0), None);
         assert_eq!(later_block(&segment, 0, SALT, 1), Some(HEADER_BYTES + 64));
         assert_eq!(later_block(&segment, 0, SALT + 1, 0), None);

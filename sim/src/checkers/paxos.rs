@@ -34,14 +34,14 @@ fn id(value: &Value) -> Id {
 
 /// What an acceptor has said, which it must remember.
 #[derive(Default)]
-struct Said {
+struct Commitments {
     promised: Ballot,
     votes: Window<Slot, Ballot>,
 }
 
 /// What an acceptor knew after its last step.
 #[derive(Default)]
-struct Seen {
+struct Observation {
     promised: Ballot,
     forgotten: Slot,
     recovers: bool,
@@ -49,8 +49,8 @@ struct Seen {
 }
 
 pub(super) struct Checker {
-    said: BTreeMap<NodeId, Said>,
-    seen: BTreeMap<NodeId, Seen>,
+    said: BTreeMap<NodeId, Commitments>,
+    seen: BTreeMap<NodeId, Observation>,
     /// The acceptors that have promised each ballot.
     promises: Window<Ballot, BTreeSet<NodeId>>,
     /// The acceptors that have answered a round with a vote, or with what makes a vote needless.
@@ -397,7 +397,7 @@ impl Checker {
 }
 
 /// An acceptor that recovers holds to what it has said.
-fn recovered(node: NodeId, core: &Acceptor, said: &Said) -> Checked {
+fn recovered(node: NodeId, core: &Acceptor, said: &Commitments) -> Checked {
     let promised = core.promised();
     if promised < said.promised {
         let text = format!("{node} recovers with promise {promised}, it said {}", said.promised);

@@ -26,7 +26,7 @@ fn id(entry: &Entry) -> Id {
 
 /// What a peer has said, which it must remember.
 #[derive(Default)]
-struct Said {
+struct Commitments {
     term: Term,
     votes: Window<Term, NodeId>,
     /// Through which log index it holds the log of the leader of a term.
@@ -35,7 +35,7 @@ struct Said {
 
 /// What a peer knew after its last step.
 #[derive(Default)]
-struct Seen {
+struct Observation {
     term: Term,
     commit: LogIndex,
     last: (LogIndex, Term),
@@ -53,8 +53,8 @@ struct Committed {
 
 #[derive(Default)]
 pub(super) struct Checker {
-    said: BTreeMap<NodeId, Said>,
-    seen: BTreeMap<NodeId, Seen>,
+    said: BTreeMap<NodeId, Commitments>,
+    seen: BTreeMap<NodeId, Observation>,
     leaders: Window<Term, NodeId>,
     /// The highest round that each leader has begun.
     rounds: Window<(Term, NodeId), u64>,
@@ -69,7 +69,7 @@ pub(super) struct Checker {
 impl Checker {
     pub(super) fn on_restart(&mut self, node: NodeId) {
         let seen = self.seen.entry(node).or_default();
-        *seen = Seen { recovers: true, ..Seen::default() };
+        *seen = Observation { recovers: true, ..Observation::default() };
     }
 
     /// A machine starts, in whatever life it is.
@@ -339,7 +339,7 @@ fn matching(
 fn recovered(
     node: NodeId,
     peer: &Peer,
-    said: &Said,
+    said: &Commitments,
     committed: &Window<LogIndex, Committed>,
 ) -> Checked {
     let (term, log) = (peer.term(), peer.log());

@@ -201,11 +201,11 @@ fn master_of(node: &NodeInfo, place: usize, alive: bool) -> Option<&str> {
 }
 
 /// The indexes of the node to ask for some slots, and of the nodes that also answer reads.
-type Asked = (usize, Vec<usize>);
+type SlotNodes = (usize, Vec<usize>);
 
 /// A node that leads slots stands nowhere as a replica: clients take a node for one or the other, and would not send it
 /// what is for all that lead, as SCRIPT LOAD and SCAN.
-fn asked(call: &Call<'_>) -> Vec<(RangeInclusive<u16>, Asked)> {
+fn asked(call: &Call<'_>) -> Vec<(RangeInclusive<u16>, SlotNodes)> {
     let map = &call.node.map;
     let leads: BTreeSet<usize> = map.ranges().iter().map(|range| range.row.first).collect();
     let replicas =
@@ -248,7 +248,7 @@ fn shards(call: &mut Call<'_>) -> Parsed {
         ])
     };
     // In the order of their first slots.
-    let mut shards: Vec<(Asked, Vec<RangeInclusive<u16>>)> = Vec::new();
+    let mut shards: Vec<(SlotNodes, Vec<RangeInclusive<u16>>)> = Vec::new();
     for (range, asked) in asked(call) {
         match shards.iter_mut().find(|(known, _)| *known == asked) {
             Some((_, ranges)) => ranges.push(range),

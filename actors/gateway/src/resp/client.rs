@@ -7,7 +7,7 @@ use quorate_kvserver::canonical_i64;
 
 use super::Value;
 use super::encode::{bulk, length};
-use super::line::{Found, Line};
+use super::line::{Line, LineScan};
 use super::request::{ARGS_MAX, BULK_BYTES_MAX, LINE_BYTES_MAX};
 
 /// Deepest nesting of an answer.
@@ -184,10 +184,10 @@ impl AnswerDecoder {
             return self.blob();
         }
         let end = match self.line.find(b'\r', LINE_BYTES_MAX, &self.buffer) {
-            Found::No => return Ok(None),
-            Found::TooLong => return Err(AnswerError::LineTooLong),
-            Found::At(end) if self.buffer.len() < end + 2 => return Ok(None),
-            Found::At(end) => end,
+            LineScan::No => return Ok(None),
+            LineScan::TooLong => return Err(AnswerError::LineTooLong),
+            LineScan::At(end) if self.buffer.len() < end + 2 => return Ok(None),
+            LineScan::At(end) => end,
         };
         let mut text = self.buffer.split_to(end).freeze();
         self.buffer.advance(2);

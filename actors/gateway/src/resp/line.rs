@@ -10,7 +10,7 @@ pub(super) struct Line {
 }
 
 /// Whether a line is complete.
-pub(super) enum Found {
+pub(super) enum LineScan {
     /// Not yet.
     No,
     /// Its text ends here, before the byte that was looked for.
@@ -22,18 +22,18 @@ pub(super) enum Found {
 impl Line {
     /// Looks for the byte that ends the line, which may have `max` bytes before it. The answer does
     /// not depend on how the bytes were cut when they arrived.
-    pub(super) fn find(&mut self, end: u8, max: usize, buffer: &BytesMut) -> Found {
+    pub(super) fn find(&mut self, end: u8, max: usize, buffer: &BytesMut) -> LineScan {
         let window = &buffer[self.searched..buffer.len().min(max + 1)];
         match window.iter().position(|&byte| byte == end) {
             Some(at) => {
                 let at = self.searched + at;
                 self.searched = 0;
-                Found::At(at)
+                LineScan::At(at)
             }
-            None if buffer.len() > max => Found::TooLong,
+            None if buffer.len() > max => LineScan::TooLong,
             None => {
                 self.searched = buffer.len();
-                Found::No
+                LineScan::No
             }
         }
     }

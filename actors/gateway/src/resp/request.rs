@@ -14,7 +14,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use quorate_kvserver::{VALUE_BYTES_MAX, canonical_i64};
 
 use super::inline;
-use super::line::{Found, Line};
+use super::line::{Line, LineScan};
 
 /// Most arguments of one request, its name included.
 pub const ARGS_MAX: usize = 1024 * 1024;
@@ -303,11 +303,11 @@ impl Decoder {
     /// left when it is given.
     fn length_line(&mut self, too_big: ProtocolError) -> Result<Option<Bytes>, ProtocolError> {
         match self.line.find(b'\r', LINE_BYTES_MAX, &self.buffer) {
-            Found::No => Ok(None),
-            Found::TooLong => Err(too_big),
-            Found::At(end) if self.buffer.len() < end + 2 => Ok(None),
+            LineScan::No => Ok(None),
+            LineScan::TooLong => Err(too_big),
+            LineScan::At(end) if self.buffer.len() < end + 2 => Ok(None),
             // An empty line: what stands in the place of its first byte is its end.
-            Found::At(end) => {
+            LineScan::At(end) => {
                 let line = self.buffer.split_to(end.max(1)).freeze();
                 self.buffer.advance(if end == 0 { 1 } else { 2 });
                 Ok(Some(line))
@@ -318,9 +318,9 @@ impl Decoder {
     /// Takes an inline command; without arguments it asks for nothing.
     fn inline(&mut self) -> Result<Option<Vec<Bytes>>, ProtocolError> {
         match self.line.find(b'\n', LINE_BYTES_MAX, &self.buffer) {
-            Found::No => Ok(None),
-            Found::TooLong => Err(ProtocolError::InlineTooBig),
-            Found::At(end) => {
+            LineScan::No => Ok(None),
+            LineScan::TooLong => Err(ProtocolError::InlineTooBig),
+            LineScan::At(end) => {
                 let mut line = self.buffer.split_to(end).freeze();
                 self.buffer.advance(1);
                 if line.ends_with(b"\r") {

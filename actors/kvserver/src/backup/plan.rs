@@ -136,7 +136,7 @@ pub fn plan(headings: &[Heading]) -> Result<Plan, NoPlan> {
             _ => Err(NoPlan::Unformed),
         };
     }
-    let of = |seen: &Seen<'_>| (seen.point.configuration, seen.point.group);
+    let of = |seen: &GroupShards<'_>| (seen.point.configuration, seen.point.group);
     let (Some(low), Some(high)) = (points.values().map(of).min(), points.values().map(of).max())
     else {
         return Err(NoPlan::Nothing);
@@ -213,16 +213,16 @@ pub fn rescue(headings: &[Heading]) -> (Plan, Vec<ShardId>, Vec<ShardId>) {
 }
 
 /// A group, and its shards by their numbers.
-struct Seen<'a> {
+struct GroupShards<'a> {
     point: &'a Point,
     held: BTreeMap<ShardId, Held>,
 }
 
-fn points(headings: &[Heading]) -> BTreeMap<u32, Seen<'_>> {
+fn points(headings: &[Heading]) -> BTreeMap<u32, GroupShards<'_>> {
     let points = headings.iter().flat_map(|heading| &heading.groups);
     let seen = points.map(|point| {
         let held = point.held.iter().map(|held| (held.shard, *held)).collect();
-        (point.group, Seen { point, held })
+        (point.group, GroupShards { point, held })
     });
     seen.collect()
 }

@@ -172,7 +172,7 @@ struct Search<'a> {
 }
 
 /// A place that was found.
-struct Found<'a> {
+struct Match<'a> {
     member: &'a [u8],
     score: f64,
     meters: f64,
@@ -323,7 +323,7 @@ impl<'a> Search<'a> {
         Ok(wanted)
     }
 
-    fn run<'s>(&self, set: &'s SortedSet) -> Vec<Found<'s>> {
+    fn run<'s>(&self, set: &'s SortedSet) -> Vec<Match<'s>> {
         use std::ops::Bound::Included;
         let (Some(center), Some(area)) = (self.center, self.area) else { return vec![] };
         let ranges = area.scores(center).into_iter();
@@ -333,10 +333,10 @@ impl<'a> Search<'a> {
         });
         let near = members.filter_map(|(member, score)| {
             let meters = area.reaches(center, Point::of_score(score))?;
-            Some(Found { member, score, meters })
+            Some(Match { member, score, meters })
         });
         let enough = if self.any { self.count } else { None };
-        let mut found: Vec<Found<'_>> = near.take(enough.unwrap_or(usize::MAX)).collect();
+        let mut found: Vec<Match<'_>> = near.take(enough.unwrap_or(usize::MAX)).collect();
         match self.order {
             Some(true) => found.sort_by(|one, other| one.meters.total_cmp(&other.meters)),
             Some(false) => found.sort_by(|one, other| other.meters.total_cmp(&one.meters)),
@@ -347,7 +347,7 @@ impl<'a> Search<'a> {
     }
 
     fn answer(&self, set: &SortedSet) -> Answer {
-        let found = self.run(set).into_iter().map(|Found { member, score, meters }| {
+        let found = self.run(set).into_iter().map(|Match { member, score, meters }| {
             let more = [
                 self.with_distance.then(|| distance(meters, self.unit)),
                 self.with_hash.then_some(Value::Integer(score as i64)),
@@ -366,7 +366,7 @@ impl<'a> Search<'a> {
     fn store(&self, set: &SortedSet) -> SortedSet {
         let by_distance = self.stored.is_some_and(|(_, by_distance)| by_distance);
         let mut stored = SortedSet::new();
-        for Found { member, score, meters } in self.run(set) {
+        for Match { member, score, meters } in self.run(set) {
             stored.put(member, if by_distance { meters / self.unit } else { score });
         }
         stored

@@ -10,16 +10,16 @@ use super::{
 use crate::{VALUE_BYTES_MAX, Value, store::Text};
 
 #[derive(Default)]
-struct Wanted {
+struct Options {
     length: bool,
     places: bool,
     lengths_of_places: bool,
     least: i64,
 }
 
-impl Wanted {
-    fn read(args: &[Bytes]) -> Result<Wanted, Value> {
-        let (mut wanted, mut at) = (Wanted::default(), 3);
+impl Options {
+    fn read(args: &[Bytes]) -> Result<Options, Value> {
+        let (mut wanted, mut at) = (Options::default(), 3);
         while at < args.len() {
             match &args[at] {
                 arg if is(arg, "IDX") => wanted.places = true,
@@ -54,7 +54,7 @@ pub(super) fn lcs(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         value(1)?;
         value(2)?;
     }
-    let wanted = Wanted::read(args)?;
+    let wanted = Options::read(args)?;
     let (a, b) = (value(1)?, value(2)?);
     let width = b.len() + 1;
     let cells = (a.len() + 1).saturating_mul(width);

@@ -595,20 +595,20 @@ enum By {
 }
 
 /// What ZRANGE and its like are asked for.
-struct Wanted {
+struct RangeQuery {
     places: Range<usize>,
     from_end: bool,
     with_scores: bool,
 }
 
-impl Wanted {
+impl RangeQuery {
     /// Reads the arguments from the lower end on.
     fn read<'a>(
         found: impl FnOnce() -> Result<&'a SortedSet, Value>,
         args: &[Bytes],
         (by, stores): (By, bool),
         is_corrected: bool,
-    ) -> Result<(Wanted, &'a SortedSet), Value> {
+    ) -> Result<(RangeQuery, &'a SortedSet), Value> {
         let (mut limit, mut with_scores) = (None, false);
         let (mut by_score, mut by_lex, mut from_end) = (false, false, false);
         let any = matches!(by, By::Any);
@@ -674,7 +674,7 @@ impl Wanted {
             }
         };
         let Some((offset, count)) = limit.filter(|_| !matches!(by, By::Places(_))) else {
-            return Ok((Wanted { places, from_end, with_scores }, set));
+            return Ok((RangeQuery { places, from_end, with_scores }, set));
         };
         let offset = usize::try_from(offset).unwrap_or(usize::MAX).min(places.len());
         // A negative number is no limit.
@@ -683,14 +683,14 @@ impl Wanted {
             false => places.start + offset..places.start + offset + count,
             true => places.end - offset - count..places.end - offset,
         };
-        Ok((Wanted { places, from_end, with_scores }, set))
+        Ok((RangeQuery { places, from_end, with_scores }, set))
     }
 }
 
 fn range(reader: &Reader<'_>, args: &[Bytes], by: By) -> Answer {
     let found = || reader.typed(&args[1]);
-    let (wanted, set) = Wanted::read(found, &args[2..], (by, false), reader.is_corrected())?;
-    let Wanted { places, from_end, with_scores } = wanted;
+    let (wanted, set) = RangeQuery::read(found, &args[2..], (by, false), reader.is_corrected())?;
+    let RangeQuery { places, from_end, with_scores } = wanted;
     let found = set.range(places);
     let name = |(member, _): (&[u8], f64)| bulk(member);
     match (from_end, with_scores) {
@@ -703,7 +703,8 @@ fn range(reader: &Reader<'_>, args: &[Bytes], by: By) -> Answer {
 
 fn zrangestore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let found = || writer.typed(&args[2]);
-    let (wanted, set) = Wanted::read(found, &args[3..], (By::Any, true), writer.is_corrected())?;
+    let (wanted, set) =
+        RangeQuery::read(found, &args[3..], (By::Any, true), writer.is_corrected())?;
     let mut found = SortedSet::new();
     set.range(wanted.places).for_each(|(member, score)| found.put(member, score));
     let count = found.len();

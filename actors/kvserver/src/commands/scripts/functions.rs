@@ -8,7 +8,7 @@ use std::{
 use bytes::{BufMut, Bytes};
 use quorate_lua::{Args, Failure, Machine, Program, Stop, Value as Lua, Values};
 
-use super::{Job, Shown, counted_keys, script_of};
+use super::{Job, ScriptNames, counted_keys, script_of};
 use crate::{
     Value,
     commands::{
@@ -256,7 +256,7 @@ fn registered(
     let job = Job { only_reads: true, may_grow: false, registry: Some(&registry) };
     let result = job.run(writer, |machine, _| match machine.run(program) {
         Err(Failure::Thrown(thrown)) => {
-            let text = Shown::text(machine, &thrown);
+            let text = ScriptNames::text(machine, &thrown);
             Ok(Value::error(format!("ERR Error registering functions: {text}")))
         }
         result => result.map(|_| Value::OK),
@@ -478,7 +478,7 @@ fn call(writer: &mut Writer<'_>, args: &[Bytes], only_reads: bool) -> Answer {
     let (_, program) = compiled(&text)?;
     let registry = Registry::default();
     let job = Job { only_reads: is_read, may_grow, registry: Some(&registry) };
-    let shown = Shown { chunk: NAME, name: &function.name };
+    let shown = ScriptNames { chunk: NAME, name: &function.name };
     job.run(writer, |machine, has_resp3| {
         let called = machine.run(&program).and_then(|_| {
             registry.is_closed.set(true);

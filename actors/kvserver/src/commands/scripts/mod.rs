@@ -190,7 +190,7 @@ fn eval(writer: &mut Writer<'_>, args: &[Bytes], only_reads: bool) -> Answer {
     let job = Job { only_reads: only_reads || header.only_reads, may_grow, registry: None };
     job.run(writer, |machine, has_resp3| {
         let result = run(machine, &program, keys, values);
-        Shown { chunk: NAME, name: &name }.answer(machine, result, has_resp3)
+        ScriptNames { chunk: NAME, name: &name }.answer(machine, result, has_resp3)
     })
 }
 
@@ -257,12 +257,12 @@ fn run(
 }
 
 /// How errors call a script: its text, and itself.
-struct Shown<'a> {
+struct ScriptNames<'a> {
     chunk: &'a str,
     name: &'a str,
 }
 
-impl Shown<'_> {
+impl ScriptNames<'_> {
     /// What a script has given, as an answer.
     fn answer(
         &self,
@@ -282,7 +282,7 @@ impl Shown<'_> {
 
     /// An error that a script has not caught, as Redis tells it.
     fn error(&self, machine: &mut Machine<'_>, thrown: Thrown) -> Value {
-        let text = Shown::text(machine, &thrown);
+        let text = ScriptNames::text(machine, &thrown);
         let line = thrown.line.map(|line| format!(", on @{}:{line}.", self.chunk));
         let line = line.unwrap_or_default();
         Value::error(format!("{text} script: {}{line}", self.name).replace(['\r', '\n'], " "))
