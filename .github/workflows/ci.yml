@@ -1,0 +1,52 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    # The tests compare with Debian's redis-server, and make network namespaces of their own.
+    container:
+      image: rust:bookworm
+      options: --init --privileged
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$PWD"
+      - run: rustup component add clippy rustfmt
+      - run: .ci/run
+
+  package:
+    if: github.ref_type == 'tag'
+    needs: check
+    runs-on: ubuntu-latest
+    container: rust:bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$PWD"
+      - run: cargo build --locked --profile optimized
+      - run: packaging/debian.sh target/optimized/quorate target
+      - uses: actions/upload-artifact@v4
+        with:
+          name: package
+          path: target/*.deb
+
+  release:
+    needs: package
+    runs-on: ubuntu-latest
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: package
+      - run: gh release create "$GITHUB_REF_NAME" ./*.deb --repo "$GITHUB_REPOSITORY" --draft --notes "See CHANGELOG.md."
+        env:
+          GH_TOKEN: ${{ github.token }}
