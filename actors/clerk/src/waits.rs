@@ -115,7 +115,7 @@ impl Waits {
         let is_over = |wait: &Wait| wait.due <= now && now - wait.since >= LIFETIME;
         self.give_up(is_over, Refusal::NoQuorum, me);
         let (mut silent, mut is_unplaced) = (vec![], false);
-        let mut requests: BTreeMap<(GroupId, NodeId), Vec<(u64, Request<Op>)>> = BTreeMap::new();
+        let mut requests: BTreeMap<(GroupId, NodeId), Vec<_>> = BTreeMap::new();
         for (&serial, wait) in self.by_serial.iter_mut().filter(|(_, wait)| wait.due <= now) {
             let shard = wait.shard(routes);
             if let (Some(group), Some(shard)) = (wait.group, shard) {

@@ -106,6 +106,8 @@ pub struct Proposer {
     pub(crate) change: Option<Change>,
     /// The stretch of a lead is over: somebody must begin the next one, so that everybody hears of it.
     pub(crate) hands_over: bool,
+    /// Promises have shown that all earlier slots are chosen, and that other voters rule from this one on.
+    pub(crate) campaign_from: Slot,
     /// How often we have asked a voter to campaign: the next one is asked next time.
     pub(crate) appeals: usize,
     /// The labs' library only: decided instances that are not forgotten.
@@ -143,6 +145,7 @@ impl Proposer {
             view: None,
             change: None,
             hands_over: false,
+            campaign_from: Slot(0),
             appeals: 0,
             decided: BTreeSet::new(),
             down: BTreeSet::new(),

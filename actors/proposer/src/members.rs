@@ -37,7 +37,7 @@ impl Proposer {
             return Some((missing, ruler(before, missing).0, Some(before.clone())));
         }
         let view = self.view.as_ref()?;
-        let first = self.below.max(known(view));
+        let first = self.below.max(known(view)).max(self.campaign_from);
         (first < foreseen(view)).then(|| (first, ruler(view, first).0, Some(view.clone())))
     }
 

@@ -116,6 +116,10 @@ impl Proposer {
         // What our learner has learnt since we began to campaign.
         let heard = self.heard.as_ref().filter(|_| self.config.mode == Mode::Log);
         let status = heard.map_or(LeadStatus::Active, |heard| lead.on_members(heard, &self.down));
+        if status == LeadStatus::Finished {
+            // Otherwise each next campaign would ask the same voters, until the learner has fetched a snapshot.
+            self.campaign_from = self.campaign_from.max(first);
+        }
         (self.attempts, self.ballots_in_vain) = (0, 0);
         out.cancel_timer(Timer::Campaign);
         out.cancel_timer(Timer::Retry);
