@@ -46,6 +46,14 @@ pub enum Ownership {
     Renumbered,
 }
 
+impl Ownership {
+    /// A refusal promises that a request has no effect. Another proposal of a renumbered batch may still have one, so its
+    /// clerk has to ask again.
+    fn refuse<R>(self, refusal: Outcome<R>) -> Outcome<R> {
+        if self == Ownership::Renumbered { Outcome::Displaced } else { refusal }
+    }
+}
+
 /// The result of a batch that was applied.
 #[derive(Debug)]
 pub struct BatchResult<R> {
@@ -224,11 +232,8 @@ impl<M: StateMachine> Replica<M> {
             let reply = machine.read(at, &command);
             return Outcome::Done(reply.unwrap_or_else(|| machine.query_at(at.index, &command)));
         }
-        // A refusal promises that the request has no effect. Another proposal of the same batch may have one.
-        let refuse =
-            |refusal| if ownership == Ownership::Renumbered { Outcome::Displaced } else { refusal };
         if let Some(refusal) = machine.refusal(&command) {
-            return refuse(Outcome::Done(refusal));
+            return ownership.refuse(Outcome::Done(refusal));
         }
         if is_stale {
             return Outcome::Forgotten;
@@ -244,7 +249,7 @@ impl<M: StateMachine> Replica<M> {
         result.duplicates += u64::from(!matches!(verdict, Verdict::Apply));
         match verdict {
             Verdict::Apply if is_early && is_planted(Bug::RenumberedBatchRefused) => Outcome::Early,
-            Verdict::Apply if is_early => refuse(Outcome::Early),
+            Verdict::Apply if is_early => ownership.refuse(Outcome::Early),
             Verdict::Apply => {
                 let reply = machine.apply_among(at, command, scopes);
                 scopes.get_mut(scope).applied(
@@ -268,10 +273,9 @@ impl<M: StateMachine> Replica<M> {
         batch: Batch<M::Command>,
         ownership: Ownership,
     ) -> Vec<Outcome<M::Reply>> {
-        // A write that took effect is in its session until that expires. A batch that was offered once or renumbered may
-        // have been skipped, and may still come.
+        // A write that took effect is in its session until that expires. A batch that was offered once may have been skipped.
         let age_ms = self.time_ms.saturating_sub(batch.time_ms);
-        let is_final = ownership == Ownership::Own && !batch.once && age_ms < EXPIRY_MS;
+        let is_recorded = !batch.once && age_ms < EXPIRY_MS;
         let outcome = |Request { client_id, serial, command, .. }| {
             if M::is_read(&command) {
                 return Outcome::Done(self.machine.query(&command));
@@ -284,7 +288,7 @@ impl<M: StateMachine> Replica<M> {
             match sessions.map(|sessions| sessions.check(client_id, serial)) {
                 Some(Verdict::Replay(reply)) => Outcome::Done(reply),
                 // It was refused at its index: its shard was away, and has returned.
-                Some(Verdict::Apply) | None if is_final => Outcome::Early,
+                Some(Verdict::Apply) | None if is_recorded => ownership.refuse(Outcome::Early),
                 _ => Outcome::Forgotten,
             }
         };
