@@ -2,35 +2,37 @@
 
 use std::time::Duration;
 
-/// Bytes in a microsecond that a busy machine sends, writes and syncs, as far as nothing else is known: 8 MB in a
-/// second.
+/// The initial estimate of how fast a busy machine sends, writes and syncs, in bytes per
+/// microsecond (8 MB/s).
 const BYTES_PER_US: u64 = 8;
-/// What takes no time that counts.
+/// This many bytes add nothing to the timeout.
 const FREE_BYTES: u64 = 1024 * 1024;
-/// How often the time for bytes is doubled at most.
+/// Maximum number of times that the time per byte doubles.
 const DOUBLED_MAX: u32 = 10;
 
-/// How long to wait for an answer. What is said again too early takes the place of what it repeats: large values would
-/// silence a group by their copies. So each time that nothing has come in time, links and disks are taken for half as
-/// quick as before. A short message is repeated as soon as ever.
+/// A retry timeout that grows with the bytes in flight.
+///
+/// An early retry competes with the original message, so copies of large values could stall a
+/// group. Each timeout therefore halves the assumed speed of links and disks. Short messages keep
+/// the base timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AdaptiveTimeout {
     doubled: u32,
 }
 
 impl AdaptiveTimeout {
-    /// Where a short message has so much time, and so many bytes are under way.
+    /// Returns the timeout with `bytes` in flight. `short` is the timeout for a short message.
     pub fn time(self, short: Duration, bytes: u64) -> Duration {
         let bytes = bytes.saturating_mul(1 << self.doubled);
         short + Duration::from_micros(bytes.saturating_sub(FREE_BYTES) / BYTES_PER_US)
     }
 
-    /// The time is over, and nothing has come.
+    /// Records that the timeout expired without a reply.
     pub fn grow(&mut self) {
         self.doubled = (self.doubled + 1).min(DOUBLED_MAX);
     }
 
-    /// Something has come in time.
+    /// Records that a reply arrived in time.
     pub fn shrink(&mut self) {
         self.doubled = self.doubled.saturating_sub(1);
     }

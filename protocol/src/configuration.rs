@@ -1,4 +1,4 @@
-//! The members of a group, and the majorities that count, also during a change.
+//! Group membership and quorums, including during a membership change.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,13 +12,13 @@ use crate::{
     planted_bugs::{Bug, is_planted},
 };
 
-/// The members of a group. While `outgoing` is not empty two configurations rule together (Raft,
-/// section 6: joint consensus), and whatever is agreed needs a majority of each.
+/// The members of a group. While `outgoing` is not empty, the configuration is joint (Raft, section
+/// 6). Every decision then needs a majority of both the old and the new voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
-    /// Whose votes count; of two configurations, the new one.
+    /// The voters; in a joint configuration, the new voters.
     pub voters: BTreeSet<NodeId>,
-    /// The voters of the old configuration, while it still rules too.
+    /// The old voters of a joint configuration; otherwise empty.
     pub outgoing: BTreeSet<NodeId>,
     /// The members that get the log and have no vote.
     pub learners: BTreeSet<NodeId>,
@@ -28,23 +28,24 @@ pub struct Configuration {
     pub lives: BTreeMap<NodeId, Life>,
 }
 
-/// How many machines may be expected at one time, see [`Configuration::is_expected`].
+/// Maximum number of machines that may be expected at once: see [`Configuration::is_expected`].
 pub const EXPECTED_MAX: usize = 16;
 
-/// The life of a machine in a group.
+/// One generation of a machine's membership in a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Life {
-    /// Which one, from 1; 0 for a machine that was never taken in.
+    /// The generation number, from 1; 0 if the machine was never admitted by a change.
     pub number: u16,
     /// The directory that got this generation, so a repeated request gets the same one. For an expected machine it is
     /// the ticket of its join; 0 for none.
     pub incarnation: Incarnation,
-    /// Its address, unless the nodes have it from the founding. `None` for a removed member.
+    /// The machine's address. `None` for a removed member, and if the founding address still
+    /// applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Address>,
 }
 
-/// Where a machine is reached.
+/// A machine's network addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Address {
     /// `host:port` for other nodes.
@@ -62,26 +63,26 @@ impl fmt::Display for Address {
     }
 }
 
-/// What is to become of the members of a group.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// A machine that is a member has lost its disk and comes back as this one. `node` is the life that
-    /// it replaces, or the last one that it knows of: a wish of a directory that was itself lost
-    /// meanwhile comes too late then, however long it was under way.
+    /// Replaces a member that lost its disk with this incarnation. `node` names the generation to
+    /// replace, or the latest one that the requester knows. So a delayed request is rejected if its
+    /// directory has itself been replaced.
     Replace(Member),
-    /// A machine that is no member becomes one. `node` names the last life of it that is known, as in
-    /// Replace.
+    /// Adds a machine as a member. `node` names its latest known generation, as in Replace.
     Add(Member),
-    /// A machine is to be a member no more, nor expected.
+    /// Removes a member or an expected machine.
     Remove(NodeId),
-    /// Somebody is to get the number of a machine that there never was, which is expected from then on.
+    /// Assigns an unused node number to a new machine, which is then expected to join.
     Join {
         /// The requester draws it at random. A repeated request gets the same number.
         ticket: Incarnation,
-        /// Where the machine is.
+        /// The machine's address.
         address: Address,
     },
-    /// A machine is at this address. One that is no member is expected there, with any directory.
+    /// Sets a machine's address. A non-member is then expected to join from there, with any data
+    /// directory.
     Locate(NodeId, Address),
 }
 
@@ -97,12 +98,12 @@ impl fmt::Display for Change {
     }
 }
 
-/// Why a change makes no other configuration.
+/// The reason why a change produces no new configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unchanged {
-    /// It has been made.
+    /// The change is already applied.
     AlreadySo,
-    /// It cannot be made, and why.
+    /// The change is invalid for the given reason.
     Impossible(&'static str),
 }
 
@@ -112,19 +113,20 @@ fn next_life(last: Option<&Life>) -> Result<u16, Unchanged> {
 }
 
 impl Configuration {
-    /// One configuration of these voters.
+    /// Creates a non-joint configuration with these voters.
     pub fn of(voters: impl IntoIterator<Item = NodeId>) -> Self {
         let voters = voters.into_iter().collect();
         Configuration { voters, ..Configuration::default() }
     }
 
-    /// Whether two configurations rule together.
+    /// Whether both the old and the new voters must agree.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// How many voters have their turn before `me` to succeed `leader`: in the order of their numbers,
-    /// beginning behind `leader`. Two that campaign at once hinder each other.
+    /// Returns how many reachable voters should campaign before `me` to succeed `leader`. Voters
+    /// take turns by node number, starting after `leader`, because simultaneous campaigns
+    /// interfere.
     pub fn turn(
         &self,
         me: NodeId,
@@ -137,13 +139,13 @@ impl Configuration {
         self.voters.iter().filter(is_before).count() as u32
     }
 
-    /// Whether the nodes for which `agrees` holds may decide: a majority of the voters, and of the
-    /// outgoing ones too. Nobody decides in a group without voters.
+    /// Whether the nodes for which `agrees` holds form a quorum: a majority of the voters, and of
+    /// the outgoing voters if any. A group without voters has no quorum.
     pub fn has_quorum(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
         self.has_quorum_or(agrees, |_| false)
     }
 
-    /// The same, where some voters may decide without a majority of them.
+    /// Like `has_quorum`, but a voter set for which `may` holds needs no majority.
     pub fn has_quorum_or(
         &self,
         agrees: impl Fn(NodeId) -> bool,
@@ -157,17 +159,18 @@ impl Configuration {
         decide(&self.voters) && (!self.is_joint() || decide(&self.outgoing))
     }
 
-    /// The life in which a machine is a member; of several, while one replaces another, the last one.
+    /// Returns a machine's member id. During a replacement, returns the latest generation.
     pub fn member_at(&self, machine: NodeId) -> Option<NodeId> {
         self.members().into_iter().filter(|node| node.home() == machine.home()).max()
     }
 
-    /// The number of the last life that was given to a machine; 0 since the group was formed.
+    /// Returns the latest generation assigned to a machine, or 0 if none was assigned since the
+    /// group was formed.
     pub fn last_life(&self, machine: NodeId) -> u16 {
         self.lives.get(&machine.home()).map_or(0, |life| life.number)
     }
 
-    /// The life that was given to this incarnation of a machine, if it is a member in it.
+    /// Returns the member id assigned to this incarnation, if it is still a member.
     pub fn admitted(&self, member: Member) -> Option<NodeId> {
         let life = self.lives.get(&member.node.home())?;
         let node = member.node.in_life(life.number);
@@ -175,7 +178,7 @@ impl Configuration {
         (life.incarnation == member.incarnation && is_member).then_some(node)
     }
 
-    /// Whether a machine is no member, and may become one by asking.
+    /// Whether a machine is not a member but may join on request.
     pub fn is_expected(&self, machine: NodeId) -> bool {
         let life = self.lives.get(&machine.home());
         life.is_some_and(|life| life.address.is_some()) && self.member_at(machine).is_none()
@@ -188,12 +191,12 @@ impl Configuration {
         self.lives.iter().find(|(node, life)| own(node, life)).map(|(node, _)| *node)
     }
 
-    /// How many changes have been made, at least: it never goes back.
+    /// Returns a lower bound on the number of changes made. It never decreases.
     pub fn changes(&self) -> u64 {
         self.lives.values().map(|life| 1 + u64::from(life.number)).sum()
     }
 
-    /// The number after all that machines of this group ever had.
+    /// Returns one more than the highest node number ever used in this group.
     fn next_machine(&self) -> Result<NodeId, Unchanged> {
         let known = self.members().into_iter().chain(self.lives.keys().copied());
         let last = known.map(NodeId::home).max().unwrap_or_default();
@@ -204,7 +207,7 @@ impl Configuration {
         }
     }
 
-    /// After a machine was given an address, as a member or as one that is expected.
+    /// Returns the configuration with a new address for a member or an expected machine.
     fn located(
         &self,
         machine: NodeId,
@@ -234,10 +237,11 @@ impl Configuration {
         Ok(next)
     }
 
-    /// What is to hold once a change has been made: one configuration, without learners that become voters.
+    /// Returns the final configuration after `change`, without the intermediate learner and joint
+    /// stages.
     ///
     /// # Errors
-    /// Nothing is to be done, or nothing can be.
+    /// The change is already applied, or is invalid.
     pub fn after(&self, change: &Change) -> Result<Configuration, Unchanged> {
         let machine = match change {
             Change::Replace(member) | Change::Add(member) => member.node.home(),
@@ -291,7 +295,8 @@ impl Configuration {
                 if next.voters.is_empty() {
                     return Err(Unchanged::Impossible("it is the last member"));
                 }
-                // A life that nobody gets, so that what was removed can be told that it is dead.
+                // Add an unowned generation, so the removed node can be told that its own is
+                // obsolete.
                 let number = next_life(self.lives.get(&machine))?;
                 let incarnation = Incarnation(0);
                 next.lives.insert(machine, Life { number, incarnation, address: None });
@@ -424,13 +429,13 @@ mod tests {
         assert_eq!(taken_in.admitted(member(4, 70)), Some(NodeId(4).in_life(1)));
         assert_eq!(taken_in.lives[&NodeId(4)].address, Some(at(1)), "it is still there");
         assert!(!taken_in.is_expected(NodeId(4)));
-        // The number of a node that was removed, or never came, is not given again.
+        // The number of a node that was removed or never joined is not reused.
         let gone = taken_in.after(&Change::Remove(NodeId(4))).unwrap();
         let gone = gone.after(&Change::Remove(NodeId(5))).unwrap();
         assert_eq!(gone.after(&Change::Remove(NodeId(5))), Err(Unchanged::AlreadySo));
         assert!(!gone.is_expected(NodeId(5)) && gone.joined(Incarnation(8)).is_none());
         assert_eq!(gone.after(&join(9, 3)).unwrap().joined(Incarnation(9)), Some(NodeId(6)));
-        // By hand: any directory will do.
+        // A manually added machine may join with any directory.
         let back = gone.after(&Change::Locate(NodeId(4), at(4))).unwrap();
         assert!(back.is_expected(NodeId(4)));
         assert_eq!(back.last_life(NodeId(4)), 2, "and it is another life");

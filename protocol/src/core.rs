@@ -1,72 +1,72 @@
-//! A protocol role as a pure state machine, and what a step of it asks for.
+//! A protocol role as a pure state machine, and the effects of one step.
 //!
-//! A core never sends, sleeps or writes. It fills an [`Out`]; the driver (`runtime::Driver`) makes
-//! the records durable first and only then lets the sends go. There is no other way to reach them,
-//! but for what a core says [at once](Out::send_at_once) because it rests on no record.
+//! A core never sends, sleeps or writes. It collects its effects in an [`Out`]. The driver
+//! (`runtime::Driver`) makes the records durable before it sends the messages. The only exceptions
+//! are messages that depend on no record, which a core may send [at once](Out::send_at_once).
 
 use std::{convert::Infallible, time::Duration};
 
 use crate::Name;
 
-/// The record of a role that has nothing to remember.
+/// The record type of a role without persistent state.
 pub type Never = Infallible;
 
 /// A protocol role as a pure state machine: no actor, clock, disk or random number.
 pub trait Core: Sized {
-    /// What the role can be told.
+    /// The messages that the role receives.
     type Inbound;
-    /// What the role can say, with its destination.
+    /// The messages that the role sends, with their destinations.
     type Outbound;
-    /// What it can ask to be woken for. Setting a timer again moves it.
+    /// The role's timers. Setting a running timer reschedules it.
     type Timer: Clone + Ord;
-    /// What it must remember across a crash.
+    /// The records that the role persists to survive a crash.
     type Record;
 
-    /// One message has come.
+    /// Handles one message.
     fn on_message(&mut self, from: Name, message: Self::Inbound, out: &mut Out<Self>);
 
-    /// A timer that was set has run out.
+    /// Handles an expired timer.
     fn on_timer(&mut self, timer: Self::Timer, out: &mut Out<Self>);
 
-    /// All messages that had arrived by the first of them have been handled: what was gathered
-    /// into a batch goes now.
+    /// Called after the messages that were already in the mailbox have been handled. A core flushes
+    /// its batches here.
     fn on_drained(&mut self, _out: &mut Out<Self>) {}
 
     /// Panics, with the invariant's number, if one is broken. Called after every step.
     fn invariants(&self);
 }
 
-/// A request to be woken.
+/// A request to set or cancel a timer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TimerRequest {
-    /// At a moment that the driver draws from this range, counted from now.
+    /// Fires after a delay that the driver picks at random from this range.
     Within {
-        /// Not before.
+        /// The minimum delay.
         at_least: Duration,
-        /// Not after.
+        /// The maximum delay.
         at_most: Duration,
     },
-    /// Not any more.
+    /// Cancels the timer.
     Cancel,
 }
 
-/// What one step of a core asks for.
+/// The effects of one step of a core.
 pub struct Out<C: Core> {
-    /// To be made durable before any of `sends` may leave.
+    /// Records that must be durable before any of `sends` is sent.
     pub records: Vec<C::Record>,
-    /// To be sent once every record, of this step and of all former ones, is durable.
+    /// Messages to send once the records of this and all earlier steps are durable.
     pub sends: Vec<C::Outbound>,
-    /// To be sent now, whatever is durable.
+    /// Messages to send immediately, without waiting for the disk.
     pub sends_at_once: Vec<C::Outbound>,
     /// Timers to set or to cancel, in order.
     pub timers: Vec<(C::Timer, TimerRequest)>,
-    /// A peer broke the rules: said aloud, otherwise without effect.
+    /// Protocol violations by peers. They are reported and have no other effect.
     pub alarms: Vec<String>,
-    /// Whether [`Core::on_drained`] is to be called.
+    /// Whether the driver should call [`Core::on_drained`].
     pub drain: bool,
-    /// Told to the core: how long its node has been up.
+    /// Input to the core: the node's uptime.
     pub now: Duration,
-    /// Told to the core: whether records of former steps are not durable yet, so that `sends` wait.
+    /// Input to the core: whether records of earlier steps are still syncing, which delays `sends`.
     pub is_syncing: bool,
 }
 
@@ -86,39 +86,40 @@ impl<C: Core> Default for Out<C> {
 }
 
 impl<C: Core> Out<C> {
-    /// Remember this before anything that this step says is heard.
+    /// Persists `record` before this step's messages are sent.
     pub fn persist(&mut self, record: C::Record) {
         self.records.push(record);
     }
 
-    /// Say this, once everything asked to be remembered so far is durable.
+    /// Sends a message once all records so far are durable.
     pub fn send(&mut self, outbound: C::Outbound) {
         self.sends.push(outbound);
     }
 
-    /// Say this now. Only for what stays true if nothing that is not yet durable here ever becomes
-    /// so: entries that a leader replicates while it writes them itself (Raft thesis, 10.2.1), or
-    /// what a majority is known to have.
+    /// Sends a message immediately. The message must stay valid even if all unsynced records are
+    /// lost. Examples are entries that a leader replicates while it writes them (Raft thesis,
+    /// 10.2.1), and state that a majority is known to hold.
     pub fn send_at_once(&mut self, outbound: C::Outbound) {
         self.sends_at_once.push(outbound);
     }
 
-    /// Wake me between `at_least` and `at_most` from now. A timer that is set already is moved.
+    /// Sets `timer` to fire between `at_least` and `at_most` from now. Reschedules it if it is
+    /// running.
     pub fn set_timer(&mut self, timer: C::Timer, at_least: Duration, at_most: Duration) {
         self.timers.push((timer, TimerRequest::Within { at_least, at_most }));
     }
 
-    /// Do not wake me for this any more.
+    /// Cancels `timer`.
     pub fn cancel_timer(&mut self, timer: C::Timer) {
         self.timers.push((timer, TimerRequest::Cancel));
     }
 
-    /// A peer did what no correct peer does.
+    /// Reports a protocol violation by a peer.
     pub fn alarm(&mut self, what: String) {
         self.alarms.push(what);
     }
 
-    /// Call [`Core::on_drained`] once what is in the mailbox now has been handled.
+    /// Requests a call to [`Core::on_drained`] after the messages now in the mailbox are handled.
     pub fn want_drained(&mut self) {
         self.drain = true;
     }

@@ -1,7 +1,8 @@
-//! The way back from [`encode`](crate::encode).
+//! Decodes the output of [`encode`](crate::encode).
 //!
-//! `rmp-serde` accepts each type in every form that MessagePack allows. For 250 types that was a third of a node's
-//! code. This decoder reads only what `encode` writes: where a type expects a number, anything else is refused.
+//! `rmp-serde` accepts each type in every form that MessagePack allows. For 250 types, that made up
+//! a third of a node's code. This decoder accepts only the forms that `encode` writes. For example,
+//! a numeric type accepts only numbers.
 
 use std::fmt;
 
@@ -13,7 +14,7 @@ use serde::{
     },
 };
 
-/// Why bytes are not what was expected.
+/// A decoding error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreadable(String);
 
@@ -31,17 +32,17 @@ impl de::Error for Unreadable {
     }
 }
 
-/// Plain data out of the bytes that [`encode`](crate::encode) has made of it. Memory grows with the bytes that
-/// are there, never with a length that they announce.
+/// Decodes bytes written by [`encode`](crate::encode). Memory use is bounded by the input size, not
+/// by the lengths that the input declares.
 ///
 /// # Errors
-/// What does not fit.
+/// The bytes are not a valid encoding of `T`.
 pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, Unreadable> {
     T::deserialize(&mut Decoder { rest: bytes, depth: 0 })
 }
 
-/// How deep lists, maps and variants may lie in each other: more than anything here has, and less than the stack of
-/// a thread holds.
+/// Maximum nesting depth of lists, maps and variants. It exceeds the depth of every type here, and
+/// fits a thread's stack.
 const DEPTH_MAX: u32 = 64;
 
 struct Decoder<'de> {
@@ -49,7 +50,7 @@ struct Decoder<'de> {
     depth: u32,
 }
 
-/// What stands there is of another kind, or cut short.
+/// Builds the error for a value that has the wrong type or is truncated.
 #[cold]
 fn refused(wanted: &str, why: impl fmt::Display) -> Unreadable {
     Unreadable(format!("{wanted} was expected: {why}"))
@@ -62,7 +63,7 @@ impl<'de> Decoder<'de> {
     }
 
     fn unsigned(&mut self) -> Result<u64, Unreadable> {
-        // The markers of MessagePack's unsigned numbers. Each request in a log has seven.
+        // Fast path for MessagePack's unsigned integers. Each request in a log has seven.
         let (number, length) = match *self.rest {
             [small @ ..0x80, ..] => (small.into(), 1),
             [0xcc, a, ..] => (a.into(), 2),
@@ -124,7 +125,7 @@ impl<'de> Decoder<'de> {
     }
 }
 
-/// Elements of a list, or pairs of a map, of which not all were taken.
+/// Fails if a list or map has unread elements.
 fn left_over(left: u32) -> Result<(), Unreadable> {
     match left {
         0 => Ok(()),
@@ -243,7 +244,8 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Unreadable> {
-        // A variant without content is its name, any other a map of its name to its content.
+        // A unit variant is encoded as its name. Any other variant is a map from its name to its
+        // content.
         let has_content = !matches!(
             self.marker()?,
             Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32
@@ -309,7 +311,7 @@ impl<'de> SeqAccess<'de> for Parts<'_, 'de> {
     }
 
     fn size_hint(&self) -> Option<usize> {
-        // An element takes a byte at least.
+        // Each element takes at least one byte.
         Some((self.left as usize).min(self.of.rest.len()))
     }
 }
@@ -354,7 +356,7 @@ impl<'de, 'a> EnumAccess<'de> for Variant<'a, 'de> {
         self,
         seed: V,
     ) -> Result<(V::Value, Self::Variant), Unreadable> {
-        // As bytes: whether they are text is asked of those only that name no variant.
+        // Match the name as bytes. Only unknown names need UTF-8 validation.
         let name: de::value::BorrowedBytesDeserializer<'_, Unreadable> =
             de::value::BorrowedBytesDeserializer::new(self.of.name()?);
         Ok((seed.deserialize(name)?, self))

@@ -1,4 +1,4 @@
-//! The one encoding of what actors say, keep and put into the log: MessagePack, structures as arrays.
+//! The encoding of all messages, records and log entries: MessagePack, with structs as arrays.
 
 use std::io::{self, Write};
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rmp_serde::encode::write;
 use serde::Serialize;
 
-/// Counts what is written.
+/// A writer that only counts bytes.
 struct Length(usize);
 
 impl Write for Length {
@@ -20,13 +20,14 @@ impl Write for Length {
     }
 }
 
-/// Plain data as bytes.
+/// Encodes plain data as MessagePack.
 ///
 /// # Panics
-/// If `what` cannot be encoded: it is not plain data.
+/// If `what` is not plain data and cannot be encoded.
 pub fn encode(what: &impl Serialize) -> Bytes {
     const PLAIN: &str = "plain data always encodes into memory";
-    // Measured first. A buffer that grows is copied each time, and then holds up to twice what the log keeps of it.
+    // Measure first. A growing buffer is copied repeatedly, and the log would retain up to twice
+    // the needed capacity.
     let mut length = Length(0);
     write(&mut length, what).expect(PLAIN);
     let mut bytes = Vec::with_capacity(length.0);

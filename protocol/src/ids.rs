@@ -4,11 +4,12 @@ use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
 
-/// A node's number, from 1 to 65535, and in the upper half which life of it in a group is meant: 0 since
-/// the group was formed, and one more each time it was taken in (DESIGN 5). 0 stands for nobody.
+/// A node's number and generation. The lower 16 bits hold the number, from 1 to 65535; 0 means no
+/// node. The upper 16 bits hold the generation: 0 for a founder, and higher each time the group
+/// admits the node (DESIGN 5).
 ///
-/// As a member of a group a node is another one in each of its lives, and nothing that it said in a former
-/// one can be taken for its word. As a machine, with an address, a disk and clients, it is its [`home`].
+/// Each generation is a distinct group member, and messages from an earlier generation never count
+/// for a later one. [`home`] identifies the machine itself, with its address, disk and clients.
 ///
 /// [`home`]: NodeId::home
 #[derive(
@@ -20,17 +21,17 @@ impl NodeId {
     /// The highest number of a node.
     pub const NUMBER_MAX: u32 = 0xffff;
 
-    /// The machine.
+    /// Returns the machine's id, without the generation.
     pub fn home(self) -> NodeId {
         NodeId(self.0 & NodeId::NUMBER_MAX)
     }
 
-    /// Which life.
+    /// Returns the generation.
     pub fn life(self) -> u16 {
         (self.0 >> 16) as u16
     }
 
-    /// The same machine in this life.
+    /// Returns the id of the same machine in the given generation.
     pub fn in_life(self, life: u16) -> NodeId {
         NodeId(self.home().0 | (u32::from(life) << 16))
     }
@@ -46,14 +47,14 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// Members whose life is over, though a configuration may still name them: of each machine the last
-/// one, and with it all before.
+/// Permanently lost members, which a configuration may still list. It stores the latest fenced
+/// generation of each machine. All earlier generations are fenced too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Fenced(BTreeSet<NodeId>);
 
 impl Fenced {
-    /// This one too.
+    /// Fences `node` and its earlier generations.
     pub fn fence(&mut self, node: NodeId) {
         if !self.holds(node) {
             self.0.retain(|other| other.home() != node.home());
@@ -61,24 +62,24 @@ impl Fenced {
         }
     }
 
-    /// Those too.
+    /// Fences every member in `others`.
     pub fn fence_all(&mut self, others: &Fenced) {
         others.0.iter().for_each(|node| self.fence(*node));
     }
 
-    /// Whether the life of a member is over.
+    /// Whether `node` is fenced.
     pub fn holds(&self, node: NodeId) -> bool {
         self.0.iter().any(|last| last.home() == node.home() && node <= *last)
     }
 
-    /// Whether nobody's is.
+    /// Whether no member is fenced.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
-/// A replica group's number, from 1. Group 0 has no shards: it is the shardmaster's, and in a name it
-/// stands for what belongs to the node as a whole; as the owner of a shard it stands for nobody.
+/// A replica group's number, from 1. Group 0 is the shardmaster's and owns no shards. In an actor's
+/// name, 0 marks a node-wide actor. As a shard's owner, it means unassigned.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -90,8 +91,8 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// Which life of a data directory speaks. Drawn at random when a directory is first used, and kept
-/// in it: a node that lost its disk comes back as somebody else (docs/decisions.md, members).
+/// A random id that is generated when a data directory is first used, and stored in it. A node that
+/// loses its disk returns with a new incarnation (docs/decisions.md, members).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -103,13 +104,13 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// A member of a group: a node in one of its lives. Promises and votes count for a member, never
-/// for a node.
+/// A group member: one incarnation of a node. Promises and votes belong to a member, never to a
+/// node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Member {
     /// The node.
     pub node: NodeId,
-    /// Its life.
+    /// The id of the node's data directory.
     pub incarnation: Incarnation,
 }
 

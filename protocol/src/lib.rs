@@ -1,6 +1,6 @@
-//! The vocabulary of all actors: names, protocol cores, and the log interface of both engines.
+//! Types shared by all actors: names, protocol cores, and the log interface of both engines.
 //!
-//! Nothing here knows actix, tokio, a clock, a disk or a random number.
+//! This crate does not use actix, tokio, clocks, disks or randomness.
 
 mod adaptive_timeout;
 mod configuration;

@@ -1,23 +1,23 @@
-//! The log interface: the seam between a replicated state machine and the engine beneath it.
+//! The interface between a replicated state machine and its consensus engine.
 //!
 //! ```text
 //!   rsm                         engine (Paxos or Raft)
-//!    | -- Propose ----------------> |   get this chosen, in some slot, at least once
-//!    | -- Offer ------------------> |   the same at most once, and only if you lead (the labs' Start)
-//!    | -- KeepTime ---------------> |   from now on, stamp what you place
-//!    | -- ReadBarrier ------------> |   from which index on is a local read linearizable?
-//!    | -- Subscribe, Forget ------> |   hand over from here; what is below is durable elsewhere
-//!    | -- Reconfigure ------------> |   let these be the members
-//!    | -- Testify, Hear ----------> |   what do you know? this is what another one does
+//!    | -- Propose ----------------> |   get a command chosen, in any slot, at least once
+//!    | -- Offer ------------------> |   at most once, and only on the leader (the labs' Start)
+//!    | -- KeepTime ---------------> |   timestamp new entries from now on
+//!    | -- ReadBarrier ------------> |   at which index is a local read linearizable?
+//!    | -- Subscribe, Forget ------> |   deliver from an index; earlier entries are checkpointed
+//!    | -- Reconfigure ------------> |   change the members
+//!    | -- Testify, TakeTestimony -> |   report this voter's state; accept another voter's
 //!    | <- Chosen, Barrier, Role --- |
-//!    | <- Configured -------------- |   who the members are
-//!    | <- Testified --------------- |   this is what I know, for one whom I cannot reach
-//!    | <- Behind ------------------ |   what comes next is forgotten: fetch a snapshot
-//!    | <- SubscribeAgain, ... ----- |   what I was told is gone: tell me again
+//!    | <- Configured -------------- |   the current members
+//!    | <- Testified --------------- |   this voter's state, for an unreachable voter
+//!    | <- Behind ------------------ |   the next entries are forgotten: fetch a snapshot
+//!    | <- SubscribeAgain, ... ----- |   the engine lost its requests: send them again
 //! ```
 //!
-//! An engine never looks inside a command. It may choose one proposal in two slots (after a crash or a change of
-//! leader): the rsm recognizes it by its id.
+//! An engine never inspects a command. After a crash or a leader change, it may choose one proposal
+//! in two slots. The rsm detects the duplicate by its id.
 
 use std::fmt;
 
@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Change, Configuration, NodeId};
 
-/// A place in the log. The first command stands at 1 or later; indexes are dense.
+/// A log index. Indexes have no gaps, and the first command is at 1 or later.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -45,8 +45,8 @@ impl fmt::Display for Index {
     }
 }
 
-/// Where a prefix of the log ends, and what an engine must know to go on from there. It travels with
-/// every snapshot; only engines look at more than `index`.
+/// The end of a log prefix, with the metadata that an engine needs to resume there. Every snapshot
+/// includes one. Only engines read fields other than `index`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     /// The last index of the prefix; 0 for none.
@@ -54,7 +54,8 @@ pub struct Position {
     /// The engine's own number for that entry: the slot in Paxos; in Raft the index that counts
     /// the engine's own entries too.
     pub log_index: u64,
-    /// Raft: the term of the entry there. Paxos: 0.
+    /// Raft: the entry's term. Paxos: the slot of a pending configuration entry, or 0 if none is
+    /// pending.
     pub term: u64,
     /// The configuration at this position.
     pub configuration: Configuration,
@@ -66,15 +67,15 @@ impl fmt::Display for Position {
     }
 }
 
-/// Which proposal, or which read barrier: unique for ever, since `life` is drawn at random when an rsm
-/// begins to propose.
+/// Identifies a proposal or a read barrier. It is never reused, because an rsm picks a random
+/// `life` when it starts proposing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ProposalId {
-    /// Where it comes from.
+    /// The originating node.
     pub node: NodeId,
-    /// Which life of the proposer's client.
+    /// The epoch of the proposing client.
     pub life: u64,
-    /// Which proposal of that life, from 1.
+    /// The sequence number within that epoch, from 1.
     pub seq: u64,
 }
 
@@ -87,11 +88,12 @@ impl fmt::Display for ProposalId {
 /// A command and its identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
-    /// Which proposal.
+    /// The proposal's id.
     pub id: ProposalId,
-    /// What to order. Opaque to the engine.
+    /// The command to replicate. Opaque to the engine.
     pub command: Bytes,
-    /// Log time in milliseconds when a leader gave it its place, if that keeps time; otherwise 0.
+    /// The log time in milliseconds at which the leader assigned its index; 0 if the leader does
+    /// not keep log time.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub time_ms: u64,
 }
@@ -101,22 +103,22 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl Proposal {
-    /// One that has no place yet.
+    /// Creates a proposal without a timestamp.
     pub fn new(id: ProposalId, command: Bytes) -> Self {
         Proposal { id, command, time_ms: 0 }
     }
 }
 
-/// What one survivor of three voters knows. The newcomer that replaces the lost voter carries it to the other survivor.
-/// Every majority needs both survivors, so one that holds what the other knew may continue alone. Only engines read
-/// `known`.
+/// The consensus state of one survivor among three voters. The node that replaces the lost voter
+/// carries it to the other survivor. Every majority needs both survivors, so one that holds the
+/// other's state may continue alone. Only engines read `known`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Testimony {
     /// The author.
     pub by: NodeId,
     /// The lost member. The author ignores it from now on.
     pub lost: NodeId,
-    /// What it has promised and voted for, or written.
+    /// An encoded summary of the author's promise and votes, or of its log.
     pub known: Bytes,
 }
 
@@ -126,45 +128,47 @@ impl fmt::Display for Testimony {
     }
 }
 
-/// What an rsm asks of its engine.
+/// A request from an rsm to its engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Have this chosen. To be repeated until it is seen in a `Chosen`: an engine that restarts
-    /// forgets it, and says so.
+    /// Gets a proposal chosen. The rsm retries until it appears in a `Chosen`. A restarted engine
+    /// loses its proposals and reports that.
     Propose(Proposal),
-    /// Have this chosen if this node leads: it is placed once, never forwarded and never repeated.
-    /// Answered by [`Event::Offered`], and by [`Event::Dropped`] should it lose its place.
+    /// Gets a proposal chosen if this node leads. It is assigned one index, and is never forwarded
+    /// or retried. The reply is [`Event::Offered`], followed by [`Event::Dropped`] if it loses that
+    /// index.
     Offer(Proposal),
-    /// Log time has reached this value. A leader counts on from it, and stamps new entries. Needs feature level 1.
+    /// Log time has reached this value. A leader advances its clock from there and timestamps new
+    /// entries. Needs feature level 1.
     KeepTime {
         /// A time that is in the log, in milliseconds.
         ms: u64,
     },
-    /// From which index on is a local read linearizable that was asked for before this request?
+    /// Requests the index at which local reads received before this request are linearizable.
     ReadBarrier {
-        /// Comes back in the answer; an answer to a later one of the same life answers this too.
+        /// Echoed in the reply. A reply to a later id of the same epoch also covers this one.
         id: ProposalId,
     },
-    /// Change the members. Repeat it until [`Event::Configured`] shows it: a node ignores it if it does not lead, or
-    /// has another change under way.
+    /// Changes the members. Retry until [`Event::Configured`] shows the change: a node ignores it
+    /// if it does not lead, or if another change is in progress.
     Reconfigure(Change),
-    /// This voter has lost its disk, and the third one cannot be reached from here: hear the lost one
-    /// no more, and say what you know. Answered by [`Event::Testified`], or by nothing if there are not
-    /// three.
+    /// One voter has lost its disk, and the third is unreachable. The engine fences the lost voter
+    /// and reports its own state in [`Event::Testified`]. It does not reply unless there are
+    /// exactly three voters.
     Testify {
-        /// Whose life is over.
+        /// The lost voter.
         lost: NodeId,
     },
-    /// What another voter knows that cannot be reached from here.
+    /// Delivers the testimony of a voter that this node cannot reach.
     TakeTestimony(Testimony),
-    /// Hand over what is chosen, in order, from here on.
+    /// Requests the chosen entries, in order, starting at `from`.
     Subscribe {
-        /// The first index that is wanted.
+        /// The first index to deliver.
         from: Index,
     },
-    /// The state through `saved` is durable on this node, and what is below `below` is not wanted
-    /// here any more. A log that does not reach `saved` begins anew there: the state came as a
-    /// snapshot.
+    /// The state through `saved` is durable on this node, and entries before `below` are no longer
+    /// needed. If the log ends before `saved`, the state came from a snapshot and the log resumes
+    /// there.
     Forget {
         /// Where the durable state ends.
         saved: Position,
@@ -173,29 +177,29 @@ pub enum Request {
     },
 }
 
-/// One chosen place of the log.
+/// A chosen log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chosen {
-    /// Where.
+    /// The entry's index.
     pub index: Index,
-    /// What; `None` for an entry of the engine itself, which is not for the machine.
+    /// The proposal; `None` for an engine-internal entry, which the state machine skips.
     pub proposal: Option<Proposal>,
 }
 
-/// What an engine tells its rsm.
+/// An event from an engine to its rsm.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The next places of the log, in order and without gaps from what was subscribed to.
+    /// The next chosen entries, in order and without gaps from the subscribed index.
     Chosen {
-        /// Those places.
+        /// The entries.
         entries: Vec<Chosen>,
-        /// Where the log stands after the last of them.
+        /// The position after the last entry.
         position: Position,
     },
     /// A local read that came before the request `id` is linearizable once everything below `from`
     /// is applied.
     Barrier {
-        /// The highest request of its life that is answered by this.
+        /// The highest request of its epoch that this reply covers.
         id: ProposalId,
         /// First index that need not be applied.
         from: Index,
@@ -205,40 +209,39 @@ pub enum Event {
         /// The node that requests would go to.
         leader: Option<NodeId>,
     },
-    /// The newest configuration that is known here to be chosen: at the start, and whenever there is a
-    /// newer one.
+    /// The newest configuration known to be chosen. Sent at startup and after every change.
     Configured {
         /// The members.
         configuration: Configuration,
     },
     /// The answer to Testify, for the third voter.
     Testified(Testimony),
-    /// This node was taken in, and does not count before its state is durable: make a checkpoint,
-    /// though the log is short.
+    /// Requests a checkpoint even if the log is short. For example, a new member cannot vote until
+    /// its state is durable.
     Save,
-    /// What became of an offer at once.
+    /// The immediate reply to an offer.
     Offered {
-        /// Which one.
+        /// The offer's id.
         id: ProposalId,
-        /// Where it will stand if it is chosen, and the term (Raft) or the ballot's round (Paxos)
-        /// in which that was said; `None` if another node leads, or none.
+        /// The offer's index if it is chosen, and the term (Raft) or ballot round (Paxos) that
+        /// assigned it. `None` if this node does not lead.
         at: Option<(Index, u64)>,
     },
-    /// An offer that had a place has lost it, or its leader has lost the lead: it may be chosen
-    /// all the same, and nobody here works for it any more.
+    /// An offer lost its index, or its leader stepped down. It may still be chosen, but this node
+    /// no longer tracks it.
     Dropped {
-        /// Which one.
+        /// The offer's id.
         id: ProposalId,
     },
     /// The other nodes have forgotten the entries that are needed here. Fetch a snapshot through `index` or later.
     Behind {
-        /// A node that has one.
+        /// A node that has such a snapshot.
         ask: NodeId,
-        /// The least that it must hold.
+        /// The minimum index that the snapshot must cover.
         index: Index,
     },
-    /// The engine's part that hands over has lost its memory of us: subscribe again.
+    /// The engine lost the subscription. The rsm must subscribe again.
     SubscribeAgain,
-    /// The engine's part that proposes has lost what it was asked: ask again.
+    /// The engine lost its pending requests. The rsm must send them again.
     ProposeAgain,
 }

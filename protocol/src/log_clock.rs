@@ -1,20 +1,21 @@
-//! Log time: how much time has passed, as far as the log knows.
+//! Log time: the elapsed time as recorded in the log.
 //!
-//! Sessions and keys expire by it, so it must not run faster than time itself: a client that waits for its
-//! answer would be forgotten, and what it sends again would be applied again; a lock would end before its
-//! time. The time of day is no help, since anybody may set it. So the leader counts on from the highest
-//! stamp that is known to be in the log, by its own monotonic clock, and stamps what it places with that.
+//! Sessions and keys expire by log time, so it must not run faster than real time. Otherwise a
+//! waiting client's session could expire and its retry would be applied twice, or a lock could
+//! expire early. The wall clock is unsuitable because it can be changed. So the leader starts from
+//! the highest timestamp known to be in the log, advances it with its monotonic clock, and stamps
+//! new entries with the result.
 //!
-//! Why no key expires early: its deadline rests on a stamp that was given after its command had been sent. All later
-//! stamps of that leader are further by the time that has passed. The next leader begins with a stamp that is in the
-//! log already, and counts from then on. So no leader ever adds more than has passed; what passes between the last
-//! stamp and the next leader is lost, and keys live that much longer.
+//! No key expires early. Its deadline is based on a timestamp assigned after its command was sent.
+//! That leader's later timestamps advance only by elapsed time. The next leader starts from a
+//! timestamp already in the log. So no leader adds more time than has passed. The time between the
+//! last timestamp and the next leader is not counted, and keys expire that much later.
 //!
-//! Below feature level 1 each replica stamps its own batches.
+//! Below feature level 1, each replica timestamps its own batches.
 
 use std::time::Duration;
 
-/// One replica's count. Moments are given as times since the node started.
+/// One replica's log clock. Each `now` argument is the node's uptime.
 #[derive(Clone, Copy, Debug)]
 pub struct LogClock {
     ms: u64,
@@ -22,20 +23,19 @@ pub struct LogClock {
 }
 
 impl LogClock {
-    /// Nothing has passed.
+    /// Creates a clock at log time 0.
     pub fn new(now: Duration) -> Self {
         LogClock { ms: 0, since: now }
     }
 
-    /// Log time now, in milliseconds: at least what was learned last.
+    /// Returns the current log time in milliseconds. It is never below a learned timestamp.
     pub fn now_ms(&self, now: Duration) -> u64 {
         self.ms.saturating_add(now.saturating_sub(self.since).as_millis() as u64)
     }
 
-    /// Another replica has come so far.
+    /// Advances the clock to at least `ms`, a timestamp from another replica.
     pub fn learn(&mut self, ms: u64, now: Duration) {
-        // A count that is ahead goes on: to go back to every stamp would lose the time between
-        // stamp and arrival again and again.
+        // Never move back. Resetting to every timestamp would lose its delivery delay each time.
         if ms > self.now_ms(now) {
             (self.ms, self.since) = (ms, now);
         }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{GroupId, NodeId};
 
-/// What an actor does.
+/// An actor's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
     /// Paxos: promises and votes.
@@ -17,14 +17,14 @@ pub enum Role {
     Learner,
     /// Raft: one peer.
     Raft,
-    /// Orders, applies, answers.
+    /// The replicated state machine: orders and applies commands, and replies.
     Rsm,
     /// The key/value server.
     KvServer,
     /// Moves shards between groups.
     #[serde(rename = "Mover")]
     Migrator,
-    /// Says which group serves which shard.
+    /// Assigns shards to groups.
     ShardMaster,
     /// A client of the store.
     Clerk,
@@ -42,13 +42,13 @@ pub enum Role {
     Membership,
     /// Links to the other nodes.
     Cluster,
-    /// Tells how all nodes are.
+    /// Reports the status of all nodes.
     Monitor,
-    /// A sender that is no actor, such as a test or a debug endpoint.
+    /// A sender that is not an actor, such as a test or a debug endpoint.
     Outside,
 }
 
-/// Debug routes, logs and metrics show these words: they stay as they were released.
+/// Debug routes, logs and metrics expose these names, so released names must not change.
 const ROLES: [(Role, &str); 17] = [
     (Role::Acceptor, "acceptor"),
     (Role::Proposer, "proposer"),
@@ -70,7 +70,8 @@ const ROLES: [(Role, &str); 17] = [
 ];
 
 impl Role {
-    /// Whether a group is agreed on by actors of this role: these are named after their life in it.
+    /// Whether this role is part of a consensus engine. The names of such actors include the node's
+    /// generation.
     pub fn is_of_engine(self) -> bool {
         matches!(self, Role::Acceptor | Role::Proposer | Role::Learner | Role::Raft)
     }
@@ -83,14 +84,14 @@ impl fmt::Display for Role {
     }
 }
 
-/// An actor's name, `n2/g1/acceptor`; of an actor that belongs to no group, `n2/gateway`.
+/// An actor's name, such as `n2/g1/acceptor`, or `n2/gateway` for an actor without a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Name {
-    /// Where it lives.
+    /// The node that runs the actor.
     pub node: NodeId,
-    /// Which group it serves; group 0 for none.
+    /// The actor's group; group 0 for none.
     pub group: GroupId,
-    /// What it does.
+    /// The actor's role.
     pub role: Role,
 }
 
@@ -121,7 +122,7 @@ impl fmt::Display for Name {
     }
 }
 
-/// Why a text is not a [`Name`].
+/// The error for a string that is not a valid [`Name`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParseNameError(String);
 

@@ -1,9 +1,9 @@
-//! What a node wants of the leader of its group and has not seen done: proposals, and a read barrier.
+//! A node's pending requests to its group's leader: proposals and one read barrier.
 //!
-//! One copy of each request is under way. When the time is over in which an answer should have come, what was done
-//! meanwhile tells what has become of the rest: a request that was overtaken by later ones is lost, and is sent again.
-//! Those behind them are on their way, however long a link takes for what is before them. If nothing at all was done,
-//! everything is sent again.
+//! One copy of each request is in flight. On a timeout, the completed requests determine which
+//! others to resend. A request is considered lost if a later one has completed. Requests sent after
+//! the last completed one are assumed to be in flight, however slow the link is. If no request
+//! completed, all are resent.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -15,16 +15,16 @@ use crate::{
     log::{Proposal, ProposalId},
 };
 
-/// Requests that are known to be done: more than a node has under way.
+/// Maximum completed request ids to retain. It exceeds the number that a node has in flight.
 const SETTLED_MAX: usize = 64;
-/// Bytes of requests in one message, unless a single one is longer.
+/// Maximum bytes of requests in one message, unless a single request is larger.
 const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
 
-/// What can be pending.
+/// A request that can be sent to the leader.
 pub trait Sendable: Clone {
-    /// Which one.
+    /// Returns the request's id.
     fn id(&self) -> ProposalId;
-    /// What it takes on a link, about.
+    /// Returns the approximate size on the wire.
     fn bytes(&self) -> usize;
 }
 
@@ -38,7 +38,7 @@ impl Sendable for Proposal {
     }
 }
 
-/// Divides what is to be sent, so that each message fits into a frame.
+/// Splits `items` into messages that each fit into a frame.
 pub fn in_messages<T>(
     items: impl IntoIterator<Item = T>,
     bytes: impl Fn(&T) -> usize,
@@ -66,30 +66,30 @@ pub fn in_messages<T>(
 #[derive(Clone, Debug)]
 struct Pending<R> {
     request: R,
-    /// When it was sent, among all that was; 0: not to the present leader.
+    /// The sequence number of its last send; 0 if not yet sent to the current leader.
     turn: u64,
 }
 
-/// What was open when the timer was set: only that has waited long enough.
+/// The requests that were pending when the timer was set. Only these can time out.
 #[derive(Clone, Debug)]
 struct Watched {
     requests: BTreeSet<ProposalId>,
     barrier: Option<ProposalId>,
 }
 
-/// What is to be sent again.
+/// The requests to resend after a timeout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overdue {
-    /// These requests.
+    /// The ids of the requests to resend.
     pub requests: Vec<ProposalId>,
-    /// This barrier.
+    /// The barrier to resend, if any.
     pub barrier: Option<ProposalId>,
-    /// Whether anything was done since the timer was set.
+    /// Whether any request completed since the timer was set.
     pub has_progressed: bool,
 }
 
 impl Overdue {
-    /// Whether nothing is to be sent again.
+    /// Whether there is nothing to resend.
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty() && self.barrier.is_none()
     }
@@ -103,7 +103,7 @@ pub struct PendingRequests<R> {
     barrier: Option<ProposalId>,
     barrier_is_unsent: bool,
     turn: u64,
-    /// The last turn of which something was done.
+    /// The highest `turn` of any completed request.
     done: u64,
     watched: Option<Watched>,
     patience: AdaptiveTimeout,
@@ -114,7 +114,7 @@ pub struct PendingRequests<R> {
 }
 
 impl<R: Sendable> PendingRequests<R> {
-    /// Those of this node: none yet.
+    /// Creates an empty set for node `me`.
     pub fn new(me: NodeId) -> Self {
         PendingRequests {
             me,
@@ -130,17 +130,17 @@ impl<R: Sendable> PendingRequests<R> {
         }
     }
 
-    /// Whether nothing is wanted.
+    /// Whether no request or barrier is pending.
     pub fn is_empty(&self) -> bool {
         self.open.is_empty() && self.barrier.is_none()
     }
 
-    /// How many requests are open, without the barrier.
+    /// The number of pending requests, excluding the barrier.
     pub fn len(&self) -> usize {
         self.open.len()
     }
 
-    /// Adds a request; `false` if it is known, or done.
+    /// Adds a request. Returns `false` if it is already pending or completed.
     pub fn add(&mut self, request: R) -> bool {
         let id = request.id();
         let is_new = !self.open.contains_key(&id) && !self.settled.contains(&id);
@@ -151,12 +151,12 @@ impl<R: Sendable> PendingRequests<R> {
         is_new
     }
 
-    /// A request that is open.
+    /// Returns the pending request with this id.
     pub fn get(&self, id: ProposalId) -> Option<&R> {
         self.open.get(&id).map(|pending| &pending.request)
     }
 
-    /// All that are open, in the order of their names.
+    /// Iterates over the pending requests in id order.
     pub fn iter(&self) -> impl Iterator<Item = &R> {
         self.open.values().map(|pending| &pending.request)
     }
@@ -174,24 +174,26 @@ impl<R: Sendable> PendingRequests<R> {
         }
     }
 
-    /// Keeps only these: the others are not wanted any more.
+    /// Drops the requests for which `keep` returns `false`.
     pub fn retain(&mut self, keep: impl Fn(&R) -> bool) {
         self.open.retain(|_, pending| keep(&pending.request));
     }
 
-    /// The barrier that is wanted.
+    /// Returns the pending barrier.
     pub fn barrier(&self) -> Option<ProposalId> {
         self.barrier
     }
 
-    /// Wants a barrier, in the place of any other. One that is wanted already is on its way.
+    /// Sets the pending barrier, replacing any other. Setting the same barrier again does not
+    /// resend it.
     pub fn want_barrier(&mut self, id: ProposalId) {
         if self.barrier != Some(id) {
             (self.barrier, self.barrier_is_unsent) = (Some(id), true);
         }
     }
 
-    /// A barrier is answered; whether it was the one that is wanted, or a later one.
+    /// Handles a barrier reply. Returns whether it completes the pending barrier, by having the
+    /// same or a later id.
     pub fn settle_barrier(&mut self, id: ProposalId) -> bool {
         let is_answered =
             self.barrier.is_some_and(|open| open.life == id.life && open.seq <= id.seq);
@@ -201,26 +203,26 @@ impl<R: Sendable> PendingRequests<R> {
         is_answered
     }
 
-    /// Somebody else is to be asked for everything.
+    /// Marks all requests and the barrier as unsent, for a new leader.
     pub fn begin_anew(&mut self) {
         self.unsent = self.open.keys().copied().collect();
         self.open.values_mut().for_each(|pending| pending.turn = 0);
         self.barrier_is_unsent = self.barrier.is_some();
     }
 
-    /// What is not sent yet, and is from now on.
+    /// Returns the unsent requests and barrier, and marks them as sent.
     pub fn take_unsent(&mut self) -> (Vec<ProposalId>, Option<ProposalId>) {
         let ids = std::mem::take(&mut self.unsent);
         self.sent(&ids);
         (ids, self.take_unsent_barrier())
     }
 
-    /// The barrier, if it is not sent yet; it is from now on.
+    /// Returns the barrier if it is unsent, and marks it as sent.
     pub fn take_unsent_barrier(&mut self) -> Option<ProposalId> {
         self.barrier.filter(|_| std::mem::take(&mut self.barrier_is_unsent))
     }
 
-    /// There was no room for it: it is not sent.
+    /// Marks a request as unsent again, because there was no capacity for it.
     pub fn put_back(&mut self, id: ProposalId) {
         if let Some(pending) = self.open.get_mut(&id) {
             pending.turn = 0;
@@ -237,30 +239,30 @@ impl<R: Sendable> PendingRequests<R> {
         }
     }
 
-    /// These requests, as messages.
+    /// Groups the given requests into messages of bounded size.
     pub fn messages(&self, ids: &[ProposalId]) -> Vec<Vec<R>> {
         in_messages(ids.iter().filter_map(|id| self.get(*id).cloned()), R::bytes)
     }
 
-    /// Remembers what is open, to see later what has become of it. Answers how long to wait, where a short message
-    /// has so much time.
+    /// Records the currently pending requests and returns their timeout. `base` is the timeout for
+    /// a short message.
     pub fn watch(&mut self, base: Duration) -> Duration {
         let requests = self.open.keys().copied().collect();
         self.watched = Some(Watched { requests, barrier: self.barrier });
         self.patience.time(base, self.iter().map(|request| request.bytes() as u64).sum())
     }
 
-    /// Whether that was done and the time is not over.
+    /// Whether a timeout started by `watch` is running.
     pub fn is_watched(&self) -> bool {
         self.watched.is_some()
     }
 
-    /// Nobody is to be reminded of anything.
+    /// Cancels the timeout started by `watch`.
     pub fn unwatch(&mut self) {
         self.watched = None;
     }
 
-    /// The time is over: what is to be sent again, and is from now on.
+    /// Handles the timeout. Returns the requests to resend, and marks them as sent.
     pub fn take_overdue(&mut self) -> Overdue {
         let Some(Watched { requests, barrier }) = self.watched.take() else {
             return Overdue::default();
@@ -295,7 +297,7 @@ mod tests {
         let mut pending = PendingRequests::new(NodeId(1));
         for seq in 1..=count {
             assert!(pending.add(Proposal::new(id(seq), vec![0; bytes].into())));
-            // Each in a message of its own.
+            // Send each request in a separate message.
             assert_eq!(pending.take_unsent(), (vec![id(seq)], None));
         }
         pending
@@ -310,7 +312,7 @@ mod tests {
         let overdue = pending.take_overdue();
         assert_eq!((overdue.requests, overdue.has_progressed), (vec![id(2)], true));
         pending.watch(Duration::ZERO);
-        // It comes behind the fourth now.
+        // Request 2 was resent, so it now follows request 4.
         pending.settle(id(4));
         assert_eq!(pending.take_overdue().requests, []);
         pending.watch(Duration::ZERO);
@@ -324,7 +326,7 @@ mod tests {
         let request = pending.get(id(1)).cloned().expect("it is open");
         pending.settle(id(1));
         assert!(!pending.add(request) && pending.is_empty());
-        // Also where it was done before it was wanted here.
+        // This also holds for a request that completed before it was added.
         pending.settle(id(2));
         assert!(!pending.add(Proposal::new(id(2), vec![].into())));
         assert!(pending.add(Proposal::new(id(3), vec![].into())));

@@ -1,35 +1,35 @@
-//! Errors planted on purpose: what the checkers must find.
+//! Deliberate bugs that the checkers must detect.
 //!
-//! A checker that finds nothing proves little unless it is known what it would have found. So the
-//! real code holds plausible errors, one of which at a time can be switched on, and
-//! `tests/simulated/planted.rs` holds that the simulator or the model checker finds each. They are there only where
-//! debug assertions are: in a release [`is_planted`] is a constant, and nothing of them is left.
+//! A passing checker proves little unless it is known to catch real bugs. So the production code
+//! contains plausible bugs that can be enabled one at a time. `tests/simulated/planted.rs` verifies
+//! that the simulator or the model checker finds each one. They exist only with debug assertions.
+//! In a release build [`is_planted`] is a constant, and they are compiled out.
 //!
 //! # Deviations
-//! - Cores know no globals, but for this one.
+//! - This is the only global state that cores use.
 
 use std::{fmt, str::FromStr};
 
 macro_rules! bugs {
     ($($(#[doc = $about:literal])+ $bug:ident = $name:literal,)+) => {
-        /// A planted error.
+        /// A planted bug.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Bug {
             $($(#[doc = $about])+ $bug,)+
         }
 
         impl Bug {
-            /// Every one of them.
+            /// All planted bugs.
             pub const ALL: &[Bug] = &[$(Bug::$bug),+];
 
-            /// Its name, as it is written on a command line.
+            /// Returns the bug's command-line name.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Bug::$bug => $name,)+
                 }
             }
 
-            /// What is wrong, in one line.
+            /// Returns a one-line description.
             pub fn about(self) -> &'static str {
                 match self {
                     $(Bug::$bug => concat!($($about),+).trim_ascii(),)+
@@ -46,47 +46,47 @@ bugs! {
     AcceptBelowPromise = "accept-below-promise",
     /// The acceptor promises a ballot below its promise.
     PromiseBelowPromise = "promise-below-promise",
-    /// The acceptor says that it has promised, and does not remember it.
+    /// The acceptor sends a promise without persisting it.
     PromiseNotRecorded = "promise-not-recorded",
-    /// The acceptor that starts anew does not know below which slot it has forgotten its votes.
+    /// A restarted acceptor loses the boundary of its forgotten slots.
     ForgottenLostWithSegment = "forgotten-lost-with-segment",
-    /// The acceptor takes a slot with a vote in a lower ballot for one that it has voted for.
+    /// The acceptor keeps a vote from a lower ballot instead of casting a new one.
     LowerVoteKept = "lower-vote-kept",
-    /// The acceptor shows its votes from the slot on that follows the one asked for.
+    /// The acceptor omits the first requested slot's vote from its promise.
     FirstVoteNotShown = "first-vote-not-shown",
     /// The acceptor confirms a ballot though it has promised a higher one.
     ConfirmsTheDeposed = "confirms-the-deposed",
-    /// The acceptor takes the round that it votes in for one that is chosen.
+    /// The acceptor marks a round as chosen when it votes in it.
     OwnRoundTakenForChosen = "own-round-taken-for-chosen",
 
     // The proposer.
 
-    /// The proposer campaigns again with a ballot that was its own before.
+    /// The proposer reuses one of its earlier ballots.
     BallotReused = "ballot-reused",
-    /// The proposer takes the first vote that it is shown for a slot, not the highest.
+    /// The proposer adopts the first vote reported for a slot instead of the highest.
     HighestVoteIgnored = "highest-vote-ignored",
     /// The proposer counts promises for a former ballot of its own.
     FormerPromiseCounted = "former-promise-counted",
     /// The proposer counts votes in a former ballot of its own.
     FormerVoteCounted = "former-vote-counted",
-    /// The proposer counts a vote twice that arrives twice.
+    /// The proposer counts a duplicated vote twice.
     VoteCountedTwice = "vote-counted-twice",
-    /// The proposer takes one less than a majority for enough.
+    /// The proposer treats one less than a majority as a quorum.
     PaxosQuorumTooSmall = "paxos-quorum-too-small",
-    /// The proposer takes everything below a round that is chosen for chosen.
+    /// The proposer treats all rounds below a chosen round as chosen.
     ProgressPastAGap = "progress-past-a-gap",
     /// The proposer answers a read when one acceptor has confirmed its ballot.
     ReadUnconfirmed = "read-unconfirmed",
-    /// The proposer answers a read with what it knows to be chosen, whatever phase 1 has shown.
+    /// The proposer's read barrier ignores the slots recovered in phase 1.
     ReadBelowRecovered = "read-below-recovered",
-    /// The proposer fills holes with no-ops where acceptors have forgotten what was chosen.
+    /// The proposer fills slots that acceptors have forgotten with no-ops.
     NoOpWhereForgotten = "no-op-where-forgotten",
 
     // The learner.
 
-    /// The learner takes a vote in the round after the last chosen one for chosen.
+    /// The learner treats a vote in the first unchosen round as chosen.
     VoteTakenForChosen = "vote-taken-for-chosen",
-    /// The learner applies what a former proposer says of its rounds to those of the present one.
+    /// The learner applies an earlier ballot's progress to the current ballot's rounds.
     ProgressOfAnyBallot = "progress-of-any-ballot",
     /// The learner keeps votes of a former ballot when a new one begins.
     FormerVotesKept = "former-votes-kept",
@@ -95,29 +95,29 @@ bugs! {
 
     /// The peer votes twice in one term.
     TwoVotesInATerm = "two-votes-in-a-term",
-    /// The peer votes for a candidate whose log is not as good as its own.
+    /// The peer votes for a candidate whose log is less up to date than its own.
     LogsNotCompared = "logs-not-compared",
-    /// The peer does not remember a vote in a term that it knew before.
+    /// The peer does not persist a vote in a term that it already knew.
     VoteNotRecorded = "vote-not-recorded",
-    /// The peer reads its term from the records, and not from what a segment begins with.
+    /// The peer recovers its term from the records only, and ignores the start of the segment.
     TermLostWithSegment = "term-lost-with-segment",
     /// The candidate counts votes of a former term.
     FormerTermVoteCounted = "former-term-vote-counted",
-    /// The follower keeps its own entry where the leader has another one.
+    /// The follower keeps an entry that conflicts with the leader's.
     ConflictKept = "conflict-kept",
-    /// The follower cuts off what follows the entries of a message, though they match.
+    /// The follower truncates its log after a message's entries, even though they match.
     MatchedCutOff = "matched-cut-off",
-    /// The follower commits as far as the leader, whether its log is known to be the leader's or not.
+    /// The follower adopts the leader's commit index beyond the entries known to match.
     CommitsBeyondTheMatch = "commits-beyond-the-match",
-    /// The follower answers a deposed leader under the number of its round.
+    /// The follower echoes a deposed leader's round number in its reply.
     DeposedRoundAnswered = "deposed-round-answered",
     /// The leader commits an entry of a former term because a majority has it.
     FormerTermCommitted = "former-term-committed",
     /// The leader counts its own log before that is durable.
     LeaderCountsItselfEarly = "leader-counts-itself-early",
-    /// The leader counts what followers have said in a former term.
+    /// The leader counts follower replies from an earlier term.
     FormerTermMatchCounted = "former-term-match-counted",
-    /// The leader answers a read without hearing of a majority.
+    /// The leader answers a read without confirmation from a majority.
     RaftReadUnconfirmed = "raft-read-unconfirmed",
     /// The leader answers a read before an entry of its own term is committed.
     RaftReadTooEarly = "raft-read-too-early",
@@ -128,135 +128,136 @@ bugs! {
 
     // The rsm.
 
-    /// The rsm applies a command again that was sent again.
+    /// The rsm applies a retried command twice.
     DuplicatesApplied = "duplicates-applied",
     /// The rsm leaves the sessions of clients out of its checkpoints.
     SessionsNotSaved = "sessions-not-saved",
     /// An rsm that restores a checkpoint ignores the origins of batches in it.
     OriginsNotRestored = "origins-not-restored",
-    /// The rsm that takes over a checkpoint leaves what it has under way as it is.
+    /// The rsm leaves its in-flight batches unchanged when it installs a checkpoint.
     BatchesOutliveASnapshot = "batches-outlive-a-snapshot",
-    /// The rsm applies what comes next, also when something before it has not come.
+    /// The rsm applies an entry even though an earlier one is missing.
     GapApplied = "gap-applied",
-    /// The rsm has the log forgotten when it begins a checkpoint, not when that is durable.
+    /// The rsm trims the log when a checkpoint starts, before it is durable.
     ForgottenBeforeSaved = "forgotten-before-saved",
     /// The rsm answers a read without asking whether its state is the newest.
     ReadServedLocally = "read-served-locally",
-    /// The rsm answers a read when its barrier is known, not when that is reached.
+    /// The rsm answers a read before it has applied the log up to the barrier.
     ReadNotAwaited = "read-not-awaited",
-    /// The rsm has a read share a barrier that was asked for before the read came.
+    /// The rsm serves a read with a barrier that was requested before the read arrived.
     ReadSharesOldBarrier = "read-shares-old-barrier",
 
     // The runtime and persistence.
 
-    /// The driver lets a core speak before its records are durable.
+    /// The driver sends a core's messages before its records are durable.
     AnsweredBeforeSync = "answered-before-sync",
     /// The journal does not sync what it writes.
     BlockNotSynced = "block-not-synced",
-    /// The journal syncs again after a sync that has failed, and goes on.
+    /// The journal retries a failed sync and continues.
     FailedSyncTriedAgain = "failed-sync-tried-again",
-    /// The journal says that records are durable which came while it was syncing others.
+    /// The journal reports records that arrived during a sync as durable.
     LaterRecordsReported = "later-records-reported",
-    /// The journal takes a torn block at its end for a whole one.
+    /// The journal accepts a torn final block as complete.
     TornTailTaken = "torn-tail-taken",
     /// The journal does not sync the directory when it begins a segment.
     SegmentNameNotSynced = "segment-name-not-synced",
-    /// The journal begins a segment without what the core must remember besides its records.
+    /// The journal starts a segment without the core's hard state.
     SegmentWithoutStanding = "segment-without-standing",
-    /// The journal drops segments by the place of their last record, not of their highest.
+    /// The journal trims segments by their last mark instead of their highest.
     TrimByLastMark = "trim-by-last-mark",
-    /// A file gets its name before its content is synced.
+    /// A file is renamed into place before its content is synced.
     FileNotSynced = "file-not-synced",
     /// A file that was fetched becomes a checkpoint before its content is synced.
     FetchedFileNotSynced = "fetched-file-not-synced",
-    /// The directory is not synced when a file has got its name.
+    /// The directory is not synced after a file is renamed into place.
     FileNameNotSynced = "file-name-not-synced",
 
     // The store and its clients.
 
-    /// The store carries out a versioned Put whatever version is stored.
+    /// The store executes a versioned Put without checking the stored version.
     VersionNotCompared = "version-not-compared",
-    /// The store that is read from a checkpoint has every key at its first version.
+    /// Restoring a checkpoint resets every key to its first version.
     VersionsNotRestored = "versions-not-restored",
-    /// The kvserver that starts anew uses its serials again, under the same client_id.
+    /// A restarted kvserver reuses its serials under the same client_id.
     SerialsReused = "serials-reused",
-    /// The clerk says that it has heard the answers to everything it has asked.
+    /// The clerk acknowledges replies that it has not received.
     AcknowledgedTooEarly = "acknowledged-too-early",
-    /// The clerk asks again under a new serial.
+    /// The clerk retries under a new serial.
     RetryIsAnotherCommand = "retry-is-another-command",
-    /// The clerk takes a refusal of the second copy of a Put for one of the Put.
+    /// The clerk reports a Put as refused when only its retry was refused.
     RetryTakenForRefused = "retry-taken-for-refused",
     /// The clerk sends the last operation of a pipeline first.
     PipelineReversed = "pipeline-reversed",
 
-    // Much to carry, and little to carry it with.
+    // Heavy load and scarce resources.
 
     /// The rsm puts as many large commands into a batch as small ones.
     LargeCommandsShareABatch = "large-commands-share-a-batch",
-    /// The scrubber takes a lack of file descriptors for damage.
+    /// The scrubber treats file descriptor exhaustion as corruption.
     ExhaustionTakenForDamage = "exhaustion-taken-for-damage",
-    /// The scrubber takes a file that is being removed for a damaged one.
+    /// The scrubber treats a file that is being removed as corrupt.
     RemovalTakenForDamage = "removal-taken-for-damage",
 
     // Shards.
 
-    /// The group carries out operations on a shard that it has given up.
+    /// The group executes operations on a shard that it has given up.
     GivenUpShardServed = "given-up-shard-served",
-    /// The group carries out operations on a shard that has not come yet.
+    /// The group executes operations on a shard that has not arrived yet.
     AwaitedShardServed = "awaited-shard-served",
-    /// A shard goes without what its clients were answered.
+    /// A shard migrates without its client sessions.
     SessionsStayBehind = "sessions-stay-behind",
-    /// The group takes over a configuration though shards of the one before have not come.
+    /// The group adopts a configuration before the previous one's shards have arrived.
     ConfigurationTooEarly = "configuration-too-early",
-    /// The migrator has a shard deleted that has been fetched, whether it is durable there or not.
+    /// The migrator deletes a fetched shard before it is durable at the destination.
     DeletedWhenFetched = "deleted-when-fetched",
 
     // Members.
 
-    /// A directory that is empty, and no founder's, acts under the old name at once.
+    /// A non-founder with an empty directory immediately acts under its old member id.
     BlankKeepsItsName = "blank-keeps-its-name",
     /// A voter that gets a testimony continues alone, even if it lacks some of that state.
     TestimonyNotCompared = "testimony-not-compared",
-    /// A member that has not said which feature level it supports is taken to support the newest.
+    /// A member that has not reported its feature level is assumed to support the newest.
     SupportAssumed = "support-assumed",
 
     // Time.
 
-    /// The leader adds the time that its node has been up to that of the log.
+    /// The leader adds its node's uptime to the log time.
     LeaderCountsBeforeItsTime = "leader-counts-before-its-time",
-    /// A replica takes a key for gone by its own clock, without asking the log.
+    /// A replica expires a key by its own clock instead of through the log.
     ReplicaDecidesWhatIsDue = "replica-decides-what-is-due",
 
     // The store.
 
-    /// A hash slot forgets which versions it has lost.
+    /// A hash slot forgets the versions of its removed keys.
     LostVersionForgotten = "lost-version-forgotten",
     /// A transaction leaves out its last command.
     TransactionCutShort = "transaction-cut-short",
-    /// Each replica draws the random numbers of a script for itself.
+    /// Each replica generates its own random numbers for a script.
     ScriptDrawsAlone = "script-draws-alone",
-    /// What a client has named is carried out each time that it comes.
+    /// A command with a client-supplied id is executed on every retry.
     NamedCarriedOutTwice = "named-carried-out-twice",
-    /// The collection that is read from a checkpoint lacks its last element.
+    /// A collection restored from a checkpoint lacks its last element.
     LastElementNotRestored = "last-element-not-restored",
-    /// A sorted set keeps the place of a member that gets another score.
+    /// A sorted set keeps a member's old position when its score changes.
     FormerScoreKept = "former-score-kept",
-    /// The hash that is read from a checkpoint has forgotten when its fields are due.
+    /// A hash restored from a checkpoint loses its fields' expiry times.
     FieldDeadlineNotRestored = "field-deadline-not-restored",
-    /// A full store refuses what comes again, though it has carried it out.
+    /// A full store refuses the retry of a command that it has already executed.
     DoneAndRefusedForMemory = "done-and-refused-for-memory",
 
     // Waits, elections and copies.
 
-    /// The clerk takes a read that waits for an operation, whose server is silent.
+    /// The clerk treats a blocking read as an ordinary operation whose server is silent.
     WaitIsAnOperation = "wait-is-an-operation",
-    /// Proposers that miss a slot campaign for it at once, each time that their learners say so.
+    /// Proposers campaign for a missing slot on every learner notice, without backoff.
     RepairsDuel = "repairs-duel",
-    /// A node hears any process that has a member's directory, wherever it runs.
+    /// A node accepts any process that has a member's directory, wherever it runs.
     CopyElsewhereHeard = "copy-elsewhere-heard",
-    /// A node hears a member whose directory is older than it remembers.
+    /// A node accepts a member whose directory is older than the one last seen.
     OlderCopyHeard = "older-copy-heard",
-    /// A replica says that an early write had no effect, though it has proposed the same batch in an earlier epoch.
+    /// A replica reports that an early write had no effect, although it proposed the same batch in
+    /// an earlier epoch.
     RenumberedBatchRefused = "renumbered-batch-refused",
 }
 
@@ -266,7 +267,7 @@ impl fmt::Display for Bug {
     }
 }
 
-/// A name that no planted error has.
+/// The error for an unknown bug name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnknownBug(pub String);
 
@@ -287,7 +288,7 @@ impl FromStr for Bug {
     }
 }
 
-/// Whether this error is switched on.
+/// Whether this bug is enabled.
 #[cfg(not(debug_assertions))]
 #[inline(always)]
 pub const fn is_planted(_: Bug) -> bool {
@@ -304,16 +305,16 @@ mod switch {
     use super::Bug;
 
     thread_local! {
-        /// A simulated world is one thread.
+        /// Thread-local, because each simulation runs on one thread.
         static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
     }
 
-    /// Switches this error on, in what this thread does, and every other one off.
+    /// Enables `bug` on this thread and disables all others.
     pub fn plant(bug: Option<Bug>) {
         PLANTED.set(bug);
     }
 
-    /// Whether this error is switched on.
+    /// Whether this bug is enabled.
     #[inline]
     pub fn is_planted(bug: Bug) -> bool {
         PLANTED.get() == Some(bug)

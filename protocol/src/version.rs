@@ -1,15 +1,14 @@
-//! What two versions of the program have in common: the protocol of a link, and the feature level of a
-//! log.
+//! Compatibility between versions: the protocol of a link, and the feature level of a log.
 //!
-//! Nodes of neighbouring versions form one cluster, so that it is upgraded one node after another. A link
-//! speaks the newest protocol that both its ends know. What the log may hold is agreed on by each group for
-//! itself: see [`FeatureLevel`].
+//! Nodes of adjacent versions can form one cluster, which allows rolling upgrades. A link uses the
+//! newest protocol that both ends support. Each group separately agrees on the commands that its
+//! log may hold: see [`FeatureLevel`].
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The version of what nodes say to each other.
+/// The version of the protocol between nodes.
 ///
 /// | protocol | first spoken by | new in it |
 /// |--:|---|---|
@@ -24,15 +23,15 @@ use serde::{Deserialize, Serialize};
 pub struct Protocol(pub u16);
 
 impl Protocol {
-    /// The oldest that is understood here.
+    /// The oldest protocol that this build supports.
     pub const OLDEST: Protocol = Protocol(6);
-    /// The newest that is spoken here. A new message, or a new field of one, raises it.
+    /// The newest protocol that this build supports. Increase it for every new message or field.
     pub const NEWEST: Protocol = Protocol(11);
-    /// The oldest in which clients of different nodes hear each other.
+    /// The first protocol that relays published messages between nodes.
     pub const MESSAGES: Protocol = Protocol(9);
-    /// The oldest in which nodes tell each other that the users have changed.
+    /// The first protocol in which nodes report changes to users.
     pub const USERS: Protocol = Protocol(10);
-    /// The oldest in which nodes tell each other how many commits their journals have.
+    /// The first protocol in which nodes exchange their journals' commit counts.
     pub const LINEAGE: Protocol = Protocol(11);
 }
 
@@ -42,16 +41,16 @@ impl fmt::Display for Protocol {
     }
 }
 
-/// Which commands the log of a group may hold, and how they are applied.
+/// Determines which commands a group's log may hold, and how they are applied.
 ///
-/// A group begins at level 0. It goes to a higher one by an entry of its log, once all its members support
-/// that; an older version cannot take part from there on. What needs a level is refused before.
+/// A group starts at level 0. A log entry raises the level once all members support it. Older
+/// versions cannot participate after that. A command is refused until the group reaches its level.
 ///
 /// | level | first supported by | new in it |
 /// |--:|---|---|
 /// | 0 | 01e41cb | |
-/// | 1 | 99b384f | times to live, transactions, databases, scripts, and versions that never come back |
-/// | 2 | 1281da0 | commands by their numbers; commands that do what Redis does where they did not; scripts have the rights that Redis gives them |
+/// | 1 | 99b384f | times to live, transactions, databases, scripts, and versions that are never reused |
+/// | 2 | 1281da0 | commands encoded by number; fixes to commands that differed from Redis; scripts have the same permissions as in Redis |
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -61,10 +60,10 @@ pub struct FeatureLevel(pub u32);
 impl FeatureLevel {
     /// The level of a new group.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
-    /// The highest that is supported here.
+    /// The highest level that this build supports.
     pub const NEWEST: FeatureLevel = FeatureLevel(2);
 
-    /// Whether this is the level of a new group: then it is written nowhere.
+    /// Whether this is the level of a new group, which is never serialized.
     pub fn is_first(&self) -> bool {
         *self == FeatureLevel::FIRST
     }

@@ -1,4 +1,4 @@
-//! The acceptor's mailbox.
+//! The acceptor's actor and its wiring.
 
 use quorate_protocol::Name;
 use quorate_runtime::{DurableActor, Effects, PeerSender, Sender};

@@ -12,9 +12,9 @@ use crate::messages::{
     Answer, Ballot, Entry, Known, Message, Progress, Record, Report, Round, Slot, Value, Vote,
 };
 
-/// Bytes of values in one part of a Promise.
+/// Maximum bytes of values in one part of a Promise.
 const PROMISE_PART_BYTES_MAX: usize = 1024 * 1024;
-/// What a vote takes besides its value, encoded: slot, ballot, round, identity of the proposal.
+/// Encoded size of a vote without its value: slot, ballot, round and proposal id.
 const VOTE_BYTES: u64 = 48;
 
 /// The acceptor of one group on one node.
@@ -22,35 +22,36 @@ const VOTE_BYTES: u64 = 48;
 pub struct Acceptor {
     promised: Ballot,
     votes: BTreeMap<Slot, Vote>,
-    /// Per ballot that still has votes here, through which round everything is chosen.
+    /// For each ballot that still has votes here, the round through which all rounds are chosen.
     marks: BTreeMap<Ballot, Round>,
-    /// Votes below are forgotten: what is chosen there is in a state that is durable here.
+    /// Votes below this slot are discarded. This node's durable state covers those slots.
     forgotten: Slot,
-    /// Bytes of the votes that stand.
+    /// Total size of the retained votes.
     bytes: u64,
-    /// Of a node that was taken in later: what was chosen before it had a vote is not durable here yet
-    /// (ACCEPTOR-5).
+    /// Whether this node joined later and has not yet persisted the values chosen before it became
+    /// a voter (ACCEPTOR-5).
     waits: bool,
-    /// It is, and that is written down.
+    /// Whether those earlier values are durable here. This flag is persisted.
     intact: bool,
-    /// Whose life is over, though it may still be named as a voter (ACCEPTOR-6).
+    /// Lost members that this acceptor ignores, even if a configuration lists them as voters
+    /// (ACCEPTOR-6).
     fenced: Fenced,
 }
 
 /// The acceptor's outgoing messages, by receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outbound {
-    /// To the proposer on this node.
+    /// To the proposer on the given node.
     Answer(NodeId, Answer),
-    /// To the proposer of our own node: somebody is at work with this ballot.
+    /// To the local proposer: a proposer is campaigning with this ballot.
     Heard(Ballot),
-    /// To the learner of our own node.
+    /// To the local learner.
     Report(Report),
-    /// The reply to a query for the bytes of log that are kept.
+    /// The reply to a query for the size of the retained log.
     Bytes(Sender<u64>, u64),
 }
 
-/// What an acceptor is woken for: by its actor, before it serves; the core never asks to be.
+/// The acceptor's timers. Only the actor sets one, during recovery; the core sets none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
     /// The journal has not answered.
@@ -66,7 +67,7 @@ fn vote_bytes(vote: &Vote) -> u64 {
 }
 
 impl Acceptor {
-    /// The acceptor that remembers `records`, given in the order in which they became durable.
+    /// Rebuilds an acceptor from `records`, in the order in which they became durable.
     pub fn recover(records: impl IntoIterator<Item = Record>) -> Self {
         let mut acceptor = Acceptor::default();
         for record in records {
@@ -123,12 +124,13 @@ impl Acceptor {
         }
     }
 
-    /// The same, of a node that was taken in later, unless it has written down that it is intact.
+    /// Marks the node as having joined later. The acceptor then waits (ACCEPTOR-5), unless its
+    /// records show that it is intact.
     pub fn of_newcomer(self) -> Self {
         Acceptor { waits: !self.intact, ..self }
     }
 
-    /// Everything but the votes, as a record.
+    /// Returns all persistent state except the votes, as a record.
     pub fn hard_state(&self) -> Record {
         let marks = self.marks.iter().map(|(ballot, round)| (*ballot, *round)).collect();
         let Acceptor { promised, forgotten, intact, .. } = *self;
@@ -146,7 +148,8 @@ impl Acceptor {
         self.promised
     }
 
-    /// Whether it answers nobody yet: what was chosen before it had a vote is not durable here (ACCEPTOR-5).
+    /// Whether the acceptor still ignores proposers, because the values chosen before it became a
+    /// voter are not yet durable here (ACCEPTOR-5).
     pub fn waits(&self) -> bool {
         self.waits
     }
@@ -156,12 +159,12 @@ impl Acceptor {
         self.forgotten
     }
 
-    /// The votes that stand.
+    /// The retained votes.
     pub fn votes(&self) -> &BTreeMap<Slot, Vote> {
         &self.votes
     }
 
-    /// Bytes of the votes that stand, about as they are encoded.
+    /// Approximate encoded size of the retained votes, in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -173,7 +176,7 @@ impl Acceptor {
         // A repeated Prepare is answered again, since the first answer may have been lost.
         if ballot > self.promised {
             self.promised = ballot;
-            // This does not wait for the disk: a second campaign would only hinder the first.
+            // Notify the local proposer before the sync, so it does not start a competing campaign.
             out.send_at_once(Outbound::Heard(ballot));
             if !is_planted(Bug::PromiseNotRecorded) {
                 out.persist(Record::Promised(ballot));
@@ -211,8 +214,8 @@ impl Acceptor {
         }
         let rises = ballot > self.promised;
         self.promised = ballot;
-        // ACCEPTOR-4. What is forgotten here is chosen, perhaps in a higher ballot and with another value
-        // than this one: no vote for it may be counted.
+        // ACCEPTOR-4. A forgotten slot is chosen, possibly in a higher ballot and with a different
+        // value. The proposer must not count a vote for it.
         let asked = entries.len();
         entries.retain(|(slot, _)| *slot >= self.forgotten);
         let forgotten = entries.len() < asked;
@@ -240,7 +243,7 @@ impl Acceptor {
             let entries = entries.clone();
             out.persist(Record::Voted { ballot, round, entries, through });
         } else if rises {
-            // ACCEPTOR-1. Nothing is left to vote for, and the promise is one all the same.
+            // ACCEPTOR-1. There is no new vote, but the higher promise must still be persisted.
             out.persist(Record::Promised(ballot));
         }
         self.mark(ballot, through);
@@ -257,15 +260,15 @@ impl Acceptor {
         if ballot < self.promised && !is_planted(Bug::ConfirmsTheDeposed) {
             return self.nack(from, ballot, out);
         }
-        // Another proposer can lead only by a promise that is durable here, and this acceptor would know it. So the
-        // answer does not wait for the disk, and neither do reads or probes for a leader.
+        // A promise counts for another proposer only once it is durable, and `promised` reflects it
+        // by then. So this reply need not wait for the disk, and neither do reads or leader probes.
         out.send_at_once(Outbound::Answer(from, Answer::Confirmed { ballot, id }));
     }
 
-    /// ACCEPTOR-6.
+    /// Fences `lost`, raises the promise and reports the votes (ACCEPTOR-6).
     fn on_testify(&mut self, from: NodeId, lost: NodeId, above: u64, out: &mut Out<Self>) {
         let round = self.promised.round.saturating_add(above);
-        // Above every ballot of the rounds before, and nobody's own.
+        // This ballot exceeds all ballots of earlier rounds and belongs to no proposer.
         self.promised = Ballot { round, proposer: None };
         self.fenced.fence(lost);
         out.persist(self.hard_state());
@@ -301,7 +304,7 @@ impl Acceptor {
         let kept = self.votes.split_off(&self.forgotten);
         let gone = std::mem::replace(&mut self.votes, kept);
         self.bytes -= gone.values().map(vote_bytes).sum::<u64>();
-        // Marks are for the votes that stand.
+        // Drop the marks of ballots older than every retained vote.
         if let Some(oldest) = self.votes.values().map(|vote| vote.ballot).min() {
             self.marks = self.marks.split_off(&oldest);
         }
@@ -335,8 +338,8 @@ impl Core for Acceptor {
             Message::Recall => self.recall(out),
             Message::Forget { below } if below > self.forgotten => {
                 self.forget(below);
-                // Durable before the journal drops the votes: a restart must not show the slots
-                // as never voted for.
+                // Persist this before the journal drops the votes. Otherwise, after a restart, the
+                // slots would appear to have never had a vote.
                 out.persist(self.hard_state());
             }
             Message::Forget { .. } => {}
@@ -372,7 +375,7 @@ impl Core for Acceptor {
 }
 
 impl DurableCore for Acceptor {
-    /// Whether the node was taken in after its group was formed.
+    /// Whether the node joined after its group was formed.
     type Config = bool;
 
     fn recover(newcomer: &bool, records: Vec<Record>) -> Result<Self, String> {

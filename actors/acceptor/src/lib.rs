@@ -1,53 +1,55 @@
-//! The acceptor: remembers promises and votes, and never goes back on either.
+//! The Paxos acceptor: persists promises and votes, and never retracts either.
 //!
 //! Paxos Made Simple (PMS), section 2.2; the acceptor of Paxos Made Moderately Complex (PMMC).
 //!
 //! ```text
 //!   proposer        acceptor              learner (same node)
 //!      | -- Prepare --> |      phase 1a: promise to ignore lower ballots?
-//!      | <- Promise --- |      phase 1b: yes, and here is what I voted for
-//!      | -- Accept ---> |      phase 2a: vote for these?
-//!      | <- Accepted -- |      phase 2b: done, durably (or Forgotten: it is chosen, see below)
-//!      |                | -- Voted --> |   learning by the acceptors' reports (PMS 2.3)
+//!      | <- Promise --- |      phase 1b: yes, with the earlier votes
+//!      | -- Accept ---> |      phase 2a: vote for these entries?
+//!      | <- Accepted -- |      phase 2b: the votes are durable (or Forgotten, see below)
+//!      |                | -- Voted --> |   learning from the acceptor's reports (PMS 2.3)
 //!      | -- Confirm --> |      has a higher ballot been promised? (for reads)
 //!      | <- Confirmed - |      no
 //! ```
 //!
 //! # Invariants
-//! ACCEPTOR-1. `promised` never decreases, across crashes too.
-//! ACCEPTOR-2. No vote stands above `promised` (PMS section 2.2, P1a).
-//! ACCEPTOR-3. Nothing is answered before every promise and vote it rests on is durable.
-//! ACCEPTOR-4. The acceptor keeps, casts and reports no vote for a forgotten slot. It answers that the slot is
-//!     forgotten.
+//! ACCEPTOR-1. `promised` never decreases, even across crashes.
+//! ACCEPTOR-2. No vote has a ballot above `promised` (PMS section 2.2, P1a).
+//! ACCEPTOR-3. A reply is sent only after all promises and votes that it depends on are durable.
+//! ACCEPTOR-4. The acceptor keeps, casts and reports no vote for a forgotten slot. It replies that
+//!     the slot is forgotten.
 //!
 //! # Forgetting
-//! The acceptor of a log forgets slots that its own node no longer needs, whatever other nodes need. A checkpoint of
-//! this node covers all slots below `forgotten`. This is safe for these reasons:
+//! The acceptor of a log forgets slots that its own node no longer needs, even if other nodes still
+//! need them. A local checkpoint covers all slots below `forgotten`. This is safe for these
+//! reasons:
 //!
-//! - A slot that is forgotten anywhere is chosen, since it was applied before.
-//! - A majority that promises a ballot shares a member with the one that voted for the value of a
-//!   chosen slot. That member shows its vote, or says that it has forgotten the slot; and nothing
-//!   is proposed below what a counted promise has forgotten (PROPOSER-2 of the proposer).
-//! - A proposer may have got its promises before the slot was chosen in a higher ballot. It must
-//!   not take an acceptor that has forgotten the slot, perhaps without ever having voted there,
-//!   for one that votes for its value: so the answer is Forgotten, never Accepted.
+//! - A slot that any node has forgotten is chosen, because that node applied it first.
+//! - A majority that promises a ballot overlaps the majority that chose a slot. The common member
+//!   reports either its vote or that it has forgotten the slot. A proposer never proposes for a
+//!   slot that a counted promise reports as forgotten (PROPOSER-2).
+//! - A proposer may have collected its promises before a higher ballot chose the slot. It must not
+//!   count an acceptor that has forgotten the slot, possibly without ever voting there. So the
+//!   reply is Forgotten, never Accepted.
 //!
-//! ACCEPTOR-5. On a node that joined later, it promises, votes and confirms nothing until all that was chosen before
-//!     its first slot is durable on that node. So each voter on the next change of members has that state, and the last
-//!     original member may be replaced.
-//! ACCEPTOR-6. An acceptor that has testified about a lost voter ignores that voter, also after restarts. It has
-//!     promised a ballot above all that it knew, which no proposer uses: see the proposer's `sole_survivor.rs`.
+//! ACCEPTOR-5. On a node that joined later, the acceptor does not promise, vote or confirm until
+//!     all values chosen before its first slot are durable on that node. So every voter on the next
+//!     membership change has that state, and the last original member can be replaced.
+//! ACCEPTOR-6. An acceptor that has testified about a lost voter ignores that voter, even after a
+//!     restart. It has promised a ballot that exceeds all ballots it knew and that no proposer
+//!     uses. See the proposer's `sole_survivor.rs`.
 //!
 //! # Members
-//! An acceptor answers every proposer. The proposer decides which answers count, by the configuration of the slot: see
-//! [`Membership`].
+//! An acceptor replies to every proposer. The proposer uses the slot's configuration to decide
+//! which replies count: see [`Membership`].
 //!
 //! # Deviations
-//! - One promise covers every slot (multi-decree), as PMMC does.
-//! - An Accept of a higher ballot than promised is also a promise, as in PMMC.
-//! - One Accept carries many slots, under a round number; Accepted names only the round.
-//! - What the proposer says is chosen rides on Accept and is remembered with the vote, so that a
-//!   restart knows it without asking.
+//! - One promise covers every slot (multi-decree), as in PMMC.
+//! - An Accept with a ballot above the promised one also acts as a promise, as in PMMC.
+//! - One Accept carries many slots under one round number. Accepted names only the round.
+//! - An Accept also reports which rounds are chosen. The acceptor persists this with the vote, so a
+//!   restarted node need not ask for it.
 
 mod actor;
 mod core;

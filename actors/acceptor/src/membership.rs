@@ -1,12 +1,13 @@
 //! Maps the slots of a log to their configurations.
 //!
-//! The configuration is part of the replicated state (PMS, section 3; *Reconfiguring a State Machine*, Lamport, Malkhi
-//! and Zhou, 2010, R-alpha): one that is chosen in slot i rules from slot i + [`ALPHA`] on. So the log below a slot
-//! determines the configurations of the next [`ALPHA`] slots.
+//! The configuration is part of the replicated state (PMS, section 3; *Reconfiguring a State
+//! Machine*, Lamport, Malkhi and Zhou, 2010, R-alpha). A configuration chosen in slot i takes
+//! effect at slot i + [`ALPHA`]. So the log below a slot determines the configurations of the next
+//! [`ALPHA`] slots.
 //!
-//! At most one configuration is pending, chosen and not ruling yet: an entry that stands less than [`ALPHA`] above the
-//! last one that had an effect is void. So each configuration that has an effect was made out of the one before it,
-//! whichever node proposed it.
+//! At most one configuration is pending, that is, chosen but not yet in effect. A configuration
+//! entry is ignored if it is less than [`ALPHA`] slots after the last valid one. So each valid
+//! configuration derives from its predecessor, whichever node proposed it.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -17,10 +18,10 @@ use quorate_protocol::{
 
 use crate::messages::{Slot, Value};
 
-/// How many slots above its own a configuration begins to rule.
+/// A configuration takes effect this many slots after the slot in which it is chosen.
 pub const ALPHA: u64 = 256;
 
-/// Bytes that are no configuration, in the place of one.
+/// The error for a configuration entry that holds no valid configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NoConfiguration(pub String);
 
@@ -32,8 +33,8 @@ impl fmt::Display for NoConfiguration {
 
 impl std::error::Error for NoConfiguration {}
 
-/// A configuration as a proposal of the engine's own: the seqs of all others count from 1.
-/// `proposer` and `life` name it, and must do so for good.
+/// Wraps a configuration in an engine-internal proposal. Its `seq` is 0; all other proposals count
+/// from 1. The pair of `proposer` and `life` identifies it and must never be reused.
 pub fn configuration_proposal(
     proposer: NodeId,
     life: u64,
@@ -42,15 +43,15 @@ pub fn configuration_proposal(
     Proposal::new(ProposalId { node: proposer, life, seq: 0 }, encode(configuration))
 }
 
-/// Whether this is the engine's own, and not for the machine.
+/// Whether the proposal is internal to the engine, rather than a state machine command.
 pub fn is_own(id: ProposalId) -> bool {
     id.seq == 0
 }
 
-/// The configuration that a value is, if it is one.
+/// Decodes the configuration in `value`. Returns `None` if it is not a configuration entry.
 ///
 /// # Errors
-/// What stands there is none, or one that cannot rule. It has no effect, on any replica.
+/// The entry is undecodable, has no voters or is joint. Every replica ignores such an entry.
 pub fn configuration_of(value: &Value) -> Option<Result<Configuration, NoConfiguration>> {
     let proposal = value.as_ref().filter(|proposal| is_own(proposal.id))?;
     let configuration: Configuration = match decode(&proposal.command) {
@@ -67,18 +68,19 @@ pub fn configuration_of(value: &Value) -> Option<Result<Configuration, NoConfigu
     Some(Ok(configuration))
 }
 
-/// The first slot that the newest configuration of a position rules, if that is above the position.
+/// Returns the slot at which the position's newest configuration takes effect, if it is still
+/// pending.
 pub fn pending_until(position: &Position) -> Option<Slot> {
     position.configuration.is_joint().then_some(Slot(position.term.saturating_add(ALPHA)))
 }
 
-/// The first slot about whose ruler a position says nothing.
+/// Returns the first slot whose configuration `position` does not determine.
 pub fn foreseen(position: &Position) -> Slot {
     Slot(position.index.0.saturating_add(1).saturating_add(ALPHA))
 }
 
-/// The configuration of a slot between a position and what it [foresees](foreseen), and the first slot known to have
-/// another one.
+/// Returns the configuration of `slot`, and the first slot known to have a different one. `slot`
+/// must lie between `position` and its [horizon](foreseen).
 pub fn ruler(position: &Position, slot: Slot) -> (Configuration, Option<Slot>) {
     let newest = &position.configuration;
     match pending_until(position) {
@@ -94,25 +96,25 @@ pub fn ruler(position: &Position, slot: Slot) -> (Configuration, Option<Slot>) {
     }
 }
 
-/// Whether this life of a machine was a member before, and is none any more.
+/// Whether this generation of a node is a former member.
 pub fn is_former(configuration: &Configuration, node: NodeId) -> bool {
     let last = configuration.lives.get(&node.home()).map_or(0, |life| life.number);
     node.life() <= last && !configuration.members().contains(&node)
 }
 
-/// The configurations of a log, from some place on, as far as everything is known.
+/// The configurations of a log, from a base position up to the first unknown slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
-    /// Where knowledge begins.
+    /// The earliest known position.
     base: Position,
-    /// Those that stand above and have an effect.
+    /// The valid configuration entries after `base`.
     entries: BTreeMap<Slot, Configuration>,
-    /// Every entry below has been seen, or is covered by `base`.
+    /// Every entry below this slot has been processed or is covered by `base`.
     known: Slot,
 }
 
 impl Membership {
-    /// Of a group that was formed so: this rules from slot 1 on.
+    /// The membership of a new group. `configuration` is in effect from slot 1.
     pub fn formed(configuration: Configuration) -> Self {
         Membership::after(Position { configuration, ..Position::default() })
     }
@@ -128,26 +130,29 @@ impl Membership {
         self.known
     }
 
-    /// Where knowledge begins.
+    /// The earliest known position.
     pub fn base(&self) -> &Position {
         &self.base
     }
 
-    /// The configurations that stand above an index, as far as they are known, and the one with which
-    /// knowledge begins if that is above it too.
+    /// Returns the known configurations after `index`, including the base configuration if the base
+    /// is after `index`.
     pub fn since(&self, index: Index) -> impl Iterator<Item = &Configuration> {
         let base = (self.base.index > index).then_some(&self.base.configuration);
         self.entries.range(Slot(index.0 + 1)..).map(|(_, configuration)| configuration).chain(base)
     }
 
-    /// Where the log stands after everything that is known.
+    /// Returns the position after the last known entry.
     pub fn newest(&self) -> Position {
         self.at(Index(self.known.0 - 1))
     }
 
-    /// Where the log stands at an index, from the base on and below [`Membership::known`]. It depends on
-    /// the index alone: the newest configuration that stands there and has an effect; while it does not
-    /// rule the next slot, with the voters that do as `outgoing`, and the slot where it stands as `term`.
+    /// Returns the position at `index`, which must be at or after the base and below
+    /// [`Membership::known`].
+    ///
+    /// The result depends only on `index`, and holds the newest valid configuration up to there. If
+    /// that configuration does not yet apply to the next slot, `outgoing` holds the current voters
+    /// and `term` holds the slot of the configuration entry.
     pub fn at(&self, index: Index) -> Position {
         let base = &self.base;
         let mut below = self.entries.range(..=Slot(index.0));
@@ -167,11 +172,11 @@ impl Membership {
         Position { index, log_index: index.0, term, configuration }
     }
 
-    /// Takes what was chosen in the slot [`Membership::known`]. Answers whether there is a newer
-    /// configuration now.
+    /// Processes the value chosen in slot [`Membership::known`]. Returns whether it added a
+    /// configuration.
     ///
     /// # Errors
-    /// What stands there is none, though it should be. It has no effect.
+    /// The value is an invalid configuration entry. It has no effect.
     pub fn learn(&mut self, value: &Value) -> Result<bool, NoConfiguration> {
         let slot = self.known;
         let is_void =
@@ -188,7 +193,8 @@ impl Membership {
         }
     }
 
-    /// Nobody will ask for a position below the one before `slot`.
+    /// Discards the history before `slot - 1`. Callers must not ask for earlier positions
+    /// afterwards.
     pub fn forget(&mut self, slot: Slot) {
         let last = slot.0.min(self.known.0).saturating_sub(1);
         if last > self.base.index.0 {

@@ -1,4 +1,4 @@
-//! What an acceptor hears, answers, reports and remembers. Plain data.
+//! The acceptor's messages, replies, reports and journal records. Plain data.
 
 use std::fmt;
 
@@ -13,14 +13,14 @@ use serde::{Deserialize, Serialize};
 /// reuses none after a restart (Paxos Made Simple, section 2.2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
-    /// Grows with every campaign. 0: no ballot at all.
+    /// Increases with every campaign. 0 means no ballot.
     pub round: u64,
     /// `None` in the null ballot, and in a ballot that is promised so that no proposer uses it.
     pub proposer: Option<Member>,
 }
 
 impl Ballot {
-    /// Below every real ballot.
+    /// The null ballot, lower than every real ballot.
     pub const NONE: Ballot = Ballot { round: 0, proposer: None };
 
     /// The ballot of `proposer` with this number.
@@ -39,7 +39,7 @@ impl fmt::Display for Ballot {
     }
 }
 
-/// A place in the log, or an instance of the labs' library.
+/// A position in the log, or an instance of the labs' library.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Slot(pub u64);
 
@@ -73,19 +73,19 @@ impl fmt::Display for Round {
     }
 }
 
-/// What is proposed for a slot; `None` is a no-op.
+/// The value proposed for a slot; `None` is a no-op.
 pub type Value = Option<Proposal>;
 
-/// A slot and what is proposed for it.
+/// A slot and its proposed value.
 pub type Entry = (Slot, Value);
 
-/// What the proposer of a ballot knows to be chosen.
+/// The rounds and slots that a ballot's proposer knows to be chosen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     /// Every round of the ballot through this one is chosen.
     pub through: Round,
-    /// Every slot below this one is chosen, in whatever ballot. 0 where slots are instances, which
-    /// are chosen in any order.
+    /// Every slot below this one is chosen, in any ballot. Always 0 if slots are independent
+    /// instances, which are chosen in any order.
     pub below: Slot,
 }
 
@@ -96,112 +96,111 @@ pub struct Vote {
     pub ballot: Ballot,
     /// The round of that ballot.
     pub round: Round,
-    /// What it is for.
+    /// The value voted for.
     pub value: Value,
 }
 
 impl Known {
-    /// Out of a testimony.
+    /// Decodes the acceptor state in a testimony.
     ///
     /// # Errors
-    /// It holds something else.
+    /// The testimony does not hold a valid acceptor state.
     pub fn of(testimony: &Testimony) -> Result<Known, String> {
         quorate_protocol::decode(&testimony.known)
             .map_err(|error| format!("the testimony of {testimony} cannot be read: {error}"))
     }
 }
 
-/// What an acceptor can be told.
+/// A message to an acceptor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// Phase 1a, from a proposer that campaigns: promise to ignore ballots below this one, in every
-    /// slot, and show the votes that stand from a slot on.
+    /// Phase 1a. Asks the acceptor to ignore lower ballots in every slot, and to return its votes
+    /// starting at `from`.
     Prepare {
         /// The ballot campaigned for.
         ballot: Ballot,
-        /// First slot whose votes are wanted; the proposer knows what is chosen below.
+        /// The first slot whose vote is requested. The proposer knows the earlier chosen values.
         from: Slot,
     },
     /// Phase 2a, from the proposer of the ballot.
     Accept {
         /// The ballot, for which a majority has promised.
         ballot: Ballot,
-        /// Which Accept of that ballot.
+        /// The number of this Accept within the ballot.
         round: Round,
-        /// What is proposed; at least one entry.
+        /// The proposed entries; at least one.
         entries: Vec<Entry>,
-        /// What was chosen when this was sent.
+        /// The proposer's progress when it sent this message.
         progress: Progress,
     },
-    /// From a proposer that leads, on behalf of reads: have you promised a higher ballot?
+    /// From the leader, for reads: asks whether a higher ballot has been promised.
     Confirm {
-        /// The ballot that leads.
+        /// The leader's ballot.
         ballot: Ballot,
-        /// Comes back in the answer.
+        /// The request id, echoed in the reply.
         id: u64,
     },
-    /// From the local proposer when it starts: which ballot must I surpass?
+    /// From the local proposer at startup: requests the highest promised ballot.
     #[serde(skip)]
     AskPromised,
-    /// From the local learner when it starts: show every vote.
+    /// From the local learner at startup: requests all votes.
     #[serde(skip)]
     Recall,
-    /// From the local learner: votes below this slot are not needed here any more. What is chosen
-    /// there is part of a state that is durable on this node (or, in the labs' library, everybody
-    /// is done with it).
+    /// From the local learner: discard the votes below this slot. This node's durable state covers
+    /// those slots or, in the labs' library, all members are done with them.
     #[serde(skip)]
     Forget {
         /// First slot that is kept.
         below: Slot,
     },
-    /// From the local learner of a node that was taken in: all that was chosen before it had a vote is
-    /// durable on this node.
+    /// From the local learner of a node that joined later: all values chosen before the node became
+    /// a voter are durable here.
     #[serde(skip)]
     Intact,
-    /// From the local proposer: the life of this member is over. Hear it no more, promise a ballot that
-    /// is far above all that you know of, and say what you have voted for.
+    /// From the local proposer: a member is permanently lost. The acceptor fences it, promises a
+    /// ballot far above all known ones, and reports its votes.
     #[serde(skip)]
     Testify {
-        /// Whose.
+        /// The lost member.
         lost: NodeId,
-        /// How many rounds above.
+        /// The number of rounds by which to raise the promise.
         above: u64,
     },
-    /// A query for the bytes of log that are kept.
+    /// Requests the size of the retained log, in bytes.
     #[serde(skip)]
     AskBytes(Sender<u64>),
-    /// From the journal: what was remembered.
+    /// A durability event from the journal.
     #[serde(skip)]
     Journal(Durability),
 }
 
-/// What an acceptor answers to a proposer.
+/// An acceptor's reply to a proposer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// Phase 1b: lower ballots are ignored from now on, and these are my votes. Bounded in size,
-    /// so there may be several parts.
+    /// Phase 1b. The acceptor now ignores lower ballots, and returns its votes. A large promise is
+    /// split into several parts.
     Promise {
-        /// The ballot promised to.
+        /// The promised ballot.
         ballot: Ballot,
-        /// This part shows every vote from this slot on ...
+        /// The first slot that this part covers.
         from: Slot,
-        /// ... and below this one; `None` in the last part.
+        /// The exclusive end of this part; `None` in the last part.
         below: Option<Slot>,
-        /// Those votes.
+        /// All votes in that range.
         votes: Vec<(Slot, Vote)>,
         /// Slots below are chosen, but this acceptor has forgotten its votes. A proposer that counts this promise must
         /// not propose there.
         forgotten: Slot,
     },
-    /// Phase 2b: voted for everything in the round.
+    /// Phase 2b. The acceptor voted for every entry of the round.
     Accepted {
         /// The ballot.
         ballot: Ballot,
         /// The round.
         round: Round,
     },
-    /// No vote was cast for the slots of the round that are below `below`, which is above the first
-    /// of them: they are chosen, and forgotten here. For the others, if any, a vote was cast.
+    /// The round includes slots below `below`, which are chosen and forgotten here. The acceptor
+    /// voted only for the remaining slots, if any.
     Forgotten {
         /// The ballot.
         ballot: Ballot,
@@ -221,12 +220,12 @@ pub enum Answer {
     Confirmed {
         /// The ballot asked about.
         ballot: Ballot,
-        /// Number of the question.
+        /// The id of the Confirm request.
         id: u64,
     },
     /// To the local proposer: the highest ballot promised.
     Promised {
-        /// That ballot.
+        /// The highest ballot promised.
         promised: Ballot,
         /// The voters that this node ignores.
         #[serde(default)]
@@ -235,64 +234,65 @@ pub enum Answer {
     /// To the local proposer, after Testify.
     #[serde(skip)]
     Testified {
-        /// Whose life is over.
+        /// The lost member.
         lost: NodeId,
-        /// What is known here.
+        /// The acceptor's promise and votes.
         known: Known,
     },
 }
 
-/// What an acceptor has promised and voted for, without the values.
+/// A summary of an acceptor's promise and votes, without the values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Known {
     /// The highest ballot promised. Nothing is ever proposed in it.
     pub promised: Ballot,
-    /// Everything below is chosen, and forgotten here.
+    /// All slots below this one are chosen, and forgotten here.
     pub forgotten: Slot,
-    /// The votes that stand: from a slot through another one, in this ballot.
+    /// The retained votes, as ranges: first slot, last slot and ballot.
     pub votes: Vec<(Slot, Slot, Ballot)>,
     /// The voters that this node ignores.
     pub fenced: Fenced,
 }
 
-/// What an acceptor reports to the learner on its node.
+/// An acceptor's report to the local learner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// A durable vote was cast for all of these.
+    /// The acceptor voted for these entries, and the votes are durable.
     Voted {
-        /// In this ballot.
+        /// The ballot of the votes.
         ballot: Ballot,
-        /// In this round.
+        /// The round of the votes.
         round: Round,
-        /// For these.
+        /// The entries voted for.
         entries: Vec<Entry>,
-        /// What was chosen when the proposer asked for it.
+        /// The proposer's progress when it sent the Accept.
         progress: Progress,
     },
-    /// All votes, for a learner that starts.
+    /// All votes, in reply to the learner's Recall at startup.
     Recalled {
-        /// The votes that stand.
+        /// The retained votes.
         votes: Vec<(Slot, Vote)>,
-        /// Per ballot, through which round everything is chosen.
+        /// For each ballot, the round through which all rounds are chosen.
         marks: Vec<(Ballot, Round)>,
-        /// Everything below is chosen and forgotten.
+        /// All slots below this one are chosen and forgotten.
         forgotten: Slot,
     },
 }
 
-/// What an acceptor remembers across a crash.
+/// A journal record: acceptor state that survives a crash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
-    /// Everything but the votes; begins every segment of the journal.
+    /// All state except the votes. Every journal segment starts with it.
     #[serde(rename = "Standing")]
     HardState {
         /// The highest ballot promised.
         promised: Ballot,
-        /// Per ballot, through which round everything is chosen.
+        /// For each ballot, the round through which all rounds are chosen.
         marks: Vec<(Ballot, Round)>,
         /// First slot whose votes are kept.
         forgotten: Slot,
-        /// On a node that was taken in later: what was chosen before is durable here.
+        /// On a node that joined later: whether the values chosen before it became a voter are
+        /// durable here.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         intact: bool,
     },
@@ -304,9 +304,9 @@ pub enum Record {
         ballot: Ballot,
         /// The round.
         round: Round,
-        /// What for.
+        /// The entries voted for.
         entries: Vec<Entry>,
-        /// Through which round of the ballot everything is chosen.
+        /// All rounds of the ballot through this one are chosen.
         through: Round,
     },
     /// Replaces HardState for an intact acceptor that ignores some voters.
@@ -317,13 +317,13 @@ pub enum Record {
         marks: Vec<(Ballot, Round)>,
         /// As in HardState.
         forgotten: Slot,
-        /// Whose life is over, though it may still be named as a voter.
+        /// Lost members to ignore, even if a configuration lists them as voters.
         fenced: Fenced,
     },
 }
 
 impl Record {
-    /// The highest slot that the record says something about; 0 if none.
+    /// Returns the highest slot that the record has a vote for, or 0.
     pub fn mark(&self) -> Slot {
         match self {
             Record::Voted { entries, .. } => {
@@ -368,7 +368,7 @@ pub fn show_slots<T>(f: &mut fmt::Formatter<'_>, entries: &[(Slot, T)]) -> fmt::
     match entries {
         [] => f.write_str("none"),
         [(slot, _)] => write!(f, "{slot}"),
-        // Instances may stand in any order.
+        // Instances may appear in any order.
         [(first, _), .., (last, _)]
             if entries.windows(2).all(|pair| pair[1].0 == pair[0].0.next()) =>
         {
@@ -412,7 +412,7 @@ impl fmt::Display for Message {
 }
 
 impl Answer {
-    /// Says that somebody is at work with this ballot, where nothing was refused.
+    /// Returns a Nack that refuses nothing and only reports that `promised` is in use.
     pub fn heard(promised: Ballot) -> Answer {
         Answer::Nack { refused: Ballot::NONE, promised }
     }

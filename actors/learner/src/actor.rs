@@ -1,4 +1,4 @@
-//! The learner's mailbox.
+//! The learner's actor and its wiring.
 
 use quorate_acceptor::Message as ToAcceptor;
 use quorate_protocol::{Name, Out, log::Event};

@@ -1,4 +1,4 @@
-//! How the slots of a group are used, and how long a learner waits.
+//! The learner's slot mode and timeouts.
 
 use std::time::Duration;
 
@@ -7,20 +7,19 @@ use std::time::Duration;
 pub enum Mode {
     /// A log: slots from 1 on, in order; a hole is filled with a no-op.
     Log,
-    /// The labs' library: independent instances from 0 on; a hole may stay one.
+    /// The labs' library: independent instances numbered from 0. Holes may remain.
     Instances,
 }
 
-/// How long a learner waits.
+/// The learner's timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Before asking for slots that are chosen and have not come: they may be on their way.
+    /// Delay before fetching missing chosen slots, which may still be in flight.
     pub fetch_after: Duration,
-    /// Longest pause between two such questions, and before our acceptor is asked again for what
-    /// it remembers.
+    /// Maximum delay between fetches. Also the retry interval for Recall to the local acceptor.
     pub fetch_after_max: Duration,
-    /// Before telling the others what is done here: more may be done soon.
+    /// Delay before sending Done to peers, so that one message covers several updates.
     pub done_after: Duration,
-    /// The longest pause before it is repeated to peers that have not answered.
+    /// Maximum delay before resending Done to peers that have not replied.
     pub done_after_max: Duration,
 }

@@ -19,23 +19,23 @@ use crate::{
     messages::{Fate, Library, Message, Notice, View},
 };
 
-/// Entries in one answer to Learn.
+/// Maximum entries in one reply to Learn.
 pub(crate) const TAUGHT_ENTRIES_MAX: usize = 512;
-/// Bytes of values in one answer to Learn.
+/// Maximum bytes of values in one reply to Learn.
 pub(crate) const TAUGHT_BYTES_MAX: usize = 1024 * 1024;
-/// As often as everybody was asked for a slot, an answer that it is forgotten is believed to hold.
+/// A peer's reply that it has forgotten a slot expires after this many passes over all peers.
 pub(crate) const FORGETFUL_ROUNDS: usize = 4;
-/// Entries handed to the rsm in one message.
+/// Maximum entries delivered to the rsm in one message.
 const CHOSEN_ENTRIES_MAX: usize = 512;
 
-/// What a learner asks to be woken for.
+/// The learner's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
     /// Ask for missing slots.
     Fetch,
-    /// Tell what is done.
+    /// Send Done to peers.
     Done,
-    /// Our acceptor has not said yet what it remembers.
+    /// Retry Recall: the local acceptor has not replied.
     Recall,
 }
 
@@ -61,17 +61,17 @@ pub struct Learner {
     pub(crate) members: Members,
     pub(crate) mode: Mode,
     pub(crate) timing: Timing,
-    /// Our acceptor has said what it remembers.
+    /// Whether the local acceptor has replied to Recall.
     pub(crate) recalled: bool,
-    /// What is known to be chosen and not forgotten.
+    /// The known chosen values that are not yet forgotten.
     pub(crate) chosen: BTreeMap<Slot, Value>,
     /// Every slot below is known to be chosen.
     pub(crate) below: Slot,
-    /// Above every slot ever heard of.
+    /// One past the highest slot seen.
     pub(crate) bound: Slot,
     /// Votes of the newest ballot that are not known to be chosen, by round.
     pub(crate) voted: BTreeMap<Round, Vec<Entry>>,
-    /// The newest ballot seen at work, and through which of its rounds everything is chosen.
+    /// The highest ballot seen. All its rounds up to and including `through` are chosen.
     pub(crate) ballot: Ballot,
     pub(crate) through: Round,
     /// The highest claim that everything below a slot is chosen, and the node that made it.
@@ -82,22 +82,23 @@ pub struct Learner {
     pub(crate) ignorant: BTreeSet<NodeId>,
     /// The nodes that were asked for `below` and have forgotten it, so a checkpoint is needed.
     pub(crate) forgetful: BTreeSet<NodeId>,
-    /// Next slot to hand over, once somebody has subscribed.
+    /// The next slot to deliver; `None` until the rsm subscribes.
     pub(crate) next: Option<Slot>,
     /// The labs' library only: per node, first slot that it still needs.
     pub(crate) done: BTreeMap<NodeId, Slot>,
-    /// Per other node, what it has confirmed to have heard of our own done.
+    /// For each peer, the highest Done from this node that it has acknowledged.
     pub(crate) done_heard: BTreeMap<NodeId, Slot>,
     pub(crate) done_tries: u32,
     pub(crate) forgotten: Slot,
 }
 
 impl Learner {
-    /// A learner that knows nothing yet: it asks its acceptor first, see [`Learner::start`].
+    /// Creates an empty learner. It recovers its state from the local acceptor: see
+    /// [`Learner::start`].
     ///
-    /// `told` are the members that the group was formed with or, on a node that was taken in later, which
-    /// has a life in the group, those of that moment: such a one takes nobody's rule for granted before it
-    /// has heard how the log begins, or has a checkpoint.
+    /// `told` holds the founding members or, on a node that joined later, the members at that time.
+    /// Such a node assumes no configuration for any slot until it learns how the log begins or has
+    /// a checkpoint.
     pub fn new(me: NodeId, told: Configuration, mode: Mode, timing: Timing) -> Self {
         let first = match mode {
             Mode::Log => Slot(1),
@@ -128,8 +129,8 @@ impl Learner {
         }
     }
 
-    /// First words after a start. They are repeated until answered: the question or its answer is
-    /// lost if an actor crashes over it.
+    /// Requests the local acceptor's votes. Retries until the reply arrives, because an actor crash
+    /// can lose either message.
     pub fn start(&mut self, out: &mut Out<Self>) {
         out.send(Outbound::Acceptor(ToAcceptor::Recall));
         let after = self.timing.fetch_after_max;
@@ -141,7 +142,7 @@ impl Learner {
         self.below
     }
 
-    /// What is known to be chosen and not forgotten.
+    /// The known chosen values that are not yet forgotten.
     pub fn chosen(&self) -> &BTreeMap<Slot, Value> {
         &self.chosen
     }
@@ -151,12 +152,12 @@ impl Learner {
         self.forgotten
     }
 
-    /// Above every slot ever heard of: the labs' max() plus 1.
+    /// One past the highest slot seen: the labs' max() plus 1.
     pub fn bound(&self) -> Slot {
         self.bound
     }
 
-    /// An instance, seen from here.
+    /// Returns the status of an instance, as known on this node.
     pub fn fate(&self, slot: Slot) -> Fate {
         match self.chosen.get(&slot) {
             _ if slot < self.forgotten => Fate::Forgotten,
@@ -173,7 +174,7 @@ impl Learner {
         self.bound = self.bound.max(slot.next());
     }
 
-    /// These are chosen. Tells the proposer what is new, and the rsm what comes next.
+    /// Records `entries` as chosen, and reports the new ones to the local proposer.
     pub(crate) fn decide(&mut self, entries: impl IntoIterator<Item = Entry>, out: &mut Out<Self>) {
         let mut news = vec![];
         for (slot, value) in entries {
@@ -203,7 +204,7 @@ impl Learner {
         out.send(Outbound::Proposer(self.me, Notice::Decided { slots: news, below, known }));
     }
 
-    /// What the rsm gets next, and where that ends for now.
+    /// Returns the half-open range of slots that are ready for the rsm, if any.
     fn due(&self) -> Option<(Slot, Slot)> {
         let (next, membership) = (self.next?, self.members.membership.as_ref()?);
         let below = self.below.min(membership.known());
@@ -212,7 +213,7 @@ impl Learner {
         (is_due && self.chosen.contains_key(&next)).then_some((next, below))
     }
 
-    /// Hands over what has become ready, through a new slot or a new configuration.
+    /// Delivers the slots that a new value or configuration has made ready.
     fn hand_over(&mut self, out: &mut Out<Self>) {
         let (Some((mut next, below)), Some(membership)) = (self.due(), &self.members.membership)
         else {
@@ -250,7 +251,8 @@ impl Learner {
         }
     }
 
-    /// The rounds of the newest ballot are chosen through this one. Gives the votes that waited for that.
+    /// Marks the newest ballot's rounds through `round` as chosen, and returns their buffered
+    /// entries.
     fn chosen_through(&mut self, round: Round) -> Vec<Entry> {
         if round <= self.through {
             return vec![];
@@ -260,7 +262,7 @@ impl Learner {
         std::mem::replace(&mut self.voted, rest).into_values().flatten().collect()
     }
 
-    /// The proposer of `ballot` says that this much is chosen.
+    /// Handles a progress report from the proposer of `ballot`.
     fn on_progress(&mut self, ballot: Ballot, progress: Progress, out: &mut Out<Self>) {
         self.on_ballot(ballot, out);
         if ballot == self.ballot || is_planted(Bug::ProgressOfAnyBallot) {
@@ -298,7 +300,7 @@ impl Learner {
                 out.cancel_timer(Timer::Recall);
                 let marks: BTreeMap<Ballot, Round> = marks.into_iter().collect();
                 self.forgotten = self.forgotten.max(forgotten);
-                // While our acceptor was silent others may have taught us that.
+                // Peers may have sent values for forgotten slots before the acceptor replied.
                 self.let_go();
                 self.below = self.below.max(self.forgotten);
                 self.claimed.0 = self.claimed.0.max(self.below);
@@ -321,7 +323,8 @@ impl Learner {
                 known.extend(self.chosen_through(mark));
                 self.decide(known, out);
                 self.want_fetch(out);
-                // Also when nothing is new: the proposer waits for an answer, the rsm for us.
+                // Report even if nothing is new: the proposer and the rsm are waiting for this
+                // learner.
                 self.tell_decided(out);
                 out.send(Outbound::Proposer(self.me, Notice::Recalled));
                 out.send(Outbound::Log(Event::SubscribeAgain));
@@ -347,9 +350,9 @@ impl Learner {
                     out.alarm(format!("asked for slot {from}, forgotten below {}", self.forgotten));
                 }
                 self.next = Some(from);
-                // A checkpoint may know more than our acceptor's votes show. It may also need what
-                // is not known any more: a former life of the rsm had it, without having saved it,
-                // and we have started anew in between.
+                // A checkpoint may be ahead of the local acceptor's votes. The rsm may also need
+                // slots that are no longer known here: it restarted before saving them, and this
+                // learner restarted too.
                 let (reached, known) = (self.below, self.known());
                 self.below = from.max(self.forgotten);
                 while self.chosen.contains_key(&self.below) {
@@ -365,8 +368,9 @@ impl Learner {
                 }
                 self.want_fetch(out);
             }
-            // Whatever others need: they can have the state (LEARNER-3). If what is known here does not
-            // reach `saved`, Subscribe goes on behind it; votes in between are of use to others.
+            // Forget even slots that peers need, since they can fetch the state (LEARNER-3). If the
+            // known slots end before `saved`, Subscribe resumes after it. The votes in between
+            // remain useful to peers.
             Request::Forget { saved, below } => {
                 let (reached, known) = (self.below, self.known());
                 self.forget_below(Slot(below.0), out);
@@ -421,7 +425,7 @@ impl Core for Learner {
                 self.on_done_there(from.node, below, out);
             }
             Message::AskDecided if self.recalled => self.tell_decided(out),
-            // Answered once our acceptor has answered us.
+            // The reply follows once the local acceptor has replied to Recall.
             Message::AskDecided => {}
             Message::Log(request) => self.on_log(request, out),
             Message::Library(Library::Done(slot)) => self.on_done_here(slot.next(), out),

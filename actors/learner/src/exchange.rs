@@ -15,8 +15,8 @@ use crate::{
 };
 
 impl Learner {
-    /// Sets the timer, unless it is set: under load there is progress all the time, and a timer
-    /// that is moved with it would never run out.
+    /// Sets the fetch timer if slots are missing. A running timer is not reset: under load,
+    /// constant progress would keep it from ever firing.
     pub(crate) fn want_fetch(&mut self, out: &mut Out<Self>) {
         if self.lacks() {
             if !self.fetch_armed {
@@ -39,8 +39,9 @@ impl Learner {
         if !self.lacks() {
             return;
         }
-        // Ask the claim's author first, then each machine in turn. All known members may have been replaced. A chosen
-        // value is true from any source, so the generation of a machine does not matter.
+        // Ask the node that reported the slots as chosen first, then each machine in turn. All
+        // known members may have been replaced. A chosen value is valid from any source, so the
+        // machine's generation does not matter.
         let me = self.me.home();
         let known = self.others().into_iter().chain(self.members.told()).chain([self.claimed.1]);
         let others: BTreeSet<NodeId> = known.map(NodeId::home).filter(|node| *node != me).collect();
@@ -50,9 +51,10 @@ impl Learner {
             n if !others.is_empty() => others[n % others.len()],
             _ => return,
         };
-        // Learners forget at a restart, and old votes do not show their result. So a chosen slot may be known to no
-        // learner, and must be proposed again (PMS 2.3). A node that has forgotten the slot knows more than any vote
-        // shows: while one answers, wait for its checkpoint.
+        // A learner loses its state on restart, and old votes do not show whether they were chosen.
+        // So no learner may know a chosen slot, which must then be proposed again (PMS 2.3). But a
+        // node that has forgotten the slot has it in a checkpoint. Wait for that checkpoint as long
+        // as such a node replies.
         let ignorant = |node| node == self.me || self.ignorant.contains(&node);
         if (self.fetches as usize).is_multiple_of((others.len() * FORGETFUL_ROUNDS).max(1)) {
             self.forgetful.clear();
@@ -87,7 +89,7 @@ impl Learner {
         let is_whole = from >= saved || known.count() as u64 == saved.0 - from.0;
         let is_here = from < self.forgotten || (self.chosen.contains_key(&from) && is_whole);
         let forgotten = if is_here { self.forgotten } else { self.forgotten.max(self.saved()) };
-        // What follows a gap that only a checkpoint can fill is of no use yet.
+        // Slots after a gap are useless to the requester until a checkpoint fills the gap.
         let below = if from < forgotten { from } else { below.max(from) };
         for (slot, value) in self.chosen.range(from..below) {
             bytes += value.as_ref().map_or(0, |proposal| proposal.command.len());
@@ -100,7 +102,7 @@ impl Learner {
         if self.mode == Mode::Instances && entries.is_empty() && from < self.forgotten {
             out.alarm(format!("{asker} asks for slot {from}, forgotten below {}", self.forgotten));
         }
-        // Also when there is none: then the asker knows that we do not know.
+        // Reply even with no entries, so the requester learns that this node lacks them too.
         let base = self.members.membership.as_ref().map(Membership::base);
         let before = base.filter(|base| from.0 <= base.index.0 + 1).cloned();
         out.send(Outbound::Learner(asker, Message::Taught { from, entries, forgotten, before }));
@@ -120,7 +122,7 @@ impl Learner {
         }
         self.decide(entries, out);
         if self.mode == Mode::Log && forgotten > self.reach() {
-            // Everything below is chosen, and in a checkpoint of that node.
+            // All slots below `forgotten` are chosen and covered by that node's checkpoint.
             self.forgetful.insert(node);
             let index = Index(forgotten.0 - 1);
             return out.send(Outbound::Log(Event::Behind { ask: node, index }));
@@ -138,7 +140,7 @@ impl Learner {
             self.fetches = 0;
             self.ignorant.clear();
             self.forgetful.clear();
-            // More is missing: ask on at once.
+            // Fetch any remaining slots immediately.
             self.fetch(out);
         }
     }

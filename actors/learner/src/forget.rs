@@ -47,7 +47,7 @@ impl Learner {
         }
     }
 
-    /// Forgets what no member needs. A member that has never said so needs everything.
+    /// Forgets the slots that no member needs. A member that has never sent Done needs all slots.
     pub(crate) fn forget(&mut self, out: &mut Out<Self>) {
         let needs = |node: &NodeId| self.done.get(node).copied().unwrap_or_default();
         let min = self.members.nodes().iter().map(needs).min().unwrap_or_default();
@@ -74,7 +74,7 @@ impl Learner {
         out.send(Outbound::Proposer(self.me, Notice::Forgotten { below: min }));
     }
 
-    /// Keeps nothing of what is forgotten.
+    /// Drops the values and votes of forgotten slots.
     pub(crate) fn let_go(&mut self) {
         let min = self.forgotten;
         self.chosen = self.chosen.split_off(&min);

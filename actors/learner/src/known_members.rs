@@ -1,4 +1,4 @@
-//! The learner's view of the members: their configurations, the nodes that it has heard, and what it has reported.
+//! The learner's membership state: configurations, observed nodes and the last reported values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,27 +7,28 @@ use quorate_protocol::{Configuration, NodeId, log::Position};
 
 use crate::config::Mode;
 
-/// What a learner knows of the members.
+/// The learner's view of the members.
 #[derive(Clone, Debug)]
 pub(crate) struct Members {
     /// The initial members: the founders, or the members at the time when this node joined.
     pub(crate) told: Configuration,
-    /// Whether the group was formed with them, and this is its log.
+    /// Whether the learner is in log mode and the initial members are the founders.
     pub(crate) formed: bool,
     /// The known configurations of the log. `None` on a node that joined later, until it learns where the log begins.
     pub(crate) membership: Option<Membership>,
-    /// Everybody in the newest configuration.
+    /// All members of the newest configuration.
     pub(crate) nodes: Vec<NodeId>,
-    /// By machine, the last life that we have heard of: after a restart the members that we know may all
-    /// be dead.
+    /// The latest observed generation of each machine. After a restart, all members of the known
+    /// configuration may have been replaced.
     pub(crate) heard: BTreeMap<NodeId, NodeId>,
-    /// The durable state of this node ends there.
+    /// The position at which this node's durable state ends.
     pub(crate) saved: Option<Position>,
-    /// It has changed since it was told.
+    /// Whether the membership has changed since it was last reported.
     pub(crate) news: bool,
-    /// The slot from which the newest configuration rules, if it did not when that was told.
+    /// The slot at which the newest configuration takes effect, if it was pending when last
+    /// reported.
     pub(crate) pending: Option<Slot>,
-    /// What the rsm was told.
+    /// The configuration last reported to the rsm.
     pub(crate) configured_told: Option<Configuration>,
 }
 
@@ -50,7 +51,7 @@ impl Members {
         members
     }
 
-    /// Begins anew with what this node has by itself.
+    /// Resets the membership to the saved position, or else to the founding configuration.
     pub(crate) fn begin(&mut self) {
         self.news = true;
         self.membership = match &self.saved {
@@ -59,18 +60,18 @@ impl Members {
         };
     }
 
-    /// The members as they were told to us at first.
+    /// Returns the initial members.
     pub(crate) fn told(&self) -> BTreeSet<NodeId> {
         self.told.members()
     }
 
-    /// A node has a part in the group, or had one.
+    /// Records `node` as a current or former participant in the group.
     pub(crate) fn heard_from(&mut self, node: NodeId) {
         let last = self.heard.entry(node.home()).or_insert(node);
         *last = node.max(*last);
     }
 
-    /// The nodes to ask: the members and all others that were heard, each machine in its last generation.
+    /// Returns the peers to ask: the members and all observed nodes, each in its latest generation.
     pub(crate) fn others(&self, me: NodeId) -> Vec<NodeId> {
         let mut last = self.heard.clone();
         for node in &self.nodes {

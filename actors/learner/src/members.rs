@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl Learner {
-    /// The configurations account for every slot below.
+    /// Returns the first slot not yet checked for a configuration entry.
     pub fn known(&self) -> Slot {
         match (&self.members.membership, self.mode) {
             (Some(membership), _) => membership.known(),
@@ -25,8 +25,8 @@ impl Learner {
         }
     }
 
-    /// The same, as reported to the local proposer. Reports begin once the local acceptor has recovered, since a leader
-    /// must not continue with a superseded configuration.
+    /// Returns `known` as reported to the local proposer. It advances only after the local acceptor
+    /// has recovered, since a leader must not continue with a superseded configuration.
     pub(crate) fn known_to_proposer(&self) -> Slot {
         match (self.mode, self.recalled) {
             (Mode::Log, false) => Slot(1),
@@ -34,12 +34,12 @@ impl Learner {
         }
     }
 
-    /// Where the log stands, as far as the members are known.
+    /// Returns the latest position whose configuration is known.
     pub fn members(&self) -> Option<Position> {
         self.members.membership.as_ref().map(Membership::newest)
     }
 
-    /// The first slot to fetch. It includes values that are missing only for the configurations.
+    /// Returns the first slot to fetch. Its value may be needed only to derive the configurations.
     pub(crate) fn reach(&self) -> Slot {
         // The node's state covers the slots that its acceptor has forgotten, and has their configuration.
         match self.known() < self.forgotten {
@@ -68,8 +68,8 @@ impl Learner {
         self.claimed.0.max(self.below)
     }
 
-    /// Whether we were taken in and have not come so far in the log that we have a vote. Nobody may tell
-    /// us of what was chosen before, so we have to ask.
+    /// Whether this node joined later and has not yet learned the log up to where it becomes a
+    /// voter. It must fetch the earlier slots, since they may never be announced to it.
     pub(crate) fn is_newcomer(&self) -> bool {
         let Some(membership) = &self.members.membership else {
             return self.mode == Mode::Log && self.forgotten <= Slot(1) && self.recalled;
@@ -82,7 +82,7 @@ impl Learner {
         given < self.me.life() || (newest.is_joint() && !newest.outgoing.contains(&self.me))
     }
 
-    /// The state of this node is durable through there.
+    /// Records that this node's state is durable through `saved`.
     pub(crate) fn on_saved(&mut self, saved: Position, out: &mut Out<Self>) {
         if self.mode == Mode::Log && !saved.configuration.voters.is_empty() {
             if self.is_voter(&saved) {
@@ -100,7 +100,7 @@ impl Learner {
         self.members.saved.as_ref().map_or(Slot(0), |saved| Slot(saved.index.0 + 1))
     }
 
-    /// Whether we were taken in, and rule what stands above a position.
+    /// Whether this node joined later and is a voter for the slots after `position`.
     fn is_voter(&self, position: &Position) -> bool {
         let Configuration { voters, outgoing, .. } = &position.configuration;
         let ruling = if outgoing.is_empty() { voters } else { outgoing };
@@ -118,8 +118,9 @@ impl Learner {
         }
     }
 
-    /// The voters since the last durable state, if one was removed without a replacement or some are unknown. What they
-    /// agreed on may be durable only with them (LEARNER-7).
+    /// Returns all voters since the last durable state, if one was removed without a replacement or
+    /// some are unknown. They may hold the only durable copies of the values they chose
+    /// (LEARNER-7).
     fn leaving(&self, newest: &Configuration) -> Option<BTreeSet<NodeId>> {
         let Members { told, saved, membership, .. } = &self.members;
         let (durable, through) = match saved {
@@ -136,7 +137,7 @@ impl Learner {
         (stays && some_removed).then_some(voters)
     }
 
-    /// The log is wanted from `next` on: positions too, from there on.
+    /// Handles a subscription from `next`. The rsm also needs the positions from that slot onwards.
     pub(crate) fn on_subscribed(&mut self, next: Slot, out: &mut Out<Self>) {
         let base = self.members.membership.as_ref().map_or(0, |known| known.base().index.0);
         if next.0 <= base {
@@ -146,8 +147,8 @@ impl Learner {
         self.want_saved(out);
     }
 
-    /// Another learner reports where its configurations begin. This one can begin there too, if it has handed over all
-    /// earlier slots or has them in its state.
+    /// Handles another learner's base position. This learner adopts it if all earlier slots are
+    /// delivered or covered by the local state.
     pub(crate) fn on_before(&mut self, before: Position, out: &mut Out<Self>) {
         let is_news = before.index.0 >= self.known().0
             || (self.members.membership.is_none() && self.forgotten <= Slot(1));
@@ -174,7 +175,7 @@ impl Learner {
             let Some(value) = self.chosen.get(&slot) else { break };
             match membership.learn(value) {
                 Ok(is_newer) => members.news |= is_newer,
-                // No correct leader proposes this. It is void on every replica.
+                // No correct leader proposes this. Every replica ignores it.
                 Err(error) => out.alarm(format!("slot {slot}: {error}")),
             }
         }
@@ -192,7 +193,7 @@ impl Learner {
         members.nodes = position.configuration.members().into_iter().collect();
         members.pending = pending_until(&position);
         out.send(Outbound::Proposer(self.me, Notice::Members(position.clone())));
-        // Until then it is still to be told.
+        // Report again until the membership has caught up with the chosen slots.
         members.news = position.index.0 + 1 < self.below.0;
         self.tell_configuration(out);
     }
@@ -204,7 +205,7 @@ impl Learner {
             configuration.outgoing = voters;
         }
         let members = &mut self.members;
-        // A newcomer is not told of a time before its own.
+        // Do not report configurations from before this node joined.
         let given = configuration.lives.get(&self.me.home()).map_or(0, |life| life.number);
         let is_ours = given >= self.me.life();
         if !members.news && is_ours && members.configured_told.as_ref() != Some(&configuration) {

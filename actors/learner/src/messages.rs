@@ -1,4 +1,4 @@
-//! What a learner hears, and what it tells its proposer. Plain data.
+//! The learner's messages, and its notices to proposers. Plain data.
 
 use std::fmt;
 
@@ -10,60 +10,60 @@ use quorate_protocol::{
 use quorate_runtime::Sender;
 use serde::{Deserialize, Serialize};
 
-/// What a learner can be told.
+/// A message to a learner.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Message {
     /// From the acceptor of this node: a vote was cast.
     #[serde(skip)]
     Report(Report),
-    /// From the proposer that leads, unasked: this much is chosen. Acknowledged by
-    /// [`Notice::Known`] to that proposer.
+    /// An unsolicited progress report from the leader. The learner acknowledges it with
+    /// [`Notice::Known`].
     Announce {
-        /// Its ballot.
+        /// The leader's ballot.
         ballot: Ballot,
-        /// What is chosen.
+        /// The chosen rounds and slots.
         progress: Progress,
     },
-    /// As Announce, but asked for: our proposer had forwarded something to it.
+    /// Like Announce, but in reply to a request that the local proposer forwarded.
     Inform {
-        /// Its ballot.
+        /// The leader's ballot.
         ballot: Ballot,
-        /// What is chosen.
+        /// The chosen rounds and slots.
         progress: Progress,
     },
-    /// From the proposer of this node, which leads: these are chosen.
+    /// From the local proposer while it leads: these entries are chosen.
     #[serde(skip)]
     Decided {
-        /// What, and where.
+        /// The chosen slots and their values.
         entries: Vec<Entry>,
     },
-    /// From a learner that misses slots which are chosen, or from a proposer on behalf of one. To a
-    /// machine: whichever member it is now, it may know.
+    /// Requests missing chosen slots. Sent by a learner, or by a proposer on its behalf. It is
+    /// addressed to a machine, since any generation of that machine may know the values.
     Learn {
-        /// First slot that is wanted.
+        /// The first requested slot.
         from: Slot,
-        /// First slot that is not.
+        /// The exclusive end of the requested range.
         below: Slot,
     },
-    /// From the proposer of this node: teach the learner on `node` what you know of these slots.
+    /// From the local proposer: send the known values of these slots to the learner on `node`.
     #[serde(skip)]
     Teach {
-        /// The node.
+        /// The recipient.
         node: NodeId,
-        /// What.
+        /// The slots to send.
         slots: Vec<Slot>,
     },
-    /// The answer to Learn: these are chosen. There may be more to ask for. What is left out from
-    /// `from` on to the first or next entry is not known to be chosen there.
+    /// The reply to Learn, with chosen entries. It may cover only part of the range. A slot omitted
+    /// between `from` and the last entry is unknown to the sender.
     Taught {
-        /// First slot that was wanted.
+        /// The first requested slot.
         from: Slot,
-        /// What, and where.
+        /// The chosen slots and their values.
         entries: Vec<Entry>,
         /// All slots below are chosen, and the sender has them only in a checkpoint.
         forgotten: Slot,
-        /// Where the sender's configurations begin, if the question was not about later slots. A learner that has the
-        /// earlier state but not its values continues from here.
+        /// The base position of the sender's membership, unless the request was for later slots. A
+        /// learner that has the earlier state but not its values continues from here.
         #[serde(default)]
         before: Option<Position>,
     },
@@ -73,14 +73,14 @@ pub enum Message {
         /// First slot that it still needs.
         below: Slot,
     },
-    /// The answer to Done, with what the answering node needs.
+    /// The reply to Done. It also carries the sender's own Done value.
     DoneToo {
-        /// What it has heard of the other.
+        /// The Done value being acknowledged.
         heard: Slot,
-        /// First slot that it still needs itself.
+        /// The first slot that the sender still needs.
         below: Slot,
     },
-    /// From the proposer of this node when it starts: what is known to be chosen?
+    /// From the local proposer at startup: requests the slots known to be chosen.
     #[serde(skip)]
     AskDecided,
     /// From the rsm of this node.
@@ -91,21 +91,21 @@ pub enum Message {
     Library(Library),
 }
 
-/// What the labs' library asks of a learner (2015 Lab 3A). Slots are its instances.
+/// A request from the labs' library (2015 Lab 3A). Each slot is one instance.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Library {
     /// done(seq): nothing at or below is needed here.
     Done(Slot),
     /// status(seq), min() and max() at one moment, from local knowledge only.
     Ask {
-        /// Which instance.
+        /// The instance to query.
         slot: Slot,
         /// Where the answer goes.
         reply: Sender<View>,
     },
 }
 
-/// What the labs' library is answered.
+/// The reply to a query from the labs' library.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
     /// status(seq).
@@ -154,51 +154,51 @@ impl From<Request> for Message {
     }
 }
 
-/// What a learner tells a proposer.
+/// A learner's notice to a proposer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Notice {
-    /// To the proposer that announced: heard.
+    /// Acknowledges an Announce.
     Known {
-        /// Of that ballot.
+        /// The announced ballot.
         ballot: Ballot,
-        /// This much.
+        /// The announced progress.
         progress: Progress,
     },
-    /// To the proposer of this node: newly known to be chosen.
+    /// To the local proposer: these slots are now known to be chosen.
     #[serde(skip)]
     Decided {
-        /// Slot, and whose proposal it holds; `None` for a no-op.
+        /// Each slot and the id of its proposal; `None` for a no-op.
         slots: Vec<(Slot, Option<ProposalId>)>,
         /// Every slot below is known here.
         below: Slot,
-        /// The configurations account for every slot below: see [`Notice::Members`].
+        /// The first slot not yet checked for a configuration entry: see [`Notice::Members`].
         known: Slot,
     },
-    /// To the proposer of this node: where the log stands as far as the members are known, whenever that
-    /// changes in more than its index.
+    /// To the local proposer: the latest position whose configuration is known. Sent whenever more
+    /// than its index changes.
     #[serde(skip)]
     Members(Position),
-    /// To the proposer of this node: this learner has started, and knows no more than its acceptor
-    /// does. A proposer that leads tells it what is chosen, which else goes to others only.
+    /// To the local proposer: the learner has started and knows only its acceptor's state. A leader
+    /// replies with its progress, which it otherwise sends only to other nodes.
     #[serde(skip)]
     Recalled,
-    /// To the proposer of this node: this slot is chosen, and no learner knows what. Have it
-    /// proposed again.
+    /// To the local proposer: a slot is chosen, but no learner knows its value. It must be proposed
+    /// again.
     #[serde(skip)]
     Missing {
         /// The first such slot.
         from: Slot,
-        /// Where the log stands before it; `None` if that is not known, and in the labs' library.
+        /// The position before that slot; `None` if unknown, and in the labs' library.
         before: Option<Position>,
     },
-    /// To the proposer of this node: no learner knows whether a slot is chosen that stands below one that is.
-    /// Somebody has to lead, and to see to that.
+    /// To the local proposer: no learner knows the outcome of a slot below a chosen one. A leader
+    /// must fill the gap.
     #[serde(skip)]
     Gap,
-    /// To the proposer of this node: a ballot was seen at work.
+    /// To the local proposer: the learner has seen this ballot in use.
     #[serde(skip)]
     Ballot(Ballot),
-    /// To the proposer of this node: slots below are forgotten, there is nothing left to do.
+    /// To the local proposer: earlier slots are forgotten and need no more proposals.
     #[serde(skip)]
     Forgotten {
         /// First slot that is kept.
@@ -206,7 +206,7 @@ pub enum Notice {
     },
 }
 
-/// An instance, seen from this node (2015 Lab 3A).
+/// The status of an instance, as known on this node (2015 Lab 3A).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
     /// Chosen.

@@ -1,4 +1,4 @@
-//! The proposer's mailbox.
+//! The proposer's actor and its wiring.
 
 use quorate_acceptor::Message as ToAcceptor;
 use quorate_learner::Message as ToLearner;

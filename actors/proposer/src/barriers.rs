@@ -1,8 +1,9 @@
-//! Read barriers at the leader: a read is linearizable once everything is applied that was chosen when a
-//! majority confirmed the leader's ballot (thesis of Raft, 6.4; the same holds for Paxos).
+//! Read barriers at the leader. A majority first confirms the leader's ballot. A read is
+//! linearizable once all slots chosen by then are applied (Raft thesis, 6.4; the same holds for
+//! Paxos).
 //!
 //! ```text
-//!   add -> wanted -- begin --> asked -- confirm --> confirmed -- take_answers --> answered
+//!   add -> queued -- begin --> in_flight -- confirm --> confirmed -- take_answers --> answered
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,13 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_acceptor::Slot;
 use quorate_protocol::{NodeId, log::ProposalId};
 
-/// Questions about our ballot under way at one time; reads that come meanwhile share the next.
+/// Maximum Confirm requests in flight. Reads that arrive meanwhile share the next one.
 const CONFIRMS_MAX: usize = 2;
 
-/// The number of a barrier without a read. It only probes for a leader.
+/// The `seq` of a barrier that has no read and only probes for a leader.
 pub(crate) const NOBODYS: u64 = 0;
 
-/// A question about our ballot, on behalf of reads.
+/// A Confirm request in flight, and the barriers that wait for it.
 #[derive(Clone, Debug)]
 struct Confirm {
     asks: Vec<(NodeId, ProposalId)>,
@@ -24,38 +25,38 @@ struct Confirm {
     from: Slot,
 }
 
-/// The read barriers that a leader has been asked for.
+/// A leader's pending read barriers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadBarriers {
     wanted: Vec<(NodeId, ProposalId)>,
     asked: BTreeMap<u64, Confirm>,
-    /// Confirmed barriers above a slot that is not chosen yet. If they were answered and no leader followed, their
-    /// reads would wait for ever.
+    /// Confirmed barriers that wait for an earlier slot to be chosen. If they were answered now and
+    /// no leader completed that slot, their reads would wait forever.
     confirmed: BTreeMap<NodeId, (ProposalId, Slot)>,
     last: u64,
     own_answers: Vec<(ProposalId, Slot)>,
 }
 
 impl ReadBarriers {
-    /// A node wants to know from where on its reads are linearizable.
+    /// Queues a read barrier for `node`.
     pub(crate) fn add(&mut self, node: NodeId, id: ProposalId) {
         if !self.wanted.contains(&(node, id)) {
             self.wanted.push((node, id));
         }
     }
 
-    /// Whether no node waits for a question, or for what is below a confirmed barrier.
+    /// Whether no barrier is queued, or confirmed and waiting for earlier slots.
     pub(crate) fn is_empty(&self) -> bool {
         self.wanted.is_empty() && self.confirmed.is_empty()
     }
 
-    /// Those that no question was begun for.
+    /// Takes the barriers that are not yet part of a Confirm request.
     pub(crate) fn take_wanted(&mut self) -> Vec<(NodeId, ProposalId)> {
         std::mem::take(&mut self.wanted)
     }
 
-    /// Begins a question for all that wait, if there is room for one; its number. Reads will wait for everything
-    /// below `from`.
+    /// Starts a Confirm request for all queued barriers, if the limit allows, and returns its id.
+    /// The reads will wait for all slots below `from`.
     pub(crate) fn begin(&mut self, from: Slot) -> Option<u64> {
         if self.wanted.is_empty() || self.asked.len() >= CONFIRMS_MAX {
             return None;
@@ -66,20 +67,22 @@ impl ReadBarriers {
         Some(self.last)
     }
 
-    /// The number of the last question.
+    /// The id of the latest Confirm request.
     pub(crate) fn last(&self) -> u64 {
         self.last
     }
 
-    /// An acceptor confirms our ballot: all that have, if the question is open.
+    /// Records an acceptor's confirmation. Returns all confirmations so far, if the request is
+    /// still in flight.
     pub(crate) fn on_ack(&mut self, id: u64, node: NodeId) -> Option<&BTreeSet<NodeId>> {
         let confirm = self.asked.get_mut(&id)?;
         confirm.acks.insert(node);
         Some(&confirm.acks)
     }
 
-    /// A majority has confirmed it. Answers which nodes but `me` are to hear that somebody leads: they wanted to know
-    /// just that, or have to wait, since only what is `below` is chosen.
+    /// Completes request `id`, which a majority has confirmed. Returns the other nodes to notify
+    /// that the leader is alive: those that only probed, and those that must wait because only the
+    /// slots before `below` are chosen.
     pub(crate) fn confirm(
         &mut self,
         id: u64,
@@ -97,8 +100,8 @@ impl ReadBarriers {
         told
     }
 
-    /// The confirmed barriers below which everything is chosen. Those of `me` are kept for
-    /// [`take_own_answers`](Self::take_own_answers).
+    /// Takes the confirmed barriers whose earlier slots are all chosen. Barriers from `me` are kept
+    /// for [`take_own_answers`](Self::take_own_answers).
     pub(crate) fn take_answers(
         &mut self,
         me: NodeId,
@@ -116,17 +119,17 @@ impl ReadBarriers {
         answers
     }
 
-    /// The answers for our own rsm.
+    /// Takes the completed barriers of the local rsm.
     pub(crate) fn take_own_answers(&mut self) -> Vec<(ProposalId, Slot)> {
         std::mem::take(&mut self.own_answers)
     }
 
-    /// Whether a question up to this number is open.
+    /// Whether a Confirm request with an id up to `through` is in flight.
     pub(crate) fn is_asking(&self, through: u64) -> bool {
         self.asked.range(..=through).next().is_some()
     }
 
-    /// The open questions up to this number that a member has not answered.
+    /// Returns the in-flight Confirm ids up to `through` that `node` has not acknowledged.
     pub(crate) fn owed_by(&self, node: NodeId, through: u64) -> impl Iterator<Item = u64> {
         let owed = self.asked.range(..=through).filter(move |(_, c)| !c.acks.contains(&node));
         owed.map(|(id, _)| *id)

@@ -15,13 +15,13 @@ use crate::messages::PendingProposal;
 #[derive(Clone, Debug)]
 pub(crate) struct Campaign {
     ballot: Ballot,
-    /// Votes are wanted from this slot on.
+    /// The first slot whose votes are requested.
     first: Slot,
-    /// Whose promises count: they rule `first`.
+    /// The configuration of slot `first`. Only its voters' promises count.
     configuration: Configuration,
-    /// Where the log stands, as far as the members are known; the labs' library has no such place.
+    /// The latest position whose configuration is known; `None` in the labs' library.
     position: Option<Position>,
-    /// Per acceptor, the stretches of slots that its parts of a Promise have covered.
+    /// For each acceptor, the slot ranges covered by the Promise parts received so far.
     covered: BTreeMap<NodeId, BTreeMap<Slot, Option<Slot>>>,
     promised: BTreeSet<NodeId>,
     /// Per slot, the vote in the highest ballot.
@@ -29,11 +29,11 @@ pub(crate) struct Campaign {
     /// Below this slot some acceptor has forgotten its votes.
     forgotten: Slot,
     tries: u32,
-    /// What others have forwarded meanwhile, in the hope that we win.
+    /// Requests that other nodes forwarded during the campaign.
     forwarded: Vec<(NodeId, Vec<PendingProposal>, Option<ProposalId>)>,
 }
 
-/// Forwards kept during a campaign; their senders repeat what is beyond.
+/// Maximum Forward messages buffered during a campaign. Senders retry any that are dropped.
 const FORWARDED_MAX: usize = 64;
 
 impl Campaign {
@@ -73,7 +73,7 @@ impl Campaign {
         self.forgotten
     }
 
-    /// Whether a vote has come up that was cast in this ballot, or in a later one.
+    /// Whether a promise reported a vote for `slot` in `ballot` or a higher one.
     pub(crate) fn has_vote(&self, slot: Slot, ballot: Ballot) -> bool {
         self.votes.get(&slot).is_some_and(|vote| vote.ballot >= ballot)
     }
@@ -94,7 +94,7 @@ impl Campaign {
         self.promised.contains(&node)
     }
 
-    /// Whether others were asked again, and nobody has promised but us.
+    /// Whether Prepare was retried and no other node has promised.
     pub(crate) fn is_unanswered(&self) -> bool {
         self.tries > 0 && self.promised.len() <= 1
     }
@@ -121,14 +121,14 @@ impl Campaign {
         std::mem::take(&mut self.forwarded)
     }
 
-    /// The binding votes, and the configuration.
+    /// Returns the highest vote of each slot, the configuration and the position.
     pub(crate) fn into_parts(self) -> (BTreeMap<Slot, Vote>, Configuration, Option<Position>) {
         (self.votes, self.configuration, self.position)
     }
 
-    /// Takes a part of a promise; answers whether this one made the promise complete. Parts may
-    /// come twice, in any order, and from several answers whose parts differ: what counts is that
-    /// every slot from `first` on has been covered.
+    /// Records one part of a promise, and returns whether it completed the promise. Parts may be
+    /// duplicated, reordered, or split differently across replies. A promise is complete once its
+    /// parts cover every slot from `first` onwards.
     pub(crate) fn on_promise(
         &mut self,
         node: NodeId,

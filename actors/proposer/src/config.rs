@@ -1,22 +1,24 @@
-//! The proposer's settings: its identity, bounds and time-outs.
+//! The proposer's settings: its identity, limits and timeouts.
 
 use std::time::Duration;
 
 use quorate_learner::Mode;
 use quorate_protocol::{Configuration, Member};
 
-/// What bounds a proposer.
+/// The proposer's limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Accept messages under way at one time. What arrives meanwhile forms the next one.
+    /// Maximum Accept messages in flight. Proposals that arrive meanwhile are batched into the next
+    /// one.
     pub rounds_in_flight_max: usize,
-    /// ... and bytes of their values, unless they are few.
+    /// Maximum bytes of values in flight. It does not apply while only a few rounds are in flight.
     pub bytes_in_flight_max: usize,
-    /// Slots in one Accept message.
+    /// Maximum slots in one Accept message.
     pub entries_per_round_max: usize,
-    /// Bytes of values in one Accept message, unless a single value is longer.
+    /// Maximum bytes of values in one Accept message, unless a single value is larger.
     pub bytes_per_round_max: usize,
-    /// Rounds kept for members that have not accepted them; beyond, they ask for what they miss.
+    /// Maximum rounds retained for members that have not accepted them. Members that lag further
+    /// fetch the missing slots.
     pub rounds_kept_max: usize,
     /// The rounds that a voter skips when it testifies (PROPOSER-8). A silent proposer may have begun that many
     /// meanwhile.
@@ -36,24 +38,26 @@ impl Default for Limits {
     }
 }
 
-/// How long a proposer waits.
+/// The proposer's timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// For the leader to get a proposal chosen, before it is asked again, and deposed if it is silent for half as long.
+    /// Time for the leader to get a proposal chosen before the request is retried. If the leader
+    /// then stays silent for half this time, this node campaigns.
     pub retry: Duration,
-    /// For promises, before asking again.
+    /// Time to wait for promises before retrying Prepare.
     pub campaign: Duration,
-    /// Longest such pause, and longest back-off after a lost campaign.
+    /// Maximum Prepare retry interval, and maximum backoff after a lost campaign.
     pub backoff_max: Duration,
-    /// Before what is chosen is announced by itself; it rides on the next Accept if there is one.
+    /// Delay before chosen rounds are announced separately. An Accept sent meanwhile carries the
+    /// announcement instead.
     pub linger: Duration,
-    /// For an acknowledgement, before a message is repeated.
+    /// Time to wait for an acknowledgement before resending a message.
     pub resend: Duration,
     /// When the leader's link is known to be down: how long each voter waits for the one before it to campaign.
     pub hurry: Duration,
 }
 
-/// What a proposer is, from its first to its last day.
+/// A proposer's immutable settings.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Its identity.
@@ -62,8 +66,8 @@ pub struct Config {
     pub formation: Configuration,
     /// How slots are used.
     pub mode: Mode,
-    /// Its bounds.
+    /// Its size limits.
     pub limits: Limits,
-    /// Its patience.
+    /// Its timeouts.
     pub timing: Timing,
 }

@@ -1,4 +1,5 @@
-//! The slots that the voters of a lead rule: what it proposes there, and its end.
+//! The slots that a leader's configuration covers: how the leader fills them, and when its
+//! leadership ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,29 +12,30 @@ use quorate_protocol::{
 
 use crate::{config::Config, core::Proposer, leader::Leader, messages::PendingProposal};
 
-/// What becomes of a lead by what is known of the members.
+/// A leader's status after a membership update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeadStatus {
-    /// Nothing.
+    /// The leader continues.
     Active,
-    /// Everything is chosen that its voters rule.
+    /// All slots of the leader's configuration are chosen.
     Finished,
-    /// More is chosen than it has proposed.
+    /// A slot beyond the leader's last proposal is chosen.
     Overtaken,
 }
 
-/// The slots that one configuration rules, as far as is known.
+/// The slots known to belong to one configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct ConfigurationWindow {
-    /// The configurations account for every slot below.
+    /// The first slot not yet checked for a configuration entry.
     known: Slot,
-    /// First slot that others are known to rule.
+    /// The first slot known to belong to the next configuration.
     until: Option<Slot>,
     /// The newest configuration that is known.
     newest: Configuration,
-    /// Slots from `known` on for which phase 1 or we have brought up a configuration.
+    /// Slots at or after `known` with a configuration entry that phase 1 found or this leader
+    /// proposed.
     unjudged: BTreeSet<Slot>,
-    /// How many configurations we have proposed.
+    /// The number of configurations that this leader has proposed.
     changes: u64,
 }
 
@@ -43,7 +45,7 @@ impl ConfigurationWindow {
         ConfigurationWindow { known: Slot(0), until: None, newest, unjudged, changes: 0 }
     }
 
-    /// First slot that others are known to rule.
+    /// The first slot known to belong to the next configuration.
     pub(crate) fn until(&self) -> Option<Slot> {
         self.until
     }
@@ -54,7 +56,7 @@ impl ConfigurationWindow {
         self.until.map_or(foreseen, |until| foreseen.min(until))
     }
 
-    /// What stands below a slot is known. False if it was before.
+    /// Records that all slots below `known` are learned. Returns `false` if they already were.
     fn advance(&mut self, known: Slot) -> bool {
         let is_news = known > self.known;
         if is_news {
@@ -64,8 +66,8 @@ impl ConfigurationWindow {
         is_news
     }
 
-    /// The configuration that a change makes, and its number among ours, if there is no other one besides
-    /// those that are known.
+    /// Returns the configuration that `change` produces, and its sequence number under this leader.
+    /// Assumes that no unknown configuration exists.
     fn change(&mut self, change: &Change) -> Option<(Configuration, u64)> {
         let next = self.newest.after(change).ok()?;
         self.changes += 1;
@@ -77,7 +79,8 @@ impl ConfigurationWindow {
 pub(crate) type Forwarded = (NodeId, Vec<PendingProposal>, Option<ProposalId>);
 
 impl Leader {
-    /// Where the log stands, as far as our learner knows. What it knew before it started anew still holds.
+    /// Handles a position from the local learner. Ignores older positions: reports from before a
+    /// learner restart remain valid.
     pub(crate) fn on_members(
         &mut self,
         position: &Position,
@@ -95,28 +98,30 @@ impl Leader {
         }
         self.window.until = until;
         self.window.newest = position.configuration.clone();
-        // Newcomers too: they need the log before they have a vote.
+        // Include new members, which need the log before they can vote.
         self.add_peers(self.window.newest.members(), down);
         self.on_below(known)
     }
 
-    /// Our learner knows what stands below a slot, and of no newer configuration than before.
+    /// Handles the local learner's report that all slots below `known` are learned and hold no new
+    /// configuration.
     pub(crate) fn on_below(&mut self, known: Slot) -> LeadStatus {
         if self.mode == Mode::Instances || !self.window.advance(known) {
             return LeadStatus::Active;
         }
         if known > self.next_slot {
-            // Phase 1 would have shown it, had it been voted for in a lower ballot.
+            // A higher ballot chose the slot: phase 1 would have found votes from a lower one.
             return LeadStatus::Overtaken;
         }
         self.shown = self.shown.split_off(&known);
         self.lined_up = self.lined_up.max(known);
-        // No round of ours will show that, and reads wait for it.
+        // Reads wait for these slots, and no round of this ballot will mark them as chosen.
         self.below = self.below.max(known);
         LeadStatus::Active
     }
 
-    /// First slot that we must not propose for: we do not know that our voters rule there.
+    /// Returns the first slot not known to belong to this configuration. The leader must not
+    /// propose at or after it.
     pub(crate) fn limit(&self) -> Slot {
         match self.mode {
             Mode::Instances => Slot(u64::MAX),
@@ -124,43 +129,44 @@ impl Leader {
         }
     }
 
-    /// Whether no slot is known that others rule.
+    /// Whether no next configuration is known.
     pub(crate) fn has_no_end(&self) -> bool {
         self.window.until.is_none()
     }
 
-    /// Whether something has not been proposed yet that could be.
+    /// Whether proposals, barriers or recovered slots are waiting.
     pub(crate) fn waits(&self) -> bool {
         !self.queue.is_empty() || !self.barriers.is_empty() || self.lined_up < self.end
     }
 
-    /// Whether there is no configuration besides those that are known: one that phase 1 or we have brought
-    /// up may be chosen and rule already, and others be led under it in a lower ballot than ours.
+    /// Whether no newer configuration can exist. A configuration that phase 1 found or this leader
+    /// proposed may already be in effect, and its leader may have a lower ballot.
     pub(crate) fn knows_members(&self) -> bool {
         let is_log = self.mode == Mode::Log;
         let ConfigurationWindow { known, until, unjudged, .. } = &self.window;
         !is_log || (until.is_none() && unjudged.is_empty() && self.first <= *known)
     }
 
-    /// The members are to be changed: proposes the configuration that this makes, unless one is under way
-    /// or nothing comes of it.
+    /// Proposes the configuration that `change` produces, unless another change is in progress or
+    /// this one has no effect.
     pub(crate) fn reconfigure(&mut self, change: &Change) {
         if self.mode == Mode::Instances || !self.knows_members() {
             return;
         }
         let Some((next, number)) = self.window.change(change) else { return };
-        // No two leads have a ballot in common.
+        // The id is unique because ballots are never reused.
         let life = (self.ballot.round << 16) | (number & 0xffff);
         let proposal = configuration_proposal(self.me, life, &next);
         let slot = match self.is_alone() {
-            // Clients wait for it.
+            // Client proposals are blocked until this change, so it goes first.
             true => self.enqueue_first(proposal),
             false => self.enqueue_last(proposal),
         };
         self.window.unjudged.insert(slot);
     }
 
-    /// What others have forwarded and has got no slot or no answer.
+    /// Takes the forwarded proposals that have no slot yet, and the forwarded barriers that are
+    /// still queued.
     pub(crate) fn take_forwarded(&mut self) -> Vec<Forwarded> {
         let mut all: BTreeMap<NodeId, (Vec<PendingProposal>, Option<ProposalId>)> = BTreeMap::new();
         for (wanted, from) in self.queue.take_all() {
@@ -177,7 +183,8 @@ impl Leader {
         all.into_iter().map(|(from, (proposals, barrier))| (from, proposals, barrier)).collect()
     }
 
-    /// Lines up what phase 1 showed, as far as we may, in rounds of bounded size, holes filled with no-ops.
+    /// Queues the values recovered in phase 1 as rounds of bounded size, up to the slot limit.
+    /// Fills holes with no-ops.
     pub(crate) fn line_up_shown(&mut self, config: &Config) {
         let stop = self.end.min(self.limit());
         let (mut entries, mut bytes) = (vec![], 0);
@@ -203,7 +210,8 @@ impl Leader {
         }
     }
 
-    /// Proposes something even if nothing waits, so its receivers learn what is chosen below.
+    /// Proposes a no-op if there is nothing else to propose, so the members learn which earlier
+    /// slots are chosen.
     pub(crate) fn show_itself(&mut self) {
         let is_silent = self.queue.is_empty() && self.rounds.last() == Round(0);
         let is_due = is_silent && self.lined_up >= self.end && self.next_slot < self.limit();

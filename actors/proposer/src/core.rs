@@ -20,16 +20,16 @@ use crate::{
     sole_survivor::SoleSurvivor,
 };
 
-/// What a proposer asks to be woken for.
+/// The proposer's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
-    /// Wishes are still open.
+    /// Requests are still pending.
     Retry,
     /// Promises are still missing.
     Campaign,
-    /// Something chosen has not been announced.
+    /// A chosen round has not been announced.
     Linger,
-    /// Something said has not been acknowledged.
+    /// A message has not been acknowledged.
     Resend,
 }
 
@@ -46,7 +46,7 @@ pub enum Outbound {
     Log(Event),
 }
 
-/// How often the time for the leader is doubled at most.
+/// Maximum number of times that the retry timeout doubles.
 const DOUBLED_MAX: u32 = 4;
 
 /// Whether the nodes that agree are a majority of the voters; `extra` is for a planted error.
@@ -61,9 +61,9 @@ pub(crate) fn is_majority(
 
 #[derive(Clone, Debug)]
 pub(crate) enum Phase {
-    /// Another one leads, or nobody does.
+    /// Another node leads, or there is no leader.
     Following,
-    /// Phase 1 of our own ballot.
+    /// Phase 1 of this proposer's ballot.
     Campaigning(Box<Campaign>),
     /// A majority has promised: phase 2 for every slot.
     Leading(Box<Leader>),
@@ -74,55 +74,60 @@ pub(crate) enum Phase {
 pub struct Proposer {
     pub(crate) config: Config,
     pub(crate) phase: Phase,
-    /// The highest ballot heard of. Its proposer is the one to ask.
+    /// The highest ballot seen. Requests are forwarded to its proposer.
     pub(crate) highest: Ballot,
-    /// What our own acceptor had promised when we started: no ballot of a former life is above.
+    /// Whether the local acceptor has reported its promise. No ballot that this proposer used
+    /// before a restart exceeds that promise.
     pub(crate) promised_known: bool,
     pub(crate) decided_known: bool,
-    /// Whose life is over, though it may still be named as a voter: it is not heard.
+    /// Lost members that this proposer ignores, even if a configuration lists them as voters.
     pub(crate) fenced: Fenced,
     /// The testimony of the other survivor of three voters, if this one may continue alone (PROPOSER-8).
     pub(crate) testimony: Option<SoleSurvivor>,
-    /// What is wanted here and not known to be chosen.
+    /// Local requests that are not yet known to be chosen.
     pub(crate) pending: PendingRequests<PendingProposal>,
-    /// Offers that have a place in our lead and are not known to be chosen.
+    /// Offers that this leader has assigned a slot and that are not yet known to be chosen.
     pub(crate) offers: BTreeSet<ProposalId>,
-    /// Every slot below is known to our learner, or was before it started anew.
+    /// The local learner knows every slot below this one, or did before it restarted.
     pub(crate) below: Slot,
-    /// Every slot below is chosen, as an answered barrier says: reads wait until our learner knows that
-    /// too.
+    /// A barrier reply showed that every slot below this one is chosen. Reads wait until the local
+    /// learner has these slots.
     pub(crate) chosen: Slot,
-    /// Chosen, needed here, and known to no learner: to be proposed again from here on.
+    /// The first slot to propose again: it is chosen and needed here, but no learner knows its
+    /// value.
     pub(crate) missing: Option<Slot>,
-    /// Where the log stands before `missing`.
+    /// The position before `missing`.
     pub(crate) missing_before: Option<Position>,
     pub(crate) repair: RepairBackoff,
     pub(crate) forgotten: Slot,
-    /// Of a log: where it stands as far as our learner knows the members now.
+    /// Log mode only: the position that the local learner last reported.
     pub(crate) heard: Option<Position>,
-    /// The same, or what it knew before it started anew, if that is further.
+    /// The furthest position that the local learner has reported, including before it restarted.
     pub(crate) view: Option<Position>,
-    /// What somebody here wants to become of the members, until it is in a lead's hands.
+    /// A requested membership change that has not yet been passed to a leader.
     pub(crate) change: Option<Change>,
-    /// The stretch of a lead is over: somebody must begin the next one, so that everybody hears of it.
+    /// Whether a configuration's slots are complete and the next configuration needs a leader, so
+    /// that all members learn of it.
     pub(crate) hands_over: bool,
-    /// Promises have shown that all earlier slots are chosen, and that other voters rule from this one on.
+    /// Promises showed that all earlier slots are chosen, and that different voters take over at
+    /// this slot.
     pub(crate) campaign_from: Slot,
-    /// How often we have asked a voter to campaign: the next one is asked next time.
+    /// The number of requests to campaign sent so far. Used to rotate through the voters.
     pub(crate) appeals: usize,
     /// The labs' library only: decided instances that are not forgotten.
     pub(crate) decided: BTreeSet<Slot>,
     /// Machines whose link is known to be down.
     pub(crate) down: BTreeSet<NodeId>,
-    /// How often the leader has been asked without effect.
+    /// The number of retries to the leader without progress.
     pub(crate) attempts: u32,
-    /// Ballots heard of, ours too, since anybody was known to lead.
+    /// The number of ballots seen, including this proposer's, since a leader was last known.
     pub(crate) ballots_in_vain: u32,
     pub(crate) leader_told: Option<Option<NodeId>>,
 }
 
 impl Proposer {
-    /// A proposer that has yet to learn what was promised and decided, see [`Proposer::start`].
+    /// Creates a proposer that does not yet know the local promise or the chosen slots: see
+    /// [`Proposer::start`].
     pub fn new(config: Config) -> Self {
         let pending = PendingRequests::new(config.me.node);
         Proposer {
@@ -155,7 +160,7 @@ impl Proposer {
         }
     }
 
-    /// First words after a start.
+    /// Requests the state of the local acceptor and learner, and asks the rsm to propose again.
     pub fn start(&mut self, out: &mut Out<Self>) {
         self.ask_own_node(out);
         out.send(Outbound::Log(Event::ProposeAgain));
@@ -182,12 +187,12 @@ impl Proposer {
         matches!(self.phase, Phase::Leading(_))
     }
 
-    /// The highest ballot heard of.
+    /// The highest ballot seen.
     pub fn highest(&self) -> Ballot {
         self.highest
     }
 
-    /// Whose votes it has counted for its newest rounds, if it leads.
+    /// Returns the votes counted for each recent round. Empty unless this proposer leads.
     pub fn counted(&self) -> impl Iterator<Item = (Ballot, Round, &BTreeSet<NodeId>)> {
         let lead = match &self.phase {
             Phase::Leading(lead) => Some(lead),
@@ -196,7 +201,7 @@ impl Proposer {
         lead.into_iter().flat_map(|lead| lead.counted())
     }
 
-    /// How many proposals are open here.
+    /// The number of pending local proposals.
     pub fn open(&self) -> usize {
         self.pending.len()
     }
@@ -220,7 +225,7 @@ impl Proposer {
     }
 
     pub(crate) fn arm_retry(&mut self, out: &mut Out<Self>) {
-        // A disk may take longer for a promise than anybody has waited so far.
+        // Back off: syncing a promise may take longer than any timeout so far.
         let doubled = self.ballots_in_vain.saturating_sub(1).min(DOUBLED_MAX);
         let after = self.pending.watch(self.config.timing.retry * (1 << doubled));
         out.set_timer(Timer::Retry, after, after * 2);
@@ -229,7 +234,7 @@ impl Proposer {
     pub(crate) fn tell_leader(&mut self, out: &mut Out<Self>) {
         let leader = match &self.phase {
             Phase::Leading(_) => Some(self.config.me.node),
-            // One that cannot be reached leads nobody, as far as is known.
+            // Treat an unreachable leader as no leader.
             Phase::Following => self.leader().filter(|leader| !self.is_down(*leader)),
             Phase::Campaigning(_) => None,
         };
@@ -280,7 +285,8 @@ impl Proposer {
         }
     }
 
-    /// Places it if we lead, at most once: it is never a proposal, so nobody repeats it.
+    /// Assigns the offer a slot if this proposer leads. An offer never becomes a pending request,
+    /// so it is never retried.
     fn on_offer(&mut self, proposal: Proposal, out: &mut Out<Self>) {
         let id = proposal.id;
         let at = match &mut self.phase {
@@ -289,7 +295,7 @@ impl Proposer {
                 self.offers.insert(id);
                 Some((Index(slot.0), lead.ballot().round))
             }
-            // It ends, and what has no place in it has to wait for the next one.
+            // This leadership is ending. The offer must wait for the next leader.
             Phase::Leading(_) => None,
             Phase::Following | Phase::Campaigning(_) => {
                 // Probe the leader as a read would. This reveals a dead or missing leader before the next offer. No
@@ -302,7 +308,7 @@ impl Proposer {
         out.want_drained();
     }
 
-    /// We lead no longer: what was offered to this lead and is not chosen is on its own.
+    /// Reports all unchosen offers as dropped when leadership ends.
     pub(crate) fn drop_offers(&mut self, out: &mut Out<Self>) {
         let Phase::Leading(lead) = &self.phase else { return };
         for id in std::mem::take(&mut self.offers) {
@@ -312,7 +318,7 @@ impl Proposer {
         }
     }
 
-    /// Takes new requests to a proposer that can get them chosen.
+    /// Routes new requests to a proposer that can get them chosen.
     fn pursue(&mut self, out: &mut Out<Self>) {
         if !self.ready() || !self.wants_something() {
             return;
@@ -351,7 +357,8 @@ impl Proposer {
     ) {
         let mut change = self.change.take();
         if change.is_some() {
-            // That request has no answer, and its sender repeats it. The barrier shows whether there is a leader.
+            // A membership change gets no reply; its sender retries it. The barrier detects whether
+            // there is a leader.
             let nobodys = self.nobodys_barrier();
             self.probe(nobodys);
             barrier = barrier.or(self.pending.take_unsent_barrier());
@@ -367,7 +374,7 @@ impl Proposer {
         }
     }
 
-    /// Wants to know whether anybody leads: a barrier shows that, and this one will do if there is none.
+    /// Probes for a leader with barrier `id`, unless another barrier is already pending.
     pub(crate) fn probe(&mut self, id: ProposalId) {
         if self.pending.barrier().is_none() {
             self.pending.want_barrier(id);
@@ -392,8 +399,8 @@ impl Proposer {
                     && ballot == lead.ballot()
                     && !lead.on_forgotten(&self.config, from, round, out)
                 {
-                    // Chosen without us: a higher ballot has been at work. Ours has no business
-                    // there any more, and our next one will be told what is forgotten.
+                    // A higher ballot chose the slot, so this ballot is obsolete. The next campaign
+                    // will learn which slots are forgotten.
                     self.step_down(out);
                 }
             }
@@ -416,7 +423,7 @@ impl Proposer {
         }
     }
 
-    /// Barriers of our own rsm that the lead has answered are not open any more.
+    /// Completes the local barriers that this leader has confirmed.
     fn settle_own_barrier(&mut self, out: &mut Out<Self>) {
         let Phase::Leading(lead) = &mut self.phase else { return };
         for (id, from) in lead.barriers.take_own_answers() {
@@ -478,7 +485,7 @@ impl Proposer {
                 campaign.on_forward(from, proposals, barrier);
                 self.change = change.or(self.change.take());
             }
-            // We do not campaign for the proposals of others: they can.
+            // Do not campaign for another node's proposals. That node can campaign itself.
             Phase::Following => {
                 let ballot = self.highest;
                 out.send(Outbound::Proposer(from, Message::Redirect { ballot }));
@@ -490,7 +497,7 @@ impl Proposer {
         let asked_it = self.leader() == Some(from);
         self.heard_of(ballot, out);
         if asked_it && self.leader() == Some(from) && matches!(self.phase, Phase::Following) {
-            // It does not lead, and knows nobody better.
+            // The presumed leader does not lead and knows no other leader.
             self.hurry(out);
         }
     }
@@ -505,7 +512,7 @@ impl Proposer {
     ) {
         let me = self.config.me.node;
         out.send(Outbound::Learner(me, ToLearner::Inform { ballot, progress }));
-        // A majority has confirmed its ballot: it leads, however long what we want takes.
+        // A majority confirmed the sender's ballot, so it leads even if pending requests are slow.
         (self.attempts, self.ballots_in_vain) = (0, 0);
         self.answer_barrier(id, from, out);
     }
@@ -553,7 +560,7 @@ impl Core for Proposer {
                 if let Phase::Leading(lead) = &mut self.phase {
                     lead.resend(&self.config, out);
                     if lead.is_left && !lead.is_alone() && self.testimony.is_some() {
-                        // The other one was there for a while.
+                        // The other survivor returned but is silent again.
                         self.campaign_on(out);
                     }
                 }

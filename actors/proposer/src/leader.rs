@@ -1,4 +1,4 @@
-//! Phase 2: one ballot, any number of slots, a bounded number of Accept messages under way.
+//! Phase 2: one ballot, any number of slots, and a bounded number of Accept messages in flight.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,22 +26,23 @@ use crate::{
     rounds::{Rounds, Standing},
 };
 
-/// What is known of another member.
+/// The leader's state for another member.
 #[derive(Clone, Debug, Default)]
 struct Peer {
-    /// Through which round it was told that everything is chosen.
+    /// The end of the chosen rounds announced to this peer, inclusive.
     told: Round,
-    /// Through which round it is known to have heard so.
+    /// The last announced round that the peer has acknowledged.
     known: Round,
     down: bool,
-    /// Resend timers to let pass before it is spoken to again, and how many that was last time.
+    /// The number of resend timeouts to skip before the next resend. `last_pause` is its last
+    /// starting value.
     pause: u32,
     last_pause: u32,
-    /// Whether it has asked us for something since it was last spoken to again: then it is there.
+    /// Whether the peer has sent a request since the last resend, which shows that it is alive.
     asks: bool,
 }
 
-/// What was sent, and through which number: rounds, questions of reads, and what is said to be chosen.
+/// High-water marks of the messages sent: Accept round, Confirm id and chosen round.
 #[derive(Clone, Copy, Debug, Default)]
 struct SendMarks {
     round: Round,
@@ -49,40 +50,40 @@ struct SendMarks {
     through: Round,
 }
 
-/// A ballot that a majority of one configuration has promised, for the slots that it rules.
+/// The state of a ballot that a majority has promised. It covers the slots of one configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Leader {
     pub(crate) ballot: Ballot,
     pub(crate) me: NodeId,
     pub(crate) mode: Mode,
-    /// What is below was chosen in other ballots.
+    /// Slots below this one were chosen in other ballots.
     pub(crate) first: Slot,
-    /// Whose votes count.
+    /// The members whose votes count.
     pub(crate) voters: BTreeSet<NodeId>,
-    /// Whether our own is enough (PROPOSER-8).
+    /// Whether this node's vote alone is a quorum (PROPOSER-8).
     alone: bool,
-    /// Of a log: the slots that they rule.
+    /// Log mode only: the slots of this configuration.
     pub(crate) window: ConfigurationWindow,
-    /// What phase 1 showed and is not lined up yet, from `lined_up` on and below `end`.
+    /// Values recovered in phase 1 and not yet assigned to a round, in `lined_up..end`.
     pub(crate) shown: BTreeMap<Slot, Value>,
     pub(crate) lined_up: Slot,
     pub(crate) end: Slot,
-    /// The highest slot that we have proposed something for.
+    /// The highest slot proposed in this ballot.
     pub(crate) last_proposed: Slot,
     pub(crate) next_slot: Slot,
     pub(crate) rounds: Rounds,
-    /// Every slot below is chosen. Stays 0 where slots are instances.
+    /// Every slot below this one is chosen. Stays 0 if slots are independent instances.
     pub(crate) below: Slot,
-    /// First slot above what phase 1 brought up, and above every slot that was chosen since, also
-    /// where one below is not: our learner may know that one from another ballot. Reads must wait
-    /// for all below.
+    /// One past the highest slot recovered in phase 1 or chosen since. Reads must wait for all
+    /// earlier slots. This includes slots after a gap, since the local learner may fill the gap
+    /// from another ballot.
     pub(crate) recovered: Slot,
     pub(crate) queue: ProposalQueue,
-    /// Stamps what is placed, once log time is kept.
+    /// Timestamps new entries, once log time is enabled.
     clock: Option<LogClock>,
-    /// The labs' library only: instances that this ballot has a value for, in the queue, under way
-    /// or chosen. They stay until they are forgotten: a second value for one would break PROPOSER-2, and an
-    /// acceptor that missed the first would vote for it.
+    /// The labs' library only: instances with a queued, in-flight or chosen value in this ballot.
+    /// They stay until forgotten. A second value would violate PROPOSER-2, and an acceptor that
+    /// missed the first would vote for it.
     pub(crate) held_slots: BTreeSet<Slot>,
     /// The nodes that repeated a proposal which is already chosen.
     pub(crate) inform_again: BTreeSet<NodeId>,
@@ -90,15 +91,16 @@ pub(crate) struct Leader {
     pub(crate) barriers: ReadBarriers,
     resend_armed: bool,
     patience: AdaptiveTimeout,
-    /// Whether no majority has answered for as long as that timer takes.
+    /// Whether no majority replied within the last resend timeout.
     pub(crate) is_left: bool,
-    /// What had been said when the resend timer was set: only that is old enough to be repeated.
+    /// The send marks when the resend timer was set. Only messages up to these are old enough to
+    /// resend.
     old: SendMarks,
 }
 
 impl Leader {
-    /// Begins to lead. What phase 1 showed is proposed again first; `first` is the first slot that
-    /// is not known to be chosen, `alone` whether our own vote is enough.
+    /// Starts leading. Values recovered in phase 1 are proposed first. `first` is the first slot
+    /// not known to be chosen. `alone` is whether this node's vote alone is a quorum.
     pub(crate) fn new(
         config: &Config,
         campaign: Campaign,
@@ -165,22 +167,22 @@ impl Leader {
         self.ballot
     }
 
-    /// Whether our own vote is enough.
+    /// Whether this node's vote alone is a quorum.
     pub(crate) fn is_alone(&self) -> bool {
         self.alone
     }
 
-    /// First slot that this ballot has something to say about.
+    /// The first slot that this ballot covers.
     pub(crate) fn first(&self) -> Slot {
         self.first
     }
 
-    /// Whose votes were counted in each round, from the newest one on downwards.
+    /// Returns the votes counted for each round, newest round first.
     pub(crate) fn counted(&self) -> impl Iterator<Item = (Ballot, Round, &BTreeSet<NodeId>)> {
         self.rounds.counted().map(|(round, votes)| (self.ballot, round, votes))
     }
 
-    /// What is chosen.
+    /// Returns the chosen rounds and slots.
     pub(crate) fn progress(&self) -> Progress {
         Progress { through: self.rounds.through(), below: self.below }
     }
@@ -189,7 +191,7 @@ impl Leader {
         self.peers.keys().copied().chain([self.me]).collect()
     }
 
-    /// Adds a proposal, unless it is being looked after already. `from` waits to hear of it.
+    /// Queues a proposal, unless it is a duplicate. `from` is the node that waits for the result.
     pub(crate) fn enqueue(&mut self, wanted: PendingProposal, from: Option<NodeId>) {
         let from = from.filter(|node| *node != self.me);
         let id = wanted.proposal.id;
@@ -200,7 +202,7 @@ impl Leader {
         if let Some(slot) = wanted.slot {
             if !self.held_slots.insert(slot) {
                 let standing = self.rounds.wait_for(slot, from);
-                // Of what is in no round and does not wait, all is known: it is chosen.
+                // A slot that is neither in a retained round nor queued is already chosen.
                 let is_chosen = standing == Standing::Chosen
                     || (standing == Standing::Unknown && !self.queue.has_slot(slot));
                 self.inform_again.extend(from.filter(|_| is_chosen));
@@ -212,15 +214,15 @@ impl Leader {
         self.queue.push(wanted, from);
     }
 
-    /// Adds what is to be proposed once, and tells the slot that it will get: everything in the
-    /// queue of a log takes the next one.
+    /// Queues a proposal to be proposed once, and returns its future slot. In log mode, queued
+    /// proposals get consecutive slots.
     pub(crate) fn enqueue_last(&mut self, proposal: Proposal) -> Slot {
         let slot = Slot(self.next_slot.0 + self.queue.len() as u64);
         self.queue.push(PendingProposal { slot: None, proposal }, None);
         slot
     }
 
-    /// The same for what nothing may stand before.
+    /// Like `enqueue_last`, but at the front of the queue.
     pub(crate) fn enqueue_first(&mut self, proposal: Proposal) -> Slot {
         self.queue.push_first(PendingProposal { slot: None, proposal });
         self.next_slot
@@ -238,8 +240,8 @@ impl Leader {
         self.rounds.add(entries, waiters)
     }
 
-    /// Answers what can be answered, and sends what the bounds allow: recovered rounds, proposals, questions about the
-    /// ballot.
+    /// Answers completed barriers. Then sends recovered rounds, new proposals and Confirm requests,
+    /// within the limits.
     pub(crate) fn pump(&mut self, config: &Config, out: &mut Out<Proposer>) {
         self.answer(out);
         self.line_up_shown(config);
@@ -270,7 +272,7 @@ impl Leader {
         self.arm_resend(config, out);
     }
 
-    /// Log time has come so far.
+    /// Advances the log clock to at least `ms`.
     pub(crate) fn keep_time(&mut self, ms: u64, now: Duration) {
         self.clock.get_or_insert_with(|| LogClock::new(now)).learn(ms, now);
     }
@@ -359,8 +361,8 @@ impl Leader {
         self.rounds.drop_known(self.peers.len() + 1, kept_max);
     }
 
-    /// An acceptor has forgotten a slot of a round, so that slot is chosen. False if we do not know
-    /// the round to be: then it was chosen in another ballot.
+    /// Handles a reply that a slot of `round` is forgotten, and therefore chosen. Returns `false`
+    /// if the round is not known to be chosen, which means that another ballot chose the slot.
     pub(crate) fn on_forgotten(
         &mut self,
         config: &Config,
@@ -368,7 +370,7 @@ impl Leader {
         round: Round,
         out: &mut Out<Proposer>,
     ) -> bool {
-        // A round that is not kept any more is chosen.
+        // Only chosen rounds are ever discarded.
         if !self.rounds.is_open(round) || config.mode == Mode::Instances {
             self.on_accepted(config, from, round, out);
             return true;
@@ -391,7 +393,7 @@ impl Leader {
         }
     }
 
-    /// Informs the waiting nodes that have not heard it otherwise.
+    /// Sends the progress to the waiting nodes that have not been sent it yet.
     fn inform(&mut self, waiters: BTreeSet<NodeId>, out: &mut Out<Proposer>) {
         let (ballot, progress) = (self.ballot, self.progress());
         for node in waiters {
@@ -414,7 +416,7 @@ impl Leader {
         }
     }
 
-    /// Announces what is chosen to every member that has not been told.
+    /// Announces the progress to every reachable member that has not been sent it yet.
     pub(crate) fn announce(&mut self, out: &mut Out<Proposer>) {
         let (ballot, progress) = (self.ballot, self.progress());
         for (node, peer) in &mut self.peers {
@@ -455,7 +457,7 @@ impl Leader {
         self.is_left = false;
         let (ballot, progress) = (self.ballot, self.progress());
         for (node, id) in self.barriers.confirm(id, self.me, progress.below) {
-            // However long the disks take for what is under way, nobody is to take that for silence.
+            // Reply now, so the node does not mistake slow disks for a dead leader.
             let (id, from) = (ProposalId { seq: NOBODYS, ..id }, Slot(0));
             let message = Message::Barrier { id, ballot, progress, from };
             out.send(Outbound::Proposer(node, message));
@@ -463,7 +465,7 @@ impl Leader {
         self.pump(config, out);
     }
 
-    /// Answers the barriers below which everything is chosen.
+    /// Answers the barriers whose earlier slots are all chosen.
     fn answer(&mut self, out: &mut Out<Proposer>) {
         let (ballot, progress) = (self.ballot, self.progress());
         for (node, id, from) in self.barriers.take_answers(self.me, progress.below) {
@@ -472,7 +474,7 @@ impl Leader {
         }
     }
 
-    /// A member asks us for something.
+    /// Records that a member sent a request and is therefore alive.
     pub(crate) fn on_asked(&mut self, from: NodeId) {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.asks = true;
@@ -486,7 +488,7 @@ impl Leader {
         }
     }
 
-    /// Whether a member has not acknowledged something of what was said up to these.
+    /// Whether a reachable member has unacknowledged messages up to the given marks.
     fn owes(&self, (node, peer): (NodeId, &Peer), said: SendMarks) -> bool {
         !peer.down
             && (peer.known < said.through
@@ -499,7 +501,7 @@ impl Leader {
         SendMarks { round: self.rounds.last(), confirm, through: self.rounds.through() }
     }
 
-    /// Sets the resend timer if something said is not acknowledged and it is not set.
+    /// Sets the resend timer if a message is unacknowledged and the timer is not running.
     pub(crate) fn arm_resend(&mut self, config: &Config, out: &mut Out<Proposer>) {
         let all = self.said();
         let own = self.rounds.owed_by(self.me, all.round) || self.barriers.is_asking(u64::MAX);
@@ -513,7 +515,7 @@ impl Leader {
         }
     }
 
-    /// The resend timer has run out: repeats what was said before it was set.
+    /// Handles the resend timeout: resends unacknowledged messages from before the timer was set.
     pub(crate) fn resend(&mut self, config: &Config, out: &mut Out<Proposer>) {
         self.resend_armed = false;
         // The pause counts timers of up to twice `resend` each. A node that is reachable again waits at most
@@ -553,7 +555,7 @@ impl Leader {
         self.arm_resend(config, out);
     }
 
-    /// A link is back: whatever was sent meanwhile is lost.
+    /// Resends after a reconnect, since messages sent while the link was down are lost.
     pub(crate) fn resend_all_to(&mut self, node: NodeId, out: &mut Out<Proposer>) {
         self.old = self.said();
         let home = |peer: &&NodeId| peer.home() == node.home();
@@ -561,7 +563,7 @@ impl Leader {
         members.into_iter().for_each(|member| self.resend_to(member, out));
     }
 
-    /// Repeats to one member what it has not acknowledged and what is old enough.
+    /// Resends to `node` the unacknowledged messages that are old enough.
     pub(crate) fn resend_to(&mut self, node: NodeId, out: &mut Out<Proposer>) {
         let (ballot, progress) = (self.ballot, self.progress());
         let old = self.old;

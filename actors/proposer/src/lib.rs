@@ -1,63 +1,73 @@
-//! The proposer: campaigns for a ballot when it must, and then gets values chosen.
+//! The Paxos proposer: campaigns for a ballot when needed, and then gets values chosen.
 //!
-//! Paxos Made Simple (PMS), sections 2.2 and 3; leader and commander of Paxos Made Moderately
-//! Complex (PMMC), in one role.
+//! Paxos Made Simple (PMS), sections 2.2 and 3. It combines the leader and commander of Paxos Made
+//! Moderately Complex (PMMC).
 //!
 //! ```text
 //!   rsm      proposer                     acceptors                 other proposers
 //!    | Propose -> |                            |                           |
-//!    |            | -- Forward ----------------------------------------->  |   it leads
-//!    |            | <- Redirect -----------------------------------------  |   no, somebody else
-//!    |            | -- Prepare --------------> |   phase 1a: own acceptor, then the others
-//!    |            | <- Promise --------------- |   phase 1b: a majority: we lead
+//!    |            | -- Forward ----------------------------------------->  |   to the leader
+//!    |            | <- Redirect -----------------------------------------  |   not the leader
+//!    |            | -- Prepare --------------> |   phase 1a: local acceptor, then the others
+//!    |            | <- Promise --------------- |   phase 1b: a majority makes it the leader
 //!    |            | -- Accept ---------------> |   phase 2a: a round of any number of slots
-//!    |            | <- Accepted -------------- |   phase 2b: a majority: chosen
-//!    |            | -- Confirm --------------> |   do we still lead? (on behalf of reads)
+//!    |            | <- Accepted -------------- |   phase 2b: a majority chooses the round
+//!    |            | -- Confirm --------------> |   still the leader? (for reads)
 //! ```
 //!
 //! # Invariants
-//! PROPOSER-1. A ballot is sent to others only after the local acceptor has promised it durably; a proposer that starts
-//!     surpasses what that acceptor has promised. So no ballot is used twice.
-//! PROPOSER-2. One value per slot and ballot. A slot with votes is proposed the value of the highest one, and
-//!     none is proposed below what a counted promise has forgotten, or counted where it is forgotten.
-//! PROPOSER-3. A leader has heard of no higher ballot.
-//! PROPOSER-4. The number of rounds under way is bounded.
-//! PROPOSER-5. What is announced as chosen was accepted by a majority, round by round without gaps.
-//! PROPOSER-6. Only a leader gives a slot to an offer, which is placed once. The offer's sender hears when that lead
-//!     ends. After that only phase 1 can bring the offer up again (PROPOSER-2).
-//! PROPOSER-7. A lead is of one configuration. Only promises and votes of its voters count, and nothing is proposed
-//!     for a slot unless it is known that they rule it.
-//! PROPOSER-8. If one of three voters is lost for good, a survivor that knows what the other one knew may choose alone:
-//!     see `sole_survivor.rs`.
+//! PROPOSER-1. A ballot is sent to other nodes only after the local acceptor has durably promised
+//!     it. A restarted proposer starts above that acceptor's promise. So no ballot is used twice.
+//! PROPOSER-2. A ballot proposes one value per slot: that of the highest vote, if there are votes.
+//!     It proposes nothing for a slot that a counted promise reports as forgotten, and counts no
+//!     vote from an acceptor that has forgotten the slot.
+//! PROPOSER-3. A leader has seen no higher ballot.
+//! PROPOSER-4. The number of rounds in flight is bounded.
+//! PROPOSER-5. A majority has accepted every round that is announced as chosen, without gaps.
+//! PROPOSER-6. Only a leader assigns a slot to an offer, and only once. The sender is notified when
+//!     that leadership ends. After that, only phase 1 can recover the offer (PROPOSER-2).
+//! PROPOSER-7. A leader serves one configuration. It counts only the promises and votes of that
+//!     configuration's voters, and proposes only for slots known to belong to it.
+//! PROPOSER-8. If one of three voters is permanently lost, a survivor that has the other survivor's
+//!     state may choose values alone: see `sole_survivor.rs`.
 //!
 //! # Members
-//! A configuration that is chosen in slot i rules from i + ALPHA on (`quorate_acceptor::Membership`). So a leader runs
-//! at most ALPHA slots ahead of what its learner knows. When it has had one chosen it fills the slots below i + ALPHA
-//! with no-ops, and campaigns anew, among the new voters, once all of them are chosen. A leader that has lost its vote
-//! steps down, and asks a voter to campaign.
+//! A configuration chosen in slot i takes effect at i + ALPHA (`quorate_acceptor::Membership`). So
+//! a leader runs at most ALPHA slots ahead of its learner. After a configuration is chosen, the
+//! leader fills the slots below i + ALPHA with no-ops. Once those are chosen, it campaigns among
+//! the new voters. A leader that is no longer a voter steps down and asks a voter to campaign.
 //!
-//! What a configuration has chosen is durable with its voters. The next voters learn it, which does not make it
-//! durable. So a member that joined later does not vote until it has saved all of it (ACCEPTOR-5). Any majority that
-//! agrees on the next change then has what was chosen.
+//! Chosen values are durable on the voters that chose them. Later voters learn these values, but
+//! learning does not persist them. So a new member does not vote until it has saved them all
+//! (ACCEPTOR-5). Any majority that agrees on the next change then holds the chosen values.
 //!
 //! # Reads
-//! A read is linearizable at an index if every write that was acknowledged before the read lies below it. The leader
-//! answers with the first slot above all that is chosen and all that phase 1 found. That includes slots after a gap,
-//! which a learner may fill from another ballot. It first waits until a majority confirms that it has promised nothing
-//! higher: had another proposer completed phase 1, a member of that majority would refuse. It also waits until all
-//! slots below are chosen, so the reader only has to learn them, even if this lead ends.
+//! A read is linearizable at an index if all writes acknowledged before the read lie below that
+//! index. The leader returns the first slot above all slots that are chosen or were recovered in
+//! phase 1. That includes slots after a gap, which a learner may fill from another ballot.
 //!
-//! No acceptor here refuses the leader of other voters. But it could begin only when a newer configuration was chosen,
-//! by our voters. In a higher ballot than ours: then some member of our majority refuses. In ours: then we know. In a
-//! lower one: then our phase 1 has shown it, or that something is forgotten which we do not know. So nothing is
-//! answered while there may be a configuration that we have not taken account of, or while one is pending.
+//! The leader first waits for a majority to confirm that it has promised no higher ballot. If
+//! another proposer had completed phase 1, a member of that majority would refuse. The leader also
+//! waits until all earlier slots are chosen. The reader then only has to learn them, even if this
+//! leader fails.
+//!
+//! This check does not directly detect the leader of a different configuration. But such a leader
+//! exists only if the current voters chose a newer configuration, in one of three ways:
+//!
+//! - In a higher ballot. Then a member of the confirming majority refuses.
+//! - In this ballot. Then this leader knows of it.
+//! - In a lower ballot. Then phase 1 reported either the entry, or forgotten slots that this node
+//!   has not learned.
+//!
+//! So the leader answers no read while a configuration is pending or an unprocessed one may exist.
 //!
 //! # Deviations
-//! - No heartbeats. An idle group sends nothing, and the next request reveals a dead leader.
-//! - A node forwards its requests once, and then campaigns for them. Only that node repeats them, so the leader owes
-//!   nothing beyond its own ballot.
-//! - Chosen rounds are announced by number, with the next Accept or after a short pause, until they are acknowledged. A
-//!   round that all have acknowledged is forgotten.
+//! - There are no heartbeats. An idle group sends nothing, and the next request detects a dead
+//!   leader.
+//! - A node forwards its requests once, and then campaigns for them. Only that node retries them,
+//!   so a leader has no obligations after its ballot ends.
+//! - The leader announces chosen rounds by number, with the next Accept or after a short delay,
+//!   until they are acknowledged. It discards a round once all members have acknowledged it.
 
 mod actor;
 mod barriers;

@@ -1,4 +1,4 @@
-//! Configurations: which voters a campaign asks, when a lead ends, and how the members change.
+//! Configurations: which voters a campaign asks, when leadership ends, and how the members change.
 
 use quorate_acceptor::{Ballot, Slot, foreseen, is_former, ruler};
 use quorate_learner::Mode;
@@ -13,10 +13,10 @@ use crate::{
     core::{Phase, Proposer},
 };
 
-/// How often a leader is asked that has to bring a pending configuration about first.
+/// Maximum retries to a leader that must first bring a pending configuration into effect.
 const ATTEMPTS_PENDING_MAX: u32 = 5;
 
-/// First slot of which a position does not say what stands there.
+/// Returns the first slot after `position`.
 fn known(position: &Position) -> Slot {
     Slot(position.index.0 + 1)
 }
@@ -41,30 +41,31 @@ impl Proposer {
         (first < foreseen(view)).then(|| (first, ruler(view, first).0, Some(view.clone())))
     }
 
-    /// Whether our vote would count, if we campaigned.
+    /// Whether this node is a voter in the configuration that it would campaign in.
     pub(crate) fn may_campaign(&self) -> bool {
         let me = self.config.me.node;
         self.configuration_window()
             .is_some_and(|(_, configuration, _)| configuration.voters.contains(&me))
     }
 
-    /// How often to ask a leader before another campaign: while a configuration is pending it answers
-    /// nobody.
+    /// Returns the maximum retries to the leader before campaigning. A leader does not reply while
+    /// a configuration is pending.
     pub(crate) fn attempts_max(&self) -> u32 {
         let is_pending = self.view.as_ref().is_some_and(|view| view.configuration.is_joint());
         if is_pending { ATTEMPTS_PENDING_MAX } else { 1 }
     }
 
-    /// Whether a node was a member, and is none any more.
+    /// Whether `node` is a former member.
     pub(crate) fn has_left(&self, node: NodeId) -> bool {
         self.view.as_ref().is_some_and(|view| is_former(&view.configuration, node))
     }
 
-    /// Our learner says where the log stands.
+    /// Handles a position reported by the local learner.
     pub(crate) fn on_members(&mut self, position: Position, out: &mut Out<Self>) {
         if self.view.as_ref().is_none_or(|view| view.index <= position.index) {
             self.view = Some(position.clone());
-            // Somebody leads, and what is asked of it may have to wait for just this.
+            // A leader is making progress, and pending requests may have been waiting for this
+            // change.
             self.attempts = 0;
             out.want_drained();
         }
@@ -79,12 +80,13 @@ impl Proposer {
                 configuration.voters != campaign.configuration().voters
             })
         {
-            // None of the nodes that were asked can help any more.
+            // The campaign asked the voters of a superseded configuration.
             self.campaign_on(out);
         }
     }
 
-    /// Our learner knows what stands below a slot, and there is no newer configuration.
+    /// Handles the local learner's report that all slots before `below` are learned and hold no new
+    /// configuration.
     pub(crate) fn on_known(&mut self, below: Slot, out: &mut Out<Self>) {
         let Some(heard) = &mut self.heard else { return };
         heard.index = Index(below.0.saturating_sub(1));
@@ -102,11 +104,11 @@ impl Proposer {
         }
     }
 
-    /// What becomes of our lead.
+    /// Keeps leading, steps down or campaigns again, according to `status`.
     pub(crate) fn go_by(&mut self, status: LeadStatus, out: &mut Out<Self>) {
         match status {
             LeadStatus::Active => {}
-            // A higher ballot has been at work: ours has no business here any more.
+            // A higher ballot has chosen slots, so this ballot is obsolete.
             LeadStatus::Overtaken => self.step_down(out),
             LeadStatus::Finished => {
                 if let Phase::Leading(lead) = &mut self.phase {
@@ -146,7 +148,7 @@ impl Proposer {
         out.want_drained();
     }
 
-    /// A barrier of nobody's.
+    /// Returns the id of a barrier that only probes for a leader.
     pub(crate) fn nobodys_barrier(&self) -> ProposalId {
         let me = self.config.me;
         ProposalId { node: me.node, life: me.incarnation.0, seq: NOBODYS }
@@ -169,7 +171,8 @@ impl Proposer {
         self.arm_retry(out);
     }
 
-    /// Whether to campaign for a node without a vote. It does not if it knows a better leader.
+    /// Whether to campaign at a non-voter's request. Returns `false` if a reachable leader has a
+    /// ballot above `over`.
     pub(crate) fn heeds(&self, over: Ballot) -> bool {
         let knows_better =
             self.highest > over && self.leader().is_some_and(|leader| !self.is_down(leader));

@@ -1,4 +1,4 @@
-//! What a proposer hears, and what it says to other proposers. Plain data.
+//! The proposer's messages. Plain data.
 
 use std::fmt;
 
@@ -11,12 +11,12 @@ use quorate_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Something to be chosen.
+/// A proposal that waits to be chosen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingProposal {
-    /// In this slot only (the labs' library), or wherever there is room.
+    /// The required slot (the labs' library), or `None` for the next free slot.
     pub slot: Option<Slot>,
-    /// What.
+    /// The proposal.
     pub proposal: Proposal,
 }
 
@@ -30,10 +30,10 @@ impl Sendable for PendingProposal {
     }
 }
 
-/// What a proposer can be told.
+/// A message to a proposer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// From an acceptor, to what was asked of it.
+    /// A reply from an acceptor.
     Answer(Answer),
     /// From a learner.
     Notice(Notice),
@@ -43,13 +43,13 @@ pub enum Message {
     /// From the labs' library: start(seq, value).
     #[serde(skip)]
     Start(PendingProposal),
-    /// From a proposer that believes that this one leads; or that has no vote, and that this one may lead.
+    /// Requests forwarded to the presumed leader, or by a non-voter to a voter that could lead.
     Forward {
-        /// What it wants to be chosen.
+        /// The proposals to get chosen.
         proposals: Vec<PendingProposal>,
-        /// The read barrier that it wants, if any.
+        /// The requested read barrier, if any.
         barrier: Option<ProposalId>,
-        /// What it wants to become of the members, if anything.
+        /// The requested membership change, if any.
         #[serde(default)]
         change: Option<Change>,
         /// Asks the receiver to campaign above this ballot, the highest that the sender knows. The sender has no vote,
@@ -57,18 +57,18 @@ pub enum Message {
         #[serde(default)]
         appeal: Option<Ballot>,
     },
-    /// The answer to Forward when another one leads.
+    /// The reply to Forward from a proposer that does not lead.
     Redirect {
-        /// The highest ballot heard of.
+        /// The highest ballot seen.
         ballot: Ballot,
     },
     /// The answer to a read barrier that was forwarded.
     Barrier {
-        /// Which one; all smaller ones of that life are answered too.
+        /// The barrier's id. The reply also covers all earlier ids with the same `life`.
         id: ProposalId,
         /// The ballot that was confirmed.
         ballot: Ballot,
-        /// What is chosen.
+        /// The chosen rounds and slots.
         progress: Progress,
         /// First slot that need not be applied.
         from: Slot,

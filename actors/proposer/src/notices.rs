@@ -27,13 +27,14 @@ impl Proposer {
             Notice::Members(position) => self.on_members(position, out),
             Notice::Missing { from, before } => self.on_missing(from, before, out),
             Notice::Gap => {
-                // The leader fills the slot, and an answer proves that there is one.
+                // A leader will fill the gap, so probe whether there is one.
                 let nobodys = self.nobodys_barrier();
                 self.probe(nobodys);
                 out.want_drained();
             }
             Notice::Recalled => {
-                // It had heard of each round once, from us if we lead, and has forgotten.
+                // The learner restarted and lost its progress. Each round was reported to it only
+                // once.
                 let (ballot, progress) = match &self.phase {
                     Phase::Leading(lead) => (lead.ballot(), lead.progress()),
                     Phase::Following | Phase::Campaigning(_) => (self.highest, self.progress()),
@@ -42,7 +43,7 @@ impl Proposer {
                 if ballot > Ballot::NONE {
                     out.send(Outbound::Learner(me, ToLearner::Inform { ballot, progress }));
                 }
-                // What is chosen behind a gap was said once too, and no progress will show it there.
+                // Also resend the rounds chosen after a gap, which the progress does not cover.
                 if let Phase::Leading(lead) = &self.phase {
                     for entries in lead.rounds.chosen_ahead() {
                         out.send(Outbound::Learner(me, ToLearner::Decided { entries }));
@@ -52,7 +53,8 @@ impl Proposer {
             Notice::Ballot(ballot) => self.heard_of(ballot, out),
             Notice::Forgotten { below } => {
                 if self.config.mode == Mode::Log && below > self.below && !self.pending.is_empty() {
-                    // A snapshot does not say which of our proposals it holds. Our rsm knows, and repeats the others.
+                    // A snapshot does not list the local proposals that it includes. The rsm knows
+                    // them, and retries the rest.
                     self.pending.retain(|_| false);
                     out.send(Outbound::Log(Event::ProposeAgain));
                 }
@@ -65,7 +67,7 @@ impl Proposer {
         }
     }
 
-    /// What the local learner or any leader has reported as chosen.
+    /// Returns the chosen prefix, as reported by the local learner or any leader.
     fn progress(&self) -> Progress {
         let below = match self.config.mode {
             Mode::Log => self.below.max(self.chosen),
@@ -74,7 +76,7 @@ impl Proposer {
         Progress { through: Round(0), below }
     }
 
-    /// What is below is not needed here any more: nothing is to be proposed there.
+    /// Drops the state and pending proposals for the slots before `below`.
     pub(crate) fn forget(&mut self, below: Slot) {
         self.forgotten = self.forgotten.max(below);
         let forgotten = self.forgotten;
@@ -86,8 +88,8 @@ impl Proposer {
         self.pending.retain(|wanted| wanted.slot.is_none_or(|slot| slot >= forgotten));
     }
 
-    /// Phase 1 shows what was voted for in a slot that no learner knows; then it is chosen again, in
-    /// our ballot, with the same value.
+    /// Recovers a chosen slot that no learner knows. Phase 1 finds its value, and the new ballot
+    /// chooses that value again.
     fn on_missing(&mut self, from: Slot, before: Option<Position>, out: &mut Out<Self>) {
         if !self.ready() || from < self.forgotten {
             return;
@@ -99,7 +101,7 @@ impl Proposer {
                 has_rival && !self.repair.on_notice(from, self.highest)
             }
             Phase::Campaigning(campaign) => campaign.first() <= from,
-            // What is chosen in our own ballot already will not be chosen once more in it.
+            // A ballot does not propose again for a slot that it has already chosen.
             Phase::Leading(lead) => lead.first() <= from && lead.progress().below <= from,
         };
         if !under_way {

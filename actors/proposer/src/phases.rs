@@ -14,12 +14,12 @@ use crate::{
     leader::Leader,
 };
 
-/// A promise that comes in parts has the time of one that was asked for so often.
+/// After a partial promise, wait as long as after this many retries.
 const TRIES_FOR_PARTS: u32 = 3;
 
 impl Proposer {
-    /// Phase 1: our own acceptor first. Once it has promised, durably, this ballot can never be
-    /// ours again by mistake: a restart asks that acceptor what to surpass.
+    /// Starts phase 1 with the local acceptor. Its durable promise prevents reuse of the ballot,
+    /// because a restarted proposer starts above that promise.
     pub(crate) fn campaign(&mut self, out: &mut Out<Self>) {
         let me = self.config.me;
         self.drop_offers(out);
@@ -62,14 +62,14 @@ impl Proposer {
         let me = self.config.me.node;
         let Phase::Campaigning(campaign) = &mut self.phase else { return };
         let is_due = ballot == campaign.ballot() || is_planted(Bug::FormerPromiseCounted);
-        // What anybody else promises, also a former life of a voter, is of no use to us.
+        // Ignore promises from non-voters, including earlier generations of a voter.
         if !is_due || !campaign.configuration().voters.contains(&from) {
             return;
         }
         // This holds even if the part completes no promise.
         campaign.on_forgotten(forgotten);
         if !campaign.on_promise(from, (first, below), votes) {
-            // A part of a long promise: the rest is on its way.
+            // This is one part of a large promise. The other parts are in flight.
             return self.arm_campaign(TRIES_FOR_PARTS, out);
         }
         if from == me {
@@ -77,7 +77,7 @@ impl Proposer {
             let others = voters.filter(|node| *node != me).collect();
             out.send(Outbound::Acceptors(others, campaign.prepare()));
         }
-        // Our own promise is part of every majority of ours: see `campaign`.
+        // Every majority must include the local promise: see `campaign`.
         let Phase::Campaigning(campaign) = &self.phase else { return };
         let voters = &campaign.configuration().voters;
         let alone = self.goes_alone(campaign);
@@ -92,9 +92,9 @@ impl Proposer {
             return;
         };
         let forwarded = campaign.take_forwarded();
-        // What some acceptor has forgotten it could not show. It is chosen: to propose anything
-        // there, even a no-op, would be a second value for the slot. In the labs' library nobody
-        // needs it; of a log somebody may, and then needs a checkpoint.
+        // An acceptor cannot report votes for forgotten slots. Those slots are chosen, so even a
+        // no-op would be a second value. In the labs' library no node needs them. In a log, a node
+        // that needs them fetches a checkpoint.
         let forgotten = match is_planted(Bug::NoOpWhereForgotten) {
             true => Slot(0),
             false => campaign.forgotten(),
@@ -108,12 +108,12 @@ impl Proposer {
         let mut lead = Leader::new(&self.config, *campaign, (first, alone), &self.down);
         let heard = self.heard.as_ref().map_or(Slot(0), |heard| Slot(heard.index.0 + 1));
         if self.config.mode == Mode::Log && first > self.below.min(heard) {
-            // Our own learner must hear of it, also when there is nothing to propose.
+            // Report the chosen prefix to the local learner, even if there is nothing to propose.
             let (ballot, progress) = (lead.ballot(), lead.progress());
             let me = self.config.me.node;
             out.send(Outbound::Learner(me, ToLearner::Inform { ballot, progress }));
         }
-        // What our learner has learnt since we began to campaign.
+        // Apply the local learner's progress since the campaign began.
         let heard = self.heard.as_ref().filter(|_| self.config.mode == Mode::Log);
         let status = heard.map_or(LeadStatus::Active, |heard| lead.on_members(heard, &self.down));
         if status == LeadStatus::Finished {
@@ -151,7 +151,7 @@ impl Proposer {
         self.go_by(status, out);
     }
 
-    /// A higher ballot is at work: ours is over. What is open is taken to its proposer.
+    /// Steps down if `ballot` is the highest so far. Pending requests then go to its proposer.
     pub(crate) fn heard_of(&mut self, ballot: Ballot, out: &mut Out<Self>) {
         if ballot <= self.highest {
             return;
@@ -180,7 +180,7 @@ impl Proposer {
         self.tell_leader(out);
     }
 
-    /// Leads and campaigns no more, though nobody is known to have a higher ballot.
+    /// Stops leading or campaigning, although no higher ballot is known.
     pub(crate) fn follow(&mut self, out: &mut Out<Self>) {
         self.phase = Phase::Following;
         for timer in [Timer::Campaign, Timer::Linger, Timer::Resend] {

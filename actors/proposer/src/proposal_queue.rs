@@ -1,4 +1,4 @@
-//! What a leader has to propose: each proposal once, in the order in which it came.
+//! The leader's proposal queue: first in, first out, without duplicates.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -7,50 +7,49 @@ use quorate_protocol::{NodeId, log::ProposalId};
 
 use crate::messages::PendingProposal;
 
-/// Chosen proposals remembered, so that one that is forwarded again is not proposed again.
+/// Maximum chosen proposal ids retained to detect retried forwards.
 const CHOSEN_MAX: usize = 8192;
 
 /// A proposal, and the node that forwarded it and waits for the result.
 pub(crate) type Waiting = (PendingProposal, Option<NodeId>);
 
-/// What waits to be proposed, what is under way, and what was chosen last.
+/// Tracks queued, in-flight and recently chosen proposals.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProposalQueue {
     waiting: VecDeque<Waiting>,
-    /// Waiting or under way.
+    /// The ids of queued and in-flight proposals.
     held: BTreeSet<ProposalId>,
     chosen: BTreeSet<ProposalId>,
-    /// The same, oldest first.
+    /// The ids in `chosen`, oldest first.
     chosen_in_order: VecDeque<ProposalId>,
 }
 
 impl ProposalQueue {
-    /// An empty one, while these are under way already.
+    /// Creates an empty queue. The given proposals are already in flight.
     pub(crate) fn with_held(held: BTreeSet<ProposalId>) -> Self {
         ProposalQueue { held, ..ProposalQueue::default() }
     }
 
-    /// Whether a proposal waits or is under way.
+    /// Whether a proposal is queued or in flight.
     pub(crate) fn holds(&self, id: ProposalId) -> bool {
         self.held.contains(&id)
     }
 
-    /// Whether a proposal was among the last that were chosen.
+    /// Whether a proposal was chosen recently.
     pub(crate) fn has_chosen(&self, id: ProposalId) -> bool {
         self.chosen.contains(&id)
     }
 
-    /// Whether nothing waits.
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// How many wait.
+    /// The number of queued proposals.
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Whether something waits for an instance of the labs' library.
+    /// Whether a proposal is queued for this instance of the labs' library.
     pub(crate) fn has_slot(&self, slot: Slot) -> bool {
         self.waiting.iter().any(|(wanted, _)| wanted.slot == Some(slot))
     }
@@ -60,33 +59,32 @@ impl ProposalQueue {
         self.waiting.push_back((wanted, from));
     }
 
-    /// Adds what nothing may stand before.
+    /// Adds a proposal at the front of the queue.
     pub(crate) fn push_first(&mut self, wanted: PendingProposal) {
         self.held.insert(wanted.proposal.id);
         self.waiting.push_front((wanted, None));
     }
 
-    /// What comes next.
     pub(crate) fn first(&self) -> Option<&PendingProposal> {
         self.waiting.front().map(|(wanted, _)| wanted)
     }
 
-    /// Takes what comes next: it is under way from now on.
+    /// Takes the next proposal, which then counts as in flight.
     pub(crate) fn take_first(&mut self) -> Option<Waiting> {
         self.waiting.pop_front()
     }
 
-    /// Takes all that waits, for another leader.
+    /// Takes all queued proposals, for the next leader.
     pub(crate) fn take_all(&mut self) -> VecDeque<Waiting> {
         std::mem::take(&mut self.waiting)
     }
 
-    /// Nobody needs the slots below.
+    /// Drops the queued proposals for slots before `below`.
     pub(crate) fn forget(&mut self, below: Slot) {
         self.waiting.retain(|(wanted, _)| wanted.slot.is_none_or(|slot| slot >= below));
     }
 
-    /// A proposal is chosen.
+    /// Records a proposal as chosen.
     pub(crate) fn on_chosen(&mut self, id: ProposalId) {
         self.held.remove(&id);
         self.chosen.insert(id);

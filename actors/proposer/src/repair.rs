@@ -1,11 +1,12 @@
-//! When to campaign for a slot that is chosen and that no learner knows.
+//! Decides when to campaign for a chosen slot that no learner knows.
 //!
-//! Every learner misses such a slot, and says so again and again. If each notice began a campaign, the proposers would
-//! depose each other for ever wherever the votes take longer to travel than the notices do to repeat.
+//! Every learner repeatedly reports such a slot as missing. If each notice started a campaign, the
+//! proposers would depose each other forever whenever votes take longer to arrive than the notice
+//! interval.
 
 use quorate_acceptor::{Ballot, Slot};
 
-/// How often the time for another proposer's ballot is doubled at most.
+/// Maximum number of times that the wait for another proposer's ballot doubles.
 const DOUBLED_MAX: u32 = 6;
 
 /// The back-off between campaigns for one missing slot, counted in notices of the learner.
@@ -13,7 +14,7 @@ const DOUBLED_MAX: u32 = 6;
 pub(crate) struct RepairBackoff {
     slot: Slot,
     campaigns: u32,
-    /// The ballot that is at work, and the notices that have come since it began.
+    /// The active ballot. `notices` counts the notices received since it began.
     ballot: Ballot,
     notices: u32,
 }
@@ -23,7 +24,8 @@ impl RepairBackoff {
         RepairBackoff { slot, campaigns: 0, ballot: Ballot::NONE, notices: 0 }
     }
 
-    /// The slot is still missing while another proposer has this ballot. True if that one has had its time.
+    /// Records that `slot` is still missing under another proposer's `ballot`. Returns `true` if
+    /// the backoff has expired.
     pub(crate) fn on_notice(&mut self, slot: Slot, ballot: Ballot) -> bool {
         if slot != self.slot {
             *self = RepairBackoff::new(slot);

@@ -1,4 +1,4 @@
-//! The rounds of a lead: the Accept messages, their votes, and what is chosen.
+//! A leader's rounds: the Accept messages, their votes and the chosen prefix.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,18 +10,19 @@ use quorate_protocol::{
 
 use crate::config::Limits;
 
-/// So many may be under way whatever their size: nobody waits for one long value alone.
+/// This many rounds may be in flight regardless of size, so one large value does not block all
+/// others.
 const FEW: usize = 2;
-/// Rounds repeated to one member at one time.
+/// Maximum rounds resent to one member at a time.
 const RESEND_ROUNDS_MAX: usize = 16;
 
 /// An Accept message that was sent, or is about to be.
 #[derive(Clone, Debug)]
 struct Sent {
     entries: Vec<Entry>,
-    /// Of the values in it when it was made.
+    /// The size of the values when the round was created.
     bytes: usize,
-    /// What the message said to be chosen.
+    /// The chosen round that the message announced.
     carried: Round,
     votes: BTreeSet<NodeId>,
     chosen: bool,
@@ -33,10 +34,10 @@ fn bytes_of(entries: &[Entry]) -> usize {
     entries.iter().filter_map(|(_, value)| value.as_ref()).map(|p| p.command.len()).sum()
 }
 
-/// What has become of a slot that a round has a value for.
+/// The status of a slot in the retained rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// No round that is kept has one.
+    /// No retained round contains the slot.
     Unknown,
     /// Votes are missing. The asking node is informed once they arrive.
     UnderWay,
@@ -44,11 +45,11 @@ pub(crate) enum Standing {
     Chosen,
 }
 
-/// All rounds that are not chosen, or not accepted by everybody.
+/// The rounds that are not yet chosen, or not yet accepted by every member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rounds {
     kept: BTreeMap<Round, Sent>,
-    /// Not chosen yet: how many, and bytes of their values.
+    /// The number of rounds not yet chosen. `bytes_in_flight` is the size of their values.
     in_flight: usize,
     bytes_in_flight: usize,
     last: Round,
@@ -58,17 +59,18 @@ pub(crate) struct Rounds {
 }
 
 impl Rounds {
-    /// The number of the last one.
+    /// The latest round.
     pub(crate) fn last(&self) -> Round {
         self.last
     }
 
-    /// Through which round everything is chosen.
+    /// Every round through this one is chosen.
     pub(crate) fn through(&self) -> Round {
         self.through
     }
 
-    /// Whether another one may be sent. What waits for room forms the next one together.
+    /// Whether the limits allow another round. Proposals that must wait are batched into the next
+    /// round.
     pub(crate) fn has_room(&self, limits: &Limits) -> bool {
         self.in_flight < limits.rounds_in_flight_max
             && (self.in_flight < FEW || self.bytes_in_flight < limits.bytes_in_flight_max)
@@ -85,13 +87,13 @@ impl Rounds {
         self.last
     }
 
-    /// Those that were added and not sent.
+    /// Returns the rounds that were added but not yet sent.
     pub(crate) fn unsent(&self) -> Vec<Round> {
         let unsent = self.kept.range(self.last_sent.next()..).filter(|(_, sent)| !sent.chosen);
         unsent.map(|(round, _)| *round).collect()
     }
 
-    /// A round is sent, and says what is chosen: its entries.
+    /// Marks a round as sent with the current chosen prefix, and returns its entries.
     pub(crate) fn send(&mut self, round: Round) -> Option<Vec<Entry>> {
         self.last_sent = self.last_sent.max(round);
         let sent = self.kept.get_mut(&round)?;
@@ -104,8 +106,8 @@ impl Rounds {
         self.kept.get(&round).is_some_and(|sent| !sent.chosen)
     }
 
-    /// A member votes in a round that is kept. Answers what that message said to be chosen, and whether the vote came
-    /// twice.
+    /// Records a vote in a retained round. Returns the chosen round that its Accept announced, and
+    /// whether the vote is a duplicate.
     pub(crate) fn vote(&mut self, round: Round, node: NodeId) -> Option<(Round, bool)> {
         let sent = self.kept.get_mut(&round)?;
         Some((sent.carried, !sent.votes.insert(node)))
@@ -116,7 +118,7 @@ impl Rounds {
         self.kept.get(&round).map(|sent| &sent.votes)
     }
 
-    /// A majority has voted in a round: its entries.
+    /// Marks a round as chosen and returns its entries.
     pub(crate) fn choose(&mut self, round: Round) -> Vec<Entry> {
         let Some(sent) = self.kept.get_mut(&round).filter(|sent| !sent.chosen) else {
             return vec![];
@@ -139,7 +141,8 @@ impl Rounds {
         (last, waiters)
     }
 
-    /// Somebody wants a slot of the labs' library that has a value: what has become of that.
+    /// Returns the status of an instance of the labs' library. Registers `node` as a waiter if the
+    /// instance is in flight.
     pub(crate) fn wait_for(&mut self, slot: Slot, node: Option<NodeId>) -> Standing {
         let holds = |sent: &&mut Sent| sent.entries.iter().any(|(s, _)| *s == slot);
         match self.kept.values_mut().find(holds) {
@@ -152,7 +155,8 @@ impl Rounds {
         }
     }
 
-    /// Drops what all of so many members have, and the oldest beyond `kept_max`.
+    /// Drops the oldest chosen rounds while all `members` have accepted them or more than
+    /// `kept_max` remain.
     pub(crate) fn drop_known(&mut self, members: usize, kept_max: usize) {
         while let Some((round, sent)) = self.kept.first_key_value() {
             let is_known = sent.votes.len() == members || self.kept.len() > kept_max;
@@ -163,7 +167,7 @@ impl Rounds {
         }
     }
 
-    /// Forgets the slots below. A node that still needs one asks, and is told how to get it.
+    /// Drops the chosen entries before `below`. A node that still needs one must fetch it.
     pub(crate) fn forget(&mut self, below: Slot, members: &[NodeId]) {
         for sent in self.kept.values_mut().filter(|sent| sent.chosen) {
             sent.entries.retain(|(slot, _)| *slot >= below);
@@ -173,38 +177,38 @@ impl Rounds {
         }
     }
 
-    /// Whether a member has not voted in a round through this one.
+    /// Whether the vote of `node` is missing in any round up to `through`.
     pub(crate) fn owed_by(&self, node: NodeId, through: Round) -> bool {
         self.kept.range(..=through).any(|(_, sent)| !sent.votes.contains(&node))
     }
 
-    /// Bytes of what not all of so many members have.
+    /// Returns the size of the rounds that fewer than `members` nodes have accepted.
     pub(crate) fn bytes_owed(&self, members: usize) -> u64 {
         let owed = self.kept.values().filter(|sent| sent.votes.len() < members);
         owed.map(|sent| sent.bytes as u64).sum()
     }
 
-    /// What to repeat to a member: the first rounds through this one in which it has not voted.
+    /// Returns the rounds to resend: the oldest ones up to `through` that lack the vote of `node`.
     pub(crate) fn repeat(&self, node: NodeId, through: Round) -> Vec<(Round, Vec<Entry>)> {
         let owed = self.kept.range(..=through).filter(|(_, sent)| !sent.votes.contains(&node));
         owed.take(RESEND_ROUNDS_MAX).map(|(round, sent)| (*round, sent.entries.clone())).collect()
     }
 
-    /// Whose votes were counted, from the newest round on downwards, but for rounds of which all is forgotten: nobody
-    /// needs to vote there.
+    /// Returns the votes counted for each round, newest first. Skips fully forgotten rounds, which
+    /// need no votes.
     pub(crate) fn counted(&self) -> impl Iterator<Item = (Round, &BTreeSet<NodeId>)> {
         let kept = self.kept.iter().rev().filter(|(_, sent)| !sent.entries.is_empty());
         kept.map(|(round, sent)| (*round, &sent.votes))
     }
 
-    /// What is chosen behind a round that is not.
+    /// Returns the entries of the rounds that are chosen after a gap.
     pub(crate) fn chosen_ahead(&self) -> impl Iterator<Item = Vec<Entry>> {
         let ahead = self.kept.range(self.through.next()..).filter(|(_, sent)| sent.chosen);
         ahead.map(|(_, sent)| sent.entries.clone())
     }
 
     pub(crate) fn invariants(&self) {
-        // Once through them: there are many while a member is away.
+        // Use a single pass: many rounds are retained while a member is down.
         let (mut open, mut bytes) = (0, 0);
         for (round, sent) in self.kept.iter().filter(|(_, sent)| !sent.chosen) {
             let is_above = *round > self.through;

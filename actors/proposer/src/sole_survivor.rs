@@ -1,30 +1,32 @@
-//! Going on alone: two voters are left of three, and cannot reach each other, but each has been reached.
+//! Recovery with one survivor. One of three voters is lost. The other two cannot reach each other,
+//! but the replacement node reaches each in turn. It carries a *testimony*: one survivor's promise
+//! and a summary of its votes.
 //!
 //! ```text
 //!   n3.1, blank         n1                       n2, which was down
-//!     | -- Testify ---> |   n3 is dead, n2 silent: I promise a ballot far above all that I know of,
-//!     | <- Testimony -- |   and this is what I have voted for
+//!     | -- Testify ---> |   n3 is lost, n2 is silent: n1 promises a far higher ballot
+//!     | <- Testimony -- |   and reports its votes
 //!     |                 X
-//!     | -- Testimony -----------------------> |  I know all that, and have begun no such ballot
-//!     |                                       |  my vote is enough, until n3.1 has the place of n3
+//!     | -- Testimony -----------------------> |  n2 has those votes and began no such ballot:
+//!     |                                       |  its vote is a quorum until n3.1 replaces n3
 //! ```
 //!
-//! This is Flexible Paxos (Howard, Malkhi and Spiegelman, 2016). Where one of three is dead for ever,
-//! phase 1 needs both others: there is no majority without either. So phase 2 needs no more than one of
-//! them. n1 has its part in phase 1 of every ballot of n2 above the one that it has promised: whatever
-//! it votes for later is in a ballot that n2 has promised too.
+//! This is Flexible Paxos (Howard, Malkhi and Spiegelman, 2016). With one of three voters
+//! permanently lost, every phase 1 majority includes both survivors. So phase 2 needs only one of
+//! them. The testimony is n1's phase 1 reply for every ballot of n2 above n1's promise. Any later
+//! vote of n1 is in a ballot that n2 has also promised.
 //!
-//! It holds because
-//! - n1 ignores n3 from then on, also after a restart, and even if the lost directory returns;
-//! - n2 has begun no ballot above the promised one before it hears of it: in such a one a vote of n3
-//!   might be counted together with one that n1 has cast since;
-//! - a voter that testifies no longer continues alone. Of two that have testified to each other, only the one with the
-//!   lower promise can;
-//! - a voter ignores a testimony if its author has fenced the voter, or the voter has fenced its author. A disk that
-//!   was believed lost may be back, and each may have testified about another node.
+//! This is safe for these reasons:
+//! - n1 ignores n3 from then on, even after a restart or if the lost directory returns.
+//! - n2 has begun no ballot above n1's promise before it receives the testimony. Such a ballot
+//!   could count a vote of n3 together with a later vote of n1.
+//! - A voter that testifies stops acting alone. If two voters testify to each other, only the one
+//!   with the lower promise can continue.
+//! - A voter ignores a testimony if either it or the author has fenced the other. A disk that was
+//!   believed lost may be back, and each may have testified about a different node.
 //!
-//! Until the newcomer is a member, or the other voter answers, nothing new is proposed for clients: it
-//! would be on one disk.
+//! The survivor proposes no new client commands until the replacement is a member or the other
+//! voter replies. They would be stored on only one disk.
 
 use quorate_acceptor::{Ballot, Known, Message as ToAcceptor, Slot};
 use quorate_protocol::{
@@ -38,7 +40,7 @@ use crate::{
     core::{Outbound, Phase, Proposer},
 };
 
-/// What another voter has testified.
+/// The decoded testimony of another voter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SoleSurvivor {
     by: NodeId,
@@ -47,12 +49,12 @@ pub(crate) struct SoleSurvivor {
 }
 
 impl SoleSurvivor {
-    /// Whether these are the two voters of three that are left, besides `me`.
+    /// Whether the voters are exactly `me`, the author and the lost member.
     fn is_of(&self, configuration: &Configuration, me: NodeId) -> bool {
         configuration.voters.len() == 3 && configuration.voters == [me, self.by, self.lost].into()
     }
 
-    /// Whether a campaign has brought up all that was testified: every vote, or one that came later.
+    /// Whether the campaign found every vote in the testimony, or a later vote for the same slot.
     fn is_held_by(&self, campaign: &Campaign) -> bool {
         let first = campaign.first().max(campaign.forgotten());
         let holds = |(from, through, ballot): &(Slot, Slot, Ballot)| {
@@ -64,7 +66,8 @@ impl SoleSurvivor {
 }
 
 impl Proposer {
-    /// A voter has lost its disk, and the third one is silent: has our acceptor say what it knows.
+    /// Asks the local acceptor to testify, because one voter has lost its disk and the other is
+    /// silent.
     pub(crate) fn on_testify(&mut self, lost: NodeId, out: &mut Out<Self>) {
         let me = self.config.me.node;
         let is_one_of_three = self.configuration_window().is_some_and(|(_, configuration, _)| {
@@ -86,7 +89,8 @@ impl Proposer {
     }
 
     pub(crate) fn on_testified(&mut self, lost: NodeId, known: &Known, out: &mut Out<Self>) {
-        // Also on what was heard since the acceptor was asked: its votes may not be among these.
+        // Also discard any testimony received since the request. Votes cast under it may be missing
+        // from this summary.
         self.rely_on_nobody(out);
         self.heard_of(known.promised, out);
         let (by, known) = (self.config.me.node, quorate_protocol::encode(known));
@@ -99,7 +103,7 @@ impl Proposer {
         }
     }
 
-    /// Another voter has testified.
+    /// Handles another voter's testimony.
     pub(crate) fn on_testimony(&mut self, testimony: &Testimony, out: &mut Out<Self>) {
         let known = match Known::of(testimony) {
             Ok(known) => known,
@@ -111,9 +115,10 @@ impl Proposer {
         let is_ours = self
             .configuration_window()
             .is_some_and(|(_, configuration, _)| heard.is_of(&configuration, me));
-        // A disk that was lost for a while may be back.
+        // A disk that was believed lost may be back.
         let is_over = heard.known.fenced.holds(me) || self.fenced.holds(by);
-        // Otherwise we have met since, or each of us has testified to the other.
+        // If the promise is not higher, the two nodes have communicated since, or each has
+        // testified to the other.
         if self.ready() && is_ours && !is_over && heard.known.promised > self.highest {
             self.fenced.fence(lost);
             let promised = heard.known.promised;
@@ -123,7 +128,7 @@ impl Proposer {
         }
     }
 
-    /// Whether our own vote is enough, for the slots that a campaign is for.
+    /// Whether this node's vote alone is a quorum for the campaign's slots.
     pub(crate) fn goes_alone(&self, campaign: &Campaign) -> bool {
         let me = self.config.me.node;
         self.testimony.as_ref().is_some_and(|heard| {

@@ -1,4 +1,4 @@
-//! When to ask again, and when to campaign: links that come and go, timers that run out.
+//! Handles link changes and timeouts, which trigger retries and campaigns.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use quorate_protocol::{NodeId, Out};
 
 use crate::core::{Outbound, Phase, Proposer, Timer};
 
-/// So many questions for promises without a majority, and others are asked what they know.
+/// After this many Prepare retries without a majority, ask the silent nodes for chosen slots.
 const TRIES_ALONE: u32 = 2;
 
 impl Proposer {
@@ -26,7 +26,8 @@ impl Proposer {
         self.tell_leader(out);
     }
 
-    /// Nobody leads, as far as we know: campaign soon, if there is a reason to.
+    /// Schedules an early campaign if requests are pending. Called when there appears to be no
+    /// leader.
     pub(crate) fn hurry(&mut self, out: &mut Out<Self>) {
         if self.wants_something() {
             self.pending.watch(Duration::ZERO);
@@ -83,7 +84,7 @@ impl Proposer {
         self.attempts = self.attempts.saturating_add(1);
         match self.leader() {
             Some(leader) if self.attempts <= self.attempts_max() && !self.is_down(leader) => {
-                // Whether it is gone, or what it does takes long, it answers by a barrier.
+                // A barrier distinguishes a dead leader from a slow one.
                 let nobodys = self.nobodys_barrier();
                 self.probe(nobodys);
                 let barrier = overdue.barrier.or(self.pending.take_unsent_barrier());
@@ -91,7 +92,7 @@ impl Proposer {
                 if self.attempts < self.attempts_max() {
                     return self.arm_retry(out);
                 }
-                // One that lives answers that at once, however much it has to do.
+                // A live leader answers the barrier immediately, even under load.
                 let after = self.pending.watch(self.config.timing.retry / 2);
                 out.set_timer(Timer::Retry, after, after + after / 2);
             }
@@ -99,8 +100,8 @@ impl Proposer {
         }
     }
 
-    /// Has the learner ask the machines of silent voters. They may all have been replaced, and a new leader may not
-    /// contact this node.
+    /// Sends Learn to the machines of silent voters, on behalf of the local learner. They may all
+    /// have been replaced, and a new leader may not contact this node.
     fn look_around(&self, silent: &[NodeId], out: &mut Out<Self>) {
         if self.config.mode == Mode::Log {
             let known = self.heard.as_ref().map_or(Slot(1), |heard| Slot(heard.index.0 + 1));

@@ -1,4 +1,4 @@
-//! The shardmaster's actor: the service of its group for clerks and migrators.
+//! The shardmaster's actor, which serves clerks and migrators.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,11 +13,11 @@ use crate::{
     service::{Message, Notice},
 };
 
-/// The most requests that may wait for a configuration. Each node has one for each of its groups. Further ones are
+/// Maximum requests that wait for a configuration. Each node has one per group. Excess requests are
 /// answered by another replica, or later.
 const WAITING_MAX: usize = 16 * 1024;
 
-/// After so long a read that was not answered counts as lost.
+/// A read without a reply counts as lost after this timeout.
 const AGAIN: Duration = Duration::from_secs(2);
 
 /// Sends notices to the actors that asked.
@@ -34,17 +34,17 @@ struct Waiting {
 pub struct ShardMasterActor {
     rsm: Mailbox<ToRsm<ShardMaster>>,
     askers: Askers,
-    /// Gets notice that this actor has started and knows no waiting clients.
+    /// Notified when this actor starts, since it then has no record of waiting clients.
     started: Sender<()>,
-    /// By number of the question.
+    /// The waiting requests, by request number.
     waiting: BTreeMap<u64, Waiting>,
     last: u64,
-    /// Since when a read is under way.
+    /// The start time of the read in flight, if any.
     reading: Option<Instant>,
 }
 
 impl ShardMasterActor {
-    /// The service in front of `rsm`.
+    /// Creates the service for `rsm`.
     pub fn new(rsm: Mailbox<ToRsm<ShardMaster>>, askers: Askers, started: Sender<()>) -> Self {
         ShardMasterActor { rsm, askers, started, waiting: BTreeMap::new(), last: 0, reading: None }
     }
@@ -75,8 +75,9 @@ impl ShardMasterActor {
         }
     }
 
-    /// Reads through the log, on behalf of all that wait. What is applied here may be old, and after the
-    /// death of many replicas nobody may know what was chosen last, until somebody wants to know.
+    /// Starts one linearizable read for all waiting requests. The local state may be stale. After
+    /// many replicas crash, the last chosen entries may stay unknown until a request triggers their
+    /// recovery.
     fn read(&mut self, ctx: &Context<Self>) {
         let now = ctx.now();
         if self.reading.is_some_and(|since| now - since < AGAIN) {

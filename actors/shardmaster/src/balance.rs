@@ -1,4 +1,4 @@
-//! Even shares, with as few moves as can be.
+//! Distributes shards evenly with the fewest moves.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +6,12 @@ use quorate_protocol::GroupId;
 
 use crate::messages::Configuration;
 
-/// Gives every shard a member group, so that no group has two more than another (SHARDMASTER-3).
+/// Assigns every shard to a member group, so that shard counts differ by at most one
+/// (SHARDMASTER-3).
 ///
-/// With `q` shards for each of the groups and `r` over, `r` groups have to have `q + 1`. Those that
-/// have most already get them, by number where they have as many: then the fewest shards are above
-/// anybody's share. What is above, and what has no member for an owner, moves; nothing else does.
+/// With `q` shards per group and a remainder of `r`, `r` groups get `q + 1`. These are the groups
+/// that already have the most shards, with ties broken by group number. This minimizes the excess
+/// shards. Only excess shards and shards without a member as owner move.
 pub fn rebalance(configuration: &mut Configuration) {
     let counts = configuration.counts();
     let Some(share) = configuration.owners.len().checked_div(counts.len()) else {
@@ -25,7 +26,7 @@ pub fn rebalance(configuration: &mut Configuration) {
         .enumerate()
         .map(|(place, (group, _))| (group, share + usize::from(place < over)))
         .collect();
-    // Shards that stay are placed first, the lowest of each group.
+    // Each group keeps its lowest shards, up to its share.
     let mut homeless = vec![];
     for (shard, owner) in configuration.owners.iter().enumerate() {
         match room.get_mut(owner) {
@@ -70,7 +71,7 @@ mod tests {
         assert_eq!(balanced(&[1, 2], &[1, 2, 3, 4]), [1, 2], "more groups than shards");
     }
 
-    /// The fewest moves of any balanced assignment, by trying all.
+    /// Finds the fewest moves of any balanced assignment by brute force.
     fn fewest(owners: &[u32], groups: &[u32]) -> usize {
         let mut best = usize::MAX;
         let total = groups.len().pow(owners.len() as u32);
@@ -95,8 +96,8 @@ mod tests {
     #[test]
     fn no_balanced_assignment_has_fewer_moves() {
         let mut tried = 0;
-        // Every assignment of 5 shards to 4 groups, one of them a stranger or nobody, and every set
-        // of members.
+        // Try every assignment of 5 shards to 4 owners, including a non-member or no group, with
+        // each set of members.
         for code in 0..4_usize.pow(5) {
             let owners: Vec<u32> =
                 (0..5).map(|shard| (code / 4_usize.pow(shard) % 4) as u32).collect();

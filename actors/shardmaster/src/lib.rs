@@ -1,31 +1,34 @@
-//! The shardmaster: a replicated machine that assigns shards to groups.
+//! The shardmaster: a replicated state machine that assigns shards to groups.
 //!
-//! It is the shardmaster of 6.824 (2015, Lab 4A; the shard controller of 2016-2020): a state machine
-//! on `rsm`, with either engine beneath. A configuration names the groups of the cluster, the nodes
-//! of each, and the group of every shard. Each change makes the next one; all former ones stay.
+//! It is the shardmaster of 6.824 (2015, Lab 4A; the shard controller of 2016-2020), and runs on
+//! `rsm` with either engine. A configuration lists the cluster's groups, their nodes and the owner
+//! of each shard. Each change creates a new configuration, and all earlier ones are retained.
 //!
 //! ```text
 //!   admin ── Join, Leave, Move ──▶ rsm ── log ──▶ the machine on every replica
 //!   clerks, kvservers ── Query ──▶      ── barrier ──▶
 //! ```
 //!
-//! The service (`ShardMasterActor`) stands in front of the machine. Calls are carried out once, by the sessions of the
-//! rsm; a request for the next configuration waits until there is one.
+//! `ShardMasterActor` serves requests to the state machine. The rsm's sessions ensure that each
+//! call executes once. A request for the next configuration waits until it exists.
 //!
 //! # Invariants
-//! SHARDMASTER-1. Configurations are numbered without gaps from 0, and none ever changes.
-//! SHARDMASTER-2. Every shard has a group of the same configuration, or group 0 where there are no groups.
-//! SHARDMASTER-3. After a Join or a Leave no group has two shards more than another, and no shard has moved that
-//!     could have stayed: there are as few moves as balance allows.
-//! SHARDMASTER-4. The same commands in the same order give the same configurations: nothing here depends on an
-//!     unordered map, on time or on chance.
+//! SHARDMASTER-1. Configurations are immutable, and numbered from 0 without gaps.
+//! SHARDMASTER-2. Every shard belongs to a group of the same configuration, or to group 0 if there
+//!     are no groups.
+//! SHARDMASTER-3. After a Join or a Leave, the groups' shard counts differ by at most one. As few
+//!     shards move as this balance allows.
+//! SHARDMASTER-4. The same commands in the same order produce the same configurations. Nothing
+//!     depends on an unordered map, time or randomness.
 //!
 //! # Deviations
-//! - An impossible change is refused, and makes no configuration: a Join of a member or of a group without nodes, and a
-//!   Leave of or a Move to an unknown group. The labs ignore these, or make an equal configuration.
-//! - A Leave of the last group is refused unless the caller allows the data to go. The labs' tests always do.
-//! - The number of shards is agreed on by the first command, [`Command::Form`], and is the same for
-//!   ever: a key must have the same shard on all nodes.
+//! - An invalid change is refused and creates no configuration: a Join of a member or of a group
+//!   without nodes, and a Leave or Move that names an unknown group. The labs ignore these, or
+//!   create an identical configuration.
+//! - A Leave of the last group is refused unless the caller accepts the data loss. The labs' tests
+//!   always do.
+//! - The first command, [`Command::Form`], fixes the number of shards permanently, because a key
+//!   must map to the same shard on all nodes.
 
 mod actor;
 mod balance;

@@ -1,4 +1,4 @@
-//! The machine.
+//! The shardmaster's state machine.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,10 +10,10 @@ use crate::{
     messages::{Command, Configuration, Refusal, Reply, SHARDS_MAX, ShardId},
 };
 
-/// All configurations there ever were.
+/// The full history of configurations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardMaster {
-    /// From number 0; never empty.
+    /// Indexed by configuration number; never empty.
     configurations: Vec<Arc<Configuration>>,
 }
 
@@ -37,7 +37,7 @@ impl ShardMaster {
         if !(1..=SHARDS_MAX).contains(&shards) {
             return Err(Refusal::ShardCount(shards));
         }
-        // Still number 0: nobody has anything.
+        // This is still configuration 0, in which no group owns a shard.
         let owners = vec![GroupId(0); usize::from(shards)];
         self.configurations = vec![Arc::new(Configuration { owners, ..Configuration::default() })];
         Ok(())
@@ -153,11 +153,11 @@ impl StateMachine for ShardMaster {
     }
 
     fn stirred(&self) -> u64 {
-        // Number 0 comes twice: before the shards are agreed on, and after.
+        // Configuration 0 has two states: before and after the shard count is set.
         2 * self.newest().number + u64::from(self.newest().shards() > 0)
     }
 
-    /// Configurations, and about how many bytes they take.
+    /// Returns the number of configurations and their approximate size in bytes.
     fn size(&self) -> (u64, u64) {
         let bytes = |configuration: &Arc<Configuration>| {
             4 * configuration.owners.len() as u64 + 64 * configuration.groups.len() as u64

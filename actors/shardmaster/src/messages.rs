@@ -1,15 +1,14 @@
-//! What a shardmaster can be asked, and what it answers. Plain data.
+//! The shardmaster's commands and replies. Plain data.
 
 use std::{collections::BTreeMap, fmt, ops::RangeInclusive, sync::Arc};
 
 use quorate_protocol::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
-/// The most shards that a cluster may have: a shard is a range of Redis' 16384 hash slots, and one
-/// slot is the least.
+/// The maximum number of shards. Each shard covers at least one of Redis' 16384 hash slots.
 pub const SHARDS_MAX: u16 = 16_384;
 
-/// Hash slots of Redis Cluster, of which shards are ranges.
+/// The number of hash slots in Redis Cluster. A shard is a range of them.
 const HASH_SLOTS: u32 = 16_384;
 
 /// A shard's number, from 0.
@@ -19,13 +18,13 @@ const HASH_SLOTS: u32 = 16_384;
 pub struct ShardId(pub u16);
 
 impl ShardId {
-    /// The shard of a hash slot, where there are so many shards: each is a range of slots, and none has
-    /// more than one slot above another.
+    /// Returns the shard of a hash slot, given the shard count. Shards are contiguous ranges whose
+    /// sizes differ by at most one.
     pub fn of_slot(slot: u16, shards: u16) -> ShardId {
         ShardId((u32::from(slot) * u32::from(shards) / HASH_SLOTS) as u16)
     }
 
-    /// The hash slots of this shard, where there are so many shards.
+    /// Returns this shard's hash slots, given the shard count.
     pub fn slots(self, shards: u16) -> RangeInclusive<u16> {
         let first = |shard: u32| (shard * HASH_SLOTS).div_ceil(u32::from(shards.max(1)));
         first(self.0.into()) as u16..=(first(u32::from(self.0) + 1).saturating_sub(1)) as u16
@@ -41,21 +40,21 @@ impl fmt::Display for ShardId {
 /// The group of each shard, and the nodes of each group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
-    /// From 0, one after the other.
+    /// The configuration number, consecutive from 0.
     pub number: u64,
-    /// By shard, its group; group 0 where there is none.
+    /// The owner of each shard; group 0 if unassigned.
     pub owners: Vec<GroupId>,
     /// The nodes of each group, in the order in which they were named.
     pub groups: BTreeMap<GroupId, Vec<NodeId>>,
 }
 
 impl Configuration {
-    /// The group of a shard; `None` if nobody serves it, or there is no such shard.
+    /// Returns a shard's group, or `None` if the shard is unassigned or does not exist.
     pub fn owner(&self, shard: ShardId) -> Option<GroupId> {
         self.owners.get(usize::from(shard.0)).copied().filter(|group| *group != GroupId(0))
     }
 
-    /// How many shards there are; 0 before that is agreed on.
+    /// The number of shards; 0 until it is set.
     pub fn shards(&self) -> u16 {
         self.owners.len() as u16
     }
@@ -66,7 +65,7 @@ impl Configuration {
         owners.filter(move |(_, owner)| **owner == group).map(|(shard, _)| ShardId(shard as u16))
     }
 
-    /// How many shards each group has, also those without any.
+    /// Returns each group's shard count, including groups without shards.
     pub fn counts(&self) -> BTreeMap<GroupId, usize> {
         let mut counts: BTreeMap<GroupId, usize> =
             self.groups.keys().map(|group| (*group, 0)).collect();
@@ -79,48 +78,49 @@ impl Configuration {
     }
 }
 
-/// What a shardmaster can be asked.
+/// A shardmaster command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// There are so many shards. The first command of all; repeated, it changes nothing.
+    /// Sets the number of shards. It must be the first command. Repeating it has no effect.
     Form {
         /// From 1 to [`SHARDS_MAX`].
         shards: u16,
     },
-    /// These groups serve too. Shards are balanced anew.
+    /// Adds groups and rebalances the shards.
     Join {
-        /// The nodes of each.
+        /// The nodes of each new group.
         groups: BTreeMap<GroupId, Vec<NodeId>>,
     },
-    /// These groups do not serve any more. Shards are balanced anew.
+    /// Removes groups and rebalances the shards.
     Leave {
-        /// Which.
+        /// The groups to remove.
         groups: Vec<GroupId>,
-        /// Whether no group need be left: then nobody has the shards, and what was in them is gone.
+        /// Whether the last group may leave. All shards then become unassigned, and their data is
+        /// lost.
         even_the_last: bool,
     },
-    /// A shard goes to a group, and stays there until the next Join or Leave.
+    /// Assigns a shard to a group until the next Join, Leave or Rebalance.
     Move {
-        /// Which one.
+        /// The shard to move.
         shard: ShardId,
-        /// Where to.
+        /// The destination group.
         group: GroupId,
     },
-    /// The shards are balanced anew, as after a Join: what was moved by hand is forgotten.
+    /// Rebalances the shards as after a Join. This may undo manual moves.
     Rebalance,
-    /// A configuration.
+    /// Returns a configuration.
     Query {
-        /// Which one; `None`, or one that is still to come: the newest.
+        /// The configuration number. `None` or a future number selects the newest.
         number: Option<u64>,
     },
 }
 
-/// What a shardmaster answers.
+/// The reply to a shardmaster command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// The change is made, and this is the number of the newest configuration.
+    /// The change was applied.
     Done {
-        /// Its number.
+        /// The number of the newest configuration.
         number: u64,
     },
     /// The configuration that was asked for.
@@ -129,28 +129,28 @@ pub enum Reply {
     Refused(Refusal),
 }
 
-/// Why nothing was changed.
+/// The reason why a command was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
     /// The number of shards has not been agreed on.
     NotFormed,
-    /// There are so many shards, and always will be.
+    /// The number of shards is already fixed at this value.
     FormedWith(u16),
-    /// Not from 1 to [`SHARDS_MAX`].
+    /// The shard count is not between 1 and [`SHARDS_MAX`].
     ShardCount(u16),
     /// No group was named.
     NoGroup,
-    /// The group is a member.
+    /// The group is already a member.
     Member(GroupId),
-    /// Group 0 stands for nobody.
+    /// Group 0 is reserved for unassigned shards.
     GroupZero,
-    /// A group without nodes can serve nothing.
+    /// The group has no nodes.
     NoNodes(GroupId),
     /// There is no such group.
     UnknownGroup(GroupId),
     /// There is no such shard.
     UnknownShard(ShardId),
-    /// Nobody would be left to have the data.
+    /// No group would remain to hold the data.
     LastGroup,
 }
 

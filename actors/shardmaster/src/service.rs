@@ -8,40 +8,40 @@ use serde::{Deserialize, Serialize};
 
 use crate::messages::{Command, Configuration, Reply};
 
-/// What a shardmaster can be told.
+/// A message to the shardmaster's actor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Message {
-    /// From a migrator or a clerk: tell me a configuration above this number, once there is one. Answered
-    /// by [`Notice::Told`]. Configurations never change, so that one that is told late is as good. The
-    /// last question of an asker counts.
+    /// From a migrator or a clerk: requests a configuration above this number, once one exists. The
+    /// reply is [`Notice::Told`]. Configurations are immutable, so a late reply is still valid. A
+    /// new request replaces the sender's previous one.
     Await {
-        /// A configuration above this one is wanted.
+        /// The configuration's number must exceed this.
         above: u64,
-        /// Whether it is the very next one; otherwise the newest.
+        /// Whether to return the immediate successor instead of the newest configuration.
         next: bool,
     },
-    /// From a clerk: carry these out, each once. Answered by [`Notice::Called`].
+    /// From a clerk: execute each of these commands once. The reply is [`Notice::Called`].
     Call {
         /// The commands, with their clients and serials.
         requests: Vec<Request<Command>>,
     },
-    /// From the rsm: there is another configuration.
+    /// From the rsm: a new configuration was applied.
     #[serde(skip)]
     Stirred(Stirred),
-    /// From the rsm: a read has been answered, so that what is chosen is applied here.
+    /// From the rsm: a linearizable read completed, so the local state is current.
     #[serde(skip)]
     HasRead,
-    /// From the rsm: configurations, each for the asker of that number.
+    /// From the rsm: configurations, keyed by the number of the waiting request.
     #[serde(skip)]
     Peeked(Answers<Reply>),
-    /// From the rsm: what became of calls.
+    /// From the rsm: the outcomes of a call.
     #[serde(skip)]
     Answered {
         /// The clerk.
         to: Name,
-        /// Its life: serials of a former one mean other commands.
+        /// The clerk's client id. Serials are unique only within one client id.
         client_id: u64,
-        /// By serial.
+        /// The outcomes, by serial.
         answers: Answers<Reply>,
     },
 }
@@ -63,13 +63,13 @@ impl From<Stirred> for Message {
 /// The shardmaster's answers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Notice {
-    /// A configuration that was waited for.
+    /// The reply to Await.
     Told(Arc<Configuration>),
-    /// What became of calls.
+    /// The reply to Call.
     Called {
-        /// Whose serials these are.
+        /// The client that the serials belong to.
         client_id: u64,
-        /// By serial.
+        /// The outcomes, by serial.
         answers: Vec<(u64, Outcome<Reply>)>,
     },
 }

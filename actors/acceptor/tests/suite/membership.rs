@@ -1,4 +1,4 @@
-//! Who rules which slots, as configurations are chosen.
+//! Tests which configuration applies to each slot as configurations are chosen.
 
 use quorate_acceptor::{
     ALPHA, Membership, Slot, Value, configuration_of, configuration_proposal, is_former, ruler,
@@ -61,7 +61,7 @@ fn a_second_one_is_void_while_one_is_pending() {
     assert_eq!(membership.newest(), pending(ALPHA + 1, ALPHA + 1, &[1, 4], &[1, 2, 4]));
 }
 
-/// Whoever begins at any position goes on as whoever has seen everything.
+/// A membership that starts at any position agrees with one that processed the whole log.
 #[test]
 fn a_position_says_all_that_is_needed_to_go_on() {
     let values = |slot: u64| match slot {

@@ -1,4 +1,4 @@
-//! ACCEPTOR-5: whoever is taken in promises, votes and confirms nothing before its state is durable.
+//! ACCEPTOR-5: a new member does not promise, vote or confirm until its state is durable.
 
 use quorate_acceptor::{
     Acceptor, Answer, Ballot, Message, Outbound, Progress, Record, Round, Slot,
@@ -34,7 +34,7 @@ fn a_newcomer_counts_for_nothing_before_it_is_intact_and_for_good_after() {
         let (said, written) = say(&mut newcomer, question);
         assert!(said.is_empty() && written.is_empty(), "{said:?} {written:?}");
     }
-    // Its own proposer may know what it has promised: nothing.
+    // The local proposer still gets a reply: no ballot is promised.
     let (said, _) = say(&mut newcomer, Message::AskPromised);
     assert!(matches!(
         said[..],
@@ -48,9 +48,9 @@ fn a_newcomer_counts_for_nothing_before_it_is_intact_and_for_good_after() {
             assert!(!say(acceptor, question).0.is_empty());
         }
     }
-    // The end of a segment takes nothing of it away.
+    // The intact flag survives a segment rollover.
     let mut later = Acceptor::recover([restarted.hard_state()]).of_newcomer();
     assert!(!say(&mut later, Message::Confirm { ballot: ballot(), id: 2 }).0.is_empty());
-    // Whoever formed the group waits for nothing.
+    // A founding member does not wait.
     assert!(!say(&mut Acceptor::recover([]), questions()[0].clone()).0.is_empty());
 }

@@ -1,5 +1,5 @@
-//! A promise never decreases, across crashes too (ACCEPTOR-1): whatever raised it is on the disk before
-//! anything is said.
+//! A promise never decreases, even across crashes (ACCEPTOR-1). The acceptor persists a higher
+//! promise before it replies.
 
 use quorate_acceptor::{
     Acceptor, Answer, Ballot, Entry, Message, Outbound, Progress, Record, Round, Slot,
@@ -29,7 +29,7 @@ fn accept(ballot: Ballot, round: u64, slots: impl IntoIterator<Item = u64>) -> M
     Message::Accept { ballot, round: Round(round), entries: entries(slots), progress }
 }
 
-/// An acceptor and what it has written, whose disk may stop at any step.
+/// An acceptor and its persisted records. It may crash after any step.
 #[derive(Default)]
 struct Node {
     acceptor: Acceptor,
@@ -37,7 +37,7 @@ struct Node {
 }
 
 impl Node {
-    /// Takes one step, and answers what it says. A crash right after it would forget no promise.
+    /// Handles one message and returns the replies. Asserts that a crash now would lose no promise.
     fn hear(&mut self, from: NodeId, message: Message) -> Vec<Answer> {
         let mut out = Out::default();
         let name = Name::new(from, GroupId(1), Role::Proposer);
@@ -74,13 +74,13 @@ fn an_accept_of_what_is_forgotten_is_a_promise_that_outlives_a_crash() {
     );
     assert_eq!(node.acceptor.promised(), second);
 
-    // The life after that refuses what this one would have refused.
+    // The acceptor still rejects the lower ballot after a restart.
     node.acceptor = Acceptor::recover(node.disk.clone());
     let said = node.hear(N1, accept(first, 2, 4..=4));
     assert_eq!(said, [Answer::Nack { refused: first, promised: second }]);
 }
 
-/// What is heard again is written once, whether votes are in it or a promise only.
+/// A duplicate message is persisted once, whether it yields votes or only a promise.
 #[test]
 fn a_repeated_accept_writes_nothing() {
     let mut node = Node::default();

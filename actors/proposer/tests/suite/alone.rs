@@ -1,4 +1,4 @@
-//! PROPOSER-8: two of three voters are left that do not reach each other.
+//! PROPOSER-8: two of three voters survive but cannot reach each other.
 
 use crate::by_hand::{N1, N2, N3, at, command, member, name, of, proposer, say, wake};
 use quorate_acceptor::{
@@ -12,7 +12,7 @@ use quorate_protocol::{
     planted_bugs::{Bug, plant},
 };
 
-/// A proposer and its acceptor, whose disk is fast. Nobody else answers.
+/// A proposer and its acceptor, with an instant disk. No other node replies.
 struct Voter {
     me: NodeId,
     acceptor: Acceptor,
@@ -22,7 +22,8 @@ struct Voter {
 }
 
 impl Voter {
-    /// It has voted in these slots, in a ballot of n1, and knows that all before `first` is chosen.
+    /// Creates a voter with votes for `slots` in a ballot of n1. It knows that all slots before
+    /// `first` are chosen.
     fn new(me: NodeId, round: u64, slots: std::ops::RangeInclusive<u64>, first: u64) -> Voter {
         let entries = slots.map(|slot| (Slot(slot), Some(command(N1, slot)))).collect();
         let (ballot, through) = (Ballot::new(round, member(N1, 1)), Round(0));
@@ -65,7 +66,7 @@ impl Voter {
         }
     }
 
-    /// It wants something, and finds out that nobody answers.
+    /// Proposes a command and fires the timers, so the voter detects that it is isolated.
     fn left(mut self) -> Voter {
         let wanted = Message::Log(Request::Propose(command(self.me, 99)));
         self.hear(self.me, wanted);
@@ -102,12 +103,12 @@ fn whoever_has_all_that_was_testified_goes_on_alone() {
     for (round, slots, known, expected) in [
         (5, 3..=4, 3, true),
         (6, 3..=9, 3, true),
-        // It knows what became of them.
+        // n2 knows that those slots are chosen.
         (6, 8..=9, 8, true),
-        // It has no vote in slot 4, or an older one.
+        // n2 has no vote in slot 4, or an older one.
         (6, 3..=3, 3, false),
         (4, 3..=4, 3, false),
-        // It has begun ballots since n1 has testified, in which n3 may have been counted.
+        // n2 has begun ballots since n1 testified, and they may have counted n3.
         (2_000_000, 3..=4, 3, false),
     ] {
         let voter = Voter::new(N2, round, slots.clone(), known).told(&testimony);
@@ -152,13 +153,13 @@ fn of_two_that_have_testified_one_goes_alone() {
 /// A disk that was believed to be lost may be back.
 #[test]
 fn testimonies_of_two_members_let_nobody_go_alone() {
-    // n2 has testified that n1 is gone, who testifies of n3.
+    // n2 has testified that n1 is lost, and n1 testifies that n3 is lost.
     let mut two = Voter::new(N2, 5, 3..=4, 3).left();
     two.testify_of(N1).expect("it testifies");
     let late = Voter::new(N1, 5_000_000, 3..=4, 3).left().testify().unwrap();
     assert!(!two.told(&late).proposer.leads());
     assert!(Voter::new(N2, 5_000_000, 3..=4, 3).told(&late).proposer.leads(), "it has not");
-    // n1 has testified of n2, and then of n3: n2 is back.
+    // n1 has testified about n2 and then about n3. n2 returns.
     let mut one = Voter::new(N1, 5, 3..=4, 3).left();
     one.testify_of(N2).expect("it testifies");
     let both = one.left().testify().unwrap();
@@ -196,7 +197,7 @@ fn whoever_is_buried_is_not_heard_not_even_after_a_restart() {
         assert!(say(acceptor, N3, prepare()).is_empty() && say(acceptor, N3, accept()).is_empty());
         assert_eq!(say(acceptor, N2, prepare()).len(), 1, "n2 is heard");
     }
-    // A proposer that starts is told by its acceptor, and counts no promise of it.
+    // A restarted proposer learns from its acceptor that n3 is fenced, and ignores n3's promise.
     let mut proposer = proposer(N1, at(2, of(&[1, 2, 3])));
     let told = say(&mut restarted, N1, ToAcceptor::AskPromised);
     let [AcceptorSays::Answer(_, told)] = &told[..] else { panic!("{told:?}") };

@@ -1,5 +1,5 @@
-//! Slots that some acceptors have forgotten and others have not: none gets a second value, and who
-//! needs one is told where to get a checkpoint.
+//! Tests slots that only some acceptors have forgotten. No such slot gets a second value, and a
+//! node that needs one is referred to a checkpoint.
 
 use crate::by_hand::{N1, N2, N3, at, member, of, say};
 use quorate_acceptor::{
@@ -23,7 +23,7 @@ fn proposal(seq: u64) -> Proposal {
     Proposal::new(id, vec![seq as u8; 10].into())
 }
 
-/// A place of a log whose members have never changed.
+/// Returns a position in a log whose members have never changed.
 fn formed(index: u64) -> Position {
     at(index, of(&[1, 2, 3]))
 }
@@ -38,7 +38,7 @@ fn promise(ballot: Ballot, votes: Vec<(Slot, Vote)>, forgotten: u64) -> Message 
     Message::Answer(Answer::Promise { ballot, from, below, votes, forgotten })
 }
 
-/// The slots of every Accept among what was said.
+/// Returns the ballot, round and slots of every Accept in the output.
 fn accepts(said: &[Outbound]) -> Vec<(Ballot, Round, Vec<u64>)> {
     let accept = |said: &Outbound| match said {
         Outbound::Acceptors(_, ToAcceptor::Accept { ballot, round, entries, .. }) => {
@@ -77,9 +77,9 @@ fn no_vote_is_cast_or_counted_where_an_acceptor_has_forgotten() {
     assert_eq!(acceptor.bytes(), 0);
 }
 
-/// n1 leads in ballot 1 and proposes for slot 1. Meanwhile n2 and n3 choose something else there in
-/// ballot 2, and n3 has it in a checkpoint and has forgotten. Had n3 accepted all the same, n1 would
-/// have taken that, with its own vote, for a majority.
+/// n1 leads in ballot 1 and proposes for slot 1. Meanwhile n2 and n3 choose a different value in
+/// ballot 2, and n3 checkpoints and forgets the slot. If n3 replied Accepted, n1 would count that
+/// and its own vote as a majority.
 #[test]
 fn a_round_that_an_acceptor_has_forgotten_is_not_chosen_by_that() {
     let mut proposer = proposer();
@@ -100,7 +100,7 @@ fn a_round_that_an_acceptor_has_forgotten_is_not_chosen_by_that() {
     assert!(!said.iter().any(decides), "{said:?}");
     assert!(!proposer.leads(), "a higher ballot has been at work");
 
-    // Its next ballot is told, and begins behind what is forgotten.
+    // The next campaign learns of the forgotten slots and starts after them.
     let second = proposer.highest();
     assert!(second > first);
     say(&mut proposer, N1, promise(second, vec![(Slot(1), vote(first, 1))], 0));
@@ -115,8 +115,8 @@ fn a_round_that_an_acceptor_has_forgotten_is_not_chosen_by_that() {
     assert!(said.iter().any(inform), "our own learner is behind, and must hear of it");
 }
 
-/// A vote for our former ballot comes when we lead again. Rounds are counted anew in each ballot, so it would count for
-/// another one.
+/// A vote for an earlier ballot arrives after the proposer leads again. Round numbers restart in
+/// each ballot, so the vote would count for the wrong round.
 #[test]
 fn a_vote_for_a_former_ballot_chooses_nothing() {
     let chooses = |bug| {
@@ -151,7 +151,7 @@ fn vote(ballot: Ballot, seq: u64) -> Vote {
     Vote { ballot, round: Round(1), value: Some(proposal(seq)) }
 }
 
-/// Of a round that is chosen, it does not matter who has forgotten it: it is said and done.
+/// A Forgotten reply for a round that is already chosen is harmless.
 #[test]
 fn a_chosen_round_may_be_forgotten_by_who_has_not_accepted_it() {
     let mut proposer = proposer();
@@ -167,9 +167,9 @@ fn a_chosen_round_may_be_forgotten_by_who_has_not_accepted_it() {
     assert!(proposer.leads());
 }
 
-/// What phase 1 brought up is not accepted yet, what came after it is. The learner may know the
-/// former from another ballot, and then the latter is applied and acknowledged: a read has to wait
-/// for it.
+/// A slot recovered in phase 1 is not yet accepted, but a later slot is. The learner may know the
+/// first from another ballot, and the second is then applied and acknowledged. So a read must wait
+/// for both.
 #[test]
 fn a_read_waits_for_what_is_chosen_behind_a_gap() {
     let mut proposer = proposer();
@@ -190,7 +190,8 @@ fn a_read_waits_for_what_is_chosen_behind_a_gap() {
     let confirmed = Answer::Confirmed { ballot, id: asked.expect("it asks") };
     say(&mut proposer, N1, Message::Answer(confirmed.clone()));
     let said = say(&mut proposer, N3, Message::Answer(confirmed));
-    // Should this lead end now, nobody would have a reason to go on with the gap.
+    // No reply yet: if this leader failed after replying, no node would have a reason to fill the
+    // gap.
     let answers = |said: &Outbound| matches!(said, Outbound::Log(Event::Barrier { .. }));
     assert!(!said.iter().any(answers), "{said:?}");
     let accepted = Answer::Accepted { ballot, round: Round(1) };
@@ -221,7 +222,7 @@ fn a_log_is_forgotten_by_its_own_checkpoint_whatever_others_need() {
     assert_eq!((learner.forgotten(), learner.below()), (Slot(11), Slot(21)));
     let others = |said: &LearnerSays| matches!(said, LearnerSays::Learner(..));
     assert!(!said.iter().any(others), "nobody else is told: {said:?}");
-    // Whoever asks for less is told so, and gets nothing that it has no use for.
+    // A request for forgotten slots returns the forgotten boundary and no entries.
     let said = say(&mut learner, N2, ToLearner::Learn { from: Slot(5), below: Slot(21) });
     let (from, forgotten) = (Slot(5), Slot(11));
     let before = Some(formed(10));
@@ -251,7 +252,7 @@ fn a_learner_that_is_behind_asks_for_a_checkpoint_and_goes_on_after_it() {
     let said = say(&mut learner, N2, taught.clone());
     let behind = Event::Behind { ask: N2, index: Index(10) };
     assert_eq!(said, [LearnerSays::Log(behind)]);
-    // What is chosen meanwhile waits behind the gap.
+    // Slots chosen meanwhile are not delivered until the gap is filled.
     let said = say(&mut learner, N1, ToLearner::Decided { entries: entries(16..=17) });
     assert!(!said.iter().any(|said| matches!(said, LearnerSays::Log(_))), "{said:?}");
     say(&mut learner, N1, forget(15, 16));
@@ -263,6 +264,6 @@ fn a_learner_that_is_behind_asks_for_a_checkpoint_and_goes_on_after_it() {
         _ => None,
     });
     assert_eq!(chosen, Some((vec![16, 17], 17)));
-    // Said before the checkpoint came: it is not news any more.
+    // The learner ignores a stale reply from before the checkpoint.
     assert_eq!(say(&mut learner, N2, taught), []);
 }

@@ -1,5 +1,5 @@
-//! What a learner knows above something that it misses: nobody may ever tell it of that, so it has to ask, and its
-//! proposer to see to it.
+//! Tests gaps below a chosen slot. The missing slots may never be announced, so the learner must
+//! fetch them or have its proposer fill them.
 
 use quorate_acceptor::{
     ALPHA, Answer, Ballot, Entry, Message as ToAcceptor, Progress, Report, Round, Slot, Vote,
@@ -55,7 +55,7 @@ fn a_learner_asks_for_what_stands_below_something_that_is_chosen() {
     panic!("nobody knows, and nobody is to see to it");
 }
 
-/// Whoever leads knows what is chosen, and fills the rest.
+/// Any leader recovers the chosen slots and fills the rest.
 #[test]
 fn a_proposer_looks_for_a_leader_where_there_is_a_gap() {
     let mut proposer = proposer(N1, at(0, of(&[1, 2, 3])));
@@ -65,8 +65,8 @@ fn a_proposer_looks_for_a_leader_where_there_is_a_gap() {
     assert!(said.iter().any(campaigns), "nobody has ever led: {said:?}");
 }
 
-/// Phase 1 has shown more slots than its voters are known to rule, and others teach its learner all of them before they
-/// are proposed again: then no round of its own shows that they are chosen.
+/// Phase 1 recovers slots beyond the known configuration window. The learner receives them all from
+/// peers before they are proposed again. So no round of this leader marks them as chosen.
 #[test]
 fn a_read_waits_for_nothing_that_the_learner_has_been_taught() {
     let mut leader = proposer(N1, at(0, of(&[1, 2, 3])));
@@ -90,8 +90,8 @@ fn a_read_waits_for_nothing_that_the_learner_has_been_taught() {
     assert!(said.contains(&Outbound::Log(answer)), "{said:?}");
 }
 
-/// The rsm had slot 1 before its learner began anew. What stands there says who the members are, and
-/// may be known in a checkpoint only.
+/// The rsm received slot 1 before the learner restarted. That slot determines the members, and may
+/// exist only in a checkpoint.
 #[test]
 fn what_is_known_is_handed_over_once_the_members_are_known() {
     let formed = of(&[1, 2, 3]);
@@ -109,8 +109,8 @@ fn what_is_known_is_handed_over_once_the_members_are_known() {
     }
 }
 
-/// An acceptor marks a round as chosen as soon as it hears so, and may answer before a vote of that round is
-/// reported.
+/// An acceptor marks a round as chosen as soon as it learns of it. It may reply to Recall before it
+/// reports a vote of that round.
 #[test]
 fn a_vote_that_waited_is_chosen_when_the_acceptor_says_so_after_a_start() {
     let mut learner = fresh_learner(N1, of(&[1, 2, 3]));

@@ -1,4 +1,4 @@
-//! Who rules which slots, one rule at a time, and the runs that it is for.
+//! Tests each reconfiguration rule, and the scenarios that motivate it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,14 +19,14 @@ use quorate_protocol::{
     log::{Chosen, Event, Index, Position, ProposalId, Request},
 };
 
-/// Its learner has heard that what n1 wanted first is chosen.
+/// Notifies the proposer that n1's first proposal is chosen.
 fn first_is_chosen(proposer: &mut Proposer) {
     let slots = vec![(Slot(1), Some(command(N1, 1).id))];
     let decided = Notice::Decided { slots, below: Slot(2), known: Slot(2) };
     say(proposer, N1, Message::Notice(decided));
 }
 
-/// Every Accept among what was said.
+/// Returns every Accept in the output.
 fn accepts(said: &[Outbound]) -> Vec<(Vec<NodeId>, Round, Vec<Entry>)> {
     let accept = |said: &Outbound| match said {
         Outbound::Acceptors(to, ToAcceptor::Accept { round, entries, .. }) => {
@@ -150,7 +150,7 @@ fn a_leader_has_a_configuration_chosen_fills_its_stretch_and_leads_the_next_one(
     let sent = accepts(&said);
     let [(slot, value)] = &sent[0].2[..] else { panic!("{sent:?}") };
     assert_eq!((*slot, configuration_of(value)), (Slot(2), Some(Ok(next.clone()))));
-    // It is under way, so a second one is not begun, and no read is answered.
+    // While the change is in flight, the leader starts no second change and answers no read.
     let other = Change::Remove(N2);
     let said = say(&mut leader, N1, Message::Log(Request::Reconfigure(other.clone())));
     assert_eq!(accepts(&said), []);
@@ -165,7 +165,7 @@ fn a_leader_has_a_configuration_chosen_fills_its_stretch_and_leads_the_next_one(
     assert_eq!(filled, (3..until).map(Slot).collect::<Vec<_>>());
     assert!(sent.iter().all(|(_, _, all)| all.iter().all(|(_, value)| value.is_none())));
     assert!(sent[0].0.contains(&N3.in_life(1)), "the newcomer gets the log");
-    // What comes now has no place in this stretch. Offers are told so.
+    // This configuration has no slots left for new requests. Offers are rejected.
     let offer = Request::Offer(command(N1, 2));
     let said = say(&mut leader, N1, Message::Log(offer));
     assert!(
@@ -222,7 +222,7 @@ fn a_leader_that_has_removed_itself_gives_up_the_lead() {
     assert!(prepares(&said).is_empty(), "it has no vote");
     let asked = forwards(&said);
     assert!(matches!(asked[..], [(N2 | N3, 0, true)]), "somebody else is to begin: {asked:?}");
-    // Nor does it campaign for anything that is wanted of it.
+    // It does not campaign for its own requests either.
     let said = say(&mut leader, N1, Message::Log(Request::Propose(command(N1, 2))));
     assert!(prepares(&said).is_empty());
     let said = wake(&mut leader, Timer::Retry);
@@ -231,7 +231,7 @@ fn a_leader_that_has_removed_itself_gives_up_the_lead() {
         forwards(&said).iter().any(|(_, proposals, appeal)| *proposals == 1 && *appeal),
         "{said:?}"
     );
-    // Whoever asks is told that it leads no more.
+    // It redirects forwarded requests.
     let (proposals, barrier, change, appeal) = (vec![], None, None, None);
     let said = say(&mut leader, N3, Message::Forward { proposals, barrier, change, appeal });
     assert!(said.iter().any(|s| matches!(s, Outbound::Proposer(N3, Message::Redirect { .. }))));
@@ -257,7 +257,7 @@ fn a_voter_campaigns_for_one_who_has_no_vote() {
     let said = say(&mut voter, N3, accepted(ballot, 1));
     let informs = |said: &Outbound| matches!(said, Outbound::Learner(N4, ToLearner::Inform { .. }));
     assert!(said.iter().any(informs), "it hears of it, though it is no member: {said:?}");
-    // One who knows a leader sends it there.
+    // A voter that knows a leader redirects the sender to it.
     let mut other = proposer(N3, at(0, of(&[1, 2, 3])));
     let ballot = Ballot::new(7, member(N2, 1));
     say(&mut other, N3, Message::Notice(Notice::Ballot(ballot)));
@@ -287,9 +287,9 @@ fn links_are_of_machines() {
     assert_eq!(prepares(&said), [third]);
 }
 
-/// n3 leads {n1, n2, n3} in the highest ballot of all, by a promise of n2, and hears nothing more. In
-/// lower ballots n1 has members replaced until nobody is left whom n3 asks: n2 and n3 go on promising to
-/// n3 that they know of nothing higher, and what n4, n5 and n6 choose is none of their business.
+/// n3 leads {n1, n2, n3} in the highest ballot, with a promise from n2, and receives no further
+/// updates. In lower ballots, n1 replaces members until none of the nodes that n3 asks remain. n2
+/// and n3 keep confirming n3's ballot, unaware of the values that the new members choose.
 #[test]
 fn a_stale_leader_with_a_higher_ballot_answers_no_read() {
     let formed = of(&[1, 2, 3]);
@@ -301,7 +301,7 @@ fn a_stale_leader_with_a_higher_ballot_answers_no_read() {
         let said = say(&mut stale, N3, read(N3, 1));
         let mut ballot = stale.highest();
         assert_eq!((prepares(&said), ballot.round), (vec![N3], 9));
-        // n2 has voted in n1's ballot for what stands in slot 5, which was chosen by that.
+        // n2's vote in n1's ballot completed the majority for slot 5.
         let vote = Vote { ballot: Ballot::new(1, member(N1, 1)), round: Round(1), value: entry };
         say(&mut stale, N3, promise(ballot, vec![]));
         let mut said = say(&mut stale, N2, promise(ballot, vec![(Slot(5), vote)]));
@@ -323,13 +323,13 @@ fn a_stale_leader_with_a_higher_ballot_answers_no_read() {
         }
         (stale, answered)
     };
-    // A command in that place would be no reason to wait.
+    // An ordinary command in that slot does not block the read.
     let (_, answered) = stale(Some(command(N1, 1)));
     assert!(answered);
     let configuration = configuration_proposal(N1, 1, &next);
     let (mut stale, answered) = stale(Some(configuration));
     assert!(!answered, "what rules may be chosen, and others lead under it");
-    // It has the configuration chosen once more, and knows that it rules no longer than so far.
+    // n3 gets the configuration chosen again, and learns where its own configuration ends.
     let said = knows(&mut stale, N3, pending(5, 5, next.clone(), &[1, 2, 3]));
     assert!(confirms(&said).is_empty(), "one is pending");
     let said = knows(&mut stale, N3, at(4 + ALPHA, next));
@@ -337,7 +337,7 @@ fn a_stale_leader_with_a_higher_ballot_answers_no_read() {
     assert!(forwards(&said).iter().all(|(to, ..)| [1, 4, 5].contains(&to.0)), "{said:?}");
 }
 
-/// What a proposer that knows less than a promise has forgotten might overlook is a configuration.
+/// The forgotten slots that a lagging proposer has not learned may contain a configuration.
 #[test]
 fn a_leader_that_is_behind_what_is_forgotten_answers_no_read_and_proposes_nothing() {
     let mut leader = proposer(N1, at(0, of(&[1, 2, 3])));
@@ -349,15 +349,15 @@ fn a_leader_that_is_behind_what_is_forgotten_answers_no_read_and_proposes_nothin
     let answer = Answer::Promise { ballot, from, below, votes, forgotten };
     let said = say(&mut leader, N2, Message::Answer(answer));
     assert!(leader.leads() && accepts(&said).is_empty() && confirms(&said).is_empty());
-    // Its learner gets a checkpoint, and others rule.
+    // Its learner installs a checkpoint with different voters.
     let said = knows(&mut leader, N1, at(5100, of(&[2, 3, 4])));
     assert!(!leader.leads());
     assert!(accepts(&said).is_empty() && prepares(&said).is_empty(), "{said:?}");
 }
 
-// The named run.
+// The lost-disk scenario.
 
-/// Five acceptors, of which the last loses its disk; who counts what is for the test to say.
+/// Five acceptors, of which the last loses its disk. The test controls message delivery.
 struct Five {
     acceptors: BTreeMap<NodeId, Acceptor>,
 }
@@ -365,7 +365,7 @@ struct Five {
 const N5: NodeId = NodeId(5);
 
 impl Five {
-    /// What an acceptor answers.
+    /// Sends a message to an acceptor and returns its reply.
     fn ask(&mut self, node: NodeId, from: NodeId, message: ToAcceptor) -> Option<Answer> {
         let acceptor = self.acceptors.get_mut(&node)?;
         say(acceptor, from, message).into_iter().find_map(|said| match said {
@@ -374,8 +374,8 @@ impl Five {
         })
     }
 
-    /// Takes what a proposer says to some acceptors, and its answers back; what is said to others is
-    /// lost.
+    /// Delivers a proposer's messages to the acceptors in `with`, and their replies back. Drops all
+    /// other messages.
     fn exchange(&mut self, proposer: &mut Proposer, said: Vec<Outbound>, with: &[NodeId]) {
         let me = proposer.highest().proposer.expect("it campaigns").node;
         let mut queue = std::collections::VecDeque::from(said);
@@ -389,8 +389,8 @@ impl Five {
         }
     }
 
-    /// The values that a majority of five machines has voted for in one ballot in slot 1, where the last
-    /// machine is `fifth`.
+    /// Counts the values that a majority of the five machines voted for in slot 1, within one
+    /// ballot. `fifth` is the id of the last machine.
     fn chosen(&self, fifth: NodeId, history: &BTreeMap<NodeId, BTreeSet<(Ballot, u64)>>) -> usize {
         let mut votes: BTreeMap<(Ballot, u64), usize> = BTreeMap::new();
         for (node, voted) in history {
@@ -403,11 +403,11 @@ impl Five {
     }
 }
 
-/// n2's ballot, the higher one, has the promises of n2 and of n5, and n1's, the lower one, leads. Then n5
-/// loses its disk and asks n1, n3 and n4, a majority, what has been promised: they do not know of n2's
-/// ballot. After that n3 promises it, which makes its majority, n5's dead life among them.
+/// n2 and n5 have promised n2's higher ballot, while n1 leads in a lower one. Then n5 loses its
+/// disk and asks a majority (n1, n3 and n4) for their promises. None of them knows n2's ballot. n3
+/// then promises that ballot, which completes a majority that includes n5's lost promise.
 ///
-/// Answers how many values are chosen in slot 1, and both proposers.
+/// Returns the number of values chosen in slot 1, both proposers and the acceptors.
 fn a_disk_is_lost(naive: bool) -> (usize, Proposer, Proposer, Five) {
     let five = of(&[1, 2, 3, 4, 5]);
     let acceptors = (1..=5).map(|node| (NodeId(node), Acceptor::recover([]))).collect();
@@ -415,7 +415,7 @@ fn a_disk_is_lost(naive: bool) -> (usize, Proposer, Proposer, Five) {
     let mut low = proposer(N1, at(0, five.clone()));
     let said = say(&mut low, N1, Message::Log(Request::Propose(command(N1, 1))));
     group.exchange(&mut low, said, &[N1]);
-    // Its Prepare goes to the others with the first timer that runs out; so do its Accepts, later.
+    // The first timeout sends Prepare to the other nodes. The Accepts are delivered later.
     let said = wake(&mut low, Timer::Campaign);
     let prepare =
         |said: &Outbound| matches!(said, Outbound::Acceptors(_, ToAcceptor::Prepare { .. }));
@@ -448,13 +448,13 @@ fn a_disk_is_lost(naive: bool) -> (usize, Proposer, Proposer, Five) {
     let promised = reported.into_iter().max().expect("three have answered");
     assert!(promised < high.highest());
     let recovered = match naive {
-        // As if nothing had happened.
+        // Rejoin under the old id, as if no state were lost.
         true => Acceptor::recover([quorate_acceptor::Record::Promised(promised)]),
         false => Acceptor::recover([]),
     };
     group.acceptors.insert(fifth, recovered);
 
-    // The Accepts of the lower ballot arrive, at n1, n4 and the fifth machine, whatever it is called.
+    // The lower ballot's Accepts reach n1, n4 and the fifth machine, under either id.
     let mut history: BTreeMap<NodeId, BTreeSet<(Ballot, u64)>> = BTreeMap::new();
     let mut deliver =
         |group: &mut Five, proposer: &mut Proposer, said: Vec<Outbound>, to: &[NodeId]| {
@@ -470,7 +470,7 @@ fn a_disk_is_lost(naive: bool) -> (usize, Proposer, Proposer, Five) {
                         (group.ask(*node, me, message), voted)
                     {
                         history.entry(*node).or_default().insert((ballot, voted));
-                        // One whom the proposer has not asked is no peer of its; the alarm is right.
+                        // An alarm is expected if the sender is not one of the proposer's peers.
                         let mut out = Out::default();
                         proposer.on_message(name(*node), Message::Answer(answer), &mut out);
                         proposer.invariants();
@@ -491,7 +491,7 @@ fn a_disk_is_lost(naive: bool) -> (usize, Proposer, Proposer, Five) {
     }
     assert!(high.leads(), "n2, n3 and the dead life of n5 have promised");
     deliver(&mut group, &mut high, late, &[N2, N3, fifth]);
-    // Votes of a new life are nobody's in a slot that its old life has a vote for.
+    // A new generation's votes do not count in slots where the old generation is the voter.
     (group.chosen(N5, &history), low, high, group)
 }
 
@@ -512,7 +512,7 @@ fn a_ballot_that_counted_a_dead_life_chooses_nothing_beside_the_new_one() {
     let members = learner.members().expect("they are known").configuration;
     let fifth = N5.in_life(1);
     assert_eq!((members.admitted(member(N5, 7)), members.is_joint()), (Some(fifth), false));
-    // Now its vote counts: without n1 and n3 it is needed.
+    // The new member's vote now counts. The majority needs it without n1 and n3.
     let put = || Request::Propose(command(N2, 2));
     let wanted = Some(command(N2, 2));
     let is_chosen = |learner: &Learner| learner.chosen().values().any(|value| *value == wanted);
@@ -521,8 +521,7 @@ fn a_ballot_that_counted_a_dead_life_chooses_nothing_beside_the_new_one() {
     assert!(votes.contains(&fifth) && !votes.contains(&N5), "{votes:?}");
 }
 
-/// Lets n2 get on with what is asked, as far as it gets with these acceptors, until its learner knows
-/// something.
+/// Runs n2 with the acceptors in `with`, and retries `request` until `done` holds for its learner.
 fn go_on(
     group: &mut Five,
     proposer: &mut Proposer,
@@ -594,7 +593,7 @@ fn the_rsm_is_told_who_the_members_are() {
     assert_eq!(configured(&said), std::slice::from_ref(&formed), "at the start");
     say(&mut learner, N1, ToLearner::Log(Request::Subscribe { from: Index(1) }));
     let entry = Some(configuration_proposal(N1, 1, &next));
-    // Not before all below is known: another one may stand there.
+    // No report until all earlier slots are known, since they may hold another configuration.
     let decided = ToLearner::Decided { entries: vec![(Slot(2), entry.clone())] };
     assert!(configured(&say(&mut learner, N1, decided)).is_empty());
     let said = say(&mut learner, N1, ToLearner::Decided { entries: no_ops(1..2) });
@@ -608,7 +607,7 @@ fn the_rsm_is_told_who_the_members_are() {
     let nothing = |index| Chosen { index: Index(index), proposal: None };
     assert_eq!(*entries, [nothing(1), nothing(2)], "it is not for the machine");
     assert_eq!(*position, Position { term: 2, ..at(2, joint) });
-    // A second one is void; and it rules once everything below is known.
+    // A second configuration is ignored. The first takes effect once all earlier slots are known.
     let void = Some(configuration_proposal(N2, 2, &of(&[1])));
     let decided = ToLearner::Decided { entries: vec![(Slot(3), void)] };
     assert!(configured(&say(&mut learner, N1, decided)).is_empty());
@@ -626,7 +625,7 @@ fn a_learner_whose_log_is_trimmed_takes_the_members_from_its_checkpoint() {
     let said = say(&mut learner, N1, recalled(vec![], 900));
     assert!(configured(&said).is_empty(), "what it was told once may be long past");
     assert_eq!((learner.below(), learner.known()), (Slot(900), Slot(1)));
-    // So its proposer knows nobody whom it could lead there.
+    // So its proposer does not know the voters of those slots.
     let known = |said: &[LearnerSays]| {
         said.iter().rev().find_map(|said| match said {
             LearnerSays::Proposer(N1, Notice::Decided { known, .. }) => Some(*known),
@@ -648,7 +647,8 @@ fn a_learner_whose_log_is_trimmed_takes_the_members_from_its_checkpoint() {
     assert_eq!(position, Some(at(1001, next)));
 }
 
-/// A proposer that leads goes on proposing as far as it is told, and must know who rules there.
+/// A leader proposes as far as its learner's progress allows, so it must know those slots'
+/// configuration first.
 #[test]
 fn a_learner_that_begins_anew_says_who_rules_before_it_says_how_far_it_knows() {
     let formed = of(&[1, 2, 3]);
@@ -656,7 +656,7 @@ fn a_learner_that_begins_anew_says_who_rules_before_it_says_how_far_it_knows() {
     let mut learner = fresh_learner(N1, formed);
     let change = (Slot(2), Some(configuration_proposal(N1, 1, &next)));
     let entries = [no_ops(1..2), vec![change], no_ops(3..257)].concat();
-    // What was chosen comes before our acceptor has said what it remembers.
+    // The chosen entries arrive before the local acceptor replies to Recall.
     let early = say(&mut learner, N1, ToLearner::Decided { entries });
     let late = say(&mut learner, N1, recalled(vec![], 0));
     let mut told = early.iter().chain(&late).filter_map(|said| match said {
@@ -711,8 +711,8 @@ fn a_newcomer_gets_a_checkpoint_where_the_log_is_forgotten() {
     assert_eq!(newcomer.known(), Slot(951));
 }
 
-/// All of those who formed the group have been replaced since. A newcomer that has got so far only as
-/// where they were the members must not ask for them by name, which would be in vain.
+/// All founders have been replaced. A new member whose log still lists the founders must address
+/// their machines, not their obsolete member ids.
 #[test]
 fn a_newcomer_asks_machines_whoever_they_are_by_now() {
     let formed = of(&[1, 2, 3]);

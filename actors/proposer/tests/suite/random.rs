@@ -1,6 +1,7 @@
-//! Random schedules: messages are lost, repeated, late and out of order, nodes and single roles die and
-//! come back from what is durable, links are cut, members change, disks are lost. One value per slot at
-//! every step; then all heals, and whatever a live proposer wants is chosen and applied everywhere.
+//! Random schedules. Messages are dropped, duplicated, delayed and reordered. Nodes and single
+//! roles restart from durable state. Links are cut, members change and disks are lost. Each slot
+//! must have at most one value at every step. After the faults stop, every live proposer's requests
+//! must be chosen and applied on all members.
 
 use crate::common::{World, member};
 use quorate_protocol::{Change, NodeId};
@@ -26,7 +27,7 @@ impl Run {
         Run { world, seq: 0, incarnation: 100, led_to_the_end: 0 }
     }
 
-    /// Any member, or any node that runs.
+    /// Returns a random running node.
     fn anybody(&mut self) -> Option<NodeId> {
         let all: Vec<NodeId> =
             self.world.nodes.keys().copied().filter(|id| self.world.runs(*id)).collect();
@@ -34,7 +35,8 @@ impl Run {
         all.get(place).copied()
     }
 
-    /// Whether it could start: a machine without its disk stays away until it is somebody else.
+    /// Whether the node is stopped and can restart. A machine that lost its disk must rejoin under
+    /// a new id instead.
     fn is_down(&self, id: NodeId) -> bool {
         let is_there = self.world.nodes.contains_key(&id) && !self.world.lost.contains(&id);
         is_there && !self.world.runs(id)
@@ -74,7 +76,7 @@ impl Run {
         }
     }
 
-    /// One change at a time: a disk is lost only while a majority is there without it.
+    /// Starts at most one change at a time. A disk is lost only if a majority remains without it.
     fn change(&mut self) {
         if self.world.change.is_some() {
             return;
@@ -193,14 +195,14 @@ fn one_value_per_slot_while_the_members_change() {
         "{count} runs: {changes} changes of members, {leaders} of them removed who led, {chosen} \
          commands chosen, {reads} reads answered"
     );
-    // The schedules do what they are for.
+    // Check that the schedules exercised changes and reads.
     if count >= 30 {
         assert!(changes > 2 * count && leaders > 0 && reads > 20 * count, "too little happens");
     }
 }
 
-/// Every machine in turn loses its disk or its process, and comes back after a second; two more seconds
-/// later it is the next one's turn. Nothing is ever saved: newcomers get the log.
+/// Each machine in turn loses its disk or crashes, and returns after one second. The next one fails
+/// two seconds later. No checkpoint is scheduled, so new members receive the log.
 #[test]
 fn disks_are_lost_one_after_the_other() {
     for seed in seeds(20) {

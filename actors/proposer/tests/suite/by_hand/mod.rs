@@ -1,4 +1,4 @@
-//! Cores that are spoken to by hand: one message at a time, and what they say to it.
+//! Helpers that drive a core manually, one message at a time, and return its output.
 
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses its own part of this")]
 
@@ -25,7 +25,7 @@ pub fn at(index: u64, configuration: Configuration) -> Position {
     Position { index: Index(index), log_index: index, term: 0, configuration }
 }
 
-/// A place at which a configuration of slot `entry` is pending.
+/// Returns a position at which the configuration from slot `entry` is pending.
 pub fn pending(index: u64, entry: u64, voters: Configuration, outgoing: &[u32]) -> Position {
     let outgoing = of(outgoing).voters;
     Position { term: entry, ..at(index, Configuration { outgoing, ..voters }) }
@@ -64,7 +64,7 @@ pub fn wake<C: Core>(core: &mut C, timer: C::Timer) -> Vec<C::Outbound> {
     drained(core, out)
 }
 
-/// A proposer whose learner stands at `position`.
+/// Returns a proposer whose learner is at `position`.
 pub fn proposer(me: NodeId, position: Position) -> Proposer {
     let ms = Duration::from_millis;
     let timing = Timing {
@@ -88,7 +88,7 @@ pub fn proposer(me: NodeId, position: Position) -> Proposer {
     proposer
 }
 
-/// Its learner tells a proposer where the log stands.
+/// Reports `position` to a proposer, as its learner would.
 pub fn knows(proposer: &mut Proposer, me: NodeId, position: Position) -> Vec<Outbound> {
     let known = Slot(position.index.0 + 1);
     let mut said = say(proposer, me, Message::Notice(Notice::Members(position)));
@@ -130,13 +130,13 @@ pub fn fresh_learner(me: NodeId, told: Configuration) -> Learner {
     Learner::new(me, told, Mode::Log, timing)
 }
 
-/// The answer of its acceptor.
+/// Builds the acceptor's reply to Recall.
 pub fn recalled(votes: Vec<(Slot, Vote)>, forgotten: u64) -> ToLearner {
     let (marks, forgotten) = (vec![], Slot(forgotten));
     ToLearner::Report(Report::Recalled { votes, marks, forgotten })
 }
 
-/// A learner whose acceptor has never voted, and whose rsm wants the log from `next` on.
+/// Returns a learner whose acceptor has never voted and whose rsm has subscribed from `next`.
 pub fn learner(me: NodeId, told: Configuration, next: u64) -> Learner {
     let mut learner = fresh_learner(me, told);
     say(&mut learner, me, recalled(vec![], 0));

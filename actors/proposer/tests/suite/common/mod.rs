@@ -1,7 +1,9 @@
-//! A small group without actors: the three roles of each node, virtual time, a network that loses,
-//! repeats and reorders, disks that lose what was not synced, machines that lose their disk and come back
-//! as another life. What is chosen is worked out from durable votes, by who rules each slot; everything
-//! that is learnt, handed over or read is held against that.
+//! Simulates a small group without actors: three roles per node, in virtual time. The network
+//! drops, duplicates and reorders messages. Disks lose unsynced writes. Machines lose their disks
+//! and rejoin in a new generation.
+//!
+//! An oracle derives the chosen values from the durable votes and each slot's configuration. Every
+//! learned value, delivered entry and read is checked against it.
 
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses its own part of this")]
 
@@ -68,7 +70,7 @@ pub fn id_of(value: &Value) -> Option<ProposalId> {
     value.as_ref().map(|proposal| proposal.id)
 }
 
-/// What crosses the network, or comes from another actor of the node.
+/// A message from the network or from another local role.
 #[derive(Clone, Debug)]
 pub enum Wire {
     Acceptor(ToAcceptor),
@@ -96,19 +98,19 @@ struct Roles {
     learner: Learner,
 }
 
-/// A node in one of its lives in the group, with its disk and its rsm.
+/// One generation of a node, with its disk and its rsm.
 pub struct Node {
     roles: Option<Roles>,
     incarnation: Incarnation,
     told: Configuration,
-    /// Process starts.
+    /// The number of process starts.
     life: u64,
     timers: BTreeMap<Timer, u64>,
     disk: Vec<Record>,
     unsynced: VecDeque<(Vec<Record>, Vec<AcceptorSays>)>,
     syncing: bool,
     draining: bool,
-    /// The rsm: what it wants, where it stands, what it has saved.
+    /// The rsm's pending proposals. Its applied and saved positions follow.
     pub wanted: BTreeMap<ProposalId, Proposal>,
     pub applied: u64,
     position: Position,
@@ -134,7 +136,7 @@ impl Node {
     }
 }
 
-/// The votes of one slot: per ballot, what for and whose.
+/// The votes of one slot: the value and the voters of each ballot.
 type Votes = BTreeMap<Ballot, (Value, BTreeSet<NodeId>)>;
 
 /// A group.
@@ -150,16 +152,16 @@ pub struct World {
     pub sync_us_max: u64,
     pub save_every: u64,
     pub cut: BTreeSet<(NodeId, NodeId)>,
-    /// Who has lost its disk, and never comes back as itself.
+    /// Members that lost their disks and never return under the same id.
     pub lost: BTreeSet<NodeId>,
     pub alarms: Vec<String>,
     votes: BTreeMap<Slot, Votes>,
     pub chosen: BTreeMap<Slot, Value>,
     oracle: Membership,
-    /// The highest index that anybody has applied.
+    /// The highest index that any node has applied.
     applied: u64,
     pub barriers_answered: u64,
-    /// What the operator wants, until somebody shows it.
+    /// The operator's requested change, until it completes.
     pub change: Option<Change>,
     pub changes_made: u64,
 }
@@ -195,7 +197,7 @@ impl World {
         world
     }
 
-    /// A node with an empty disk, that is told who the members are.
+    /// Starts a node with an empty disk and the given initial members.
     pub fn add(&mut self, node: NodeId, incarnation: Incarnation, told: Configuration) {
         let new = Node {
             roles: None,
@@ -269,7 +271,7 @@ impl World {
         self.proposer_step(id, Proposer::start);
     }
 
-    /// Kills a node: what was not synced is lost, or some of it survives all the same.
+    /// Kills a node. A random prefix of its unsynced records survives.
     pub fn kill(&mut self, id: NodeId) {
         let unsynced = self.nodes[&id].unsynced.len() as u64;
         let survive = self.below(unsynced + 1) as usize;
@@ -285,14 +287,14 @@ impl World {
         self.durable(id, survives);
     }
 
-    /// One role starts anew in place.
+    /// Restarts one role in place.
     pub fn restart_role(&mut self, id: NodeId, role: u64) {
         let (proposer, learner) = (self.new_proposer(id), self.new_learner(id));
         let on = self.nodes.get_mut(&id).unwrap();
         let Some(roles) = &mut on.roles else { return };
         match role {
             0 => {
-                // The journal is another actor: what it was given gets to the disk.
+                // The journal is a separate actor, so its queued records still reach the disk.
                 let all: Vec<Record> =
                     on.unsynced.drain(..).flat_map(|(records, _)| records).collect();
                 on.disk.extend(all.iter().cloned());
@@ -320,7 +322,7 @@ impl World {
         self.ask(id, Request::Propose(proposal));
     }
 
-    /// Asks for a read barrier, and holds its answer against what is applied by now.
+    /// Requests a read barrier. The reply must cover all entries applied so far.
     pub fn read(&mut self, id: NodeId) {
         let applied = self.applied;
         let on = self.nodes.get_mut(&id).unwrap();
@@ -468,7 +470,7 @@ impl World {
         }
     }
 
-    /// Votes are durable: what is chosen by that?
+    /// Updates the oracle with newly durable votes.
     fn durable(&mut self, id: NodeId, records: Vec<Record>) {
         for record in records {
             let Record::Voted { ballot, entries, .. } = record else { continue };
@@ -494,7 +496,7 @@ impl World {
         let position = self.oracle.newest();
         let known = self.oracle.known();
         if slot >= foreseen(&position) || (slot < known && self.chosen.contains_key(&slot)) {
-            // One below was judged when it was voted for; what comes later votes for the same.
+            // An earlier slot is already chosen. Later majorities must choose the same value.
             if slot < known {
                 self.judge_again(slot);
             }
@@ -515,7 +517,7 @@ impl World {
         }
     }
 
-    /// Any majority of those who ruled the slot has chosen the same.
+    /// Asserts that every majority of the slot's configuration chose the same value.
     fn judge_again(&self, slot: Slot) {
         let (configuration, _) = ruler(&self.oracle.at(Index(slot.0 - 1)), slot);
         for (ballot, (value, voters)) in &self.votes[&slot] {
@@ -533,7 +535,7 @@ impl World {
         if self.cut.contains(&(from.home(), to.home())) || self.permille(self.loss_permille) {
             return;
         }
-        // Machines are asked for what is chosen, whoever they are by now.
+        // Learn is addressed to a machine, so deliver it to the latest generation.
         let to = match &wire {
             Wire::Learner(ToLearner::Learn { .. }) => {
                 let lives = self.nodes.keys().filter(|node| node.home() == to.home());
@@ -548,7 +550,7 @@ impl World {
         }
     }
 
-    /// Lets one thing happen; `false` if nothing is left to.
+    /// Processes one event. Returns `false` if none is left.
     pub fn advance(&mut self) -> bool {
         let Some(((at, _), due)) = self.queue.pop_first() else { return false };
         self.now_us = self.now_us.max(at);
@@ -600,7 +602,7 @@ impl World {
         true
     }
 
-    /// A message arrives, whatever the network would do with it.
+    /// Delivers a message directly, without network faults.
     pub fn deliver(&mut self, to: NodeId, from: NodeId, wire: Wire) {
         match wire {
             Wire::Acceptor(message) => self.acceptor_step(to, from, message),
@@ -613,7 +615,7 @@ impl World {
         }
     }
 
-    /// A checkpoint of another node arrives, if it has one that will do.
+    /// Installs another node's checkpoint, if it reaches `index`.
     fn fetch(&mut self, id: NodeId, life: u64, ask: NodeId, index: Index) {
         let theirs = self.nodes.get(&ask).map(|on| on.saved.clone());
         let on = self.nodes.get_mut(&id).unwrap();
@@ -627,7 +629,8 @@ impl World {
         self.subscribe(id);
     }
 
-    /// What a checkpoint holds is not wanted any more. The state knows its commands; here the list does.
+    /// Removes the pending proposals that a checkpoint includes. A real rsm finds them in its
+    /// state; this one uses the oracle.
     fn settle(&mut self, id: NodeId) {
         let applied = self.nodes[&id].applied;
         let held: Vec<ProposalId> =
@@ -715,7 +718,7 @@ impl World {
         }
     }
 
-    /// A checkpoint is durable; one generation of the log stays below it.
+    /// Saves a checkpoint, and keeps the log since the previous checkpoint.
     fn save(&mut self, id: NodeId) {
         let on = self.nodes.get_mut(&id).unwrap();
         let below = on.saved.index.next();
@@ -732,7 +735,7 @@ impl World {
         self.now_us = until;
     }
 
-    /// Runs until `done`, at most so long.
+    /// Runs until `done` holds, for at most `ms` milliseconds.
     pub fn run_until(&mut self, ms: u64, what: &str, mut done: impl FnMut(&World) -> bool) {
         let until = self.now_us + ms * 1000;
         while !done(self) {
@@ -741,12 +744,12 @@ impl World {
         }
     }
 
-    /// Who the members are, by all that is chosen.
+    /// Returns the newest chosen configuration.
     pub fn members(&self) -> Configuration {
         self.oracle.newest().configuration
     }
 
-    /// The members that run.
+    /// Returns the running members.
     pub fn live(&self) -> Vec<NodeId> {
         self.members().members().into_iter().filter(|id| self.runs(*id)).collect()
     }

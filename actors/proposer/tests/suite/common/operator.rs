@@ -1,4 +1,4 @@
-//! What an operator does to a group, and a machine that has lost its disk.
+//! Simulates an operator, and a machine that has lost its disk.
 
 use quorate_protocol::{
     Change, Member, NodeId,
@@ -8,8 +8,8 @@ use quorate_protocol::{
 use super::{World, member};
 
 impl World {
-    /// The operator: says again what is wanted, to anybody, until it shows; then starts a newcomer, or
-    /// ends who is no member any more.
+    /// Retries the requested change on a random member until it is chosen. Then starts the new
+    /// member or stops the removed one.
     pub fn operator(&mut self) {
         let now = self.members();
         let Some(change) = self.change.clone() else { return };
@@ -26,7 +26,7 @@ impl World {
             Change::Remove(node) => now.member_at(*node).is_none() && !now.is_joint(),
             Change::Join { .. } | Change::Locate(..) => now.after(&change).is_err(),
         };
-        // Those who ruled before are needed until the members have all that they ruled.
+        // The former voters are needed until the new members have saved all earlier slots.
         let has_it =
             |id: NodeId| self.nodes.get(&id).is_some_and(|on| on.saved.configuration == now);
         let is_settled = is_made && now.members().into_iter().all(has_it);
@@ -38,7 +38,7 @@ impl World {
                 if self.runs(id) {
                     self.kill(id);
                 }
-                // Nobody waits for it any more.
+                // Abandon the removed node's proposals.
                 self.nodes.get_mut(&id).unwrap().wanted.clear();
             }
             return;
@@ -65,8 +65,8 @@ impl World {
         }
     }
 
-    /// As a blank node does: every member is asked to have it taken in, and it begins when one of
-    /// them has heard so.
+    /// Acts as a blank node: asks every member to admit it, and starts once one of them reports the
+    /// admission.
     pub fn ask_to_join(&mut self) {
         let Some(Change::Replace(member)) = self.change.clone() else { return };
         for id in self.live() {
@@ -78,7 +78,7 @@ impl World {
                 }
                 _ => {}
             }
-            // A blank node is told which life of its machine is the last one, and says so.
+            // A blank node learns its machine's latest generation and names it in the request.
             let node = member.node.in_life(known.last_life(member.node));
             let change = Change::Replace(Member { node, ..member });
             if known.after(&change).is_ok() {
@@ -87,7 +87,7 @@ impl World {
         }
     }
 
-    /// A machine loses its disk, and asks to be taken in as somebody else.
+    /// Wipes a machine's disk and requests its admission under a new incarnation.
     pub fn lose_disk(&mut self, machine: NodeId, incarnation: u64) {
         let old = self.members().member_at(machine).expect("it is a member");
         if self.runs(old) {
