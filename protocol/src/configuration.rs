@@ -109,7 +109,7 @@ pub enum Unchanged {
 
 fn next_life(last: Option<&Life>) -> Result<u16, Unchanged> {
     let next = last.map_or(0, |life| life.number).checked_add(1);
-    next.ok_or(Unchanged::Impossible("it has had too many lives"))
+    next.ok_or(Unchanged::Impossible("it has rejoined too many times"))
 }
 
 impl Configuration {
@@ -202,7 +202,7 @@ impl Configuration {
         let last = known.map(NodeId::home).max().unwrap_or_default();
         let number = last.0 + 1;
         match number > NodeId::NUMBER_MAX {
-            true => Err(Unchanged::Impossible("there are no numbers left")),
+            true => Err(Unchanged::Impossible("there are no node numbers left")),
             false => Ok(NodeId(number)),
         }
     }
@@ -230,7 +230,7 @@ impl Configuration {
         let expected = self.lives.keys().filter(|node| self.is_expected(**node)).count();
         if !is_known && expected >= EXPECTED_MAX {
             return Err(Unchanged::Impossible(
-                "too many are expected that have not come: remove some",
+                "too many added nodes have not joined yet: remove some",
             ));
         }
         next.lives.insert(machine, life);
@@ -268,10 +268,10 @@ impl Configuration {
                     }
                     (Some(node), _) => node,
                     (None, _) if member.node.life() != last => {
-                        return Err(Unchanged::Impossible("another has taken its place meanwhile"));
+                        return Err(Unchanged::Impossible("another node has already replaced it"));
                     }
                     (None, Change::Replace(_)) if present.is_none() => {
-                        return Err(Unchanged::Impossible("it is no member: it has to be added"));
+                        return Err(Unchanged::Impossible("it is not a member: add it first"));
                     }
                     (None, Change::Add(_)) if present.is_some() => {
                         return Err(Unchanged::Impossible("it is a member already"));

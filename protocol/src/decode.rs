@@ -78,7 +78,7 @@ impl<'de> Decoder<'de> {
 
     #[cold]
     fn unsigned_of_any_form(&mut self) -> Result<u64, Unreadable> {
-        read::read_int(&mut self.rest).map_err(|error| refused("a number from 0 on", error))
+        read::read_int(&mut self.rest).map_err(|error| refused("an unsigned integer", error))
     }
 
     fn signed(&mut self) -> Result<i64, Unreadable> {
@@ -87,7 +87,7 @@ impl<'de> Decoder<'de> {
 
     fn take(&mut self, length: u32) -> Result<&'de [u8], Unreadable> {
         let (taken, rest) = self.rest.split_at_checked(length as usize).ok_or_else(|| {
-            Unreadable(format!("{length} bytes are announced, {} are there", self.rest.len()))
+            Unreadable(format!("{length} bytes are declared, but only {} remain", self.rest.len()))
         })?;
         self.rest = rest;
         Ok(taken)
@@ -129,7 +129,7 @@ impl<'de> Decoder<'de> {
 fn left_over(left: u32) -> Result<(), Unreadable> {
     match left {
         0 => Ok(()),
-        left => Err(Unreadable(format!("{left} elements more than are known here"))),
+        left => Err(Unreadable(format!("{left} more elements than expected"))),
     }
 }
 
@@ -151,17 +151,17 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     numbers! { bytes: deserialize_bytes deserialize_byte_buf, visit_borrowed_bytes }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
-        let found = read::read_bool(&mut self.rest).map_err(|error| refused("yes or no", error));
+        let found = read::read_bool(&mut self.rest).map_err(|error| refused("a boolean", error));
         visitor.visit_bool(found?)
     }
 
     fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
-        let found = read::read_f32(&mut self.rest).map_err(|error| refused("a fraction", error));
+        let found = read::read_f32(&mut self.rest).map_err(|error| refused("a float", error));
         visitor.visit_f32(found?)
     }
 
     fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
-        let found = read::read_f64(&mut self.rest).map_err(|error| refused("a fraction", error));
+        let found = read::read_f64(&mut self.rest).map_err(|error| refused("a float", error));
         visitor.visit_f64(found?)
     }
 
@@ -280,7 +280,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
                 self.deserialize_seq(visitor)
             }
             Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => self.deserialize_map(visitor),
-            other => Err(Unreadable(format!("{other:?} is written by nobody here"))),
+            other => Err(Unreadable(format!("{other:?} is not a supported marker"))),
         }
     }
 

@@ -60,10 +60,10 @@ pub fn configuration_of(value: &Value) -> Option<Result<Configuration, NoConfigu
     };
     let refuse = |why: &str| Some(Err(NoConfiguration(why.into())));
     if configuration.voters.is_empty() {
-        return refuse("nobody has a vote");
+        return refuse("it has no voters");
     }
     if configuration.is_joint() {
-        return refuse("two of them would rule together");
+        return refuse("Paxos does not support joint configurations");
     }
     Some(Ok(configuration))
 }

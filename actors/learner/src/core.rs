@@ -448,19 +448,19 @@ impl Core for Learner {
     fn invariants(&self) {
         assert!(
             self.voted.first_key_value().is_none_or(|(round, _)| *round > self.through),
-            "LEARNER-2: a round that is chosen still waits"
+            "LEARNER-2: a chosen round is still buffered"
         );
         assert!(
             self.chosen.first_key_value().is_none_or(|(slot, _)| *slot >= self.forgotten),
             "LEARNER-3: a forgotten slot is kept"
         );
-        assert!(self.next.is_none_or(|next| next <= self.below), "LEARNER-4: handed over too much");
-        assert_eq!(self.due(), None, "LEARNER-4: the rsm waits for what is known");
+        assert!(self.next.is_none_or(|next| next <= self.below), "LEARNER-4: delivered slots beyond the chosen prefix");
+        assert_eq!(self.due(), None, "LEARNER-4: ready slots were not delivered to the rsm");
         if self.mode == Mode::Log {
             assert!(self.below.0 >= 1, "LEARNER-5: a log begins at 1");
             assert!(
                 self.known() <= self.below,
-                "LEARNER-6: the members are known below {}, and what is chosen below {}",
+                "LEARNER-6: the members are known below {}, but the chosen values only below {}",
                 self.known(),
                 self.below
             );

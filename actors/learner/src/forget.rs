@@ -37,7 +37,7 @@ impl Learner {
 
     pub(crate) fn on_done_there(&mut self, node: NodeId, below: Slot, out: &mut Out<Self>) {
         if !self.members.nodes().contains(&node) {
-            out.alarm(format!("{node} is no member, yet speaks of what it has done"));
+            out.alarm(format!("{node} sent Done but is not a member"));
             return;
         }
         let known = self.done.entry(node).or_default();

@@ -247,7 +247,7 @@ impl Proposer {
     fn want(&mut self, wanted: PendingProposal, out: &mut Out<Self>) {
         let id = wanted.proposal.id;
         if self.config.mode == Mode::Log && is_own(id) {
-            return out.alarm(format!("{id} has the name of an entry of the engine"));
+            return out.alarm(format!("{id} is reserved for the engine's internal entries"));
         }
         if let Some(slot) = wanted.slot
             && (slot < self.forgotten || self.decided.contains(&slot))
@@ -280,7 +280,7 @@ impl Proposer {
             Request::Testify { lost } => self.on_testify(lost, out),
             Request::TakeTestimony(testimony) => self.on_testimony(&testimony, out),
             Request::Subscribe { .. } | Request::Forget { .. } => {
-                out.alarm("the proposer was asked what the learner does".into());
+                out.alarm("the proposer received a request meant for the learner".into());
             }
         }
     }
@@ -447,7 +447,7 @@ impl Proposer {
         out: &mut Out<Self>,
     ) {
         if self.config.mode == Mode::Log && proposals.iter().any(|w| is_own(w.proposal.id)) {
-            out.alarm(format!("{from} proposes an entry of the engine"));
+            out.alarm(format!("{from} forwarded a proposal with a reserved id"));
             proposals.retain(|wanted| !is_own(wanted.proposal.id));
         }
         if let (Some(over), Phase::Following) = (appeal, &self.phase)
@@ -580,7 +580,7 @@ impl Core for Proposer {
         if let Phase::Leading(lead) = &self.phase {
             assert!(
                 lead.ballot() == self.highest,
-                "PROPOSER-3: leads below the highest ballot heard of"
+                "PROPOSER-3: leads below the highest ballot seen"
             );
             lead.invariants();
         } else {

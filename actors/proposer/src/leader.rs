@@ -325,7 +325,7 @@ impl Leader {
             return;
         }
         if from != self.me && !self.peers.contains_key(&from) {
-            out.alarm(format!("{from} is no member, yet votes"));
+            out.alarm(format!("{from} voted but is not a member"));
             return;
         }
         let Some((carried, again)) = self.rounds.vote(round, from) else { return };
@@ -592,7 +592,7 @@ impl Leader {
         let beyond = self.window.until().filter(|until| self.last_proposed >= *until);
         assert!(
             beyond.is_none(),
-            "PROPOSER-7: proposed for slot {} which others rule",
+            "PROPOSER-7: proposed for slot {} of another configuration",
             self.last_proposed
         );
         self.rounds.invariants();

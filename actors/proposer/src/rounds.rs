@@ -215,8 +215,8 @@ impl Rounds {
             assert!(is_above, "PROPOSER-5: round {round} is below `through` and not chosen");
             (open, bytes) = (open + 1, bytes + sent.bytes);
         }
-        assert_eq!(open, self.in_flight, "PROPOSER-4: rounds under way");
-        assert_eq!(bytes, self.bytes_in_flight, "PROPOSER-4: bytes under way");
+        assert_eq!(open, self.in_flight, "PROPOSER-4: wrong count of rounds in flight");
+        assert_eq!(bytes, self.bytes_in_flight, "PROPOSER-4: wrong count of bytes in flight");
         assert!(
             self.through <= self.last,
             "PROPOSER-5: chosen through a round that was never sent"

@@ -26,7 +26,7 @@ impl Default for ShardMaster {
 impl ShardMaster {
     /// The newest configuration.
     pub fn newest(&self) -> &Arc<Configuration> {
-        self.configurations.last().expect("there always is number 0")
+        self.configurations.last().expect("configuration 0 always exists")
     }
 
     fn form(&mut self, shards: u16) -> Result<(), Refusal> {

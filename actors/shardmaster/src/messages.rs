@@ -162,11 +162,11 @@ impl fmt::Display for Refusal {
                 write!(f, "this cluster has {shards} shards; that cannot be changed")
             }
             Refusal::ShardCount(shards) => {
-                write!(f, "{shards} shards: from 1 to {SHARDS_MAX} can be")
+                write!(f, "cannot create {shards} shards; use 1 to {SHARDS_MAX}")
             }
             Refusal::NoGroup => f.write_str("name a group"),
             Refusal::Member(group) => write!(f, "{group} is a member already"),
-            Refusal::GroupZero => f.write_str("g0 stands for no group; name one from g1 on"),
+            Refusal::GroupZero => f.write_str("g0 is reserved; use g1 or higher"),
             Refusal::NoNodes(group) => write!(f, "name the nodes of {group}"),
             Refusal::UnknownGroup(group) => {
                 write!(f, "{group} is no member; `quorate shards query` lists them")
