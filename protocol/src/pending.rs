@@ -72,7 +72,7 @@ struct Pending<R> {
 
 /// The requests that were pending when the timer was set. Only these can time out.
 #[derive(Clone, Debug)]
-struct Watched {
+struct TimeoutSet {
     requests: BTreeSet<ProposalId>,
     barrier: Option<ProposalId>,
 }
@@ -105,8 +105,8 @@ pub struct PendingRequests<R> {
     turn: u64,
     /// The highest `turn` of any completed request.
     done: u64,
-    watched: Option<Watched>,
-    patience: AdaptiveTimeout,
+    watched: Option<TimeoutSet>,
+    timeout: AdaptiveTimeout,
     me: NodeId,
     /// This node's last completed requests. The rsm may repeat one before it learns the result, and no second report of
     /// its completion would come.
@@ -126,7 +126,7 @@ impl<R: Sendable> PendingRequests<R> {
             turn: 0,
             done: 0,
             watched: None,
-            patience: AdaptiveTimeout::default(),
+            timeout: AdaptiveTimeout::default(),
         }
     }
 
@@ -248,8 +248,8 @@ impl<R: Sendable> PendingRequests<R> {
     /// a short message.
     pub fn watch(&mut self, base: Duration) -> Duration {
         let requests = self.open.keys().copied().collect();
-        self.watched = Some(Watched { requests, barrier: self.barrier });
-        self.patience.time(base, self.iter().map(|request| request.bytes() as u64).sum())
+        self.watched = Some(TimeoutSet { requests, barrier: self.barrier });
+        self.timeout.time(base, self.iter().map(|request| request.bytes() as u64).sum())
     }
 
     /// Whether a timeout started by `watch` is running.
@@ -264,14 +264,14 @@ impl<R: Sendable> PendingRequests<R> {
 
     /// Handles the timeout. Returns the requests to resend, and marks them as sent.
     pub fn take_overdue(&mut self) -> Overdue {
-        let Some(Watched { requests, barrier }) = self.watched.take() else {
+        let Some(TimeoutSet { requests, barrier }) = self.watched.take() else {
             return Overdue::default();
         };
         let has_progressed = requests.iter().any(|id| !self.open.contains_key(id))
             || (barrier.is_some() && self.barrier != barrier);
         match has_progressed {
-            true => self.patience.shrink(),
-            false => self.patience.grow(),
+            true => self.timeout.shrink(),
+            false => self.timeout.grow(),
         }
         let is_lost = |id: &ProposalId| {
             let pending = self.open.get(id);

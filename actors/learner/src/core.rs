@@ -87,7 +87,7 @@ pub struct Learner {
     /// The labs' library only: per node, first slot that it still needs.
     pub(crate) done: BTreeMap<NodeId, Slot>,
     /// For each peer, the highest Done from this node that it has acknowledged.
-    pub(crate) done_heard: BTreeMap<NodeId, Slot>,
+    pub(crate) done_acks: BTreeMap<NodeId, Slot>,
     pub(crate) done_tries: u32,
     pub(crate) forgotten: Slot,
 }
@@ -96,17 +96,17 @@ impl Learner {
     /// Creates an empty learner. It recovers its state from the local acceptor: see
     /// [`Learner::start`].
     ///
-    /// `told` holds the founding members or, on a node that joined later, the members at that time.
+    /// `initial` holds the founding members or, on a node that joined later, the members at that time.
     /// Such a node assumes no configuration for any slot until it learns how the log begins or has
     /// a checkpoint.
-    pub fn new(me: NodeId, told: Configuration, mode: Mode, timing: Timing) -> Self {
+    pub fn new(me: NodeId, initial: Configuration, mode: Mode, timing: Timing) -> Self {
         let first = match mode {
             Mode::Log => Slot(1),
             Mode::Instances => Slot(0),
         };
         Learner {
             me,
-            members: Members::new(me, told, mode),
+            members: Members::new(me, initial, mode),
             mode,
             timing,
             recalled: false,
@@ -123,7 +123,7 @@ impl Learner {
             forgetful: BTreeSet::new(),
             next: None,
             done: BTreeMap::new(),
-            done_heard: BTreeMap::new(),
+            done_acks: BTreeMap::new(),
             done_tries: 0,
             forgotten: Slot(0),
         }
@@ -170,15 +170,15 @@ impl Learner {
         self.members.others(self.me)
     }
 
-    pub(crate) fn heard_of(&mut self, slot: Slot) {
+    pub(crate) fn observe_slot(&mut self, slot: Slot) {
         self.bound = self.bound.max(slot.next());
     }
 
     /// Records `entries` as chosen, and reports the new ones to the local proposer.
     pub(crate) fn decide(&mut self, entries: impl IntoIterator<Item = Entry>, out: &mut Out<Self>) {
-        let mut news = vec![];
+        let mut new_slots = vec![];
         for (slot, value) in entries {
-            self.heard_of(slot);
+            self.observe_slot(slot);
             if slot < self.forgotten {
                 continue;
             }
@@ -190,10 +190,10 @@ impl Learner {
                 );
                 continue;
             }
-            news.push((slot, value.as_ref().map(|proposal| proposal.id)));
+            new_slots.push((slot, value.as_ref().map(|proposal| proposal.id)));
             self.chosen.insert(slot, value);
         }
-        if news.is_empty() {
+        if new_slots.is_empty() {
             return;
         }
         while self.chosen.contains_key(&self.below) {
@@ -201,21 +201,22 @@ impl Learner {
         }
         self.learn_members(out);
         let (below, known) = (self.below, self.known_to_proposer());
-        out.send(Outbound::Proposer(self.me, Notice::Decided { slots: news, below, known }));
+        out.send(Outbound::Proposer(self.me, Notice::Decided { slots: new_slots, below, known }));
     }
 
     /// Returns the half-open range of slots that are ready for the rsm, if any.
-    fn due(&self) -> Option<(Slot, Slot)> {
+    fn ready_range(&self) -> Option<(Slot, Slot)> {
         let (next, membership) = (self.next?, self.members.membership.as_ref()?);
         let below = self.below.min(membership.known());
         // A position includes its configuration.
-        let is_due = next.0 > membership.base().index.0 && next < below;
-        (is_due && self.chosen.contains_key(&next)).then_some((next, below))
+        let is_ready = next.0 > membership.base().index.0 && next < below;
+        (is_ready && self.chosen.contains_key(&next)).then_some((next, below))
     }
 
     /// Delivers the slots that a new value or configuration has made ready.
     fn hand_over(&mut self, out: &mut Out<Self>) {
-        let (Some((mut next, below)), Some(membership)) = (self.due(), &self.members.membership)
+        let (Some((mut next, below)), Some(membership)) =
+            (self.ready_range(), &self.members.membership)
         else {
             return;
         };
@@ -241,7 +242,7 @@ impl Learner {
     fn on_ballot(&mut self, ballot: Ballot, out: &mut Out<Self>) {
         if ballot > self.ballot {
             self.ballot = ballot;
-            self.members.heard_from(ballot.proposer.map_or(self.me, |proposer| proposer.node));
+            self.members.observe_node(ballot.proposer.map_or(self.me, |proposer| proposer.node));
             self.through = Round(0);
             // Votes of older ballots are proposed again, or asked for by slot.
             if !is_planted(Bug::FormerVotesKept) {
@@ -282,7 +283,7 @@ impl Learner {
             Report::Voted { ballot, round, entries, progress } => {
                 self.on_ballot(ballot, out);
                 for (slot, _) in &entries {
-                    self.heard_of(*slot);
+                    self.observe_slot(*slot);
                 }
                 if ballot == self.ballot {
                     let next = self.through.next();
@@ -301,16 +302,16 @@ impl Learner {
                 let marks: BTreeMap<Ballot, Round> = marks.into_iter().collect();
                 self.forgotten = self.forgotten.max(forgotten);
                 // Peers may have sent values for forgotten slots before the acceptor replied.
-                self.let_go();
+                self.drop_forgotten();
                 self.below = self.below.max(self.forgotten);
                 self.claimed.0 = self.claimed.0.max(self.below);
-                self.heard_of(Slot(forgotten.0.saturating_sub(1)));
+                self.observe_slot(Slot(forgotten.0.saturating_sub(1)));
                 if let Some(newest) = votes.iter().map(|(_, vote)| vote.ballot).max() {
                     self.on_ballot(newest, out);
                 }
                 let mut known = vec![];
                 for (slot, vote) in votes {
-                    self.heard_of(slot);
+                    self.observe_slot(slot);
                     let through = marks.get(&vote.ballot).copied().unwrap_or_default();
                     let heard = if vote.ballot == self.ballot { self.through } else { Round(0) };
                     if vote.round <= through.max(heard) {
@@ -358,7 +359,7 @@ impl Learner {
                 while self.chosen.contains_key(&self.below) {
                     self.below = self.below.next();
                 }
-                self.heard_of(Slot(from.0.saturating_sub(1)));
+                self.observe_slot(Slot(from.0.saturating_sub(1)));
                 if self.below < reached && self.claimed.0 < reached {
                     self.claimed = (reached, self.me);
                 }
@@ -399,7 +400,7 @@ impl Core for Learner {
     type Record = Never;
 
     fn on_message(&mut self, from: Name, message: Message, out: &mut Out<Self>) {
-        self.members.heard_from(from.node);
+        self.members.observe_node(from.node);
         match message {
             Message::Report(report) => self.on_report(report, out),
             Message::Announce { ballot, progress } => {
@@ -420,7 +421,7 @@ impl Core for Learner {
                 out.send(Outbound::Learner(from.node, answer));
             }
             Message::DoneToo { heard, below } => {
-                let known = self.done_heard.entry(from.node).or_default();
+                let known = self.done_acks.entry(from.node).or_default();
                 *known = (*known).max(heard);
                 self.on_done_there(from.node, below, out);
             }
@@ -454,8 +455,15 @@ impl Core for Learner {
             self.chosen.first_key_value().is_none_or(|(slot, _)| *slot >= self.forgotten),
             "LEARNER-3: a forgotten slot is kept"
         );
-        assert!(self.next.is_none_or(|next| next <= self.below), "LEARNER-4: delivered slots beyond the chosen prefix");
-        assert_eq!(self.due(), None, "LEARNER-4: ready slots were not delivered to the rsm");
+        assert!(
+            self.next.is_none_or(|next| next <= self.below),
+            "LEARNER-4: delivered slots beyond the chosen prefix"
+        );
+        assert_eq!(
+            self.ready_range(),
+            None,
+            "LEARNER-4: ready slots were not delivered to the rsm"
+        );
         if self.mode == Mode::Log {
             assert!(self.below.0 >= 1, "LEARNER-5: a log begins at 1");
             assert!(

@@ -43,7 +43,7 @@ impl Learner {
         // known members may have been replaced. A chosen value is valid from any source, so the
         // machine's generation does not matter.
         let me = self.me.home();
-        let known = self.others().into_iter().chain(self.members.told()).chain([self.claimed.1]);
+        let known = self.others().into_iter().chain(self.members.initial()).chain([self.claimed.1]);
         let others: BTreeSet<NodeId> = known.map(NodeId::home).filter(|node| *node != me).collect();
         let others: Vec<NodeId> = others.into_iter().collect();
         let node = match self.fetches as usize {

@@ -22,12 +22,12 @@ impl Learner {
 
     pub(crate) fn tell_done(&mut self, out: &mut Out<Self>) {
         let below = self.done.get(&self.me).copied().unwrap_or_default();
-        let deaf = |node: &NodeId| self.done_heard.get(node).is_none_or(|heard| *heard < below);
-        let deaf: Vec<NodeId> = self.others().into_iter().filter(deaf).collect();
-        for node in &deaf {
+        let unacked = |node: &NodeId| self.done_acks.get(node).is_none_or(|heard| *heard < below);
+        let unacked: Vec<NodeId> = self.others().into_iter().filter(unacked).collect();
+        for node in &unacked {
             out.send(Outbound::Learner(*node, Message::Done { below }));
         }
-        if !deaf.is_empty() {
+        if !unacked.is_empty() {
             self.done_tries += 1;
             let after = self.timing.done_after * (1 << self.done_tries.min(12));
             let after = after.min(self.timing.done_after_max);
@@ -59,7 +59,7 @@ impl Learner {
             return;
         }
         self.forgotten = min;
-        self.let_go();
+        self.drop_forgotten();
         if let Some(membership) = &mut self.members.membership {
             membership.forget(min);
         }
@@ -69,13 +69,13 @@ impl Learner {
                 self.below = self.below.next();
             }
         }
-        self.heard_of(Slot(min.0.saturating_sub(1)));
+        self.observe_slot(Slot(min.0.saturating_sub(1)));
         out.send(Outbound::Acceptor(ToAcceptor::Forget { below: min }));
         out.send(Outbound::Proposer(self.me, Notice::Forgotten { below: min }));
     }
 
     /// Drops the values and votes of forgotten slots.
-    pub(crate) fn let_go(&mut self) {
+    pub(crate) fn drop_forgotten(&mut self) {
         let min = self.forgotten;
         self.chosen = self.chosen.split_off(&min);
         for entries in self.voted.values_mut() {

@@ -11,7 +11,7 @@ use crate::config::Mode;
 #[derive(Clone, Debug)]
 pub(crate) struct Members {
     /// The initial members: the founders, or the members at the time when this node joined.
-    pub(crate) told: Configuration,
+    pub(crate) initial: Configuration,
     /// Whether the learner is in log mode and the initial members are the founders.
     pub(crate) formed: bool,
     /// The known configurations of the log. `None` on a node that joined later, until it learns where the log begins.
@@ -20,32 +20,32 @@ pub(crate) struct Members {
     pub(crate) nodes: Vec<NodeId>,
     /// The latest observed generation of each machine. After a restart, all members of the known
     /// configuration may have been replaced.
-    pub(crate) heard: BTreeMap<NodeId, NodeId>,
+    pub(crate) observed: BTreeMap<NodeId, NodeId>,
     /// The position at which this node's durable state ends.
     pub(crate) saved: Option<Position>,
     /// Whether the membership has changed since it was last reported.
-    pub(crate) news: bool,
+    pub(crate) needs_report: bool,
     /// The slot at which the newest configuration takes effect, if it was pending when last
     /// reported.
     pub(crate) pending: Option<Slot>,
     /// The configuration last reported to the rsm.
-    pub(crate) configured_told: Option<Configuration>,
+    pub(crate) reported_configuration: Option<Configuration>,
 }
 
 impl Members {
     /// A configuration with generations is not the founding one, and no founder starts with such a configuration.
-    pub(crate) fn new(me: NodeId, told: Configuration, mode: Mode) -> Self {
-        let formed = mode == Mode::Log && told.lives.is_empty() && me.life() == 0;
+    pub(crate) fn new(me: NodeId, initial: Configuration, mode: Mode) -> Self {
+        let formed = mode == Mode::Log && initial.lives.is_empty() && me.life() == 0;
         let mut members = Members {
             formed,
-            nodes: told.members().into_iter().collect(),
-            told,
+            nodes: initial.members().into_iter().collect(),
+            initial,
             membership: None,
-            heard: BTreeMap::new(),
+            observed: BTreeMap::new(),
             saved: None,
-            news: true,
+            needs_report: true,
             pending: None,
-            configured_told: None,
+            reported_configuration: None,
         };
         members.begin();
         members
@@ -53,27 +53,27 @@ impl Members {
 
     /// Resets the membership to the saved position, or else to the founding configuration.
     pub(crate) fn begin(&mut self) {
-        self.news = true;
+        self.needs_report = true;
         self.membership = match &self.saved {
             Some(saved) => Some(Membership::after(saved.clone())),
-            None => self.formed.then(|| Membership::formed(self.told.clone())),
+            None => self.formed.then(|| Membership::formed(self.initial.clone())),
         };
     }
 
     /// Returns the initial members.
-    pub(crate) fn told(&self) -> BTreeSet<NodeId> {
-        self.told.members()
+    pub(crate) fn initial(&self) -> BTreeSet<NodeId> {
+        self.initial.members()
     }
 
     /// Records `node` as a current or former participant in the group.
-    pub(crate) fn heard_from(&mut self, node: NodeId) {
-        let last = self.heard.entry(node.home()).or_insert(node);
+    pub(crate) fn observe_node(&mut self, node: NodeId) {
+        let last = self.observed.entry(node.home()).or_insert(node);
         *last = node.max(*last);
     }
 
     /// Returns the peers to ask: the members and all observed nodes, each in its latest generation.
     pub(crate) fn others(&self, me: NodeId) -> Vec<NodeId> {
-        let mut last = self.heard.clone();
+        let mut last = self.observed.clone();
         for node in &self.nodes {
             let known = last.entry(node.home()).or_insert(*node);
             *known = (*known).max(*node);
@@ -90,12 +90,12 @@ impl Members {
     pub(crate) fn has_quorum(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
         match &self.membership {
             Some(membership) => membership.newest().configuration.has_quorum(agrees),
-            None => self.told.has_quorum(agrees),
+            None => self.initial.has_quorum(agrees),
         }
     }
 
     pub(crate) fn replace(&mut self, position: Position) {
         self.membership = Some(Membership::after(position));
-        self.news = true;
+        self.needs_report = true;
     }
 }

@@ -122,10 +122,10 @@ impl Learner {
     /// some are unknown. They may hold the only durable copies of the values they chose
     /// (LEARNER-7).
     fn leaving(&self, newest: &Configuration) -> Option<BTreeSet<NodeId>> {
-        let Members { told, saved, membership, .. } = &self.members;
+        let Members { initial, saved, membership, .. } = &self.members;
         let (durable, through) = match saved {
             Some(saved) => (&saved.configuration, saved.index),
-            None => (told, Index(0)),
+            None => (initial, Index(0)),
         };
         let membership = membership.as_ref()?;
         let all = membership.since(through).chain([durable]);
@@ -174,14 +174,14 @@ impl Learner {
             let slot = membership.known();
             let Some(value) = self.chosen.get(&slot) else { break };
             match membership.learn(value) {
-                Ok(is_newer) => members.news |= is_newer,
+                Ok(is_newer) => members.needs_report |= is_newer,
                 // No correct leader proposes this. Every replica ignores it.
                 Err(error) => out.alarm(format!("slot {slot}: {error}")),
             }
         }
         let known = membership.known();
-        members.news |= members.pending.is_some_and(|until| known >= until);
-        if members.news && self.recalled {
+        members.needs_report |= members.pending.is_some_and(|until| known >= until);
+        if members.needs_report && self.recalled {
             self.tell_members(out);
         }
     }
@@ -194,7 +194,7 @@ impl Learner {
         members.pending = pending_until(&position);
         out.send(Outbound::Proposer(self.me, Notice::Members(position.clone())));
         // Report again until the membership has caught up with the chosen slots.
-        members.news = position.index.0 + 1 < self.below.0;
+        members.needs_report = position.index.0 + 1 < self.below.0;
         self.tell_configuration(out);
     }
 
@@ -208,8 +208,11 @@ impl Learner {
         // Do not report configurations from before this node joined.
         let given = configuration.lives.get(&self.me.home()).map_or(0, |life| life.number);
         let is_ours = given >= self.me.life();
-        if !members.news && is_ours && members.configured_told.as_ref() != Some(&configuration) {
-            members.configured_told = Some(configuration.clone());
+        if !members.needs_report
+            && is_ours
+            && members.reported_configuration.as_ref() != Some(&configuration)
+        {
+            members.reported_configuration = Some(configuration.clone());
             out.send(Outbound::Log(Event::Configured { configuration }));
         }
     }

@@ -15,12 +15,12 @@ use quorate_protocol::{NodeId, log::ProposalId};
 const CONFIRMS_MAX: usize = 2;
 
 /// The `seq` of a barrier that has no read and only probes for a leader.
-pub(crate) const NOBODYS: u64 = 0;
+pub(crate) const PROBE_SEQ: u64 = 0;
 
 /// A Confirm request in flight, and the barriers that wait for it.
 #[derive(Clone, Debug)]
 struct Confirm {
-    asks: Vec<(NodeId, ProposalId)>,
+    requests: Vec<(NodeId, ProposalId)>,
     acks: BTreeSet<NodeId>,
     from: Slot,
 }
@@ -28,8 +28,8 @@ struct Confirm {
 /// A leader's pending read barriers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadBarriers {
-    wanted: Vec<(NodeId, ProposalId)>,
-    asked: BTreeMap<u64, Confirm>,
+    queued: Vec<(NodeId, ProposalId)>,
+    in_flight: BTreeMap<u64, Confirm>,
     /// Confirmed barriers that wait for an earlier slot to be chosen. If they were answered now and
     /// no leader completed that slot, their reads would wait forever.
     confirmed: BTreeMap<NodeId, (ProposalId, Slot)>,
@@ -40,30 +40,30 @@ pub(crate) struct ReadBarriers {
 impl ReadBarriers {
     /// Queues a read barrier for `node`.
     pub(crate) fn add(&mut self, node: NodeId, id: ProposalId) {
-        if !self.wanted.contains(&(node, id)) {
-            self.wanted.push((node, id));
+        if !self.queued.contains(&(node, id)) {
+            self.queued.push((node, id));
         }
     }
 
     /// Whether no barrier is queued, or confirmed and waiting for earlier slots.
     pub(crate) fn is_empty(&self) -> bool {
-        self.wanted.is_empty() && self.confirmed.is_empty()
+        self.queued.is_empty() && self.confirmed.is_empty()
     }
 
     /// Takes the barriers that are not yet part of a Confirm request.
-    pub(crate) fn take_wanted(&mut self) -> Vec<(NodeId, ProposalId)> {
-        std::mem::take(&mut self.wanted)
+    pub(crate) fn take_queued(&mut self) -> Vec<(NodeId, ProposalId)> {
+        std::mem::take(&mut self.queued)
     }
 
     /// Starts a Confirm request for all queued barriers, if the limit allows, and returns its id.
     /// The reads will wait for all slots below `from`.
     pub(crate) fn begin(&mut self, from: Slot) -> Option<u64> {
-        if self.wanted.is_empty() || self.asked.len() >= CONFIRMS_MAX {
+        if self.queued.is_empty() || self.in_flight.len() >= CONFIRMS_MAX {
             return None;
         }
         self.last += 1;
-        let confirm = Confirm { asks: self.take_wanted(), acks: BTreeSet::new(), from };
-        self.asked.insert(self.last, confirm);
+        let confirm = Confirm { requests: self.take_queued(), acks: BTreeSet::new(), from };
+        self.in_flight.insert(self.last, confirm);
         Some(self.last)
     }
 
@@ -75,7 +75,7 @@ impl ReadBarriers {
     /// Records an acceptor's confirmation. Returns all confirmations so far, if the request is
     /// still in flight.
     pub(crate) fn on_ack(&mut self, id: u64, node: NodeId) -> Option<&BTreeSet<NodeId>> {
-        let confirm = self.asked.get_mut(&id)?;
+        let confirm = self.in_flight.get_mut(&id)?;
         confirm.acks.insert(node);
         Some(&confirm.acks)
     }
@@ -89,15 +89,19 @@ impl ReadBarriers {
         me: NodeId,
         below: Slot,
     ) -> Vec<(NodeId, ProposalId)> {
-        let Some(Confirm { mut asks, from, .. }) = self.asked.remove(&id) else { return vec![] };
+        let Some(Confirm { mut requests, from, .. }) = self.in_flight.remove(&id) else {
+            return vec![];
+        };
         let is_others = |(node, _): &(NodeId, ProposalId)| *node != me;
-        let is_nobodys = |ask: &(NodeId, ProposalId)| is_others(ask) && ask.1.seq == NOBODYS;
-        let is_told =
-            |ask: &&(NodeId, ProposalId)| is_others(ask) && (is_nobodys(ask) || from > below);
-        let told = asks.iter().filter(is_told).copied().collect();
-        asks.retain(|ask| !is_nobodys(ask));
-        self.confirmed.extend(asks.into_iter().map(|(node, id)| (node, (id, from))));
-        told
+        let is_probe =
+            |request: &(NodeId, ProposalId)| is_others(request) && request.1.seq == PROBE_SEQ;
+        let needs_notice = |request: &&(NodeId, ProposalId)| {
+            is_others(request) && (is_probe(request) || from > below)
+        };
+        let to_notify = requests.iter().filter(needs_notice).copied().collect();
+        requests.retain(|request| !is_probe(request));
+        self.confirmed.extend(requests.into_iter().map(|(node, id)| (node, (id, from))));
+        to_notify
     }
 
     /// Takes the confirmed barriers whose earlier slots are all chosen. Barriers from `me` are kept
@@ -126,12 +130,12 @@ impl ReadBarriers {
 
     /// Whether a Confirm request with an id up to `through` is in flight.
     pub(crate) fn is_asking(&self, through: u64) -> bool {
-        self.asked.range(..=through).next().is_some()
+        self.in_flight.range(..=through).next().is_some()
     }
 
     /// Returns the in-flight Confirm ids up to `through` that `node` has not acknowledged.
     pub(crate) fn owed_by(&self, node: NodeId, through: u64) -> impl Iterator<Item = u64> {
-        let owed = self.asked.range(..=through).filter(move |(_, c)| !c.acks.contains(&node));
+        let owed = self.in_flight.range(..=through).filter(move |(_, c)| !c.acks.contains(&node));
         owed.map(|(id, _)| *id)
     }
 }

@@ -34,15 +34,15 @@ pub(crate) struct ConfigurationWindow {
     newest: Configuration,
     /// Slots at or after `known` with a configuration entry that phase 1 found or this leader
     /// proposed.
-    unjudged: BTreeSet<Slot>,
+    config_slots: BTreeSet<Slot>,
     /// The number of configurations that this leader has proposed.
     changes: u64,
 }
 
 impl ConfigurationWindow {
     /// Starts from the configuration of phase 1, and the slots in which phase 1 found configurations.
-    pub(crate) fn new(newest: Configuration, unjudged: BTreeSet<Slot>) -> Self {
-        ConfigurationWindow { known: Slot(0), until: None, newest, unjudged, changes: 0 }
+    pub(crate) fn new(newest: Configuration, config_slots: BTreeSet<Slot>) -> Self {
+        ConfigurationWindow { known: Slot(0), until: None, newest, config_slots, changes: 0 }
     }
 
     /// The first slot known to belong to the next configuration.
@@ -61,7 +61,7 @@ impl ConfigurationWindow {
         let is_news = known > self.known;
         if is_news {
             self.known = known;
-            self.unjudged = self.unjudged.split_off(&known);
+            self.config_slots = self.config_slots.split_off(&known);
         }
         is_news
     }
@@ -76,7 +76,7 @@ impl ConfigurationWindow {
 }
 
 /// A proposal, a read barrier or both, and the node that forwarded them.
-pub(crate) type Forwarded = (NodeId, Vec<PendingProposal>, Option<ProposalId>);
+pub(crate) type ForwardedRequests = (NodeId, Vec<PendingProposal>, Option<ProposalId>);
 
 impl Leader {
     /// Handles a position from the local learner. Ignores older positions: reports from before a
@@ -113,7 +113,7 @@ impl Leader {
             // A higher ballot chose the slot: phase 1 would have found votes from a lower one.
             return LeadStatus::Overtaken;
         }
-        self.shown = self.shown.split_off(&known);
+        self.recovered_values = self.recovered_values.split_off(&known);
         self.lined_up = self.lined_up.max(known);
         // Reads wait for these slots, and no round of this ballot will mark them as chosen.
         self.below = self.below.max(known);
@@ -143,8 +143,8 @@ impl Leader {
     /// proposed may already be in effect, and its leader may have a lower ballot.
     pub(crate) fn knows_members(&self) -> bool {
         let is_log = self.mode == Mode::Log;
-        let ConfigurationWindow { known, until, unjudged, .. } = &self.window;
-        !is_log || (until.is_none() && unjudged.is_empty() && self.first <= *known)
+        let ConfigurationWindow { known, until, config_slots, .. } = &self.window;
+        !is_log || (until.is_none() && config_slots.is_empty() && self.first <= *known)
     }
 
     /// Proposes the configuration that `change` produces, unless another change is in progress or
@@ -162,19 +162,19 @@ impl Leader {
             true => self.enqueue_first(proposal),
             false => self.enqueue_last(proposal),
         };
-        self.window.unjudged.insert(slot);
+        self.window.config_slots.insert(slot);
     }
 
     /// Takes the forwarded proposals that have no slot yet, and the forwarded barriers that are
     /// still queued.
-    pub(crate) fn take_forwarded(&mut self) -> Vec<Forwarded> {
+    pub(crate) fn take_forwarded(&mut self) -> Vec<ForwardedRequests> {
         let mut all: BTreeMap<NodeId, (Vec<PendingProposal>, Option<ProposalId>)> = BTreeMap::new();
         for (wanted, from) in self.queue.take_all() {
             if let Some(from) = from {
                 all.entry(from).or_default().0.push(wanted);
             }
         }
-        for (from, id) in self.barriers.take_wanted() {
+        for (from, id) in self.barriers.take_queued() {
             if from != self.me {
                 let open = &mut all.entry(from).or_default().1;
                 *open = (*open).max(Some(id));
@@ -185,17 +185,17 @@ impl Leader {
 
     /// Queues the values recovered in phase 1 as rounds of bounded size, up to the slot limit.
     /// Fills holes with no-ops.
-    pub(crate) fn line_up_shown(&mut self, config: &Config) {
+    pub(crate) fn line_up_recovered(&mut self, config: &Config) {
         let stop = self.end.min(self.limit());
         let (mut entries, mut bytes) = (vec![], 0);
         while self.lined_up < stop {
-            let slot = match (self.mode, self.shown.first_key_value()) {
+            let slot = match (self.mode, self.recovered_values.first_key_value()) {
                 (Mode::Log, _) => self.lined_up,
                 (Mode::Instances, Some((slot, _))) => *slot,
                 (Mode::Instances, None) => break,
             };
             self.lined_up = slot.next();
-            let value = self.shown.remove(&slot).flatten();
+            let value = self.recovered_values.remove(&slot).flatten();
             bytes += value.as_ref().map_or(0, |proposal| proposal.command.len());
             entries.push((slot, value));
             if bytes > config.limits.bytes_per_round_max
@@ -212,10 +212,10 @@ impl Leader {
 
     /// Proposes a no-op if there is nothing else to propose, so the members learn which earlier
     /// slots are chosen.
-    pub(crate) fn show_itself(&mut self) {
+    pub(crate) fn propose_no_op_if_idle(&mut self) {
         let is_silent = self.queue.is_empty() && self.rounds.last() == Round(0);
-        let is_due = is_silent && self.lined_up >= self.end && self.next_slot < self.limit();
-        if self.mode == Mode::Log && is_due {
+        let is_ready = is_silent && self.lined_up >= self.end && self.next_slot < self.limit();
+        if self.mode == Mode::Log && is_ready {
             let slot = self.next_slot;
             self.next_slot = slot.next();
             self.line_up(vec![(slot, None)], BTreeSet::new());
@@ -224,8 +224,8 @@ impl Leader {
 
     /// Fills the remaining slots of this configuration, so the next one can begin.
     pub(crate) fn fill_up(&mut self, config: &Config, out: &mut Out<Proposer>) {
-        let is_due = self.queue.is_empty() || self.is_alone();
-        let Some(until) = self.window.until.filter(|_| is_due) else { return };
+        let is_ready = self.queue.is_empty() || self.is_alone();
+        let Some(until) = self.window.until.filter(|_| is_ready) else { return };
         while self.next_slot < until && self.rounds.has_room(&config.limits) {
             let rest = until.0 - self.next_slot.0;
             let stop = self.next_slot.0 + rest.min(config.limits.entries_per_round_max as u64);

@@ -101,7 +101,7 @@ pub struct Proposer {
     pub(crate) repair: RepairBackoff,
     pub(crate) forgotten: Slot,
     /// Log mode only: the position that the local learner last reported.
-    pub(crate) heard: Option<Position>,
+    pub(crate) reported: Option<Position>,
     /// The furthest position that the local learner has reported, including before it restarted.
     pub(crate) view: Option<Position>,
     /// A requested membership change that has not yet been passed to a leader.
@@ -121,8 +121,8 @@ pub struct Proposer {
     /// The number of retries to the leader without progress.
     pub(crate) attempts: u32,
     /// The number of ballots seen, including this proposer's, since a leader was last known.
-    pub(crate) ballots_in_vain: u32,
-    pub(crate) leader_told: Option<Option<NodeId>>,
+    pub(crate) failed_ballots: u32,
+    pub(crate) reported_leader: Option<Option<NodeId>>,
 }
 
 impl Proposer {
@@ -146,7 +146,7 @@ impl Proposer {
             missing_before: None,
             repair: RepairBackoff::new(Slot(0)),
             forgotten: Slot(0),
-            heard: None,
+            reported: None,
             view: None,
             change: None,
             hands_over: false,
@@ -155,8 +155,8 @@ impl Proposer {
             decided: BTreeSet::new(),
             down: BTreeSet::new(),
             attempts: 0,
-            ballots_in_vain: 0,
-            leader_told: None,
+            failed_ballots: 0,
+            reported_leader: None,
         }
     }
 
@@ -226,7 +226,7 @@ impl Proposer {
 
     pub(crate) fn arm_retry(&mut self, out: &mut Out<Self>) {
         // Back off: syncing a promise may take longer than any timeout so far.
-        let doubled = self.ballots_in_vain.saturating_sub(1).min(DOUBLED_MAX);
+        let doubled = self.failed_ballots.saturating_sub(1).min(DOUBLED_MAX);
         let after = self.pending.watch(self.config.timing.retry * (1 << doubled));
         out.set_timer(Timer::Retry, after, after * 2);
     }
@@ -238,8 +238,8 @@ impl Proposer {
             Phase::Following => self.leader().filter(|leader| !self.is_down(*leader)),
             Phase::Campaigning(_) => None,
         };
-        if self.leader_told != Some(leader) {
-            self.leader_told = Some(leader);
+        if self.reported_leader != Some(leader) {
+            self.reported_leader = Some(leader);
             out.send(Outbound::Log(Event::Role { leader }));
         }
     }
@@ -359,8 +359,8 @@ impl Proposer {
         if change.is_some() {
             // A membership change gets no reply; its sender retries it. The barrier detects whether
             // there is a leader.
-            let nobodys = self.nobodys_barrier();
-            self.probe(nobodys);
+            let probe_id = self.probe_barrier();
+            self.probe(probe_id);
             barrier = barrier.or(self.pending.take_unsent_barrier());
         }
         let mut messages = self.pending.messages(&ids);
@@ -412,12 +412,12 @@ impl Proposer {
                     self.settle_own_barrier(out);
                 }
             }
-            Answer::Nack { promised, .. } => self.heard_of(promised, out),
+            Answer::Nack { promised, .. } => self.observe_ballot(promised, out),
             Answer::Testified { lost, known } => self.on_testified(lost, &known, out),
             Answer::Promised { promised, fenced } => {
                 self.promised_known = true;
                 self.fenced.fence_all(&fenced);
-                self.heard_of(promised, out);
+                self.observe_ballot(promised, out);
                 out.want_drained();
             }
         }
@@ -451,7 +451,7 @@ impl Proposer {
             proposals.retain(|wanted| !is_own(wanted.proposal.id));
         }
         if let (Some(over), Phase::Following) = (appeal, &self.phase)
-            && self.heeds(over)
+            && self.accepts_appeal(over)
         {
             self.hands_over = true;
             self.campaign(out);
@@ -495,7 +495,7 @@ impl Proposer {
 
     fn on_redirect(&mut self, from: NodeId, ballot: Ballot, out: &mut Out<Self>) {
         let asked_it = self.leader() == Some(from);
-        self.heard_of(ballot, out);
+        self.observe_ballot(ballot, out);
         if asked_it && self.leader() == Some(from) && matches!(self.phase, Phase::Following) {
             // The presumed leader does not lead and knows no other leader.
             self.hurry(out);
@@ -513,7 +513,7 @@ impl Proposer {
         let me = self.config.me.node;
         out.send(Outbound::Learner(me, ToLearner::Inform { ballot, progress }));
         // A majority confirmed the sender's ballot, so it leads even if pending requests are slow.
-        (self.attempts, self.ballots_in_vain) = (0, 0);
+        (self.attempts, self.failed_ballots) = (0, 0);
         self.answer_barrier(id, from, out);
     }
 }
@@ -559,7 +559,7 @@ impl Core for Proposer {
             Timer::Resend => {
                 if let Phase::Leading(lead) = &mut self.phase {
                     lead.resend(&self.config, out);
-                    if lead.is_left && !lead.is_alone() && self.testimony.is_some() {
+                    if lead.is_isolated && !lead.is_alone() && self.testimony.is_some() {
                         // The other survivor returned but is silent again.
                         self.campaign_on(out);
                     }

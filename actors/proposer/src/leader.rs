@@ -16,30 +16,30 @@ use quorate_protocol::{
 };
 
 use crate::{
-    barriers::{NOBODYS, ReadBarriers},
+    barriers::{PROBE_SEQ, ReadBarriers},
     campaign::Campaign,
     config::Config,
     configuration_window::ConfigurationWindow,
     core::{Outbound, Proposer, Timer, is_majority},
     messages::{Message, PendingProposal},
     proposal_queue::ProposalQueue,
-    rounds::{Rounds, Standing},
+    rounds::{Rounds, SlotStatus},
 };
 
 /// The leader's state for another member.
 #[derive(Clone, Debug, Default)]
 struct Peer {
     /// The end of the chosen rounds announced to this peer, inclusive.
-    told: Round,
+    announced: Round,
     /// The last announced round that the peer has acknowledged.
-    known: Round,
+    acked: Round,
     down: bool,
     /// The number of resend timeouts to skip before the next resend. `last_pause` is its last
     /// starting value.
     pause: u32,
     last_pause: u32,
     /// Whether the peer has sent a request since the last resend, which shows that it is alive.
-    asks: bool,
+    has_sent_request: bool,
 }
 
 /// High-water marks of the messages sent: Accept round, Confirm id and chosen round.
@@ -65,7 +65,7 @@ pub(crate) struct Leader {
     /// Log mode only: the slots of this configuration.
     pub(crate) window: ConfigurationWindow,
     /// Values recovered in phase 1 and not yet assigned to a round, in `lined_up..end`.
-    pub(crate) shown: BTreeMap<Slot, Value>,
+    pub(crate) recovered_values: BTreeMap<Slot, Value>,
     pub(crate) lined_up: Slot,
     pub(crate) end: Slot,
     /// The highest slot proposed in this ballot.
@@ -84,15 +84,15 @@ pub(crate) struct Leader {
     /// The labs' library only: instances with a queued, in-flight or chosen value in this ballot.
     /// They stay until forgotten. A second value would violate PROPOSER-2, and an acceptor that
     /// missed the first would vote for it.
-    pub(crate) held_slots: BTreeSet<Slot>,
+    pub(crate) assigned_slots: BTreeSet<Slot>,
     /// The nodes that repeated a proposal which is already chosen.
     pub(crate) inform_again: BTreeSet<NodeId>,
     peers: BTreeMap<NodeId, Peer>,
     pub(crate) barriers: ReadBarriers,
     resend_armed: bool,
-    patience: AdaptiveTimeout,
+    timeout: AdaptiveTimeout,
     /// Whether no majority replied within the last resend timeout.
-    pub(crate) is_left: bool,
+    pub(crate) is_isolated: bool,
     /// The send marks when the resend timer was set. Only messages up to these are old enough to
     /// resend.
     old: SendMarks,
@@ -109,18 +109,20 @@ impl Leader {
     ) -> Self {
         let ballot = campaign.ballot();
         let (mut votes, configuration, position) = campaign.into_parts();
-        let shown: BTreeMap<Slot, Value> =
+        let recovered_values: BTreeMap<Slot, Value> =
             votes.split_off(&first).into_iter().map(|(slot, vote)| (slot, vote.value)).collect();
         let me = config.me.node;
-        let end = shown.last_key_value().map_or(first, |(slot, _)| slot.next());
-        let own = shown.iter().filter(|(_, value)| value.as_ref().is_some_and(|p| is_own(p.id)));
-        let unjudged = match config.mode {
+        let end = recovered_values.last_key_value().map_or(first, |(slot, _)| slot.next());
+        let own = recovered_values
+            .iter()
+            .filter(|(_, value)| value.as_ref().is_some_and(|p| is_own(p.id)));
+        let config_slots = match config.mode {
             Mode::Log => own.map(|(slot, _)| *slot).collect(),
             Mode::Instances => BTreeSet::new(),
         };
         let members = configuration.members();
         let voters = configuration.voters.clone();
-        let window = ConfigurationWindow::new(configuration, unjudged);
+        let window = ConfigurationWindow::new(configuration, config_slots);
         let mut lead = Leader {
             ballot,
             me,
@@ -136,16 +138,18 @@ impl Leader {
             rounds: Rounds::default(),
             below: if config.mode == Mode::Log { first } else { Slot(0) },
             recovered: end,
-            queue: ProposalQueue::with_held(shown.values().flatten().map(|p| p.id).collect()),
+            queue: ProposalQueue::with_in_flight(
+                recovered_values.values().flatten().map(|p| p.id).collect(),
+            ),
             clock: None,
-            held_slots: shown.keys().copied().collect(),
-            shown,
+            assigned_slots: recovered_values.keys().copied().collect(),
+            recovered_values,
             inform_again: BTreeSet::new(),
             peers: BTreeMap::new(),
             barriers: ReadBarriers::default(),
             resend_armed: false,
-            patience: AdaptiveTimeout::default(),
-            is_left: false,
+            timeout: AdaptiveTimeout::default(),
+            is_isolated: false,
             old: SendMarks::default(),
         };
         lead.add_peers(members, down);
@@ -200,11 +204,11 @@ impl Leader {
             return;
         }
         if let Some(slot) = wanted.slot {
-            if !self.held_slots.insert(slot) {
-                let standing = self.rounds.wait_for(slot, from);
+            if !self.assigned_slots.insert(slot) {
+                let status = self.rounds.wait_for(slot, from);
                 // A slot that is neither in a retained round nor queued is already chosen.
-                let is_chosen = standing == Standing::Chosen
-                    || (standing == Standing::Unknown && !self.queue.has_slot(slot));
+                let is_chosen = status == SlotStatus::Chosen
+                    || (status == SlotStatus::Unknown && !self.queue.has_slot(slot));
                 self.inform_again.extend(from.filter(|_| is_chosen));
                 return;
             }
@@ -244,7 +248,7 @@ impl Leader {
     /// within the limits.
     pub(crate) fn pump(&mut self, config: &Config, out: &mut Out<Proposer>) {
         self.answer(out);
-        self.line_up_shown(config);
+        self.line_up_recovered(config);
         for round in self.rounds.unsent() {
             self.send_round(round, out);
         }
@@ -310,7 +314,7 @@ impl Leader {
         let message = ToAcceptor::Accept { ballot: self.ballot, round, entries, progress };
         out.send(Outbound::Acceptors(members, message));
         for peer in self.peers.values_mut() {
-            peer.told = peer.told.max(progress.through);
+            peer.announced = peer.announced.max(progress.through);
         }
     }
 
@@ -333,7 +337,7 @@ impl Leader {
         let is_joined = self.alone && from != self.me && self.voters.contains(&from);
         self.alone &= !is_joined;
         if let Some(peer) = self.peers.get_mut(&from) {
-            peer.known = peer.known.max(carried);
+            peer.acked = peer.acked.max(carried);
             (peer.pause, peer.last_pause) = (0, 0);
         }
         let extra = usize::from(again && is_planted(Bug::VoteCountedTwice));
@@ -341,7 +345,7 @@ impl Leader {
             (self.alone && votes.contains(&self.me)) || is_majority(&self.voters, votes, extra)
         });
         if self.rounds.is_open(round) && is_chosen {
-            self.is_left = false;
+            self.is_isolated = false;
             let entries = self.rounds.choose(round);
             for (slot, value) in &entries {
                 self.recovered = self.recovered.max(slot.next());
@@ -387,7 +391,7 @@ impl Leader {
         self.pump(config, out);
         waiters.append(&mut self.inform_again);
         self.inform(waiters, out);
-        if self.peers.values().any(|peer| peer.told < self.rounds.through()) {
+        if self.peers.values().any(|peer| peer.announced < self.rounds.through()) {
             let linger = config.timing.linger;
             out.set_timer(Timer::Linger, linger, linger);
         }
@@ -398,10 +402,10 @@ impl Leader {
         let (ballot, progress) = (self.ballot, self.progress());
         for node in waiters {
             // A node outside the group has no other way to learn it.
-            let told = self.peers.get_mut(&node).map(|peer| &mut peer.told);
-            if told.as_ref().is_none_or(|told| **told < progress.through) {
-                if let Some(told) = told {
-                    *told = progress.through;
+            let announced = self.peers.get_mut(&node).map(|peer| &mut peer.announced);
+            if announced.as_ref().is_none_or(|announced| **announced < progress.through) {
+                if let Some(announced) = announced {
+                    *announced = progress.through;
                 }
                 out.send(Outbound::Learner(node, ToLearner::Inform { ballot, progress }));
             }
@@ -420,8 +424,8 @@ impl Leader {
     pub(crate) fn announce(&mut self, out: &mut Out<Proposer>) {
         let (ballot, progress) = (self.ballot, self.progress());
         for (node, peer) in &mut self.peers {
-            if peer.told < progress.through && !peer.down {
-                peer.told = progress.through;
+            if peer.announced < progress.through && !peer.down {
+                peer.announced = progress.through;
                 out.send(Outbound::Learner(*node, ToLearner::Announce { ballot, progress }));
             }
         }
@@ -431,12 +435,12 @@ impl Leader {
         let members = self.members();
         self.rounds.forget(below, &members);
         self.queue.forget(below);
-        self.held_slots = self.held_slots.split_off(&below);
+        self.assigned_slots = self.assigned_slots.split_off(&below);
     }
 
     pub(crate) fn on_known(&mut self, from: NodeId, progress: Progress) {
         if let Some(peer) = self.peers.get_mut(&from) {
-            peer.known = peer.known.max(progress.through);
+            peer.acked = peer.acked.max(progress.through);
             (peer.pause, peer.last_pause) = (0, 0);
         }
     }
@@ -454,11 +458,11 @@ impl Leader {
         if !is_confirmed && !is_planted(Bug::ReadUnconfirmed) {
             return;
         }
-        self.is_left = false;
+        self.is_isolated = false;
         let (ballot, progress) = (self.ballot, self.progress());
         for (node, id) in self.barriers.confirm(id, self.me, progress.below) {
             // Reply now, so the node does not mistake slow disks for a dead leader.
-            let (id, from) = (ProposalId { seq: NOBODYS, ..id }, Slot(0));
+            let (id, from) = (ProposalId { seq: PROBE_SEQ, ..id }, Slot(0));
             let message = Message::Barrier { id, ballot, progress, from };
             out.send(Outbound::Proposer(node, message));
         }
@@ -477,7 +481,7 @@ impl Leader {
     /// Records that a member sent a request and is therefore alive.
     pub(crate) fn on_asked(&mut self, from: NodeId) {
         if let Some(peer) = self.peers.get_mut(&from) {
-            peer.asks = true;
+            peer.has_sent_request = true;
         }
     }
 
@@ -489,28 +493,28 @@ impl Leader {
     }
 
     /// Whether a reachable member has unacknowledged messages up to the given marks.
-    fn owes(&self, (node, peer): (NodeId, &Peer), said: SendMarks) -> bool {
+    fn owes(&self, (node, peer): (NodeId, &Peer), sent: SendMarks) -> bool {
         !peer.down
-            && (peer.known < said.through
-                || self.rounds.owed_by(node, said.round)
-                || self.barriers.owed_by(node, said.confirm).next().is_some())
+            && (peer.acked < sent.through
+                || self.rounds.owed_by(node, sent.round)
+                || self.barriers.owed_by(node, sent.confirm).next().is_some())
     }
 
-    fn said(&self) -> SendMarks {
+    fn sent(&self) -> SendMarks {
         let confirm = self.barriers.last();
         SendMarks { round: self.rounds.last(), confirm, through: self.rounds.through() }
     }
 
     /// Sets the resend timer if a message is unacknowledged and the timer is not running.
     pub(crate) fn arm_resend(&mut self, config: &Config, out: &mut Out<Proposer>) {
-        let all = self.said();
+        let all = self.sent();
         let own = self.rounds.owed_by(self.me, all.round) || self.barriers.is_asking(u64::MAX);
         let owed = own || self.peers.iter().any(|(node, peer)| self.owes((*node, peer), all));
         if owed && !self.resend_armed {
             self.resend_armed = true;
             self.old = all;
             let bytes = self.rounds.bytes_owed(self.peers.len() + 1);
-            let after = self.patience.time(config.timing.resend, bytes);
+            let after = self.timeout.time(config.timing.resend, bytes);
             out.set_timer(Timer::Resend, after, after * 2);
         }
     }
@@ -525,8 +529,8 @@ impl Leader {
         .max(1) as u32;
         let old = self.old;
         match self.rounds.through() < old.round {
-            true => self.patience.grow(),
-            false => self.patience.shrink(),
+            true => self.timeout.grow(),
+            false => self.timeout.shrink(),
         }
         let mut now = vec![self.me];
         let owing: Vec<NodeId> = self
@@ -537,11 +541,11 @@ impl Leader {
             .collect();
         // While a majority is missing, keep sending to a live node whose answers were lost.
         let is_stuck = self.rounds.through() < old.round;
-        self.is_left = is_stuck || self.barriers.is_asking(old.confirm);
+        self.is_isolated = is_stuck || self.barriers.is_asking(old.confirm);
         for node in owing {
             let Some(peer) = self.peers.get_mut(&node) else { continue };
-            let asks = std::mem::take(&mut peer.asks);
-            if peer.pause > 0 && !(is_stuck && asks) {
+            let has_sent_request = std::mem::take(&mut peer.has_sent_request);
+            if peer.pause > 0 && !(is_stuck && has_sent_request) {
                 peer.pause -= 1;
                 continue;
             }
@@ -557,7 +561,7 @@ impl Leader {
 
     /// Resends after a reconnect, since messages sent while the link was down are lost.
     pub(crate) fn resend_all_to(&mut self, node: NodeId, out: &mut Out<Proposer>) {
-        self.old = self.said();
+        self.old = self.sent();
         let home = |peer: &&NodeId| peer.home() == node.home();
         let members: Vec<NodeId> = self.peers.keys().filter(home).copied().collect();
         members.into_iter().for_each(|member| self.resend_to(member, out));
@@ -567,9 +571,9 @@ impl Leader {
     pub(crate) fn resend_to(&mut self, node: NodeId, out: &mut Out<Proposer>) {
         let (ballot, progress) = (self.ballot, self.progress());
         let old = self.old;
-        let mut said = false;
+        let mut sent = false;
         for (round, entries) in self.rounds.repeat(node, old.round) {
-            said = true;
+            sent = true;
             let message = ToAcceptor::Accept { ballot, round, entries, progress };
             out.send(Outbound::Acceptors(vec![node], message));
         }
@@ -578,12 +582,12 @@ impl Leader {
             out.send(Outbound::Acceptors(vec![node], message));
         }
         if let Some(peer) = self.peers.get_mut(&node) {
-            if !said && peer.known < old.through {
+            if !sent && peer.acked < old.through {
                 out.send(Outbound::Learner(node, ToLearner::Announce { ballot, progress }));
-                said = true;
+                sent = true;
             }
-            if said {
-                peer.told = peer.told.max(progress.through);
+            if sent {
+                peer.announced = peer.announced.max(progress.through);
             }
         }
     }

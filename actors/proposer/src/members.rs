@@ -8,7 +8,7 @@ use quorate_protocol::{
 };
 
 use crate::{
-    barriers::NOBODYS,
+    barriers::PROBE_SEQ,
     configuration_window::LeadStatus,
     core::{Phase, Proposer},
 };
@@ -73,8 +73,8 @@ impl Proposer {
             Phase::Leading(lead) => lead.on_members(&position, &self.down),
             Phase::Following | Phase::Campaigning(_) => LeadStatus::Active,
         };
-        self.heard = Some(position);
-        self.go_by(status, out);
+        self.reported = Some(position);
+        self.apply_status(status, out);
         if let Phase::Campaigning(campaign) = &self.phase
             && self.configuration_window().is_some_and(|(_, configuration, _)| {
                 configuration.voters != campaign.configuration().voters
@@ -88,24 +88,24 @@ impl Proposer {
     /// Handles the local learner's report that all slots before `below` are learned and hold no new
     /// configuration.
     pub(crate) fn on_known(&mut self, below: Slot, out: &mut Out<Self>) {
-        let Some(heard) = &mut self.heard else { return };
-        heard.index = Index(below.0.saturating_sub(1));
+        let Some(reported) = &mut self.reported else { return };
+        reported.index = Index(below.0.saturating_sub(1));
         if let Some(view) = &mut self.view
-            && (view.index < heard.index)
+            && (view.index < reported.index)
         {
-            (view.index, view.log_index) = (heard.index, heard.index.0);
+            (view.index, view.log_index) = (reported.index, reported.index.0);
         }
         if let Phase::Leading(lead) = &mut self.phase {
             let status = lead.on_below(below);
             if lead.waits() {
                 out.want_drained();
             }
-            self.go_by(status, out);
+            self.apply_status(status, out);
         }
     }
 
     /// Keeps leading, steps down or campaigns again, according to `status`.
-    pub(crate) fn go_by(&mut self, status: LeadStatus, out: &mut Out<Self>) {
+    pub(crate) fn apply_status(&mut self, status: LeadStatus, out: &mut Out<Self>) {
         match status {
             LeadStatus::Active => {}
             // A higher ballot has chosen slots, so this ballot is obsolete.
@@ -149,9 +149,9 @@ impl Proposer {
     }
 
     /// Returns the id of a barrier that only probes for a leader.
-    pub(crate) fn nobodys_barrier(&self) -> ProposalId {
+    pub(crate) fn probe_barrier(&self) -> ProposalId {
         let me = self.config.me;
-        ProposalId { node: me.node, life: me.incarnation.0, seq: NOBODYS }
+        ProposalId { node: me.node, life: me.incarnation.0, seq: PROBE_SEQ }
     }
 
     /// Asks a voter to campaign, since this node has no vote and no leader answers.
@@ -173,7 +173,7 @@ impl Proposer {
 
     /// Whether to campaign at a non-voter's request. Returns `false` if a reachable leader has a
     /// ballot above `over`.
-    pub(crate) fn heeds(&self, over: Ballot) -> bool {
+    pub(crate) fn accepts_appeal(&self, over: Ballot) -> bool {
         let knows_better =
             self.highest > over && self.leader().is_some_and(|leader| !self.is_down(leader));
         self.ready() && !knows_better && self.may_campaign()

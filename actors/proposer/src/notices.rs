@@ -28,8 +28,8 @@ impl Proposer {
             Notice::Missing { from, before } => self.on_missing(from, before, out),
             Notice::Gap => {
                 // A leader will fill the gap, so probe whether there is one.
-                let nobodys = self.nobodys_barrier();
-                self.probe(nobodys);
+                let probe_id = self.probe_barrier();
+                self.probe(probe_id);
                 out.want_drained();
             }
             Notice::Recalled => {
@@ -50,7 +50,7 @@ impl Proposer {
                     }
                 }
             }
-            Notice::Ballot(ballot) => self.heard_of(ballot, out),
+            Notice::Ballot(ballot) => self.observe_ballot(ballot, out),
             Notice::Forgotten { below } => {
                 if self.config.mode == Mode::Log && below > self.below && !self.pending.is_empty() {
                     // A snapshot does not list the local proposals that it includes. The rsm knows
@@ -141,7 +141,7 @@ impl Proposer {
         }
         if !slots.is_empty() {
             // Some node leads.
-            self.ballots_in_vain = 0;
+            self.failed_ballots = 0;
         }
     }
 }

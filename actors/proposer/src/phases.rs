@@ -37,7 +37,7 @@ impl Proposer {
         let step = u64::from(!(is_ours && is_planted(Bug::BallotReused)));
         let ballot = Ballot::new(self.highest.round + step, me);
         self.highest = ballot;
-        self.ballots_in_vain += 1;
+        self.failed_ballots += 1;
         let campaign = Campaign::new(ballot, first, configuration, position);
         out.send(Outbound::Acceptors(vec![me.node], campaign.prepare()));
         self.phase = Phase::Campaigning(Box::new(campaign));
@@ -61,9 +61,9 @@ impl Proposer {
     ) {
         let me = self.config.me.node;
         let Phase::Campaigning(campaign) = &mut self.phase else { return };
-        let is_due = ballot == campaign.ballot() || is_planted(Bug::FormerPromiseCounted);
+        let is_current = ballot == campaign.ballot() || is_planted(Bug::FormerPromiseCounted);
         // Ignore promises from non-voters, including earlier generations of a voter.
-        if !is_due || !campaign.configuration().voters.contains(&from) {
+        if !is_current || !campaign.configuration().voters.contains(&from) {
             return;
         }
         // This holds even if the part completes no promise.
@@ -106,21 +106,23 @@ impl Proposer {
         let first = known.max(self.forgotten).max(forgotten).max(campaign.first());
         self.missing = self.missing.filter(|missing| *missing >= first);
         let mut lead = Leader::new(&self.config, *campaign, (first, alone), &self.down);
-        let heard = self.heard.as_ref().map_or(Slot(0), |heard| Slot(heard.index.0 + 1));
-        if self.config.mode == Mode::Log && first > self.below.min(heard) {
+        let reported =
+            self.reported.as_ref().map_or(Slot(0), |reported| Slot(reported.index.0 + 1));
+        if self.config.mode == Mode::Log && first > self.below.min(reported) {
             // Report the chosen prefix to the local learner, even if there is nothing to propose.
             let (ballot, progress) = (lead.ballot(), lead.progress());
             let me = self.config.me.node;
             out.send(Outbound::Learner(me, ToLearner::Inform { ballot, progress }));
         }
         // Apply the local learner's progress since the campaign began.
-        let heard = self.heard.as_ref().filter(|_| self.config.mode == Mode::Log);
-        let status = heard.map_or(LeadStatus::Active, |heard| lead.on_members(heard, &self.down));
+        let reported = self.reported.as_ref().filter(|_| self.config.mode == Mode::Log);
+        let status =
+            reported.map_or(LeadStatus::Active, |reported| lead.on_members(reported, &self.down));
         if status == LeadStatus::Finished {
             // Otherwise each next campaign would ask the same voters, until the learner has fetched a snapshot.
             self.campaign_from = self.campaign_from.max(first);
         }
-        (self.attempts, self.ballots_in_vain) = (0, 0);
+        (self.attempts, self.failed_ballots) = (0, 0);
         out.cancel_timer(Timer::Campaign);
         out.cancel_timer(Timer::Retry);
         self.pending.unwatch();
@@ -145,19 +147,19 @@ impl Proposer {
         if let Phase::Leading(lead) = &mut self.phase
             && std::mem::take(&mut self.hands_over)
         {
-            lead.show_itself();
+            lead.propose_no_op_if_idle();
             out.want_drained();
         }
-        self.go_by(status, out);
+        self.apply_status(status, out);
     }
 
     /// Steps down if `ballot` is the highest so far. Pending requests then go to its proposer.
-    pub(crate) fn heard_of(&mut self, ballot: Ballot, out: &mut Out<Self>) {
+    pub(crate) fn observe_ballot(&mut self, ballot: Ballot, out: &mut Out<Self>) {
         if ballot <= self.highest {
             return;
         }
         self.highest = ballot;
-        self.ballots_in_vain += 1;
+        self.failed_ballots += 1;
         self.hands_over = false;
         self.step_down(out);
     }

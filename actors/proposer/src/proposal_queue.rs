@@ -11,14 +11,14 @@ use crate::messages::PendingProposal;
 const CHOSEN_MAX: usize = 8192;
 
 /// A proposal, and the node that forwarded it and waits for the result.
-pub(crate) type Waiting = (PendingProposal, Option<NodeId>);
+pub(crate) type QueueEntry = (PendingProposal, Option<NodeId>);
 
 /// Tracks queued, in-flight and recently chosen proposals.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProposalQueue {
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueueEntry>,
     /// The ids of queued and in-flight proposals.
-    held: BTreeSet<ProposalId>,
+    active: BTreeSet<ProposalId>,
     chosen: BTreeSet<ProposalId>,
     /// The ids in `chosen`, oldest first.
     chosen_in_order: VecDeque<ProposalId>,
@@ -26,13 +26,13 @@ pub(crate) struct ProposalQueue {
 
 impl ProposalQueue {
     /// Creates an empty queue. The given proposals are already in flight.
-    pub(crate) fn with_held(held: BTreeSet<ProposalId>) -> Self {
-        ProposalQueue { held, ..ProposalQueue::default() }
+    pub(crate) fn with_in_flight(active: BTreeSet<ProposalId>) -> Self {
+        ProposalQueue { active, ..ProposalQueue::default() }
     }
 
     /// Whether a proposal is queued or in flight.
     pub(crate) fn holds(&self, id: ProposalId) -> bool {
-        self.held.contains(&id)
+        self.active.contains(&id)
     }
 
     /// Whether a proposal was chosen recently.
@@ -55,13 +55,13 @@ impl ProposalQueue {
     }
 
     pub(crate) fn push(&mut self, wanted: PendingProposal, from: Option<NodeId>) {
-        self.held.insert(wanted.proposal.id);
+        self.active.insert(wanted.proposal.id);
         self.waiting.push_back((wanted, from));
     }
 
     /// Adds a proposal at the front of the queue.
     pub(crate) fn push_first(&mut self, wanted: PendingProposal) {
-        self.held.insert(wanted.proposal.id);
+        self.active.insert(wanted.proposal.id);
         self.waiting.push_front((wanted, None));
     }
 
@@ -70,12 +70,12 @@ impl ProposalQueue {
     }
 
     /// Takes the next proposal, which then counts as in flight.
-    pub(crate) fn take_first(&mut self) -> Option<Waiting> {
+    pub(crate) fn take_first(&mut self) -> Option<QueueEntry> {
         self.waiting.pop_front()
     }
 
     /// Takes all queued proposals, for the next leader.
-    pub(crate) fn take_all(&mut self) -> VecDeque<Waiting> {
+    pub(crate) fn take_all(&mut self) -> VecDeque<QueueEntry> {
         std::mem::take(&mut self.waiting)
     }
 
@@ -86,7 +86,7 @@ impl ProposalQueue {
 
     /// Records a proposal as chosen.
     pub(crate) fn on_chosen(&mut self, id: ProposalId) {
-        self.held.remove(&id);
+        self.active.remove(&id);
         self.chosen.insert(id);
         self.chosen_in_order.push_back(id);
         if self.chosen_in_order.len() > CHOSEN_MAX

@@ -12,13 +12,13 @@ use crate::config::Limits;
 
 /// This many rounds may be in flight regardless of size, so one large value does not block all
 /// others.
-const FEW: usize = 2;
+const ROUNDS_IN_FLIGHT_MIN: usize = 2;
 /// Maximum rounds resent to one member at a time.
 const RESEND_ROUNDS_MAX: usize = 16;
 
 /// An Accept message that was sent, or is about to be.
 #[derive(Clone, Debug)]
-struct Sent {
+struct RoundState {
     entries: Vec<Entry>,
     /// The size of the values when the round was created.
     bytes: usize,
@@ -36,11 +36,11 @@ fn bytes_of(entries: &[Entry]) -> usize {
 
 /// The status of a slot in the retained rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum SlotStatus {
     /// No retained round contains the slot.
     Unknown,
     /// Votes are missing. The asking node is informed once they arrive.
-    UnderWay,
+    InFlight,
     /// It is chosen.
     Chosen,
 }
@@ -48,7 +48,7 @@ pub(crate) enum Standing {
 /// The rounds that are not yet chosen, or not yet accepted by every member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rounds {
-    kept: BTreeMap<Round, Sent>,
+    kept: BTreeMap<Round, RoundState>,
     /// The number of rounds not yet chosen. `bytes_in_flight` is the size of their values.
     in_flight: usize,
     bytes_in_flight: usize,
@@ -73,7 +73,8 @@ impl Rounds {
     /// round.
     pub(crate) fn has_room(&self, limits: &Limits) -> bool {
         self.in_flight < limits.rounds_in_flight_max
-            && (self.in_flight < FEW || self.bytes_in_flight < limits.bytes_in_flight_max)
+            && (self.in_flight < ROUNDS_IN_FLIGHT_MIN
+                || self.bytes_in_flight < limits.bytes_in_flight_max)
     }
 
     /// Gives a round its number, without sending it.
@@ -82,7 +83,7 @@ impl Rounds {
         self.in_flight += 1;
         let (bytes, votes) = (bytes_of(&entries), BTreeSet::new());
         self.bytes_in_flight += bytes;
-        let sent = Sent { entries, bytes, carried: Round(0), votes, chosen: false, waiters };
+        let sent = RoundState { entries, bytes, carried: Round(0), votes, chosen: false, waiters };
         self.kept.insert(self.last, sent);
         self.last
     }
@@ -132,7 +133,7 @@ impl Rounds {
     /// Advances the chosen prefix, and returns its last slot and the waiting nodes.
     pub(crate) fn advance(&mut self) -> (Option<Slot>, BTreeSet<NodeId>) {
         let (mut last, mut waiters) = (None, BTreeSet::new());
-        let passes = |sent: &&mut Sent| sent.chosen || is_planted(Bug::ProgressPastAGap);
+        let passes = |sent: &&mut RoundState| sent.chosen || is_planted(Bug::ProgressPastAGap);
         while let Some(sent) = self.kept.get_mut(&self.through.next()).filter(passes) {
             self.through = self.through.next();
             waiters.append(&mut sent.waiters);
@@ -143,15 +144,15 @@ impl Rounds {
 
     /// Returns the status of an instance of the labs' library. Registers `node` as a waiter if the
     /// instance is in flight.
-    pub(crate) fn wait_for(&mut self, slot: Slot, node: Option<NodeId>) -> Standing {
-        let holds = |sent: &&mut Sent| sent.entries.iter().any(|(s, _)| *s == slot);
+    pub(crate) fn wait_for(&mut self, slot: Slot, node: Option<NodeId>) -> SlotStatus {
+        let holds = |sent: &&mut RoundState| sent.entries.iter().any(|(s, _)| *s == slot);
         match self.kept.values_mut().find(holds) {
             Some(sent) if !sent.chosen => {
                 sent.waiters.extend(node);
-                Standing::UnderWay
+                SlotStatus::InFlight
             }
-            Some(_) => Standing::Chosen,
-            None => Standing::Unknown,
+            Some(_) => SlotStatus::Chosen,
+            None => SlotStatus::Unknown,
         }
     }
 
@@ -245,6 +246,6 @@ mod tests {
         };
         assert_eq!(under_way(1), limits.rounds_in_flight_max);
         assert_eq!(under_way(limits.bytes_in_flight_max / 8), 8);
-        assert_eq!(under_way(limits.bytes_in_flight_max), FEW);
+        assert_eq!(under_way(limits.bytes_in_flight_max), ROUNDS_IN_FLIGHT_MIN);
     }
 }

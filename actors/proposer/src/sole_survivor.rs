@@ -75,14 +75,14 @@ impl Proposer {
             voters.len() == 3 && voters.contains(&me) && voters.contains(&lost)
         });
         // A node that leads or has a leader needs no testimony.
-        let is_left = match &self.phase {
+        let is_isolated = match &self.phase {
             Phase::Following => false,
             Phase::Campaigning(campaign) => campaign.promised_by(me) && campaign.is_unanswered(),
-            Phase::Leading(lead) => lead.is_left && !lead.is_alone(),
+            Phase::Leading(lead) => lead.is_isolated && !lead.is_alone(),
         };
-        if is_left && self.ready() && is_one_of_three && lost != me {
+        if is_isolated && self.ready() && is_one_of_three && lost != me {
             self.fenced.fence(lost);
-            self.rely_on_nobody(out);
+            self.discard_testimony(out);
             let above = self.config.limits.rounds_left_free;
             out.send(Outbound::Acceptors(vec![me], ToAcceptor::Testify { lost, above }));
         }
@@ -91,13 +91,13 @@ impl Proposer {
     pub(crate) fn on_testified(&mut self, lost: NodeId, known: &Known, out: &mut Out<Self>) {
         // Also discard any testimony received since the request. Votes cast under it may be missing
         // from this summary.
-        self.rely_on_nobody(out);
-        self.heard_of(known.promised, out);
+        self.discard_testimony(out);
+        self.observe_ballot(known.promised, out);
         let (by, known) = (self.config.me.node, quorate_protocol::encode(known));
         out.send(Outbound::Log(Event::Testified(Testimony { by, lost, known })));
     }
 
-    fn rely_on_nobody(&mut self, out: &mut Out<Self>) {
+    fn discard_testimony(&mut self, out: &mut Out<Self>) {
         if self.testimony.take().is_some() && !matches!(self.phase, Phase::Following) {
             self.step_down(out);
         }
@@ -110,20 +110,20 @@ impl Proposer {
             Err(why) => return out.alarm(why),
         };
         let (by, lost) = (testimony.by, testimony.lost);
-        let heard = SoleSurvivor { by, lost, known };
+        let evidence = SoleSurvivor { by, lost, known };
         let me = self.config.me.node;
         let is_ours = self
             .configuration_window()
-            .is_some_and(|(_, configuration, _)| heard.is_of(&configuration, me));
+            .is_some_and(|(_, configuration, _)| evidence.is_of(&configuration, me));
         // A disk that was believed lost may be back.
-        let is_over = heard.known.fenced.holds(me) || self.fenced.holds(by);
+        let is_over = evidence.known.fenced.holds(me) || self.fenced.holds(by);
         // If the promise is not higher, the two nodes have communicated since, or each has
         // testified to the other.
-        if self.ready() && is_ours && !is_over && heard.known.promised > self.highest {
+        if self.ready() && is_ours && !is_over && evidence.known.promised > self.highest {
             self.fenced.fence(lost);
-            let promised = heard.known.promised;
-            self.testimony = Some(heard);
-            self.heard_of(promised, out);
+            let promised = evidence.known.promised;
+            self.testimony = Some(evidence);
+            self.observe_ballot(promised, out);
             out.want_drained();
         }
     }
@@ -131,8 +131,8 @@ impl Proposer {
     /// Whether this node's vote alone is a quorum for the campaign's slots.
     pub(crate) fn goes_alone(&self, campaign: &Campaign) -> bool {
         let me = self.config.me.node;
-        self.testimony.as_ref().is_some_and(|heard| {
-            heard.is_of(campaign.configuration(), me) && heard.is_held_by(campaign)
+        self.testimony.as_ref().is_some_and(|evidence| {
+            evidence.is_of(campaign.configuration(), me) && evidence.is_held_by(campaign)
         })
     }
 }

@@ -85,8 +85,8 @@ impl Proposer {
         match self.leader() {
             Some(leader) if self.attempts <= self.attempts_max() && !self.is_down(leader) => {
                 // A barrier distinguishes a dead leader from a slow one.
-                let nobodys = self.nobodys_barrier();
-                self.probe(nobodys);
+                let probe_id = self.probe_barrier();
+                self.probe(probe_id);
                 let barrier = overdue.barrier.or(self.pending.take_unsent_barrier());
                 self.forward(leader, (overdue.requests, barrier), None, out);
                 if self.attempts < self.attempts_max() {
@@ -102,9 +102,10 @@ impl Proposer {
 
     /// Sends Learn to the machines of silent voters, on behalf of the local learner. They may all
     /// have been replaced, and a new leader may not contact this node.
-    fn look_around(&self, silent: &[NodeId], out: &mut Out<Self>) {
+    fn fetch_from_silent(&self, silent: &[NodeId], out: &mut Out<Self>) {
         if self.config.mode == Mode::Log {
-            let known = self.heard.as_ref().map_or(Slot(1), |heard| Slot(heard.index.0 + 1));
+            let known =
+                self.reported.as_ref().map_or(Slot(1), |reported| Slot(reported.index.0 + 1));
             let learn = ToLearner::Learn { from: known.min(self.below), below: Slot(u64::MAX) };
             for node in silent.iter().filter(|node| **node != self.config.me.node) {
                 out.send(Outbound::Learner(node.home(), learn.clone()));
@@ -125,7 +126,7 @@ impl Proposer {
         let prepare = campaign.prepare();
         if self.wants_something() {
             if tries > TRIES_ALONE {
-                self.look_around(&missing, out);
+                self.fetch_from_silent(&missing, out);
             }
             out.send(Outbound::Acceptors(missing, prepare));
             self.arm_campaign(tries, out);

@@ -18,13 +18,13 @@ use crate::{
 const WAITING_MAX: usize = 16 * 1024;
 
 /// A read without a reply counts as lost after this timeout.
-const AGAIN: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends notices to the actors that asked.
 pub type Askers = Arc<dyn Fn(Name, Name, Notice) + Send + Sync>;
 
 /// A request that waits for a configuration.
-struct Waiting {
+struct Waiter {
     asker: Name,
     above: u64,
     next: bool,
@@ -37,7 +37,7 @@ pub struct ShardMasterActor {
     /// Notified when this actor starts, since it then has no record of waiting clients.
     started: Sender<()>,
     /// The waiting requests, by request number.
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, Waiter>,
     last: u64,
     /// The start time of the read in flight, if any.
     reading: Option<Instant>,
@@ -69,7 +69,7 @@ impl ShardMasterActor {
         self.waiting.retain(|_, waiting| waiting.asker != asker);
         if self.waiting.len() < WAITING_MAX {
             self.last += 1;
-            self.waiting.insert(self.last, Waiting { asker, above, next });
+            self.waiting.insert(self.last, Waiter { asker, above, next });
             self.peek(std::iter::once(self.last), ctx);
             self.read(ctx);
         }
@@ -80,7 +80,7 @@ impl ShardMasterActor {
     /// recovery.
     fn read(&mut self, ctx: &Context<Self>) {
         let now = ctx.now();
-        if self.reading.is_some_and(|since| now - since < AGAIN) {
+        if self.reading.is_some_and(|since| now - since < READ_TIMEOUT) {
             return;
         }
         self.reading = Some(now);
@@ -97,7 +97,7 @@ impl ShardMasterActor {
     fn on_peeked(&mut self, answers: Answers<Reply>, me: Name) {
         for (question, answer) in answers {
             let Outcome::Done(Reply::Configuration(configuration)) = answer else { continue };
-            let passed = |waiting: &Waiting| configuration.number > waiting.above;
+            let passed = |waiting: &Waiter| configuration.number > waiting.above;
             if self.waiting.get(&question).is_some_and(passed)
                 && let Some(waiting) = self.waiting.remove(&question)
             {

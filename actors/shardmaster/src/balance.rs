@@ -27,15 +27,15 @@ pub fn rebalance(configuration: &mut Configuration) {
         .map(|(place, (group, _))| (group, share + usize::from(place < over)))
         .collect();
     // Each group keeps its lowest shards, up to its share.
-    let mut homeless = vec![];
+    let mut unassigned = vec![];
     for (shard, owner) in configuration.owners.iter().enumerate() {
         match room.get_mut(owner) {
             Some(left) if *left > 0 => *left -= 1,
-            _ => homeless.push(shard),
+            _ => unassigned.push(shard),
         }
     }
     let mut free = room.into_iter().flat_map(|(group, left)| std::iter::repeat_n(group, left));
-    for shard in homeless {
+    for shard in unassigned {
         if let Some(group) = free.next() {
             configuration.owners[shard] = group;
         }

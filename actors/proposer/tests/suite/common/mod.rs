@@ -84,7 +84,7 @@ pub enum Timer {
     Learner(LearnerTimer),
 }
 
-enum Due {
+enum Task {
     Deliver { from: NodeId, to: NodeId, wire: Wire, life: Option<u64> },
     Timer { node: NodeId, version: u64, timer: Timer },
     Sync { node: NodeId, life: u64 },
@@ -142,7 +142,7 @@ type Votes = BTreeMap<Ballot, (Value, BTreeSet<NodeId>)>;
 /// A group.
 pub struct World {
     pub now_us: u64,
-    queue: BTreeMap<(u64, u64), Due>,
+    queue: BTreeMap<(u64, u64), Task>,
     seq: u64,
     pub rng: ChaCha8Rng,
     pub nodes: BTreeMap<NodeId, Node>,
@@ -229,7 +229,7 @@ impl World {
         self.below(1000) < permille
     }
 
-    fn push(&mut self, at: u64, due: Due) {
+    fn push(&mut self, at: u64, due: Task) {
         self.seq += 1;
         self.queue.insert((at, self.seq), due);
     }
@@ -346,7 +346,7 @@ impl World {
 
     fn post_own(&mut self, id: NodeId, wire: Wire) {
         let (now, life) = (self.now_us, self.nodes[&id].life);
-        self.push(now, Due::Deliver { from: id, to: id, wire, life: Some(life) });
+        self.push(now, Task::Deliver { from: id, to: id, wire, life: Some(life) });
     }
 
     fn take<C: Core>(&mut self, id: NodeId, out: Out<C>, of: fn(C::Timer) -> Option<Timer>) {
@@ -361,7 +361,7 @@ impl World {
                     on.timers.insert(timer, version);
                     let range = at_least.as_micros() as u64..=at_most.as_micros() as u64;
                     let at = self.now_us + self.rng.random_range(range);
-                    self.push(at, Due::Timer { node: id, version, timer });
+                    self.push(at, Task::Timer { node: id, version, timer });
                 }
             }
         }
@@ -372,7 +372,7 @@ impl World {
             let life = self.nodes[&id].life;
             self.nodes.get_mut(&id).unwrap().draining = true;
             let now = self.now_us;
-            self.push(now, Due::Drain { node: id, life });
+            self.push(now, Task::Drain { node: id, life });
         }
     }
 
@@ -446,7 +446,7 @@ impl World {
         self.take(id, out, |_| None);
         if syncs {
             let at = self.now_us + self.below(self.sync_us_max + 1);
-            self.push(at, Due::Sync { node: id, life });
+            self.push(at, Task::Sync { node: id, life });
         }
         if at_once {
             self.acceptor_says(id, said);
@@ -546,7 +546,7 @@ impl World {
         let copies = 1 + u64::from(self.permille(self.duplicates_permille));
         for _ in 0..copies {
             let at = self.now_us + self.rng.random_range(self.delay_us.0..=self.delay_us.1);
-            self.push(at, Due::Deliver { from, to, wire: wire.clone(), life: None });
+            self.push(at, Task::Deliver { from, to, wire: wire.clone(), life: None });
         }
     }
 
@@ -555,7 +555,7 @@ impl World {
         let Some(((at, _), due)) = self.queue.pop_first() else { return false };
         self.now_us = self.now_us.max(at);
         match due {
-            Due::Deliver { from, to, wire, life } => {
+            Task::Deliver { from, to, wire, life } => {
                 let is_there = self.runs(to)
                     && life.is_none_or(|life| life == self.nodes[&to].life)
                     && (from == to || !self.cut.contains(&(from.home(), to.home())));
@@ -563,7 +563,7 @@ impl World {
                     self.deliver(to, from, wire);
                 }
             }
-            Due::Timer { node, version, timer } => {
+            Task::Timer { node, version, timer } => {
                 let on = self.nodes.get_mut(&node).unwrap();
                 if on.timers.get(&timer) == Some(&version) {
                     on.timers.remove(&timer);
@@ -577,7 +577,7 @@ impl World {
                     }
                 }
             }
-            Due::Sync { node, life } => {
+            Task::Sync { node, life } => {
                 let on = self.nodes.get_mut(&node).unwrap();
                 if on.life == life && on.syncing {
                     on.syncing = false;
@@ -590,14 +590,14 @@ impl World {
                     }
                 }
             }
-            Due::Drain { node, life } => {
+            Task::Drain { node, life } => {
                 let on = self.nodes.get_mut(&node).unwrap();
                 if on.life == life && on.draining {
                     on.draining = false;
                     self.proposer_step(node, |core, out| core.on_drained(out));
                 }
             }
-            Due::Fetch { node, life, ask, index } => self.fetch(node, life, ask, index),
+            Task::Fetch { node, life, ask, index } => self.fetch(node, life, ask, index),
         }
         true
     }
@@ -697,7 +697,7 @@ impl World {
             }
             Event::Behind { ask, index } => {
                 let (life, at) = (on.life, self.now_us + 5000);
-                self.push(at, Due::Fetch { node: id, life, ask, index });
+                self.push(at, Task::Fetch { node: id, life, ask, index });
             }
             Event::SubscribeAgain => self.subscribe(id),
             Event::ProposeAgain => {
