@@ -1,4 +1,4 @@
-//! The peer's mailbox.
+//! The actor that runs a Raft peer.
 
 use quorate_protocol::{Name, log::Event};
 use quorate_runtime::{DurableActor, Effects, Peers, Sender};

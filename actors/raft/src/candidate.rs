@@ -1,5 +1,4 @@
-//! The candidate: first it asks whether a campaign could succeed (thesis, 9.6), then it campaigns
-//! (section 5.2). And the voter, in whatever role it is.
+//! Elections: the pre-vote (thesis, 9.6), the campaign (section 5.2), and voting in any role.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +14,13 @@ use crate::{
     shared::Shared,
 };
 
-/// What belongs to a candidate alone.
+/// Candidate state.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
-    /// The term that it campaigns in; of a pre-vote, the one after the present.
+    /// The campaign's term. In a pre-vote, this is the current term plus one.
     term: Term,
     pre_vote: bool,
-    /// The leader has asked for this campaign.
+    /// The leader requested this campaign to transfer leadership.
     transfer: bool,
     /// The answer of each voter.
     votes: BTreeMap<NodeId, bool>,
@@ -30,8 +29,8 @@ pub(crate) struct Candidate {
 }
 
 impl Candidate {
-    /// Asks the voters that have not answered. An answer that has been heard stands, however late
-    /// it was.
+    /// Requests votes from the voters that have not replied. A reply counts no matter how late it
+    /// arrives.
     pub(crate) fn solicit(&self, shared: &Shared, out: &mut Out<Peer>) {
         let configuration = shared.configuration();
         let open = |node: &NodeId| {
@@ -47,7 +46,7 @@ impl Candidate {
         };
         match nodes.is_empty() {
             true => {}
-            // A question that binds nobody waits for no disk, and nor does its answer.
+            // A pre-vote is not binding, so neither the request nor its reply waits for the disk.
             false if self.pre_vote => out.send_at_once(Outbound::Peers(nodes, request)),
             false => out.send(Outbound::Peers(nodes, request)),
         }
@@ -55,7 +54,7 @@ impl Candidate {
         out.set_timer(Timer::Heartbeat, again, again);
     }
 
-    /// Whether nobody has said anything to it but we.
+    /// Whether no other node has replied.
     pub(crate) fn is_unanswered(&self, shared: &Shared) -> bool {
         self.votes.keys().all(|node| *node == shared.me())
     }
@@ -64,7 +63,7 @@ impl Candidate {
         shared.has_quorum(|node| self.votes.get(&node) == Some(&true) && !self.fenced.holds(node))
     }
 
-    /// Whether it cannot win any more, as long as nobody comes back whose link is down.
+    /// Whether the candidate can no longer win, assuming that unreachable nodes stay unreachable.
     fn has_lost(&self, shared: &Shared) -> bool {
         let may_vote = |node: NodeId| match self.votes.get(&node) {
             Some(granted) => *granted,
@@ -75,15 +74,17 @@ impl Candidate {
 }
 
 impl Shared {
-    /// Whether this peer may lead: as a voter, or while it is not known here that the others have
-    /// let it go. It may be the only one whose log is good enough for a leader (thesis, 4.2.2).
+    /// Whether this peer may become leader: it is a voter, or its removal is not yet known to be
+    /// committed. In the latter case, it may be the only peer whose log is up to date enough to
+    /// lead (thesis, 4.2.2).
     fn may_campaign(&self) -> bool {
         let (newest, log_index) = self.log.configuration();
         let former = self.log.configuration_at(log_index.before()).0;
         newest.votes(self.me()) || (log_index > self.commit && former.votes(self.me()))
     }
 
-    /// Whether a log that ends so is at least as up to date as ours (section 5.4.1).
+    /// Whether a log with this last entry is at least as up to date as the local log (section
+    /// 5.4.1).
     fn is_up_to_date(&self, last_log_term: Term, last_log_index: LogIndex) -> bool {
         (last_log_term, last_log_index) >= (self.log.last_term(), self.log.last())
             || is_planted(Bug::LogsNotCompared)
@@ -91,7 +92,7 @@ impl Shared {
 }
 
 impl Peer {
-    /// A campaign, or the question before it, has come: may it have our vote?
+    /// Handles a vote or pre-vote request.
     pub(crate) fn on_request_vote(
         &mut self,
         from: NodeId,
@@ -132,7 +133,7 @@ impl Peer {
             if self.shared.voted_for.is_none() {
                 self.shared.enter(term, Some(from), out);
             }
-            // RAFT-10: somebody else may lead.
+            // RAFT-10: another peer may become leader.
             self.shared.alone.clear();
             self.arm_election(out);
         }
@@ -140,8 +141,8 @@ impl Peer {
         out.send(to(from, Message::Vote { term, pre_vote, granted, fenced }));
     }
 
-    /// Asks whether a campaign could succeed. Nothing is remembered, and nobody's term moves: a
-    /// peer that was cut off does not disturb the others when it comes back.
+    /// Starts a pre-vote. It persists nothing and changes no term, so a partitioned peer does not
+    /// disrupt the group when it reconnects.
     pub(crate) fn pre_campaign(&mut self, out: &mut Out<Self>) {
         let me = self.shared.me();
         if !self.shared.may_campaign() {
@@ -160,8 +161,8 @@ impl Peer {
         }
     }
 
-    /// Campaigns. Our own vote counts, as any other, once it is durable: it comes as a message to
-    /// ourselves.
+    /// Starts an election. Like any vote, the candidate's own counts only once it is durable, so
+    /// the candidate sends it to itself as a message.
     pub(crate) fn campaign(&mut self, transfer: bool, out: &mut Out<Self>) {
         let me = self.shared.me();
         if !self.shared.may_campaign() {
@@ -206,7 +207,8 @@ impl Peer {
                 false => self.lead(out),
             }
         } else if !pre_vote && candidate.has_lost(&self.shared) {
-            // Votes were split, which takes no timeout to see: again, after a pause by chance.
+            // The vote is split. Retry after a short random delay instead of a full election
+            // timeout.
             self.shared.hurry(None, out);
         }
     }

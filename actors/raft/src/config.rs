@@ -1,26 +1,26 @@
-//! The peer's settings: its identity, bounds and time-outs.
+//! Peer settings: identity, limits and timeouts.
 
 use std::time::Duration;
 
 use quorate_protocol::{Configuration, NodeId};
 
-/// What bounds a peer.
+/// A peer's limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// AppendEntries with entries that may be under way to one follower.
+    /// Maximum number of non-empty AppendEntries in flight to one follower.
     pub messages_in_flight_max: usize,
-    /// ... and bytes of their entries: once there are so many, no other message follows.
+    /// Maximum bytes of entries in flight to one follower. Sending pauses once this is reached.
     pub bytes_in_flight_max: u64,
-    /// Entries in one of them.
+    /// Maximum number of entries per AppendEntries.
     pub entries_per_message_max: usize,
-    /// Bytes of entries in one of them, unless a single entry is longer.
+    /// Maximum bytes of entries per AppendEntries. A single entry may exceed it.
     pub bytes_per_message_max: u64,
-    /// Entries of a leader that are not committed. Beyond, offers are refused, what is forwarded is
-    /// left to be forwarded again, and what is wanted here waits.
+    /// Maximum number of uncommitted entries on a leader. At the limit, the leader rejects offers,
+    /// drops forwarded proposals (followers retry them) and delays local proposals.
     pub uncommitted_max: u64,
-    /// Rounds of read barriers under way at one time: barriers that come meanwhile share the next.
+    /// Maximum number of read barrier rounds in flight. Further barriers share the next round.
     pub read_rounds_max: usize,
-    /// How many entries a new voter may lack when its vote begins to count.
+    /// Maximum number of entries by which a new member may lag when it becomes a voter.
     pub newcomer_lag_max: u64,
     /// The terms that a voter skips when it testifies (RAFT-10). A silent peer may have entered that many meanwhile.
     pub terms_left_free: u64,
@@ -41,35 +41,37 @@ impl Default for Limits {
     }
 }
 
-/// How long a peer waits.
+/// A peer's timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// The time between heartbeats, and before a candidate repeats unanswered requests.
     pub heartbeat: Duration,
-    /// Without a word of a leader before campaigning: drawn between the two (section 5.2). The
-    /// lower one is also how long others' campaigns are ignored after a word of the leader.
+    /// Range of the randomized election timeout (section 5.2). The lower bound is also how long a
+    /// follower ignores campaigns after a message from the leader.
     pub election: (Duration, Duration),
-    /// Before a commit is told by itself; it rides on the next AppendEntries if there is one.
+    /// How long a new commit index waits for the next AppendEntries before the leader sends it
+    /// separately.
     pub linger: Duration,
-    /// For the leader to commit a proposal, before it is forwarded again.
+    /// How long a follower waits for a proposal to commit before forwarding it again.
     pub retry: Duration,
-    /// Heartbeats without an answer before entries are sent again. A network that loses single
-    /// messages needs 1; over TCP a message is lost only with its connection, which is told.
+    /// Number of heartbeats without a reply before entries are resent. A network that drops
+    /// individual messages needs 1. TCP loses messages only when a connection fails, and the peer
+    /// is notified of that.
     pub resend_after: u64,
-    /// When the leader's link is known to be down: how long before the first voter campaigns, and at most with
-    /// what is drawn. The next ones wait that long once more for each before them.
+    /// Minimum and maximum randomized delay before the first voter campaigns when the link to the
+    /// leader is down. Each further voter adds the minimum once for every voter before it.
     pub hurry: (Duration, Duration),
 }
 
-/// What a peer is, from its first to its last day.
+/// A peer's fixed settings.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Its identity.
+    /// This peer's id.
     pub me: NodeId,
     /// The founders. Empty for a node that was added later, which learns the members from the leader.
     pub formation: Configuration,
-    /// Its bounds.
+    /// Size limits.
     pub limits: Limits,
-    /// Its patience.
+    /// Timeouts.
     pub timing: Timing,
 }

@@ -1,4 +1,4 @@
-//! The rules of a peer: what its roles share, and how it comes from one role to another.
+//! The peer's core: logic common to all roles, and role transitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,34 +21,35 @@ use crate::{
     shared::Shared,
 };
 
-/// How often the election time-out is doubled at most.
+/// Maximum number of times that the election timeout doubles.
 const DOUBLED_MAX: u64 = 4;
-/// Bytes of what is kept besides the entries: term, vote, base.
+/// Size of the hard state: term, vote and base.
 const STANDING_BYTES: u64 = 64;
 
-/// What a peer asks to be woken for.
+/// A peer's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
     /// The journal has not answered: see `quorate_runtime::DurableActor`.
     Open,
-    /// No word of a leader, or too few votes.
+    /// The leader is silent, or the candidate has too few votes.
     Election,
     /// Send heartbeats, or repeat unanswered requests for votes.
     Heartbeat,
-    /// A commit has not been told.
+    /// Send the commit index to followers that lack it.
     Linger,
-    /// Has a majority answered since this was set?
+    /// Check that a majority has replied since the timer was set.
     Quorum,
-    /// The lead could not be handed over in time.
+    /// The leadership transfer timed out.
     Transfer,
-    /// Wishes are still open.
+    /// Retry pending proposals and read barriers.
     Retry,
 }
 
 /// The peer's outgoing messages, by receiver.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outbound {
-    /// To the peers on these nodes; to ourselves too, which shows that all before it is durable.
+    /// To the peers on these nodes. A message to this peer itself signals that all earlier records
+    /// are durable.
     Peers(Vec<NodeId>, Message),
     /// To the rsm of this node.
     Log(Event),
@@ -56,7 +57,7 @@ pub enum Outbound {
     Status(Sender<Status>, Status),
 }
 
-/// The role of section 5.1, with what belongs to it alone.
+/// The peer's role (section 5.1) and its role-specific state.
 #[derive(Clone, Debug)]
 pub(crate) enum Role {
     Follower(Follower),
@@ -70,7 +71,7 @@ pub struct Peer {
     pub(crate) shared: Shared,
     pub(crate) role: Role,
     leader_told: Option<Option<NodeId>>,
-    /// The last configuration that was told, and where it stood.
+    /// The last reported configuration and its log index.
     configured_told: Option<(LogIndex, Configuration)>,
 }
 
@@ -79,17 +80,17 @@ pub(crate) fn to(node: NodeId, message: Message) -> Outbound {
 }
 
 impl Peer {
-    /// The peer that remembers `records`, given in the order in which they became durable.
+    /// Recovers a peer from `records`, given in the order in which they became durable.
     ///
     /// # Errors
-    /// Which entry is missing, or out of place.
+    /// An entry is missing or out of order.
     pub fn recover(config: Config, records: Vec<Record>) -> Result<Self, String> {
         let (mut term, mut voted_for) = (Term(0), None);
         let mut dead = Fenced::default();
         let mut base: Option<Position> = None;
         let mut entries: BTreeMap<LogIndex, Entry> = BTreeMap::new();
         for record in records {
-            // A segment may begin with a hard state that is newer than the records behind it.
+            // A segment may begin with a hard state that is newer than the records after it.
             let (vote, newer_base) = match record {
                 Record::HardState { base, .. } if is_planted(Bug::TermLostWithSegment) => {
                     (None, Some(base))
@@ -159,18 +160,18 @@ impl Peer {
         Ok(Peer { shared, role, leader_told: None, configured_told: None })
     }
 
-    /// Its term.
+    /// The current term.
     pub fn term(&self) -> Term {
         self.shared.term
     }
 
-    /// The candidate that it voted for in its term.
+    /// The candidate that this peer voted for in the current term.
     pub fn voted_for(&self) -> Option<NodeId> {
         self.shared.voted_for
     }
 
-    /// Through which log index it takes another's log, or its own durable one, for the same as its log:
-    /// `None` unless it leads, and the other gets its log.
+    /// The match index of `node`; for this peer, its last durable index. Returns `None` unless this
+    /// peer is the leader and replicates to `node`.
     pub fn match_index(&self, node: NodeId) -> Option<LogIndex> {
         match &self.role {
             Role::Leader(leader) => leader.match_of(self.shared.me(), node),
@@ -178,22 +179,22 @@ impl Peer {
         }
     }
 
-    /// Its log.
+    /// The log.
     pub fn log(&self) -> &Log {
         &self.shared.log
     }
 
-    /// Through which log index everything is committed.
+    /// The commit index.
     pub fn commit(&self) -> LogIndex {
         self.shared.commit
     }
 
-    /// Whether it leads.
+    /// Whether this peer is the leader.
     pub fn leads(&self) -> bool {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// The leader, as far as it knows.
+    /// The current leader, if known.
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
             Role::Follower(follower) => follower.leader,
@@ -202,7 +203,7 @@ impl Peer {
         }
     }
 
-    /// What can be seen of it.
+    /// Returns the peer's status.
     pub fn status(&self) -> Status {
         let shared = &self.shared;
         Status {
@@ -241,25 +242,25 @@ impl Peer {
         }
     }
 
-    /// Sets the time after which this peer campaigns. Every term without a leader doubles it: disks may take longer for
-    /// the votes than anybody has waited so far.
+    /// Sets the election timer. Each term without a leader doubles the timeout, because persisting
+    /// votes may take longer than the previous timeout.
     pub(crate) fn arm_election(&self, out: &mut Out<Self>) {
         let (at_least, at_most) = self.shared.config.timing.election;
         let terms = self.shared.term.0.saturating_sub(self.shared.term_led.0);
-        // The terms that a testimony leaves free had no elections.
+        // The terms skipped by a testimony had no elections.
         let without = terms % self.shared.config.limits.terms_left_free.max(1);
         let times = 1 << without.saturating_sub(1).min(DOUBLED_MAX);
         out.set_timer(Timer::Election, at_least * times, at_most * times);
     }
 
-    /// Becomes, or stays, a follower: of `leader`, in a term that is not lower than the present.
+    /// Becomes or remains a follower of `leader`. `term` must not be below the current term.
     pub(crate) fn follow(&mut self, term: Term, leader: Option<NodeId>, out: &mut Out<Self>) {
         if term > self.shared.term {
             self.shared.enter(term, None, out);
         }
         let former = std::mem::replace(&mut self.role, Role::Follower(Follower::of(leader)));
         match former {
-            // Its timer goes on: nobody has been heard or voted for.
+            // Keep the timer running: no leader made contact and no vote was granted.
             Role::Follower(_) => {}
             Role::Candidate(_) | Role::Leader(_) => self.arm_election(out),
         }
@@ -325,7 +326,8 @@ impl Peer {
                 self.shared.next = Some(from);
                 let base = self.shared.log.base().index;
                 if from <= base {
-                    // The rsm's own node has forgotten what it wants: others have snapshots.
+                    // The entries that the rsm needs are compacted on this node. Other nodes have
+                    // snapshots.
                     let me = self.shared.me();
                     let members = self.shared.configuration().members();
                     let leader = self.leader().filter(|node| *node != me);
@@ -348,7 +350,7 @@ impl Peer {
             return;
         }
         if shared.log.term_at(log_index) == Some(Term(saved.term)) {
-            // A state is saved of what is committed only.
+            // A saved state covers only committed entries.
             shared.commit_through(log_index, out);
             return self.compact(log_index, below, out);
         }
@@ -356,8 +358,8 @@ impl Peer {
             out.alarm(format!("the state at {saved} is of another log than ours"));
             return;
         }
-        // Section 7: the state came as a snapshot, and the log begins anew behind it. It may be of a
-        // term that has not been heard of here.
+        // Section 7: a snapshot was installed, and the log restarts after it. Its term may be
+        // higher than this peer's.
         if Term(saved.term) > shared.term {
             self.follow(Term(saved.term), None, out);
         }
@@ -371,7 +373,7 @@ impl Peer {
         }
     }
 
-    /// Lets go of the entries whose commands are below `below`, none of them behind `saved`.
+    /// Discards the entries whose command index is less than `below`, but none after `saved`.
     fn compact(&mut self, saved: LogIndex, below: Index, out: &mut Out<Self>) {
         let commit = self.shared.commit;
         assert!(saved <= commit, "RAFT-3: {saved} becomes the base, and {commit} is committed");
@@ -379,7 +381,7 @@ impl Peer {
         if below <= log.base().index.next() {
             return;
         }
-        // Through a command, see `hand_over`.
+        // The base must be a command entry; see `hand_over`.
         let through = log.place_of(Index(below.0 - 1)).min(saved);
         if through > log.base_place() {
             log.compact(through);
@@ -392,7 +394,7 @@ impl Peer {
         if let Role::Follower(follower) = &mut self.role
             && follower.leader.is_some_and(|leader| leader.home() == node)
         {
-            // It is known to be gone: nobody need wait for its silence.
+            // The leader is known to be unreachable, so do not wait for the election timeout.
             follower.leader = None;
             follower.has_heard = false;
             self.shared.hurry(Some(node), out);
@@ -412,7 +414,7 @@ impl Peer {
         }
     }
 
-    /// Lets a leader go on, and lets it go if the group wants no leader of this node any more.
+    /// Runs the leader's pending work. Steps down if this node was removed from the voters.
     fn drive(&mut self, beat: Beat, out: &mut Out<Self>) {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.take_up(&mut self.shared, out);
@@ -423,7 +425,7 @@ impl Peer {
         }
     }
 
-    /// At the end of each step.
+    /// Runs at the end of each step.
     fn conclude(&mut self, out: &mut Out<Self>) {
         self.tell_leader(out);
         self.tell_configured(out);
@@ -535,7 +537,7 @@ impl Core for Peer {
     fn on_drained(&mut self, out: &mut Out<Self>) {
         match &self.role {
             Role::Follower(_) => self.pursue(out),
-            // What is open waits for a leader.
+            // Pending requests wait for a leader.
             Role::Candidate(_) => {}
             Role::Leader(_) => self.drive(Beat::None, out),
         }

@@ -1,4 +1,4 @@
-//! The follower: it answers, and takes over what the leader has (sections 5.2, 5.3 and 7).
+//! The follower: replies to the leader and replicates its log (sections 5.2, 5.3 and 7).
 
 use quorate_protocol::{
     NodeId, Out,
@@ -12,16 +12,16 @@ use crate::{
     shared::Shared,
 };
 
-/// What belongs to a follower alone.
+/// Follower state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Follower {
     /// Its leader, once known.
     pub(crate) leader: Option<NodeId>,
     /// Heard from the leader within the shortest election timeout.
     pub(crate) has_heard: bool,
-    /// Through here the log is known to be the same as the leader's.
+    /// The log is known to match the leader's through this index.
     matched: LogIndex,
-    /// The highest round heard of.
+    /// The highest round received.
     round: u64,
 }
 
@@ -30,15 +30,15 @@ impl Follower {
         Follower { leader, ..Follower::default() }
     }
 
-    /// A snapshot has taken the place of the log through `place`: the leader, which waits for it,
-    /// is told once that is durable.
+    /// Called when a snapshot has replaced the log through `log_index`. Notifies the waiting leader
+    /// once that is durable.
     pub(crate) fn installed(
         &mut self,
         shared: &mut Shared,
         log_index: LogIndex,
         out: &mut Out<Peer>,
     ) {
-        // What a snapshot covers is committed, so every leader has it (section 5.4).
+        // A snapshot covers only committed entries, so every leader has them (section 5.4).
         self.matched = log_index;
         if let Some(leader) = self.leader {
             shared.answer(leader, self.round, Match::Through(log_index), out);
@@ -47,7 +47,7 @@ impl Follower {
 }
 
 impl Peer {
-    /// A word of a leader has come. Answers whether it is the one to follow.
+    /// Handles any message from a leader. Returns whether this peer follows the sender.
     pub(crate) fn on_leader(
         &mut self,
         from: NodeId,
@@ -56,9 +56,9 @@ impl Peer {
         out: &mut Out<Self>,
     ) -> bool {
         if term < self.shared.term {
-            // So that it hears of our term, and steps down. No round of this term is answered by
-            // that: should it lead this term when it hears of it, it must not take the round of
-            // its former lead for one of this.
+            // Reply with the current term so that the stale leader steps down. Use round 0: the
+            // sender may lead this term by the time the reply arrives, and must not mistake an old
+            // round for a current one.
             let (term, result) = (self.shared.term, Match::Through(LogIndex(0)));
             let round = if is_planted(Bug::DeposedRoundAnswered) { round } else { 0 };
             out.send(to(from, Message::Appended { term, round, result }));
@@ -102,8 +102,8 @@ impl Peer {
     ) {
         let Role::Follower(follower) = &mut self.role else { return };
         if out.is_syncing && entries.is_empty() && self.shared.is_term_written() {
-            // The leader is heard, whatever the disk does: it need not wait for that to know, nor need a read. What is
-            // the same and durable it hears below.
+            // Acknowledge the round immediately, so that quorum checks and reads do not wait for
+            // the disk. The reply below reports the durable match index.
             let (term, result) = (self.shared.term, Match::Through(LogIndex(0)));
             out.send_at_once(to(from, Message::Appended { term, round, result }));
         }
@@ -111,7 +111,7 @@ impl Peer {
         let result = match result {
             Match::Through(log_index) => {
                 follower.matched = follower.matched.max(log_index);
-                // Not beyond: what stands there need not be what the leader has.
+                // Do not commit past the match index: later entries may differ from the leader's.
                 let through = match is_planted(Bug::CommitsBeyondTheMatch) {
                     true => self.shared.log.last(),
                     false => follower.matched,
@@ -135,7 +135,7 @@ impl Peer {
         let (shared, log_index) = (&mut self.shared, LogIndex(position.log_index));
         let has = shared.log.term_at(log_index) == Some(Term(position.term));
         let result = if has || log_index <= shared.commit {
-            // Section 7: what the snapshot would bring is here.
+            // Section 7: this peer already has everything that the snapshot covers.
             follower.matched = follower.matched.max(log_index);
             shared.commit_through(log_index, out);
             Match::Through(follower.matched)
@@ -159,8 +159,8 @@ impl Peer {
         match &mut self.role {
             Role::Leader(_) => {}
             Role::Follower(follower) if follower.has_heard => {
-                // The shortest timeout is over: others may campaign from now on, and so may we
-                // after the rest, by chance.
+                // The minimum election timeout has expired. Accept other campaigns from now on, and
+                // campaign after a random part of the remaining timeout.
                 follower.has_heard = false;
                 out.set_timer(Timer::Election, std::time::Duration::ZERO, at_most - at_least);
             }
@@ -170,8 +170,8 @@ impl Peer {
 }
 
 impl Shared {
-    /// Makes the log the same as the leader's through the last of `entries` (section 5.3). Answers
-    /// how far it is, or `None` if the message can come from no correct leader.
+    /// Makes the log match the leader's through the last of `entries` (section 5.3). Returns the
+    /// match result, or `None` if no correct leader could have sent the message.
     fn accept(
         &mut self,
         from: NodeId,
@@ -196,7 +196,7 @@ impl Shared {
             return Some(Match::Conflict { prev_log_index, conflict_term, conflict_index });
         }
         let end = LogIndex(prev_log_index.0 + entries.len() as u64);
-        // What is covered by the base is committed, and so the same.
+        // Entries covered by the base are committed, so they match.
         let log_indexes = (prev_log_index.0 + 1..).map(LogIndex);
         let same = log_indexes.zip(&entries).take_while(|(log_index, entry)| {
             let term = self.log.term_at(*log_index);

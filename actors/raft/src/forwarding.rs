@@ -1,5 +1,5 @@
-//! What the node wants, on its way to the leader (section 8): proposals and read barriers are
-//! forwarded, repeated, and sent another way if the leader hears nothing of them.
+//! Forwards local proposals and read barriers to the leader (section 8). They are retried, and
+//! rerouted if they do not reach the leader.
 //!
 //! ```text
 //!   rsm        follower                          leader           another follower
@@ -11,9 +11,9 @@
 //!    |            |                                | <- PassOn --------- |
 //! ```
 //!
-//! A leader that can send requests but receives none keeps leading: followers hear its heartbeats, and it hears their
-//! answers. So followers put their requests into those answers. If a follower's answers are lost too, another follower
-//! passes them on.
+//! A leader that can send requests but receives none keeps leading: followers receive its
+//! heartbeats, and it receives their replies. Followers therefore attach their requests to those
+//! replies. If a follower's replies are lost too, another follower relays them.
 
 use std::{
     collections::BTreeSet,
@@ -33,43 +33,43 @@ use crate::{
     shared::Shared,
 };
 
-/// After so many retries in a row that found nothing done, although the leader is heard, the next route
-/// is tried.
+/// Number of consecutive retries without progress, while the leader's messages arrive, before the
+/// next route is tried.
 const FAILURES_MAX: u32 = 3;
-/// So many retries later the direct route is tried again, and left again at the first failure.
+/// Number of retries before the direct route is tried again. It is then abandoned at the first
+/// failure.
 const DETOUR_RETRIES_MAX: u32 = 16;
 
-/// How what is wanted here comes to the leader, besides being forwarded once.
+/// How local requests reach the leader, in addition to the first Forward.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Route {
-    /// It is forwarded again.
+    /// Send Forward again.
     #[default]
     Direct,
-    /// With the next answer to the leader.
+    /// Attach them to the next reply to the leader.
     InAnswers,
-    /// With the next answer, and by way of this node, which passes both on.
+    /// Attach them to the next reply, and relay both through this node.
     Through(NodeId),
 }
 
-/// What is wanted here, and how far it has come.
+/// Local requests and their forwarding state.
 #[derive(Clone, Debug)]
 pub(crate) struct Forwarding {
-    /// What is wanted here and not seen committed.
+    /// Local requests that are not known to be committed.
     pub(crate) pending: PendingRequests<Proposal>,
     route: Route,
-    /// Which one is taken instead of the direct route when that fails next; `None`: the first.
+    /// The route to use when the direct route next fails. `None` means the first detour.
     detour: Option<Route>,
-    /// Retries in a row that found nothing done.
+    /// Consecutive retries without progress.
     failures: u32,
     /// Retries since the direct route was left.
     away: u32,
-    /// What the route, if it is not the direct one, has not carried yet.
+    /// Proposals that have not yet been sent over the detour.
     due: BTreeSet<ProposalId>,
     barrier_is_due: bool,
 }
 
 impl Forwarding {
-    /// Nothing is wanted on this node yet.
     pub(crate) fn new(me: NodeId) -> Self {
         Forwarding {
             pending: PendingRequests::new(me),
@@ -82,7 +82,7 @@ impl Forwarding {
         }
     }
 
-    /// Takes another route if this one has failed for too long. `others` can pass something on.
+    /// Switches routes if the current one has failed too often. `others` are the possible relays.
     fn reroute(&mut self, others: &BTreeSet<NodeId>) {
         if self.failures >= FAILURES_MAX {
             let next = match self.route {
@@ -112,7 +112,7 @@ impl Forwarding {
         self.barrier_is_due = false;
     }
 
-    /// What is to be carried by the route, if it is not the direct one.
+    /// Queues requests for the detour, if one is in use.
     fn carry(&mut self, ids: &[ProposalId], barrier: Option<ProposalId>) {
         if self.route != Route::Direct {
             self.due.extend(ids);
@@ -120,7 +120,7 @@ impl Forwarding {
         }
     }
 
-    /// What goes with one message, of what is due.
+    /// Takes as many queued requests as fit in one message.
     fn take_due(&mut self) -> (Vec<Proposal>, Option<ProposalId>) {
         let due: Vec<ProposalId> = std::mem::take(&mut self.due).into_iter().collect();
         let mut messages = self.pending.messages(&due).into_iter();
@@ -131,7 +131,7 @@ impl Forwarding {
 }
 
 impl Shared {
-    /// Marks all open requests to be sent to the current leader.
+    /// Marks all pending requests to be sent to the current leader.
     pub(crate) fn refresh(&mut self, out: &mut Out<Peer>) {
         let forwarding = &mut self.forwarding;
         forwarding.take(Route::Direct);
@@ -141,7 +141,8 @@ impl Shared {
         }
     }
 
-    /// Remembers what is open, to see later whether it still is.
+    /// Records the pending requests and sets the retry timer, which checks whether they are still
+    /// pending.
     pub(crate) fn arm_retry(&mut self, out: &mut Out<Peer>) {
         let pending = &mut self.forwarding.pending;
         if !pending.is_watched() && !pending.is_empty() {
@@ -156,7 +157,7 @@ impl Shared {
         out.cancel_timer(Timer::Retry);
     }
 
-    /// A barrier is answered.
+    /// Completes a read barrier and notifies the rsm.
     pub(crate) fn settle_barrier(&mut self, id: ProposalId, from: Index, out: &mut Out<Peer>) {
         self.forwarding.pending.settle_barrier(id);
         out.send_at_once(Outbound::Log(Event::Barrier { id, from }));
@@ -198,7 +199,7 @@ impl Shared {
         let appeal = Appeal { term, round, result, proposals: carried, barrier };
         match forwarding.route {
             Route::Through(node) => {
-                // The answer is wanted too: it may be why nothing more comes of the log.
+                // Relay the reply too: lost replies may be the reason why replication has stalled.
                 out.send(to(leader, appended));
                 out.send(to(node, Message::PassOn { of: me, appeal }));
             }
@@ -209,7 +210,7 @@ impl Shared {
 }
 
 impl Peer {
-    /// Takes what is fresh to the leader.
+    /// Forwards unsent requests to the leader.
     pub(crate) fn pursue(&mut self, out: &mut Out<Self>) {
         let Some(leader) = self.leader().filter(|node| !self.shared.is_down(*node)) else {
             return;
@@ -237,13 +238,14 @@ impl Peer {
                     }
                 }
             }
-            // The next leader gets all open requests.
+            // The next leader receives all pending requests.
             None => self.shared.forwarding.pending.unwatch(),
         }
         self.shared.arm_retry(out);
     }
 
-    /// Checks whether the route to the leader still works. This applies only while the leader is heard.
+    /// Checks whether the route to the leader still works. Failures count only while the leader's
+    /// messages arrive.
     fn detour(&mut self, leader: NodeId, overdue: &Overdue) {
         let Role::Follower(follower) = &self.role else { return };
         let Shared { forwarding, down, log, config, .. } = &mut self.shared;
@@ -271,14 +273,15 @@ impl Peer {
         }
     }
 
-    /// An answer of `of` has come, with what it wants.
+    /// Handles a reply from `of` and the requests attached to it.
     pub(crate) fn on_appeal(&mut self, of: NodeId, appeal: Appeal, out: &mut Out<Self>) {
         let Appeal { term, round, result, proposals, barrier } = appeal;
         self.on_appended(of, term, round, result, out);
         self.on_forward(of, proposals, barrier, out);
     }
 
-    /// Passes a message from `of` to the leader, which cannot hear `of`. It is passed on once, so it cannot loop.
+    /// Relays a message to the leader, which `of` cannot reach. A message is relayed only once, so
+    /// it cannot loop.
     pub(crate) fn on_pass_on(
         &mut self,
         from: NodeId,

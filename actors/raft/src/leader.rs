@@ -20,15 +20,15 @@ use crate::{
     shared::Shared,
 };
 
-/// What belongs to a leader alone.
+/// Leader state.
 #[derive(Clone, Debug)]
 pub(crate) struct Leader {
-    /// All other nodes that get the log.
+    /// Replication progress of every other member.
     progress: BTreeMap<NodeId, Progress>,
-    /// Our own log is durable through here.
+    /// The leader's own log is durable through this index.
     own_match: LogIndex,
-    /// The first entry of our term. Once it is committed, so is all that former leaders have
-    /// committed, and we know it (section 8).
+    /// The first entry of this term. Once it commits, the commit index covers everything that
+    /// earlier leaders committed (section 8).
     first: LogIndex,
     /// Number of the last round of messages.
     round: u64,
@@ -36,21 +36,21 @@ pub(crate) struct Leader {
     beats: u64,
     /// Commands in the log that are not committed.
     proposed: BTreeSet<ProposalId>,
-    /// What was forwarded, until all that has come is handled.
+    /// Forwarded proposals, buffered until the mailbox is drained.
     inbox: Vec<(NodeId, Proposal)>,
     /// The node that forwarded each uncommitted entry.
     forwarders: VecDeque<(LogIndex, NodeId)>,
     reads: ReadBarriers,
-    /// Stamps what is placed, once log time is kept.
+    /// Timestamps new commands, once log time is enabled.
     clock: Option<LogClock>,
     linger_is_set: bool,
     transfer: Option<NodeId>,
-    /// What is to hold when the change of members is over that is under way.
+    /// The target configuration of the membership change in progress.
     pub(crate) target: Option<Configuration>,
 }
 
 impl Leader {
-    /// The leader of the present term, which begins with a no-op of its own.
+    /// Becomes leader of the current term and appends a no-op.
     pub(crate) fn new(shared: &mut Shared, out: &mut Out<Peer>) -> Self {
         let mut leader = Leader {
             progress: BTreeMap::new(),
@@ -80,8 +80,8 @@ impl Leader {
         leader
     }
 
-    /// Adds entries of our term. They count here when they are durable: then a message to
-    /// ourselves comes, as one comes from a follower.
+    /// Appends entries in the current term. The local copy counts towards a majority once it is
+    /// durable. The leader then acknowledges it to itself, like a follower.
     pub(crate) fn append(
         &mut self,
         shared: &mut Shared,
@@ -105,7 +105,7 @@ impl Leader {
         out.want_drained();
     }
 
-    /// Log time has come so far.
+    /// Advances the log clock to `ms`.
     pub(crate) fn keep_time(&mut self, ms: u64, now: Duration) {
         self.clock.get_or_insert_with(|| LogClock::new(now)).learn(ms, now);
     }
@@ -114,7 +114,7 @@ impl Leader {
         shared.log.last().0 - shared.commit.0 < shared.config.limits.uncommitted_max
     }
 
-    /// Takes an offer up, once, and answers where it stands.
+    /// Appends an offer at most once. Returns its index and term.
     pub(crate) fn on_offer(
         &mut self,
         shared: &mut Shared,
@@ -145,13 +145,14 @@ impl Leader {
         }
     }
 
-    /// Puts what was forwarded, and what is wanted here, into the log: all of it in one record.
+    /// Appends forwarded and local proposals to the log in a single record.
     pub(crate) fn take_up(&mut self, shared: &mut Shared, out: &mut Out<Peer>) {
         if let Some(id) = shared.forwarding.pending.take_unsent_barrier() {
             self.reads.add(shared.me(), id);
         }
         if self.transfer.is_some() || shared.is_alone() {
-            // Left to the next leader: it is forwarded again, and ours is still fresh.
+            // Leave them to the next leader. Followers forward theirs again, and local ones remain
+            // unsent.
             self.inbox.clear();
             return;
         }
@@ -165,7 +166,7 @@ impl Leader {
         let own: Vec<(NodeId, Proposal)> = own.collect();
         for (from, proposal) in std::mem::take(&mut self.inbox).into_iter().chain(own) {
             if payloads.len() as u64 >= room {
-                // What is forwarded comes again; what is ours waits for room.
+                // Followers retry forwarded proposals. Local proposals wait for room.
                 if from == me {
                     shared.forwarding.pending.put_back(proposal.id);
                 }
@@ -198,7 +199,7 @@ impl Leader {
         }
     }
 
-    /// A heartbeat is due. Entries that were not answered for too long are sent again.
+    /// Handles a heartbeat tick. Resends entries that have been unacknowledged for too long.
     pub(crate) fn tick(&mut self, shared: &Shared, out: &mut Out<Peer>) {
         self.beats += 1;
         let resend_after = shared.config.timing.resend_after;
@@ -233,15 +234,18 @@ impl Leader {
         }
     }
 
-    /// Whether our first entry is committed, and with it all that former leaders have committed.
+    /// Whether this term's first entry is committed, and with it everything that earlier leaders
+    /// committed.
     pub(crate) fn knows_all(&self, shared: &Shared) -> bool {
         shared.commit >= self.first
     }
 
-    /// Sends what each follower lacks, as far as its window allows; with `beat`, something to
-    /// everybody. At once: what is sent counts for nothing here before it is durable here.
+    /// Sends each follower its missing entries, as far as its window allows. With `beat`, every
+    /// follower gets a message. Sending does not wait for the disk, because the local copy counts
+    /// only once it is durable.
     pub(crate) fn pump(&mut self, shared: &mut Shared, mut beat: Beat, out: &mut Out<Peer>) {
-        // Section 8: a read waits for our first entry, and then for a round sent after it has come.
+        // Section 8: a read waits for this term's first commit, then for a round sent after the
+        // read arrived.
         let rounds_max = shared.config.limits.read_rounds_max;
         if self.reads.want_round(rounds_max)
             && (self.knows_all(shared) || is_planted(Bug::RaftReadTooEarly))
@@ -277,13 +281,14 @@ impl Leader {
         self.confirm(shared, out);
     }
 
-    /// A follower asks whether it could campaign: it hears nothing of us, and may hear answers all the
-    /// same. So it gets what it lacks in one. The round is 0: no read rests on an answer to this.
+    /// Replies to a follower's pre-vote with the entries that it lacks. The follower receives no
+    /// requests from the leader, but may still receive replies. The round is 0, so no read depends
+    /// on the acknowledgement.
     pub(crate) fn on_pre_vote(&self, shared: &Shared, node: NodeId, out: &mut Out<Peer>) {
         let Some(progress) = self.progress.get(&node) else { return };
         let prev = match progress.mode {
             Mode::Probe { .. } => progress.next_index.before(),
-            // What is under way does not arrive.
+            // The entries in flight are not arriving.
             Mode::Replicate | Mode::Snapshot { .. } => progress.match_index,
         };
         let message = if prev < shared.log.base_place() {
@@ -315,7 +320,7 @@ impl Leader {
         out: &mut Out<Peer>,
     ) {
         if from == shared.me() {
-            // Our own log is durable so far.
+            // The leader's own log is durable through this index.
             if let Match::Through(log_index) = result {
                 self.own_match = self.own_match.max(log_index);
                 self.advance(shared, out);
@@ -329,7 +334,7 @@ impl Leader {
         }
         progress.is_active = true;
         if shared.alone.contains(&from) {
-            // RAFT-10: it is there, and from now on it takes both.
+            // RAFT-10: the other survivor is reachable, so a quorum needs both from now on.
             shared.alone.clear();
         }
         progress.acked_round = progress.acked_round.max(round);
@@ -339,11 +344,11 @@ impl Leader {
         }
         self.advance(shared, out);
         self.confirm(shared, out);
-        // The window may have room now, or where to begin is known.
+        // The window may have room now, or the probe has found the next index.
         out.want_drained();
     }
 
-    /// Through which log index a node's log is known to be durable and the same as ours.
+    /// The index through which a node's log is known to be durable and to match the leader's.
     pub(crate) fn match_of(&self, me: NodeId, node: NodeId) -> Option<LogIndex> {
         if node == me {
             return Some(self.own_match);
@@ -351,7 +356,7 @@ impl Leader {
         self.progress.get(&node).map(|progress| progress.match_index)
     }
 
-    /// Commits what a majority has, if it is of our own term (section 5.4.2).
+    /// Commits the entries of the current term that a majority has stored (section 5.4.2).
     fn advance(&mut self, shared: &mut Shared, out: &mut Out<Peer>) {
         let me = shared.me();
         let match_of = |node: NodeId| self.match_of(me, node).unwrap_or_default();
@@ -361,7 +366,8 @@ impl Leader {
         for log_index in log_indexes.into_iter().rev().take_while(|log_index| *log_index > before) {
             let is_ours = shared.log.term_at(log_index) == Some(shared.term);
             if !is_ours && !is_planted(Bug::FormerTermCommitted) {
-                // Nor is anything before it: it is committed together with an entry of ours.
+                // Earlier entries are from older terms too. They commit together with an entry of
+                // this term.
                 break;
             }
             if shared.has_quorum(|node| match_of(node) >= log_index) {
@@ -389,7 +395,7 @@ impl Leader {
         while let Some((log_index, node)) = self.forwarders.front()
             && *log_index <= shared.commit
         {
-            // It has a client that waits.
+            // A client is waiting on that node.
             if let Some(progress) = self.progress.get_mut(node) {
                 progress.tell = true;
             }
@@ -403,7 +409,8 @@ impl Leader {
         out.want_drained();
     }
 
-    /// Answers the reads whose round a majority has answered: nobody else led when it was sent.
+    /// Completes the reads whose round a majority has acknowledged. No other leader existed when
+    /// that round was sent.
     fn confirm(&mut self, shared: &mut Shared, out: &mut Out<Peer>) {
         let me = shared.me();
         while let Some(round) = self.reads.first_round() {
@@ -422,7 +429,7 @@ impl Leader {
                 }
                 out.send_at_once(to(id.node, Message::Barrier { id, from }));
                 if let Some(progress) = self.progress.get_mut(&id.node) {
-                    // It cannot read before it has what is committed.
+                    // The follower needs the commit index before it can serve the read.
                     progress.tell = true;
                 }
             }
@@ -430,7 +437,7 @@ impl Leader {
         }
     }
 
-    /// Whether a majority has answered since this was asked before (thesis, 6.2).
+    /// Whether a majority has replied since the last check (thesis, 6.2).
     pub(crate) fn still_has_quorum(&mut self, shared: &Shared, out: &mut Out<Peer>) -> bool {
         let me = shared.me();
         let is_active = |node: NodeId| {
@@ -448,7 +455,7 @@ impl Leader {
     pub(crate) fn on_link_up(&mut self, node: NodeId) {
         for (member, progress) in &mut self.progress {
             if member.home() == node {
-                // What was under way is lost with the former connection.
+                // Messages in flight were lost with the previous connection.
                 let known = progress.match_index > LogIndex(0);
                 progress.probe(if known { LogIndex(0) } else { progress.next_index });
             }
@@ -466,12 +473,12 @@ impl Leader {
         out.want_drained();
     }
 
-    /// It has not campaigned in time: the lead stays here.
+    /// Aborts the leadership transfer because the target did not campaign in time.
     pub(crate) fn give_up_transfer(&mut self) {
         self.transfer = None;
     }
 
-    /// Has `node` campaign if it has all that we have.
+    /// Sends TimeoutNow to `node` if it has the whole log.
     fn hurry(&self, shared: &Shared, node: NodeId, out: &mut Out<Peer>) {
         let progress = self.progress.get(&node);
         if progress.is_some_and(|progress| progress.match_index == shared.log.last()) {
@@ -479,7 +486,7 @@ impl Leader {
         }
     }
 
-    /// Leaves the lead to the voter that has most of the log.
+    /// Transfers leadership to the voter with the highest match index.
     pub(crate) fn hand_over_lead(&self, shared: &Shared, out: &mut Out<Peer>) {
         let voters = &shared.configuration().voters;
         let voters = self.progress.iter().filter(|(node, _)| voters.contains(node));

@@ -1,4 +1,4 @@
-//! The log: where it begins, and the entries after that.
+//! The Raft log: a base position and the entries after it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,11 +10,11 @@ use quorate_protocol::{
 
 use crate::messages::{Entry, LogIndex, Payload, Term};
 
-/// What an encoded entry takes at most, besides the command in it.
+/// Maximum encoded size of an entry, excluding its command.
 const ENTRY_BYTES: u64 = 56;
-/// What a node's number takes at most in a configuration.
+/// Maximum encoded size of a node id in a configuration.
 const NODE_BYTES: u64 = 5;
-/// What a machine's last life takes at most there, besides its address.
+/// Maximum encoded size of a machine's `Life` in a configuration, excluding its address.
 const LIFE_BYTES: u64 = 20;
 
 /// An entry, and the index of the last command up to it.
@@ -54,18 +54,18 @@ fn bytes(entry: &Entry) -> u64 {
 }
 
 impl Log {
-    /// A log that begins, and ends, at `base`.
+    /// Creates an empty log that starts after `base`.
     pub fn new(base: Position) -> Self {
         let (entries, configurations) = (VecDeque::new(), BTreeMap::new());
         Log { base, entries, configurations, bytes: 0 }
     }
 
-    /// Where it begins: everything through this position is in a snapshot.
+    /// The start of the log. A snapshot covers everything through this position.
     pub fn base(&self) -> &Position {
         &self.base
     }
 
-    /// The log index of its base: the entry after it is the first that is kept.
+    /// The log index of the base. The first retained entry follows it.
     pub fn base_place(&self) -> LogIndex {
         LogIndex(self.base.log_index)
     }
@@ -80,7 +80,7 @@ impl Log {
         self.entries.back().map_or(Term(self.base.term), |kept| kept.entry.term)
     }
 
-    /// Bytes of the kept entries, encoded; a little more rather than less.
+    /// Encoded size of the retained entries, slightly overestimated.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -95,7 +95,7 @@ impl Log {
         self.kept(log_index).map(|kept| &kept.entry)
     }
 
-    /// The term of the entry at a log index, the base included; `None` beyond.
+    /// The term at a log index, including the base. Returns `None` outside the log.
     pub fn term_at(&self, log_index: LogIndex) -> Option<Term> {
         if log_index == self.base_place() {
             return Some(Term(self.base.term));
@@ -103,19 +103,20 @@ impl Log {
         self.get(log_index).map(|entry| entry.term)
     }
 
-    /// The index of the last command through a log index that is at least the base.
+    /// The index of the last command at or before `log_index`, which must not be below the base.
     pub fn index_at(&self, log_index: LogIndex) -> Index {
         let at = log_index.min(self.last());
         self.kept(at).map_or(self.base.index, |kept| kept.index)
     }
 
-    /// The first log index whose commands reach `index`: where that command stands, if it is kept.
+    /// The first log index whose command index is at least `index`. This is that command's entry,
+    /// if it is retained.
     pub fn place_of(&self, index: Index) -> LogIndex {
         let before = self.entries.partition_point(|kept| kept.index < index);
         LogIndex(self.base.log_index + before as u64).next()
     }
 
-    /// The first log index with the same term as `log_index`, as far as it is kept.
+    /// The first retained log index with the same term as `log_index`.
     pub fn first_of_term(&self, log_index: LogIndex) -> LogIndex {
         let Some(term) = self.term_at(log_index) else { return log_index };
         let before = self.entries.partition_point(|kept| kept.entry.term < term);
@@ -129,13 +130,13 @@ impl Log {
         (self.term_at(log_index) == Some(term)).then_some(log_index)
     }
 
-    /// The newest configuration, and its place: it rules from the moment it is in the log, whether
-    /// it is committed or not (section 6).
+    /// The latest configuration and its log index. It takes effect when it is appended, even if
+    /// uncommitted (section 6).
     pub fn configuration(&self) -> (&Configuration, LogIndex) {
         self.configuration_at(self.last())
     }
 
-    /// The configuration that rules after the entry at `log_index`, and where it stands.
+    /// The configuration in effect after the entry at `log_index`, and its own log index.
     pub fn configuration_at(&self, log_index: LogIndex) -> (&Configuration, LogIndex) {
         match self.configurations.range(..=log_index).next_back() {
             Some((log_index, configuration)) => (configuration, *log_index),
@@ -143,7 +144,7 @@ impl Log {
         }
     }
 
-    /// What describes the prefix that ends at a log index, the base or later.
+    /// The position of the prefix that ends at `log_index`, clamped to the retained log.
     pub fn position(&self, log_index: LogIndex) -> Position {
         let log_index = log_index.min(self.last()).max(self.base_place());
         let term = match is_planted(Bug::PositionOfALaterTerm) {
@@ -158,8 +159,8 @@ impl Log {
         }
     }
 
-    /// Where a message that begins at `from` ends, if it takes so many entries and bytes at most:
-    /// one entry at least, if there is one.
+    /// The last log index of a message that starts at `from` and respects both limits. The message
+    /// includes at least one entry, if any exists.
     pub fn batch_end(&self, from: LogIndex, entries_max: usize, bytes_max: u64) -> LogIndex {
         let (mut end, mut size) = (from.before(), 0);
         for _ in 0..entries_max {
@@ -188,7 +189,7 @@ impl Log {
             .collect()
     }
 
-    /// Adds an entry behind the last one.
+    /// Appends an entry.
     pub fn append(&mut self, entry: Entry) {
         let command = matches!(entry.payload, Payload::Command(_));
         let index = Index(self.index_at(self.last()).0 + u64::from(command));

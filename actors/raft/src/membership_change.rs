@@ -1,5 +1,5 @@
-//! How a leader changes the members (section 6): newcomers get the log first, then both configurations rule
-//! together, then the new one.
+//! Membership changes (section 6). New members catch up first. The leader then enters the joint
+//! configuration, and finally the new one.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl Leader {
-    /// Somebody wants the members changed, and may have said so before.
+    /// Handles a membership change request, which may be a duplicate.
     pub(crate) fn on_change(&mut self, shared: &mut Shared, wanted: &Change, out: &mut Out<Peer>) {
         let Ok(target) = shared.configuration().after(wanted) else { return };
         if !shared.configuration().is_joint() && self.target.as_ref() != Some(&target) {
@@ -37,7 +37,7 @@ impl Leader {
             }
             (false, Some(target)) => match self.step(shared, newest, target) {
                 Some(next) => next,
-                // Its newcomers are too far behind.
+                // The new members have not caught up yet.
                 None => return,
             },
         };
@@ -45,7 +45,8 @@ impl Leader {
         self.retarget(shared);
     }
 
-    /// The configuration that comes after `newest` on the way to `target`, if it is time for it.
+    /// Returns the next configuration from `newest` towards `target`, or `None` if the change must
+    /// wait.
     fn step(
         &self,
         shared: &Shared,
@@ -72,7 +73,8 @@ impl Leader {
         Some(Configuration { outgoing, ..target.clone() })
     }
 
-    /// Whether a committed configuration has no vote for us: then our lead is over (section 6).
+    /// Whether a committed configuration excludes this peer from the voters. The leader must then
+    /// step down (section 6).
     pub(crate) fn is_removed(&self, shared: &Shared) -> bool {
         let (configuration, log_index) = shared.log.configuration();
         log_index <= shared.commit && !configuration.votes(shared.me())

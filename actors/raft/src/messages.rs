@@ -1,4 +1,4 @@
-//! What a peer hears, what it says to other peers, and what it remembers. Plain data.
+//! Raft messages and journal records. Plain data.
 
 use std::fmt;
 
@@ -36,12 +36,12 @@ impl fmt::Display for Term {
 pub struct LogIndex(pub u64);
 
 impl LogIndex {
-    /// The next one.
+    /// The next log index.
     pub fn next(self) -> LogIndex {
         LogIndex(self.0 + 1)
     }
 
-    /// The one before; 0 has none.
+    /// The previous log index, saturating at 0.
     pub fn before(self) -> LogIndex {
         LogIndex(self.0.saturating_sub(1))
     }
@@ -53,12 +53,12 @@ impl fmt::Display for LogIndex {
     }
 }
 
-/// What an entry is for.
+/// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Payload {
-    /// Nothing: a new leader's first entry, by which it learns what is committed (section 8).
+    /// A new leader's first entry. Committing it establishes the commit index (section 8).
     NoOp,
-    /// The machine.
+    /// A state machine command.
     Command(Proposal),
     /// The configuration from this entry on (section 6).
     Configuration(Configuration),
@@ -67,39 +67,39 @@ pub enum Payload {
 /// One entry of the log (Figure 2). Its log index follows from the entries before it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The term in which a leader took it up.
+    /// The term in which a leader appended the entry.
     pub term: Term,
-    /// What for.
+    /// The entry's content.
     pub payload: Payload,
 }
 
-/// What a follower makes of an AppendEntries or an InstallSnapshot.
+/// A follower's result for an AppendEntries or InstallSnapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Match {
-    /// Durable here, and the same as in the leader's log, through this log index.
+    /// The follower's log is durable and matches the leader's through this log index.
     Through(LogIndex),
-    /// There is no such entry as the one the message builds upon (section 5.3).
+    /// The follower has no entry that matches the request's previous index and term (section 5.3).
     Conflict {
-        /// As the message had it.
+        /// Copied from the request.
         prev_log_index: LogIndex,
-        /// The term of what stands at that log index instead; `None` if the log ends before.
+        /// The follower's term at that log index, or `None` if its log is shorter.
         conflict_term: Option<Term>,
         /// The first log index of that term, or one above the end of the log.
         conflict_index: LogIndex,
     },
-    /// A snapshot is wanted and is being fetched.
+    /// The follower is fetching a snapshot.
     Fetching,
 }
 
-/// An answer to AppendEntries or InstallSnapshot, and what should have been forwarded: from a follower
-/// that hears the leader, and whose Forwards come to nothing.
+/// A reply to AppendEntries or InstallSnapshot with pending requests attached. A follower sends it
+/// when the leader's messages arrive but its own Forwards have no effect.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Appeal {
     /// The follower's term.
     pub term: Term,
-    /// Round of what is answered.
+    /// The round of the request.
     pub round: u64,
-    /// What came of it.
+    /// The result of the request.
     pub result: Match,
     /// As in Forward.
     pub proposals: Vec<Proposal>,
@@ -107,29 +107,29 @@ pub struct Appeal {
     pub barrier: Option<ProposalId>,
 }
 
-/// What a peer can be told.
+/// A message to a peer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Message {
     /// From a candidate, to gather votes (section 5.2).
     RequestVote {
-        /// The candidate's term; of a pre-vote, the one that it would campaign in.
+        /// The candidate's term. In a pre-vote, the term in which it would campaign.
         term: Term,
-        /// Place of its last entry (section 5.4.1).
+        /// Log index of the candidate's last entry (section 5.4.1).
         last_log_index: LogIndex,
         /// Term of that entry.
         last_log_term: Term,
-        /// Only a question whether a campaign could succeed (thesis, 9.6).
+        /// Whether this only checks that a campaign could succeed (thesis, 9.6).
         pre_vote: bool,
-        /// The leader itself has asked for this campaign: it counts for nothing that there is one.
+        /// The leader requested this campaign, so voters may vote despite having a leader.
         transfer: bool,
     },
     /// The answer to RequestVote.
     Vote {
         /// The term that the vote is for, or the higher one that the voter is in.
         term: Term,
-        /// The answer to a pre-vote?
+        /// Whether this replies to a pre-vote.
         pre_vote: bool,
-        /// Yes?
+        /// Whether the vote is granted.
         granted: bool,
         /// The nodes that the voter ignores. Their votes do not count together with this one.
         #[serde(default, skip_serializing_if = "Fenced::is_empty")]
@@ -139,34 +139,34 @@ pub enum Message {
     AppendEntries {
         /// The leader's term.
         term: Term,
-        /// Place of the entry right before the new ones.
+        /// Log index of the entry immediately before the new ones.
         prev_log_index: LogIndex,
         /// Term of that entry.
         prev_log_term: Term,
-        /// The new ones, in order.
+        /// The new entries, in order.
         entries: Vec<Entry>,
-        /// Through which log index everything is committed.
+        /// The leader's commit index.
         leader_commit: LogIndex,
-        /// Comes back in the answer. It grows within a term, so that an answer shows that the
-        /// leader was followed after it had said this (section 8). 0 if this is itself an answer, to
-        /// a pre-vote of a follower that hears nothing else.
+        /// Echoed in the reply. It increases within a term, so a reply proves that the follower
+        /// still accepted the leader after this message was sent (section 8). It is 0 in a response
+        /// to the pre-vote of a follower that receives no requests.
         round: u64,
     },
     /// The answer to AppendEntries and InstallSnapshot.
     Appended {
         /// The follower's term.
         term: Term,
-        /// Round of what is answered.
+        /// The round of the request.
         round: u64,
-        /// What came of it.
+        /// The result of the request.
         result: Match,
     },
-    /// From the leader, instead of AppendEntries, to a follower that needs what the leader does not
-    /// keep any more (section 7). Carries no state: see the crate's Deviations.
+    /// From the leader, instead of AppendEntries, when a follower needs compacted entries (section
+    /// 7). Carries no state: see the crate's Deviations.
     InstallSnapshot {
         /// The leader's term.
         term: Term,
-        /// The least that the snapshot must cover.
+        /// The minimum position that the snapshot must cover.
         position: Position,
         /// As in AppendEntries.
         round: u64,
@@ -176,38 +176,38 @@ pub enum Message {
         /// The leader's term.
         term: Term,
     },
-    /// From a follower: what its node wants to have chosen, or to read (section 8).
+    /// From a follower: its node's proposals and read barrier (section 8).
     Forward {
         /// Proposals.
         proposals: Vec<Proposal>,
-        /// The read barrier that it wants, if any.
+        /// The requested read barrier, if any.
         barrier: Option<ProposalId>,
     },
     /// From the leader: the answer to a read barrier that was forwarded.
     Barrier {
-        /// Which one; all smaller ones of that life are answered too.
+        /// The barrier's id. The reply also covers all earlier barriers of the same epoch.
         id: ProposalId,
         /// First index that need not be applied.
         from: Index,
     },
-    /// From a follower, instead of Appended: the leader hears its answers, it seems, and not its
-    /// Forwards.
+    /// From a follower, instead of Appended, when the leader seems to receive its replies but not
+    /// its Forwards.
     Appeal(Appeal),
-    /// From a follower to another, and from that to the leader, which seems to hear nothing of the
-    /// first.
+    /// Relayed through another follower when the leader seems to receive nothing from the original
+    /// sender.
     PassOn {
-        /// Whose answer it is.
+        /// The original sender.
         of: NodeId,
-        /// What it says.
+        /// The relayed reply and requests.
         appeal: Appeal,
     },
     /// From the rsm of this node.
     #[serde(skip)]
     Log(Request),
-    /// From the journal: what was remembered, what is durable.
+    /// From the journal: recovered records or a durability notification.
     #[serde(skip)]
     Journal(Durability),
-    /// From an operator: hand the lead over to this voter (thesis, 3.10). For the leader.
+    /// From an operator to the leader: transfer leadership to this voter (thesis, 3.10).
     #[serde(skip)]
     Transfer {
         /// The successor.
@@ -224,12 +224,12 @@ pub enum Message {
     LinkDown(NodeId),
 }
 
-/// What a peer testifies of itself: where its log ends, and a term in which nobody has voted.
+/// The content of a peer's testimony: the end of its log, and a term in which no peer has voted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Known {
-    /// Its term.
+    /// The current term.
     pub term: Term,
-    /// Place of its last entry.
+    /// Log index of its last entry.
     pub last_log_index: LogIndex,
     /// Term of that entry.
     pub last_log_term: Term,
@@ -237,42 +237,42 @@ pub struct Known {
     pub fenced: Fenced,
 }
 
-/// Which role of section 5.1 a peer has.
+/// A peer's role (section 5.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerRole {
-    /// It answers.
+    /// Responds to leaders and candidates.
     Follower,
-    /// It asks whether a campaign could succeed, or campaigns.
+    /// Runs a pre-vote or an election.
     Candidate,
-    /// It leads.
+    /// Replicates the log.
     Leader,
 }
 
-/// A peer, seen from outside.
+/// A peer's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// Its term.
     pub term: Term,
-    /// Its role.
+    /// The current role.
     pub role: PeerRole,
-    /// The leader, as far as it knows.
+    /// The current leader, if known.
     pub leader: Option<NodeId>,
-    /// Through which log index everything is committed.
+    /// The commit index.
     pub commit: LogIndex,
-    /// The last one of its log.
+    /// The log index of the last entry.
     pub last: LogIndex,
-    /// The last index of its log.
+    /// The index of the last command.
     pub last_index: Index,
     /// Where its log begins.
     pub base: Position,
-    /// Bytes that the kept entries take, encoded, together with term and vote; a little more
-    /// rather than less. The labs call it the size of the raft state.
+    /// Encoded size of the retained entries, term and vote, slightly overestimated. The labs call
+    /// it the Raft state size.
     pub log_bytes: u64,
     /// The newest configuration in its log.
     pub configuration: Configuration,
 }
 
-/// What a peer remembers across a crash.
+/// A journal record: state that survives a crash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
     /// Everything but the entries; begins every segment of the journal. Entries through the base
@@ -285,7 +285,7 @@ pub enum Record {
         voted_for: Option<NodeId>,
         /// Where the log begins.
         base: Position,
-        /// Whose life is over, though it may still be named as a voter.
+        /// Nodes declared lost. The configuration may still list them as voters.
         #[serde(default, skip_serializing_if = "Fenced::is_empty")]
         fenced: Fenced,
     },
@@ -296,14 +296,14 @@ pub enum Record {
         /// The candidate that got the vote in this term.
         voted_for: Option<NodeId>,
     },
-    /// These entries stand from here on, and whatever stood there or behind is gone.
+    /// These entries replace all entries at and after `from`.
     Appended {
-        /// Place of the first.
+        /// Log index of the first entry.
         from: LogIndex,
         /// The entries, in order.
         entries: Vec<Entry>,
     },
-    /// The log is empty and begins here: a snapshot has come.
+    /// A snapshot was installed. The log is now empty and starts at `base`.
     Installed {
         /// Where the log begins.
         base: Position,
@@ -311,7 +311,7 @@ pub enum Record {
 }
 
 impl Record {
-    /// The highest log index that the record says something about; 0 if none.
+    /// The highest log index that the record refers to, or 0 if none.
     pub fn mark(&self) -> LogIndex {
         match self {
             Record::Appended { from, entries } => LogIndex(from.0 + entries.len() as u64).before(),
@@ -355,7 +355,7 @@ impl quorate_runtime::WireMessage for Message {
 
     fn is_urgent(&self) -> bool {
         match self {
-            // Entries come in the order in which they are sent, or come again.
+            // Entries must arrive in order, or they have to be resent.
             Message::AppendEntries { entries, .. } => entries.is_empty(),
             Message::RequestVote { .. }
             | Message::Vote { .. }

@@ -1,4 +1,5 @@
-//! What a leader knows of a follower's log, and which messages that calls for (sections 5.3 and 7).
+//! Tracks a follower's replication progress and decides which messages to send (sections 5.3 and
+//! 7).
 
 use std::collections::VecDeque;
 
@@ -10,58 +11,61 @@ use crate::{
     shared::Shared,
 };
 
-/// How entries come to a follower.
+/// A follower's replication mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// Where the logs part is being found out: one message with entries at a time.
+    /// The leader searches for the point where the logs diverge, with one non-empty message at a
+    /// time.
     Probe {
-        /// The heartbeat after which it was sent.
+        /// The heartbeat count when the probe was sent.
         sent: Option<u64>,
     },
-    /// The logs are the same up to `match_index`: messages follow each other without waiting.
+    /// The logs match through `match_index`, so messages are pipelined.
     Replicate,
-    /// It needs what is not kept here any more, and fetches a snapshot.
+    /// The follower needs compacted entries and fetches a snapshot.
     Snapshot {
-        /// Whether it has been told.
+        /// Whether InstallSnapshot was sent.
         told: bool,
     },
 }
 
-/// What every follower is to get, besides what it lacks.
+/// The message that every follower must get, in addition to its missing entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Beat {
     /// Nothing.
     None,
     /// Any message.
     Any,
-    /// One without entries: it is answered at once, however long the disk takes for those under way.
+    /// A message without entries. The follower replies immediately, even while earlier entries wait
+    /// for its disk.
     Light,
 }
 
-/// What is known of a follower, or of a learner.
+/// The replication progress of a follower or learner.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
-    /// Its log is durable, and the same as ours, through here (Figure 2).
+    /// The follower's log is durable and matches the leader's through this index (Figure 2).
     pub(crate) match_index: LogIndex,
     /// The next entry to send to it (Figure 2).
     pub(crate) next_index: LogIndex,
     pub(crate) mode: Mode,
-    /// Of each message with entries that is under way: its last log index, and their bytes.
+    /// The last log index and entry bytes of each non-empty message in flight.
     pub(crate) in_flight: VecDeque<(LogIndex, u64)>,
-    /// The heartbeat after which its log last grew, or the first of what is under way was sent. What follows waits in
-    /// the link behind what came before, so its own time of sending tells nothing.
+    /// The heartbeat count when the match index last advanced, or when the oldest message in flight
+    /// was sent. Later messages queue behind earlier ones on the link, so their own send times are
+    /// meaningless.
     pub(crate) waits_since: u64,
     pub(crate) patience: AdaptiveTimeout,
-    /// Entries through here were sent more than once. An answer does not tell which copy it is for, and so not how long
-    /// that was under way.
+    /// Entries through this index were resent. A reply could belong to any copy, so it does not
+    /// indicate the round-trip time.
     pub(crate) repeated: LogIndex,
-    /// The highest round that it has answered.
+    /// The highest acknowledged round.
     pub(crate) acked_round: u64,
-    /// It has answered since the quorum was last looked at.
+    /// The follower has replied since the last quorum check.
     pub(crate) is_active: bool,
-    /// The highest commit that was told to it.
+    /// The highest commit index sent to the follower.
     pub(crate) commit_sent: LogIndex,
-    /// It waits for a commit: tell it at once.
+    /// The follower is waiting for the commit index, so send it immediately.
     pub(crate) tell: bool,
 }
 
@@ -82,7 +86,7 @@ impl Progress {
         }
     }
 
-    /// Find out anew, from `next_index` on.
+    /// Restarts probing at `next_index`.
     pub(crate) fn probe(&mut self, next_index: LogIndex) {
         self.next_index = next_index.max(self.match_index.next());
         self.mode = Mode::Probe { sent: None };
@@ -91,8 +95,8 @@ impl Progress {
 }
 
 impl Progress {
-    /// Which messages it is to get now: the ends of each AppendEntries, and whether it is told to
-    /// fetch a snapshot.
+    /// Returns the index range of each AppendEntries to send now, and whether to send
+    /// InstallSnapshot.
     pub(crate) fn next_messages(
         &mut self,
         shared: &Shared,
@@ -102,7 +106,7 @@ impl Progress {
         let Limits { messages_in_flight_max, bytes_in_flight_max, .. } = shared.config.limits;
         let (base, last) = (shared.log.base_place(), shared.log.last());
         if self.next_index <= base && !matches!(self.mode, Mode::Snapshot { .. }) {
-            // Section 7: what comes next for it is not kept.
+            // Section 7: the follower's next entry is compacted.
             self.in_flight.clear();
             self.mode = Mode::Snapshot { told: false };
         }
@@ -149,8 +153,8 @@ impl Progress {
                 }
                 let is_silent = batches.is_empty() && (beat > Beat::None || wants_commit);
                 if is_silent || beat == Beat::Light {
-                    // What is under way may be overtaken: only what has arrived for certain is
-                    // built upon.
+                    // This message may overtake those in flight, so base it on an acknowledged
+                    // entry.
                     let prev = match self.in_flight.is_empty() {
                         true => self.next_index.before(),
                         false => self.match_index.max(base),
@@ -168,7 +172,7 @@ impl Progress {
     pub(crate) fn on_result(&mut self, shared: &Shared, beats: u64, result: Match) {
         match result {
             Match::Through(log_index) => {
-                // Answers come late and in any order: what was known is never unlearnt.
+                // Replies may be late or reordered. The match index never decreases.
                 if log_index > self.match_index {
                     self.match_index = log_index;
                     self.waits_since = beats;
@@ -192,8 +196,8 @@ impl Progress {
                 if !asked || prev_log_index <= self.match_index {
                     return;
                 }
-                // Section 5.3, at its end: behind our last entry of the conflicting term, if we
-                // have one, otherwise where that term begins in the follower's log.
+                // End of section 5.3: continue after the leader's last entry of the conflicting
+                // term. If it has none, continue where that term starts in the follower's log.
                 let ours = conflict_term.and_then(|term: Term| shared.log.last_of_term(term));
                 let next = ours.map_or(conflict_index, LogIndex::next).min(prev_log_index);
                 self.probe(next.max(LogIndex(1)));
@@ -203,7 +207,7 @@ impl Progress {
     }
 }
 
-/// Where a message ends that begins at `from`.
+/// The last log index of a message that starts at `from`.
 pub(crate) fn batch_end(shared: &Shared, from: LogIndex) -> LogIndex {
     let Limits { entries_per_message_max, bytes_per_message_max, .. } = shared.config.limits;
     shared.log.batch_end(from, entries_per_message_max, bytes_per_message_max)

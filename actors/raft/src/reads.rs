@@ -1,5 +1,6 @@
-//! Read barriers at the leader: a read is linearizable once everything is applied that was committed when a round
-//! of heartbeats was sent which a majority has answered (section 8).
+//! Read barriers on the leader (section 8). The leader records its commit index and sends a
+//! heartbeat round. A read is linearizable once a majority has acknowledged the round and that
+//! index is applied.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,7 +17,7 @@ struct ReadRound {
     asked: BTreeMap<(NodeId, u64), u64>,
 }
 
-/// The barriers that a leader has been asked for: of each node and life of its rsm, the last one.
+/// Pending read barriers: the latest one for each node and rsm epoch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadBarriers {
     wanted: BTreeMap<(NodeId, u64), u64>,
@@ -29,23 +30,24 @@ impl ReadBarriers {
         *seq = id.seq.max(*seq);
     }
 
-    /// Whether some wait for a round, and there is room for one more.
+    /// Whether barriers are waiting for a round and another round may start.
     pub(crate) fn want_round(&self, rounds_max: usize) -> bool {
         !self.wanted.is_empty() && self.rounds.len() < rounds_max
     }
 
-    /// Those that wait go by this round; their reads wait for everything before `from`.
+    /// Assigns the waiting barriers to `round`. Their reads wait for all entries before `from`.
     pub(crate) fn begin(&mut self, round: u64, from: Index) {
         let asked = std::mem::take(&mut self.wanted);
         self.rounds.push_back(ReadRound { round, from, asked });
     }
 
-    /// The round whose answers are waited for first.
+    /// The oldest unconfirmed round.
     pub(crate) fn first_round(&self) -> Option<u64> {
         self.rounds.front().map(|read| read.round)
     }
 
-    /// A majority has answered that round: what it was begun for, and from where on their reads may go.
+    /// Removes the oldest round after a majority has acknowledged it. Returns its `from` index and
+    /// its barriers.
     pub(crate) fn take_first(&mut self) -> Option<(Index, impl Iterator<Item = ProposalId>)> {
         let ReadRound { from, asked, .. } = self.rounds.pop_front()?;
         let ids = asked.into_iter().map(|((node, life), seq)| ProposalId { node, life, seq });

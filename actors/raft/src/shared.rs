@@ -1,4 +1,4 @@
-//! What a peer has in every role: its term and vote, its log, what is committed.
+//! State common to all roles: term, vote, log and commit index.
 
 use std::collections::BTreeSet;
 
@@ -16,10 +16,10 @@ use crate::{
     messages::{Entry, LogIndex, Match, Message, Payload, Record, Term},
 };
 
-/// Entries handed to the rsm in one message.
+/// Maximum number of entries delivered to the rsm in one message.
 const CHOSEN_ENTRIES_MAX: usize = 512;
 
-/// What a peer has in every role.
+/// State common to all roles.
 #[derive(Clone, Debug)]
 pub(crate) struct Shared {
     pub(crate) config: Config,
@@ -27,18 +27,18 @@ pub(crate) struct Shared {
     pub(crate) voted_for: Option<NodeId>,
     /// The last term that is known to be durable here.
     pub(crate) term_written: Term,
-    /// The last term of which a leader is known here, or that in which we started.
+    /// The latest term with a known leader, or the term at startup.
     pub(crate) term_led: Term,
     pub(crate) log: Log,
     pub(crate) commit: LogIndex,
-    /// The next index to hand over, once somebody has subscribed.
+    /// The next index to deliver. `None` until the rsm subscribes.
     pub(crate) next: Option<Index>,
     pub(crate) forwarding: Forwarding,
-    /// Offers that were taken up here in the present term, and not committed.
+    /// Uncommitted offers that this peer appended in the current term.
     pub(crate) offers: BTreeSet<ProposalId>,
     /// Machines whose link is known to be down.
     pub(crate) down: BTreeSet<NodeId>,
-    /// Whose life is over, though it may still be named as a voter: it is not heard.
+    /// Nodes declared lost. Their messages are ignored, even if they are still listed as voters.
     pub(crate) fenced: Fenced,
     /// The voters among which this peer may decide alone (RAFT-10). Usually empty.
     pub(crate) alone: BTreeSet<NodeId>,
@@ -49,12 +49,13 @@ impl Shared {
         self.config.me
     }
 
-    /// Whether the machine that a member lives on is known to be out of reach.
+    /// Whether the machine that hosts `node` is known to be unreachable.
     pub(crate) fn is_down(&self, node: NodeId) -> bool {
         self.down.contains(&node.home())
     }
 
-    /// Nobody leads: lets us campaign soon, when it is our turn to succeed `leader`.
+    /// Schedules an early election when there is no leader. The delay depends on this peer's rank
+    /// among the successors of `leader`.
     pub(crate) fn hurry(&self, leader: Option<NodeId>, out: &mut Out<Peer>) {
         let turn = self.configuration().turn(self.me(), leader, |node| self.is_down(node));
         let (at_least, at_most) = self.config.timing.hurry;
@@ -62,7 +63,8 @@ impl Shared {
         out.set_timer(Timer::Election, after, after + spread / 4);
     }
 
-    /// Whether we may speak in our term before all is durable that was written since it began.
+    /// Whether the current term is durable. If so, messages in this term need not wait for later
+    /// records.
     pub(crate) fn is_term_written(&self) -> bool {
         self.term_written == self.term
     }
@@ -72,7 +74,7 @@ impl Shared {
         self.log.configuration().0
     }
 
-    /// Enters a term, or votes in the present one, and remembers it.
+    /// Enters a term or votes in the current one, and persists the change.
     pub(crate) fn enter(&mut self, term: Term, voted_for: Option<NodeId>, out: &mut Out<Peer>) {
         assert!(
             term > self.term || (term == self.term && self.voted_for.is_none()),
@@ -82,7 +84,7 @@ impl Shared {
         );
         let is_new = term > self.term;
         if is_new {
-            // Somebody else may lead by now: what becomes of the offers is not ours to say.
+            // Another peer may be leader now, so the outcome of the offers is unknown.
             for id in std::mem::take(&mut self.offers) {
                 out.send_at_once(Outbound::Log(Event::Dropped { id }));
             }
@@ -92,19 +94,19 @@ impl Shared {
             out.persist(Record::Voted { term, voted_for });
         }
         if is_new {
-            // It comes when the term is durable.
+            // This message arrives once the term is durable.
             let (round, result) = (0, Match::Through(LogIndex(0)));
             out.send(to(self.me(), Message::Appended { term, round, result }));
         }
     }
 
-    /// Cuts off what stands from `from` on, which a leader replaces.
+    /// Truncates the log at `from`, so that the leader's entries can replace the rest.
     pub(crate) fn cut_off(&mut self, from: LogIndex) {
         assert!(from > self.commit, "RAFT-5: {from} is cut off, and {} is committed", self.commit);
         self.log.truncate(from);
     }
 
-    /// Adds entries behind the last one, and remembers them.
+    /// Appends and persists entries.
     pub(crate) fn append(&mut self, entries: Vec<Entry>, out: &mut Out<Peer>) {
         let from = self.log.last().next();
         for entry in &entries {
@@ -113,8 +115,8 @@ impl Shared {
         out.persist(Record::Appended { from, entries });
     }
 
-    /// Everything through `log_index` is committed: it is handed over, and nobody here waits for it
-    /// any more.
+    /// Advances the commit index to `log_index`, delivers the entries and clears their pending
+    /// requests.
     pub(crate) fn commit_through(&mut self, log_index: LogIndex, out: &mut Out<Peer>) {
         if log_index <= self.commit {
             return;
@@ -135,7 +137,8 @@ impl Shared {
         self.hand_over(out);
     }
 
-    /// Gives the rsm what comes next. At once: a majority has it, whatever this disk does.
+    /// Delivers committed entries to the rsm. This does not wait for the local disk, because a
+    /// majority has them.
     pub(crate) fn hand_over(&mut self, out: &mut Out<Peer>) {
         let Some(mut next) = self.next else { return };
         let through = self.log.index_at(self.commit);

@@ -1,12 +1,13 @@
-//! Going on alone: two voters are left of three, and cannot reach each other, but each has been reached
-//! by the newcomer that is to take the place of the third. `quorate_proposer` tells why that is safe,
-//! and draws it; here a term is what a ballot is there.
+//! Sole survivor recovery. Two of three voters remain and cannot reach each other, but the
+//! replacement for the third has reached both. `quorate_proposer` has the safety argument and a
+//! diagram; its ballots correspond to terms.
 //!
-//! A voter that testifies enters a term far above all that it knows, and ignores the lost voter from then on. The other
-//! survivor must have been in no such term, and its log must be at least as up to date (section 5.4.1). It then has the
-//! first one's vote for every later term and entry. No election succeeds without both, so no entry of either is lost.
-//! It takes no client requests until the newcomer has a vote or the first one answers, since they would be on one disk
-//! only.
+//! A voter that testifies enters a term far above any that it knows, and ignores the lost voter
+//! from then on. The other survivor must never have been in such a term, and its log must be at
+//! least as up to date (section 5.4.1). It then holds the first voter's vote for every later term
+//! and entry. No election succeeds without both, so neither loses an entry. The survivor accepts no
+//! client requests until the replacement is a voter or the first voter replies, because they would
+//! be stored on only one disk.
 
 use std::collections::BTreeSet;
 
@@ -23,17 +24,18 @@ use crate::{
 };
 
 impl Known {
-    /// Out of a testimony.
+    /// Decodes a testimony.
     ///
     /// # Errors
-    /// It holds something else.
+    /// The testimony has a different format.
     pub fn of(testimony: &Testimony) -> Result<Known, String> {
         quorate_protocol::decode(&testimony.known)
             .map_err(|error| format!("the testimony of {testimony} cannot be read: {error}"))
     }
 }
 
-/// The three voters of a configuration, or of the one before while both rule, if these are among them.
+/// Returns the set of three voters that contains all of `among`, if any. In a joint configuration,
+/// this may be the outgoing set.
 fn three<'a>(configuration: &'a Configuration, among: &[NodeId]) -> Option<&'a BTreeSet<NodeId>> {
     let all = [&configuration.voters, &configuration.outgoing];
     all.into_iter()
@@ -49,7 +51,7 @@ impl Shared {
         self.configuration().has_quorum_or(&agrees, alone)
     }
 
-    /// Whether we alone decide, and not together with others too.
+    /// Whether this peer is the sole survivor and the configuration is not yet joint.
     pub(crate) fn is_alone(&self) -> bool {
         let configuration = self.configuration();
         !self.alone.is_empty() && !configuration.is_joint() && configuration.voters == self.alone
@@ -57,7 +59,7 @@ impl Shared {
 }
 
 impl Peer {
-    /// A voter has lost its disk, and the third one is silent: says what is known here.
+    /// Produces a testimony. Called when one voter has lost its disk and the other is unreachable.
     pub(crate) fn on_testify(&mut self, lost: NodeId, out: &mut Out<Self>) {
         let me = self.shared.me();
         // A peer with a leader needs no testimony, and one that has just started cannot tell.
@@ -92,7 +94,7 @@ impl Peer {
         let shared = &mut self.shared;
         let (by, lost, me) = (testimony.by, testimony.lost, shared.me());
         let is_strange = by == me || lost == me || by == lost;
-        // A disk that was lost for a while may be back.
+        // A disk that was declared lost may have reappeared.
         let is_over = fenced.holds(me) || shared.fenced.holds(by);
         let voters = three(shared.configuration(), &[me, by, lost])
             .filter(|_| !is_strange && !is_over)
@@ -100,7 +102,8 @@ impl Peer {
         let ours = (shared.log.last_term(), shared.log.last());
         let has_all =
             ours >= (last_log_term, last_log_index) || is_planted(Bug::TestimonyNotCompared);
-        // Of a term that we know we have met since, or each of us has testified to the other.
+        // If the term is not new, the two peers have been in contact since, or each has testified
+        // to the other.
         if let Some(voters) = voters
             && has_all
             && term > shared.term

@@ -1,4 +1,4 @@
-//! The rsm's mailbox: batches in, the log through the machine, answers out.
+//! The rsm actor: proposes batches, applies the log to the state machine, and sends replies.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -27,24 +27,24 @@ use crate::{
     saved_state::{Checkpoints, Install, Reading},
 };
 
-/// What an rsm asks to be woken for.
+/// The rsm's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
-    /// Commands have waited long enough for others.
+    /// The batching delay has expired.
     Gathered,
-    /// Something may have been forgotten: say it again.
+    /// Retry requests that may have been lost.
     Again,
-    /// There may be room for a checkpoint.
+    /// Retry a checkpoint that did not fit on the disk.
     Save,
-    /// The machine waits for this moment.
+    /// The state machine's next deadline has arrived.
     Due,
     /// The group may be idle.
     Idle,
-    /// Reads have waited long enough for something to be there.
+    /// Blocking reads have timed out.
     Awaited,
 }
 
-/// A read that waits for something is held for so long at least, and twice as long at most.
+/// Minimum timeout of a blocking read. The maximum is twice as long.
 pub const AWAITED_FOR: Duration = Duration::from_millis(400);
 
 /// The rsm's actor, hosting a machine.
@@ -57,23 +57,23 @@ pub struct RsmActor<M: StateMachine> {
     pub(crate) backlog: Backlog<M>,
     pub(crate) empty: Empty<M>,
     pub(crate) time: LogTime,
-    /// What is proposed until it is applied.
+    /// Requests that are retried until applied.
     pub(crate) own: OwnBatches<M>,
     /// The last request that the machine made on its own initiative.
     pub(crate) own_request: Option<RequestId>,
-    /// What is to be placed once.
+    /// Requests that are offered once and never retried.
     pub(crate) once: Once<M>,
     pub(crate) reads: WaitingReads<M>,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) checksums: Checksums,
     pub(crate) install: Install,
     pub(crate) idle: IdleWatch,
-    /// Where the log stands after what is applied.
+    /// The log position of the last applied entry.
     pub(crate) position: Position,
     pub(crate) leader: Option<NodeId>,
     pub(crate) observers: Observers,
     pub(crate) stopped: bool,
-    /// Whether the journal of this node has no room to spare.
+    /// Whether this node's journal is short of disk space.
     pub(crate) full: bool,
     /// The next batch raises the group to this feature level.
     pub(crate) target_level: FeatureLevel,
@@ -82,7 +82,7 @@ pub struct RsmActor<M: StateMachine> {
 }
 
 impl<M: StateMachine> RsmActor<M> {
-    /// An rsm whose machine is read from its checkpoint, or begins as `empty`.
+    /// Creates an rsm. Its machine is restored from a checkpoint, or created by `empty`.
     pub fn new(config: Config, wiring: Wiring, empty: Empty<M>, ctx: &mut Context<Self>) -> Self {
         let node = ctx.name().node;
         RsmActor {
@@ -146,12 +146,13 @@ impl<M: StateMachine> RsmActor<M> {
         self.pump(ctx);
     }
 
-    /// Answers the reads whose barrier is passed.
+    /// Answers the reads whose barrier index is applied.
     pub(crate) fn answer_barred(&mut self, ctx: &mut Context<Self>) {
         self.answer_reads(false, ctx);
     }
 
-    /// The same. `all`: also those that have waited long enough for something to be there.
+    /// Answers the reads that are ready. With `all`, also rechecks blocking reads, which may have
+    /// timed out.
     fn answer_reads(&mut self, all: bool, ctx: &mut Context<Self>) {
         let Some(machine) = self.replica.as_ref().map(Replica::machine) else { return };
         let reached = match is_planted(Bug::ReadNotAwaited) {
@@ -185,8 +186,8 @@ impl<M: StateMachine> RsmActor<M> {
         undecided.into_iter().for_each(|(request, waiter)| self.own.push(request, waiter));
     }
 
-    /// Lets everybody go: reads and commands that were not proposed have had no effect, and still
-    /// the answer is the same, since the node stops and cannot tell more.
+    /// Answers all waiters with `Stopped`. This includes reads and unproposed commands, which had
+    /// no effect, because a stopping node reports no further detail.
     fn stop(&mut self, me: Name) {
         self.stopped = true;
         let all = self.own.release().chain(self.once.release()).chain(self.reads.release());
@@ -250,7 +251,7 @@ impl<M: StateMachine> RsmActor<M> {
             FileEvent::Checkpointed { id, images, .. } => self.on_saved(id, images, ctx),
             FileEvent::Asked { id, under_way } => self.on_asked(id, under_way, ctx),
             FileEvent::Failed { id, .. } => self.on_not_saved(id, ctx),
-            // Answers to what only others ask.
+            // The rsm never sends the requests that these events answer.
             FileEvent::Saved { .. }
             | FileEvent::Part { .. }
             | FileEvent::Lacking { .. }

@@ -1,4 +1,4 @@
-//! Applies what the engine hands over, in the order of the log.
+//! Applies the entries that the engine delivers, in log order.
 
 use std::time::Duration;
 
@@ -17,8 +17,7 @@ use crate::{
     messages::Outcome,
 };
 
-/// What an entry of the log takes besides its command, as far as an rsm can tell: its identity, its
-/// place, and in what it was agreed.
+/// Estimated size of a log entry without its command: id, index, and term or ballot.
 const ENTRY_BYTES: u64 = 48;
 
 impl<M: StateMachine> RsmActor<M> {
@@ -35,7 +34,7 @@ impl<M: StateMachine> RsmActor<M> {
             if index != self.next() && !gap {
                 continue;
             }
-            // Entries without a command take their place in the log too.
+            // Entries without a command also use log space.
             self.checkpoints.bytes_since += ENTRY_BYTES;
             if let Some(proposal) = proposal {
                 self.checkpoints.bytes_since += proposal.command.len() as u64;
@@ -75,9 +74,9 @@ impl<M: StateMachine> RsmActor<M> {
         }
         match result {
             Ok(Some(result)) => self.on_applied(index, id, result, now, ctx),
-            // It came after its successor, so it will never be applied.
+            // The batch was chosen after its successor, so it will never be applied.
             Ok(None) if is_offered => self.once.give_up(id, &Outcome::NotPlaced, ctx.name()),
-            // It came before its predecessor.
+            // The batch was chosen before its predecessor.
             Ok(None) if ownership != Ownership::Foreign => self.begin_epoch(ctx),
             Ok(None) => {}
             Err(error) => ctx.fatal(error.to_string()),

@@ -16,7 +16,7 @@ use crate::{
     messages::{Answers, Outcome, Request},
 };
 
-/// What goes into the log, encoded once for all replicas.
+/// The payload of a log entry, encoded once for all replicas.
 #[derive(Serialize, Deserialize)]
 pub struct Batch<C> {
     /// Log time when it was proposed.
@@ -24,17 +24,18 @@ pub struct Batch<C> {
     /// Whether it is placed once only: see RSM-4.
     pub(crate) once: bool,
     pub(crate) requests: Vec<Request<C>>,
-    /// The group goes to this feature level, before the requests. Otherwise nothing is written, so that a
-    /// version that knows no levels can read it.
+    /// The feature level to raise the group to before the requests run. Omitted at the first level,
+    /// so that versions without feature levels can decode the batch.
     #[serde(default, skip_serializing_if = "FeatureLevel::is_first")]
     pub(crate) level: FeatureLevel,
-    /// Replicas take a checksum after the requests. Fields are known by their places, so `level` is written with it.
+    /// Replicas compute a checksum after the requests. Fields are encoded by position, so `level`
+    /// must be written too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) checksum: bool,
 }
 
 impl<C> Batch<C> {
-    /// A batch of these requests at log time 0, which asks for nothing else.
+    /// Creates a batch of `requests` at log time 0, with no flags set.
     pub fn of(requests: Vec<Request<C>>) -> Self {
         Batch { time_ms: 0, once: false, requests, level: FeatureLevel::FIRST, checksum: false }
     }
@@ -52,7 +53,7 @@ impl<C> Request<C> {
 pub(crate) struct Waiter<R> {
     pub(crate) token: u64,
     pub(crate) reply: Sender<Answers<R>>,
-    /// Uptime of the node when its command came.
+    /// Node uptime when the command arrived.
     pub(crate) since: Duration,
 }
 
@@ -61,9 +62,9 @@ pub(crate) struct OwnBatch<R> {
     /// Its requests, in the order of the waiters. Empty for a batch without retries.
     pub(crate) requests: Vec<RequestId>,
     pub(crate) waiters: Vec<Waiter<R>>,
-    /// Uptime of the node when it was proposed first. Of a batch that is placed once nobody asks.
+    /// Node uptime when the batch was first proposed. Unused for batches that are placed once.
     pub(crate) proposed: Duration,
-    /// Was under way already when the timer was set.
+    /// The batch was already in flight when the retry timer was set.
     pub(crate) old: bool,
 }
 
@@ -75,14 +76,15 @@ pub(crate) type Queue<M> =
 pub(crate) type BatchParts<M> =
     (Vec<Request<<M as StateMachine>::Command>>, Vec<Waiter<<M as StateMachine>::Reply>>);
 
-/// A request that waits for a read barrier: a read, or a command of which it is not known yet whether the group
-/// has the feature level for it.
+/// A request that waits for a read barrier: a read, or a command whose feature level the group may
+/// not have reached.
 pub(crate) struct Read<M: StateMachine> {
     pub(crate) request: Request<M::Command>,
     pub(crate) waiter: Waiter<M::Reply>,
 }
 
-/// How many of these commands make the next batch: at least one, if there is any.
+/// The number of queued commands that fit in the next batch. At least one, unless the queue is
+/// empty.
 pub(crate) fn next_batch<M: StateMachine>(queue: &Queue<M>, config: &Config) -> usize {
     let mut bytes = 0;
     let fits = |(request, _): &&(Request<M::Command>, Waiter<M::Reply>)| {
@@ -93,7 +95,7 @@ pub(crate) fn next_batch<M: StateMachine>(queue: &Queue<M>, config: &Config) -> 
     count.max(1).min(queue.len())
 }
 
-/// Sends answers, those of neighbours with one address together.
+/// Sends replies. Consecutive replies to the same receiver share one message.
 pub(crate) fn answer<R>(answers: impl Iterator<Item = (Waiter<R>, Outcome<R>)>, me: Name) {
     let mut together: Option<(Sender<Answers<R>>, Answers<R>)> = None;
     for (Waiter { token, reply, .. }, outcome) in answers {

@@ -1,12 +1,12 @@
 //! The origins of batches. The batches of one origin are applied in order, each once.
 //!
-//! An engine may choose a batch twice, and two batches of one origin in the wrong order (when a leader dies between
-//! them). A replica applies a batch only if it is the next one of its origin; this is part of the replicated state, so
-//! all of them agree. An origin that sees its own batch skipped begins a new epoch and proposes its open batches again,
-//! in order.
+//! An engine may choose a batch twice, and two batches of one origin in the wrong order (when a
+//! leader dies between them). A replica applies a batch only if it is the next one of its origin;
+//! this is part of the replicated state, so all of them agree. An origin that sees its own batch
+//! skipped begins a new epoch and proposes its pending batches again, in order.
 //!
-//! Batches that are placed once have epochs of their own. Any of them may never be chosen, so one is applied if it is
-//! newer than all applied ones.
+//! Batches that are placed once have epochs of their own. Any of them may never be chosen, so one
+//! is applied if it is newer than all applied ones.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ struct Origin {
     last_ms: u64,
 }
 
-/// Every life of an rsm that has proposed within the last hour of log time.
+/// Every rsm epoch that has proposed within the last hour of log time.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Origins {
     lives: BTreeMap<(NodeId, u64), Origin>,
@@ -29,13 +29,13 @@ pub(crate) struct Origins {
 }
 
 impl Origins {
-    /// The last batch of a life that counts as applied; 0 for none.
+    /// The sequence number of an epoch's last applied batch, or 0 if none.
     pub(crate) fn last_seq(&self, node: NodeId, life: u64) -> u64 {
         self.lives.get(&(node, life)).map_or(0, |origin| origin.last_seq)
     }
 
-    /// Whether a batch is the next one of its origin (`once`: or any later one); if so, it counts
-    /// as applied.
+    /// Returns whether a batch is the next one of its origin, and if so marks it as applied. With
+    /// `once`, any later batch qualifies.
     pub(crate) fn admit(&mut self, id: ProposalId, once: bool, time_ms: u64) -> bool {
         let new = || Origin { last_seq: 0, last_ms: time_ms };
         let origin = self.lives.entry((id.node, id.life)).or_insert_with(new);

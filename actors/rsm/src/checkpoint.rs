@@ -1,17 +1,18 @@
-//! What a checkpoint holds, and its form in bytes.
+//! The content and encoding of a checkpoint.
 //!
 //! ```text
 //! manifest   format, images (see `persistence`) | heading | one session for each client of each scope |
-//!            the machine's head, or all of it where that is little
+//!            the machine's head, or its whole state if that is small
 //! images     the parts of the machine, each in a file of its own
 //! ```
-//! The heading and each session are rmp-serde behind their length (u32, little-endian). Everything
-//! in it is a function of the log up to its index, so it is the same bytes on every replica. What
-//! changes without an entry that names it, as sessions that expire, changes with the next entry for
-//! that scope, and stands in the manifest, which is written each time.
+//! The heading and each session are rmp-serde with a length prefix (u32, little-endian). A
+//! checkpoint is a function of the log up to its index, so its bytes are identical on every
+//! replica. Implicit changes, such as session expiry, take effect with the next entry for that
+//! scope. They are stored in the manifest, which every checkpoint rewrites.
 //!
-//! Format 4 had all of the machine in one file, and no marks. From such a file every part counts as
-//! changed by the entry of the checkpoint: true of its content, and so its image's name is.
+//! Format 4 stored the whole machine in one file, without marks. Every part restored from it counts
+//! as changed at the checkpoint's index. The part had that content at that index, so its image name
+//! is valid.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -33,10 +34,10 @@ use crate::{
     sessions::{Scopes, Session, Sessions},
 };
 
-/// The format that knew no images, which is read too.
+/// The older format without images, which is still readable.
 const FORMAT_OF_ONE_FILE: u32 = 4;
 
-/// Everything that a replica is made of, as of one place in the log.
+/// A replica's complete state at one log position.
 pub struct Restored<M: StateMachine> {
     pub(crate) machine: M,
     pub(crate) scopes: Scopes<M::Reply>,
@@ -50,12 +51,12 @@ pub struct Restored<M: StateMachine> {
 }
 
 impl<M: StateMachine> Restored<M> {
-    /// What makes a replica's state of the bytes of a checkpoint, and sends it to `to`.
+    /// Returns a reader that decodes a checkpoint and sends the state to `to`.
     pub fn reader(to: Sender<Restored<M>>) -> Box<dyn Reader> {
         Box::new(CheckpointReader::<M>::new(to))
     }
 
-    /// A checkpoint of it, all in one file.
+    /// Returns a writer that encodes this state as a single-file checkpoint.
     pub fn writer(&self) -> Writer {
         let Restored { machine, scopes, origins, time_ms, position, level, .. } = self;
         let (origins, scopes) = (origins.clone(), scopes.clone());
@@ -72,17 +73,17 @@ struct Heading {
     position: Position,
     time_ms: u64,
     origins: Arc<Origins>,
-    /// Per scope: its number, when its sessions were swept, how many there are.
+    /// For each scope: its number, the time of its last sweep, and its session count.
     scopes: VecDeque<(u16, u64, u64)>,
-    /// The machine's; `None` in format 4.
+    /// The state machine's marks. `None` in format 4.
     #[serde(default)]
     marks: Option<Vec<(u32, Index)>>,
-    /// Not there at the first level: versions that know no levels can read it.
+    /// Omitted at the first level, so that versions without feature levels can read the checkpoint.
     #[serde(default, skip_serializing_if = "FeatureLevel::is_first")]
     level: FeatureLevel,
 }
 
-/// What an rsm keeps besides its machine, shared with the rsm until that changes it.
+/// The replica's state apart from its machine. Shared with the rsm, copy-on-write.
 pub(crate) struct Books<R> {
     pub(crate) position: Position,
     pub(crate) time_ms: u64,
@@ -100,7 +101,7 @@ fn framed(what: &impl Serialize) -> Bytes {
     bytes.into()
 }
 
-/// What a manifest holds behind its head: the books, and what `machine` writes.
+/// Encodes the body of a manifest: the replica's metadata, then the output of `machine`.
 pub(crate) fn writer<R>(books: Books<R>, machine: Writer) -> Writer
 where
     R: Serialize + Send + Sync + 'static,
@@ -111,14 +112,14 @@ where
         sizes.map(|(scope, sessions)| (*scope, sessions.swept_ms, sessions.clients.len() as u64));
     let (scopes_of, marks) = (sizes.collect(), Some(marks));
     let heading = Heading { position, time_ms, origins, scopes: scopes_of, marks, level };
-    // Encoded on the thread of the files.
+    // Encoded lazily, on the file I/O thread.
     let heading = std::iter::once_with(move || framed(&heading));
     let sessions = scopes.0.into_values().flat_map(|sessions| sessions.clients);
     let sessions = sessions.map(|(client, session)| framed(&(client, session.as_ref())));
     Writer::new(heading.chain(sessions).chain(machine))
 }
 
-/// Where in a checkpoint a reader is.
+/// The checkpoint section that the reader is parsing.
 enum Section {
     Format,
     Heading,
@@ -126,14 +127,14 @@ enum Section {
     Machine(Heading),
 }
 
-/// Makes a replica's state of the bytes of a checkpoint, and sends it to `to`.
+/// Decodes a checkpoint and sends the state to `to`.
 pub(crate) struct CheckpointReader<M: StateMachine> {
     section: Section,
-    /// Bytes that do not make a piece yet.
+    /// Buffered bytes of an incomplete item.
     partial: Vec<u8>,
     scopes: BTreeMap<u16, Sessions<M::Reply>>,
     machine: Restore<M>,
-    /// Those that the manifest names, and how many of them have been asked for.
+    /// The images listed in the manifest, and the number requested so far.
     images: Vec<Image>,
     asked: usize,
     to: Sender<Restored<M>>,
@@ -146,7 +147,7 @@ impl<M: StateMachine> CheckpointReader<M> {
         CheckpointReader { section, partial, scopes, machine, images, asked: 0, to }
     }
 
-    /// Takes one piece from `bytes`; false if it is not complete.
+    /// Parses one item from `bytes`. Returns false if it is incomplete.
     fn piece(&mut self, bytes: &mut &[u8]) -> Result<bool, String> {
         if let Section::Format = self.section {
             let used = match Head::read(bytes)? {
@@ -197,7 +198,7 @@ impl<M: StateMachine> CheckpointReader<M> {
         Ok(true)
     }
 
-    /// Goes on to the machine when no session is missing any more.
+    /// Advances to the machine section once all sessions are read.
     fn pass_sessions(&mut self) {
         if let Section::Sessions(heading) = &mut self.section {
             while heading.scopes.front().is_some_and(|(_, _, missing)| *missing == 0) {

@@ -1,7 +1,7 @@
-//! Checksums of the state, by which an operator compares replicas.
+//! State checksums, which let an operator compare replicas.
 //!
-//! An entry of the log asks for one, so all replicas take it at the same index while clients go on. The thread of the
-//! files computes it from a snapshot.
+//! A log entry requests the checksum, so all replicas take it at the same index without pausing
+//! clients. The file I/O thread computes it from a snapshot.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -15,26 +15,27 @@ use crate::{
     messages::{Checksum, Message},
 };
 
-/// From this feature level on a batch may ask for a checksum.
+/// The minimum feature level at which a batch may request a checksum.
 const LEVEL: FeatureLevel = FeatureLevel(2);
-/// A checksum is used again for so many times as long as it took: to poll a large store costs it little.
+/// A checksum is cached for this multiple of its computation time, which keeps polling a large
+/// store cheap.
 const REUSE_TIMES: u32 = 20;
-/// A checksum that has not come after so long is lost.
+/// Timeout after which a checksum computation counts as lost.
 const LOST_AFTER: Duration = Duration::from_secs(60);
-/// Questions that may wait; the oldest one goes.
+/// Maximum number of pending queries. The oldest is dropped first.
 const QUESTIONS_MAX: usize = 64;
 
-/// The last checksum of a replica, and the questions for the next one. Times are those since the node started.
+/// A replica's last checksum and the queries waiting for the next. Times are node uptimes.
 #[derive(Default)]
 pub(crate) struct Checksums {
-    /// `None` while one is under way.
+    /// `None` while a checksum is being computed.
     last: Option<Checksum>,
     begun: Duration,
-    /// No other one is asked for before.
+    /// No new checksum is requested before this time.
     reuse_until: Duration,
-    /// The next batch asks for one.
+    /// The next batch requests a checksum.
     is_wanted: bool,
-    /// Each waits for one of this index or a later one.
+    /// Pending queries, each with the minimum index that it accepts.
     questions: VecDeque<(Index, Sender<Option<Checksum>>)>,
 }
 
@@ -43,7 +44,7 @@ impl Checksums {
         self.is_wanted
     }
 
-    /// Whether the batch that is made now asks for one.
+    /// Returns whether the next batch should request a checksum, and clears the flag.
     pub(crate) fn take_wanted(&mut self) -> bool {
         std::mem::take(&mut self.is_wanted)
     }
@@ -92,7 +93,7 @@ impl<M: StateMachine> RsmActor<M> {
         checksums.answer(ctx.name());
     }
 
-    /// The entry at this index is applied, and asks for a checksum.
+    /// Starts computing the checksum that the applied entry at `index` requested.
     pub(crate) fn begin_checksum(&mut self, index: Index, ctx: &Context<Self>) {
         self.checksums.begin(ctx.uptime());
         let Some(machine) = self.machine() else { return };

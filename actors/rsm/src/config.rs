@@ -1,4 +1,4 @@
-//! What an rsm is given when it is made.
+//! The rsm's settings and wiring.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -9,42 +9,45 @@ use quorate_snapshots::Message as ToSnapshots;
 
 use crate::{messages::Stirred, stages::Stages};
 
-/// What an rsm is told once.
+/// The rsm's settings.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The directory where the checkpoints lie.
+    /// The checkpoint directory.
     pub checkpoints: PathBuf,
-    /// Bytes of log that are kept, about (the labs' maxraftstate): a checkpoint is made after half
-    /// as many. `u64::MAX`: there never is one.
+    /// Approximate maximum size of the retained log (the labs' maxraftstate). A checkpoint is taken
+    /// after half this many bytes. `u64::MAX` disables checkpoints.
     pub log_bytes_max: u64,
-    /// A state of so many bytes stands in the manifest of its checkpoint; one of more is cut into images.
+    /// Maximum size of a state stored inline in the manifest. A larger state is split into images.
     pub inline_bytes_max: u64,
-    /// Bytes of an image, about. Replicas that differ in this go on, but cannot share what they fetch.
+    /// Approximate size of an image. Replicas with different values work together, but cannot reuse
+    /// each other's images.
     pub image_bytes_max: u64,
     /// Whether every read goes through the log, as the labs describe it.
     pub reads_in_log: bool,
-    /// Batches under way at one time; what arrives meanwhile forms the next one.
+    /// Maximum number of batches in flight. Further commands queue for the next batch.
     pub batches_in_flight_max: usize,
-    /// ... and bytes of them, unless they are few.
+    /// Maximum bytes of batches in flight. A few batches are always allowed, whatever their size.
     pub bytes_in_flight_max: usize,
-    /// How long a command waits at most for others to go with it, while there is room for a batch.
+    /// Maximum time that a command waits to be batched with others, while there is room for a
+    /// batch.
     pub gather_for: Duration,
-    /// Commands in one batch.
+    /// Maximum number of commands per batch.
     pub batch_commands_max: usize,
-    /// Bytes of one batch ([`StateMachine::weight`](crate::StateMachine::weight)), if it has more than one command.
+    /// Maximum bytes per batch ([`StateMachine::weight`](crate::StateMachine::weight)). A single
+    /// command may exceed it.
     pub batch_bytes_max: usize,
-    /// Commands that may wait here; beyond, they are refused.
+    /// Maximum number of pending commands. Further commands are rejected.
     pub waiting_max: usize,
-    /// How long before a batch is proposed again: an engine's actor may have forgotten it.
+    /// Retry interval for batches, in case an engine actor has lost them.
     pub propose_again: Duration,
-    /// The highest feature level that is supported here: a replica of a group above it stops.
+    /// The highest supported feature level. The replica stops if its group exceeds it.
     pub supports: FeatureLevel,
-    /// Where it counts how long everything takes.
+    /// Latency metrics.
     pub stages: Arc<Stages>,
 }
 
 impl Config {
-    /// The usual bounds.
+    /// Creates a config with the default limits.
     pub fn new(checkpoints: PathBuf) -> Self {
         Config {
             checkpoints,
@@ -68,11 +71,11 @@ impl Config {
 /// The actors that the rsm sends to.
 #[derive(Clone)]
 pub struct Wiring {
-    /// The engine's part that proposes.
+    /// The engine actor that accepts proposals.
     pub proposals: Sender<ToEngine>,
-    /// The engine's part that hands over what is chosen.
+    /// The engine actor that delivers chosen entries.
     pub log: Sender<ToEngine>,
-    /// The files of its node.
+    /// The node's files actor.
     pub files: Sender<FilesMessage>,
     /// The snapshot transfer of its group and node.
     pub snapshots: Sender<ToSnapshots>,
@@ -80,5 +83,5 @@ pub struct Wiring {
     pub watcher: Option<Sender<Stirred>>,
 }
 
-/// Makes a machine to which nothing has been applied.
+/// Creates a state machine in its initial state.
 pub type Empty<M> = Arc<dyn Fn() -> M + Send + Sync>;

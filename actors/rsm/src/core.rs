@@ -1,6 +1,6 @@
-//! The rules of a replica: what an entry of the log does to it, and how it numbers its own batches.
+//! The replica's core: applies log entries and numbers the replica's own batches.
 //!
-//! The actor, the recovery after a disaster and the model of exactly-once all use these rules.
+//! The actor, disaster recovery and the exactly-once model all use this code.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -70,7 +70,7 @@ pub struct BatchResult<R> {
 /// Why a replica cannot continue. It must stop, or it would differ from the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ApplyError {
-    /// An entry is no batch of this version.
+    /// This version cannot decode an entry as a batch.
     Unreadable {
         /// The entry.
         index: Index,
@@ -130,7 +130,7 @@ impl<M: StateMachine> Replica<M> {
         &self.machine
     }
 
-    /// For what a machine keeps beside its replicated state: garbage, and changes for listeners.
+    /// Gives access to the machine's unreplicated state: garbage, and changes for listeners.
     pub(crate) fn machine_mut(&mut self) -> &mut M {
         &mut self.machine
     }
@@ -166,19 +166,20 @@ impl<M: StateMachine> Replica<M> {
         self.holes
     }
 
-    /// Passes an entry that has no batch. It must not be below [`Replica::next`].
+    /// Skips an entry that has no batch. It must not be below [`Replica::next`].
     pub(crate) fn pass(&mut self, index: Index) {
         self.holes += index.0 - self.next.0;
         self.next = index.next();
     }
 
-    /// Applies an entry that is not below [`Replica::next`]. `None`: its batch is a duplicate, or out of order (RSM-4).
+    /// Applies an entry that is not below [`Replica::next`]. Returns `None` if its batch is a
+    /// duplicate or out of order (RSM-4).
     ///
-    /// After a hole, batches and writes count even if their predecessors are missing. An acknowledged write is worth more
-    /// than an order that can no longer be kept.
+    /// After a hole, batches and writes count even if their predecessors are missing. An
+    /// acknowledged write is worth more than an order that can no longer be kept.
     ///
     /// # Errors
-    /// Why the replica has to stop.
+    /// The replica cannot apply the entry and must stop.
     pub fn apply(
         &mut self,
         index: Index,
@@ -267,7 +268,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Looks up the outcomes of an own batch that a snapshot of another replica already contains.
+    /// Looks up the outcomes of a local batch that an installed snapshot already contains.
     pub(crate) fn look_up(
         &self,
         batch: Batch<M::Command>,
@@ -280,14 +281,15 @@ impl<M: StateMachine> Replica<M> {
             if M::is_read(&command) {
                 return Outcome::Done(self.machine.query(&command));
             }
-            // Its shard has left with the sessions, perhaps after the write.
+            // The shard has moved away with its sessions, possibly after the write.
             if self.machine.refusal(&command).is_some() {
                 return Outcome::Displaced;
             }
             let sessions = self.scopes.get(self.machine.scope(&command));
             match sessions.map(|sessions| sessions.check(client_id, serial)) {
                 Some(Verdict::Replay(reply)) => Outcome::Done(reply),
-                // It was refused at its index: its shard was away, and has returned.
+                // The write was refused at its index, because the shard was elsewhere. The shard
+                // has since returned.
                 Some(Verdict::Apply) | None if is_recorded => ownership.refuse(Outcome::Early),
                 _ => Outcome::Forgotten,
             }
@@ -352,7 +354,7 @@ impl<B> InFlight<B> {
         (id == self.id(id.seq)).then(|| self.batches.remove(&id.seq))?
     }
 
-    /// Numbers the batches anew, in a new epoch. This is needed when the log has skipped one, or may have.
+    /// Renumbers the batches in a new epoch. This is needed when the log may have skipped one.
     pub fn renumber(&mut self, epoch: u64) {
         self.batches = (1..).zip(std::mem::take(&mut self.batches).into_values()).collect();
         self.last_seq = self.batches.len() as u64;

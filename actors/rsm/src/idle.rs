@@ -1,7 +1,7 @@
-//! An idle group lets its log go: a checkpoint takes its place, in memory and on the disk.
+//! Compacts an idle group's log into a checkpoint, to free memory and disk space.
 //!
-//! A busy group keeps one generation of the log before its checkpoint, for replicas that lag a little. After a quiet
-//! while, every live replica has all of it.
+//! A busy group keeps one generation of the log before its checkpoint, for replicas that lag
+//! slightly. After an idle period, every live replica has caught up.
 
 use std::time::Duration;
 
@@ -14,19 +14,21 @@ use crate::{
     saved_state::Checkpoints,
 };
 
-/// After so long, in which little has come, a group is idle.
+/// A group is idle after this long with few writes.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
-/// It waits twice as long after each time, and so long at most: work that comes in bursts must not have a checkpoint
-/// written after each. A checkpoint that is due by the length of the log begins anew.
+/// Maximum idle delay. The delay doubles after each idle compaction, so that bursty load does not
+/// cause a checkpoint per burst. A checkpoint triggered by log size resets it.
 const IDLE_AFTER_MAX: Duration = Duration::from_secs(10);
-/// An idle group keeps this part of the log that a working one may keep. In `IDLE_AFTER_MAX` a quarter of that is little.
+/// An idle group keeps `log_bytes_max` divided by this. A group counts as idle if it writes at most
+/// a quarter of that amount per `IDLE_AFTER_MAX`.
 const KEPT_PART: u64 = 16;
 
-/// What makes a replica look whether its group is idle.
+/// State for detecting an idle group.
 pub(crate) struct IdleWatch {
-    /// How long it waits before it looks again.
+    /// The delay until the next check.
     after: Duration,
-    /// How much had come when it looked last: to the newest checkpoint that was begun, and since.
+    /// Log progress at the last check: the position of the latest started checkpoint, and the bytes
+    /// since.
     seen: (Position, u64),
 }
 
@@ -37,7 +39,7 @@ impl Default for IdleWatch {
 }
 
 impl IdleWatch {
-    /// The group works: a checkpoint is due.
+    /// Resets the delay. Called when the log size triggers a checkpoint.
     pub(crate) fn works(&mut self) {
         self.after = IDLE_AFTER;
     }
@@ -61,7 +63,7 @@ impl<M: StateMachine> RsmActor<M> {
         (saving.as_ref().unwrap_or(last).clone(), *bytes_since)
     }
 
-    /// To be called whenever the log has grown.
+    /// Sets the idle timer if the log is long. Call this whenever the log grows.
     pub(crate) fn look_whether_idle(&mut self, ctx: &mut Context<Self>) {
         if self.is_log_long() && !ctx.timer_is_set(&Timer::Idle) {
             self.idle.seen = self.reached();
@@ -73,8 +75,9 @@ impl<M: StateMachine> RsmActor<M> {
         let (before, now) = (&self.idle.seen, self.reached());
         let parts = (IDLE_AFTER_MAX.as_millis() / self.idle.after.as_millis()) as u64;
         let little = self.idle_bytes_max() / 4 / parts;
-        // If requests wait, the quiet means trouble, and the whole log may be needed. A replica that fetches a
-        // checkpoint needs the log too, or it would have to fetch the next one.
+        // With pending requests, a quiet log indicates a fault, and the whole log may be needed. A
+        // replica that is fetching a checkpoint also needs the log, or it would have to fetch the
+        // next one.
         let is_useless = self.waiting() == 0 && !self.checkpoints.is_fetched;
         let is_idle = is_useless && before.0 == now.0 && now.1 <= before.1 + little;
         if is_idle && self.checkpoints.saving.is_none() && self.is_log_long() {

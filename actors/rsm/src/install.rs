@@ -1,17 +1,17 @@
-//! Checkpoints: when one is made, and how a replica goes on from one: its own when it starts, that
-//! of another replica when it has fallen behind.
+//! Takes and installs checkpoints. A replica loads its own checkpoint at startup, and another
+//! replica's when it has fallen behind.
 //!
 //! ```text
 //!   engine          rsm                            snapshots    files
 //!     |              | -- List, Read --------------------------> |   at the start: the newest one
-//!     |              | <- Restored ----------------------------- |   made on their thread
+//!     |              | <- Restored ----------------------------- |   decoded on the I/O thread
 //!     | <- Forget -- |
 //!     | <- Subscribe |
 //!     |                ...
 //!     | -- Behind -> | -- Fetch ------------------> |            |
 //!     |              | <- Fetched ----------------- |            |
 //!     |              | -- Read --------------------------------> |
-//!     |              | <- Restored ----------------------------- |   if it is ahead of us: ours now
+//!     |              | <- Restored ----------------------------- |   installed if it is newer
 //!     | <- Forget, Subscribe
 //! ```
 
@@ -36,12 +36,11 @@ use crate::{
     sessions::Scopes,
 };
 
-/// How long before a checkpoint that did not fit is tried again: each time it fills the disk up for a
-/// moment.
+/// Retry delay for a checkpoint that did not fit. Each attempt briefly fills the disk.
 const SAVE_AGAIN: Duration = Duration::from_secs(10);
 
 impl<M: StateMachine> RsmActor<M> {
-    /// First of all: which checkpoints are there?
+    /// Lists the checkpoints on disk. This is the first step at startup.
     pub(crate) fn list(&mut self, ctx: &mut Context<Self>) {
         let (dir, reply) = (self.config.checkpoints.clone(), ctx.mailbox().sender());
         self.install.reading = Reading::Listing;
@@ -86,7 +85,7 @@ impl<M: StateMachine> RsmActor<M> {
         }
     }
 
-    /// All of a file has gone to its reader, or it is not there.
+    /// Called when a file has been read completely or was not found.
     pub(crate) fn on_read(&mut self, id: u64, found: bool, ctx: &mut Context<Self>) {
         if self.install.reading != Reading::File(Index(id)) {
             return;
@@ -106,7 +105,8 @@ impl<M: StateMachine> RsmActor<M> {
         ));
     }
 
-    /// The files' actor may have crashed over what it was asked. Answers whether anything is open.
+    /// Asks the files actor about pending requests, which it may have lost in a crash. Returns
+    /// whether any are pending.
     pub(crate) fn ask_files(&self, ctx: &Context<Self>) -> bool {
         let ask = |index: Index| {
             let (path, reply) = (self.path(index), ctx.mailbox().sender());
@@ -122,14 +122,14 @@ impl<M: StateMachine> RsmActor<M> {
         self.checkpoints.saving.is_some() || matches!(self.install.reading, Reading::File(_))
     }
 
-    /// What the files say of a long request. Answers come in order, so what is neither under way
-    /// nor answered is lost.
+    /// Handles the files actor's status report on a long request. Replies arrive in order, so a
+    /// request that is neither running nor answered was lost.
     pub(crate) fn on_asked(&mut self, id: u64, under_way: bool, ctx: &mut Context<Self>) {
         if under_way {
             return;
         }
         if self.checkpoints.saving.take_if(|saving| saving.index == Index(id)).is_some() {
-            // Whether it was due or asked for.
+            // Retry the checkpoint, whether it was automatic or requested.
             self.checkpoint_if(true, ctx);
         } else if self.install.reading == Reading::File(Index(id)) {
             match self.replica {
@@ -142,9 +142,9 @@ impl<M: StateMachine> RsmActor<M> {
     pub(crate) fn on_restored(&mut self, restored: Restored<M>, ctx: &mut Context<Self>) {
         let index = restored.position.index;
         let late = match self.replica {
-            // The log was quicker.
+            // The replica has already caught up from the log.
             Some(_) => index < self.next(),
-            // Asked for by a former life of ours, and perhaps not the newest.
+            // Requested before this actor restarted, so it may not be the newest checkpoint.
             None => self.install.reading != Reading::File(index),
         };
         if late {
@@ -160,7 +160,7 @@ impl<M: StateMachine> RsmActor<M> {
         (self.checkpoints.last, self.checkpoints.images) = (position, images);
         (self.checkpoints.bytes_since, self.checkpoints.garbage_bytes) = (0, 0);
         if former.is_none() {
-            // What the engine has kept below, it may keep: others may lag.
+            // Let the engine keep its older entries, because other replicas may lag.
             self.checkpoints.kept_from = Index(1);
             self.checkpoints.generation_bytes = self.config.log_bytes_max;
             self.look_whether_idle(ctx);
@@ -177,7 +177,8 @@ impl<M: StateMachine> RsmActor<M> {
         self.settle_behind(ctx);
         self.answer_installed(ctx);
         if self.own.under_way() > 0 && !is_planted(Bug::BatchesOutliveASnapshot) {
-            // They may stand in what is skipped, and were left out there: nobody would propose them once more.
+            // The snapshot may cover entries in which these batches were chosen but skipped.
+            // Nothing else would propose them again.
             self.begin_epoch(ctx);
         }
         self.go_on(ctx);
@@ -185,7 +186,7 @@ impl<M: StateMachine> RsmActor<M> {
         self.pump(ctx);
     }
 
-    /// The machine is there: the log goes on behind it.
+    /// Starts applying the log once the machine is ready.
     fn begin(&mut self, ctx: &mut Context<Self>) {
         ctx.cancel_timer(&Timer::Again);
         self.go_on(ctx);
@@ -196,19 +197,19 @@ impl<M: StateMachine> RsmActor<M> {
         }
     }
 
-    /// Tells the engine what is durable here, and from where on the log is wanted.
+    /// Reports the durable checkpoint to the engine and subscribes from the next index.
     pub(crate) fn go_on(&self, ctx: &Context<Self>) {
         self.forget(ctx);
         self.wiring.log.send(ctx.name(), ToEngine::Subscribe { from: self.next() });
     }
 
-    /// Keeps nothing of the log behind the last checkpoint.
+    /// Discards all log entries that the last checkpoint covers.
     pub(crate) fn let_log_go(&mut self, ctx: &Context<Self>) {
         self.checkpoints.kept_from = self.checkpoints.last.index.next();
         self.forget(ctx);
     }
 
-    /// Tells the engine and the snapshot transfer what is durable here.
+    /// Reports the durable checkpoint to the engine and the snapshot transfer.
     fn forget(&self, ctx: &Context<Self>) {
         if self.checkpoints.last.index > Index(0) {
             let (saved, below) = (self.checkpoints.last.clone(), self.checkpoints.kept_from);
@@ -218,9 +219,9 @@ impl<M: StateMachine> RsmActor<M> {
         }
     }
 
-    /// Own batches that the installed state holds already are answered from its sessions. They were
-    /// applied once, before it was made (RSM-2): to propose them again would be of no effect, since
-    /// their origin is further.
+    /// Answers the local batches that the installed snapshot contains, using its sessions. They
+    /// were applied once before the snapshot was taken (RSM-2). Proposing them again would have no
+    /// effect, because their origin has advanced past them.
     fn answer_installed(&mut self, ctx: &mut Context<Self>) {
         let Some(replica) = &self.replica else { return };
         let covered =
@@ -232,11 +233,11 @@ impl<M: StateMachine> RsmActor<M> {
         }
     }
 
-    /// The other nodes have forgotten the entries that this replica needs next.
+    /// Called when the other nodes have compacted the entries that this replica needs next.
     pub(crate) fn on_behind(&mut self, ask: NodeId, index: Index, ctx: &mut Context<Self>) {
         if index < self.next() {
-            // It was applied before our engine has lost it. Only behind a state that is durable can it
-            // go on.
+            // The entry was applied before the local engine lost it. The engine can resume only
+            // after a durable checkpoint.
             match self.checkpoints.last.index >= index {
                 true => self.forget(ctx),
                 false => self.checkpoint_if(true, ctx),
@@ -255,7 +256,7 @@ impl<M: StateMachine> RsmActor<M> {
         }
     }
 
-    /// Whether what was wanted of others is here by now.
+    /// Cancels the fetch if the replica has caught up.
     pub(crate) fn settle_behind(&mut self, ctx: &Context<Self>) {
         if self.install.behind.is_some_and(|(_, index)| index < self.next()) {
             self.install.behind = None;
@@ -276,14 +277,14 @@ impl<M: StateMachine> RsmActor<M> {
                 }
             }
             SnapshotsEvent::Served(served) => self.checkpoints.is_fetched = served,
-            // It says so itself, and tries again.
+            // The snapshot transfer logs the error and retries.
             SnapshotsEvent::Failed { .. } => self.install.carried = None,
         }
     }
 
-    /// One generation of the log stays for replicas that lag a little, so a checkpoint is due after
-    /// half of what may be kept. What the state has got rid of counts too: it is on the disk until a
-    /// checkpoint is made without it.
+    /// Takes a checkpoint after half of `log_bytes_max`, because one more generation of the log is
+    /// kept for lagging replicas. Deleted state counts too, because it stays on disk until the next
+    /// checkpoint.
     pub(crate) fn checkpoint_if_due(&mut self, ctx: &mut Context<Self>) {
         let max = self.config.log_bytes_max;
         let bytes = self.checkpoints.bytes_since.saturating_add(self.checkpoints.garbage_bytes);
@@ -294,7 +295,7 @@ impl<M: StateMachine> RsmActor<M> {
         self.checkpoint_if(due, ctx);
     }
 
-    /// The engine waits for a checkpoint: one that is under way is not to take its time.
+    /// Speeds up the checkpoint in progress, because the engine is waiting for it.
     pub(crate) fn hurry(&self, ctx: &Context<Self>) {
         if let Some(saving) = &self.checkpoints.saving {
             let path = self.path(saving.index);
@@ -302,7 +303,8 @@ impl<M: StateMachine> RsmActor<M> {
         }
     }
 
-    /// Makes a checkpoint of what is applied, unless one is under way or there is nothing new.
+    /// Checkpoints the applied state if `due`, unless a checkpoint is in progress or nothing has
+    /// changed.
     pub(crate) fn checkpoint_if(&mut self, due: bool, ctx: &mut Context<Self>) {
         let whole = self.position.index.next() == self.next();
         if !due
@@ -333,7 +335,8 @@ impl<M: StateMachine> RsmActor<M> {
         let cut = parts.iter().map(|part| part.bytes).sum::<u64>() > self.config.inline_bytes_max;
         let (mut kept, mut fresh) = (vec![], vec![]);
         for Part { number, changed, .. } in parts.into_iter().filter(|_| cut) {
-            // RSM-6. An image of that name is the same, and stays until a newer manifest is durable.
+            // RSM-6. An image with the same name has the same content. It is kept until a newer
+            // manifest is durable.
             let known = self.checkpoints.images.binary_search_by_key(&number, |image| image.part);
             let known = known.ok().map(|place| self.checkpoints.images[place]);
             match known.filter(|image| image.index == changed.0) {
@@ -356,7 +359,8 @@ impl<M: StateMachine> RsmActor<M> {
         self.wake_again(ctx);
     }
 
-    /// There was no room for the checkpoint, and nothing of it is left. The log is kept meanwhile.
+    /// Called when a checkpoint did not fit on the disk and was removed. The log is kept until a
+    /// retry succeeds.
     pub(crate) fn on_not_saved(&mut self, id: u64, ctx: &mut Context<Self>) {
         if self.checkpoints.saving.take_if(|saving| saving.index == Index(id)).is_some() {
             ctx.set_timer(Timer::Save, SAVE_AGAIN);
@@ -366,7 +370,7 @@ impl<M: StateMachine> RsmActor<M> {
     pub(crate) fn save_again(&mut self, ctx: &mut Context<Self>) {
         self.checkpoint_if(true, ctx);
         if self.checkpoints.saving.is_none() && self.position != self.checkpoints.last {
-            // Not just now: the end of what is applied was not told yet.
+            // Retry later: the engine has not yet reported the position of the last applied entry.
             ctx.set_timer(Timer::Save, SAVE_AGAIN);
         }
     }
@@ -376,7 +380,7 @@ impl<M: StateMachine> RsmActor<M> {
             self.checkpoints.taken += 1;
             let took = ctx.node().uptime().saturating_sub(self.checkpoints.begun);
             self.config.stages.snapshots.observe(took);
-            // While a checkpoint is written under load, more comes than a replica lags that is well.
+            // Under load, the log grows during a checkpoint by more than a healthy replica lags.
             let Checkpoints { generation_bytes, bytes_since, lets_go, .. } = &self.checkpoints;
             let kept = !lets_go
                 && generation_bytes.saturating_add(*bytes_since) <= self.config.log_bytes_max;
@@ -385,7 +389,8 @@ impl<M: StateMachine> RsmActor<M> {
             (self.checkpoints.last, self.checkpoints.images) = (saved, images);
             self.forget(ctx);
         } else if Index(id) < self.checkpoints.last.index {
-            // One of another replica was taken over meanwhile: this one and its images may go.
+            // Another replica's checkpoint was installed in the meantime. This one and its images
+            // can be deleted.
             let kept = ToSnapshots::Kept { index: Index(id) };
             self.wiring.snapshots.send(ctx.name(), kept);
         }

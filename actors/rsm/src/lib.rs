@@ -1,7 +1,7 @@
-//! The replicated state machine: orders the commands of a service, applies them once, answers.
+//! The replicated state machine: orders a service's commands, applies each once, and replies.
 //!
 //! Any [`StateMachine`] can be hosted, on any engine that offers the log interface of
-//! [`quorate_protocol::log`]. A whole replicated service stands at the end of this page.
+//! [`quorate_protocol::log`]. A complete example is at the end of this page.
 //!
 //! ```text
 //!   service        rsm                          engine            files     snapshots
@@ -9,41 +9,46 @@
 //!      |               | -- ReadBarrier ---------> |                 |          |   for all reads
 //!      |               | <- Chosen, Barrier ------ |                 |          |
 //!      | <- Answers -- |   applied, once           |                 |          |
-//!      |               | -- Checkpoint --------------------------->  |          |   what has changed
+//!      |               | -- Checkpoint --------------------------->  |          |   changed parts
 //!      |               | -- Forget --------------> |  <- Checkpointed |         |
-//!      |               | <- Behind --------------- |                 |          |   was away long
+//!      |               | <- Behind --------------- |                 |          |   log is compacted
 //!      |               | -- Fetch ---------------------------------------------> |
 //!      |               | <- Restored ------------------------------- | <- Fetched
 //! ```
 //!
 //! # Invariants
 //! RSM-1. Commands are applied in the order of the log, each index once.
-//! RSM-2. A write is applied at most once, however it is repeated. [`Sessions`] checks this when the write is applied.
+//! RSM-2. A write is applied at most once, however often it is retried. [`Sessions`] checks this
+//!     when the write is applied.
 //! RSM-3. A read is answered from a state that holds every write that was acknowledged before the
-//!     read came: it waits for a barrier that was asked for afterwards.
-//! RSM-4. The batches of one epoch of an rsm are applied in their order, each once. So a client's pipeline takes effect
-//!     in its order. Batches that are placed once ([`Placing::Once`]) have a separate epoch, which may have gaps: none
-//!     waits for a predecessor, and none is applied after a successor. So each is applied at most once.
-//! RSM-5. The log is forgotten only below a durable checkpoint. One generation of it stays for replicas that lag a
-//!     little: what came between the last checkpoint and the one before. It goes too when the group is idle, or when
-//!     more than `log_bytes_max` would stay.
-//! RSM-6. A checkpoint is a function of its index: the same bytes on every replica. An image is named by its part and
-//!     the last entry that changed it, and the name determines its bytes. So a replica never writes or fetches an image
-//!     twice. An installed checkpoint is ahead of the applied state, which never goes back.
-//! RSM-7. A command that is to follow another one of its client is not applied before that.
-//! RSM-8. Nothing enters the log, or a checkpoint, that needs a higher feature level than the group has
-//!     ([`StateMachine::needs`]). A batch raises the level, and it never falls.
+//!     read arrived. It waits for a barrier requested after its arrival.
+//! RSM-4. The batches of one epoch of an rsm are applied in their order, each once. So a client's
+//!     pipeline takes effect in its order. Batches that are placed once ([`Placing::Once`]) have a
+//!     separate epoch, which may have gaps: none waits for a predecessor, and none is applied after
+//!     a successor. So each is applied at most once.
+//! RSM-5. The log is compacted only below a durable checkpoint. One generation, the entries between
+//!     the last two checkpoints, is kept for replicas that lag slightly. It is also discarded when
+//!     the group is idle, or when the log would exceed `log_bytes_max`.
+//! RSM-6. A checkpoint is a function of its index: the same bytes on every replica. An image is
+//!     named by its part and the last entry that changed it, and the name determines its bytes. So
+//!     a replica never writes or fetches an image twice. An installed checkpoint is ahead of the
+//!     applied state, which never goes back.
+//! RSM-7. A command that depends on an earlier command of its client is never applied before it.
+//! RSM-8. Nothing enters the log, or a checkpoint, that needs a higher feature level than the group
+//!     has ([`StateMachine::needs`]). A batch raises the level, and it never decreases.
 //!
 //! # Deviations
-//! - Every replica takes commands and proposes them (2015 Lab 3B); the engine deals with leaders. A batch is proposed
-//!   again until it is seen in the log.
-//! - [`Placing::Once`] gives the labs' `submit`. The command is offered to the engine once, and its waiter is released
-//!   if the engine drops it.
-//! - A waiter is known by its batch's identity, not by an index, so there is nothing to release
-//!   when leadership moves: the batch is chosen elsewhere. All are let go when the node stops.
+//! - Every replica takes commands and proposes them (2015 Lab 3B); the engine deals with leaders. A
+//!   batch is proposed again until it is seen in the log.
+//! - [`Placing::Once`] gives the labs' `submit`. The command is offered to the engine once, and its
+//!   waiter is released if the engine drops it.
+//! - A waiter is keyed by its batch's id, not by an index. A leader change releases no waiters,
+//!   because the batch is chosen under the new leader. All waiters are released when the node
+//!   stops.
 //!
-//! - A replica that has fallen behind fetches a checkpoint itself; in Raft, section 7, the leader sends it. The thread
-//!   of the files reads it and frees the old state. The replica's own proposals in it are answered from its sessions.
+//! - A replica that has fallen behind fetches a checkpoint itself; in Raft, section 7, the leader
+//!   sends it. The file I/O thread reads it and frees the old state. The replica's own proposals in
+//!   it are answered from its sessions.
 //!
 //! # A whole replicated service
 //! `cargo run -p quorate-rsm --example counter`:

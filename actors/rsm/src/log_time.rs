@@ -1,4 +1,5 @@
-//! Log time as this replica knows it: it informs the engine, and wakes the machine.
+//! Tracks log time on this replica, reports it to the engine, and wakes the machine at its
+//! deadlines.
 
 use std::time::Duration;
 
@@ -15,12 +16,12 @@ use crate::{
     machine::StateMachine,
 };
 
-/// So much later than the leader's replica another one wakes the machine, in case that one does not.
+/// Extra delay before a follower wakes the machine, in case the leader does not.
 const SUBSTITUTE_AFTER: Duration = Duration::from_secs(1);
-/// When more time is left until the machine is due, it is woken after half of it: what has passed since the
-/// last entry is lost when somebody else comes to lead.
+/// If the deadline is further away than this, the machine is woken halfway. A leader change loses
+/// the time elapsed since the last entry.
 const HALVED_FROM: Duration = Duration::from_secs(10);
-/// The pause before the machine is woken again that is due already.
+/// Delay before waking a machine again whose deadline has already passed.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// Log time between entries. Durations are uptimes of the node.
@@ -28,7 +29,7 @@ pub(crate) struct LogTime {
     clock: LogClock,
     /// The engine's clock, while this node leads.
     engine_clock: Option<LogClock>,
-    /// The machine waits for a time that has come, so the next batch may be empty.
+    /// The machine's deadline has passed, so a batch is needed even if it is empty.
     needs_entry: bool,
 }
 
@@ -41,7 +42,8 @@ impl LogTime {
         self.clock.now_ms(now)
     }
 
-    /// The applied state has this time. A new time from the leader replaces this replica's own count.
+    /// Advances the clock to the time of the applied state. A new time from the leader replaces the
+    /// local estimate.
     pub(crate) fn learn(&mut self, ms: u64, is_from_leader: bool, now: Duration) {
         if is_from_leader {
             self.clock = LogClock::new(now);
@@ -49,7 +51,7 @@ impl LogTime {
         self.clock.learn(ms, now);
     }
 
-    /// Each leader starts a new count.
+    /// Resets the engine's clock, because each leader starts its own.
     pub(crate) fn on_leader(&mut self) {
         self.engine_clock = None;
     }
@@ -64,7 +66,8 @@ impl LogTime {
 }
 
 impl<M: StateMachine> RsmActor<M> {
-    /// If our engine leads, it has to know how far log time has come, and goes on from there by itself.
+    /// Reports the log time to the engine if this node is the leader. The engine then advances it
+    /// by itself.
     pub(crate) fn keep_time(&mut self, ctx: &Context<Self>) {
         if self.level().is_first() || self.leader != Some(self.node) {
             self.time.engine_clock = None;
@@ -82,7 +85,7 @@ impl<M: StateMachine> RsmActor<M> {
         }
     }
 
-    /// Has an entry made when the machine waits for a time, though nobody may want anything then.
+    /// Schedules a log entry for the machine's next deadline, in case no client writes by then.
     pub(crate) fn wake_when_due(&mut self, ctx: &mut Context<Self>) {
         let due = self.machine().and_then(M::due).filter(|_| !self.level().is_first());
         let Some(due) = due else { return ctx.cancel_timer(&Timer::Due) };

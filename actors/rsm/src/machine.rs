@@ -1,4 +1,4 @@
-//! What a service must be to be replicated.
+//! The trait that a replicated service implements.
 
 use std::{any::Any, fmt};
 
@@ -13,93 +13,97 @@ use crate::sessions::Scopes;
 /// Where and when a command is applied: the same on every replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct At {
-    /// Its place in the log. Several commands may share one.
+    /// The command's log index. Several commands may share one.
     pub index: Index,
-    /// Log time in milliseconds, from any beginning; never goes back, and never runs faster than time does.
+    /// Log time in milliseconds since an arbitrary origin. It never decreases and never runs faster
+    /// than real time.
     pub time_ms: u64,
 }
 
-/// A deterministic service: the same commands in the same order give the same answers and the same
-/// state, on every replica and in every process. So no clock, no randomness, no iteration over an
-/// unordered map; the only time is [`At::time_ms`].
+/// A deterministic service. The same commands in the same order must produce the same replies and
+/// state on every replica and in every process. Do not read clocks, use randomness or iterate over
+/// unordered maps. The only time source is [`At::time_ms`].
 pub trait StateMachine: Sized + Send + Unpin + 'static {
-    /// What it can be asked.
+    /// A read or write request.
     type Command: Clone + fmt::Debug + Serialize + DeserializeOwned + Send + Unpin + 'static;
-    /// What it answers.
+    /// The result of a command.
     type Reply: Clone + fmt::Debug + Serialize + DeserializeOwned + Send + Sync + Unpin + 'static;
 
-    /// Whether a command changes nothing. Such a command is answered by [`StateMachine::query`],
-    /// linearizably, without an entry in the log.
+    /// Whether a command is read-only. [`StateMachine::query`] answers such commands linearizably,
+    /// without a log entry.
     fn is_read(command: &Self::Command) -> bool;
 
-    /// Bytes that a command takes in the log, about, where they may be many: large ones do not share a batch. To be
-    /// given where that is quicker than to encode the command.
+    /// Approximate size of a command in the log. Large commands do not share a batch. Override this
+    /// if estimating is faster than encoding.
     fn weight(command: &Self::Command) -> usize {
         quorate_protocol::encode(command).len()
     }
 
-    /// Whether this answer to a read says that there is nothing yet. Then it is not given before there is something, or
-    /// a while has passed.
+    /// Whether this reply means that a blocking read has no data yet. The rsm then holds the read
+    /// until data arrives or it times out.
     fn is_awaited(_read: &Self::Command, _answer: &Self::Reply) -> bool {
         false
     }
 
-    /// Counts the changes after which such an answer may be another one.
+    /// Counts the changes that may unblock a blocking read.
     fn fulfilled(&self) -> u64 {
         0
     }
 
-    /// Whether a command only takes away. It is taken in as long as the log has any room at all, so that room
-    /// can be made.
+    /// Whether a command only deletes data. Such commands are accepted while the log has any space
+    /// left, so that clients can free space.
     fn frees_room(_command: &Self::Command) -> bool {
         false
     }
 
-    /// Which part of the state a command is about: its client's replies are kept with that part,
-    /// and move with it. 0 where there is only one.
+    /// The part of the state that a command accesses. The client's cached replies are stored with
+    /// that part and move with it. Returns 0 if there is only one part.
     fn scope(&self, _command: &Self::Command) -> u16 {
         0
     }
 
-    /// Whether a command is not for this machine, as it is now, and what is answered then. Such a command
-    /// has no effect and its serial is not used up: somebody else may have to carry it out.
+    /// Returns a refusal if this machine does not currently serve the command. A refused command
+    /// has no effect and does not consume its serial, because another machine may have to execute
+    /// it.
     fn refusal(&self, _command: &Self::Command) -> Option<Self::Reply> {
         None
     }
 
-    /// The feature level without which a command cannot enter the log, and what is answered below it.
-    /// `None`: any level will do. Older versions of the machine have to read and apply all that is in it.
+    /// Returns the minimum feature level at which a command may enter the log, and the reply to
+    /// send below that level. `None` allows any level. Older versions of the machine must be able
+    /// to decode and apply every entry.
     fn needs(_command: &Self::Command) -> Option<(FeatureLevel, Self::Reply)> {
         None
     }
 
-    /// A command is about to be written into the log of a group at this feature level: from some level on it may have
-    /// another form there.
+    /// Called before a command is written to the log. The machine may convert it to a form that the
+    /// group's feature level supports.
     fn enter_log(_command: &mut Self::Command, _level: FeatureLevel) {}
 
-    /// The group is at this feature level from here on: called when it is raised, and when the machine was
-    /// restored.
+    /// Sets the group's feature level. Called when the level rises and after a restore.
     fn on_feature_level(&mut self, _level: FeatureLevel) {}
 
-    /// Log time has come so far: called for each entry, before its commands.
+    /// Advances log time. Called for each entry, before its commands.
     fn on_time(&mut self, _at: At) {}
 
-    /// The log time at which something is to happen though nobody asks for it. There will be an entry by then.
+    /// The log time of the machine's next deadline. The rsm ensures an entry at that time, even
+    /// without client requests.
     fn due(&self) -> Option<u64> {
         None
     }
 
-    /// What is to be done though nobody asks for it, as things are. Asked of the leader's replica after each change,
-    /// with another `chance` each time, until what it wanted before is applied.
+    /// Returns a command that the machine wants to propose by itself. Called on the leader after
+    /// each change, with a different `chance` each time, but not while the previous such command is
+    /// pending.
     fn initiative(&self, _chance: u64) -> Option<Self::Command> {
         None
     }
 
-    /// Carries out a command. Called once for each, in the order of the log.
+    /// Executes a command. Called once per command, in log order.
     fn apply(&mut self, at: At, command: Self::Command) -> Self::Reply;
 
-    /// The same, for a machine whose parts come and go, and the replies that are kept for clients with
-    /// them. Called instead of [`StateMachine::apply`].
+    /// Executes a command with access to the client sessions, for machines whose parts migrate
+    /// along with their sessions. Called instead of [`StateMachine::apply`].
     fn apply_among(
         &mut self,
         at: At,
@@ -114,36 +118,39 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
         0
     }
 
-    /// Somebody listens to what commands change, from here on; or nobody does any more.
+    /// Enables or disables change tracking for the listener.
     fn note_changes(&mut self, _wanted: bool) {}
 
-    /// The changes since the last call, for the listener ([`crate::Message::Listen`]). They are no part of the state.
+    /// The changes since the last call, for the listener ([`crate::Message::Listen`]). They are not
+    /// part of the state.
     fn take_changes(&mut self) -> Option<Box<dyn Any + Send>> {
         None
     }
 
-    /// What the last command has made useless, and takes long to free: that is done on another thread.
+    /// Takes data that the last command discarded and that is slow to free. Another thread frees
+    /// it.
     fn take_garbage(&mut self) -> Option<Garbage> {
         None
     }
 
-    /// Answers a command that changes nothing.
+    /// Executes a read-only command.
     fn query(&self, command: &Self::Command) -> Self::Reply;
 
-    /// The same, for an answer that says where in the log it holds: everything below is applied, and this
-    /// index at least in part. Called instead of [`StateMachine::query`] where a barrier was awaited.
+    /// Executes a read whose reply includes the log index. All earlier entries are applied, and the
+    /// given one at least in part. Called instead of [`StateMachine::query`] after a read barrier.
     fn query_at(&self, _index: Index, command: &Self::Command) -> Self::Reply {
         self.query(command)
     }
 
-    /// The same, for an answer that depends on the time. `at` is when the question is answered, as far as this
-    /// replica can tell; `None` if others could have another opinion of that: then the log decides. Called
-    /// instead of [`StateMachine::query_at`].
+    /// Executes a read that may depend on the time. `at` is this replica's estimate of the current
+    /// time. Returns `None` if replicas could disagree on the reply; the read then goes through the
+    /// log. Called instead of [`StateMachine::query_at`].
     fn read(&self, at: At, command: &Self::Command) -> Option<Self::Reply> {
         Some(self.query_at(at.index, command))
     }
 
-    /// A read has gone through the log and is answered next. The machine may settle what replicas could disagree on.
+    /// Called before executing a read that went through the log. The machine may resolve anything
+    /// that replicas could disagree on.
     fn before_logged_read(&mut self, _command: &Self::Command) {}
 
     /// The number of stored items, such as keys, and their bytes. For status queries.
@@ -156,82 +163,85 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
         vec![]
     }
 
-    /// The state as it is now, as something that can write it later, on another thread. Must be
-    /// cheap: the machine goes on serving, and changing, meanwhile.
+    /// Returns a writer that encodes the current state later, on another thread. This must be
+    /// cheap, because the machine keeps serving and changing in the meantime.
     fn snapshot(&self) -> Writer;
 
-    /// The parts that the state is cut into, of at most about `bytes_max` bytes each where it can be cut
-    /// so fine; none for a machine that is small, or does not know which entry has changed what. A
-    /// checkpoint rewrites only the parts that have changed since the one before. The cut is a function
-    /// of the state and of `bytes_max`, and so is [`Part::changed`].
+    /// Splits the state into parts of at most about `bytes_max` bytes, where possible. Returns no
+    /// parts if the machine is small or does not track changes by entry. A checkpoint rewrites only
+    /// the parts that changed since the previous one. The split and [`Part::changed`] must depend
+    /// only on the state and `bytes_max`.
     fn parts(&self, _bytes_max: u64) -> Vec<Part> {
         vec![]
     }
 
-    /// One of these parts as it is now; as cheap as [`StateMachine::snapshot`].
+    /// Returns a writer for one part's current content. Must be as cheap as
+    /// [`StateMachine::snapshot`].
     fn image(&self, _part: u32) -> Writer {
         Writer::of(Bytes::new())
     }
 
-    /// What is in no part. The head and the images of all parts, in order, are all of the state.
+    /// Returns a writer for the state outside all parts. The head and all images, in order, form
+    /// the whole state.
     fn head(&self) -> Writer {
         self.snapshot()
     }
 
-    /// What [`Part::changed`] rests on: by unit of the state, the last entry that has changed it. A
-    /// machine that is restored must know the same.
+    /// The index of the last change to each unit of the state, from which [`Part::changed`] is
+    /// derived. A restored machine must return the same marks.
     fn marks(&self) -> Vec<(u32, Index)> {
         vec![]
     }
 
-    /// Makes the machine again of what its snapshot has written, or its head and images, on another
-    /// thread. Equal states must write equal bytes.
+    /// Returns a decoder that rebuilds the machine on another thread, from its snapshot or from its
+    /// head and images. Equal states must encode to equal bytes.
     fn restore() -> Restore<Self>;
 }
 
 /// A part of a machine's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// Which one. A number stands for one part for ever, also when the state is cut otherwise.
+    /// The part's id. A number always denotes the same part, even when the state is split
+    /// differently.
     pub number: u32,
-    /// The last entry of the log that has changed it, so that number and entry name its content.
+    /// The last entry that changed the part. Together with the number, it identifies the content.
     pub changed: Index,
     /// Bytes of its image.
     pub bytes: u64,
 }
 
-/// What a machine needs no more.
+/// Data that a machine has discarded.
 pub struct Garbage {
-    /// To be freed.
+    /// The value to drop.
     pub what: Box<dyn Send>,
-    /// Bytes that it takes in a checkpoint, about: once they are many, a new one is made without them.
+    /// Its approximate size in a checkpoint. Enough garbage triggers a new checkpoint.
     pub bytes: u64,
 }
 
-/// Makes a machine of the bytes of its snapshot, as they come: cut anywhere.
+/// Rebuilds a machine incrementally from snapshot bytes, which may be split at any point.
 pub trait Restoring<M>: Send {
-    /// The next bytes.
+    /// Consumes the next bytes.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// The bytes are invalid.
     fn feed(&mut self, bytes: &[u8]) -> Result<(), String>;
 
-    /// Before everything else: the marks of the machine that was written. A unit that is not among them
-    /// was changed by `otherwise` last, if it holds anything.
+    /// Called first, with the marks of the saved machine. A non-empty unit without a mark was last
+    /// changed at `otherwise`.
     fn marked(&mut self, _otherwise: Index, _marks: &[(u32, Index)]) {}
 
-    /// What came is complete, and what comes next is the image of this part.
+    /// Ends the current section and starts the image of `part`.
     ///
     /// # Errors
-    /// What is wrong with what has come, or that there is no such part.
+    /// The previous section is invalid, or the part does not exist.
     fn image(&mut self, part: u32) -> Result<(), String> {
         Err(format!("an image of part {part} of a machine that has no parts"))
     }
 
-    /// Those were all.
+    /// Ends the input and returns the machine.
     ///
     /// # Errors
-    /// What is missing.
+    /// The input is incomplete.
     fn finish(self: Box<Self>) -> Result<M, String>;
 }
 
@@ -239,12 +249,12 @@ pub trait Restoring<M>: Send {
 pub struct Restore<M>(Box<dyn Restoring<M>>);
 
 impl<M: 'static> Restore<M> {
-    /// For a machine that is made piece by piece, because its snapshot is large.
+    /// Restores a large machine incrementally.
     pub fn streamed(restoring: impl Restoring<M> + 'static) -> Self {
         Restore(Box::new(restoring))
     }
 
-    /// For a small machine, which is made of all its bytes at once.
+    /// Restores a small machine from all of its bytes at once.
     pub fn whole(make: impl FnOnce(&[u8]) -> Result<M, String> + Send + 'static) -> Self {
         Restore::streamed(Whole { bytes: vec![], make })
     }
@@ -262,18 +272,18 @@ impl<M: 'static> Restore<M> {
         self.0.image(part)
     }
 
-    /// The next bytes.
+    /// Consumes the next bytes.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// The bytes are invalid.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
         self.0.feed(bytes)
     }
 
-    /// Those were all.
+    /// Ends the input and returns the machine.
     ///
     /// # Errors
-    /// What is missing.
+    /// The input is incomplete.
     pub fn finish(self) -> Result<M, String> {
         self.0.finish()
     }

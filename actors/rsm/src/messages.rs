@@ -1,4 +1,4 @@
-//! What an rsm hears and answers. Plain data.
+//! The rsm's messages and replies. Plain data.
 
 use std::{any::Any, collections::BTreeMap, fmt};
 
@@ -13,16 +13,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::{checkpoint::Restored, machine::StateMachine};
 
-/// A command, and whose it is.
+/// A client's command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Request<C> {
-    /// The client, by a number drawn at random.
+    /// The client's random id.
     pub client_id: u64,
-    /// Which of its commands; never used for another one.
+    /// The command's sequence number. The client never reuses it.
     pub serial: u64,
-    /// The client waits for nothing below this serial.
+    /// The client has no pending commands below this serial.
     pub acked_below: u64,
-    /// To be applied only if this serial of the client has been, in the same scope; 0: whenever it comes.
+    /// Apply only if this serial of the client was applied in the same scope. 0 means no
+    /// dependency.
     pub after: u64,
     /// The command.
     pub command: C,
@@ -30,98 +31,100 @@ pub struct Request<C> {
 
 /// Commands submitted together. They are answered one by one.
 pub struct Submit<M: StateMachine> {
-    /// Each with a token that comes back in its answer.
+    /// The requests, each with a token that is echoed in its reply.
     pub requests: Vec<(u64, Request<M::Command>)>,
-    /// How hard to try.
+    /// The retry policy.
     pub placing: Placing,
     /// Where the answers go.
     pub reply: Sender<Answers<M::Reply>>,
 }
 
-/// How hard an rsm tries to have a command applied.
+/// The retry policy for a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Placing {
-    /// From any node, and again until it is applied.
+    /// Propose from any node, and retry until applied.
     #[default]
     UntilApplied,
-    /// From the node that leads, and at most one time: 6.5840 2026, Lab 4A. Reads that need no
-    /// entry in the log are answered as ever.
+    /// Propose only on the leader, at most once (6.5840 2026, Lab 4A). Reads that need no log entry
+    /// are served as usual.
     Once,
 }
 
 /// Answers, each with the token of its request.
 pub type Answers<R> = Vec<(u64, Outcome<R>)>;
 
-/// What became of a command.
+/// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome<R> {
-    /// It was applied, once, and this is the answer.
+    /// Applied exactly once, with this reply.
     Done(R),
-    /// It was applied before, once; the answer is not kept any more.
+    /// Applied once earlier, but the reply is no longer cached.
     Forgotten,
-    /// It was not carried out: the command that it is to follow has not been. It can be sent again.
+    /// Not executed, because its predecessor was not. The client can retry.
     Early,
-    /// It was not, and will not be, carried out: too much is under way here.
+    /// Rejected because too many requests are pending. It will never be executed.
     Busy,
-    /// The node stops. A command that changes something may still be carried out.
+    /// The node is stopping. A write may still be executed.
     Stopped,
-    /// It was to be placed once, and this node does not lead: it was not, and will not be, carried
-    /// out.
+    /// Rejected because it was to be placed once and this node is not the leader. It will never be
+    /// executed.
     NotPlaced,
-    /// It was placed once, and this node leads no longer; or what it is about has gone to another machine
-    /// while this node lagged. It may have been, or may still be, carried out, and nobody here waits for
-    /// it any more.
+    /// The outcome is unknown. The command was placed once and this node lost leadership, or its
+    /// data moved to another machine while this node lagged. It may have been or may still be
+    /// executed, but this node no longer tracks it.
     Displaced,
-    /// It was not, and will not be, carried out: the disk here has no room to spare.
+    /// Rejected because the disk is full. It will never be executed.
     Full,
 }
 
-/// What an rsm can be told.
+/// A message to the rsm.
 pub enum Message<M: StateMachine> {
-    /// From a service: carry these out.
+    /// From a service: execute these commands.
     Submit(Submit<M>),
-    /// From a service: answer these from what is applied here, at once. What was true, not what is.
+    /// From a service: answer these reads immediately from local state, which may be stale.
     Peek {
-        /// Commands that change nothing, each with a token that comes back in its answer.
+        /// Read-only commands, each with a token that is echoed in its reply.
         commands: Vec<(u64, M::Command)>,
         /// Where the answers go.
         reply: Sender<Answers<M::Reply>>,
     },
     /// From the engine.
     Engine(Event),
-    /// From the files.
+    /// From the files actor.
     File(FileEvent),
-    /// From the files: what a checkpoint holds.
+    /// From the files actor: a decoded checkpoint.
     Restored(Box<Restored<M>>),
     /// From the snapshot transfer.
     Snapshots(SnapshotsEvent),
-    /// From the journal of its group: whether there is room.
+    /// From the group's journal: whether disk space is available.
     Room(Room),
     /// From an operator: make a checkpoint now, however little the log has grown.
     TakeCheckpoint,
-    /// From the membership actor: at which feature level is the group? If lower than `to`, raise it: all members
-    /// support that.
+    /// From the membership actor: report the group's feature level, and raise it to `to` if lower.
+    /// All members support `to`.
     Raise {
-        /// The level that is wanted.
+        /// The target level.
         to: FeatureLevel,
-        /// Where the answer goes: the level as of what is applied here.
+        /// Receives the level of the locally applied state.
         reply: Sender<FeatureLevel>,
     },
-    /// From the node: clients listen to what commands change; or none does any more. To be said again now and then:
-    /// a replica that begins anew has forgotten it.
+    /// From the node: sets or removes the change listener. The node must resend it periodically,
+    /// because a replica loses it on restart.
     Listen(Option<Sender<Changed>>),
-    /// From the node: it stops, so all waiters get an answer.
+    /// From the node: it is stopping, so answer all waiters.
     Stop,
     /// A status query.
     AskStatus(Sender<Status>),
-    /// From an operator: what is the checksum of the state?
+    /// From an operator: requests the checksum of the state.
     AskChecksum {
-        /// Wait for one of this index or a later one. `None`: have all replicas take one, unless they just have.
+        /// Wait for a checksum at this index or later. `None` makes all replicas compute one,
+        /// unless a recent one exists.
         from: Option<Index>,
-        /// Gets `None` where the log cannot ask for one: below feature level 2, or with full disks.
+        /// Receives `None` if the request cannot be logged: below feature level 2, or with full
+        /// disks.
         reply: Sender<Option<Checksum>>,
     },
-    /// From the files: it is computed.
+    /// From the files actor: the computed checksum.
     Checksum(Checksum),
 }
 
@@ -134,8 +137,8 @@ pub struct Checksum {
     pub crc: u32,
 }
 
-/// To the listener: the result of [`StateMachine::take_changes`]. `None` means that anything may have changed, since
-/// noting has just begun or a snapshot was installed.
+/// To the listener: the result of [`StateMachine::take_changes`]. `None` means that anything may
+/// have changed, because tracking has just started or a snapshot was installed.
 pub struct Changed(pub Option<Box<dyn Any + Send>>);
 
 /// To the watcher: the machine ([`StateMachine::stirred`]) or the leader has changed.
@@ -145,7 +148,7 @@ pub struct Stirred {
     pub leader: Option<NodeId>,
 }
 
-/// Where a replica stands.
+/// A replica's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     /// The leader, as far as this node knows.
@@ -158,13 +161,13 @@ pub struct Status {
     pub commands: u64,
     /// Duplicates found here since the start.
     pub duplicates: u64,
-    /// Commands and reads that wait.
+    /// Number of pending commands and reads.
     pub waiting: u64,
     /// Whether the state has been recovered.
     pub ready: bool,
-    /// How much the machine holds: things, and bytes.
+    /// The machine's item count and size in bytes.
     pub size: (u64, u64),
-    /// More numbers of the machine, by name.
+    /// Further machine statistics, by name.
     #[serde(default)]
     pub figures: BTreeMap<String, u64>,
     /// Bytes of the log since the last checkpoint was begun.
@@ -173,16 +176,16 @@ pub struct Status {
     /// Checkpoints made here since the start.
     #[serde(default)]
     pub taken: u64,
-    /// Checkpoints of other replicas taken over since the start.
+    /// Checkpoints installed from other replicas since the start.
     #[serde(default)]
     pub installed: u64,
-    /// Of a checkpoint that is being fetched: bytes that are here, and in all.
+    /// Received and total bytes of the checkpoint being fetched.
     #[serde(default)]
     pub fetched: Option<(u64, u64)>,
     /// Whether writes are refused, because a majority has no room on its disks.
     #[serde(default)]
     pub full: bool,
-    /// The feature level of the group, as of what is applied here.
+    /// The group's feature level in the locally applied state.
     #[serde(default)]
     pub feature_level: FeatureLevel,
 }

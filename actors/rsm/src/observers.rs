@@ -1,4 +1,4 @@
-//! Tells other actors of the node that the applied state has changed.
+//! Notifies other actors on the node when the applied state changes.
 
 use quorate_runtime::{Context, Sender};
 
@@ -9,10 +9,10 @@ use crate::{
     messages::{Changed, Stirred},
 };
 
-/// What the watcher and the listener of a replica have been told.
+/// Notification state for a replica's watcher and listener.
 #[derive(Default)]
 pub(crate) struct Observers {
-    /// The machine's count of changes when the watcher was last told.
+    /// The machine's change count when the watcher was last notified.
     change_count: u64,
     /// Gets each change.
     listener: Option<Sender<Changed>>,
@@ -38,7 +38,7 @@ impl<M: StateMachine> RsmActor<M> {
         }
     }
 
-    /// Has the machine note changes, and tells the listener that it has missed the earlier ones.
+    /// Enables change tracking, and notifies the listener that it has missed earlier changes.
     pub(crate) fn begin_to_note(&mut self, ctx: &Context<Self>) {
         let (Some(replica), Some(listener)) = (&mut self.replica, &self.observers.listener) else {
             return;

@@ -3,15 +3,15 @@
 //! ```text
 //!   service     rsm                 engine
 //!      | Submit -> | -- Offer ----------> |
-//!      |           | <- Offered: no ----- |   another one leads
+//!      |           | <- Offered: no ----- |   this node is not the leader
 //!      | <- NotPlaced
-//!      |           | <- Offered: place -- |   we lead; it stands there, if it is chosen
-//!      |           | <- Dropped --------- |   we lead no longer
+//!      |           | <- Offered: place -- |   the batch's index, if it is chosen
+//!      |           | <- Dropped --------- |   this node lost leadership
 //!      | <- Displaced
 //! ```
 //!
-//! One such batch is under way at a time. So a leader that is cut off fills only one entry, which the first command of
-//! its successor replaces.
+//! Only one such batch is in flight at a time. So a leader that is cut off fills only one entry,
+//! which the first command of its successor replaces.
 
 use std::time::Duration;
 
@@ -30,10 +30,10 @@ use crate::{
     messages::{Outcome, Request},
 };
 
-/// Commands that are to be placed once, of one life.
+/// The commands of one epoch that are placed once.
 pub(crate) struct Once<M: StateMachine> {
     node: NodeId,
-    /// Drawn at random, and never that of batches which come in order.
+    /// Random, and distinct from the epoch of the retried batches.
     epoch: u64,
     last_seq: u64,
     queue: Queue<M>,
@@ -84,13 +84,13 @@ impl<M: StateMachine> Once<M> {
         proposals.send(me, ToEngine::Offer(Proposal::new(id, command)));
     }
 
-    /// The batch under way, if these origins have taken it in.
+    /// Takes the batch in flight if `origins` already covers it.
     pub(crate) fn take_covered(&mut self, origins: &Origins) -> Option<OwnBatch<M::Reply>> {
         let through = origins.last_seq(self.node, self.epoch);
         self.offered.take_if(|(seq, _)| *seq <= through).map(|(_, batch)| batch)
     }
 
-    /// Whether this batch is the one under way.
+    /// Whether `id` is the batch in flight.
     pub(crate) fn is_offered(&self, id: ProposalId) -> bool {
         let Self { node, epoch, offered, .. } = self;
         offered.as_ref().is_some_and(|(seq, _)| (id.node, id.life, id.seq) == (*node, *epoch, *seq))
@@ -103,14 +103,14 @@ impl<M: StateMachine> Once<M> {
         Some(batch.waiters)
     }
 
-    /// It is over with without having been applied.
+    /// Abandons an unapplied batch and sends `outcome` to its waiters.
     pub(crate) fn give_up(&mut self, id: ProposalId, outcome: &Outcome<M::Reply>, me: Name) {
         let waiters = self.settle(id).unwrap_or_default();
         answer(waiters.into_iter().map(|waiter| (waiter, outcome.clone())), me);
     }
 
-    /// The engine's part that places has started anew: what it was offered may be in the log, and
-    /// nobody will say so.
+    /// Abandons the offer after the engine's proposing actor has restarted. The batch may be in the
+    /// log, but the engine will not report on it.
     pub(crate) fn forgotten(&mut self, me: Name) {
         let waiters = self.offered.take().map(|(_, batch)| batch.waiters).unwrap_or_default();
         answer(waiters.into_iter().map(|waiter| (waiter, Outcome::Displaced)), me);

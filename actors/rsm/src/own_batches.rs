@@ -1,4 +1,4 @@
-//! What this rsm proposes until it is applied: requests that wait for room in a batch, and batches under way.
+//! Requests that this rsm retries until they are applied: queued requests and batches in flight.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,15 +12,16 @@ use crate::{
     messages::Request,
 };
 
-/// So many batches may be under way whatever their size: nobody waits for one long command alone.
+/// Number of batches allowed in flight regardless of size, so that one large command does not block
+/// the others.
 const FEW: usize = 4;
 
-/// The requests of an rsm's users that are not applied. A client that asks again for one of them gets the same answer:
-/// there is one copy of it, however long it takes.
+/// Local requests that are not yet applied. A retried request is stored only once, however long it
+/// is pending, and gets the same reply.
 pub(crate) struct OwnBatches<M: StateMachine> {
     queue: Queue<M>,
     proposed: InFlight<OwnBatch<M::Reply>>,
-    /// Whatever is in the queue or under way.
+    /// All requests that are queued or in flight.
     open: BTreeSet<RequestId>,
 }
 
@@ -51,28 +52,29 @@ impl<M: StateMachine> OwnBatches<M> {
         self.proposed.iter().map(|(_, batch)| batch.waiters.len()).sum()
     }
 
-    /// Whether another batch may be under way.
+    /// Whether the in-flight limits allow another batch.
     pub(crate) fn has_room(&self, config: &Config) -> bool {
         let bytes = || self.proposed.iter().map(|(_, batch)| batch.command.len()).sum::<usize>();
         self.proposed.iter().len() < config.batches_in_flight_max
             && (self.proposed.iter().len() < FEW || bytes() < config.bytes_in_flight_max)
     }
 
-    /// When what waits goes as one batch: at once if no more is under way than waits. To have a batch chosen takes the
-    /// processors as long as some twenty requests, so they had better be few where much is to be done. Over a slow link
-    /// nobody is to wait until others are done: each goes soon.
+    /// Returns when to propose the queue as a batch: immediately if it holds at least as many
+    /// requests as are in flight. Committing a batch costs as much CPU as about twenty requests, so
+    /// batches should be few under load. The delay is bounded, so that requests on a slow link do
+    /// not wait for earlier ones to finish.
     pub(crate) fn goes_at(&self, config: &Config) -> Option<Duration> {
         let (_, oldest) = self.queue.front()?;
         let is_worth_it = self.queue.len() >= self.proposed_requests();
         Some(if is_worth_it { Duration::ZERO } else { oldest.since + config.gather_for })
     }
 
-    /// How many batches are under way.
+    /// The number of batches in flight.
     pub(crate) fn under_way(&self) -> usize {
         self.proposed.iter().len()
     }
 
-    /// Whether a request is in the queue or under way.
+    /// Whether a request is queued or in flight.
     pub(crate) fn is_open(&self, id: RequestId) -> bool {
         self.open.contains(&id)
     }
@@ -95,7 +97,7 @@ impl<M: StateMachine> OwnBatches<M> {
         }
     }
 
-    /// Takes what goes into the next batch.
+    /// Takes the requests for the next batch.
     pub(crate) fn take_next(&mut self, config: &Config) -> BatchParts<M> {
         let count = next_batch::<M>(&self.queue, config);
         self.queue.drain(..count).unzip()
@@ -106,7 +108,7 @@ impl<M: StateMachine> OwnBatches<M> {
         self.proposed.push(batch)
     }
 
-    /// Marks the batches under way: the next retry repeats those that remain.
+    /// Marks the batches in flight. The next retry proposes the marked batches that remain.
     pub(crate) fn mark_old(&mut self) {
         self.proposed.batches_mut().for_each(|batch| batch.old = true);
     }
@@ -129,7 +131,7 @@ impl<M: StateMachine> OwnBatches<M> {
             .collect()
     }
 
-    /// Takes those out of the queue that are not to be proposed any more.
+    /// Removes the queued commands for which `stays` is false, and returns their waiters.
     pub(crate) fn withdraw(
         &mut self,
         stays: impl Fn(&M::Command) -> bool,
@@ -176,7 +178,7 @@ mod tests {
         );
     }
 
-    /// Proposes what waits.
+    /// Proposes the next batch from the queue.
     fn propose(own: &mut OwnBatches<Text>, config: &Config) -> ProposalId {
         let (requests, waiters) = own.take_next(config);
         let command: String = requests.iter().map(|request| request.command.as_str()).collect();
@@ -202,7 +204,7 @@ mod tests {
         push(&mut own, 1, 1, 11);
         let seq = propose(&mut own, &config);
         assert_eq!(tokens(&own.proposed.iter().next().unwrap().1.waiters), [11, 20]);
-        // Also while it is under way, and no more when it is over with.
+        // A retry is also merged while the request is in flight, but not after it completes.
         push(&mut own, 2, 1, 21);
         assert_eq!((own.queued(), own.waiting()), (0, 2));
         assert_eq!(tokens(&own.take(seq).expect("it was proposed").waiters), [11, 21]);
@@ -249,7 +251,7 @@ mod tests {
         assert_eq!(under_way(config.bytes_in_flight_max), FEW);
     }
 
-    /// One message has to hold a batch, and an operation of the largest size has one for itself.
+    /// A batch must fit in one message, so a command of the maximum size gets its own batch.
     #[test]
     fn large_commands_share_no_batch() {
         let config = Config::new(PathBuf::new());

@@ -1,4 +1,4 @@
-//! Takes commands, makes batches of them, and proposes these until they are applied.
+//! Accepts commands, batches them, and proposes the batches until they are applied.
 
 use std::time::Duration;
 
@@ -35,14 +35,15 @@ impl<M: StateMachine> RsmActor<M> {
         let since = ctx.uptime();
         let mut refused = vec![];
         for (token, request) in requests {
-            // What is refused as things are here would most likely be refused when it is applied: it is
-            // not proposed, and so has certainly no effect.
+            // A command that the local state refuses would probably be refused when applied. Not
+            // proposing it guarantees that it has no effect.
             let refusal = self.machine().and_then(|machine| machine.refusal(&request.command));
             if let Some(refusal) = refusal {
                 refused.push((token, Outcome::Done(refusal)));
                 continue;
             }
-            // Not proposed, and so without effect. What others propose is still taken, while it fits.
+            // A rejected write is never proposed, so it has no effect. Proposals from other nodes
+            // are accepted while they fit.
             let needs_room = !M::is_read(&request.command) && !M::frees_room(&request.command);
             if self.full && needs_room {
                 refused.push((token, Outcome::Full));
@@ -50,7 +51,8 @@ impl<M: StateMachine> RsmActor<M> {
             }
             let waiter = Waiter { token, reply: reply.clone(), since };
             if self.lacks_level(&request.command).is_some() {
-                // This replica may lag behind the others: it has to know all before it can say no.
+                // This replica may lag. It must pass a read barrier before it can refuse the
+                // command.
                 self.reads.push(Read { request, waiter });
             } else if M::is_read(&request.command) && !self.config.reads_in_log {
                 let read = Read { request, waiter };
@@ -83,18 +85,18 @@ impl<M: StateMachine> RsmActor<M> {
         M::needs(command).filter(|(level, _)| *level > self.level()).map(|(_, refusal)| refusal)
     }
 
-    /// Proposes what the machine wants by itself, if our engine leads: one thing at a time.
+    /// Proposes the machine's own commands, one at a time, if this node is the leader.
     pub(crate) fn take_initiative(&mut self, ctx: &Context<Self>) {
         let leads = self.leader == Some(self.node) && !self.level().is_first();
         if !leads || self.own_request.is_some_and(|own_request| self.own.is_open(own_request)) {
             return;
         }
-        // Not drawn: most of the time nothing is wanted.
+        // Do not use the RNG, because the machine usually has nothing to propose.
         let chance = self.own.in_flight().epoch() ^ self.next().0;
         let Some(command) = self.machine().and_then(|machine| machine.initiative(chance)) else {
             return;
         };
-        // A client of its own, which waits for no answer.
+        // Use a separate client id, and discard the reply.
         let (client_id, serial) =
             (!self.own.in_flight().epoch(), self.own_request.map_or(1, |(_, serial)| serial + 1));
         let request = Request { client_id, serial, acked_below: serial, after: 0, command };
@@ -103,7 +105,7 @@ impl<M: StateMachine> RsmActor<M> {
         self.own.push(request, Waiter { token: 0, reply, since: ctx.uptime() });
     }
 
-    /// Proposes what has gathered, and asks for a barrier if reads have come.
+    /// Proposes queued commands, and requests a barrier for new reads.
     pub(crate) fn pump(&mut self, ctx: &mut Context<Self>) {
         while self.own.has_room(&self.config) {
             let goes_at = self.own.goes_at(&self.config);
@@ -167,7 +169,7 @@ impl<M: StateMachine> RsmActor<M> {
         quorate_protocol::encode(&Batch { time_ms, once, requests, level, checksum })
     }
 
-    /// Answers the feature level of the group, and has it raised to `to` if that is higher.
+    /// Replies with the group's feature level, and proposes raising it if `to` is higher.
     pub(crate) fn on_raise(
         &mut self,
         to: FeatureLevel,
@@ -192,7 +194,8 @@ impl<M: StateMachine> RsmActor<M> {
         }
     }
 
-    /// Proposes the open batches again, in order, in a new epoch. The sessions keep their writes from counting twice.
+    /// Proposes the pending batches again, in order, in a new epoch. Sessions prevent their writes
+    /// from applying twice.
     pub(crate) fn begin_epoch(&mut self, ctx: &mut Context<Self>) {
         self.own.renumber(ctx.rng().number());
         self.reads.ask_anew();

@@ -1,10 +1,10 @@
-//! Reads on their way: they are answered here, once everything is applied that a read barrier names.
+//! Pending reads. Each is served locally once the log is applied up to its read barrier.
 //!
 //! ```text
 //!   push -> fresh -- next_barrier --> asked -- on_barrier --> barred -- take_passed --> answered
 //!                                                                            `-> awaiting -'
 //! ```
-//! Those that found nothing, and may find something soon, are kept for a while: [`StateMachine::is_awaited`].
+//! Blocking reads that have no data yet are parked for a while: [`StateMachine::is_awaited`].
 
 use std::collections::BTreeMap;
 
@@ -18,19 +18,19 @@ use crate::{
     machine::StateMachine,
 };
 
-/// Barriers under way at one time: reads that come meanwhile share the next one.
+/// Maximum number of barriers in flight. Further reads share the next barrier.
 const BARRIERS_MAX: usize = 2;
 
-/// The reads of an rsm that are not answered.
+/// An rsm's pending reads.
 pub(crate) struct WaitingReads<M: StateMachine> {
-    /// Those that came since the last barrier was asked for.
+    /// Reads that arrived after the last barrier request.
     fresh: Vec<Read<M>>,
-    /// By the barrier that was asked for on their behalf.
+    /// Reads by the barrier that they wait for.
     asked: BTreeMap<u64, Vec<Read<M>>>,
-    /// By the index that has to be applied before.
+    /// Reads by the index that the replica must reach first.
     barred: BTreeMap<Index, Vec<Read<M>>>,
     last_barrier: u64,
-    /// Those that found nothing yet, and what had been fulfilled by then.
+    /// Blocking reads without data, and the machine's `fulfilled` count when they last ran.
     awaiting: Vec<Read<M>>,
     fulfilled: u64,
 }
@@ -59,12 +59,12 @@ impl<M: StateMachine> WaitingReads<M> {
         self.fresh.push(read);
     }
 
-    /// Adds one that waits for an index only.
+    /// Adds a read that waits only for an index.
     pub(crate) fn push_barred(&mut self, from: Index, read: Read<M>) {
         self.barred.entry(from).or_default().push(read);
     }
 
-    /// Takes the older half of those that no barrier was asked for, if there are more than so many.
+    /// If more than `max` reads have no barrier yet, takes the oldest `max / 2`.
     pub(crate) fn shed(&mut self, max: usize) -> Vec<Read<M>> {
         match self.fresh.len() > max {
             true => self.fresh.drain(..max / 2).collect(),
@@ -72,7 +72,7 @@ impl<M: StateMachine> WaitingReads<M> {
         }
     }
 
-    /// The barrier to ask for now, on behalf of those that wait for one.
+    /// Returns the barrier to request now for new reads, if any.
     pub(crate) fn next_barrier(&mut self) -> Option<u64> {
         if is_planted(Bug::ReadSharesOldBarrier)
             && let Some(mut asked) = self.asked.last_entry()
@@ -87,12 +87,13 @@ impl<M: StateMachine> WaitingReads<M> {
         Some(self.last_barrier)
     }
 
-    /// The last barrier that was asked for, unless it is answered.
+    /// The latest pending barrier.
     pub(crate) fn last_asked(&self) -> Option<u64> {
         self.asked.last_key_value().map(|(seq, _)| *seq)
     }
 
-    /// A barrier is answered, and with it all before: their reads wait for the index before `from`.
+    /// Completes barrier `seq` and all earlier ones. Their reads now wait for the entries before
+    /// `from`.
     pub(crate) fn on_barrier(&mut self, seq: u64, from: Index) {
         let later = self.asked.split_off(&(seq + 1));
         for (_, reads) in std::mem::replace(&mut self.asked, later) {
@@ -100,29 +101,30 @@ impl<M: StateMachine> WaitingReads<M> {
         }
     }
 
-    /// Takes those that wait for nothing from `next` on.
+    /// Takes the reads that need only entries before `next`.
     pub(crate) fn take_passed(&mut self, next: Index) -> impl Iterator<Item = Read<M>> + use<M> {
         let later = self.barred.split_off(&Index(next.0.saturating_add(1)));
         std::mem::replace(&mut self.barred, later).into_values().flatten()
     }
 
-    /// Keeps one that has found nothing yet.
+    /// Parks a blocking read that has no data yet.
     pub(crate) fn keep(&mut self, read: Read<M>) {
         self.awaiting.push(read);
     }
 
-    /// Whether some are kept.
+    /// Whether any blocking reads are parked.
     pub(crate) fn is_awaiting(&self) -> bool {
         !self.awaiting.is_empty()
     }
 
-    /// Takes those that may find something now: so much is fulfilled. `all`: their time may be over.
+    /// Takes the blocking reads if `fulfilled` has changed, or if `all` is set to check their
+    /// timeouts.
     pub(crate) fn take_awaiting(&mut self, fulfilled: u64, all: bool) -> Vec<Read<M>> {
         let has_changed = std::mem::replace(&mut self.fulfilled, fulfilled) != fulfilled;
         if has_changed || all { std::mem::take(&mut self.awaiting) } else { vec![] }
     }
 
-    /// No barrier that was asked for will be answered: all of them wait for a new one.
+    /// Abandons all pending barriers. Their reads wait for a new one.
     pub(crate) fn ask_anew(&mut self) {
         let asked = std::mem::take(&mut self.asked).into_values().flatten();
         self.fresh = asked.chain(std::mem::take(&mut self.fresh)).collect();

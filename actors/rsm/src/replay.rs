@@ -105,7 +105,7 @@ mod tests {
         let mut replay = Replay::new(Text::default());
         for (index, proposal) in [
             (1, batch(1, 1, 0, "a")),
-            // Two places are missing, and the batches that stood there.
+            // Two entries and their batches are missing.
             (4, batch(4, 4, 3, "d")),
             (5, batch(4, 4, 3, "d")),
             (6, batch(5, 1, 0, "a")),

@@ -1,4 +1,4 @@
-//! Where a replica stands with its checkpoints, and with those of others that it takes over.
+//! State for writing local checkpoints and installing those of other replicas.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use quorate_protocol::{
     log::{Index, Position},
 };
 
-/// What is being read from the files.
+/// The pending read request to the files actor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Reading {
     #[default]
     Nothing,
-    /// Which checkpoints are there.
+    /// The list of checkpoints.
     Listing,
     /// The checkpoint of this index.
     File(Index),
@@ -21,27 +21,27 @@ pub(crate) enum Reading {
 
 /// The checkpoints of this replica.
 pub(crate) struct Checkpoints {
-    /// Bytes of the log since the last one was begun.
+    /// Log bytes since the last checkpoint started.
     pub(crate) bytes_since: u64,
-    /// Of the state since then: they are in no checkpoint but the last one, or in none.
+    /// State bytes discarded since then. At most the last checkpoint still contains them.
     pub(crate) garbage_bytes: u64,
-    /// The one that is being written.
+    /// The checkpoint being written.
     pub(crate) saving: Option<Position>,
-    /// Uptime of the node when that was begun.
+    /// Node uptime when that checkpoint started.
     pub(crate) begun: Duration,
-    /// Bytes of the log that it takes the place of.
+    /// Log bytes that the checkpoint replaces.
     pub(crate) generation_bytes: u64,
-    /// The newest that is durable here.
+    /// The latest durable checkpoint.
     pub(crate) last: Position,
-    /// The images of that, by part.
+    /// The images of `last`, sorted by part.
     pub(crate) images: Vec<Image>,
-    /// From where on the log is kept, though it is older.
+    /// The first retained log index. It may precede the checkpoint.
     pub(crate) kept_from: Index,
-    /// No generation of the log stays behind the last one, or the one that is being written.
+    /// Discard all of the log that the last checkpoint, or the one being written, covers.
     pub(crate) lets_go: bool,
-    /// Others fetch one, and need the log behind it next.
+    /// Other replicas are fetching a checkpoint and will need the log after it.
     pub(crate) is_fetched: bool,
-    /// How many were made here.
+    /// Number of checkpoints taken locally.
     pub(crate) taken: u64,
 }
 
@@ -63,15 +63,16 @@ impl Default for Checkpoints {
     }
 }
 
-/// States that are read from a checkpoint: our own at the start, those of others later.
+/// State for loading checkpoints: the local one at startup, and fetched ones later.
 #[derive(Default)]
 pub(crate) struct Install {
-    /// What is being read from the files.
+    /// The pending read request to the files actor.
     pub(crate) reading: Reading,
-    /// Set when the next entries are forgotten: a node with a checkpoint, and the index that it must cover.
+    /// Set when the next entries are compacted: a node with a checkpoint, and the index that it
+    /// must cover.
     pub(crate) behind: Option<(NodeId, Index)>,
-    /// Bytes of it that have come, and how many there are.
+    /// Received and total bytes of that checkpoint.
     pub(crate) carried: Option<(u64, u64)>,
-    /// How many were taken over.
+    /// Number of checkpoints installed from other replicas.
     pub(crate) count: u64,
 }

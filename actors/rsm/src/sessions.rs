@@ -1,26 +1,27 @@
-//! At most once: the commands that were applied for each client.
+//! Client sessions, which ensure that each command is applied at most once.
 //!
-//! Every command carries a client and a serial (Raft, section 8). The check is made when a command
-//! is applied, so it is part of the replicated state: the same on every replica, in every snapshot.
-//! A client may have many commands under way; each names the lowest serial that it still waits
-//! for, and replies below are dropped.
+//! Every command carries a client id and a serial (Raft, section 8). Duplicates are detected at
+//! apply time, so sessions are replicated state: identical on every replica and included in every
+//! snapshot. A client may have many commands in flight. Each carries the client's lowest pending
+//! serial, and replies below it are dropped.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-/// Replies kept for one client; beyond, the oldest is dropped and its command counts as applied.
+/// Maximum number of cached replies per client. Beyond it, the oldest is dropped and its command
+/// still counts as applied.
 pub const REPLIES_MAX: usize = 16 * 1024;
-/// A client that is silent for so long, in log time, is forgotten: one hour.
+/// A session expires after this much log time without activity: one hour.
 pub const EXPIRY_MS: u64 = 60 * 60 * 1000;
-/// A batch that was stamped so long before the log time at which it is applied is not carried out:
-/// its clients may have been forgotten, and nobody waits for it.
+/// Maximum age of a batch at apply time, in log time. An older batch is not executed: its sessions
+/// may have expired, and no client still waits for it.
 pub const STALE_MS: u64 = EXPIRY_MS / 2;
 
-/// What is known of one client.
+/// One client's session.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Session<R> {
-    /// Every serial below was answered, and the client knows.
+    /// The client has acknowledged the replies to all lower serials.
     acked_below: u64,
     replies: BTreeMap<u64, R>,
     last_ms: u64,
@@ -69,8 +70,8 @@ impl<R: Clone> Scopes<R> {
         self.0.remove(&scope).unwrap_or_default()
     }
 
-    /// Puts in the sessions of a scope that has come from another machine. Nothing may have been applied
-    /// in that scope here.
+    /// Inserts the sessions of a scope that migrated from another machine. This machine must not
+    /// have applied anything in that scope.
     pub fn put(&mut self, scope: u16, sessions: Sessions<R>) {
         if !sessions.is_empty() {
             let former = self.0.insert(scope, sessions);
@@ -81,17 +82,18 @@ impl<R: Clone> Scopes<R> {
         }
     }
 
-    /// Of a scope; `None` if nothing was applied there.
+    /// Returns a scope's sessions, or `None` if nothing was applied in it.
     pub fn get(&self, scope: u16) -> Option<&Sessions<R>> {
         self.0.get(&scope)
     }
 
-    /// The same, to be changed: by a machine whose commands name clients themselves.
+    /// Returns a scope's sessions mutably, for machines whose commands carry their own client ids.
     pub fn get_mut(&mut self, scope: u16) -> &mut Sessions<R> {
         self.0.entry(scope).or_default()
     }
 
-    /// Whether a client is known in a scope, or there is room for one more when there may be so many in all.
+    /// Whether the client has a session in `scope`, or a new session fits within `clients_max`
+    /// across all scopes.
     pub fn admits(&mut self, scope: u16, client_id: u64, clients_max: usize, time_ms: u64) -> bool {
         if self.get(scope).is_some_and(|sessions| sessions.of(client_id).is_some()) {
             return true;
@@ -109,7 +111,7 @@ impl<R: Clone> Scopes<R> {
 pub struct SessionImage<R>(Arc<Session<R>>);
 
 impl<R> SessionImage<R> {
-    /// About how many bytes it takes, if its replies are short.
+    /// Approximate size in bytes, assuming short replies.
     pub fn weight(&self) -> usize {
         32 + 32 * self.0.replies.len()
     }
@@ -139,13 +141,12 @@ impl<R: Clone> Sessions<R> {
         self.of(client_id).map_or(Verdict::Apply, |session| session.check(serial))
     }
 
-    /// What is known of a client.
+    /// Returns a client's session.
     pub(crate) fn of(&self, client_id: u64) -> Option<&Session<R>> {
         self.clients.get(&client_id).map(|session| &**session)
     }
 
-    /// Notes that a command was applied, and that the client waits for nothing below
-    /// `acked_below`.
+    /// Records an applied command, and that the client has no pending commands below `acked_below`.
     pub fn applied(
         &mut self,
         client_id: u64,
@@ -171,7 +172,7 @@ impl<R: Clone> Sessions<R> {
         self.sweep(time_ms);
     }
 
-    /// Forgets clients that have been silent for long, once in a while.
+    /// Periodically removes expired sessions.
     fn sweep(&mut self, time_ms: u64) {
         if time_ms.saturating_sub(self.swept_ms) >= EXPIRY_MS / 60 {
             self.swept_ms = time_ms;
@@ -179,15 +180,15 @@ impl<R: Clone> Sessions<R> {
         }
     }
 
-    /// The sessions of clients after one, in order.
+    /// Iterates over the sessions after `client_id`, in order.
     pub fn after(&self, client_id: Option<u64>) -> impl Iterator<Item = (u64, SessionImage<R>)> {
         let from = client_id.map_or(Bound::Unbounded, Bound::Excluded);
         let range = self.clients.range((from, Bound::Unbounded));
         range.map(|(client_id, session)| (*client_id, SessionImage(session.clone())))
     }
 
-    /// Takes over a session from another machine, at this time of our log. The two logs do not share a
-    /// time, so the client counts as having been heard of just now.
+    /// Imports a session from another machine at local log time `time_ms`. The two logs have
+    /// independent clocks, so the session's expiry restarts.
     pub fn adopt(&mut self, client_id: u64, image: SessionImage<R>, time_ms: u64) {
         let mut session = image.0;
         Arc::make_mut(&mut session).last_ms = time_ms;
@@ -200,7 +201,7 @@ impl<R: Clone> Sessions<R> {
         self.clients.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no clients.
     pub fn is_empty(&self) -> bool {
         self.clients.is_empty()
     }

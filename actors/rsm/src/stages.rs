@@ -1,26 +1,27 @@
-//! The measurements and counts of a node's replicas.
+//! Metrics of a node's replicas.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use quorate_runtime::Timings;
 
-/// The stages of a write in an rsm, each measured once for a whole batch. Kept outside of the actor, so that it
-/// survives restarts. No decision rests on it.
+/// Latencies of the stages of a write, each measured once per batch. Stored outside the actor to
+/// survive restarts. Used only for monitoring.
 #[derive(Debug, Default)]
 pub struct Stages {
-    /// From when the oldest command of a batch has come until the batch is proposed.
+    /// Time from the arrival of a batch's oldest command until the batch is proposed.
     pub queued: Timings,
-    /// From when a batch of this node is proposed until it is back as chosen.
+    /// Time from proposing a local batch until it is delivered as chosen.
     pub chosen: Timings,
-    /// From when chosen batches have come, of any node, until they are applied and answered.
+    /// Time from the delivery of chosen batches, from any node, until they are applied and
+    /// answered.
     pub applied: Timings,
-    /// From when a snapshot is begun until it is durable.
+    /// Time from starting a snapshot until it is durable.
     pub snapshots: Timings,
     leader_changes: AtomicU64,
 }
 
 impl Stages {
-    /// How often a leader was found where none was known, or another one.
+    /// Number of times that a leader became known or changed.
     pub fn leader_changes(&self) -> u64 {
         self.leader_changes.load(Relaxed)
     }

@@ -1,4 +1,4 @@
-//! A machine for tests: its state is a text, and a command adds to it.
+//! A test machine whose commands append to a string.
 
 use crate::{
     Restore, Writer,

@@ -15,7 +15,7 @@ use counter::{Command, Counter};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-/// Three clients, each at a replica of its own, count up `each` times; meanwhile `harm` is done.
+/// Three clients on separate replicas increment `each` times while `harm` injects faults.
 async fn count(
     replicas: &Replicas<Counter>,
     each: i64,

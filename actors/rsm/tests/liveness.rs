@@ -1,4 +1,5 @@
-//! Every command ends once things go well again, whatever its replica has missed, and takes effect once.
+//! Once faults heal, every command completes and takes effect once, whatever its replica has
+//! missed.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use counter::{Command, Counter};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-/// A client of one replica, which counts up so often.
+/// Spawns a client that increments `times` times on one replica.
 fn client(replicas: &Replicas<Counter>, node: NodeId, after_ms: u64, times: u64) -> JoinHandle<()> {
     let replicas = replicas.clone();
     replicas.world().clone().spawn(async move {
@@ -32,7 +33,7 @@ fn client(replicas: &Replicas<Counter>, node: NodeId, after_ms: u64, times: u64)
     })
 }
 
-/// Whether all of them have their answers within a minute.
+/// Whether all clients finish within a minute.
 async fn all_end(replicas: &Replicas<Counter>, clients: &[JoinHandle<()>]) -> bool {
     let are_finished = || clients.iter().all(JoinHandle::is_finished);
     for _ in 0..600 {
@@ -44,7 +45,8 @@ async fn all_end(replicas: &Replicas<Counter>, clients: &[JoinHandle<()>]) -> bo
     are_finished()
 }
 
-/// Learners know no more than their acceptors when they start anew, and others may have forgotten what they miss.
+/// A restarted learner knows only what its acceptor stored, and other nodes may have compacted the
+/// entries that it lacks.
 #[test]
 fn no_command_waits_for_ever_because_a_learner_has_crashed() {
     for engine in ENGINES {
@@ -83,7 +85,8 @@ fn no_command_waits_for_ever_because_a_learner_has_crashed() {
     }
 }
 
-/// A replica is cut off while what it has proposed is placed in the wrong order, and comes back by a snapshot.
+/// A replica is partitioned while its batches are chosen out of order. It then catches up from a
+/// snapshot.
 fn ends_behind_a_snapshot(engine: Engine, seed: u64) -> bool {
     let options = Options { engine, log_bytes_max: 300, ..Options::servers(3) };
     run_machine_with(seed, options, Counter::default, async |replicas| {
@@ -127,7 +130,7 @@ fn a_batch_that_a_snapshot_skips_would_wait_for_ever() {
     assert!(waits.is_some(), "the planted error shows in no run");
 }
 
-/// Where others are far away, what is asked while something is under way does not wait until that is done.
+/// On high-latency links, a new command does not wait for commands in flight to finish.
 #[test]
 fn nobody_waits_until_the_commands_of_others_have_crossed_a_slow_link() {
     const ONE_WAY: Duration = Duration::from_millis(25);
@@ -144,7 +147,8 @@ fn nobody_waits_until_the_commands_of_others_have_crossed_a_slow_link() {
                     let replicas = replicas.clone();
                     world.spawn(async move {
                         let (world, node) = (replicas.world(), NODES[client % 3]);
-                        // From others a command goes to the leader first, and what it says comes last.
+                        // A follower needs two more trips: the forward to the leader, and the
+                        // commit notice back.
                         let trips = if leader == Some(node.0) { 2 } else { 4 };
                         for _ in 0..20 {
                             world.sleep_ms(world.below(200)).await;

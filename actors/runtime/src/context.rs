@@ -1,4 +1,4 @@
-//! What an actor is, and what it can do while it handles a message.
+//! The actor trait, and the context available to its handlers.
 
 use std::{
     any::Any, cell::Cell, collections::BTreeMap, panic::resume_unwind, rc::Rc, time::Duration,
@@ -15,20 +15,21 @@ use crate::{
     supervisor::{Signal, Supervised},
 };
 
-/// An actor's behaviour. It is made anew, from durable state, after every panic.
+/// An actor's behaviour. The actor is rebuilt from durable state after every panic.
 pub trait Actor: Sized + Unpin + 'static {
-    /// What it can be told.
+    /// The messages that the actor receives.
     type Message: Message;
-    /// What it can ask to be woken for.
+    /// The timers that the actor can set.
     type Timer: Ord + Clone + Unpin + 'static;
 
-    /// The actor has been made: first sends, first timers.
+    /// Called after each start, to send initial messages and set timers.
     fn started(&mut self, _ctx: &mut Context<Self>) {}
-    /// One message has come.
+    /// Handles a message.
     fn receive(&mut self, from: Name, message: Self::Message, ctx: &mut Context<Self>);
-    /// A timer that was set has run out.
+    /// Handles an expired timer.
     fn on_timer(&mut self, _timer: Self::Timer, _ctx: &mut Context<Self>) {}
-    /// Every message has been handled that was waiting when [`Context::request_flush`] was called.
+    /// Called after handling all messages that were queued at the call of
+    /// [`Context::request_flush`].
     fn flush(&mut self, _ctx: &mut Context<Self>) {}
 }
 
@@ -36,7 +37,7 @@ pub trait Actor: Sized + Unpin + 'static {
 #[derive(Clone, Copy, Debug)]
 pub struct InjectedCrash;
 
-/// What an actor can use while it handles something: its name, its timers, its randomness.
+/// Gives an actor's handlers access to its name, timers and random numbers.
 pub struct Context<A: Actor> {
     node: Node,
     mailbox: Mailbox<A::Message>,
@@ -44,7 +45,7 @@ pub struct Context<A: Actor> {
     rng: Rng,
     timers: BTreeMap<A::Timer, Instant>,
     alarm: Rc<Cell<Option<Instant>>>,
-    /// When the actor took up what it works on now.
+    /// When the current handler started.
     began: Instant,
     flush_requested: bool,
     doomed: bool,
@@ -71,13 +72,13 @@ impl<A: Actor> Context<A> {
         }
     }
 
-    /// The actor takes something up now.
+    /// Records the start of a handler.
     pub(crate) fn begin(&mut self) -> Instant {
         self.began = Instant::now();
         self.began
     }
 
-    /// The actor starts anew: it has asked for nothing yet.
+    /// Clears timers and pending requests on restart.
     pub(crate) fn reset(&mut self) {
         self.timers.clear();
         self.alarm.set(None);
@@ -85,17 +86,17 @@ impl<A: Actor> Context<A> {
         self.doomed = false;
     }
 
-    /// Has the actor crash after this step, before any effect of it.
+    /// Makes the actor crash after this step, before any of its effects.
     pub(crate) fn doom(&mut self) {
         self.doomed = true;
     }
 
-    /// The flush that was requested takes place now.
+    /// Clears the flush request when the flush runs.
     pub(crate) fn take_flush(&mut self) {
         self.flush_requested = false;
     }
 
-    /// The timers that have run out, in their order.
+    /// Returns the expired timers, ordered by deadline.
     pub(crate) fn due(&self) -> Vec<(Instant, A::Timer)> {
         let due = self.timers.iter().filter(|(_, at)| **at <= self.began);
         let mut due: Vec<_> = due.map(|(timer, at)| (*at, timer.clone())).collect();
@@ -103,7 +104,8 @@ impl<A: Actor> Context<A> {
         due
     }
 
-    /// Takes a timer that is still set to this moment: an earlier one may have moved or cancelled it.
+    /// Removes a timer if its deadline is still `at`. An earlier timer's handler may have reset or
+    /// cancelled it.
     pub(crate) fn take_timer(&mut self, timer: &A::Timer, at: Instant) -> bool {
         let is_due = self.timers.get(timer) == Some(&at);
         if is_due {
@@ -122,12 +124,12 @@ impl<A: Actor> Context<A> {
         self.mailbox.name()
     }
 
-    /// The node it lives on.
+    /// The actor's node.
     pub fn node(&self) -> &Node {
         &self.node
     }
 
-    /// Shows something to the observer, as a core is shown after each of its steps.
+    /// Passes a value to the observer, as the driver does with a core after each step.
     pub fn observe(&self, what: &dyn Any) {
         if let Some(observer) = self.node.observer() {
             observer.on_step(self.name(), what);
@@ -139,35 +141,35 @@ impl<A: Actor> Context<A> {
         &self.mailbox
     }
 
-    /// Its randomness.
+    /// The actor's random number generator.
     pub fn rng(&mut self) -> &mut Rng {
         &mut self.rng
     }
 
-    /// When the actor took up what it works on now, which saves many looks at the clock. Virtual in the simulator. To
-    /// measure how long something takes there is [`Node::uptime`].
+    /// The start time of the current handler, cached to avoid clock reads. Virtual in the
+    /// simulator. Use [`Node::uptime`] to measure durations.
     pub fn now(&self) -> Instant {
         self.began
     }
 
-    /// The same, since the node was made.
+    /// The node's uptime at the start of the current handler.
     pub fn uptime(&self) -> Duration {
         self.began.saturating_duration_since(self.node.base())
     }
 
-    /// Wakes the actor for `timer` after `after`. A timer that is set already is moved.
+    /// Sets `timer` to expire after `after`, replacing any previous deadline.
     pub fn set_timer(&mut self, timer: A::Timer, after: Duration) {
         self.timers.insert(timer, Instant::now() + after);
         self.set_alarm();
     }
 
-    /// Wakes the actor for `timer` at a moment drawn between the two.
+    /// Sets `timer` to expire after a random delay within the bounds.
     pub fn set_timer_within(&mut self, timer: A::Timer, at_least: Duration, at_most: Duration) {
         let after = self.rng.within(at_least, at_most);
         self.set_timer(timer, after);
     }
 
-    /// Does not wake the actor for `timer` any more.
+    /// Cancels `timer`.
     pub fn cancel_timer(&mut self, timer: &A::Timer) {
         self.timers.remove(timer);
         self.set_alarm();
@@ -178,7 +180,7 @@ impl<A: Actor> Context<A> {
         self.timers.contains_key(timer)
     }
 
-    /// Has [`Actor::flush`] called once everything that waits in the mailbox now is handled.
+    /// Schedules [`Actor::flush`] to run after all currently queued messages.
     pub fn request_flush(&mut self) {
         if !self.flush_requested {
             self.flush_requested = true;
@@ -187,7 +189,7 @@ impl<A: Actor> Context<A> {
         }
     }
 
-    /// Ends the node: see [`Node::fatal`].
+    /// Stops the node: see [`Node::fatal`].
     pub fn fatal(&self, reason: String) {
         self.node.fatal(self.name(), reason);
     }
@@ -198,8 +200,8 @@ impl<A: Actor> Context<A> {
         resume_unwind(Box::new(InjectedCrash));
     }
 
-    /// Panics if a crash was injected that strikes before any effect of this step. The driver calls it between a step
-    /// and its effects.
+    /// Panics if a crash was injected for this step. The driver calls this between a step and its
+    /// effects.
     pub fn last_moment(&self) {
         if self.doomed {
             resume_unwind(Box::new(InjectedCrash));

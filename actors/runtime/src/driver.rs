@@ -1,4 +1,4 @@
-//! Drives a [`Core`]: its records become durable before its sends leave.
+//! Drives a [`Core`], and holds back its messages until its records are durable.
 
 use std::collections::VecDeque;
 
@@ -9,20 +9,21 @@ use quorate_protocol::{
 
 use crate::context::{Actor, Context};
 
-/// Where a core's records go. Answers with growing numbers, which come back when they are durable.
+/// Stores a core's records. Each append gets an increasing number, which is reported once the
+/// records are durable.
 pub trait Ledger<C: Core> {
-    /// Takes the records of one step, without waiting; answers the number under which they will be
+    /// Queues the records of one step without blocking. Returns the number under which they will be
     /// reported durable.
     fn append(&mut self, core: &C, records: Vec<C::Record>) -> u64;
 }
 
-/// Carries out what a core says.
+/// Sends a core's outbound messages.
 pub trait Effects<C: Core> {
-    /// Sends it.
+    /// Sends one message.
     fn perform(&mut self, me: Name, outbound: C::Outbound);
 }
 
-/// Lets an outbound go, before the eyes of the observer.
+/// Reports an outbound message to the observer and sends it.
 fn say<R: Actor, C: Core<Outbound: 'static>>(
     ctx: &Context<R>,
     hands: &mut impl Effects<C>,
@@ -34,23 +35,23 @@ fn say<R: Actor, C: Core<Outbound: 'static>>(
     hands.perform(ctx.name(), outbound);
 }
 
-/// A core, its parked sends, and what is durable.
+/// A core and the sends that wait for its records to become durable.
 pub struct Driver<C: Core> {
     core: C,
     out: Out<C>,
-    /// Sends that wait for a number to be durable; the numbers never fall.
+    /// Sends with the append number that each waits for, in ascending order.
     parked: VecDeque<(u64, C::Outbound)>,
     appended: u64,
     durable: u64,
 }
 
 impl<C: Core<Outbound: 'static> + 'static> Driver<C> {
-    /// Drives `core`, everything of which is durable.
+    /// Creates a driver. All of `core`'s state must be durable.
     pub fn new(core: C) -> Self {
         Driver { core, out: Out::default(), parked: VecDeque::new(), appended: 0, durable: 0 }
     }
 
-    /// The core, to look at.
+    /// Returns the core.
     pub fn core(&self) -> &C {
         &self.core
     }
@@ -60,7 +61,8 @@ impl<C: Core<Outbound: 'static> + 'static> Driver<C> {
         self.parked.len()
     }
 
-    /// Lets the core take one step, and does what it asks for as far as its records are durable.
+    /// Runs one step of the core and performs its effects. Sends that depend on unsynced records
+    /// are parked.
     pub fn step<R, H>(
         &mut self,
         ctx: &mut Context<R>,
@@ -111,7 +113,7 @@ impl<C: Core<Outbound: 'static> + 'static> Driver<C> {
         }
     }
 
-    /// Everything up to `number` is durable: what waited for it goes.
+    /// Marks all appends through `number` as durable and releases their sends.
     pub fn on_durable<R: Actor, H: Effects<C>>(
         &mut self,
         ctx: &Context<R>,

@@ -1,4 +1,4 @@
-//! The mailbox of a core that has something to remember: it recovers from a journal, then serves.
+//! The actor for a core with durable state. It recovers from a journal, then serves.
 
 use std::time::Duration;
 
@@ -12,22 +12,23 @@ use crate::{
     mailbox::Message,
 };
 
-/// How long the journal may take to answer before it is asked again, at first and at most: the
-/// question is lost if the journal's actor crashes over it.
+/// Initial and maximum retry interval for opening the journal. The request is lost if the journal
+/// actor crashes while handling it.
 const OPEN_AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// Sends that may wait for the journal, some hundred bytes each. More do only where the disk has been
-/// full for long, and others ask on; of what waits nobody was told.
+/// Maximum number of sends waiting for the journal, a few hundred bytes each. It is exceeded only
+/// if requests keep arriving while the disk stays full. The actor then restarts, which is safe
+/// because no receiver has seen them.
 const PARKED_MAX: usize = 1 << 19;
 
-/// What the journal tells a core's actor.
+/// A notification from the journal to a core's actor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// Everything that was ever made durable and not trimmed, in order; each an encoded record.
+    /// All durable, untrimmed records, encoded and in order.
     Recovered(Vec<Bytes>),
-    /// Everything handed over under numbers up to this one is durable.
+    /// All appends through this number are durable.
     Durable(u64),
-    /// The journal has started anew; what was handed over and not reported durable is lost.
+    /// The journal restarted. Appends that were not reported durable are lost.
     Lost,
 }
 
@@ -41,15 +42,15 @@ impl std::fmt::Display for Durability {
     }
 }
 
-/// What a core's actor asks of the journal.
+/// The journal interface of a core's actor.
 pub trait JournalLink: Unpin + 'static {
-    /// Read everything back; comes as [`Durability::Recovered`].
+    /// Requests all records. The reply is [`Durability::Recovered`].
     fn open(&mut self, me: Name);
-    /// Make records durable; comes back as [`Durability::Durable`] with this number. `hard_state`
-    /// begins a new segment, should one be needed; each record comes with its mark, the highest
-    /// place of the log in it.
+    /// Persists records. The reply is [`Durability::Durable`] with this number. `hard_state` starts
+    /// a new segment if one is needed. Each record carries its mark: the highest log position that
+    /// it refers to.
     fn append(&mut self, me: Name, number: u64, records: Vec<(Bytes, u64)>, hard_state: Bytes);
-    /// Records whose mark is below this place are not needed any more.
+    /// Allows the journal to discard records whose mark is less than `below`.
     fn trim(&mut self, me: Name, below: u64);
 }
 
@@ -57,39 +58,39 @@ pub trait JournalLink: Unpin + 'static {
 pub trait DurableCore:
     Core<Inbound: Message, Outbound: 'static, Record: Serialize + DeserializeOwned> + 'static
 {
-    /// What it is told once, besides its records.
+    /// The core's fixed settings.
     type Config: Unpin + 'static;
 
-    /// The core that remembers `records`, given in the order in which they became durable.
+    /// Recovers the core from `records`, given in the order in which they became durable.
     ///
     /// # Errors
-    /// Why these cannot be its records.
+    /// The records are inconsistent.
     fn recover(config: &Self::Config, records: Vec<Self::Record>) -> Result<Self, String>;
 
-    /// First words after a start.
+    /// Sends the initial messages after a start.
     fn start(&mut self, _out: &mut Out<Self>) {}
 
-    /// What a new segment of the journal begins with: all that is needed of records of mark 0.
+    /// The first record of a new journal segment. It supersedes all records with mark 0.
     fn hard_state(&self) -> Self::Record;
 
-    /// The highest place of the log that a record says something about; 0 if none.
+    /// The highest log position that a record refers to, or 0 if none.
     fn mark(record: &Self::Record) -> u64;
 
-    /// First place of the log whose records are kept. It never decreases; when it has grown, a
-    /// record that says so is among those of the step.
+    /// The first log position whose records are kept. It never decreases. A step that raises it
+    /// must also persist the new value.
     fn kept_from(&self) -> u64;
 
-    /// What is from the journal; anything else comes back.
+    /// Extracts a journal notification from a message.
     ///
     /// # Errors
-    /// The message, if it is for the core.
+    /// Returns the message unchanged if it is for the core.
     fn from_journal(message: Self::Inbound) -> Result<Durability, Self::Inbound>;
 
     /// The timer that is set while the journal has not answered.
     fn open_timer() -> Self::Timer;
 }
 
-/// The actor of a [`DurableCore`]; `W` carries out what the core says.
+/// The actor of a [`DurableCore`]. `W` sends the core's messages.
 pub struct DurableActor<C: DurableCore, J, W> {
     config: C::Config,
     state: State<C>,
@@ -98,7 +99,7 @@ pub struct DurableActor<C: DurableCore, J, W> {
 }
 
 enum State<C: DurableCore> {
-    /// The journal is being read; what comes meanwhile waits.
+    /// The journal is being read. Incoming messages are queued.
     Recovering(Vec<(Name, C::Inbound)>),
     Serving(Box<Driver<C>>),
 }
@@ -158,7 +159,7 @@ where
             (Durability::Durable(number), State::Serving(driver)) => {
                 driver.on_durable(ctx, number, &mut self.hands);
             }
-            // Of a former life.
+            // A reply to a request from before the restart.
             (Durability::Recovered(_), State::Serving(_))
             | (Durability::Durable(_), State::Recovering(_)) => {}
         }
@@ -168,7 +169,7 @@ where
         let me = self.hands.me;
         let mut decoded = Vec::with_capacity(records.len());
         for (i, record) in records.iter().enumerate() {
-            // The checksum was right: this was written by other code.
+            // The checksum was valid, so different code wrote this record.
             decoded.push(quorate_protocol::decode(record).map_err(|error| {
                 format!(
                     "journal record {i} of {me} cannot be read ({error}); was it written by \

@@ -1,4 +1,4 @@
-//! A stopped process: none of its actors runs until it goes on.
+//! Pauses and resumes all actors of a node.
 
 use std::{
     sync::{
@@ -14,25 +14,25 @@ struct State {
     waiting: Mutex<Vec<Waker>>,
 }
 
-/// Holds all actors of one node where they are, as SIGSTOP holds a process: messages pile up in
-/// their mailboxes and timers run out unheard. Cheap to clone; all clones are the same gate.
+/// Pauses all actors of a node, like SIGSTOP. Messages queue up, and expired timers are not
+/// handled. Clones are cheap and share one gate.
 #[derive(Clone, Default)]
 pub struct Gate(Arc<State>);
 
 impl Gate {
-    /// No actor runs from now on; one that is running ends what it is at.
+    /// Pauses all actors. A running actor finishes its current work first.
     pub fn close(&self) {
         self.0.closed.store(true, SeqCst);
     }
 
-    /// All go on.
+    /// Resumes all actors.
     pub fn open(&self) {
         self.0.closed.store(false, SeqCst);
         let waiting = std::mem::take(&mut *self.waiting());
         waiting.into_iter().for_each(Waker::wake);
     }
 
-    /// Whether no actor runs.
+    /// Whether the actors are paused.
     pub fn is_closed(&self) -> bool {
         self.0.closed.load(SeqCst)
     }
@@ -50,7 +50,7 @@ impl Gate {
         if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
             waiting.push(cx.waker().clone());
         }
-        // It may have been opened before we were on the list.
+        // The gate may have opened before the waker was registered.
         self.is_closed()
     }
 }

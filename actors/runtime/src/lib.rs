@@ -1,5 +1,5 @@
-//! What every actor stands on: a supervised context, a mailbox that can be looked into, timers,
-//! seeded chance, and the injection of crashes.
+//! The actor runtime: supervision, inspectable mailboxes, timers, seeded randomness and crash
+//! injection.
 //!
 //! ```text
 //!   Mailbox<M> --Delivery--> [ actix mailbox ] --> Supervised<R> --> R: Actor   (the actor)
@@ -7,21 +7,22 @@
 //! ```
 //!
 //! # What always holds
-//! RUNTIME-1. A panic, real or injected, restarts the actor in place: its address and what waits in its mailbox
-//!     survive, its memory and the message under way do not. An actor keeps state across a restart only on the disk.
-//! RUNTIME-2. More than [`Limits::restarts_max`] real panics within [`Limits::restarts_within`] end the
-//!     node with a clear error: a poison message must not spin for ever.
-//! RUNTIME-3. A mailbox keeps the order of its senders, and never blocks one: it is unbounded, and flow
-//!     is controlled by the roles' own windows and admission limits.
+//! RUNTIME-1. A panic, real or injected, restarts the actor in place. Its address and queued
+//!     messages survive. Its memory and the current message are lost. An actor keeps state across a
+//!     restart only on the disk.
+//! RUNTIME-2. More than [`Limits::restarts_max`] real panics within [`Limits::restarts_within`]
+//!     stop the node with a clear error: a poison message must not cause an endless restart loop.
+//! RUNTIME-3. A mailbox preserves each sender's order and never blocks. It is unbounded, so actors
+//!     control flow with their own windows and admission limits.
 //! RUNTIME-4. A mailbox's statistics can be read while its actor is stuck.
 //! RUNTIME-5. Nothing happens in `stopping` or `stopped`: actix runs them while unwinding.
 //!
 //! # Deviations
-//! - actix's own `Supervisor` does not survive a panic, so [`PendingActor::spawn`] drives the context's
-//!   future itself and catches what it throws.
+//! - actix's own `Supervisor` does not survive a panic, so [`PendingActor::spawn`] drives the
+//!   context's future itself and catches its panics.
 //! - Timers are kept here, not in the context: actix polls every timer at every wake-up.
-//! - `Stats` and `Timings` are memory shared between threads. They are the one exception, made so that an
-//!   actor can be looked at while it does not answer.
+//! - `Stats` and `Timings` are memory shared between threads. They are the one exception, so that
+//!   an unresponsive actor can be inspected.
 
 #[macro_use]
 mod kinds;

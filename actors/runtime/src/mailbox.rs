@@ -1,4 +1,4 @@
-//! The sender's end of a mailbox.
+//! The sending side of a mailbox.
 
 use std::{fmt, sync::Arc};
 
@@ -7,15 +7,15 @@ use quorate_protocol::Name;
 
 use crate::stats::Stats;
 
-/// What an actor can be told. One enum per actor.
+/// An actor's message type. Each actor has one enum.
 pub trait Message: fmt::Display + Send + 'static {
     /// The names of its kinds.
     const KINDS: &'static [&'static str];
-    /// Which of [`Message::KINDS`] this one is.
+    /// This message's index in [`Message::KINDS`].
     fn kind(&self) -> usize;
 }
 
-/// A message on its way.
+/// A queued message.
 pub struct Delivery<M> {
     pub(crate) from: Name,
     pub(crate) enqueued_at: u64,
@@ -26,7 +26,7 @@ impl<M: Send + 'static> actix::Message for Delivery<M> {
     type Result = ();
 }
 
-/// Where messages for one actor are put. Stays valid when the actor restarts.
+/// An actor's address. It stays valid across restarts.
 pub struct Mailbox<M: Message> {
     pub(crate) recipient: Recipient<Delivery<M>>,
     pub(crate) stats: Arc<Stats>,
@@ -39,25 +39,25 @@ impl<M: Message> Clone for Mailbox<M> {
 }
 
 impl<M: Message> Mailbox<M> {
-    /// Puts a message into the mailbox. Never blocks, keeps the sender's order. A message to an
-    /// actor that is gone for good is lost, as on a network.
+    /// Enqueues a message. Never blocks, and preserves each sender's order. A message to a
+    /// terminated actor is dropped, as on a network.
     pub fn send(&self, from: Name, message: M) {
         let enqueued_at = self.stats.enqueue(message.kind());
         #[expect(clippy::disallowed_methods, reason = "the one place that speaks to actix")]
         self.recipient.do_send(Delivery { from, enqueued_at, message });
     }
 
-    /// Whose mailbox it is.
+    /// The actor's name.
     pub fn name(&self) -> Name {
         self.stats.name()
     }
 
-    /// What can be seen of it.
+    /// The mailbox's statistics.
     pub fn stats(&self) -> &Arc<Stats> {
         &self.stats
     }
 
-    /// The same mailbox, for senders that know only one of the vocabularies that it understands.
+    /// Returns a sender for a type that converts into the actor's message type.
     pub fn sender<T: Send + 'static>(&self) -> Sender<T>
     where
         M: From<T>,
@@ -67,7 +67,7 @@ impl<M: Message> Mailbox<M> {
     }
 }
 
-/// A mailbox seen through one vocabulary: the sender need not know whose it is.
+/// Sends messages of type `T` without exposing the receiving actor's type.
 pub struct Sender<T>(Arc<dyn Fn(Name, T) + Send + Sync>);
 
 impl<T> Clone for Sender<T> {
@@ -82,7 +82,7 @@ impl<T> Sender<T> {
         Sender(Arc::new(deliver))
     }
 
-    /// Puts a message in, see [`Mailbox::send`].
+    /// Enqueues a message; see [`Mailbox::send`].
     pub fn send(&self, from: Name, message: T) {
         (self.0)(from, message);
     }
@@ -97,7 +97,7 @@ impl<T> fmt::Debug for Sender<T> {
 impl<T> Eq for Sender<T> {}
 
 impl<T> PartialEq for Sender<T> {
-    /// The same sender, not one that leads to the same place.
+    /// Compares by identity. Separately created senders to one mailbox are not equal.
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }

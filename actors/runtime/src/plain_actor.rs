@@ -1,4 +1,5 @@
-//! The mailbox of a core that has nothing to remember: what it needs after a restart, it asks for.
+//! The actor for a core without durable state. After a restart, the core requests the state that it
+//! needs.
 
 use quorate_protocol::{Core, Name, Never, Out};
 
@@ -12,11 +13,11 @@ use crate::{
 pub trait PlainCore:
     Core<Inbound: Message, Outbound: Unpin + 'static, Timer: Unpin, Record = Never> + Unpin + 'static
 {
-    /// First words after a start.
+    /// Sends the initial messages after a start.
     fn start(&mut self, out: &mut Out<Self>);
 }
 
-/// The actor of a [`PlainCore`]; `W` carries out what the core says.
+/// The actor of a [`PlainCore`]. `W` sends the core's messages.
 pub struct PlainActor<C: PlainCore, W> {
     driver: Driver<C>,
     hands: Hands<W>,

@@ -1,4 +1,4 @@
-//! All actors of one node: to be listed, looked into and crashed.
+//! The registry of a node's actors, for listing, inspection and crash injection.
 
 use std::{
     any::Any,
@@ -18,12 +18,13 @@ use tokio::time::Instant;
 
 use crate::{gate::Gate, stats::Stats, supervisor::Crash};
 
-/// When restarting is given up.
+/// Limits on actor restarts.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// So many real panics of one actor ...
+    /// Maximum number of real panics of one actor within `restarts_within`. One more stops the
+    /// node.
     pub restarts_max: usize,
-    /// ... within this time end the node.
+    /// The window in which panics are counted.
     pub restarts_within: Duration,
 }
 
@@ -33,10 +34,10 @@ impl Default for Limits {
     }
 }
 
-/// The node cannot go on.
+/// An error that stops the node.
 #[derive(Clone, Debug)]
 pub struct Fatal {
-    /// Which actor says so.
+    /// The actor that reported the error.
     pub actor: Name,
     /// What happened and what to do next.
     pub reason: String,
@@ -48,23 +49,23 @@ impl fmt::Display for Fatal {
     }
 }
 
-/// Sees every message at the moment when it is handled, every core after each of its steps, and
-/// every word of a core as it leaves; the simulator's trace and its checkers.
+/// Observes every handled message, every core after each step, and every message that a core sends.
+/// The simulator's trace and checkers use it.
 pub trait Observer: Send + Sync {
     /// `actor` is about to handle `message` from `from`.
     fn on_handle(&self, actor: Name, from: Name, message: &dyn fmt::Display);
-    /// `actor` restarts after `reason`; `injected`: on purpose, not by a panic of its own.
+    /// `actor` restarts because of `reason`. `injected` is true for a deliberate crash and false
+    /// for a real panic.
     fn on_restart(&self, actor: Name, reason: &str, injected: bool);
-    /// `actor` says that a peer broke the rules.
+    /// `actor` reports a protocol violation by a peer.
     fn on_alarm(&self, actor: Name, alarm: &str);
     /// `actor` has taken a step, or has just recovered; `core` is its [`quorate_protocol::Core`].
     fn on_step(&self, _actor: Name, _core: &dyn Any) {}
-    /// `actor` says something, and nothing holds it back any more; `said` is the `Outbound` of its
-    /// core.
+    /// `actor` sends a message, after any wait for the disk. `said` is its core's `Outbound`.
     fn on_say(&self, _actor: Name, _said: &dyn Any) {}
 }
 
-/// Where in an actor's life an injected crash strikes.
+/// When an injected crash happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CrashMode {
@@ -72,15 +73,14 @@ pub enum CrashMode {
     Now,
     /// When the next message has been taken out of the mailbox: that message is lost.
     BeforeNext,
-    /// When the next message has been handled, but nothing that it asked for has been done: its
-    /// records and sends are lost.
+    /// After the next message is handled but before its effects. Its records and sends are lost.
     AfterNext,
 }
 
 /// Why a crash could not be injected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CrashError {
-    /// No actor of this name lives here.
+    /// This node has no actor with that name.
     Unknown(Name),
 }
 
@@ -102,9 +102,9 @@ struct Shared {
     node: NodeId,
     base: Instant,
     wall_ms: u64,
-    /// By how much the time of day has been set forward, or back.
+    /// Offset added to the wall clock.
     jumped_ms: AtomicI64,
-    /// The clock of the machine, where the node has one.
+    /// The system clock, if the node uses one.
     clock: OnceLock<fn() -> u64>,
     gate: Gate,
     seed: u64,
@@ -114,14 +114,14 @@ struct Shared {
     observer: Option<Arc<dyn Observer>>,
 }
 
-/// One node's runtime: its actors, its seed, and what happens when it cannot go on. Cheap to clone.
+/// A node's runtime: its actors, seed and fatal error handler. Cheap to clone.
 #[derive(Clone)]
 pub struct Node(Arc<Shared>);
 
 impl Node {
-    /// A node without actors. `wall_ms` is the time of day now, in milliseconds since 1970 (any
-    /// fixed number in the simulator); `seed` feeds every actor's [`crate::Rng`]; `fatal` is called, on
-    /// the actor's thread, when the node cannot go on.
+    /// Creates a node without actors. `wall_ms` is the current Unix time in milliseconds, or any
+    /// fixed number in the simulator. `seed` seeds every actor's [`crate::Rng`]. `fatal` is called
+    /// on the failing actor's thread when the node must stop.
     pub fn new(
         node: NodeId,
         wall_ms: u64,
@@ -145,35 +145,36 @@ impl Node {
         }))
     }
 
-    /// Which node.
+    /// The node's id.
     pub fn id(&self) -> NodeId {
         self.0.node
     }
 
-    /// Time since the node was made.
+    /// Time since the node was created.
     pub fn uptime(&self) -> Duration {
         Instant::now().saturating_duration_since(self.0.base)
     }
 
-    /// Time of day, in milliseconds since 1970. Without a clock it is that of the start plus the time since.
+    /// Unix time in milliseconds. Without a system clock, this is the start time plus the uptime.
     pub fn wall_ms(&self) -> u64 {
         let since_start = || self.0.wall_ms + self.uptime().as_millis() as u64;
         let now = self.0.clock.get().map_or_else(since_start, |clock| clock());
         now.saturating_add_signed(self.0.jumped_ms.load(Relaxed))
     }
 
-    /// Reads the time of day from the machine's clock, which may be set and goes on during sleep.
+    /// Reads wall time from the system clock, which can be adjusted and keeps running during
+    /// suspend.
     pub fn with_clock(self, wall_ms: fn() -> u64) -> Self {
         self.0.clock.get_or_init(|| wall_ms);
         self
     }
 
-    /// Sets the time of day forward, or back, by so many milliseconds.
+    /// Moves the wall clock forward or back by `by_ms`.
     pub fn jump_clock(&self, by_ms: i64) {
         self.0.jumped_ms.fetch_add(by_ms, Relaxed);
     }
 
-    /// Holds its actors, all at once.
+    /// The gate that pauses all of the node's actors.
     pub fn gate(&self) -> &Gate {
         &self.0.gate
     }
@@ -194,7 +195,7 @@ impl Node {
         self.0.observer.as_ref()
     }
 
-    /// Ends the node: something happened after which it must not speak any more.
+    /// Stops the node after an error that makes it unsafe to send further messages.
     pub fn fatal(&self, actor: Name, reason: String) {
         (self.0.fatal)(Fatal { actor, reason });
     }

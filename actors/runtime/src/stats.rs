@@ -1,4 +1,4 @@
-//! What can be seen of a mailbox from outside, also while its actor is stuck.
+//! Mailbox statistics, readable even while the actor is stuck.
 
 use std::{
     cell::Cell,
@@ -13,9 +13,10 @@ use quorate_protocol::Name;
 use serde::Serialize;
 use tokio::time::Instant;
 
-/// How many handled messages are remembered.
+/// Number of recently handled messages to keep.
 const RECENT_MAX: usize = 64;
-/// How many waiting messages can be told apart; beyond, the oldest is reported approximately.
+/// Maximum number of queued messages tracked individually. Beyond it, the report of the oldest is
+/// approximate.
 const WAITING_SEEN_MAX: u64 = 1024;
 
 /// One handled message.
@@ -27,7 +28,7 @@ pub struct Handled {
     pub from: String,
     /// How long it waited, in nanoseconds.
     pub wait_ns: u64,
-    /// How long it was worked on, in nanoseconds.
+    /// How long its handler ran, in nanoseconds.
     pub run_ns: u64,
     /// When its handling began, in nanoseconds since the node started.
     pub at_ns: u64,
@@ -53,19 +54,19 @@ pub struct KindView {
     pub handled: u64,
 }
 
-/// The message that waits longest.
+/// The kind and age of a message that is queued or being handled.
 #[derive(Clone, Debug, Serialize)]
 pub struct Waiting {
     /// Its kind.
     pub kind: &'static str,
-    /// For how long, in nanoseconds.
+    /// Its age in nanoseconds.
     pub age_ns: u64,
 }
 
 /// An actor's last panic.
 #[derive(Clone, Debug, Serialize)]
 pub struct PanicView {
-    /// What it said.
+    /// The panic message.
     pub message: String,
     /// When, in nanoseconds since the node started.
     pub at_ns: u64,
@@ -73,7 +74,7 @@ pub struct PanicView {
     pub injected: bool,
 }
 
-/// An actor in one line.
+/// A summary of an actor.
 #[derive(Clone, Debug, Serialize)]
 pub struct ActorView {
     /// Its name.
@@ -84,7 +85,7 @@ pub struct ActorView {
     pub enqueued: u64,
     /// Messages ever taken out.
     pub handled: u64,
-    /// Kind and time of the message being worked on, if any.
+    /// Kind and age of the message being handled, if any.
     pub busy: Option<Waiting>,
     /// Restarts after a panic or an injected crash.
     pub restarts: u64,
@@ -92,23 +93,23 @@ pub struct ActorView {
     pub last_panic: Option<PanicView>,
 }
 
-/// A mailbox in full.
+/// Detailed statistics of a mailbox.
 #[derive(Clone, Debug, Serialize)]
 pub struct MailboxView {
     /// The actor.
     #[serde(flatten)]
     pub actor: ActorView,
-    /// Per kind.
+    /// Counts per message kind.
     pub kinds: Vec<KindView>,
-    /// The message that waits longest.
+    /// The oldest queued message.
     pub oldest: Option<Waiting>,
     /// The last messages, newest last.
     pub recent: Vec<Handled>,
 }
 
 thread_local! {
-    /// When the message began that this thread works on. What is sent meanwhile bears this time: it spares a look at the
-    /// clock for each message.
+    /// When this thread's current handler started. Messages that it sends use this timestamp, which
+    /// saves a clock read for each.
     static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
@@ -127,7 +128,7 @@ pub struct Stats {
     handled: AtomicU64,
     /// Ring of `time << 8 | kind`, by sequence number.
     waiting: Vec<AtomicU64>,
-    /// `time << 8 | kind` of the message under way, 0 for none.
+    /// `time << 8 | kind` of the message being handled, or 0 if none.
     busy: AtomicU64,
     recent: Mutex<VecDeque<HandledRaw>>,
     restarts: AtomicU64,
@@ -157,7 +158,7 @@ impl Stats {
         }
     }
 
-    /// Whose mailbox it is.
+    /// The actor's name.
     pub fn name(&self) -> Name {
         self.name
     }
@@ -170,7 +171,7 @@ impl Stats {
         self.ns(Instant::now())
     }
 
-    /// Counts a message in; answers the time of its arrival.
+    /// Records an enqueued message. Returns its arrival time.
     pub(crate) fn enqueue(&self, kind: usize) -> u64 {
         let now = self.ns(BEGAN.get().unwrap_or_else(Instant::now));
         let seq = self.enqueued.fetch_add(1, Relaxed);
@@ -179,7 +180,7 @@ impl Stats {
         now
     }
 
-    /// Counts a message out, on which work begins now; answers this time.
+    /// Records that handling of a message starts. Returns the start time.
     pub(crate) fn begin(&self, kind: usize, now: Instant) -> u64 {
         BEGAN.set(Some(now));
         let now = self.ns(now);
@@ -223,9 +224,9 @@ impl Stats {
         index.map_or(0, |i| self.counts[i].handled.load(Relaxed))
     }
 
-    /// The actor in one line.
+    /// Returns a summary of the actor.
     pub fn actor(&self) -> ActorView {
-        // Handled first: read in this order the depth never looks negative.
+        // Read `handled` first, so that the depth is never negative.
         let handled = self.handled.load(Relaxed);
         let enqueued = self.enqueued.load(Relaxed);
         let busy = self.busy.load(Relaxed);
@@ -244,7 +245,7 @@ impl Stats {
         }
     }
 
-    /// The mailbox in full.
+    /// Returns detailed statistics.
     pub fn mailbox(&self) -> MailboxView {
         let actor = self.actor();
         let kinds = self.kinds.iter().zip(&self.counts).map(|(kind, counts)| KindView {

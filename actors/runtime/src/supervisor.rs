@@ -33,7 +33,7 @@ impl actix::Message for Crash {
     type Result = ();
 }
 
-/// What the runtime tells its actors.
+/// Internal signals from the runtime to an actor.
 pub(crate) enum Signal {
     Flush,
     Tick,
@@ -45,7 +45,7 @@ impl actix::Message for Signal {
 
 type Make<A> = Box<dyn FnMut(&mut Context<A>) -> A>;
 
-/// The actix actor around one of ours.
+/// Wraps an `Actor` in an actix actor.
 pub(crate) struct Supervised<A: Actor> {
     actor: Option<A>,
     make: Make<A>,
@@ -58,7 +58,7 @@ impl<A: Actor> actix::Actor for Supervised<A> {
     type Context = actix::Context<Self>;
 
     fn started(&mut self, _: &mut Self::Context) {
-        // Ended before it was ever polled: nobody is to begin now.
+        // The task was aborted before its first poll, so do not create the actor.
         if self.gone.get() {
             return;
         }
@@ -141,7 +141,8 @@ impl<A: Actor> Handler<Crash> for Supervised<A> {
     }
 }
 
-/// An actor that has a mailbox and is not started yet: mailboxes can be handed round before any actor speaks.
+/// An actor that has a mailbox but has not started. This allows wiring all mailboxes before any
+/// actor sends.
 pub struct PendingActor<A: Actor> {
     context: actix::Context<Supervised<A>>,
     node: Node,
@@ -152,7 +153,8 @@ impl<A: Actor> PendingActor<A> {
     /// An actor of this node, which will run on the current thread.
     pub fn new(node: &Node, name: Name) -> Self {
         let mut context = actix::Context::<Supervised<A>>::new();
-        // A bounded actix mailbox breaks the order of its senders, and bounds nothing, as measured.
+        // In measurements, a bounded actix mailbox reordered messages and did not enforce its
+        // bound.
         context.set_mailbox_capacity(0);
         let stats = Arc::new(Stats::new(name, node.base(), A::Message::KINDS));
         node.register(stats.clone(), context.address().recipient());
@@ -165,8 +167,8 @@ impl<A: Actor> PendingActor<A> {
         self.mailbox.clone()
     }
 
-    /// Starts the actor. `make` is called now and after every panic; it must build the actor from what is durable. The
-    /// handle ends the actor as a kill would: no hook of it runs.
+    /// Starts the actor. `make` is called now and after every panic, and must build the actor from
+    /// durable state. Aborting the handle kills the actor without running any hooks.
     pub fn spawn(self, make: impl FnMut(&mut Context<A>) -> A + 'static) -> AbortHandle {
         let PendingActor { context, node, mailbox } = self;
         let alarm = Rc::new(Cell::new(None));
@@ -191,7 +193,7 @@ impl<A: Actor> PendingActor<A> {
     }
 }
 
-/// Drives an actor's context and catches what it throws.
+/// Polls an actor's context and catches its panics.
 struct Supervisor<A: Actor> {
     context: actix::dev::ContextFut<Supervised<A>, actix::Context<Supervised<A>>>,
     addr: Addr<Supervised<A>>,
@@ -199,18 +201,18 @@ struct Supervisor<A: Actor> {
     stats: Arc<Stats>,
     /// The earliest deadline that the actor has asked for.
     alarm: Rc<Cell<Option<Instant>>>,
-    /// What `sleep` is set to. It may be earlier than `alarm`: timers that are moved back again
-    /// and again cost nothing.
+    /// The deadline of `sleep`. It may be earlier than `alarm`, so that repeatedly postponing a
+    /// timer costs nothing.
     armed: Option<Instant>,
     sleep: Pin<Box<Sleep>>,
-    /// When the last real panics were.
+    /// Times of recent real panics.
     panics: VecDeque<Instant>,
     gone: Rc<Cell<bool>>,
 }
 
 impl<A: Actor> Drop for Supervisor<A> {
     fn drop(&mut self) {
-        // Dropping the context polls the actor once more; it must not speak any more.
+        // Dropping the context polls the actor once more. It must not send anything then.
         self.gone.set(true);
     }
 }

@@ -1,4 +1,4 @@
-//! Messages that may cross to another node: one encoding, whatever the number of receivers.
+//! Messages between nodes. Each is encoded once, regardless of the number of receivers.
 
 use std::{
     collections::BTreeMap,
@@ -12,27 +12,29 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::mailbox::{Mailbox, Message};
 
-/// Whether a message opens an exchange or answers one. The labs' networks treat the two
-/// differently: a deaf server still hears answers, and a request can be lost on its way back.
+/// Whether a message is a request or a reply. The labs' networks treat them differently: a deaf
+/// server still receives replies, and a request can arrive while its reply is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// Sent unasked.
+    /// Starts an exchange.
     Request,
-    /// Sent because its receiver asked.
+    /// Replies to a request.
     Answer,
 }
 
 /// A message that may cross to another node.
 pub trait WireMessage: Message + Serialize + DeserializeOwned {
-    /// Request or answer?
+    /// Whether this is a request or a reply.
     fn class(&self) -> Class;
 
-    /// Whether it may overtake what was sent before: heartbeats, votes and what else is short and keeps a group going.
+    /// Whether the message may overtake earlier ones. Meant for short messages that keep a group
+    /// live, such as heartbeats and votes.
     fn is_urgent(&self) -> bool {
         false
     }
 
-    /// The oldest protocol in which it can be said. It is not sent to a node that speaks older ones only.
+    /// The oldest protocol version that supports the message. It is not sent to nodes with only
+    /// older versions.
     fn protocol(&self) -> Protocol {
         Protocol::OLDEST
     }
@@ -57,7 +59,7 @@ pub struct Envelope {
     pub body: Bytes,
 }
 
-/// A message that is encoded already, on its way.
+/// Wraps an already encoded message.
 fn envelope<M: WireMessage>(from: Name, to: Name, message: &M, body: Bytes) -> Envelope {
     let kind = M::KINDS.get(message.kind()).copied().unwrap_or("?");
     let (protocol, urgent) = (message.protocol(), message.is_urgent());
@@ -67,7 +69,7 @@ fn envelope<M: WireMessage>(from: Name, to: Name, message: &M, body: Bytes) -> E
 /// Carries envelopes to other nodes: TCP links, or the simulator's network. May lose, repeat, delay
 /// and reorder them.
 pub trait Transport: Send + Sync {
-    /// Takes an envelope. Never blocks.
+    /// Sends an envelope. Never blocks.
     fn send(&self, envelope: Envelope);
 }
 
@@ -106,8 +108,8 @@ impl<M: WireMessage> Mailbox<M> {
     }
 }
 
-/// The actors of one role and group on all nodes, the local one included: the sender cannot tell
-/// them apart.
+/// Addresses the actors of one role and group on all nodes. Local and remote actors look the same
+/// to the sender.
 pub struct Peers<M: Message> {
     local: Mailbox<M>,
     transport: Arc<dyn Transport>,
@@ -154,7 +156,7 @@ impl<M: WireMessage> Peers<M> {
     }
 }
 
-/// The actors of one role on all nodes, seen through one vocabulary.
+/// Sends messages of type `T` to the actors of one role on any node.
 pub struct PeerSender<T> {
     send: SendToPeer<T>,
 }
@@ -180,7 +182,7 @@ impl<T> PeerSender<T> {
 }
 
 impl<M: WireMessage> Peers<M> {
-    /// The same peers, for a sender that knows only one of the vocabularies they understand.
+    /// Returns a sender for a type that converts into the peers' message type.
     pub fn sender<T: Send + 'static>(&self) -> PeerSender<T>
     where
         M: From<T>,
@@ -190,8 +192,8 @@ impl<M: WireMessage> Peers<M> {
     }
 }
 
-/// One role of one group on other nodes, for a sender that has none of its own kind here: a
-/// clerk's view of the servers.
+/// Addresses one role of one group on other nodes, without a local actor of that role. A clerk uses
+/// it to reach the servers.
 pub struct Link<M> {
     group: GroupId,
     role: Role,
@@ -218,12 +220,12 @@ impl<M: WireMessage> Link<M> {
     }
 }
 
-/// The actors of one role in every group and on every node, this one included: the sender cannot tell
-/// them apart.
+/// Addresses the actors of one role in every group and on every node. Local and remote actors look
+/// the same to the sender.
 pub struct Directory<M: Message> {
     node: NodeId,
     role: Role,
-    /// Those on this node.
+    /// The local actors, by group.
     here: Arc<Mutex<BTreeMap<GroupId, Mailbox<M>>>>,
     transport: Arc<dyn Transport>,
 }
@@ -236,30 +238,30 @@ impl<M: Message> Clone for Directory<M> {
 }
 
 impl<M: WireMessage> Directory<M> {
-    /// Of a role, seen from a node where none has begun yet.
+    /// Creates a directory for `role` with no local actors.
     pub fn new(node: NodeId, role: Role, transport: Arc<dyn Transport>) -> Self {
         Directory { node, role, here: Arc::default(), transport }
     }
 
-    /// One of them begins on this node.
+    /// Registers a local actor.
     pub fn add(&self, mailbox: Mailbox<M>) {
         let mut here = self.here.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         here.insert(mailbox.name().group, mailbox);
     }
 
-    /// The one of a group on this node, if there is one.
+    /// Returns the local actor of `group`, if any.
     pub fn here(&self, group: GroupId) -> Option<Mailbox<M>> {
         let here = self.here.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         here.get(&group).cloned()
     }
 
-    /// All of them on this node.
+    /// Returns all local actors.
     pub fn all_here(&self) -> Vec<Mailbox<M>> {
         let here = self.here.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         here.values().cloned().collect()
     }
 
-    /// Sends to the one of a group on a node.
+    /// Sends to the actor of `group` on `node`.
     pub fn send(&self, from: Name, group: GroupId, node: NodeId, message: M) {
         if node != self.node {
             Link::new(group, self.role, self.transport.clone()).send(from, node, &message);

@@ -15,15 +15,15 @@ use crate::{
 /// The actors that a snapshot transfer sends messages to.
 #[derive(Clone)]
 pub struct Wiring {
-    /// Where the checkpoints of its group lie.
+    /// The group's checkpoint directory.
     pub dir: PathBuf,
-    /// The files of its node.
+    /// The node's files actor.
     pub files: Sender<FilesMessage>,
     /// The snapshot transfers of its group on the other nodes.
     pub peers: Peers<Message>,
     /// The actor that wants checkpoints.
     pub application: Sender<Event>,
-    /// This actor itself, for the answers of the files.
+    /// This actor's own address, for replies from the files actor.
     pub events: Sender<FileEvent>,
 }
 

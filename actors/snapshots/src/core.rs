@@ -14,49 +14,49 @@ use crate::{
     transfer::{Doing, Fetch},
 };
 
-/// Bytes in one part: 256 KiB. What else is on the link does not wait longer than for that.
+/// Size of one part: 256 KiB. Other traffic on the link waits for at most one part.
 pub const PART_BYTES: usize = 256 * 1024;
 /// Bytes that are written before they are synced: 4 MiB.
 pub(crate) const SYNC_BYTES: u64 = 4 * 1024 * 1024;
-/// Nodes that are served at one time; others ask again.
+/// Maximum number of nodes served concurrently. Others retry.
 pub(crate) const ASKERS_MAX: usize = 16;
-/// How often a source may leave a question open before another one is asked.
+/// Number of request timeouts before switching to another source.
 const SILENT_MAX: u32 = 3;
 
-/// Time-outs, and the most bytes of a part.
+/// Timeouts and the part size.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// For an answer, of another node or of the files.
+    /// Timeout for a reply from another node or the files actor.
     pub patience: Duration,
-    /// How long, and at most twice that, a checkpoint stays after somebody has asked for a part of
-    /// it, though there is a newer one.
+    /// Minimum time that a superseded checkpoint is kept after a node requests a part of it. The
+    /// maximum is twice as long.
     pub pin: Duration,
-    /// Bytes in one part that is sent from here: [`PART_BYTES`], or less where parts are looked at.
+    /// Size of the parts that this node sends: [`PART_BYTES`], or less in tests.
     pub part_bytes: usize,
 }
 
 /// The timers of a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
-    /// The files have not said yet what is there.
+    /// Retry listing the checkpoints.
     List,
-    /// A transfer is under way: does it move?
+    /// Check that the current transfer is making progress.
     Again,
     /// Check whether the pinned files are still being fetched.
     Pins,
 }
 
-/// A checkpoint that stays because another node fetches it.
+/// A checkpoint that is kept because another node is fetching it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pin {
     pub(crate) index: u64,
-    /// Its last question.
+    /// The number of that node's last request.
     pub(crate) number: u64,
-    /// It has asked since the timer was set.
+    /// The node has sent a request since the timer was set.
     pub(crate) fresh: bool,
 }
 
-/// What is being read for another node.
+/// A pending file read for another node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Serving {
     pub(crate) task: u64,
@@ -72,17 +72,17 @@ pub struct SnapshotTransfer {
     pub(crate) me: NodeId,
     pub(crate) nodes: Vec<NodeId>,
     pub(crate) config: Config,
-    /// The files have said what is there.
+    /// The files actor has listed the directory.
     pub(crate) listed: bool,
     /// Complete checkpoints.
     pub(crate) here: BTreeSet<u64>,
     /// Manifests and images that are not complete.
     pub(crate) incoming: BTreeSet<u64>,
     pub(crate) incoming_images: BTreeSet<Numbered>,
-    /// The newest that the application keeps.
+    /// The index of the application's latest checkpoint.
     pub(crate) kept: u64,
     pub(crate) fetch: Option<Fetch>,
-    /// What each asker carries.
+    /// The checkpoint that each node is fetching.
     pub(crate) pins: BTreeMap<NodeId, Pin>,
     /// The second newest checkpoint at the start. A node that fetches it does not know of the restart.
     pub(crate) former: Option<u64>,
@@ -93,8 +93,8 @@ pub struct SnapshotTransfer {
 }
 
 impl SnapshotTransfer {
-    /// One that does not know yet what is there, see [`SnapshotTransfer::start`]. `chance` is drawn
-    /// at random: answers to questions of a former life must not look like answers to ours.
+    /// Creates a transfer that has not yet listed its files; see [`SnapshotTransfer::start`]. `rng`
+    /// must be random, so that replies to requests from before a restart do not match new requests.
     pub fn new(me: NodeId, nodes: Vec<NodeId>, config: Config, rng: u64) -> Self {
         let first = rng >> 1;
         SnapshotTransfer {
@@ -116,15 +116,15 @@ impl SnapshotTransfer {
         }
     }
 
-    /// First words after a start, repeated until they are answered.
+    /// Requests the list of files. Repeated until the files actor replies.
     pub fn start(&mut self, out: &mut Out<Self>) {
-        // A former life may have said otherwise.
+        // This actor may have reported a different value before it restarted.
         out.send(Outbound::Application(Event::Served(self.pins_armed)));
         out.send(Outbound::Files(Task::List));
         out.set_timer(Timer::List, self.config.patience, self.config.patience * 2);
     }
 
-    /// Bytes here and in all, of what is being carried.
+    /// Received and total bytes of the current transfer.
     pub fn progress(&self) -> Option<(u64, u64)> {
         self.fetch.as_ref()?.progress()
     }
@@ -169,8 +169,9 @@ impl SnapshotTransfer {
         if fetch.doing.task() != Some(id) {
             return;
         }
-        // After a failed sync nothing is known of the file: it is of no use any more. Nor is the rest kept:
-        // the journal may need the room. The timer asks again, so a full disk is not asked all the time.
+        // After a failed sync, the file's content is unknown. Remove the other fetched files too,
+        // because the journal may need the space. Leave the retry to the timer, to avoid a busy
+        // loop on a full disk.
         fetch.asked = None;
         self.give_up_manifest(out);
         out.send(Outbound::Files(Task::Sweep));
@@ -185,7 +186,7 @@ impl SnapshotTransfer {
                     && matches!(fetch.doing, Doing::Resuming { task } if task == id)
                 {
                     fetch.doing = Doing::Nothing;
-                    // More than there is to come is not of that file.
+                    // A file longer than the expected size is a different file.
                     let whole = fetch.total().is_none_or(|total| end <= total);
                     fetch.end = if whole { end } else { 0 };
                     self.adopt_if_complete(out);
@@ -199,7 +200,8 @@ impl SnapshotTransfer {
             FileEvent::Asked { id, under_way } => {
                 let task = self.fetch.as_ref().and_then(|fetch| fetch.doing.task());
                 if !under_way && task == Some(id) {
-                    // The answer would have come before: the files have lost the task.
+                    // The task's reply would have arrived first, so the files actor has lost the
+                    // task.
                     self.do_again(out);
                 }
             }
@@ -235,7 +237,7 @@ impl SnapshotTransfer {
         self.arm_again(out);
     }
 
-    /// Removes what nobody needs any more (SNAPSHOTS-4).
+    /// Removes files that are no longer needed (SNAPSHOTS-4).
     pub(crate) fn sweep(&mut self, out: &mut Out<Self>) {
         let pinned = |index: &u64| {
             self.former == Some(*index) || self.pins.values().any(|pin| pin.index == *index)
@@ -258,7 +260,7 @@ impl SnapshotTransfer {
         if !gone.is_empty() {
             out.send(Outbound::Files(Task::Remove(gone)));
         }
-        // Before its manifest is here nobody knows which images a transfer needs: some may be here.
+        // Keep all images until the manifest arrives, because the transfer may need some of them.
         if self.fetch.as_ref().is_none_or(|fetch| fetch.images.is_some()) {
             out.send(Outbound::Files(Task::Sweep));
         }

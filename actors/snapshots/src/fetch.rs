@@ -14,7 +14,7 @@ use crate::{
 
 impl SnapshotTransfer {
     pub(crate) fn on_fetch(&mut self, from: NodeId, index: Index, out: &mut Out<Self>) {
-        // It may have joined since.
+        // The node may have joined after this actor started.
         if from != self.me && !self.nodes.contains(&from) {
             self.nodes.push(from);
         }
@@ -33,12 +33,12 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Begins the transfer that is wanted, or goes on with one that was interrupted.
+    /// Starts the requested transfer, or resumes an interrupted one.
     pub(crate) fn begin(&mut self, out: &mut Out<Self>) {
         let task = self.task();
         let Some(fetch) = &mut self.fetch else { return };
         if let Some(index) = self.here.last().copied().filter(|here| *here >= fetch.least.0) {
-            // It has arrived before, and the rsm has restarted since.
+            // The checkpoint arrived earlier, and the rsm has since restarted.
             self.end_fetch(out);
             let index = Index(index);
             return out.send(Outbound::Application(Event::Fetched { index }));
@@ -60,8 +60,8 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Nobody needs what is being fetched. If it is being checked already it comes all the same: a
-    /// file may not be taken away from under that.
+    /// Cancels the fetch. If the final verification has started, the fetch completes anyway,
+    /// because the file must not be removed during it.
     pub(crate) fn on_enough(&mut self, out: &mut Out<Self>) {
         let adopting = |fetch: &Fetch| {
             matches!(fetch.doing, Doing::Adopting { .. }) && fetch.image().is_none()
@@ -80,7 +80,7 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Asks for the next part, unless one is on its way or waits to be written (SNAPSHOTS-2).
+    /// Requests the next part, unless one is in flight or waiting to be written (SNAPSHOTS-2).
     pub(crate) fn ask(&mut self, out: &mut Out<Self>) {
         let Some(fetch) = &mut self.fetch else { return };
         let offset = fetch.wanted();
@@ -120,7 +120,7 @@ impl SnapshotTransfer {
 
     pub(crate) fn on_part(&mut self, part: Part, out: &mut Out<Self>) {
         let Some(fetch) = &mut self.fetch else { return };
-        // SNAPSHOTS-5. Also when it is damaged: then the question stays open, and is asked again.
+        // SNAPSHOTS-5. A corrupt part is ignored too. Its request stays pending and is retried.
         if fetch.asked != Some(part.number) || crc32fast::hash(&part.bytes) != part.crc {
             return;
         }
@@ -132,7 +132,7 @@ impl SnapshotTransfer {
         let known = fetch.file.filter(|(index, _)| *index == part.index);
         match known {
             Some((_, Some(known))) if known != stamp => {
-                // Another file of that name: what is here is not of it.
+                // The source has a different file with the same name. Discard the local bytes.
                 fetch.begin(Some((part.index, Some(stamp))));
             }
             Some((index, _)) => fetch.file = Some((index, Some(stamp))),
@@ -152,7 +152,7 @@ impl SnapshotTransfer {
                 _ => fetch.next = Some(part),
             }
         } else if part.offset > part.total || fetch.end > part.total {
-            // More is here than the source has.
+            // The local file is longer than the source's.
             fetch.begin(Some((part.index, Some(stamp))));
         }
         self.adopt_if_complete(out);
@@ -164,7 +164,8 @@ impl SnapshotTransfer {
         let Some(image) = fetch.image() else { return };
         let stamp = Stamp { bytes: part.total, sum: part.sum };
         if part.index != Index(image.index) || stamp != image.stamp() {
-            // RSM-6 of the rsm: not the image that its name stands for. It may be damaged there.
+            // This image does not match its name, contrary to RSM-6. The source's copy may be
+            // corrupt.
             return self.on_gone(out);
         }
         fetch.gone = 0;
@@ -178,8 +179,8 @@ impl SnapshotTransfer {
         self.ask(out);
     }
 
-    /// The node that was asked has nothing suitable. The timer asks the next one, since there may be none anywhere for
-    /// a while.
+    /// Called when the source has no suitable file. The request to the next source waits for the
+    /// timer, because no node may have one for a while.
     pub(crate) fn on_gone(&mut self, out: &mut Out<Self>) {
         self.next_source();
         let others = self.nodes.len().saturating_sub(1);
@@ -187,14 +188,15 @@ impl SnapshotTransfer {
         fetch.asked = None;
         if fetch.image().is_some() {
             fetch.gone += 1;
-            // Nobody has it any more: another checkpoint will do, and what is here of it counts.
+            // No node has the image any more. Fetch another checkpoint and reuse the images already
+            // received.
             if fetch.gone >= others && matches!(fetch.doing, Doing::Nothing) {
                 self.give_up_manifest(out);
             }
         }
     }
 
-    /// Begins with another checkpoint. Images that are here stay until that is known.
+    /// Starts over with another checkpoint. Local images are kept until its manifest arrives.
     pub(crate) fn give_up_manifest(&mut self, out: &mut Out<Self>) {
         let Some(fetch) = &mut self.fetch else { return };
         if let Some((index, _)) = fetch.file {
@@ -219,7 +221,7 @@ impl SnapshotTransfer {
         self.do_again(out);
     }
 
-    /// Asks the files, for the first time or once more, for what is under way.
+    /// Sends or resends the current task to the files actor.
     pub(crate) fn do_again(&mut self, out: &mut Out<Self>) {
         let Some(fetch) = &self.fetch else { return };
         let Some((file, stamp, to)) = fetch.target() else { return };
@@ -247,7 +249,7 @@ impl SnapshotTransfer {
         fetch.end = end;
         let next = fetch.next.take().filter(|_| whole);
         if !whole {
-            // The files have lost something below: go on from there.
+            // The files actor lost earlier bytes. Resume from the reported offset.
             fetch.asked = None;
         }
         if let (Some((index, _)), Some((done, total))) = (fetch.file, fetch.progress()) {
@@ -272,14 +274,15 @@ impl SnapshotTransfer {
         }
     }
 
-    /// The manifest is complete, and was checked.
+    /// Handles the result of verifying the complete manifest.
     pub(crate) fn on_lacking(&mut self, id: u64, images: Option<Vec<Image>>, out: &mut Out<Self>) {
         let Some(fetch) = &mut self.fetch else { return };
         if !matches!(fetch.doing, Doing::Looking { task } if task == id) {
             return;
         }
         let Some(images) = images else {
-            // Damaged at its source or on its way, or a mixture of two: begin again elsewhere.
+            // The manifest was corrupted at the source or in transit, or mixes two files. Start
+            // over with another source.
             self.give_up_manifest(out);
             self.next_source();
             return self.ask(out);
@@ -291,7 +294,8 @@ impl SnapshotTransfer {
         self.next_image(out);
     }
 
-    /// Goes on with the next image that is not here; when all are, the manifest gets its name.
+    /// Fetches the next missing image. Once none is missing, renames the manifest to its final
+    /// name.
     fn next_image(&mut self, out: &mut Out<Self>) {
         let task = self.task();
         let Some(fetch) = &mut self.fetch else { return };

@@ -10,65 +10,65 @@ use serde::{Deserialize, Serialize};
 /// A message to the snapshot transfer of a group on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// From the application: bring a checkpoint of this index or a later one. Answered by
-    /// [`Event::Fetched`]; until then it may be asked for again.
+    /// From the application: fetch a checkpoint at this index or later. The reply is
+    /// [`Event::Fetched`]. The request may be repeated until then.
     #[serde(skip)]
     Fetch {
         /// A node that should have one. Others are asked if it does not answer.
         from: NodeId,
-        /// The least that it must hold.
+        /// The minimum index that the checkpoint must cover.
         index: Index,
     },
-    /// From the application: what was to be fetched is not needed any more.
+    /// From the application: cancel the fetch.
     #[serde(skip)]
     Enough,
-    /// From the application: its state through this index is durable here, as a checkpoint. Older
-    /// ones may go.
+    /// From the application: its checkpoint at this index is durable. Older checkpoints can be
+    /// deleted.
     #[serde(skip)]
     Kept {
-        /// That index.
+        /// The checkpoint's index.
         index: Index,
     },
-    /// From the files.
+    /// From the files actor.
     #[serde(skip)]
     File(FileEvent),
-    /// From another node: send me a part of a checkpoint. Answered by Part or Gone.
+    /// From another node: requests a part of a checkpoint. The reply is Part or Gone.
     Ask {
-        /// Comes back in the answer; grows.
+        /// An increasing request number, echoed in the reply.
         number: u64,
-        /// Any checkpoint of this index or a later one will do ...
+        /// The minimum acceptable checkpoint index.
         index: Index,
-        /// ... but this one is half there already, if one is.
+        /// The partly fetched checkpoint, if any. The source prefers it.
         having: Option<Index>,
-        /// From which byte on, of the one that is half there.
+        /// The byte offset at which to resume `having`.
         offset: u64,
     },
-    /// The answer to Ask: a part of a checkpoint. It is the one that was half there, from the
-    /// offset on, or another one from its start. The answer to AskImage: a part of that image.
+    /// The reply to Ask or AskImage. For Ask, it continues the partly fetched checkpoint at the
+    /// offset, or starts another one. For AskImage, it is a part of that image.
     Part(Part),
-    /// The answer to Ask and AskImage: there is none here.
+    /// The reply to Ask or AskImage if the source has no such file.
     Gone {
-        /// The number of the question.
+        /// The request number.
         number: u64,
     },
-    /// From another node: send me a part of an image that your checkpoint names. Answered by Part or
+    /// From another node: requests a part of an image listed in a checkpoint. The reply is Part or
     /// Gone.
     AskImage {
-        /// Comes back in the answer; grows.
+        /// An increasing request number, echoed in the reply.
         number: u64,
-        /// The checkpoint that names it.
+        /// The checkpoint that lists the image.
         index: Index,
         /// Which part of the state.
         part: u32,
         /// The last entry that has changed it.
         changed: Index,
-        /// From which byte of the image's file on.
+        /// The byte offset in the image file.
         offset: u64,
     },
-    /// From another node: I fetch nothing any more that I have asked you for, so it may go. If this is
-    /// lost, it goes when nobody has asked for it for a while ([`Config::pin`](crate::Config::pin)).
+    /// From another node: it has finished fetching, so its files can be unpinned. If this message
+    /// is lost, the pin expires ([`Config::pin`](crate::Config::pin)).
     Done {
-        /// The last question.
+        /// The number of the last request.
         number: u64,
     },
 }
@@ -76,15 +76,15 @@ pub enum Message {
 /// A part of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// The number of the question.
+    /// The request number.
     pub number: u64,
-    /// Which checkpoint; of an image, the last entry that has changed it.
+    /// The checkpoint's index or, for an image, the last entry that changed it.
     pub index: Index,
     /// Where in its file the part begins, in bytes.
     pub offset: u64,
     /// Bytes of the whole file.
     pub total: u64,
-    /// The sum of the whole file: of two files with one length and sum, either will do.
+    /// Checksum of the whole file. Files with equal length and checksum are interchangeable.
     pub sum: u32,
     /// Checksum of `bytes`.
     pub crc: u32,
@@ -112,25 +112,26 @@ impl From<FileEvent> for Message {
 /// An event for the application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A transfer goes on.
+    /// A transfer has made progress.
     Carried {
-        /// Which checkpoint.
+        /// The checkpoint's index.
         index: Index,
-        /// Bytes that are here, of the files that had to come.
+        /// Bytes received of the missing files.
         done: u64,
-        /// Bytes of those files, as far as they are known.
+        /// Total size of the missing files, as far as known.
         total: u64,
     },
-    /// A checkpoint is here, whole and durable.
+    /// A checkpoint is complete and durable on this node.
     Fetched {
         /// Its index.
         index: Index,
     },
-    /// Whether others fetch checkpoints from here, or have a moment ago: they need the log behind them next.
+    /// Whether other nodes are fetching checkpoints from this node, or did recently. They will need
+    /// the log after those checkpoints.
     Served(bool),
-    /// The disk would not take what comes; it is tried again later, from the start.
+    /// Writing to the disk failed. The transfer restarts from the beginning later.
     Failed {
-        /// What the disk says.
+        /// The disk error.
         why: String,
     },
 }

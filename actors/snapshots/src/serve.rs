@@ -18,7 +18,7 @@ impl SnapshotTransfer {
         out: &mut Out<Self>,
     ) {
         let (number, least, having, offset) = ask;
-        // Before we know what is here there is no answer: it is asked again.
+        // Ignore the request until the files are listed and there is capacity. The sender retries.
         if !self.listed || (self.serving.len() >= ASKERS_MAX && !self.serving.contains_key(&from)) {
             return;
         }
@@ -36,7 +36,8 @@ impl SnapshotTransfer {
         self.serve(from, Serving { task, number, file, index, offset }, out);
     }
 
-    /// Of an image it does not matter which checkpoint names it here: its name says what is in it.
+    /// Serves an image regardless of which local checkpoint lists it, because its name determines
+    /// its content.
     pub(crate) fn on_ask_image(
         &mut self,
         from: NodeId,
@@ -73,7 +74,7 @@ impl SnapshotTransfer {
                 let crc = crc32fast::hash(&bytes);
                 Message::Part(Part { number, index, offset, total, sum, crc, bytes })
             }
-            // It may be read the next time: a disk can fail once, and nobody else may have it.
+            // Keep the file: the read error may be transient, and this may be the only copy.
             None => Message::Gone { number },
         };
         out.send(Outbound::Peer(asker, answer));
@@ -91,7 +92,7 @@ impl SnapshotTransfer {
     }
 
     pub(crate) fn on_done(&mut self, asker: NodeId, number: u64, out: &mut Out<Self>) {
-        // What is late does not speak of what was asked since.
+        // A delayed Done must not release the pin of a later request.
         if self.pins.get(&asker).is_some_and(|pin| pin.number <= number) {
             self.pins.remove(&asker);
             self.sweep(out);

@@ -6,71 +6,71 @@ use quorate_protocol::NodeId;
 
 use crate::messages::{Event, Message};
 
-/// A request to the files of its node. Each but the last two is answered, under its
-/// number.
+/// A request to the node's files actor. All but the last two get a reply, which echoes the task
+/// number if there is one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Task {
-    /// Which checkpoints are there?
+    /// List the checkpoints.
     List,
-    /// How much of the incoming file is right?
+    /// Find the length of the incoming file's valid prefix.
     Resume {
         /// Number of the task.
         task: u64,
-        /// Which file.
+        /// The incoming file.
         file: Numbered,
     },
     /// Write a part of the incoming file.
     Write {
         /// Number of the task.
         task: u64,
-        /// Which file.
+        /// The incoming file.
         file: Numbered,
-        /// From which byte on.
+        /// The byte offset.
         offset: u64,
-        /// What.
+        /// The data to write.
         bytes: Bytes,
         /// Whether to sync the file.
         sync: bool,
     },
-    /// The incoming manifest is complete: is it right, and which of its images are not here?
+    /// Verify the complete incoming manifest and list its missing images.
     Look {
         /// Number of the task.
         task: u64,
-        /// Which file.
+        /// The incoming manifest.
         file: Numbered,
     },
-    /// The incoming file is complete: give it its name.
+    /// Rename the complete incoming file to its final name.
     Adopt {
         /// Number of the task.
         task: u64,
-        /// Which file.
+        /// The incoming file.
         file: Numbered,
-        /// Which file it must be.
+        /// The expected length and checksum.
         stamp: Option<Stamp>,
-        /// Its name from then on.
+        /// The final name.
         to: Numbered,
     },
-    /// Is this task, about an incoming file, still under way?
+    /// Check whether a task on an incoming file is still running.
     Check {
         /// Number of the task.
         task: u64,
-        /// Which file.
+        /// The incoming file.
         file: Numbered,
     },
     /// Read a part of a checkpoint.
     Read {
         /// Number of the task.
         task: u64,
-        /// Which file.
+        /// The file to read.
         file: Numbered,
-        /// From which byte on.
+        /// The byte offset.
         offset: u64,
-        /// How many bytes at most.
+        /// Maximum number of bytes to read.
         bytes_max: usize,
     },
-    /// Remove these.
+    /// Remove these files.
     Remove(Vec<Numbered>),
-    /// Remove the images that no checkpoint names.
+    /// Remove the images that no checkpoint lists.
     Sweep,
 }
 
@@ -79,7 +79,7 @@ pub enum Task {
 pub enum Outbound {
     /// To the same actor on that node.
     Peer(NodeId, Message),
-    /// To the files of this node.
+    /// To this node's files actor.
     Files(Task),
     /// To the application.
     Application(Event),

@@ -1,7 +1,7 @@
-//! A transfer to this node: how far it is.
+//! The progress of an incoming transfer.
 //!
 //! ```text
-//! manifest     Resume? -> Ask, Write ...      -> Look      which of its images are not here?
+//! manifest     Resume? -> Ask, Write ...      -> Look      lists the missing images
 //! each image   Resume? -> AskImage, Write ... -> Adopt
 //! manifest                                    -> Adopt     last of all
 //! ```
@@ -13,7 +13,7 @@ use quorate_protocol::{NodeId, log::Index};
 
 use crate::messages::Part;
 
-/// What a transfer waits for on this node.
+/// The local file operation that a transfer is waiting for.
 #[derive(Clone, Debug)]
 pub(crate) enum Doing {
     Nothing,
@@ -25,7 +25,7 @@ pub(crate) enum Doing {
         part: Part,
         sync: bool,
     },
-    /// Which images does the manifest name, that are not here?
+    /// Listing the manifest's missing images.
     Looking {
         task: u64,
     },
@@ -49,31 +49,31 @@ impl Doing {
 /// A transfer to this node.
 #[derive(Clone, Debug)]
 pub(crate) struct Fetch {
-    /// The least that is wanted.
+    /// The minimum acceptable checkpoint index.
     pub(crate) least: Index,
     pub(crate) source: NodeId,
-    /// The nodes that were asked. They keep the files until they hear that the transfer is done.
+    /// All nodes that were asked. They pin the files until they receive Done.
     pub(crate) sources: BTreeSet<NodeId>,
-    /// The manifest that is being carried, and which file it is, once a part of it has come.
+    /// The index of the manifest being fetched, and its stamp once a part has arrived.
     pub(crate) file: Option<(Index, Option<Stamp>)>,
-    /// Once it is here: the images that it names and that are not. The first one is being carried.
+    /// The missing images, once the manifest is complete. The first is being fetched.
     pub(crate) images: Option<VecDeque<Image>>,
-    /// Bytes of the files that are complete, and of all that have to come.
+    /// Size of the completed files, and of all files to fetch.
     pub(crate) before: u64,
     pub(crate) all: u64,
-    /// Bytes of the file that is being carried which are here.
+    /// Bytes written of the current file.
     pub(crate) end: u64,
     pub(crate) unsynced: u64,
     pub(crate) doing: Doing,
-    /// The question that is open.
+    /// The number of the pending request.
     pub(crate) asked: Option<u64>,
-    /// The question that was open when the timer was set.
+    /// The request that was pending when the timer was set.
     pub(crate) asked_before: Option<u64>,
-    /// What came while the part before it was being written.
+    /// A part that arrived while the previous one was being written.
     pub(crate) next: Option<Part>,
-    /// Questions that were left open, since an answer came.
+    /// Number of request timeouts since the last reply.
     pub(crate) silent: u32,
-    /// How many, one after the other, had not the image that is being carried.
+    /// Number of consecutive sources that lacked the current image.
     pub(crate) gone: usize,
 }
 
@@ -98,7 +98,7 @@ impl Fetch {
         }
     }
 
-    /// First byte that has not come.
+    /// The offset of the first byte not yet received.
     pub(crate) fn wanted(&self) -> u64 {
         match (&self.next, &self.doing) {
             (Some(part), _) | (None, Doing::Writing { part, .. }) => {
@@ -108,13 +108,12 @@ impl Fetch {
         }
     }
 
-    /// The image that is being carried.
+    /// The image being fetched.
     pub(crate) fn image(&self) -> Option<Image> {
         self.images.as_ref().and_then(|images| images.front().copied())
     }
 
-    /// The file that is being carried; which file it is, as far as is known; and its name when it is
-    /// complete.
+    /// The file being fetched, its stamp if known, and its final name.
     pub(crate) fn target(&self) -> Option<(Numbered, Option<Stamp>, Numbered)> {
         if let Some(image) = self.image() {
             let Image { part, index, .. } = image;
@@ -125,12 +124,12 @@ impl Fetch {
         Some((Numbered::Incoming(index), stamp, Numbered::Checkpoint(index)))
     }
 
-    /// Bytes of the file that is being carried.
+    /// Size of the file being fetched.
     pub(crate) fn total(&self) -> Option<u64> {
         self.target().and_then(|(_, stamp, _)| stamp).map(|stamp| stamp.bytes)
     }
 
-    /// Bytes here and in all.
+    /// Received and total bytes.
     pub(crate) fn progress(&self) -> Option<(u64, u64)> {
         let total = self.total()?;
         match self.images {
@@ -139,13 +138,13 @@ impl Fetch {
         }
     }
 
-    /// Begins with another checkpoint, of which nothing is here.
+    /// Starts another checkpoint from the beginning.
     pub(crate) fn begin(&mut self, file: Option<(Index, Option<Stamp>)>) {
         (self.file, self.images, self.gone) = (file, None, 0);
         self.begin_file();
     }
 
-    /// Begins with another file, of which nothing is here.
+    /// Starts another file from the beginning.
     pub(crate) fn begin_file(&mut self) {
         (self.end, self.unsynced) = (0, 0);
         (self.doing, self.next) = (Doing::Nothing, None);

@@ -1,5 +1,5 @@
-//! Snapshot transfers with real files on simulated disks, between them a network that loses, repeats and
-//! damages; a plain application that only wants files.
+//! Snapshot transfers with real files actors on simulated disks. The network drops, duplicates and
+//! corrupts messages. The application only requests files.
 
 use std::{
     cell::RefCell,
@@ -24,10 +24,10 @@ use tokio::task::{AbortHandle, LocalSet};
 
 const DIR: &str = "/checkpoints";
 const GROUP: GroupId = GroupId(1);
-/// What a step of the files and a part of a file are here.
+/// Size of one file I/O step and of one transferred part.
 const BYTES: usize = 8 * 1024;
 
-/// What the network does to messages, in parts of a thousand.
+/// Network fault rates, per thousand messages.
 #[derive(Clone, Copy, Default)]
 struct Trouble {
     lose: u64,
@@ -41,7 +41,7 @@ struct State {
     trouble: Trouble,
     deaf: Vec<NodeId>,
     sent: BTreeMap<&'static str, u64>,
-    /// What is repeated comes again with the next message.
+    /// Duplicates, delivered with the next message.
     late: Vec<Envelope>,
 }
 
@@ -75,7 +75,7 @@ impl Transport for Network {
             state.late.push(envelope.clone());
         }
         if envelope.kind == "Part" && state.rng.permille(trouble.damage) {
-            // A bit of the bytes, behind what can be decoded only one way.
+            // Flip a bit in the payload, so that the message still decodes.
             let mut body = envelope.body.to_vec();
             let at = body.len() - 1 - state.rng.below(16) as usize;
             body[at] ^= 1;
@@ -192,7 +192,7 @@ impl World {
         self.running.borrow_mut().insert(node, Running { ctx, mailbox, aborts });
     }
 
-    /// Its process is killed, and perhaps the machine loses power.
+    /// Kills a node's process. With `power`, the machine also loses power.
     fn kill(&self, node: NodeId, power: bool) {
         let gone = self.running.borrow_mut().remove(&node).expect("it runs");
         self.network.0.lock().unwrap().inboxes.remove(&gone.mailbox.name());
@@ -253,7 +253,7 @@ impl World {
         tokio::time::sleep(Duration::from_millis(ms)).await;
     }
 
-    /// Until n3 has what it wants, asked for again and again as an application would.
+    /// Repeats the request, as an application would, until n3 has a checkpoint.
     async fn until_fetched(&self, from: NodeId, index: u64) -> u64 {
         for _ in 0..3000 {
             if let Some(index) = self.fetched(N3) {
@@ -274,15 +274,14 @@ impl World {
     }
 }
 
-/// A checkpoint of this index in images, and what is in them: those parts whose last change is not named
-/// have changed with entry 5.
+/// The parts of a checkpoint, each with the index of its last change. The default is 5.
 type Parts = BTreeMap<u32, u64>;
 
 fn parts(changed: &[(u32, u64)]) -> Parts {
     (1..=12).map(|part| (part, 5)).chain(changed.iter().copied()).collect()
 }
 
-/// Some are empty but for a byte, some take several parts of a file.
+/// Image sizes range from one byte to several transfer parts.
 fn image_content(part: u32, index: u64) -> Vec<u8> {
     let mut rng = Rng::new(u64::from(part) << 32 | index);
     let bytes = [1, 700, 30_000, 9000][part as usize % 4];
@@ -309,7 +308,7 @@ impl World {
         self.keep(node, index, &[&manifest_head(&images)[..], REST].concat());
     }
 
-    /// A checkpoint in images is here, and so are all of its images, and no others.
+    /// Asserts that the node has the checkpoint with exactly these images.
     fn has_parts(&self, node: NodeId, index: u64, parts: &Parts) {
         let content = self.content(node, index).expect("its manifest");
         let Ok(Head::Manifest(images, used)) = Head::read(&content) else { panic!("no manifest") };
@@ -321,7 +320,7 @@ impl World {
         }
     }
 
-    /// And nothing else is here.
+    /// Like `has_parts`, and asserts that the node has no other files.
     fn has_only_parts(&self, node: NodeId, index: u64, parts: &Parts) {
         self.has_parts(node, index, parts);
         assert_eq!(self.files(node).len(), parts.len() + 1, "{:?}", self.files(node));
@@ -359,7 +358,7 @@ fn images_come_whole_whatever_the_network_does_and_whoever_starts_anew() {
             world.has_parts(N3, 70, &parts);
             world.kill(N3, true);
             world.has_parts(N3, 70, &parts);
-            // Once it counts, nothing else stays.
+            // Once the application keeps the checkpoint, all other files are removed.
             world.start(N3);
             world.tell(N3, Message::Kept { index: Index(70) });
             world.sleep_ms(1000).await;
@@ -381,7 +380,7 @@ fn only_images_that_are_not_here_are_fetched() {
         let needed = needed.iter().map(|bytes| 1 + *bytes as u64 / BYTES as u64).sum::<u64>() + 1;
         let parts = world.network.sent("Part");
         assert!(parts <= needed + 3, "{parts} parts, {needed} are needed");
-        // The older one goes, with the images that only it names.
+        // The older checkpoint is removed, with the images that only it lists.
         world.tell(N3, Message::Kept { index: Index(70) });
         world.sleep_ms(1000).await;
         world.has_only_parts(N3, 70, &new);
@@ -399,7 +398,7 @@ fn images_of_a_checkpoint_that_is_gone_count_for_the_next_one() {
             while world.network.sent("Part") < before + 3 + 2 * seed {
                 world.sleep_ms(1).await;
             }
-            // Its source goes on while nobody hears it, and has another one then.
+            // The source replaces its checkpoint while n3 is unreachable.
             world.network.0.lock().unwrap().deaf.push(N3);
             world.keep_parts(N1, 90, &new);
             world.sleep_ms(70_000).await;
@@ -410,7 +409,7 @@ fn images_of_a_checkpoint_that_is_gone_count_for_the_next_one() {
             world.tell(N3, Message::Kept { index: Index(90) });
             world.sleep_ms(1000).await;
             world.has_only_parts(N3, 90, &new);
-            // What had come is not sent again: all images, each once, and a little.
+            // Received images are not resent. Each image is sent once, with a small overhead.
             let each = |(part, index): (&u32, &u64)| {
                 1 + (image_content(*part, *index).len() / BYTES) as u64
             };
@@ -434,7 +433,7 @@ fn an_image_that_is_damaged_or_missing_at_its_source_comes_from_another_one() {
                 false => world.disks[&N1].remove(&file).unwrap(),
             }
             world.fetch(N1, 61);
-            // That of the one, with an image of the other, or a later one.
+            // n3 gets either n1's checkpoint with an image from n2, or n2's later checkpoint.
             let index = world.until_fetched(N1, 61).await;
             world.has_parts(N3, index, &parts);
         });
@@ -464,7 +463,7 @@ fn path(index: u64) -> std::path::PathBuf {
     Numbered::Checkpoint(index).path(Path::new(DIR))
 }
 
-/// Bytes of some chunks, all different.
+/// Random content that spans several chunks.
 fn content(seed: u64) -> Vec<u8> {
     let mut rng = Rng::new(seed);
     (0..100_000).flat_map(|_| rng.number().to_le_bytes()).collect()
@@ -542,7 +541,7 @@ fn nothing_is_sent_twice_over_a_restart_when_nothing_was_lost() {
         world.start(N3);
         assert_eq!(world.until_fetched(N1, 70).await, 70);
         assert_eq!(world.content(N3, 70).unwrap(), content);
-        // What is not a whole chunk of the file is fetched again: less than 256 KiB.
+        // Only the incomplete last chunk is fetched again: less than 256 KiB.
         let again = world.network.sent("Part") - before;
         let most = ((content.len() - 400_000 + 256 * 1024) / BYTES) as u64 + 4;
         assert!(again <= most, "{again} parts, {most} are allowed");
@@ -580,7 +579,8 @@ fn another_file_under_the_same_name_is_never_mixed_in() {
             while world.carried() < part {
                 world.sleep_ms(1).await;
             }
-            // In odd runs n3 has forgotten which file it was carrying, and only the sum tells.
+            // In odd runs, n3 restarts and forgets which file it was fetching. Only the checksum
+            // reveals the mismatch.
             world.network.0.lock().unwrap().deaf.push(N1);
             if seed % 2 == 1 {
                 world.kill(N3, false);
@@ -600,11 +600,11 @@ fn a_newer_one_takes_the_place_of_one_that_is_gone() {
         while world.carried() < 300_000 {
             world.sleep_ms(1).await;
         }
-        // It is kept for who carries it, though there is a newer one ...
+        // The old checkpoint is kept while n3 fetches it, although a newer one exists.
         world.keep(N1, 90, &content(4));
         world.sleep_ms(10).await;
         assert_eq!(world.files(N1), ["checkpoint-70", "checkpoint-90"]);
-        // ... but not for ever.
+        // The pin expires eventually.
         world.network.0.lock().unwrap().deaf.push(N3);
         world.sleep_ms(61_000).await;
         assert_eq!(world.files(N1), ["checkpoint-90"]);
@@ -686,7 +686,7 @@ fn nobody_has_one_until_somebody_has() {
     });
 }
 
-/// Only the former leader had the newer one, and is gone.
+/// Only the former leader had the newer checkpoint, and it is unreachable.
 #[test]
 fn whoever_leads_now_may_have_an_older_one() {
     World::run(11, async |world| {

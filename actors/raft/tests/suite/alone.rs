@@ -15,14 +15,14 @@ fn ask(solo: &mut Solo, request: Request) -> crate::common::Said {
     solo.hear(me, Message::Log(request))
 }
 
-/// A voter that has found out that nobody leads.
+/// A voter whose election timer has expired.
 fn left(me: u32, term: u64, log: &[u64]) -> Solo {
     let mut solo = Solo::with_log(me, THREE, term, log);
     solo.timer(Timer::Election);
     solo
 }
 
-/// What a voter testifies of n3, once that is durable.
+/// Returns a voter's testimony about n3, which must wait for the disk.
 fn testify(solo: &mut Solo) -> Option<Testimony> {
     let said = ask(solo, Request::Testify { lost: node(3) });
     assert!(said.at_once.iter().all(|o| !format!("{o:?}").contains("Testified")), "too early");
@@ -32,7 +32,7 @@ fn testify(solo: &mut Solo) -> Option<Testimony> {
     })
 }
 
-/// Whether a voter leads, and commits, without a word of anybody.
+/// Whether a voter becomes leader and commits without messages from other peers.
 fn goes_alone(solo: &mut Solo) -> bool {
     let campaign = solo.timer(Timer::Election);
     let lead = solo.durable(&campaign);
@@ -48,10 +48,10 @@ fn whoever_has_all_that_was_testified_goes_on_alone() {
     for (term, log, expected) in [
         (4, &[1, 2, 4][..], true),
         (3, &[1, 2], true),
-        // It lacks something.
+        // The log is not up to date.
         (4, &[1], false),
         (4, &[1, 1, 1, 1], false),
-        // Since n1 has testified it may have led, and have counted n1 and n3.
+        // n2 may have been leader after n1 testified, counting n1 and n3.
         (2_000_000, &[1, 2, 4], false),
     ] {
         let mut solo = left(2, term, log);
@@ -65,7 +65,7 @@ fn whoever_has_all_that_was_testified_goes_on_alone() {
         plant(None);
         assert!(goes_alone(&mut lacks), "the planted error is found here");
     }
-    // Who is none of the three has no part in it.
+    // A peer with a different set of voters ignores the testimony.
     let mut stranger = Solo::with_log(2, &[2, 3, 4], 4, &[1, 2, 4]);
     ask(&mut stranger, Request::TakeTestimony(testimony.clone()));
     assert!(!goes_alone(&mut stranger));
@@ -83,7 +83,7 @@ fn of_two_that_have_testified_one_goes_alone() {
     ask(&mut one, Request::TakeTestimony(second));
     ask(&mut two, Request::TakeTestimony(first.clone()));
     assert!(goes_alone(&mut one) && !goes_alone(&mut two));
-    // Whoever has gone alone and testifies after that does so no more.
+    // A sole survivor stays leader and no longer testifies.
     one.timer(Timer::Quorum);
     assert!(one.peer.leads(), "it needs nobody");
     assert_eq!(testify(&mut one), None, "whoever leads needs no testimony");
@@ -99,7 +99,7 @@ fn testimonies_of_two_members_let_nobody_go_alone() {
             _ => None,
         })
     };
-    // n2 has testified that n1 is gone, who testifies of n3.
+    // n2 has testified that n1 is lost, and n1 testifies that n3 is lost.
     let mut two = left(2, 4, &[1, 2]);
     of(&mut two, 1).expect("it testifies");
     let late = testify(&mut left(1, 5_000_000, &[1, 2])).unwrap();
@@ -108,7 +108,7 @@ fn testimonies_of_two_members_let_nobody_go_alone() {
     let mut other = left(2, 4, &[1, 2]);
     ask(&mut other, Request::TakeTestimony(late));
     assert!(goes_alone(&mut other), "it has not");
-    // n1 has testified of n2, and then of n3: n2 is back.
+    // n1 testified that n2 is lost, then that n3 is lost. n2 has returned.
     let mut one = left(1, 3, &[1, 2]);
     of(&mut one, 2).expect("it testifies");
     one.timer(Timer::Election);
@@ -147,7 +147,7 @@ fn who_is_alone_takes_nothing_of_clients_before_another_one_answers() {
     let term = solo.peer.term().0;
     let said = solo.hear(1, appended(term, 1, last.0));
     assert!(solo.peer.log().last() > last, "n1 is back");
-    // It may go again: nothing is committed on one disk.
+    // n1 may disconnect again. One disk is not enough to commit.
     solo.durable(&said);
     assert_eq!(solo.peer.commit(), last);
     solo.hear(1, appended(term, 2, solo.peer.log().last().0));
@@ -169,7 +169,7 @@ fn whoever_is_buried_is_not_heard_not_even_after_a_restart() {
         let said = solo.hear(3, request_vote(term + 1, (9, 9), false));
         assert!(said.messages().is_empty() && solo.peer.term().0 == term);
         assert!(solo.hear(3, append(term + 1, (2, 2), vec![], 0)).messages().is_empty());
-        // Its pre-vote, and its vote, help nobody.
+        // The lost voter's pre-vote and vote do not count.
         solo.timer(Timer::Election);
         solo.hear(3, vote(term + 1, true, true));
         assert_eq!(solo.peer.term().0, term);

@@ -16,7 +16,7 @@ fn other_than(world: &World, leader: u32) -> u32 {
     *world.nodes.keys().map(|id| &id.0).find(|number| **number != leader).unwrap()
 }
 
-/// Offers one command to the leader and waits until everybody that runs has applied it.
+/// Offers one command to the leader and waits until all running peers have applied it.
 fn agree(world: &mut World, seq: u64) {
     let leader = world.elect();
     world.offer(leader, seq);
@@ -33,13 +33,13 @@ fn members(world: &World, number: u32) -> Configuration {
     world.peer(number).status().configuration
 }
 
-/// The node that a machine is which comes to a group: in its first life there.
+/// The node id of a machine that joins a group for the first time.
 fn newcomer(machine: u32) -> u32 {
     node(machine).in_life(1).0
 }
 
-/// Section 5.2: a group elects one leader soon, with few messages, and keeps it; while nothing is
-/// wanted there are heartbeats only, and nothing is written.
+/// Section 5.2: a group quickly elects a stable leader with few messages. While idle, it sends only
+/// heartbeats and writes nothing.
 #[test]
 fn a_group_elects_soon_and_is_quiet_then() {
     for seed in 1..=40 {
@@ -59,7 +59,7 @@ fn a_group_elects_soon_and_is_quiet_then() {
     }
 }
 
-/// Twelve offers one after the other are agreed on with few messages: commits ride along.
+/// Twelve sequential offers need few messages, because commit indexes are piggybacked.
 #[test]
 fn twelve_offers_take_few_messages() {
     for seed in 1..=40 {
@@ -78,8 +78,7 @@ fn twelve_offers_take_few_messages() {
     }
 }
 
-/// A leader that is known to be dead is not waited for: its link goes down, and a follower
-/// leads within a tenth of a second.
+/// When the leader's link goes down, a follower becomes leader within 100 ms.
 #[test]
 fn a_leader_whose_link_is_down_is_replaced_in_a_moment() {
     for seed in 1..=100 {
@@ -98,8 +97,8 @@ fn a_leader_whose_link_is_down_is_replaced_in_a_moment() {
     }
 }
 
-/// Section 5.4.2, Figure 8, lived through: leaders die with entries that only some have. Nothing that
-/// was committed is lost, and the group comes to an end.
+/// Section 5.4.2, Figure 8: leaders repeatedly crash with partly replicated entries. No committed
+/// entry is lost, and the group converges.
 #[test]
 fn figure_8_again_and_again() {
     for seed in 1..=15 {
@@ -175,8 +174,8 @@ fn a_bad_network_does_not_stop_a_group() {
     }
 }
 
-/// The labs' TestLeaderPartition4A: a leader in a minority keeps what was offered to it open, however
-/// long that lasts, and drops all of it within a moment of hearing the others.
+/// The labs' TestLeaderPartition4A: a leader in a minority keeps its offers pending indefinitely.
+/// It drops them all soon after the partition heals.
 #[test]
 fn offers_of_a_leader_that_is_cut_off_are_dropped_when_it_hears_the_others() {
     for seed in 1..=10 {
@@ -222,8 +221,8 @@ fn who_comes_back_disturbs_nobody() {
     assert_eq!((world.leader(), world.peer(away).term()), (Some(leader), term));
 }
 
-/// Thesis, 3.10: the lead goes to who was named, in much less than an election timeout, and clients
-/// go on.
+/// Thesis, 3.10: leadership moves to the target in much less than an election timeout, and clients
+/// continue.
 #[test]
 fn the_lead_moves_to_who_is_named() {
     for seed in 1..=20 {
@@ -265,8 +264,8 @@ fn a_learner_has_the_log_and_no_vote() {
     assert_eq!(world.peer(4).status().role, quorate_raft::PeerRole::Follower);
 }
 
-/// Section 6: one group passes into another, a machine at a time; newcomers are learners first, two
-/// configurations rule together for a while, and the leader that is let go steps down.
+/// Section 6: the members are replaced one at a time. New members start as learners, the group
+/// passes through a joint configuration, and the removed leader steps down.
 #[test]
 fn a_group_passes_into_another() {
     for seed in 1..=20 {
@@ -282,7 +281,7 @@ fn a_group_passes_into_another() {
         }
         let leader = world.leader().unwrap();
         assert!(new.contains(&leader), "seed {seed}: n{leader} was let go");
-        // Nobody needs the old ones, and they disturb nobody.
+        // The removed members are not needed and do not disrupt the group.
         let term = world.peer(leader).term();
         world.run_ms(3000);
         assert_eq!((world.leader(), world.peer(leader).term()), (Some(leader), term));
@@ -308,14 +307,15 @@ fn agree_among(world: &mut World, numbers: &[u32], seq: u64) {
     });
 }
 
-/// Section 6: while both configurations rule, neither decides alone.
+/// Section 6: a joint configuration needs a majority of both voter sets.
 #[test]
 fn neither_configuration_decides_alone_while_both_rule() {
     for old_side in [true, false] {
         let mut world = World::new(11, &[1, 2, 3]);
         agree(&mut world, 1);
         let leader = world.leader().unwrap();
-        // A follower has lost its disk, and its former life is still there.
+        // A follower is replaced as if it had lost its disk, but its previous generation still
+        // runs.
         let (former, replaced) = (other_than(&world, leader), newcomer(other_than(&world, leader)));
         world.change(Change::Replace(world.member(former, 1)));
         world.run_until(5000, "a joint configuration", |world| members(world, leader).is_joint());
@@ -331,7 +331,7 @@ fn neither_configuration_decides_alone_while_both_rule() {
         assert!(world.peer(leader).commit() <= LogIndex(commit.0 + 1));
         world.heal();
         world.run_ms(3000);
-        // What was not committed may be cut off: then it is wanted again.
+        // An uncommitted change may be truncated. Request it again in that case.
         let leader = world.elect();
         if !members(&world, leader).voters.contains(&node(replaced)) {
             world.change(Change::Replace(world.member(former, 1)));
@@ -341,8 +341,8 @@ fn neither_configuration_decides_alone_while_both_rule() {
     }
 }
 
-/// Section 6: the leader dies in the middle of a change, at any moment: whoever leads next brings it to
-/// an end, or it has not begun.
+/// Section 6: the leader crashes at any point during a change. The next leader completes the
+/// change, or it never starts.
 #[test]
 fn a_change_survives_the_death_of_its_leader() {
     let mut completed = 0;
@@ -375,8 +375,8 @@ fn a_change_survives_the_death_of_its_leader() {
     assert!((5..=55).contains(&completed), "{completed} of 60 were completed: no variety");
 }
 
-/// Thesis, 4.2.2: who is let go by a configuration that is not committed may be the only one that can
-/// lead, and does, until that is committed.
+/// Thesis, 4.2.2: a peer whose removal is uncommitted may be the only electable one. It leads until
+/// the removal commits.
 #[test]
 fn who_is_let_go_leads_until_that_is_committed() {
     let mut met = 0;
@@ -386,7 +386,7 @@ fn who_is_let_go_leads_until_that_is_committed() {
         let leader = world.leader().unwrap();
         let only = other_than(&world, leader);
         world.change(Change::Remove(node(leader)));
-        // The last step reaches everybody but the one that it is for.
+        // The final configuration does not reach the remaining voter.
         world.run_until(2000, "all have both", |world| {
             let last = world.peer(leader).log().last();
             members(world, only).is_joint() && world.peer(only).log().last() == last
@@ -405,7 +405,7 @@ fn who_is_let_go_leads_until_that_is_committed() {
     assert!(met > 0, "the case has not come up");
 }
 
-/// Section 6: a newcomer that does not answer holds nothing up, and a later change takes its place.
+/// Section 6: an unresponsive new member blocks nothing, and a later change supersedes it.
 #[test]
 fn a_newcomer_that_does_not_answer_holds_nothing_up() {
     let mut world = World::new(2, &[1, 2, 3]);
@@ -422,8 +422,8 @@ fn a_newcomer_that_does_not_answer_holds_nothing_up() {
     assert_eq!((voters, learners), (set(&[1, 2, 3]), set(&[])));
 }
 
-/// Section 7: a peer that was away while the others have cut their logs gets a snapshot, and then the
-/// log; another that has lost nothing but time gets the log alone.
+/// Section 7: a peer that missed compacted entries gets a snapshot and then the log. A peer that
+/// only lags gets just the log.
 #[test]
 fn who_was_away_for_long_gets_a_snapshot() {
     for seed in 1..=20 {
@@ -449,7 +449,7 @@ fn who_was_away_for_long_gets_a_snapshot() {
     }
 }
 
-/// A read at any peer sees what was chosen before it came, and costs no entry.
+/// A read on any peer sees all earlier commits and appends no entry.
 #[test]
 fn reads_cost_no_entry_and_come_from_any_peer() {
     let mut world = World::new(8, &[1, 2, 3]);

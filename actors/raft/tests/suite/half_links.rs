@@ -1,5 +1,5 @@
-//! Links that are half broken: a peer hears answers and no requests, as the labs' deaf servers, or a
-//! link works one way only. The leader stays, and nobody starves.
+//! Partly broken links: a peer receives replies but no requests (the labs' deaf servers), or a link
+//! works in one direction only. The leader stays, and no request starves.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,8 @@ fn has(world: &World, number: u32, proposer: u32, seq: u64) -> bool {
     found.is_some_and(|(index, _)| world.nodes[&node(number)].applied >= index.0)
 }
 
-/// What is chosen, whether once or, since it was forwarded twice, twice.
+/// The number of distinct chosen proposals. A proposal that was forwarded twice may be chosen
+/// twice.
 fn distinct(world: &World) -> usize {
     world.chosen.values().collect::<BTreeSet<_>>().len()
 }
@@ -33,7 +34,7 @@ fn answered(world: &World, number: u32) -> u64 {
     world.nodes[&node(number)].barriers_answered
 }
 
-/// One write and one read at `number`, each within so long.
+/// Runs one write and one read on node `number`, each within `within_ms`.
 fn write_and_read(world: &mut World, number: u32, seq: u64, within_ms: u64) {
     world.propose(number, seq);
     world.run_until(within_ms, "a write", |world| has(world, number, number, seq));
@@ -46,13 +47,13 @@ fn delivered(world: &World, kind: &str) -> u64 {
     world.delivered.get(kind).copied().unwrap_or_default()
 }
 
-/// What is said only if somebody starves.
+/// Counts the messages that are sent only when requests starve.
 fn detours(world: &World) -> u64 {
     delivered(world, "Appeal") + delivered(world, "PassOn")
 }
 
-/// A leader to which no request comes leads on: its followers' writes and reads come to it in their
-/// answers. After the first of them, which finds that out, each takes a heartbeat or so.
+/// A leader that receives no requests stays leader. Followers attach writes and reads to their
+/// replies. The first request detects the fault; each later one takes about one heartbeat.
 #[test]
 fn a_deaf_leader_serves_its_followers() {
     for seed in 1..=20 {
@@ -75,14 +76,14 @@ fn a_deaf_leader_serves_its_followers() {
     }
 }
 
-/// Nothing of one follower comes to the leader, which it hears: another one passes on what it wants
-/// and what it has of the log, also when its log had fallen behind, by more than a window.
+/// A follower receives from the leader but cannot send to it. Another follower relays its requests
+/// and acknowledgements, even if its log lags by more than a window.
 #[test]
 fn a_follower_whose_link_to_the_leader_is_cut_goes_through_another() {
     for seed in 1..=20 {
         let (mut world, leader, [cut, other]) = group(seed);
         let term = world.peer(leader).term();
-        // Behind: it hears no entries, and is no candidate, since it hears heartbeats again in time.
+        // The follower misses entries, but heartbeats resume before it campaigns.
         world.rules.cut.insert((node(leader), node(cut)));
         for seq in 1000..1100 {
             world.offer(leader, seq);
@@ -102,7 +103,7 @@ fn a_follower_whose_link_to_the_leader_is_cut_goes_through_another() {
     }
 }
 
-/// The route is found by trying: of three that could pass something on, a follower reaches one.
+/// A follower tries relays in turn. It can reach only one of three.
 #[test]
 fn the_route_goes_around_who_cannot_be_reached() {
     for seed in 1..=20 {
@@ -123,8 +124,8 @@ fn the_route_goes_around_who_cannot_be_reached() {
     }
 }
 
-/// A follower to which no request comes asks whether it could campaign, and gets the log with the
-/// answer: it stays one, nobody's term moves, and its reads and writes are served.
+/// A follower that receives no requests starts a pre-vote and gets the log in the reply. It stays a
+/// follower, no term changes, and its reads and writes succeed.
 #[test]
 fn a_deaf_follower_gets_the_log_in_answers() {
     for seed in 1..=20 {
@@ -146,7 +147,7 @@ fn a_deaf_follower_gets_the_log_in_answers() {
     }
 }
 
-/// As above, when what the follower needs is forgotten: it hears which snapshot to fetch.
+/// If a deaf follower needs compacted entries, the reply names the snapshot to fetch.
 #[test]
 fn a_deaf_follower_hears_of_a_snapshot_in_answers() {
     for seed in 1..=10 {
@@ -164,8 +165,7 @@ fn a_deaf_follower_hears_of_a_snapshot_in_answers() {
     }
 }
 
-/// Nothing is said twice, or another way, while nothing starves; and when a link has healed that
-/// ends again.
+/// Healthy links cause no retries or detours. Detours stop after a link heals.
 #[test]
 fn what_does_not_starve_goes_the_direct_way() {
     for seed in 1..=10 {
@@ -197,11 +197,12 @@ fn what_does_not_starve_goes_the_direct_way() {
     }
 }
 
-// One peer, spoken to by hand.
+// Tests of a single peer.
 
 const THREE: &[u32] = &[1, 2, 3];
 
-/// A follower of n2, in term 4, that wants something, after so many retries; n2 was heard before each.
+/// A follower of n2 in term 4 with pending requests, after `retries` retries. A heartbeat preceded
+/// each retry.
 fn starving(retries: u32) -> Solo {
     let mut solo = Solo::with_log(1, THREE, 4, &[]);
     solo.hear(2, append(4, (0, 0), vec![], 0));
@@ -225,8 +226,8 @@ fn appeal() -> Appeal {
     }
 }
 
-/// What comes to nothing after three retries goes with the answers to the leader, and is not said
-/// again with each; when it is done, there is an answer only.
+/// After three failed retries, requests are attached to one reply to the leader, not to each. Once
+/// they complete, replies are plain again.
 #[test]
 fn what_starves_goes_with_an_answer() {
     let beat = append(4, (0, 0), vec![], 0);
@@ -246,7 +247,7 @@ fn what_starves_goes_with_an_answer() {
     assert_eq!(solo.hear(2, append(4, (1, 4), vec![], 1)).to(2), [appended(4, 1, 1)]);
 }
 
-/// A new leader is asked the direct way.
+/// A new leader resets the route to direct.
 #[test]
 fn a_new_leader_is_asked_directly() {
     let mut solo = starving(3);
@@ -255,21 +256,21 @@ fn a_new_leader_is_asked_directly() {
     assert!(said.to(3).iter().any(|message| matches!(message, Message::Forward { .. })));
 }
 
-/// Who is not heard by answering either says it to another follower, with the answer.
+/// If attaching requests to replies fails too, the follower relays both through another follower.
 #[test]
 fn what_starves_on_goes_through_another() {
     let mut solo = starving(6);
     let said = solo.hear(2, append(4, (0, 0), vec![], 0));
     assert_eq!(said.to(2), [appended(4, 1, 0)]);
     assert_eq!(said.to(3), [Message::PassOn { of: node(1), appeal: appeal() }]);
-    // Also what it has of the log: it may be all that the leader hears of that.
+    // Match results are relayed too, because the leader may not receive them otherwise.
     let said = solo.hear(2, append(4, (3, 4), vec![], 0));
     let [Message::PassOn { appeal: passed, .. }] = &said.to(3)[..] else { panic!("one") };
     assert!(matches!(passed.result, Match::Conflict { prev_log_index: LogIndex(3), .. }));
     assert!(passed.proposals.is_empty() && passed.barrier.is_none(), "said once");
 }
 
-/// Who does not hear its leader campaigns, sooner or later: that is no reason for a detour.
+/// A silent leader causes no detour, because the follower will eventually campaign.
 #[test]
 fn silence_is_no_reason_for_a_detour() {
     let mut solo = starving(0);
@@ -280,7 +281,7 @@ fn silence_is_no_reason_for_a_detour() {
     assert_eq!(solo.hear(2, append(4, (0, 0), vec![], 0)).to(2)[0], appended(4, 1, 0));
 }
 
-/// A follower passes on, to its leader, what comes from its author: so nothing goes in circles.
+/// A follower relays only messages that come from the original sender, so they cannot loop.
 #[test]
 fn a_follower_passes_on_once() {
     let message = Message::PassOn { of: node(1), appeal: appeal() };
@@ -293,7 +294,7 @@ fn a_follower_passes_on_once() {
     assert!(solo.hear(9, stranger).messages().is_empty());
 }
 
-/// A leader takes an Appeal for an answer and a Forward of its author, whoever brings it.
+/// A leader treats an Appeal, relayed or not, as a reply and a Forward from the original sender.
 #[test]
 fn a_leader_takes_what_is_passed_on_for_its_authors() {
     for passed_on in [false, true] {
@@ -323,8 +324,8 @@ fn a_leader_takes_what_is_passed_on_for_its_authors() {
     }
 }
 
-/// A leader answers the pre-vote of a follower in its own term by a refusal and by what it lacks, both
-/// answers; no read rests on what comes back.
+/// A leader rejects the pre-vote of a follower in its term and sends the missing entries. Both
+/// messages are replies. No read depends on the acknowledgement.
 #[test]
 fn a_pre_vote_is_answered_by_the_log() {
     let mut solo = Solo::with_log(1, THREE, 3, &[1, 2]);
@@ -340,7 +341,7 @@ fn a_pre_vote_is_answered_by_the_log() {
     let answer = follower.hear(1, append.clone());
     assert_eq!(answer.to(1), [appended(4, 0, 3)]);
     assert_eq!(follower.peer.leader(), Some(node(1)));
-    // Of another term: who has it hears of ours by the refusal.
+    // A peer in another term gets only the rejection, which carries the leader's term.
     assert_eq!(solo.hear(3, request_vote(4, (2, 2), true)).to(3).len(), 1);
     assert_eq!(solo.hear(9, request_vote(5, (2, 2), true)).to(9).len(), 1, "no member");
 }

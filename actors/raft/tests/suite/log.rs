@@ -1,4 +1,4 @@
-//! The log by itself: places, indexes, terms, and which configuration rules.
+//! Log tests: log indexes, command indexes, terms and the effective configuration.
 
 use quorate_protocol::{
     Configuration, NodeId,

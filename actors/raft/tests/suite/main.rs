@@ -1,4 +1,5 @@
-//! The suites of this crate, in one program: what they call is compiled and linked once.
+//! All integration tests of this crate, in one binary so that dependencies are compiled and linked
+//! once.
 
 mod alone;
 mod common;

@@ -1,4 +1,4 @@
-//! One claim of the paper each, with the section that makes it: on one peer, spoken to by hand.
+//! Each test checks one claim of the paper on a single peer and cites its section.
 
 use crate::common::{
     Solo, append, appended, config, entries, entry, node, proposal, request_vote, terms, vote,
@@ -16,7 +16,7 @@ fn follower() -> Solo {
     Solo::with_log(1, THREE, 3, &[1, 2, 3])
 }
 
-/// A leader of term 4 whose own log is durable; its no-op is not yet sent to be answered.
+/// A leader of term 4 with a durable log. No follower has acknowledged its no-op yet.
 fn leader(voters: &[u32], log: &[u64]) -> Solo {
     let mut solo = Solo::with_log(1, voters, 3, log);
     let majority = &voters[1..=voters.len() / 2];
@@ -82,7 +82,7 @@ fn position(index: u64, log_index: u64, term: u64) -> Position {
 
 // Terms and elections: sections 5.1 and 5.2.
 
-/// Section 5.1: a request of an old term is refused, with the term that is.
+/// Section 5.1: a request from an old term is rejected with the current term.
 #[test]
 fn an_old_term_is_refused() {
     let mut solo = follower();
@@ -92,7 +92,7 @@ fn an_old_term_is_refused() {
     assert_eq!(solo.peer.term(), Term(3));
 }
 
-/// Section 5.1: whoever hears of a higher term enters it, and follows.
+/// Section 5.1: a peer that sees a higher term enters it as a follower.
 #[test]
 fn a_higher_term_makes_a_follower() {
     let mut solo = leader(THREE, &[1]);
@@ -104,8 +104,8 @@ fn a_higher_term_makes_a_follower() {
     assert_eq!((solo.peer.term(), solo.peer.leader()), (Term(7), Some(node(2))));
 }
 
-/// Section 5.2: who hears nothing campaigns; before that it asks whether it could win (thesis, 9.6),
-/// and its term does not move.
+/// Section 5.2: a follower campaigns after a timeout. It first runs a pre-vote (thesis, 9.6), which
+/// leaves its term unchanged.
 #[test]
 fn silence_makes_a_candidate() {
     let mut solo = follower();
@@ -121,8 +121,8 @@ fn silence_makes_a_candidate() {
     assert!(said.at_once.iter().all(|o| !matches!(o, Outbound::Peers(..))), "before the disk");
 }
 
-/// Section 5.2: a majority makes a leader, whose first word goes out at once. Its own vote counts
-/// when it is durable.
+/// Section 5.2: a majority elects a leader, which sends its first message immediately. Its own vote
+/// counts once it is durable.
 #[test]
 fn a_majority_makes_a_leader() {
     let mut solo = Solo::with_log(1, FIVE, 3, &[1, 2, 3]);
@@ -174,7 +174,7 @@ fn a_candidate_yields_to_the_leader_of_its_term() {
     assert_eq!((solo.peer.term(), solo.peer.leader()), (Term(4), Some(node(3))));
 }
 
-/// Section 5.2: there is one leader in a term; two are said aloud, and nothing is done.
+/// Section 5.2: a term has one leader. A second leader raises an alarm and is ignored.
 #[test]
 fn two_leaders_in_a_term_are_said_aloud() {
     let mut solo = follower();
@@ -210,8 +210,8 @@ fn election_timeouts_are_a_range() {
     assert!(timing.heartbeat * 3 <= at_least && at_least * 2 <= at_most);
 }
 
-/// Section 6, at its end: who hears a leader ignores campaigns for the shortest timeout, so that
-/// removed members do no harm; unless the leader wants to be followed (thesis, 3.10).
+/// End of section 6: a peer ignores campaigns for the minimum timeout after a leader's message, so
+/// removed members cannot disrupt it. Leadership transfers are exempt (thesis, 3.10).
 #[test]
 fn campaigns_are_ignored_while_a_leader_is_heard() {
     let mut solo = follower();
@@ -238,8 +238,8 @@ fn campaigns_are_ignored_while_a_leader_is_heard() {
 
 // Replication: section 5.3.
 
-/// Section 5.3, and thesis, 10.2.1: entries leave before they are durable at the leader, and they
-/// count for it only when they are.
+/// Section 5.3 and thesis, 10.2.1: the leader sends entries before they are durable locally. Its
+/// own copy counts only once it is durable.
 #[test]
 fn a_leader_writes_while_its_followers_do() {
     let mut solo = leader(FIVE, &[1]);
@@ -251,7 +251,7 @@ fn a_leader_writes_while_its_followers_do() {
         sent += usize::from(solo.peer.commit() == LogIndex(2));
     }
     assert!(sent > 0, "the no-op is committed");
-    // Two of five have the command; with our own it would be three.
+    // Two of five peers have the command. The leader's copy would be the third.
     solo.hear(2, appended(4, 2, 3));
     solo.hear(3, appended(4, 2, 3));
     assert_eq!(solo.peer.commit(), LogIndex(2), "not durable here");
@@ -259,7 +259,7 @@ fn a_leader_writes_while_its_followers_do() {
     assert_eq!(solo.peer.commit(), LogIndex(3));
 }
 
-/// Section 5.3: what a majority has is committed, handed over, and told with the next message.
+/// Section 5.3: an entry on a majority is committed, delivered, and announced in the next message.
 #[test]
 fn a_majority_commits() {
     let mut solo = leader(THREE, &[]);
@@ -279,8 +279,8 @@ fn a_majority_commits() {
     assert_eq!(appends_to(&solo.timer(Timer::Linger), 2), [(2, 0, 2)]);
 }
 
-/// Section 5.3: an entry is accepted only behind the one that the leader has before it; the answer
-/// says where the conflicting term begins.
+/// Section 5.3: a follower accepts entries only if the previous entry matches. Otherwise it reports
+/// where the conflicting term starts.
 #[test]
 fn a_follower_accepts_only_what_fits() {
     let conflict = |said: &crate::common::Said| match result_of(said, 2) {
@@ -298,7 +298,7 @@ fn a_follower_accepts_only_what_fits() {
     assert_eq!(terms(&solo.peer), [1, 5]);
 }
 
-/// Figure 2: a follower cuts off only at a conflict; a late message that ends earlier cuts nothing.
+/// Figure 2: a follower truncates only at a conflict. A delayed, shorter message truncates nothing.
 #[test]
 fn a_late_message_cuts_nothing_off() {
     let mut solo = Solo::with_log(1, THREE, 5, &[]);
@@ -311,7 +311,8 @@ fn a_late_message_cuts_nothing_off() {
     assert_eq!(terms(&solo.peer), [4, 4, 5, 5]);
 }
 
-/// Figure 2: commit is the smaller of the leader's and what is known to be the leader's here.
+/// Figure 2: a follower commits up to the minimum of the leader's commit index and its own match
+/// index.
 #[test]
 fn a_follower_commits_only_what_it_shares_with_its_leader() {
     let mut solo = Solo::with_log(1, THREE, 5, &[4, 4, 4]);
@@ -321,7 +322,7 @@ fn a_follower_commits_only_what_it_shares_with_its_leader() {
     assert_eq!((solo.peer.commit(), terms(&solo.peer)), (LogIndex(2), vec![4, 5]));
 }
 
-/// Section 5.4.3: what is committed is never replaced; who tries is said aloud.
+/// Section 5.4.3: committed entries are never replaced. An attempt raises an alarm.
 #[test]
 fn what_is_committed_is_never_replaced() {
     let mut solo = Solo::with_log(1, THREE, 5, &[]);
@@ -333,7 +334,7 @@ fn what_is_committed_is_never_replaced() {
     assert_eq!(terms(&solo.peer), [4, 4]);
 }
 
-/// An answer of a follower waits for its disk: match_index is what is durable (section 5.3).
+/// A follower's reply waits for its disk, so match_index covers only durable entries (section 5.3).
 #[test]
 fn an_answer_waits_for_the_disk() {
     let mut solo = follower();
@@ -343,8 +344,8 @@ fn an_answer_waits_for_the_disk() {
     assert_eq!(result_of(&said, 2), Match::Through(LogIndex(4)));
 }
 
-/// Relays messages between a leader and one follower until both are quiet; answers how many
-/// AppendEntries that took.
+/// Relays messages between a leader and a follower until both are idle. Returns the number of
+/// AppendEntries.
 fn relay(leader: &mut Solo, follower: &mut Solo, first: &crate::common::Said) -> usize {
     let mut open: Vec<Message> = first.to(follower.me.0);
     let mut count = 0;
@@ -400,7 +401,7 @@ fn back_up_is_by_terms() {
     assert!(count <= 5, "{count} messages");
 }
 
-/// Answers that are late, repeated or out of order never take back what is known of a follower.
+/// Late, duplicate or reordered replies never reduce a follower's progress.
 #[test]
 fn stale_answers_take_nothing_back() {
     let mut solo = leader(THREE, &[1, 1, 1]);
@@ -429,7 +430,7 @@ fn stale_answers_take_nothing_back() {
     assert_eq!(solo.peer.commit(), LogIndex(4));
 }
 
-/// Several messages may be under way to one follower, and only so many (section 5.3; thesis, 10.2.2).
+/// A bounded number of messages may be in flight to one follower (section 5.3; thesis, 10.2.2).
 #[test]
 fn a_window_bounds_what_is_under_way() {
     let mut solo = leader(THREE, &[]);
@@ -446,7 +447,7 @@ fn a_window_bounds_what_is_under_way() {
     assert_eq!(appends_to(&said, 2), [(max as u64 + 1, 12, 1)], "what has gathered goes together");
 }
 
-/// However few they are, long entries fill it too.
+/// A few large entries also fill the window.
 #[test]
 fn bytes_bound_what_is_under_way() {
     let mut solo = leader(THREE, &[]);
@@ -460,7 +461,7 @@ fn bytes_bound_what_is_under_way() {
     assert_eq!(sent, 4);
 }
 
-/// Entries that are not answered are sent again, from the last that is known to have arrived.
+/// Unacknowledged entries are resent, starting after the match index.
 #[test]
 fn what_is_lost_is_sent_again() {
     let mut solo = leader(THREE, &[]);
@@ -474,7 +475,7 @@ fn what_is_lost_is_sent_again() {
     assert_eq!(appends_to(&said, 2), [(1, 3, 1)]);
 }
 
-/// What follows waits in the link behind what came before: each answer gives the rest its time anew.
+/// Messages queue behind each other on the link, so each reply restarts the timeout of the rest.
 #[test]
 fn an_answer_gives_the_rest_its_time_anew() {
     let mut solo = leader(THREE, &[]);
@@ -509,8 +510,8 @@ fn figure_8_earlier_terms_are_not_counted() {
 
 // Quorum and leases: thesis, 6.2 and 9.6.
 
-/// Thesis, 6.2: a leader that hears of no majority steps down, in its term. What was offered to it
-/// stays open until another term begins: it may still be committed.
+/// Thesis, 6.2: a leader that loses its quorum steps down without changing its term. Its offers
+/// stay pending until the next term, because they may still commit.
 #[test]
 fn a_leader_without_quorum_steps_down() {
     let mut solo = leader(THREE, &[1]);
@@ -526,7 +527,7 @@ fn a_leader_without_quorum_steps_down() {
     assert!(said.events().contains(&Event::Dropped { id: proposal(1, 1).id }));
 }
 
-/// Thesis, 9.6: a peer that is cut off asks in vain, and its term does not move.
+/// Thesis, 9.6: a partitioned peer fails its pre-votes and keeps its term.
 #[test]
 fn a_peer_that_is_cut_off_keeps_its_term() {
     let mut solo = follower();
@@ -537,7 +538,8 @@ fn a_peer_that_is_cut_off_keeps_its_term() {
     assert_eq!((solo.peer.term(), solo.records.len()), (Term(3), 0));
 }
 
-/// A pre-vote promises nothing: it may be given to many, and is not remembered (thesis, 9.6).
+/// A pre-vote is not binding. It may be granted to several peers and is not persisted (thesis,
+/// 9.6).
 #[test]
 fn a_pre_vote_binds_nobody() {
     let mut solo = follower();
@@ -549,8 +551,7 @@ fn a_pre_vote_binds_nobody() {
 
 // Clients: section 8.
 
-/// Section 8: a proposal of a follower's node goes to the leader, again when that changes, and is over
-/// when it is committed.
+/// Section 8: a follower forwards a proposal to each new leader until it commits.
 #[test]
 fn a_follower_takes_proposals_to_the_leader() {
     let mut solo = Solo::with_log(1, THREE, 4, &[]);
@@ -573,7 +574,7 @@ fn a_follower_takes_proposals_to_the_leader() {
     assert_eq!(forward(&solo.timer(Timer::Retry), 3), 0);
 }
 
-/// A proposal that is forwarded again while it is under way is not taken up again.
+/// The leader ignores a duplicate of an uncommitted proposal.
 #[test]
 fn a_leader_takes_a_proposal_up_once() {
     let mut solo = leader(THREE, &[]);
@@ -584,7 +585,7 @@ fn a_leader_takes_a_proposal_up_once() {
     assert_eq!(solo.peer.log().last(), LogIndex(3));
 }
 
-/// Who has forwarded a proposal is told at once when it is committed; others hear of it later.
+/// The follower that forwarded a proposal learns of its commit immediately. Others learn later.
 #[test]
 fn who_has_forwarded_hears_of_the_commit_at_once() {
     let mut solo = leader(THREE, &[]);
@@ -598,7 +599,7 @@ fn who_has_forwarded_hears_of_the_commit_at_once() {
     assert!(appends_to(&said, 3).is_empty());
 }
 
-/// An offer is for a leader only, and stands where it was said to.
+/// Only a leader accepts an offer, and it reports the offer's index.
 #[test]
 fn only_a_leader_takes_an_offer() {
     let offer = Message::Log(Request::Offer(proposal(1, 1)));
@@ -623,8 +624,8 @@ fn reads_wait_for_a_commit_and_for_a_round() {
     assert_eq!(barriers(&solo.hear(3, appended(4, round, 3))), [(1, 3)]);
 }
 
-/// An answer to a stale leader names no round: should it lead the answer's term by the time it
-/// comes, it must not take it for an answer of that term.
+/// A reply to a stale leader carries round 0. The receiver may lead the reply's term by then, and
+/// must not count the reply for that term.
 #[test]
 fn a_refusal_answers_no_round() {
     let mut solo = follower();
@@ -676,10 +677,10 @@ fn a_group_of_one_needs_nobody() {
     assert_eq!(barriers(&solo.hear(1, Message::Log(barrier(1)))), [(1, 2)]);
 }
 
-// The lead is handed over: thesis, 3.10.
+// Leadership transfer: thesis, 3.10.
 
-/// Thesis, 3.10: the leader takes nothing up, lets the other catch up, then has it campaign. If that
-/// takes too long, it goes on.
+/// Thesis, 3.10: the leader stops appending, lets the target catch up, then sends TimeoutNow. It
+/// resumes if the transfer times out.
 #[test]
 fn the_lead_is_handed_over_to_who_has_everything() {
     let mut solo = leader(THREE, &[1]);
@@ -697,7 +698,7 @@ fn the_lead_is_handed_over_to_who_has_everything() {
     assert_eq!(solo.peer.log().last(), LogIndex(3), "it leads on");
 }
 
-/// Thesis, 3.10: who is told to campaigns at once, without asking first.
+/// Thesis, 3.10: TimeoutNow starts an election immediately, without a pre-vote.
 #[test]
 fn who_is_told_to_campaigns_at_once() {
     let mut solo = follower();
@@ -713,14 +714,14 @@ fn who_is_told_to_campaigns_at_once() {
 
 // Snapshots: section 7.
 
-/// Section 7: who needs what is forgotten is offered a snapshot, with every heartbeat, and gets the
-/// log from there on once it has one.
+/// Section 7: a follower that needs compacted entries gets InstallSnapshot with every heartbeat.
+/// Replication resumes once it has a snapshot.
 #[test]
 fn who_is_far_behind_is_offered_a_snapshot() {
     let mut solo = leader(THREE, &[1, 1, 1]);
     solo.hear(2, appended(4, 1, 4));
     solo.hear(1, Message::Log(Request::Forget { saved: position(3, 4, 4), below: Index(4) }));
-    // The base stands at a command: to who has applied that one nothing is lacking but entries.
+    // The base is a command entry, so a peer that has applied it needs only later entries.
     assert_eq!(solo.peer.log().base().to_string(), "3@3t1");
     let conflict = Message::Appended {
         term: Term(4),
@@ -743,7 +744,7 @@ fn who_is_far_behind_is_offered_a_snapshot() {
     assert_eq!(appends_to(&said, 3), [(4, 1, 4)]);
 }
 
-/// Section 7: a snapshot that reaches beyond the log takes its place; the leader hears of it when that
+/// Section 7: a snapshot past the end of the log replaces the log. The leader is notified once that
 /// is durable.
 #[test]
 fn a_snapshot_takes_the_place_of_the_log() {
@@ -773,8 +774,8 @@ fn a_snapshot_takes_the_place_of_the_log() {
     assert_eq!(chosen, Some(Index(9)));
 }
 
-/// Section 7: what follows a snapshot that the log contains is kept, and a snapshot that is older
-/// than the log's base changes nothing.
+/// Section 7: a snapshot of a log prefix preserves later entries. A snapshot older than the base
+/// changes nothing.
 #[test]
 fn a_snapshot_of_a_prefix_keeps_the_rest() {
     let mut solo = Solo::with_log(1, THREE, 5, &[1, 1, 2, 2]);
@@ -793,7 +794,7 @@ fn a_snapshot_of_a_prefix_keeps_the_rest() {
     assert!(solo.alarms.is_empty());
 }
 
-/// A snapshot may be of a term that was not heard of here: then that is the term (section 5.1).
+/// A snapshot from a higher term advances the peer's term (section 5.1).
 #[test]
 fn a_snapshot_of_a_later_term_brings_the_term() {
     let mut solo = follower();
@@ -802,7 +803,7 @@ fn a_snapshot_of_a_later_term_brings_the_term() {
     assert_eq!((solo.peer.term(), solo.peer.log().last_term()), (Term(6), Term(6)));
 }
 
-/// An rsm that wants what is forgotten on its own node is sent to another.
+/// An rsm that needs locally compacted entries is referred to another node.
 #[test]
 fn an_rsm_that_is_behind_its_own_log_is_sent_to_another() {
     let mut solo = Solo::with_log(1, THREE, 5, &[1, 1, 2, 2]);
@@ -812,7 +813,7 @@ fn an_rsm_that_is_behind_its_own_log_is_sent_to_another() {
     assert_eq!(said.events(), [Event::Behind { ask: node(2), index: Index(3) }]);
 }
 
-// What a crash leaves: the persistent state of Figure 2.
+// Crash recovery: the persistent state of Figure 2.
 
 fn hard_state(term: u64, base: Position) -> Record {
     Record::HardState { term: Term(term), voted_for: None, base, fenced: Fenced::default() }
@@ -822,7 +823,7 @@ fn of(from: u64, terms: &[u64]) -> Record {
     Record::Appended { from: LogIndex(from), entries: entries(terms) }
 }
 
-/// A segment begins with a hard state that may be newer than the records behind it.
+/// A segment begins with a hard state that may be newer than the records after it.
 #[test]
 fn records_behind_a_newer_standing_do_no_harm() {
     let base = position(100, 100, 1);
@@ -832,7 +833,7 @@ fn records_behind_a_newer_standing_do_no_harm() {
     assert_eq!((peer.log().base().log_index, peer.log().last()), (100, LogIndex(101)));
 }
 
-/// What stood behind a snapshot's log index before it came does not come back.
+/// Recovery does not restore discarded entries after an installed snapshot's log index.
 #[test]
 fn what_a_snapshot_has_replaced_does_not_come_back() {
     let base = position(55, 55, 9);
@@ -849,8 +850,7 @@ fn what_a_snapshot_has_replaced_does_not_come_back() {
     assert_eq!(peer.log().base(), &base);
 }
 
-/// A segment in the middle may be gone when all of it was covered; what is missing otherwise is
-/// found out.
+/// A segment may be missing if a snapshot covers all of it. Recovery detects any other gap.
 #[test]
 fn an_entry_that_is_missing_is_found_out() {
     let start = hard_state(2, position(50, 50, 1));
@@ -863,7 +863,7 @@ fn an_entry_that_is_missing_is_found_out() {
     assert!(Peer::recover(config(1, THREE), falling).is_err());
 }
 
-/// An append replaces what stood there (section 5.3), in the journal too.
+/// An append overwrites existing entries (section 5.3), also during recovery.
 #[test]
 fn a_later_append_replaces_what_stood_there() {
     let records = vec![hard_state(5, position(0, 0, 0)), of(1, &[1, 1, 1, 1]), of(3, &[5])];

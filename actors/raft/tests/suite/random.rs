@@ -1,6 +1,6 @@
-//! Random schedules: messages are lost, repeated, late and out of order, nodes die and come back from
-//! what their journals hold, sides are cut off, members change. Figure 3 is checked at every step;
-//! then everything heals, and everybody must get to the same end.
+//! Random schedules with lost, duplicated, delayed and reordered messages, crashes and recoveries,
+//! partitions and membership changes. Every step checks Figure 3. After all faults heal, the peers
+//! must converge.
 
 use crate::common::{World, node};
 use quorate_protocol::{Change, NodeId};
@@ -31,7 +31,7 @@ impl Run {
         1 + self.world.below(u64::from(self.servers)) as u32
     }
 
-    /// Clients do something at one node.
+    /// Submits a random client request to one node.
     fn work(&mut self) {
         let number = self.anybody();
         self.seq += 1;
@@ -107,7 +107,7 @@ impl Run {
         }
     }
 
-    /// Everything heals; everybody comes to the same end, and something new gets done.
+    /// Heals all faults, then checks that the peers converge and make progress.
     fn converge(&mut self) {
         self.world.heal();
         self.world.rules.loss_permille = 0;
@@ -186,8 +186,8 @@ fn five_peers_keep_figure_3_while_their_members_change() {
     });
 }
 
-/// The schedules do what they are for: leaders change, logs are cut and replaced, reads are answered,
-/// members change, snapshots are installed, proposals take other routes.
+/// The schedules cover leader changes, log truncation, reads, membership changes, snapshot installs
+/// and detours.
 #[test]
 fn random_schedules_reach_what_they_must() {
     let (mut leaders, mut installed, mut reads, mut changes) = (0, 0, 0, 0);

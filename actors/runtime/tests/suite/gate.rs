@@ -72,7 +72,7 @@ fn a_closed_gate_holds_messages_and_timers() {
         node.gate().open();
         pass(1).await;
         let mut after = heard.borrow().clone();
-        // Messages keep their order; the timer that ran out meanwhile is heard now, beside them.
+        // Messages keep their order. The timer that expired during the pause also fires now.
         after.retain(|word| *word != 1000);
         assert_eq!(after, [1, 2, 3]);
         assert_eq!(heard.borrow().len(), 4);

@@ -1,4 +1,4 @@
-//! What the runtime promises of an actor's life (S1-S4 of the crate's documentation).
+//! Tests of actor supervision (RUNTIME-1 to RUNTIME-4 in the crate documentation).
 
 use std::{
     fmt,

@@ -1,4 +1,5 @@
-//! What tests of peers without actors share: short words for what they send and store, one peer alone, and a small group.
+//! Helpers for testing peers without actors: message and record builders, a single peer, and a
+//! small group.
 
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses its own part of this")]
 

@@ -1,4 +1,4 @@
-//! One peer, spoken to by hand.
+//! A single peer that the test drives directly.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,8 @@ use quorate_runtime::DurableCore;
 
 use super::{config, entries, name, vote};
 
-/// One peer, spoken to by hand. What it says is kept apart: at once, and once its disk is.
+/// A single peer that the test drives directly. Immediate sends are recorded separately from those
+/// that wait for the disk.
 pub struct Solo {
     pub peer: Peer,
     pub me: NodeId,
@@ -17,7 +18,7 @@ pub struct Solo {
     pub records: Vec<Record>,
 }
 
-/// What a step of a peer has said.
+/// The output of one step.
 #[derive(Default)]
 pub struct Said {
     pub at_once: Vec<Outbound>,
@@ -26,7 +27,7 @@ pub struct Said {
 }
 
 impl Said {
-    /// Messages to peers, the one at once first: to whom, and what.
+    /// Messages to peers with their receivers, immediate sends first.
     pub fn messages(&self) -> Vec<(NodeId, Message)> {
         let all = self.at_once.iter().chain(&self.once_durable);
         let peers = all.filter_map(|outbound| match outbound {
@@ -96,7 +97,7 @@ impl Solo {
         self.step(|peer, out| peer.on_timer(timer, out))
     }
 
-    /// Hears what it has said to itself, as it would when that is durable.
+    /// Delivers the peer's messages to itself, as if its records had become durable.
     pub fn durable(&mut self, said: &Said) -> Said {
         let mut all = Said::default();
         for message in said.to(self.me.0) {

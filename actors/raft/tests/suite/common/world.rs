@@ -1,6 +1,6 @@
-//! A small group of peers without actors: virtual time, a network that loses, repeats and reorders,
-//! journals that lose what was not synced. Every step is checked against the four properties of
-//! Figure 3 that are about more than one peer, and reads and offers against what they promise.
+//! A small group of peers without actors, in virtual time. The network drops, duplicates and
+//! reorders messages. Journals lose unsynced records. Every step checks the four multi-peer
+//! properties of Figure 3 and the guarantees of reads and offers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,8 +17,8 @@ use rand_chacha::ChaCha8Rng;
 
 use super::{name, proposal, set, timing};
 
-/// A journal as persistence keeps it: blocks that become durable in order, segments that begin with
-/// a hard state, trimmed from the front.
+/// A model of the journal. Blocks become durable in order. Segments begin with a hard state and are
+/// trimmed from the front.
 #[derive(Default)]
 struct Journal {
     segments: Vec<(Vec<Record>, u64)>,
@@ -26,7 +26,8 @@ struct Journal {
 }
 
 impl Journal {
-    /// Makes the first `count` blocks durable, in one segment; answers what waited for that.
+    /// Makes the first `count` blocks durable in one segment. Returns the sends that waited for
+    /// them.
     fn sync(&mut self, count: usize, begin_segment: bool) -> Vec<Outbound> {
         let mut released = vec![];
         let blocks: Vec<_> = self.unsynced.drain(..count).collect();
@@ -72,27 +73,27 @@ pub struct Node {
     syncing: bool,
     draining: bool,
     fetching: bool,
-    /// The rsm: what it has applied, where it stands, and what it has saved.
+    /// The rsm's applied index, position and saved position.
     pub applied: u64,
     position: Position,
     pub saved: Position,
-    /// Everything that was told to the rsm in this life.
+    /// All events delivered to the rsm since the node started.
     pub events: Vec<Event>,
-    /// Barriers that are open: by number, the first index that need not be applied at least.
+    /// Pending barriers by number, each with the minimum valid `from` index.
     barriers: BTreeMap<u64, u64>,
     pub barriers_answered: u64,
     asked: u64,
 }
 
-/// What a network does to messages.
+/// Network faults.
 pub struct Rules {
     pub loss_permille: u64,
     pub duplicates_permille: u64,
     pub delay_us: (u64, u64),
-    /// Of so many in a thousand, the delay is up to two seconds.
+    /// Messages per thousand that are delayed by up to two seconds.
     pub late_permille: u64,
     pub cut: BTreeSet<(NodeId, NodeId)>,
-    /// Who hears answers only.
+    /// Nodes that receive only replies.
     pub deaf: BTreeSet<NodeId>,
 }
 
@@ -111,19 +112,19 @@ pub struct World {
     pub rng: ChaCha8Rng,
     pub nodes: BTreeMap<NodeId, Node>,
     pub rules: Rules,
-    /// A journal takes up to so long.
+    /// Maximum duration of a journal sync.
     pub sync_us_max: u64,
-    /// The rsm saves after so many commands.
+    /// Number of commands between checkpoints.
     pub save_every: u64,
     pub alarms: Vec<String>,
     pub delivered: BTreeMap<&'static str, u64>,
-    /// Whoever has led a term.
+    /// The leader of each term.
     leaders: BTreeMap<Term, NodeId>,
-    /// By log index and term: the term before, and what the entry is.
+    /// The previous term and payload of each entry, by log index and term.
     written: BTreeMap<(LogIndex, Term), (Option<Term>, Payload)>,
-    /// By log index: what is committed.
+    /// Committed entries.
     pub committed: BTreeMap<LogIndex, Entry>,
-    /// By index: what was handed over.
+    /// Delivered proposals.
     pub chosen: BTreeMap<Index, ProposalId>,
     /// By offer: the index and term that were promised, until it is dropped.
     offered: BTreeMap<ProposalId, (Index, u64)>,
@@ -226,7 +227,7 @@ impl World {
         self.tell(id, Request::Subscribe { from });
     }
 
-    /// Kills a node: what was not synced is lost, or some of it survives all the same.
+    /// Kills a node. A random prefix of its unsynced blocks survives.
     pub fn kill(&mut self, id: NodeId) {
         let survive = {
             let unsynced = self.nodes[&id].journal.unsynced.len() as u64;
@@ -267,7 +268,7 @@ impl World {
         self.tell(NodeId(number), Request::Offer(proposal(number, seq)));
     }
 
-    /// Asks for a read barrier, and holds its answer against what is chosen by now.
+    /// Requests a read barrier. The reply must cover everything chosen so far.
     pub fn read(&mut self, number: u32) {
         let through = self.chosen.last_key_value().map_or(0, |(index, _)| index.0);
         let id = NodeId(number);
@@ -279,7 +280,7 @@ impl World {
         self.tell(id, Request::ReadBarrier { id: ProposalId { node: id, life, seq } });
     }
 
-    /// Asks the leader to change the members. Whoever becomes one starts with an empty disk.
+    /// Asks the leader for a membership change. New members start with an empty disk.
     pub fn change(&mut self, change: Change) {
         let Some(leader) = self.leader() else { return };
         let configuration = self.peer(leader).status().configuration;
@@ -291,7 +292,7 @@ impl World {
         self.tell(NodeId(leader), Request::Reconfigure(change));
     }
 
-    /// A machine as it asks to be a member: with the disk that it has had since `incarnation`.
+    /// The identity under which a machine with the disk `incarnation` asks to join.
     pub fn member(&self, machine: u32, incarnation: u64) -> Member {
         let machine = NodeId(machine);
         let leader = self.leader().expect("somebody leads");
@@ -373,7 +374,7 @@ impl World {
         } else {
             on.journal.unsynced.push_back((out.records, hard_state, out.sends));
             if now_kept_from > kept_from {
-                // A trim settles what came before it.
+                // A trim syncs all earlier blocks.
                 let count = on.journal.unsynced.len();
                 released = on.journal.sync(count, false);
                 on.journal.trim(now_kept_from - 1);
@@ -448,7 +449,7 @@ impl World {
         }
     }
 
-    /// Lets one thing happen; `false` if nothing is left to.
+    /// Runs one event. Returns `false` if none is left.
     fn advance(&mut self) -> bool {
         let Some(((at, _), due)) = self.queue.pop_first() else { return false };
         self.now_us = self.now_us.max(at);
@@ -493,7 +494,7 @@ impl World {
         true
     }
 
-    /// A snapshot of another node arrives, if it has one that will do.
+    /// Installs another node's snapshot, if it is recent enough.
     fn fetch(&mut self, id: NodeId, life: u64, ask: NodeId, index: Index) {
         let theirs = self.nodes.get(&ask).map(|on| on.saved.clone());
         let on = self.nodes.get_mut(&id).unwrap();
@@ -520,7 +521,7 @@ impl World {
         self.now_us = until;
     }
 
-    /// Runs until `done`, at most so long.
+    /// Runs until `done` holds, for at most `ms`.
     pub fn run_until(&mut self, ms: u64, what: &str, mut done: impl FnMut(&World) -> bool) {
         let until = self.now_us + ms * 1000;
         while !done(self) {
@@ -529,7 +530,7 @@ impl World {
         }
     }
 
-    /// Runs until somebody leads that all members follow.
+    /// Runs until all members follow one leader.
     pub fn elect(&mut self) -> u32 {
         self.run_until(10_000, "a leader", |world| {
             world.leader().is_some_and(|leader| {
@@ -557,7 +558,7 @@ impl World {
         nodes.collect::<Vec<_>>().join("\n")
     }
 
-    /// The rsm of a node is told something.
+    /// Delivers an event to a node's rsm.
     fn on_event(&mut self, id: NodeId, event: Event) {
         let on = self.nodes.get_mut(&id).unwrap();
         on.events.push(event.clone());
@@ -622,7 +623,7 @@ impl World {
         }
     }
 
-    /// Figure 3, as far as this step could break it.
+    /// Checks the properties of Figure 3 that this step could violate.
     fn check(&mut self, id: NodeId, commit: LogIndex, records: &[Record]) {
         let Some(peer) = self.nodes[&id].peer.as_ref() else { return };
         let log = peer.log();
