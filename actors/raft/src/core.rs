@@ -128,11 +128,11 @@ impl Peer {
         let mut log = Log::new(base);
         for (log_index, entry) in entries.split_off(&log.base_place().next()) {
             if log_index != log.last().next() {
-                return Err(format!("the log ends at {}, and goes on at {log_index}", log.last()));
+                return Err(format!("the log ends at {}, but the next entry is at {log_index}", log.last()));
             }
             if entry.term < log.last_term() || entry.term > term {
                 return Err(format!(
-                    "the entry at {log_index} is of {}, after one of {}, in {term}",
+                    "the entry at {log_index} has term {} after term {}; the current term is {term}",
                     entry.term,
                     log.last_term()
                 ));
@@ -355,7 +355,7 @@ impl Peer {
             return self.compact(log_index, below, out);
         }
         if log_index <= shared.commit || leads {
-            out.alarm(format!("the state at {saved} is of another log than ours"));
+            out.alarm(format!("the state at {saved} does not match the local log"));
             return;
         }
         // Section 7: a snapshot was installed, and the log restarts after it. Its term may be
@@ -376,7 +376,7 @@ impl Peer {
     /// Discards the entries whose command index is less than `below`, but none after `saved`.
     fn compact(&mut self, saved: LogIndex, below: Index, out: &mut Out<Self>) {
         let commit = self.shared.commit;
-        assert!(saved <= commit, "RAFT-3: {saved} becomes the base, and {commit} is committed");
+        assert!(saved <= commit, "RAFT-3: {saved} becomes the base, but the commit index is {commit}");
         let log = &mut self.shared.log;
         if below <= log.base().index.next() {
             return;

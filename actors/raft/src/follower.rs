@@ -65,7 +65,7 @@ impl Peer {
             return false;
         }
         if term == self.shared.term && self.leads() {
-            out.alarm(format!("{from} leads in {term}, and so do we"));
+            out.alarm(format!("{from} leads in {term}, and so does this node"));
             return false;
         }
         if term > self.shared.term || !matches!(self.role, Role::Follower(_)) {
@@ -212,13 +212,13 @@ impl Shared {
             let before = self.log.term_at(log_index.before()).unwrap_or_default();
             let terms = std::iter::once(before).chain(new.iter().map(|entry| entry.term));
             if !terms.is_sorted() || new.last().is_some_and(|entry| entry.term > self.term) {
-                out.alarm(format!("{from} sends entries whose terms fall, or are to come"));
+                out.alarm(format!("{from} sent entries with decreasing or future terms"));
                 return None;
             }
             if log_index <= self.commit {
                 let term = first.term;
                 out.alarm(format!(
-                    "{from} replaces {log_index}, which is committed, by one of {term}"
+                    "{from} tried to replace committed entry {log_index} with one of {term}"
                 ));
                 return None;
             }

@@ -329,7 +329,7 @@ impl Leader {
         }
         let Some(progress) = self.progress.get_mut(&from) else { return };
         if matches!(result, Match::Through(log_index) if log_index > shared.log.last()) {
-            out.alarm(format!("{from} has more of our log than there is: {result}"));
+            out.alarm(format!("{from} acknowledged entries past the end of the log: {result}"));
             return;
         }
         progress.is_active = true;
@@ -373,7 +373,7 @@ impl Leader {
             if shared.has_quorum(|node| match_of(node) >= log_index) {
                 assert!(
                     log_index >= self.first,
-                    "RAFT-6: {log_index} would be committed by counting, and our term begins at {}",
+                    "RAFT-6: {log_index} would be committed by counting, but this term begins at {}",
                     self.first
                 );
                 shared.commit_through(log_index, out);
@@ -500,7 +500,7 @@ impl Leader {
             assert!(
                 progress.match_index < progress.next_index
                     && progress.next_index <= shared.log.last().next(),
-                "RAFT-9: {node} has {}, gets {}, and the log ends at {}",
+                "RAFT-9: {node} has match index {}, next index {}, and the log ends at {}",
                 progress.match_index,
                 progress.next_index,
                 shared.log.last()

@@ -102,7 +102,7 @@ impl Shared {
 
     /// Truncates the log at `from`, so that the leader's entries can replace the rest.
     pub(crate) fn cut_off(&mut self, from: LogIndex) {
-        assert!(from > self.commit, "RAFT-5: {from} is cut off, and {} is committed", self.commit);
+        assert!(from > self.commit, "RAFT-5: {from} is truncated, but {} is committed", self.commit);
         self.log.truncate(from);
     }
 
@@ -155,7 +155,7 @@ impl Shared {
                 {
                     assert!(
                         self.log.index_at(log_index) == next,
-                        "RAFT-7: {next} is due, and {log_index} would be handed over"
+                        "RAFT-7: {next} is next, but {log_index} would be delivered"
                     );
                     entries.push(Chosen { index: next, proposal: Some(proposal.clone()) });
                     next = next.next();

@@ -99,7 +99,7 @@ impl<M: StateMachine> RsmActor<M> {
     pub(crate) fn on_refused(&self, id: u64, why: &str, ctx: &Context<Self>) {
         let path = self.path(Index(id));
         ctx.fatal(format!(
-            "the checkpoint {} cannot be used: {why}. Its checksums are right, so it was written \
+            "the checkpoint {} cannot be used: {why}. Its checksums are valid, so it was written \
              by another version of quorate; start that version",
             path.display()
         ));

@@ -235,7 +235,7 @@ pub trait Restoring<M>: Send {
     /// # Errors
     /// The previous section is invalid, or the part does not exist.
     fn image(&mut self, part: u32) -> Result<(), String> {
-        Err(format!("an image of part {part} of a machine that has no parts"))
+        Err(format!("found an image of part {part}, but the machine has no parts"))
     }
 
     /// Ends the input and returns the machine.

@@ -141,7 +141,7 @@ where
 
     fn on_journal(&mut self, event: Durability, ctx: &mut Context<Self>) {
         match (event, &mut self.state) {
-            (Durability::Lost, _) => ctx.restart("the journal started anew"),
+            (Durability::Lost, _) => ctx.restart("the journal restarted"),
             (Durability::Recovered(records), State::Recovering(waiting)) => {
                 let waiting = std::mem::take(waiting);
                 let core = match self.recover(&records) {
@@ -173,14 +173,14 @@ where
             decoded.push(quorate_protocol::decode(record).map_err(|error| {
                 format!(
                     "journal record {i} of {me} cannot be read ({error}); was it written by \
-                     another version of quorate, or under another engine? Start with those"
+                     another version of quorate, or under another engine? Start with that version and engine"
                 )
             })?);
         }
         C::recover(&self.config, decoded).map_err(|error| {
             format!(
-                "the journal of {me} does not hold together: {error}. Something that was durable \
-                 is gone; keep the directory for a look at it, and do not start from it again"
+                "the journal of {me} is inconsistent: {error}. Durable data \
+                 is missing; keep the directory for inspection, and do not start from it again"
             )
         })
     }
@@ -190,7 +190,7 @@ where
         let kept_from = driver.core().kept_from();
         driver.step(ctx, &mut self.hands, step);
         if driver.parked() > PARKED_MAX {
-            ctx.restart("too much waits for the journal");
+            ctx.restart("too many messages are waiting for the journal");
         }
         let below = driver.core().kept_from();
         if below > kept_from {

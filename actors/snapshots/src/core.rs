@@ -211,7 +211,7 @@ impl SnapshotTransfer {
             | FileEvent::Saved { .. }
             | FileEvent::Checkpointed { .. } => {
                 out.alarm(
-                    "the snapshot transfer got an answer to a question that it had not asked"
+                    "the snapshot transfer received a reply to a request that it did not send"
                         .into(),
                 );
             }
@@ -324,6 +324,6 @@ impl Core for SnapshotTransfer {
                 assert!(total == Some(fetch.end), "SNAPSHOTS-1: adopted before it is complete");
             }
         }
-        assert!(self.serving.len() <= ASKERS_MAX, "SNAPSHOTS-2: too many are served");
+        assert!(self.serving.len() <= ASKERS_MAX, "SNAPSHOTS-2: too many nodes are served");
     }
 }

@@ -858,7 +858,7 @@ fn an_entry_that_is_missing_is_found_out() {
     assert_eq!(Peer::recover(config(1, THREE), covered).unwrap().log().last(), LogIndex(109));
     let missing = vec![start, of(80, &[1; 30])];
     let error = Peer::recover(config(1, THREE), missing).err().unwrap();
-    assert!(error.contains("ends at 50") && error.contains("goes on at 80"), "{error}");
+    assert!(error.contains("ends at 50") && error.contains("next entry is at 80"), "{error}");
     let falling = vec![hard_state(2, position(0, 0, 0)), of(1, &[2, 1])];
     assert!(Peer::recover(config(1, THREE), falling).is_err());
 }
