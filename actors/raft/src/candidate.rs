@@ -103,7 +103,7 @@ impl Peer {
     ) {
         // A peer with a live leader does not help to depose it (end of section 6; thesis, 4.2.3).
         let content = match &self.role {
-            Role::Follower(follower) => follower.has_heard,
+            Role::Follower(follower) => follower.has_leader_contact,
             Role::Candidate(_) => false,
             Role::Leader(_) => true,
         };
@@ -215,7 +215,7 @@ impl Peer {
 
     fn lead(&mut self, out: &mut Out<Self>) {
         out.cancel_timer(Timer::Election);
-        self.shared.term_led = self.shared.term;
+        self.shared.last_leader_term = self.shared.term;
         self.shared.stop_retry(out);
         let leader = Leader::new(&mut self.shared, out);
         self.role = Role::Leader(Box::new(leader));

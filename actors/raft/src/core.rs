@@ -24,7 +24,7 @@ use crate::{
 /// Maximum number of times that the election timeout doubles.
 const DOUBLED_MAX: u64 = 4;
 /// Size of the hard state: term, vote and base.
-const STANDING_BYTES: u64 = 64;
+const HARD_STATE_BYTES: u64 = 64;
 
 /// A peer's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,9 +70,9 @@ pub(crate) enum Role {
 pub struct Peer {
     pub(crate) shared: Shared,
     pub(crate) role: Role,
-    leader_told: Option<Option<NodeId>>,
+    reported_leader: Option<Option<NodeId>>,
     /// The last reported configuration and its log index.
-    configured_told: Option<(LogIndex, Configuration)>,
+    reported_configuration: Option<(LogIndex, Configuration)>,
 }
 
 pub(crate) fn to(node: NodeId, message: Message) -> Outbound {
@@ -128,7 +128,10 @@ impl Peer {
         let mut log = Log::new(base);
         for (log_index, entry) in entries.split_off(&log.base_place().next()) {
             if log_index != log.last().next() {
-                return Err(format!("the log ends at {}, but the next entry is at {log_index}", log.last()));
+                return Err(format!(
+                    "the log ends at {}, but the next entry is at {log_index}",
+                    log.last()
+                ));
             }
             if entry.term < log.last_term() || entry.term > term {
                 return Err(format!(
@@ -145,8 +148,8 @@ impl Peer {
             config,
             term,
             voted_for,
-            term_written: term,
-            term_led: term,
+            durable_term: term,
+            last_leader_term: term,
             log,
             commit,
             next: None,
@@ -157,7 +160,7 @@ impl Peer {
             alone: BTreeSet::new(),
         };
         let role = Role::Follower(Follower::default());
-        Ok(Peer { shared, role, leader_told: None, configured_told: None })
+        Ok(Peer { shared, role, reported_leader: None, reported_configuration: None })
     }
 
     /// The current term.
@@ -218,26 +221,28 @@ impl Peer {
             last: shared.log.last(),
             last_index: shared.log.index_at(shared.log.last()),
             base: shared.log.base().clone(),
-            log_bytes: STANDING_BYTES + shared.log.bytes(),
+            log_bytes: HARD_STATE_BYTES + shared.log.bytes(),
             configuration: shared.configuration().clone(),
         }
     }
 
-    fn tell_leader(&mut self, out: &mut Out<Self>) {
+    fn report_leader(&mut self, out: &mut Out<Self>) {
         let leader = self.leader();
-        if self.leader_told != Some(leader) {
-            self.leader_told = Some(leader);
+        if self.reported_leader != Some(leader) {
+            self.reported_leader = Some(leader);
             out.send_at_once(Outbound::Log(Event::Role { leader }));
         }
     }
 
     /// Reports the committed configuration.
-    fn tell_configured(&mut self, out: &mut Out<Self>) {
+    fn report_configuration(&mut self, out: &mut Out<Self>) {
         let (configuration, log_index) = self.shared.log.configuration_at(self.shared.commit);
-        let told = self.configured_told.as_ref();
-        if told.is_none_or(|(at, told)| *at != log_index && told != configuration) {
+        let last_report = self.reported_configuration.as_ref();
+        if last_report
+            .is_none_or(|(at, last_report)| *at != log_index && last_report != configuration)
+        {
             let configuration = configuration.clone();
-            self.configured_told = Some((log_index, configuration.clone()));
+            self.reported_configuration = Some((log_index, configuration.clone()));
             out.send_at_once(Outbound::Log(Event::Configured { configuration }));
         }
     }
@@ -246,7 +251,7 @@ impl Peer {
     /// votes may take longer than the previous timeout.
     pub(crate) fn arm_election(&self, out: &mut Out<Self>) {
         let (at_least, at_most) = self.shared.config.timing.election;
-        let terms = self.shared.term.0.saturating_sub(self.shared.term_led.0);
+        let terms = self.shared.term.0.saturating_sub(self.shared.last_leader_term.0);
         // The terms skipped by a testimony had no elections.
         let without = terms % self.shared.config.limits.terms_left_free.max(1);
         let times = 1 << without.saturating_sub(1).min(DOUBLED_MAX);
@@ -282,7 +287,7 @@ impl Peer {
             return self.follow(term, None, out);
         }
         if from == self.shared.me() {
-            self.shared.term_written = self.shared.term_written.max(term);
+            self.shared.durable_term = self.shared.durable_term.max(term);
         }
         if let Role::Leader(leader) = &mut self.role
             && (term == self.shared.term || is_planted(Bug::FormerTermMatchCounted))
@@ -376,7 +381,10 @@ impl Peer {
     /// Discards the entries whose command index is less than `below`, but none after `saved`.
     fn compact(&mut self, saved: LogIndex, below: Index, out: &mut Out<Self>) {
         let commit = self.shared.commit;
-        assert!(saved <= commit, "RAFT-3: {saved} becomes the base, but the commit index is {commit}");
+        assert!(
+            saved <= commit,
+            "RAFT-3: {saved} becomes the base, but only {commit} is committed"
+        );
         let log = &mut self.shared.log;
         if below <= log.base().index.next() {
             return;
@@ -396,7 +404,7 @@ impl Peer {
         {
             // The leader is known to be unreachable, so do not wait for the election timeout.
             follower.leader = None;
-            follower.has_heard = false;
+            follower.has_leader_contact = false;
             self.shared.hurry(Some(node), out);
             self.shared.refresh(out);
         }
@@ -420,15 +428,15 @@ impl Peer {
         leader.take_up(&mut self.shared, out);
         leader.pump(&mut self.shared, beat, out);
         if leader.is_removed(&self.shared) {
-            leader.hand_over_lead(&self.shared, out);
+            leader.transfer_leadership(&self.shared, out);
             self.follow(self.shared.term, None, out);
         }
     }
 
     /// Runs at the end of each step.
     fn conclude(&mut self, out: &mut Out<Self>) {
-        self.tell_leader(out);
-        self.tell_configured(out);
+        self.report_leader(out);
+        self.report_configuration(out);
         if !self.leads() {
             self.shared.arm_retry(out);
         }
@@ -512,7 +520,7 @@ impl Core for Peer {
             },
             Timer::Linger => {
                 if let Role::Leader(leader) = &mut self.role {
-                    leader.tell_all();
+                    leader.broadcast_commit();
                     self.drive(Beat::None, out);
                 }
             }
@@ -525,7 +533,7 @@ impl Core for Peer {
             }
             Timer::Transfer => {
                 if let Role::Leader(leader) = &mut self.role {
-                    leader.give_up_transfer();
+                    leader.abort_transfer();
                     self.drive(Beat::None, out);
                 }
             }
@@ -536,7 +544,7 @@ impl Core for Peer {
 
     fn on_drained(&mut self, out: &mut Out<Self>) {
         match &self.role {
-            Role::Follower(_) => self.pursue(out),
+            Role::Follower(_) => self.forward_unsent(out),
             // Pending requests wait for a leader.
             Role::Candidate(_) => {}
             Role::Leader(_) => self.drive(Beat::None, out),
@@ -572,8 +580,8 @@ impl DurableCore for Peer {
         for event in [Event::SubscribeAgain, Event::ProposeAgain] {
             out.send_at_once(Outbound::Log(event));
         }
-        self.tell_configured(out);
-        self.tell_leader(out);
+        self.report_configuration(out);
+        self.report_leader(out);
     }
 
     fn hard_state(&self) -> Record {

@@ -18,7 +18,7 @@ pub(crate) struct Follower {
     /// Its leader, once known.
     pub(crate) leader: Option<NodeId>,
     /// Heard from the leader within the shortest election timeout.
-    pub(crate) has_heard: bool,
+    pub(crate) has_leader_contact: bool,
     /// The log is known to match the leader's through this index.
     matched: LogIndex,
     /// The highest round received.
@@ -84,9 +84,9 @@ impl Peer {
                 self.shared.refresh(out);
             }
         }
-        follower.has_heard = true;
+        follower.has_leader_contact = true;
         follower.round = follower.round.max(round);
-        self.shared.term_led = term;
+        self.shared.last_leader_term = term;
         let quiet = self.shared.config.timing.election.0;
         out.set_timer(Timer::Election, quiet, quiet);
         true
@@ -101,7 +101,7 @@ impl Peer {
         out: &mut Out<Self>,
     ) {
         let Role::Follower(follower) = &mut self.role else { return };
-        if out.is_syncing && entries.is_empty() && self.shared.is_term_written() {
+        if out.is_syncing && entries.is_empty() && self.shared.is_term_durable() {
             // Acknowledge the round immediately, so that quorum checks and reads do not wait for
             // the disk. The reply below reports the durable match index.
             let (term, result) = (self.shared.term, Match::Through(LogIndex(0)));
@@ -158,10 +158,10 @@ impl Peer {
         let (at_least, at_most) = self.shared.config.timing.election;
         match &mut self.role {
             Role::Leader(_) => {}
-            Role::Follower(follower) if follower.has_heard => {
+            Role::Follower(follower) if follower.has_leader_contact => {
                 // The minimum election timeout has expired. Accept other campaigns from now on, and
                 // campaign after a random part of the remaining timeout.
-                follower.has_heard = false;
+                follower.has_leader_contact = false;
                 out.set_timer(Timer::Election, std::time::Duration::ZERO, at_most - at_least);
             }
             Role::Follower(_) | Role::Candidate(_) => self.pre_campaign(out),

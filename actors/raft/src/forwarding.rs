@@ -63,10 +63,10 @@ pub(crate) struct Forwarding {
     /// Consecutive retries without progress.
     failures: u32,
     /// Retries since the direct route was left.
-    away: u32,
+    detour_retries: u32,
     /// Proposals that have not yet been sent over the detour.
-    due: BTreeSet<ProposalId>,
-    barrier_is_due: bool,
+    detour_queue: BTreeSet<ProposalId>,
+    barrier_is_queued: bool,
 }
 
 impl Forwarding {
@@ -76,9 +76,9 @@ impl Forwarding {
             route: Route::Direct,
             detour: None,
             failures: 0,
-            away: 0,
-            due: BTreeSet::new(),
-            barrier_is_due: false,
+            detour_retries: 0,
+            detour_queue: BTreeSet::new(),
+            barrier_is_queued: false,
         }
     }
 
@@ -95,8 +95,8 @@ impl Forwarding {
             };
             self.take(next.unwrap_or(Route::Direct));
         } else if self.route != Route::Direct {
-            self.away += 1;
-            if self.away >= DETOUR_RETRIES_MAX {
+            self.detour_retries += 1;
+            if self.detour_retries >= DETOUR_RETRIES_MAX {
                 let detour = self.route;
                 self.take(Route::Direct);
                 self.detour = Some(detour);
@@ -107,26 +107,27 @@ impl Forwarding {
 
     fn take(&mut self, route: Route) {
         self.route = route;
-        (self.detour, self.failures, self.away) = (None, 0, 0);
-        self.due.clear();
-        self.barrier_is_due = false;
+        (self.detour, self.failures, self.detour_retries) = (None, 0, 0);
+        self.detour_queue.clear();
+        self.barrier_is_queued = false;
     }
 
     /// Queues requests for the detour, if one is in use.
-    fn carry(&mut self, ids: &[ProposalId], barrier: Option<ProposalId>) {
+    fn queue_for_detour(&mut self, ids: &[ProposalId], barrier: Option<ProposalId>) {
         if self.route != Route::Direct {
-            self.due.extend(ids);
-            self.barrier_is_due |= barrier.is_some();
+            self.detour_queue.extend(ids);
+            self.barrier_is_queued |= barrier.is_some();
         }
     }
 
     /// Takes as many queued requests as fit in one message.
-    fn take_due(&mut self) -> (Vec<Proposal>, Option<ProposalId>) {
-        let due: Vec<ProposalId> = std::mem::take(&mut self.due).into_iter().collect();
-        let mut messages = self.pending.messages(&due).into_iter();
+    fn take_detour_batch(&mut self) -> (Vec<Proposal>, Option<ProposalId>) {
+        let detour_queue: Vec<ProposalId> =
+            std::mem::take(&mut self.detour_queue).into_iter().collect();
+        let mut messages = self.pending.messages(&detour_queue).into_iter();
         let first = messages.next().unwrap_or_default();
-        self.due.extend(messages.flatten().map(|proposal| proposal.id));
-        (first, self.pending.barrier().filter(|_| std::mem::take(&mut self.barrier_is_due)))
+        self.detour_queue.extend(messages.flatten().map(|proposal| proposal.id));
+        (first, self.pending.barrier().filter(|_| std::mem::take(&mut self.barrier_is_queued)))
     }
 }
 
@@ -194,7 +195,7 @@ impl Shared {
         if forwarding.route == Route::Direct || forwarding.pending.is_empty() {
             return out.send(to(leader, appended));
         }
-        let (carried, barrier) = forwarding.take_due();
+        let (carried, barrier) = forwarding.take_detour_batch();
         let is_empty = carried.is_empty() && barrier.is_none();
         let appeal = Appeal { term, round, result, proposals: carried, barrier };
         match forwarding.route {
@@ -211,13 +212,13 @@ impl Shared {
 
 impl Peer {
     /// Forwards unsent requests to the leader.
-    pub(crate) fn pursue(&mut self, out: &mut Out<Self>) {
+    pub(crate) fn forward_unsent(&mut self, out: &mut Out<Self>) {
         let Some(leader) = self.leader().filter(|node| !self.shared.is_down(*node)) else {
             return;
         };
         let forwarding = &mut self.shared.forwarding;
         let (unsent, barrier) = forwarding.pending.take_unsent();
-        forwarding.carry(&unsent, barrier);
+        forwarding.queue_for_detour(&unsent, barrier);
         self.shared.forward(leader, &unsent, barrier, out);
     }
 
@@ -234,7 +235,7 @@ impl Peer {
                 match self.shared.forwarding.route {
                     Route::Direct => self.shared.forward(leader, &requests, barrier, out),
                     Route::InAnswers | Route::Through(_) => {
-                        self.shared.forwarding.carry(&requests, barrier);
+                        self.shared.forwarding.queue_for_detour(&requests, barrier);
                     }
                 }
             }
@@ -250,7 +251,7 @@ impl Peer {
         let Role::Follower(follower) = &self.role else { return };
         let Shared { forwarding, down, log, config, .. } = &mut self.shared;
         forwarding.failures = match !overdue.is_empty() && !overdue.has_progressed {
-            true if follower.has_heard => forwarding.failures + 1,
+            true if follower.has_leader_contact => forwarding.failures + 1,
             true => forwarding.failures,
             false => 0,
         };

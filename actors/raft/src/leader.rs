@@ -211,9 +211,10 @@ impl Leader {
             if beats > resend_after {
                 let bytes = shared.log.bytes_of(progress.match_index, progress.next_index.before());
                 let time = |beats: u64| shared.config.timing.heartbeat * beats as u32;
-                if time(beats) > progress.patience.time(time(resend_after), bytes) {
-                    progress.patience.grow();
-                    progress.repeated = progress.next_index.before().max(progress.repeated);
+                if time(beats) > progress.resend_timeout.time(time(resend_after), bytes) {
+                    progress.resend_timeout.grow();
+                    progress.resent_through =
+                        progress.next_index.before().max(progress.resent_through);
                     progress.probe(LogIndex(0));
                 }
             }
@@ -227,16 +228,16 @@ impl Leader {
     }
 
     /// Sends the commit index to all followers that lack it.
-    pub(crate) fn tell_all(&mut self) {
+    pub(crate) fn broadcast_commit(&mut self) {
         self.linger_is_set = false;
         for progress in self.progress.values_mut() {
-            progress.tell = true;
+            progress.needs_commit = true;
         }
     }
 
     /// Whether this term's first entry is committed, and with it everything that earlier leaders
     /// committed.
-    pub(crate) fn knows_all(&self, shared: &Shared) -> bool {
+    pub(crate) fn has_committed_in_term(&self, shared: &Shared) -> bool {
         shared.commit >= self.first
     }
 
@@ -248,7 +249,7 @@ impl Leader {
         // read arrived.
         let rounds_max = shared.config.limits.read_rounds_max;
         if self.reads.want_round(rounds_max)
-            && (self.knows_all(shared) || is_planted(Bug::RaftReadTooEarly))
+            && (self.has_committed_in_term(shared) || is_planted(Bug::RaftReadTooEarly))
         {
             beat = beat.max(Beat::Any);
             self.reads.begin(self.round + 1, shared.log.index_at(shared.commit).next());
@@ -383,7 +384,7 @@ impl Leader {
         if shared.commit > before {
             self.committed(before, shared, out);
         }
-        self.go_on_changing(shared, out);
+        self.advance_change(shared, out);
     }
 
     fn committed(&mut self, before: LogIndex, shared: &Shared, out: &mut Out<Peer>) {
@@ -397,14 +398,14 @@ impl Leader {
         {
             // A client is waiting on that node.
             if let Some(progress) = self.progress.get_mut(node) {
-                progress.tell = true;
+                progress.needs_commit = true;
             }
             self.forwarders.pop_front();
         }
         let (_, log_index) = shared.log.configuration();
         if before < log_index && log_index <= shared.commit {
             // Tell removed members before they stop getting messages.
-            self.tell_all();
+            self.broadcast_commit();
         }
         out.want_drained();
     }
@@ -430,7 +431,7 @@ impl Leader {
                 out.send_at_once(to(id.node, Message::Barrier { id, from }));
                 if let Some(progress) = self.progress.get_mut(&id.node) {
                     // The follower needs the commit index before it can serve the read.
-                    progress.tell = true;
+                    progress.needs_commit = true;
                 }
             }
             out.want_drained();
@@ -474,7 +475,7 @@ impl Leader {
     }
 
     /// Aborts the leadership transfer because the target did not campaign in time.
-    pub(crate) fn give_up_transfer(&mut self) {
+    pub(crate) fn abort_transfer(&mut self) {
         self.transfer = None;
     }
 
@@ -487,7 +488,7 @@ impl Leader {
     }
 
     /// Transfers leadership to the voter with the highest match index.
-    pub(crate) fn hand_over_lead(&self, shared: &Shared, out: &mut Out<Peer>) {
+    pub(crate) fn transfer_leadership(&self, shared: &Shared, out: &mut Out<Peer>) {
         let voters = &shared.configuration().voters;
         let voters = self.progress.iter().filter(|(node, _)| voters.contains(node));
         if let Some((node, _)) = voters.max_by_key(|(_, progress)| progress.match_index) {

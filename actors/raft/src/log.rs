@@ -77,7 +77,7 @@ impl Log {
 
     /// The term of its last entry.
     pub fn last_term(&self) -> Term {
-        self.entries.back().map_or(Term(self.base.term), |kept| kept.entry.term)
+        self.entries.back().map_or(Term(self.base.term), |indexed| indexed.entry.term)
     }
 
     /// Encoded size of the retained entries, slightly overestimated.
@@ -85,14 +85,14 @@ impl Log {
         self.bytes
     }
 
-    fn kept(&self, log_index: LogIndex) -> Option<&IndexedEntry> {
+    fn indexed(&self, log_index: LogIndex) -> Option<&IndexedEntry> {
         let at = log_index.0.checked_sub(self.base.log_index + 1)?;
         self.entries.get(usize::try_from(at).ok()?)
     }
 
     /// The entry at a log index.
     pub fn get(&self, log_index: LogIndex) -> Option<&Entry> {
-        self.kept(log_index).map(|kept| &kept.entry)
+        self.indexed(log_index).map(|indexed| &indexed.entry)
     }
 
     /// The term at a log index, including the base. Returns `None` outside the log.
@@ -106,26 +106,26 @@ impl Log {
     /// The index of the last command at or before `log_index`, which must not be below the base.
     pub fn index_at(&self, log_index: LogIndex) -> Index {
         let at = log_index.min(self.last());
-        self.kept(at).map_or(self.base.index, |kept| kept.index)
+        self.indexed(at).map_or(self.base.index, |indexed| indexed.index)
     }
 
     /// The first log index whose command index is at least `index`. This is that command's entry,
     /// if it is retained.
     pub fn place_of(&self, index: Index) -> LogIndex {
-        let before = self.entries.partition_point(|kept| kept.index < index);
+        let before = self.entries.partition_point(|indexed| indexed.index < index);
         LogIndex(self.base.log_index + before as u64).next()
     }
 
     /// The first retained log index with the same term as `log_index`.
     pub fn first_of_term(&self, log_index: LogIndex) -> LogIndex {
         let Some(term) = self.term_at(log_index) else { return log_index };
-        let before = self.entries.partition_point(|kept| kept.entry.term < term);
+        let before = self.entries.partition_point(|indexed| indexed.entry.term < term);
         LogIndex(self.base.log_index + before as u64).next().min(log_index)
     }
 
     /// The last log index with this term, the base included; `None` if there is none.
     pub fn last_of_term(&self, term: Term) -> Option<LogIndex> {
-        let through = self.entries.partition_point(|kept| kept.entry.term <= term);
+        let through = self.entries.partition_point(|indexed| indexed.entry.term <= term);
         let log_index = LogIndex(self.base.log_index + through as u64);
         (self.term_at(log_index) == Some(term)).then_some(log_index)
     }
@@ -204,9 +204,9 @@ impl Log {
     /// Drops the entries from a log index on.
     pub fn truncate(&mut self, from: LogIndex) {
         while self.last() >= from
-            && let Some(kept) = self.entries.pop_back()
+            && let Some(indexed) = self.entries.pop_back()
         {
-            self.bytes -= bytes(&kept.entry);
+            self.bytes -= bytes(&indexed.entry);
         }
         self.configurations.split_off(&from);
     }
@@ -215,9 +215,9 @@ impl Log {
     pub fn compact(&mut self, through: LogIndex) {
         let base = self.position(through);
         while self.base.log_index < base.log_index
-            && let Some(kept) = self.entries.pop_front()
+            && let Some(indexed) = self.entries.pop_front()
         {
-            self.bytes -= bytes(&kept.entry);
+            self.bytes -= bytes(&indexed.entry);
             self.base.log_index += 1;
         }
         self.base = base;

@@ -18,14 +18,14 @@ impl Leader {
         let Ok(target) = shared.configuration().after(wanted) else { return };
         if !shared.configuration().is_joint() && self.target.as_ref() != Some(&target) {
             self.target = Some(target);
-            self.go_on_changing(shared, out);
+            self.advance_change(shared, out);
         }
     }
 
     /// Takes the next step of a change, once the step before is committed.
-    pub(crate) fn go_on_changing(&mut self, shared: &mut Shared, out: &mut Out<Peer>) {
+    pub(crate) fn advance_change(&mut self, shared: &mut Shared, out: &mut Out<Peer>) {
         let (newest, log_index) = shared.log.configuration();
-        if log_index > shared.commit || !self.knows_all(shared) {
+        if log_index > shared.commit || !self.has_committed_in_term(shared) {
             return;
         }
         let next = match (newest.is_joint(), &self.target) {

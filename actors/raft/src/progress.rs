@@ -25,7 +25,7 @@ pub(crate) enum Mode {
     /// The follower needs compacted entries and fetches a snapshot.
     Snapshot {
         /// Whether InstallSnapshot was sent.
-        told: bool,
+        notice_sent: bool,
     },
 }
 
@@ -55,10 +55,10 @@ pub(crate) struct Progress {
     /// was sent. Later messages queue behind earlier ones on the link, so their own send times are
     /// meaningless.
     pub(crate) waits_since: u64,
-    pub(crate) patience: AdaptiveTimeout,
+    pub(crate) resend_timeout: AdaptiveTimeout,
     /// Entries through this index were resent. A reply could belong to any copy, so it does not
     /// indicate the round-trip time.
-    pub(crate) repeated: LogIndex,
+    pub(crate) resent_through: LogIndex,
     /// The highest acknowledged round.
     pub(crate) acked_round: u64,
     /// The follower has replied since the last quorum check.
@@ -66,7 +66,7 @@ pub(crate) struct Progress {
     /// The highest commit index sent to the follower.
     pub(crate) commit_sent: LogIndex,
     /// The follower is waiting for the commit index, so send it immediately.
-    pub(crate) tell: bool,
+    pub(crate) needs_commit: bool,
 }
 
 impl Progress {
@@ -77,12 +77,12 @@ impl Progress {
             mode: Mode::Probe { sent: None },
             in_flight: VecDeque::new(),
             waits_since: 0,
-            patience: AdaptiveTimeout::default(),
-            repeated: LogIndex(0),
+            resend_timeout: AdaptiveTimeout::default(),
+            resent_through: LogIndex(0),
             acked_round: 0,
             is_active: false,
             commit_sent: LogIndex(0),
-            tell: false,
+            needs_commit: false,
         }
     }
 
@@ -108,26 +108,26 @@ impl Progress {
         if self.next_index <= base && !matches!(self.mode, Mode::Snapshot { .. }) {
             // Section 7: the follower's next entry is compacted.
             self.in_flight.clear();
-            self.mode = Mode::Snapshot { told: false };
+            self.mode = Mode::Snapshot { notice_sent: false };
         }
-        let wants_commit = self.tell && self.commit_sent < shared.commit;
-        self.tell = false;
+        let wants_commit = self.needs_commit && self.commit_sent < shared.commit;
+        self.needs_commit = false;
         let mut batches = vec![];
         match &mut self.mode {
-            Mode::Snapshot { told } => {
-                let tells = beat > Beat::None || !*told;
-                *told = true;
-                return (batches, tells);
+            Mode::Snapshot { notice_sent } => {
+                let send_notice = beat > Beat::None || !*notice_sent;
+                *notice_sent = true;
+                return (batches, send_notice);
             }
             Mode::Probe { sent } => {
                 let (prev, end) = (self.next_index.before(), batch_end(shared, self.next_index));
                 let time = |beats: u64| shared.config.timing.heartbeat * beats as u32;
                 let after = time(shared.config.timing.resend_after);
-                let after = self.patience.time(after, shared.log.bytes_of(prev, end));
+                let after = self.resend_timeout.time(after, shared.log.bytes_of(prev, end));
                 if sent.is_none_or(|sent| time(beats - sent) >= after) {
                     if sent.replace(beats).is_some() {
-                        self.patience.grow();
-                        self.repeated = end.max(self.repeated);
+                        self.resend_timeout.grow();
+                        self.resent_through = end.max(self.resent_through);
                     }
                     batches.push((prev, end));
                 } else if beat > Beat::None || wants_commit {
@@ -176,8 +176,8 @@ impl Progress {
                 if log_index > self.match_index {
                     self.match_index = log_index;
                     self.waits_since = beats;
-                    if log_index > self.repeated {
-                        self.patience.shrink();
+                    if log_index > self.resent_through {
+                        self.resend_timeout.shrink();
                     }
                 }
                 let match_index = self.match_index;

@@ -14,31 +14,31 @@ use quorate_protocol::{
 struct ReadRound {
     round: u64,
     from: Index,
-    asked: BTreeMap<(NodeId, u64), u64>,
+    barriers: BTreeMap<(NodeId, u64), u64>,
 }
 
 /// Pending read barriers: the latest one for each node and rsm epoch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadBarriers {
-    wanted: BTreeMap<(NodeId, u64), u64>,
+    pending: BTreeMap<(NodeId, u64), u64>,
     rounds: VecDeque<ReadRound>,
 }
 
 impl ReadBarriers {
     pub(crate) fn add(&mut self, node: NodeId, id: ProposalId) {
-        let seq = self.wanted.entry((node, id.life)).or_default();
+        let seq = self.pending.entry((node, id.life)).or_default();
         *seq = id.seq.max(*seq);
     }
 
     /// Whether barriers are waiting for a round and another round may start.
     pub(crate) fn want_round(&self, rounds_max: usize) -> bool {
-        !self.wanted.is_empty() && self.rounds.len() < rounds_max
+        !self.pending.is_empty() && self.rounds.len() < rounds_max
     }
 
     /// Assigns the waiting barriers to `round`. Their reads wait for all entries before `from`.
     pub(crate) fn begin(&mut self, round: u64, from: Index) {
-        let asked = std::mem::take(&mut self.wanted);
-        self.rounds.push_back(ReadRound { round, from, asked });
+        let barriers = std::mem::take(&mut self.pending);
+        self.rounds.push_back(ReadRound { round, from, barriers });
     }
 
     /// The oldest unconfirmed round.
@@ -49,8 +49,8 @@ impl ReadBarriers {
     /// Removes the oldest round after a majority has acknowledged it. Returns its `from` index and
     /// its barriers.
     pub(crate) fn take_first(&mut self) -> Option<(Index, impl Iterator<Item = ProposalId>)> {
-        let ReadRound { from, asked, .. } = self.rounds.pop_front()?;
-        let ids = asked.into_iter().map(|((node, life), seq)| ProposalId { node, life, seq });
+        let ReadRound { from, barriers, .. } = self.rounds.pop_front()?;
+        let ids = barriers.into_iter().map(|((node, life), seq)| ProposalId { node, life, seq });
         Some((from, ids))
     }
 }

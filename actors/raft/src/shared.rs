@@ -26,9 +26,9 @@ pub(crate) struct Shared {
     pub(crate) term: Term,
     pub(crate) voted_for: Option<NodeId>,
     /// The last term that is known to be durable here.
-    pub(crate) term_written: Term,
+    pub(crate) durable_term: Term,
     /// The latest term with a known leader, or the term at startup.
-    pub(crate) term_led: Term,
+    pub(crate) last_leader_term: Term,
     pub(crate) log: Log,
     pub(crate) commit: LogIndex,
     /// The next index to deliver. `None` until the rsm subscribes.
@@ -65,8 +65,8 @@ impl Shared {
 
     /// Whether the current term is durable. If so, messages in this term need not wait for later
     /// records.
-    pub(crate) fn is_term_written(&self) -> bool {
-        self.term_written == self.term
+    pub(crate) fn is_term_durable(&self) -> bool {
+        self.durable_term == self.term
     }
 
     /// The newest configuration in the log.
@@ -102,7 +102,11 @@ impl Shared {
 
     /// Truncates the log at `from`, so that the leader's entries can replace the rest.
     pub(crate) fn cut_off(&mut self, from: LogIndex) {
-        assert!(from > self.commit, "RAFT-5: {from} is truncated, but {} is committed", self.commit);
+        assert!(
+            from > self.commit,
+            "RAFT-5: {from} is truncated, but {} is committed",
+            self.commit
+        );
         self.log.truncate(from);
     }
 

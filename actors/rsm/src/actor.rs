@@ -21,7 +21,7 @@ use crate::{
     machine::{At, StateMachine},
     messages::{Message, Outcome, Status},
     observers::Observers,
-    offers::Once,
+    offers::Offers,
     own_batches::OwnBatches,
     reads::WaitingReads,
     saved_state::{Checkpoints, Install, Reading},
@@ -62,7 +62,7 @@ pub struct RsmActor<M: StateMachine> {
     /// The last request that the machine made on its own initiative.
     pub(crate) own_request: Option<RequestId>,
     /// Requests that are offered once and never retried.
-    pub(crate) once: Once<M>,
+    pub(crate) once: Offers<M>,
     pub(crate) reads: WaitingReads<M>,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) checksums: Checksums,
@@ -91,7 +91,7 @@ impl<M: StateMachine> RsmActor<M> {
             wiring,
             node,
             own: OwnBatches::new(node, ctx.rng().number()),
-            once: Once::new(node, ctx.rng().number()),
+            once: Offers::new(node, ctx.rng().number()),
             replica: None,
             empty,
             time: LogTime::new(ctx.node().uptime()),
@@ -142,12 +142,12 @@ impl<M: StateMachine> RsmActor<M> {
             return;
         }
         self.reads.on_barrier(id.seq, from);
-        self.answer_barred(ctx);
+        self.answer_ready_reads(ctx);
         self.pump(ctx);
     }
 
     /// Answers the reads whose barrier index is applied.
-    pub(crate) fn answer_barred(&mut self, ctx: &mut Context<Self>) {
+    pub(crate) fn answer_ready_reads(&mut self, ctx: &mut Context<Self>) {
         self.answer_reads(false, ctx);
     }
 
@@ -212,10 +212,10 @@ impl<M: StateMachine> RsmActor<M> {
             Event::Role { leader } => self.on_leader(leader, ctx),
             // The membership actor handles these.
             Event::Configured { .. } | Event::Testified(_) => {}
-            Event::SubscribeAgain => self.go_on(ctx),
+            Event::SubscribeAgain => self.resume_log(ctx),
             Event::ProposeAgain => {
                 self.propose_again(false, ctx.name());
-                self.once.forgotten(ctx.name());
+                self.once.on_engine_restart(ctx.name());
                 self.pump(ctx);
             }
             // A checkpoint that did not fit waits for its timer: the journal needs the last free space.
@@ -240,7 +240,7 @@ impl<M: StateMachine> RsmActor<M> {
         self.time.on_leader();
         self.keep_time(ctx);
         self.wake_when_due(ctx);
-        self.tell_watcher(ctx);
+        self.notify_watcher(ctx);
     }
 
     fn on_file(&mut self, event: FileEvent, ctx: &mut Context<Self>) {
@@ -284,7 +284,7 @@ impl<M: StateMachine> RsmActor<M> {
             log_bytes: self.checkpoints.bytes_since,
             taken: self.checkpoints.taken,
             installed: self.install.count,
-            fetched: self.install.carried,
+            fetched: self.install.fetch_progress,
             full: self.full,
             feature_level: self.level(),
         }

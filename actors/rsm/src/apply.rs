@@ -27,7 +27,7 @@ impl<M: StateMachine> RsmActor<M> {
         position: Position,
         ctx: &mut Context<Self>,
     ) {
-        let (begun, is_empty) = (ctx.uptime(), chosen.is_empty());
+        let (started_at, is_empty) = (ctx.uptime(), chosen.is_empty());
         for Chosen { index, proposal } in chosen {
             // RSM-1. Later entries belong to the subscription before a restart. They will come again.
             let gap = index > self.next() && is_planted(Bug::GapApplied);
@@ -38,24 +38,24 @@ impl<M: StateMachine> RsmActor<M> {
             self.checkpoints.bytes_since += ENTRY_BYTES;
             if let Some(proposal) = proposal {
                 self.checkpoints.bytes_since += proposal.command.len() as u64;
-                self.apply(index, &proposal, begun, ctx);
+                self.apply(index, &proposal, started_at, ctx);
             } else if let Some(replica) = &mut self.replica {
                 replica.pass(index);
             }
         }
         if !is_empty {
-            self.config.stages.applied.observe(ctx.node().uptime().saturating_sub(begun));
+            self.config.stages.applied.observe(ctx.node().uptime().saturating_sub(started_at));
         }
         if position.index.next() == self.next() {
             self.position = position;
         }
-        self.tell_observers(ctx);
+        self.notify_observers(ctx);
         self.settle_behind(ctx);
         self.keep_time(ctx);
         self.wake_when_due(ctx);
-        self.answer_barred(ctx);
+        self.answer_ready_reads(ctx);
         self.checkpoint_if_due(ctx);
-        self.look_whether_idle(ctx);
+        self.arm_idle_timer(ctx);
         self.take_initiative(ctx);
         self.pump(ctx);
     }

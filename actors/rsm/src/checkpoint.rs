@@ -62,9 +62,9 @@ impl<M: StateMachine> Restored<M> {
         let (origins, scopes) = (origins.clone(), scopes.clone());
         let (position, marks) = (position.clone(), machine.marks());
         let (time_ms, level) = (*time_ms, *level);
-        let books = Books { position, time_ms, origins, scopes, marks, level };
+        let metadata = Metadata { position, time_ms, origins, scopes, marks, level };
         let head = std::iter::once(manifest_head(&[]));
-        Writer::new(head.chain(writer(books, machine.snapshot())))
+        Writer::new(head.chain(writer(metadata, machine.snapshot())))
     }
 }
 
@@ -84,7 +84,7 @@ struct Heading {
 }
 
 /// The replica's state apart from its machine. Shared with the rsm, copy-on-write.
-pub(crate) struct Books<R> {
+pub(crate) struct Metadata<R> {
     pub(crate) position: Position,
     pub(crate) time_ms: u64,
     pub(crate) origins: Arc<Origins>,
@@ -102,11 +102,11 @@ fn framed(what: &impl Serialize) -> Bytes {
 }
 
 /// Encodes the body of a manifest: the replica's metadata, then the output of `machine`.
-pub(crate) fn writer<R>(books: Books<R>, machine: Writer) -> Writer
+pub(crate) fn writer<R>(metadata: Metadata<R>, machine: Writer) -> Writer
 where
     R: Serialize + Send + Sync + 'static,
 {
-    let Books { position, time_ms, origins, scopes, marks, level } = books;
+    let Metadata { position, time_ms, origins, scopes, marks, level } = metadata;
     let sizes = scopes.0.iter();
     let sizes =
         sizes.map(|(scope, sessions)| (*scope, sessions.swept_ms, sessions.clients.len() as u64));

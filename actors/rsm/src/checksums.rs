@@ -23,20 +23,20 @@ const REUSE_TIMES: u32 = 20;
 /// Timeout after which a checksum computation counts as lost.
 const LOST_AFTER: Duration = Duration::from_secs(60);
 /// Maximum number of pending queries. The oldest is dropped first.
-const QUESTIONS_MAX: usize = 64;
+const QUERIES_MAX: usize = 64;
 
 /// A replica's last checksum and the queries waiting for the next. Times are node uptimes.
 #[derive(Default)]
 pub(crate) struct Checksums {
     /// `None` while a checksum is being computed.
     last: Option<Checksum>,
-    begun: Duration,
+    started_at: Duration,
     /// No new checksum is requested before this time.
     reuse_until: Duration,
     /// The next batch requests a checksum.
     is_wanted: bool,
     /// Pending queries, each with the minimum index that it accepts.
-    questions: VecDeque<(Index, Sender<Option<Checksum>>)>,
+    queries: VecDeque<(Index, Sender<Option<Checksum>>)>,
 }
 
 impl Checksums {
@@ -50,18 +50,18 @@ impl Checksums {
     }
 
     fn begin(&mut self, now: Duration) {
-        (self.last, self.begun, self.reuse_until) = (None, now, now + LOST_AFTER);
+        (self.last, self.started_at, self.reuse_until) = (None, now, now + LOST_AFTER);
     }
 
     pub(crate) fn on_computed(&mut self, checksum: Checksum, now: Duration, me: Name) {
         self.last = Some(checksum);
-        self.reuse_until = now + now.saturating_sub(self.begun) * REUSE_TIMES;
+        self.reuse_until = now + now.saturating_sub(self.started_at) * REUSE_TIMES;
         self.answer(me);
     }
 
     fn answer(&mut self, me: Name) {
         let Some(last) = self.last else { return };
-        self.questions.retain(|(from, reply)| {
+        self.queries.retain(|(from, reply)| {
             if *from <= last.index {
                 reply.send(me, Some(last));
             }
@@ -86,10 +86,10 @@ impl<M: StateMachine> RsmActor<M> {
             checksums.is_wanted = true;
             ctx.request_flush();
         }
-        if checksums.questions.len() == QUESTIONS_MAX {
-            checksums.questions.pop_front();
+        if checksums.queries.len() == QUERIES_MAX {
+            checksums.queries.pop_front();
         }
-        checksums.questions.push_back((from.unwrap_or(Index(0)), reply));
+        checksums.queries.push_back((from.unwrap_or(Index(0)), reply));
         checksums.answer(ctx.name());
     }
 

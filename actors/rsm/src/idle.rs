@@ -29,18 +29,18 @@ pub(crate) struct IdleWatch {
     after: Duration,
     /// Log progress at the last check: the position of the latest started checkpoint, and the bytes
     /// since.
-    seen: (Position, u64),
+    last_progress: (Position, u64),
 }
 
 impl Default for IdleWatch {
     fn default() -> Self {
-        IdleWatch { after: IDLE_AFTER, seen: Default::default() }
+        IdleWatch { after: IDLE_AFTER, last_progress: Default::default() }
     }
 }
 
 impl IdleWatch {
     /// Resets the delay. Called when the log size triggers a checkpoint.
-    pub(crate) fn works(&mut self) {
+    pub(crate) fn reset_delay(&mut self) {
         self.after = IDLE_AFTER;
     }
 }
@@ -53,7 +53,7 @@ impl<M: StateMachine> RsmActor<M> {
 
     fn is_log_long(&self) -> bool {
         let checkpoints = &self.checkpoints;
-        let behind = if checkpoints.lets_go { 0 } else { checkpoints.generation_bytes };
+        let behind = if checkpoints.discards_log { 0 } else { checkpoints.generation_bytes };
         let bytes = checkpoints.bytes_since.saturating_add(behind);
         self.config.log_bytes_max < u64::MAX && bytes > self.idle_bytes_max()
     }
@@ -64,15 +64,15 @@ impl<M: StateMachine> RsmActor<M> {
     }
 
     /// Sets the idle timer if the log is long. Call this whenever the log grows.
-    pub(crate) fn look_whether_idle(&mut self, ctx: &mut Context<Self>) {
+    pub(crate) fn arm_idle_timer(&mut self, ctx: &mut Context<Self>) {
         if self.is_log_long() && !ctx.timer_is_set(&Timer::Idle) {
-            self.idle.seen = self.reached();
+            self.idle.last_progress = self.reached();
             ctx.set_timer(Timer::Idle, self.idle.after);
         }
     }
 
     pub(crate) fn on_idle_timer(&mut self, ctx: &mut Context<Self>) {
-        let (before, now) = (&self.idle.seen, self.reached());
+        let (before, now) = (&self.idle.last_progress, self.reached());
         let parts = (IDLE_AFTER_MAX.as_millis() / self.idle.after.as_millis()) as u64;
         let little = self.idle_bytes_max() / 4 / parts;
         // With pending requests, a quiet log indicates a fault, and the whole log may be needed. A
@@ -84,11 +84,11 @@ impl<M: StateMachine> RsmActor<M> {
             if self.checkpoints.bytes_since > self.idle_bytes_max() / 2 {
                 self.checkpoint_if(true, ctx);
             } else {
-                self.let_log_go(ctx);
+                self.discard_log(ctx);
             }
-            self.checkpoints.lets_go = true;
+            self.checkpoints.discards_log = true;
             self.idle.after = (self.idle.after * 2).min(IDLE_AFTER_MAX);
         }
-        self.look_whether_idle(ctx);
+        self.arm_idle_timer(ctx);
     }
 }

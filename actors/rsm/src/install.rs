@@ -29,7 +29,7 @@ use quorate_snapshots::{Event as SnapshotsEvent, Message as ToSnapshots};
 use crate::{
     actor::{RsmActor, Timer},
     batch::answer,
-    checkpoint::{self, Books, Restored},
+    checkpoint::{self, Metadata, Restored},
     core::{Ownership, Replica, check_level},
     machine::{Part, StateMachine},
     saved_state::{Checkpoints, Reading},
@@ -163,7 +163,7 @@ impl<M: StateMachine> RsmActor<M> {
             // Let the engine keep its older entries, because other replicas may lag.
             self.checkpoints.kept_from = Index(1);
             self.checkpoints.generation_bytes = self.config.log_bytes_max;
-            self.look_whether_idle(ctx);
+            self.arm_idle_timer(ctx);
             return self.begin(ctx);
         }
         let from = self.install.behind.map_or_else(String::new, |(from, _)| format!(" of {from}"));
@@ -171,9 +171,9 @@ impl<M: StateMachine> RsmActor<M> {
         self.checkpoints.kept_from = self.next();
         self.checkpoints.saving = None;
         self.install.count += 1;
-        self.begin_to_note(ctx);
+        self.start_tracking_changes(ctx);
         self.wiring.files.send(ctx.name(), FilesMessage::Drop(Box::new(former)));
-        self.tell_watcher(ctx);
+        self.notify_watcher(ctx);
         self.settle_behind(ctx);
         self.answer_installed(ctx);
         if self.own.under_way() > 0 && !is_planted(Bug::BatchesOutliveASnapshot) {
@@ -181,30 +181,30 @@ impl<M: StateMachine> RsmActor<M> {
             // Nothing else would propose them again.
             self.begin_epoch(ctx);
         }
-        self.go_on(ctx);
-        self.answer_barred(ctx);
+        self.resume_log(ctx);
+        self.answer_ready_reads(ctx);
         self.pump(ctx);
     }
 
     /// Starts applying the log once the machine is ready.
     fn begin(&mut self, ctx: &mut Context<Self>) {
         ctx.cancel_timer(&Timer::Again);
-        self.go_on(ctx);
-        self.begin_to_note(ctx);
-        self.tell_watcher(ctx);
+        self.resume_log(ctx);
+        self.start_tracking_changes(ctx);
+        self.notify_watcher(ctx);
         for (from, message) in self.backlog.take() {
             quorate_runtime::Actor::receive(self, from, message, ctx);
         }
     }
 
     /// Reports the durable checkpoint to the engine and subscribes from the next index.
-    pub(crate) fn go_on(&self, ctx: &Context<Self>) {
+    pub(crate) fn resume_log(&self, ctx: &Context<Self>) {
         self.forget(ctx);
         self.wiring.log.send(ctx.name(), ToEngine::Subscribe { from: self.next() });
     }
 
     /// Discards all log entries that the last checkpoint covers.
-    pub(crate) fn let_log_go(&mut self, ctx: &Context<Self>) {
+    pub(crate) fn discard_log(&mut self, ctx: &Context<Self>) {
         self.checkpoints.kept_from = self.checkpoints.last.index.next();
         self.forget(ctx);
     }
@@ -260,7 +260,7 @@ impl<M: StateMachine> RsmActor<M> {
     pub(crate) fn settle_behind(&mut self, ctx: &Context<Self>) {
         if self.install.behind.is_some_and(|(_, index)| index < self.next()) {
             self.install.behind = None;
-            self.install.carried = None;
+            self.install.fetch_progress = None;
             self.wiring.snapshots.send(ctx.name(), ToSnapshots::Enough);
         }
     }
@@ -268,17 +268,17 @@ impl<M: StateMachine> RsmActor<M> {
     pub(crate) fn on_snapshots(&mut self, event: SnapshotsEvent, ctx: &mut Context<Self>) {
         match event {
             SnapshotsEvent::Carried { done, total, .. } => {
-                self.install.carried = self.install.behind.map(|_| (done, total));
+                self.install.fetch_progress = self.install.behind.map(|_| (done, total));
             }
             SnapshotsEvent::Fetched { index } => {
-                self.install.carried = None;
+                self.install.fetch_progress = None;
                 if index >= self.next() && self.install.reading != Reading::File(index) {
                     self.read(index, ctx);
                 }
             }
             SnapshotsEvent::Served(served) => self.checkpoints.is_fetched = served,
             // The snapshot transfer logs the error and retries.
-            SnapshotsEvent::Failed { .. } => self.install.carried = None,
+            SnapshotsEvent::Failed { .. } => self.install.fetch_progress = None,
         }
     }
 
@@ -290,7 +290,7 @@ impl<M: StateMachine> RsmActor<M> {
         let bytes = self.checkpoints.bytes_since.saturating_add(self.checkpoints.garbage_bytes);
         let due = max != u64::MAX && bytes >= (max / 2).max(1);
         if due {
-            self.idle.works();
+            self.idle.reset_delay();
         }
         self.checkpoint_if(due, ctx);
     }
@@ -318,9 +318,9 @@ impl<M: StateMachine> RsmActor<M> {
         let machine = replica.machine();
         self.checkpoints.generation_bytes = std::mem::take(&mut self.checkpoints.bytes_since);
         self.checkpoints.garbage_bytes = 0;
-        self.checkpoints.lets_go = false;
+        self.checkpoints.discards_log = false;
         let position = self.position.clone();
-        let books = Books {
+        let metadata = Metadata {
             position: position.clone(),
             time_ms: replica.time_ms(),
             origins: replica.origins().clone(),
@@ -345,14 +345,15 @@ impl<M: StateMachine> RsmActor<M> {
             }
         }
         let machine = if cut { machine.head() } else { machine.snapshot() };
-        let writer = checkpoint::writer(books, machine);
+        let writer = checkpoint::writer(metadata, machine);
         let (path, id) = (self.path(position.index), position.index.0);
         if is_planted(Bug::ForgottenBeforeSaved) {
             self.checkpoints.kept_from = position.index.next();
             self.checkpoints.last = position.clone();
             self.forget(ctx);
         }
-        (self.checkpoints.saving, self.checkpoints.begun) = (Some(position), ctx.node().uptime());
+        (self.checkpoints.saving, self.checkpoints.started_at) =
+            (Some(position), ctx.node().uptime());
         let reply = ctx.mailbox().sender();
         let save = FilesMessage::Checkpoint { path, id, kept, fresh, writer, reply };
         self.wiring.files.send(ctx.name(), save);
@@ -378,11 +379,11 @@ impl<M: StateMachine> RsmActor<M> {
     pub(crate) fn on_saved(&mut self, id: u64, images: Vec<Image>, ctx: &mut Context<Self>) {
         if let Some(saved) = self.checkpoints.saving.take_if(|saving| saving.index == Index(id)) {
             self.checkpoints.taken += 1;
-            let took = ctx.node().uptime().saturating_sub(self.checkpoints.begun);
+            let took = ctx.node().uptime().saturating_sub(self.checkpoints.started_at);
             self.config.stages.snapshots.observe(took);
             // Under load, the log grows during a checkpoint by more than a healthy replica lags.
-            let Checkpoints { generation_bytes, bytes_since, lets_go, .. } = &self.checkpoints;
-            let kept = !lets_go
+            let Checkpoints { generation_bytes, bytes_since, discards_log, .. } = &self.checkpoints;
+            let kept = !discards_log
                 && generation_bytes.saturating_add(*bytes_since) <= self.config.log_bytes_max;
             let former = if kept { &self.checkpoints.last } else { &saved };
             self.checkpoints.kept_from = former.index.next();

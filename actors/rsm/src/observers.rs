@@ -19,7 +19,7 @@ pub(crate) struct Observers {
 }
 
 impl<M: StateMachine> RsmActor<M> {
-    pub(crate) fn tell_watcher(&mut self, ctx: &Context<Self>) {
+    pub(crate) fn notify_watcher(&mut self, ctx: &Context<Self>) {
         let Some(machine) = self.replica.as_ref().map(Replica::machine) else { return };
         self.observers.change_count = machine.stirred();
         ctx.observe(machine);
@@ -32,14 +32,14 @@ impl<M: StateMachine> RsmActor<M> {
     pub(crate) fn listen(&mut self, listener: Option<Sender<Changed>>, ctx: &Context<Self>) {
         let is_wanted = listener.is_some();
         if std::mem::replace(&mut self.observers.listener, listener).is_none() && is_wanted {
-            self.begin_to_note(ctx);
+            self.start_tracking_changes(ctx);
         } else if let Some(replica) = &mut self.replica {
             replica.machine_mut().note_changes(is_wanted);
         }
     }
 
     /// Enables change tracking, and notifies the listener that it has missed earlier changes.
-    pub(crate) fn begin_to_note(&mut self, ctx: &Context<Self>) {
+    pub(crate) fn start_tracking_changes(&mut self, ctx: &Context<Self>) {
         let (Some(replica), Some(listener)) = (&mut self.replica, &self.observers.listener) else {
             return;
         };
@@ -48,7 +48,7 @@ impl<M: StateMachine> RsmActor<M> {
     }
 
     /// Reports what the last entries have changed.
-    pub(crate) fn tell_observers(&mut self, ctx: &Context<Self>) {
+    pub(crate) fn notify_observers(&mut self, ctx: &Context<Self>) {
         let Some(machine) = self.replica.as_mut().map(Replica::machine_mut) else { return };
         if let Some(listener) = &self.observers.listener
             && let Some(changes) = machine.take_changes()
@@ -56,7 +56,7 @@ impl<M: StateMachine> RsmActor<M> {
             listener.send(ctx.name(), Changed(Some(changes)));
         }
         if machine.stirred() != self.observers.change_count {
-            self.tell_watcher(ctx);
+            self.notify_watcher(ctx);
         }
     }
 }

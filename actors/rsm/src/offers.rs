@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// The commands of one epoch that are placed once.
-pub(crate) struct Once<M: StateMachine> {
+pub(crate) struct Offers<M: StateMachine> {
     node: NodeId,
     /// Random, and distinct from the epoch of the retried batches.
     epoch: u64,
@@ -41,9 +41,9 @@ pub(crate) struct Once<M: StateMachine> {
     offered: Option<(u64, OwnBatch<M::Reply>)>,
 }
 
-impl<M: StateMachine> Once<M> {
+impl<M: StateMachine> Offers<M> {
     pub(crate) fn new(node: NodeId, epoch: u64) -> Self {
-        Once { node, epoch, last_seq: 0, queue: Queue::<M>::new(), offered: None }
+        Offers { node, epoch, last_seq: 0, queue: Queue::<M>::new(), offered: None }
     }
 
     pub(crate) fn waiting(&self) -> usize {
@@ -111,7 +111,7 @@ impl<M: StateMachine> Once<M> {
 
     /// Abandons the offer after the engine's proposing actor has restarted. The batch may be in the
     /// log, but the engine will not report on it.
-    pub(crate) fn forgotten(&mut self, me: Name) {
+    pub(crate) fn on_engine_restart(&mut self, me: Name) {
         let waiters = self.offered.take().map(|(_, batch)| batch.waiters).unwrap_or_default();
         answer(waiters.into_iter().map(|waiter| (waiter, Outcome::Displaced)), me);
     }

@@ -63,7 +63,7 @@ impl<M: StateMachine> OwnBatches<M> {
     /// requests as are in flight. Committing a batch costs as much CPU as about twenty requests, so
     /// batches should be few under load. The delay is bounded, so that requests on a slow link do
     /// not wait for earlier ones to finish.
-    pub(crate) fn goes_at(&self, config: &Config) -> Option<Duration> {
+    pub(crate) fn batch_deadline(&self, config: &Config) -> Option<Duration> {
         let (_, oldest) = self.queue.front()?;
         let is_worth_it = self.queue.len() >= self.proposed_requests();
         Some(if is_worth_it { Duration::ZERO } else { oldest.since + config.gather_for })
@@ -216,20 +216,24 @@ mod tests {
     fn a_batch_goes_when_as_much_waits_as_is_under_way() {
         let config = Config::new(PathBuf::new());
         let mut own = OwnBatches::<Text>::new(NodeId(1), 5);
-        assert_eq!(own.goes_at(&config), None, "nothing waits");
+        assert_eq!(own.batch_deadline(&config), None, "nothing waits");
         for serial in 1..=2 {
             push(&mut own, serial, 1, serial);
-            assert_eq!(own.goes_at(&config), Some(Duration::ZERO));
+            assert_eq!(own.batch_deadline(&config), Some(Duration::ZERO));
             propose(&mut own, &config);
         }
         push(&mut own, 3, 1, 3);
-        assert_eq!(own.goes_at(&config), Some(config.gather_for), "two are under way");
+        assert_eq!(own.batch_deadline(&config), Some(config.gather_for), "two are under way");
         push(&mut own, 4, 1, 4);
-        assert_eq!(own.goes_at(&config), Some(Duration::ZERO));
+        assert_eq!(own.batch_deadline(&config), Some(Duration::ZERO));
         let last = propose(&mut own, &config);
         push(&mut own, 5, 1, 5);
         own.take_through(last.seq);
-        assert_eq!(own.goes_at(&config), Some(Duration::ZERO), "nothing is under way any more");
+        assert_eq!(
+            own.batch_deadline(&config),
+            Some(Duration::ZERO),
+            "nothing is under way any more"
+        );
     }
 
     #[test]

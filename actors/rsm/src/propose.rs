@@ -57,7 +57,7 @@ impl<M: StateMachine> RsmActor<M> {
             } else if M::is_read(&request.command) && !self.config.reads_in_log {
                 let read = Read { request, waiter };
                 match is_planted(Bug::ReadServedLocally) {
-                    true => self.reads.push_barred(self.next(), read),
+                    true => self.reads.push_at_index(self.next(), read),
                     false => self.reads.push(read),
                 }
             } else {
@@ -72,7 +72,7 @@ impl<M: StateMachine> RsmActor<M> {
         }
         self.shed_reads(ctx.name());
         if is_planted(Bug::ReadServedLocally) {
-            self.answer_barred(ctx);
+            self.answer_ready_reads(ctx);
         }
         ctx.request_flush();
     }
@@ -108,13 +108,13 @@ impl<M: StateMachine> RsmActor<M> {
     /// Proposes queued commands, and requests a barrier for new reads.
     pub(crate) fn pump(&mut self, ctx: &mut Context<Self>) {
         while self.own.has_room(&self.config) {
-            let goes_at = self.own.goes_at(&self.config);
+            let batch_deadline = self.own.batch_deadline(&self.config);
             let is_wanted = self.target_level > self.level()
                 || self.time.needs_entry()
                 || self.checksums.is_wanted();
             let now = ctx.uptime();
-            if !is_wanted && goes_at.is_none_or(|at| at > now) {
-                if let Some(at) = goes_at
+            if !is_wanted && batch_deadline.is_none_or(|at| at > now) {
+                if let Some(at) = batch_deadline
                     && !ctx.timer_is_set(&Timer::Gathered)
                 {
                     ctx.set_timer(Timer::Gathered, at - now);
@@ -148,7 +148,7 @@ impl<M: StateMachine> RsmActor<M> {
             let id = self.own.in_flight().id(seq);
             self.wiring.proposals.send(ctx.name(), ToEngine::ReadBarrier { id });
         }
-        let open = self.own.under_way() > 0 || self.reads.last_asked().is_some();
+        let open = self.own.under_way() > 0 || self.reads.last_pending_barrier().is_some();
         if open && !ctx.timer_is_set(&Timer::Again) {
             self.own.mark_old();
             ctx.set_timer(Timer::Again, self.config.propose_again);
@@ -188,7 +188,7 @@ impl<M: StateMachine> RsmActor<M> {
             let proposal = Proposal::new(id, batch.command.clone());
             self.wiring.proposals.send(me, ToEngine::Propose(proposal));
         }
-        if let Some(seq) = self.reads.last_asked() {
+        if let Some(seq) = self.reads.last_pending_barrier() {
             let id = self.own.in_flight().id(seq);
             self.wiring.proposals.send(me, ToEngine::ReadBarrier { id });
         }
@@ -198,7 +198,7 @@ impl<M: StateMachine> RsmActor<M> {
     /// from applying twice.
     pub(crate) fn begin_epoch(&mut self, ctx: &mut Context<Self>) {
         self.own.renumber(ctx.rng().number());
-        self.reads.ask_anew();
+        self.reads.reset_barriers();
         self.propose_again(false, ctx.name());
         ctx.request_flush();
     }

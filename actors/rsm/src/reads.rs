@@ -26,9 +26,9 @@ pub(crate) struct WaitingReads<M: StateMachine> {
     /// Reads that arrived after the last barrier request.
     fresh: Vec<Read<M>>,
     /// Reads by the barrier that they wait for.
-    asked: BTreeMap<u64, Vec<Read<M>>>,
+    by_barrier: BTreeMap<u64, Vec<Read<M>>>,
     /// Reads by the index that the replica must reach first.
-    barred: BTreeMap<Index, Vec<Read<M>>>,
+    by_index: BTreeMap<Index, Vec<Read<M>>>,
     last_barrier: u64,
     /// Blocking reads without data, and the machine's `fulfilled` count when they last ran.
     awaiting: Vec<Read<M>>,
@@ -37,11 +37,11 @@ pub(crate) struct WaitingReads<M: StateMachine> {
 
 impl<M: StateMachine> Default for WaitingReads<M> {
     fn default() -> Self {
-        let (asked, barred) = (BTreeMap::new(), BTreeMap::new());
+        let (by_barrier, by_index) = (BTreeMap::new(), BTreeMap::new());
         WaitingReads {
             fresh: vec![],
-            asked,
-            barred,
+            by_barrier,
+            by_index,
             last_barrier: 0,
             awaiting: vec![],
             fulfilled: 0,
@@ -51,7 +51,7 @@ impl<M: StateMachine> Default for WaitingReads<M> {
 
 impl<M: StateMachine> WaitingReads<M> {
     pub(crate) fn len(&self) -> usize {
-        let later = self.asked.values().chain(self.barred.values());
+        let later = self.by_barrier.values().chain(self.by_index.values());
         self.fresh.len() + later.map(Vec::len).sum::<usize>()
     }
 
@@ -60,8 +60,8 @@ impl<M: StateMachine> WaitingReads<M> {
     }
 
     /// Adds a read that waits only for an index.
-    pub(crate) fn push_barred(&mut self, from: Index, read: Read<M>) {
-        self.barred.entry(from).or_default().push(read);
+    pub(crate) fn push_at_index(&mut self, from: Index, read: Read<M>) {
+        self.by_index.entry(from).or_default().push(read);
     }
 
     /// If more than `max` reads have no barrier yet, takes the oldest `max / 2`.
@@ -75,36 +75,36 @@ impl<M: StateMachine> WaitingReads<M> {
     /// Returns the barrier to request now for new reads, if any.
     pub(crate) fn next_barrier(&mut self) -> Option<u64> {
         if is_planted(Bug::ReadSharesOldBarrier)
-            && let Some(mut asked) = self.asked.last_entry()
+            && let Some(mut by_barrier) = self.by_barrier.last_entry()
         {
-            asked.get_mut().append(&mut self.fresh);
+            by_barrier.get_mut().append(&mut self.fresh);
         }
-        if self.fresh.is_empty() || self.asked.len() >= BARRIERS_MAX {
+        if self.fresh.is_empty() || self.by_barrier.len() >= BARRIERS_MAX {
             return None;
         }
         self.last_barrier += 1;
-        self.asked.insert(self.last_barrier, std::mem::take(&mut self.fresh));
+        self.by_barrier.insert(self.last_barrier, std::mem::take(&mut self.fresh));
         Some(self.last_barrier)
     }
 
     /// The latest pending barrier.
-    pub(crate) fn last_asked(&self) -> Option<u64> {
-        self.asked.last_key_value().map(|(seq, _)| *seq)
+    pub(crate) fn last_pending_barrier(&self) -> Option<u64> {
+        self.by_barrier.last_key_value().map(|(seq, _)| *seq)
     }
 
     /// Completes barrier `seq` and all earlier ones. Their reads now wait for the entries before
     /// `from`.
     pub(crate) fn on_barrier(&mut self, seq: u64, from: Index) {
-        let later = self.asked.split_off(&(seq + 1));
-        for (_, reads) in std::mem::replace(&mut self.asked, later) {
-            self.barred.entry(from).or_default().extend(reads);
+        let later = self.by_barrier.split_off(&(seq + 1));
+        for (_, reads) in std::mem::replace(&mut self.by_barrier, later) {
+            self.by_index.entry(from).or_default().extend(reads);
         }
     }
 
     /// Takes the reads that need only entries before `next`.
     pub(crate) fn take_passed(&mut self, next: Index) -> impl Iterator<Item = Read<M>> + use<M> {
-        let later = self.barred.split_off(&Index(next.0.saturating_add(1)));
-        std::mem::replace(&mut self.barred, later).into_values().flatten()
+        let later = self.by_index.split_off(&Index(next.0.saturating_add(1)));
+        std::mem::replace(&mut self.by_index, later).into_values().flatten()
     }
 
     /// Parks a blocking read that has no data yet.
@@ -125,15 +125,15 @@ impl<M: StateMachine> WaitingReads<M> {
     }
 
     /// Abandons all pending barriers. Their reads wait for a new one.
-    pub(crate) fn ask_anew(&mut self) {
-        let asked = std::mem::take(&mut self.asked).into_values().flatten();
-        self.fresh = asked.chain(std::mem::take(&mut self.fresh)).collect();
+    pub(crate) fn reset_barriers(&mut self) {
+        let by_barrier = std::mem::take(&mut self.by_barrier).into_values().flatten();
+        self.fresh = by_barrier.chain(std::mem::take(&mut self.fresh)).collect();
     }
 
     /// Removes all reads, and returns their waiters.
     pub(crate) fn release(&mut self) -> impl Iterator<Item = Waiter<M::Reply>> + use<M> {
-        let WaitingReads { fresh, asked, barred, awaiting, .. } = std::mem::take(self);
-        let reads = asked.into_values().chain(barred.into_values()).flatten();
+        let WaitingReads { fresh, by_barrier, by_index, awaiting, .. } = std::mem::take(self);
+        let reads = by_barrier.into_values().chain(by_index.into_values()).flatten();
         let reads = reads.chain(fresh).chain(awaiting);
         reads.map(|read| read.waiter)
     }

@@ -28,7 +28,7 @@ pub(crate) struct Checkpoints {
     /// The checkpoint being written.
     pub(crate) saving: Option<Position>,
     /// Node uptime when that checkpoint started.
-    pub(crate) begun: Duration,
+    pub(crate) started_at: Duration,
     /// Log bytes that the checkpoint replaces.
     pub(crate) generation_bytes: u64,
     /// The latest durable checkpoint.
@@ -38,7 +38,7 @@ pub(crate) struct Checkpoints {
     /// The first retained log index. It may precede the checkpoint.
     pub(crate) kept_from: Index,
     /// Discard all of the log that the last checkpoint, or the one being written, covers.
-    pub(crate) lets_go: bool,
+    pub(crate) discards_log: bool,
     /// Other replicas are fetching a checkpoint and will need the log after it.
     pub(crate) is_fetched: bool,
     /// Number of checkpoints taken locally.
@@ -51,12 +51,12 @@ impl Default for Checkpoints {
             bytes_since: 0,
             garbage_bytes: 0,
             saving: None,
-            begun: Duration::ZERO,
+            started_at: Duration::ZERO,
             generation_bytes: 0,
             last: Position::default(),
             images: vec![],
             kept_from: Index(1),
-            lets_go: false,
+            discards_log: false,
             is_fetched: false,
             taken: 0,
         }
@@ -72,7 +72,7 @@ pub(crate) struct Install {
     /// must cover.
     pub(crate) behind: Option<(NodeId, Index)>,
     /// Received and total bytes of that checkpoint.
-    pub(crate) carried: Option<(u64, u64)>,
+    pub(crate) fetch_progress: Option<(u64, u64)>,
     /// Number of checkpoints installed from other replicas.
     pub(crate) count: u64,
 }

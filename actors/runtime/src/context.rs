@@ -48,7 +48,7 @@ pub struct Context<A: Actor> {
     /// When the current handler started.
     began: Instant,
     flush_requested: bool,
-    doomed: bool,
+    crash_pending: bool,
 }
 
 impl<A: Actor> Context<A> {
@@ -68,7 +68,7 @@ impl<A: Actor> Context<A> {
             alarm,
             began: Instant::now(),
             flush_requested: false,
-            doomed: false,
+            crash_pending: false,
         }
     }
 
@@ -83,12 +83,12 @@ impl<A: Actor> Context<A> {
         self.timers.clear();
         self.alarm.set(None);
         self.flush_requested = false;
-        self.doomed = false;
+        self.crash_pending = false;
     }
 
     /// Makes the actor crash after this step, before any of its effects.
-    pub(crate) fn doom(&mut self) {
-        self.doomed = true;
+    pub(crate) fn schedule_crash(&mut self) {
+        self.crash_pending = true;
     }
 
     /// Clears the flush request when the flush runs.
@@ -203,7 +203,7 @@ impl<A: Actor> Context<A> {
     /// Panics if a crash was injected for this step. The driver calls this between a step and its
     /// effects.
     pub fn last_moment(&self) {
-        if self.doomed {
+        if self.crash_pending {
             resume_unwind(Box::new(InjectedCrash));
         }
     }

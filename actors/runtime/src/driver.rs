@@ -24,15 +24,15 @@ pub trait Effects<C: Core> {
 }
 
 /// Reports an outbound message to the observer and sends it.
-fn say<R: Actor, C: Core<Outbound: 'static>>(
+fn emit<R: Actor, C: Core<Outbound: 'static>>(
     ctx: &Context<R>,
-    hands: &mut impl Effects<C>,
+    io: &mut impl Effects<C>,
     outbound: C::Outbound,
 ) {
     if let Some(observer) = ctx.node().observer() {
         observer.on_say(ctx.name(), &outbound);
     }
-    hands.perform(ctx.name(), outbound);
+    io.perform(ctx.name(), outbound);
 }
 
 /// A core and the sends that wait for its records to become durable.
@@ -66,7 +66,7 @@ impl<C: Core<Outbound: 'static> + 'static> Driver<C> {
     pub fn step<R, H>(
         &mut self,
         ctx: &mut Context<R>,
-        hands: &mut H,
+        io: &mut H,
         step: impl FnOnce(&mut C, &mut Out<C>),
     ) where
         R: Actor<Timer = C::Timer>,
@@ -96,17 +96,17 @@ impl<C: Core<Outbound: 'static> + 'static> Driver<C> {
             ctx.request_flush();
         }
         if !out.records.is_empty() {
-            self.appended = hands.append(&self.core, std::mem::take(&mut out.records));
+            self.appended = io.append(&self.core, std::mem::take(&mut out.records));
         }
         if let Some(observer) = ctx.node().observer() {
             observer.on_step(ctx.name(), &self.core);
         }
         for outbound in out.sends_at_once.drain(..) {
-            say(ctx, hands, outbound);
+            emit(ctx, io, outbound);
         }
         if self.durable >= self.appended || is_planted(Bug::AnsweredBeforeSync) {
             for outbound in out.sends.drain(..) {
-                say(ctx, hands, outbound);
+                emit(ctx, io, outbound);
             }
         } else {
             self.parked.extend(out.sends.drain(..).map(|outbound| (self.appended, outbound)));
@@ -118,12 +118,12 @@ impl<C: Core<Outbound: 'static> + 'static> Driver<C> {
         &mut self,
         ctx: &Context<R>,
         number: u64,
-        hands: &mut H,
+        io: &mut H,
     ) {
         self.durable = self.durable.max(number);
         while self.parked.front().is_some_and(|(wants, _)| *wants <= self.durable) {
             if let Some((_, outbound)) = self.parked.pop_front() {
-                say(ctx, hands, outbound);
+                emit(ctx, io, outbound);
             }
         }
     }

@@ -94,7 +94,7 @@ pub trait DurableCore:
 pub struct DurableActor<C: DurableCore, J, W> {
     config: C::Config,
     state: State<C>,
-    hands: Hands<J, W>,
+    io: CoreIo<J, W>,
     open_again: Duration,
 }
 
@@ -104,14 +104,14 @@ enum State<C: DurableCore> {
     Serving(Box<Driver<C>>),
 }
 
-struct Hands<J, W> {
+struct CoreIo<J, W> {
     me: Name,
     journal: J,
     wiring: W,
     number: u64,
 }
 
-impl<C: DurableCore, J: JournalLink, W> Ledger<C> for Hands<J, W> {
+impl<C: DurableCore, J: JournalLink, W> Ledger<C> for CoreIo<J, W> {
     fn append(&mut self, core: &C, records: Vec<C::Record>) -> u64 {
         self.number += 1;
         let records = records.iter().map(|record| (encode(record), C::mark(record))).collect();
@@ -120,7 +120,7 @@ impl<C: DurableCore, J: JournalLink, W> Ledger<C> for Hands<J, W> {
     }
 }
 
-impl<C: Core, J, W: Effects<C>> Effects<C> for Hands<J, W> {
+impl<C: Core, J, W: Effects<C>> Effects<C> for CoreIo<J, W> {
     fn perform(&mut self, me: Name, outbound: C::Outbound) {
         self.wiring.perform(me, outbound);
     }
@@ -135,8 +135,8 @@ where
 {
     /// An actor that has yet to read its journal.
     pub fn new(me: Name, config: C::Config, journal: J, wiring: W) -> Self {
-        let hands = Hands { me, journal, wiring, number: 0 };
-        DurableActor { config, state: State::Recovering(vec![]), hands, open_again: OPEN_AGAIN.0 }
+        let io = CoreIo { me, journal, wiring, number: 0 };
+        DurableActor { config, state: State::Recovering(vec![]), io, open_again: OPEN_AGAIN.0 }
     }
 
     fn on_journal(&mut self, event: Durability, ctx: &mut Context<Self>) {
@@ -157,7 +157,7 @@ where
                 }
             }
             (Durability::Durable(number), State::Serving(driver)) => {
-                driver.on_durable(ctx, number, &mut self.hands);
+                driver.on_durable(ctx, number, &mut self.io);
             }
             // A reply to a request from before the restart.
             (Durability::Recovered(_), State::Serving(_))
@@ -166,7 +166,7 @@ where
     }
 
     fn recover(&self, records: &[Bytes]) -> Result<C, String> {
-        let me = self.hands.me;
+        let me = self.io.me;
         let mut decoded = Vec::with_capacity(records.len());
         for (i, record) in records.iter().enumerate() {
             // The checksum was valid, so different code wrote this record.
@@ -188,13 +188,13 @@ where
     fn step(&mut self, ctx: &mut Context<Self>, step: impl FnOnce(&mut C, &mut Out<C>)) {
         let State::Serving(driver) = &mut self.state else { return };
         let kept_from = driver.core().kept_from();
-        driver.step(ctx, &mut self.hands, step);
+        driver.step(ctx, &mut self.io, step);
         if driver.parked() > PARKED_MAX {
             ctx.restart("too many messages are waiting for the journal");
         }
         let below = driver.core().kept_from();
         if below > kept_from {
-            self.hands.journal.trim(self.hands.me, below);
+            self.io.journal.trim(self.io.me, below);
         }
     }
 }
@@ -210,7 +210,7 @@ where
     type Timer = C::Timer;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        self.hands.journal.open(ctx.name());
+        self.io.journal.open(ctx.name());
         ctx.set_timer(C::open_timer(), self.open_again);
     }
 

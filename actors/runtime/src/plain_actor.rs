@@ -20,18 +20,18 @@ pub trait PlainCore:
 /// The actor of a [`PlainCore`]. `W` sends the core's messages.
 pub struct PlainActor<C: PlainCore, W> {
     driver: Driver<C>,
-    hands: Hands<W>,
+    io: CoreIo<W>,
 }
 
-struct Hands<W>(W);
+struct CoreIo<W>(W);
 
-impl<C: PlainCore, W> Ledger<C> for Hands<W> {
+impl<C: PlainCore, W> Ledger<C> for CoreIo<W> {
     fn append(&mut self, _: &C, _: Vec<Never>) -> u64 {
         0
     }
 }
 
-impl<C: PlainCore, W: Effects<C>> Effects<C> for Hands<W> {
+impl<C: PlainCore, W: Effects<C>> Effects<C> for CoreIo<W> {
     fn perform(&mut self, me: Name, outbound: C::Outbound) {
         self.0.perform(me, outbound);
     }
@@ -40,7 +40,7 @@ impl<C: PlainCore, W: Effects<C>> Effects<C> for Hands<W> {
 impl<C: PlainCore, W> PlainActor<C, W> {
     /// Drives `core`.
     pub fn new(core: C, wiring: W) -> Self {
-        PlainActor { driver: Driver::new(core), hands: Hands(wiring) }
+        PlainActor { driver: Driver::new(core), io: CoreIo(wiring) }
     }
 }
 
@@ -49,18 +49,18 @@ impl<C: PlainCore, W: Effects<C> + Unpin + 'static> Actor for PlainActor<C, W> {
     type Timer = C::Timer;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        self.driver.step(ctx, &mut self.hands, |core, out| core.start(out));
+        self.driver.step(ctx, &mut self.io, |core, out| core.start(out));
     }
 
     fn receive(&mut self, from: Name, message: C::Inbound, ctx: &mut Context<Self>) {
-        self.driver.step(ctx, &mut self.hands, |core, out| core.on_message(from, message, out));
+        self.driver.step(ctx, &mut self.io, |core, out| core.on_message(from, message, out));
     }
 
     fn on_timer(&mut self, timer: C::Timer, ctx: &mut Context<Self>) {
-        self.driver.step(ctx, &mut self.hands, |core, out| core.on_timer(timer, out));
+        self.driver.step(ctx, &mut self.io, |core, out| core.on_timer(timer, out));
     }
 
     fn flush(&mut self, ctx: &mut Context<Self>) {
-        self.driver.step(ctx, &mut self.hands, |core, out| core.on_drained(out));
+        self.driver.step(ctx, &mut self.io, |core, out| core.on_drained(out));
     }
 }

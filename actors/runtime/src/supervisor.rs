@@ -51,7 +51,7 @@ pub(crate) struct Supervised<A: Actor> {
     make: Make<A>,
     ctx: Context<A>,
     crash: Option<CrashMode>,
-    gone: Rc<Cell<bool>>,
+    is_aborted: Rc<Cell<bool>>,
 }
 
 impl<A: Actor> actix::Actor for Supervised<A> {
@@ -59,7 +59,7 @@ impl<A: Actor> actix::Actor for Supervised<A> {
 
     fn started(&mut self, _: &mut Self::Context) {
         // The task was aborted before its first poll, so do not create the actor.
-        if self.gone.get() {
+        if self.is_aborted.get() {
             return;
         }
         self.ctx.begin();
@@ -81,7 +81,7 @@ impl<A: Actor> Handler<Delivery<A::Message>> for Supervised<A> {
     type Result = ();
 
     fn handle(&mut self, delivery: Delivery<A::Message>, _: &mut Self::Context) {
-        if self.gone.get() {
+        if self.is_aborted.get() {
             return;
         }
         let Delivery { from, enqueued_at, message } = delivery;
@@ -89,7 +89,7 @@ impl<A: Actor> Handler<Delivery<A::Message>> for Supervised<A> {
         let kind = message.kind();
         let began_at = stats.begin(kind, self.ctx.begin());
         match self.crash.take() {
-            Some(CrashMode::AfterNext) => self.ctx.doom(),
+            Some(CrashMode::AfterNext) => self.ctx.schedule_crash(),
             Some(_) => resume_unwind(Box::new(InjectedCrash)),
             None => {}
         }
@@ -108,7 +108,7 @@ impl<A: Actor> Handler<Signal> for Supervised<A> {
     type Result = ();
 
     fn handle(&mut self, signal: Signal, _: &mut Self::Context) {
-        if self.gone.get() {
+        if self.is_aborted.get() {
             return;
         }
         let Some(actor) = &mut self.actor else { return };
@@ -134,7 +134,7 @@ impl<A: Actor> Handler<Crash> for Supervised<A> {
     type Result = ();
 
     fn handle(&mut self, Crash(mode): Crash, _: &mut Self::Context) {
-        if mode == CrashMode::Now && !self.gone.get() {
+        if mode == CrashMode::Now && !self.is_aborted.get() {
             resume_unwind(Box::new(InjectedCrash));
         }
         self.crash = Some(mode);
@@ -172,12 +172,13 @@ impl<A: Actor> PendingActor<A> {
     pub fn spawn(self, make: impl FnMut(&mut Context<A>) -> A + 'static) -> AbortHandle {
         let PendingActor { context, node, mailbox } = self;
         let alarm = Rc::new(Cell::new(None));
-        let gone = Rc::new(Cell::new(false));
+        let is_aborted = Rc::new(Cell::new(false));
         let stats = mailbox.stats.clone();
         let addr = context.address();
         let ctx = Context::new(node.clone(), mailbox, addr.clone(), alarm.clone());
         let make = Box::new(make);
-        let actor = Supervised { actor: None, make, ctx, crash: None, gone: gone.clone() };
+        let actor =
+            Supervised { actor: None, make, ctx, crash: None, is_aborted: is_aborted.clone() };
         let supervisor = Supervisor {
             context: context.into_future(actor),
             addr,
@@ -187,7 +188,7 @@ impl<A: Actor> PendingActor<A> {
             armed: None,
             sleep: Box::pin(sleep_until(Instant::now())),
             panics: VecDeque::new(),
-            gone,
+            is_aborted,
         };
         actix_rt::spawn(supervisor).abort_handle()
     }
@@ -207,18 +208,18 @@ struct Supervisor<A: Actor> {
     sleep: Pin<Box<Sleep>>,
     /// Times of recent real panics.
     panics: VecDeque<Instant>,
-    gone: Rc<Cell<bool>>,
+    is_aborted: Rc<Cell<bool>>,
 }
 
 impl<A: Actor> Drop for Supervisor<A> {
     fn drop(&mut self) {
         // Dropping the context polls the actor once more. It must not send anything then.
-        self.gone.set(true);
+        self.is_aborted.set(true);
     }
 }
 
 impl<A: Actor> Supervisor<A> {
-    fn caught(&mut self, thrown: Box<dyn Any + Send>) -> Poll<()> {
+    fn on_panic(&mut self, thrown: Box<dyn Any + Send>) -> Poll<()> {
         let injected = thrown.is::<InjectedCrash>();
         let text = thrown.downcast_ref::<String>().cloned();
         let text = text.or_else(|| thrown.downcast_ref::<&str>().map(|text| text.to_string()));
@@ -237,7 +238,7 @@ impl<A: Actor> Supervisor<A> {
                 self.panics.pop_front();
             }
             if self.panics.len() > limits.restarts_max {
-                self.gone.set(true);
+                self.is_aborted.set(true);
                 let reason = format!(
                     "panicked {} times within {:?}, last with `{text}`; the node stops. Look at \
                      the log for the first panic; the data directory is safe to start from again",
@@ -268,7 +269,7 @@ impl<A: Actor> Future for Supervisor<A> {
                 Ok(Poll::Pending) => {}
                 Ok(Poll::Ready(())) => return Poll::Ready(()),
                 Err(thrown) => {
-                    if this.caught(thrown).is_ready() || !this.context.restart() {
+                    if this.on_panic(thrown).is_ready() || !this.context.restart() {
                         return Poll::Ready(());
                     }
                     continue;

@@ -11,7 +11,7 @@ use quorate_protocol::{Core, Name, Never, NodeId, Out, log::Index};
 use crate::{
     messages::{Event, Message},
     task::{Outbound, Task},
-    transfer::{Doing, Fetch},
+    transfer::{Fetch, FileOperation},
 };
 
 /// Size of one part: 256 KiB. Other traffic on the link waits for at most one part.
@@ -21,7 +21,7 @@ pub(crate) const SYNC_BYTES: u64 = 4 * 1024 * 1024;
 /// Maximum number of nodes served concurrently. Others retry.
 pub(crate) const ASKERS_MAX: usize = 16;
 /// Number of request timeouts before switching to another source.
-const SILENT_MAX: u32 = 3;
+const TIMEOUTS_MAX: u32 = 3;
 
 /// Timeouts and the part size.
 #[derive(Clone, Copy, Debug)]
@@ -166,13 +166,13 @@ impl SnapshotTransfer {
 
     fn on_failed(&mut self, id: u64, why: String, out: &mut Out<Self>) {
         let Some(fetch) = &mut self.fetch else { return };
-        if fetch.doing.task() != Some(id) {
+        if fetch.operation.task() != Some(id) {
             return;
         }
         // After a failed sync, the file's content is unknown. Remove the other fetched files too,
         // because the journal may need the space. Leave the retry to the timer, to avoid a busy
         // loop on a full disk.
-        fetch.asked = None;
+        fetch.pending_request = None;
         self.give_up_manifest(out);
         out.send(Outbound::Files(Task::Sweep));
         out.send(Outbound::Application(Event::Failed { why }));
@@ -183,9 +183,9 @@ impl SnapshotTransfer {
             FileEvent::Listed(names) => self.on_listed(&names, out),
             FileEvent::Resumed { id, end } => {
                 if let Some(fetch) = &mut self.fetch
-                    && matches!(fetch.doing, Doing::Resuming { task } if task == id)
+                    && matches!(fetch.operation, FileOperation::Resuming { task } if task == id)
                 {
-                    fetch.doing = Doing::Nothing;
+                    fetch.operation = FileOperation::Nothing;
                     // A file longer than the expected size is a different file.
                     let whole = fetch.total().is_none_or(|total| end <= total);
                     fetch.end = if whole { end } else { 0 };
@@ -198,11 +198,11 @@ impl SnapshotTransfer {
             FileEvent::Adopted { id, right } => self.on_adopted(id, right, out),
             FileEvent::Failed { id, why } => self.on_failed(id, why, out),
             FileEvent::Asked { id, under_way } => {
-                let task = self.fetch.as_ref().and_then(|fetch| fetch.doing.task());
+                let task = self.fetch.as_ref().and_then(|fetch| fetch.operation.task());
                 if !under_way && task == Some(id) {
                     // The task's reply would have arrived first, so the files actor has lost the
                     // task.
-                    self.do_again(out);
+                    self.send_task(out);
                 }
             }
             FileEvent::Part { id, part } => self.on_read(id, part, out),
@@ -220,19 +220,19 @@ impl SnapshotTransfer {
 
     fn on_again(&mut self, out: &mut Out<Self>) {
         let Some(fetch) = &mut self.fetch else { return };
-        if let (Some(task), Some((file, ..))) = (fetch.doing.task(), fetch.target()) {
+        if let (Some(task), Some((file, ..))) = (fetch.operation.task(), fetch.target()) {
             out.send(Outbound::Files(Task::Check { task, file }));
         }
-        if fetch.asked.is_some() && fetch.asked == fetch.asked_before {
-            fetch.asked = None;
-            fetch.silent += 1;
-            if fetch.silent >= SILENT_MAX {
+        if fetch.pending_request.is_some() && fetch.pending_request == fetch.request_at_last_tick {
+            fetch.pending_request = None;
+            fetch.timeouts += 1;
+            if fetch.timeouts >= TIMEOUTS_MAX {
                 self.next_source();
             }
         }
         self.ask(out);
         if let Some(fetch) = &mut self.fetch {
-            fetch.asked_before = fetch.asked;
+            fetch.request_at_last_tick = fetch.pending_request;
         }
         self.arm_again(out);
     }
@@ -280,7 +280,7 @@ impl Core for SnapshotTransfer {
             Message::Kept { index } => {
                 self.kept = self.kept.max(index.0);
                 self.here.insert(index.0);
-                if self.fetch.as_ref().is_some_and(|fetch| fetch.least <= index) {
+                if self.fetch.as_ref().is_some_and(|fetch| fetch.min_index <= index) {
                     self.on_enough(out);
                 }
                 if self.listed {
@@ -297,7 +297,7 @@ impl Core for SnapshotTransfer {
             }
             Message::Part(part) => self.on_part(part, out),
             Message::Gone { number } => {
-                if self.fetch.as_ref().is_some_and(|fetch| fetch.asked == Some(number)) {
+                if self.fetch.as_ref().is_some_and(|fetch| fetch.pending_request == Some(number)) {
                     self.on_gone(out);
                 }
             }
@@ -315,12 +315,12 @@ impl Core for SnapshotTransfer {
 
     fn invariants(&self) {
         if let Some(fetch) = &self.fetch {
-            let writing = matches!(fetch.doing, Doing::Writing { .. });
+            let writing = matches!(fetch.operation, FileOperation::Writing { .. });
             assert!(
-                fetch.next.is_none() || (writing && fetch.asked.is_none()),
+                fetch.next.is_none() || (writing && fetch.pending_request.is_none()),
                 "SNAPSHOTS-2: three parts"
             );
-            if let (Doing::Adopting { .. }, total) = (&fetch.doing, fetch.total()) {
+            if let (FileOperation::Adopting { .. }, total) = (&fetch.operation, fetch.total()) {
                 assert!(total == Some(fetch.end), "SNAPSHOTS-1: adopted before it is complete");
             }
         }

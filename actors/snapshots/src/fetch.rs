@@ -9,7 +9,7 @@ use crate::{
     core::{SYNC_BYTES, SnapshotTransfer, Timer},
     messages::{Event, Message, Part},
     task::{Outbound, Task},
-    transfer::{Doing, Fetch},
+    transfer::{Fetch, FileOperation},
 };
 
 impl SnapshotTransfer {
@@ -20,8 +20,8 @@ impl SnapshotTransfer {
         }
         if let Some(fetch) = &mut self.fetch {
             // The new leader's checkpoint may be older than that of a former leader, which is gone.
-            fetch.least = index;
-            if (fetch.file.is_none() || fetch.silent > 0) && from != self.me {
+            fetch.min_index = index;
+            if (fetch.file.is_none() || fetch.timeouts > 0) && from != self.me {
                 fetch.source = from;
             }
             return;
@@ -37,24 +37,24 @@ impl SnapshotTransfer {
     pub(crate) fn begin(&mut self, out: &mut Out<Self>) {
         let task = self.task();
         let Some(fetch) = &mut self.fetch else { return };
-        if let Some(index) = self.here.last().copied().filter(|here| *here >= fetch.least.0) {
+        if let Some(index) = self.here.last().copied().filter(|here| *here >= fetch.min_index.0) {
             // The checkpoint arrived earlier, and the rsm has since restarted.
             self.end_fetch(out);
             let index = Index(index);
             return out.send(Outbound::Application(Event::Fetched { index }));
         }
-        let least = fetch.least.0;
-        let late: Vec<u64> = self.incoming.range(..least).copied().collect();
+        let min_index = fetch.min_index.0;
+        let late: Vec<u64> = self.incoming.range(..min_index).copied().collect();
         if !late.is_empty() {
-            self.incoming = self.incoming.split_off(&least);
+            self.incoming = self.incoming.split_off(&min_index);
             let late = late.into_iter().map(Numbered::Incoming).collect();
             out.send(Outbound::Files(Task::Remove(late)));
         }
         match self.incoming.last().copied() {
             Some(index) => {
                 fetch.begin(Some((Index(index), None)));
-                fetch.doing = Doing::Resuming { task };
-                self.do_again(out);
+                fetch.operation = FileOperation::Resuming { task };
+                self.send_task(out);
             }
             None => self.ask(out),
         }
@@ -64,7 +64,7 @@ impl SnapshotTransfer {
     /// because the file must not be removed during it.
     pub(crate) fn on_enough(&mut self, out: &mut Out<Self>) {
         let adopting = |fetch: &Fetch| {
-            matches!(fetch.doing, Doing::Adopting { .. }) && fetch.image().is_none()
+            matches!(fetch.operation, FileOperation::Adopting { .. }) && fetch.image().is_none()
         };
         if !self.fetch.as_ref().is_some_and(adopting) {
             self.end_fetch(out);
@@ -83,18 +83,19 @@ impl SnapshotTransfer {
     /// Requests the next part, unless one is in flight or waiting to be written (SNAPSHOTS-2).
     pub(crate) fn ask(&mut self, out: &mut Out<Self>) {
         let Some(fetch) = &mut self.fetch else { return };
-        let offset = fetch.wanted();
+        let offset = fetch.next_offset();
         let complete = fetch.total().is_some_and(|total| offset >= total);
-        let busy = !matches!(fetch.doing, Doing::Nothing | Doing::Writing { .. });
-        if fetch.asked.is_some() || fetch.next.is_some() || busy || complete {
+        let busy =
+            !matches!(fetch.operation, FileOperation::Nothing | FileOperation::Writing { .. });
+        if fetch.pending_request.is_some() || fetch.next.is_some() || busy || complete {
             return;
         }
         if fetch.source == self.me {
             return self.next_source();
         }
         self.last_number += 1;
-        let (number, index) = (self.last_number, fetch.least);
-        fetch.asked = Some(number);
+        let (number, index) = (self.last_number, fetch.min_index);
+        fetch.pending_request = Some(number);
         fetch.sources.insert(fetch.source);
         let having = fetch.file.map(|(index, _)| index);
         let ask = match fetch.image() {
@@ -115,16 +116,16 @@ impl SnapshotTransfer {
         if let Some(next) = others.get(place.map_or(0, |place| (place + 1) % others.len())) {
             fetch.source = *next;
         }
-        fetch.silent = 0;
+        fetch.timeouts = 0;
     }
 
     pub(crate) fn on_part(&mut self, part: Part, out: &mut Out<Self>) {
         let Some(fetch) = &mut self.fetch else { return };
         // SNAPSHOTS-5. A corrupt part is ignored too. Its request stays pending and is retried.
-        if fetch.asked != Some(part.number) || crc32fast::hash(&part.bytes) != part.crc {
+        if fetch.pending_request != Some(part.number) || crc32fast::hash(&part.bytes) != part.crc {
             return;
         }
-        (fetch.asked, fetch.silent) = (None, 0);
+        (fetch.pending_request, fetch.timeouts) = (None, 0);
         if fetch.image().is_some() {
             return self.on_image_part(part, out);
         }
@@ -136,7 +137,7 @@ impl SnapshotTransfer {
                 fetch.begin(Some((part.index, Some(stamp))));
             }
             Some((index, _)) => fetch.file = Some((index, Some(stamp))),
-            None if part.index >= fetch.least && part.offset == 0 => {
+            None if part.index >= fetch.min_index && part.offset == 0 => {
                 let former = fetch.file.map(|(index, _)| index.0);
                 fetch.begin(Some((part.index, Some(stamp))));
                 if let Some(former) = former.filter(|former| self.incoming.remove(former)) {
@@ -145,10 +146,10 @@ impl SnapshotTransfer {
             }
             None => return,
         }
-        if part.offset == fetch.wanted() && !part.bytes.is_empty() {
+        if part.offset == fetch.next_offset() && !part.bytes.is_empty() {
             self.incoming.insert(part.index.0);
-            match fetch.doing {
-                Doing::Nothing => self.write(part, out),
+            match fetch.operation {
+                FileOperation::Nothing => self.write(part, out),
                 _ => fetch.next = Some(part),
             }
         } else if part.offset > part.total || fetch.end > part.total {
@@ -169,9 +170,9 @@ impl SnapshotTransfer {
             return self.on_gone(out);
         }
         fetch.gone = 0;
-        if part.offset == fetch.wanted() && !part.bytes.is_empty() {
-            match fetch.doing {
-                Doing::Nothing => self.write(part, out),
+        if part.offset == fetch.next_offset() && !part.bytes.is_empty() {
+            match fetch.operation {
+                FileOperation::Nothing => self.write(part, out),
                 _ => fetch.next = Some(part),
             }
         }
@@ -185,12 +186,12 @@ impl SnapshotTransfer {
         self.next_source();
         let others = self.nodes.len().saturating_sub(1);
         let Some(fetch) = &mut self.fetch else { return };
-        fetch.asked = None;
+        fetch.pending_request = None;
         if fetch.image().is_some() {
             fetch.gone += 1;
             // No node has the image any more. Fetch another checkpoint and reuse the images already
             // received.
-            if fetch.gone >= others && matches!(fetch.doing, Doing::Nothing) {
+            if fetch.gone >= others && matches!(fetch.operation, FileOperation::Nothing) {
                 self.give_up_manifest(out);
             }
         }
@@ -217,20 +218,20 @@ impl SnapshotTransfer {
         if sync {
             fetch.unsynced = 0;
         }
-        fetch.doing = Doing::Writing { task, part, sync };
-        self.do_again(out);
+        fetch.operation = FileOperation::Writing { task, part, sync };
+        self.send_task(out);
     }
 
     /// Sends or resends the current task to the files actor.
-    pub(crate) fn do_again(&mut self, out: &mut Out<Self>) {
+    pub(crate) fn send_task(&mut self, out: &mut Out<Self>) {
         let Some(fetch) = &self.fetch else { return };
         let Some((file, stamp, to)) = fetch.target() else { return };
-        let task = match &fetch.doing {
-            Doing::Nothing => return,
-            Doing::Resuming { task } => Task::Resume { task: *task, file },
-            Doing::Looking { task } => Task::Look { task: *task, file },
-            Doing::Adopting { task } => Task::Adopt { task: *task, file, stamp, to },
-            Doing::Writing { task, part, sync } => {
+        let task = match &fetch.operation {
+            FileOperation::Nothing => return,
+            FileOperation::Resuming { task } => Task::Resume { task: *task, file },
+            FileOperation::Looking { task } => Task::Look { task: *task, file },
+            FileOperation::Adopting { task } => Task::Adopt { task: *task, file, stamp, to },
+            FileOperation::Writing { task, part, sync } => {
                 let (offset, bytes) = (part.offset, part.bytes.clone());
                 Task::Write { task: *task, file, offset, bytes, sync: *sync }
             }
@@ -240,17 +241,17 @@ impl SnapshotTransfer {
 
     pub(crate) fn on_written(&mut self, id: u64, end: u64, out: &mut Out<Self>) {
         let Some(fetch) = &mut self.fetch else { return };
-        let Doing::Writing { task, part, .. } = &fetch.doing else { return };
+        let FileOperation::Writing { task, part, .. } = &fetch.operation else { return };
         if *task != id {
             return;
         }
         let whole = part.offset + part.bytes.len() as u64 == end;
-        fetch.doing = Doing::Nothing;
+        fetch.operation = FileOperation::Nothing;
         fetch.end = end;
         let next = fetch.next.take().filter(|_| whole);
         if !whole {
             // The files actor lost earlier bytes. Resume from the reported offset.
-            fetch.asked = None;
+            fetch.pending_request = None;
         }
         if let (Some((index, _)), Some((done, total))) = (fetch.file, fetch.progress()) {
             out.send(Outbound::Application(Event::Carried { index, done, total }));
@@ -265,19 +266,19 @@ impl SnapshotTransfer {
     pub(crate) fn adopt_if_complete(&mut self, out: &mut Out<Self>) {
         let task = self.task();
         let Some(fetch) = &mut self.fetch else { return };
-        if fetch.total() == Some(fetch.end) && matches!(fetch.doing, Doing::Nothing) {
-            fetch.doing = match fetch.images {
-                None => Doing::Looking { task },
-                Some(_) => Doing::Adopting { task },
+        if fetch.total() == Some(fetch.end) && matches!(fetch.operation, FileOperation::Nothing) {
+            fetch.operation = match fetch.images {
+                None => FileOperation::Looking { task },
+                Some(_) => FileOperation::Adopting { task },
             };
-            self.do_again(out);
+            self.send_task(out);
         }
     }
 
     /// Handles the result of verifying the complete manifest.
     pub(crate) fn on_lacking(&mut self, id: u64, images: Option<Vec<Image>>, out: &mut Out<Self>) {
         let Some(fetch) = &mut self.fetch else { return };
-        if !matches!(fetch.doing, Doing::Looking { task } if task == id) {
+        if !matches!(fetch.operation, FileOperation::Looking { task } if task == id) {
             return;
         }
         let Some(images) = images else {
@@ -303,22 +304,23 @@ impl SnapshotTransfer {
         match fetch.target() {
             Some((file @ Numbered::IncomingImage { .. }, ..)) => {
                 if self.incoming_images.contains(&file) {
-                    fetch.doing = Doing::Resuming { task };
-                    return self.do_again(out);
+                    fetch.operation = FileOperation::Resuming { task };
+                    return self.send_task(out);
                 }
                 self.ask(out);
             }
             _ => {
                 fetch.end = fetch.total().unwrap_or(0);
-                fetch.doing = Doing::Adopting { task };
-                self.do_again(out);
+                fetch.operation = FileOperation::Adopting { task };
+                self.send_task(out);
             }
         }
     }
 
     pub(crate) fn on_adopted(&mut self, id: u64, right: bool, out: &mut Out<Self>) {
         let Some(fetch) = &mut self.fetch else { return };
-        let (Doing::Adopting { task }, Some((index, _))) = (&fetch.doing, fetch.file) else {
+        let (FileOperation::Adopting { task }, Some((index, _))) = (&fetch.operation, fetch.file)
+        else {
             return;
         };
         if *task != id {

@@ -17,13 +17,13 @@ impl SnapshotTransfer {
         ask: (u64, Index, Option<Index>, u64),
         out: &mut Out<Self>,
     ) {
-        let (number, least, having, offset) = ask;
+        let (number, min_index, having, offset) = ask;
         // Ignore the request until the files are listed and there is capacity. The sender retries.
         if !self.listed || (self.serving.len() >= ASKERS_MAX && !self.serving.contains_key(&from)) {
             return;
         }
         let having = having.filter(|index| self.here.contains(&index.0));
-        let newest = self.here.last().copied().filter(|newest| *newest >= least.0);
+        let newest = self.here.last().copied().filter(|newest| *newest >= min_index.0);
         let (index, offset) = match (having, newest) {
             (Some(index), _) => (index, offset),
             (None, Some(newest)) => (Index(newest), 0),
@@ -102,7 +102,7 @@ impl SnapshotTransfer {
     pub(crate) fn arm_pins(&mut self, out: &mut Out<Self>) {
         if !self.pins_armed {
             self.pins_armed = true;
-            self.tell_served(out);
+            self.report_serving(out);
             out.set_timer(Timer::Pins, self.config.pin, self.config.pin);
         }
     }
@@ -112,13 +112,13 @@ impl SnapshotTransfer {
         self.former = None;
         self.pins.retain(|_, pin| std::mem::replace(&mut pin.fresh, false));
         match self.pins.is_empty() {
-            true => self.tell_served(out),
+            true => self.report_serving(out),
             false => self.arm_pins(out),
         }
         self.sweep(out);
     }
 
-    fn tell_served(&self, out: &mut Out<Self>) {
+    fn report_serving(&self, out: &mut Out<Self>) {
         out.send(Outbound::Application(Event::Served(self.pins_armed)));
     }
 }

@@ -15,7 +15,7 @@ use crate::messages::Part;
 
 /// The local file operation that a transfer is waiting for.
 #[derive(Clone, Debug)]
-pub(crate) enum Doing {
+pub(crate) enum FileOperation {
     Nothing,
     Resuming {
         task: u64,
@@ -34,14 +34,14 @@ pub(crate) enum Doing {
     },
 }
 
-impl Doing {
+impl FileOperation {
     pub(crate) fn task(&self) -> Option<u64> {
         match self {
-            Doing::Nothing => None,
-            Doing::Resuming { task }
-            | Doing::Writing { task, .. }
-            | Doing::Looking { task }
-            | Doing::Adopting { task } => Some(*task),
+            FileOperation::Nothing => None,
+            FileOperation::Resuming { task }
+            | FileOperation::Writing { task, .. }
+            | FileOperation::Looking { task }
+            | FileOperation::Adopting { task } => Some(*task),
         }
     }
 }
@@ -50,7 +50,7 @@ impl Doing {
 #[derive(Clone, Debug)]
 pub(crate) struct Fetch {
     /// The minimum acceptable checkpoint index.
-    pub(crate) least: Index,
+    pub(crate) min_index: Index,
     pub(crate) source: NodeId,
     /// All nodes that were asked. They pin the files until they receive Done.
     pub(crate) sources: BTreeSet<NodeId>,
@@ -64,23 +64,23 @@ pub(crate) struct Fetch {
     /// Bytes written of the current file.
     pub(crate) end: u64,
     pub(crate) unsynced: u64,
-    pub(crate) doing: Doing,
+    pub(crate) operation: FileOperation,
     /// The number of the pending request.
-    pub(crate) asked: Option<u64>,
+    pub(crate) pending_request: Option<u64>,
     /// The request that was pending when the timer was set.
-    pub(crate) asked_before: Option<u64>,
+    pub(crate) request_at_last_tick: Option<u64>,
     /// A part that arrived while the previous one was being written.
     pub(crate) next: Option<Part>,
     /// Number of request timeouts since the last reply.
-    pub(crate) silent: u32,
+    pub(crate) timeouts: u32,
     /// Number of consecutive sources that lacked the current image.
     pub(crate) gone: usize,
 }
 
 impl Fetch {
-    pub(crate) fn new(least: Index, source: NodeId) -> Self {
+    pub(crate) fn new(min_index: Index, source: NodeId) -> Self {
         Fetch {
-            least,
+            min_index,
             source,
             sources: BTreeSet::new(),
             file: None,
@@ -89,19 +89,19 @@ impl Fetch {
             all: 0,
             end: 0,
             unsynced: 0,
-            doing: Doing::Nothing,
-            asked: None,
-            asked_before: None,
+            operation: FileOperation::Nothing,
+            pending_request: None,
+            request_at_last_tick: None,
             next: None,
-            silent: 0,
+            timeouts: 0,
             gone: 0,
         }
     }
 
     /// The offset of the first byte not yet received.
-    pub(crate) fn wanted(&self) -> u64 {
-        match (&self.next, &self.doing) {
-            (Some(part), _) | (None, Doing::Writing { part, .. }) => {
+    pub(crate) fn next_offset(&self) -> u64 {
+        match (&self.next, &self.operation) {
+            (Some(part), _) | (None, FileOperation::Writing { part, .. }) => {
                 part.offset + part.bytes.len() as u64
             }
             _ => self.end,
@@ -147,6 +147,6 @@ impl Fetch {
     /// Starts another file from the beginning.
     pub(crate) fn begin_file(&mut self) {
         (self.end, self.unsynced) = (0, 0);
-        (self.doing, self.next) = (Doing::Nothing, None);
+        (self.operation, self.next) = (FileOperation::Nothing, None);
     }
 }

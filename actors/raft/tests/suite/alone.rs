@@ -10,9 +10,9 @@ use quorate_raft::{Known, LogIndex, Message, Record, Term, Timer};
 
 const THREE: &[u32] = &[1, 2, 3];
 
-fn ask(solo: &mut Solo, request: Request) -> crate::common::Said {
+fn ask(solo: &mut Solo, request: Request) -> crate::common::StepOutput {
     let me = solo.me.0;
-    solo.hear(me, Message::Log(request))
+    solo.receive(me, Message::Log(request))
 }
 
 /// A voter whose election timer has expired.
@@ -24,9 +24,9 @@ fn left(me: u32, term: u64, log: &[u64]) -> Solo {
 
 /// Returns a voter's testimony about n3, which must wait for the disk.
 fn testify(solo: &mut Solo) -> Option<Testimony> {
-    let said = ask(solo, Request::Testify { lost: node(3) });
-    assert!(said.at_once.iter().all(|o| !format!("{o:?}").contains("Testified")), "too early");
-    said.events().into_iter().find_map(|event| match event {
+    let output = ask(solo, Request::Testify { lost: node(3) });
+    assert!(output.at_once.iter().all(|o| !format!("{o:?}").contains("Testified")), "too early");
+    output.events().into_iter().find_map(|event| match event {
         Event::Testified(testimony) => Some(testimony),
         _ => None,
     })
@@ -93,8 +93,8 @@ fn of_two_that_have_testified_one_goes_alone() {
 #[test]
 fn testimonies_of_two_members_let_nobody_go_alone() {
     let of = |solo: &mut Solo, lost: u32| {
-        let said = ask(solo, Request::Testify { lost: node(lost) });
-        said.events().into_iter().find_map(|event| match event {
+        let output = ask(solo, Request::Testify { lost: node(lost) });
+        output.events().into_iter().find_map(|event| match event {
             Event::Testified(testimony) => Some(testimony),
             _ => None,
         })
@@ -128,8 +128,8 @@ fn a_vote_does_not_count_beside_one_of_whom_its_voter_has_buried() {
             fenced.fence(node(3));
         }
         let (term, pre_vote, granted) = (Term(4), true, true);
-        solo.hear(1, Message::Vote { term, pre_vote, granted, fenced });
-        solo.hear(3, vote(4, true, true));
+        solo.receive(1, Message::Vote { term, pre_vote, granted, fenced });
+        solo.receive(3, vote(4, true, true));
         assert_eq!(solo.peer.term() == Term(4), wins, "it campaigns");
     }
 }
@@ -145,12 +145,12 @@ fn who_is_alone_takes_nothing_of_clients_before_another_one_answers() {
     ask(&mut solo, Request::Offer(proposal(2, 2)));
     assert_eq!(solo.peer.log().last(), last);
     let term = solo.peer.term().0;
-    let said = solo.hear(1, appended(term, 1, last.0));
+    let output = solo.receive(1, appended(term, 1, last.0));
     assert!(solo.peer.log().last() > last, "n1 is back");
     // n1 may disconnect again. One disk is not enough to commit.
-    solo.durable(&said);
+    solo.durable(&output);
     assert_eq!(solo.peer.commit(), last);
-    solo.hear(1, appended(term, 2, solo.peer.log().last().0));
+    solo.receive(1, appended(term, 2, solo.peer.log().last().0));
     assert_eq!(solo.peer.commit(), solo.peer.log().last());
 }
 
@@ -166,14 +166,14 @@ fn whoever_is_buried_is_not_heard_not_even_after_a_restart() {
     let restarted = Solo::new(1, THREE, vec![voted, entries, hard_state]);
     for mut solo in [solo, restarted] {
         assert_eq!(solo.peer.term().0, term);
-        let said = solo.hear(3, request_vote(term + 1, (9, 9), false));
-        assert!(said.messages().is_empty() && solo.peer.term().0 == term);
-        assert!(solo.hear(3, append(term + 1, (2, 2), vec![], 0)).messages().is_empty());
+        let output = solo.receive(3, request_vote(term + 1, (9, 9), false));
+        assert!(output.messages().is_empty() && solo.peer.term().0 == term);
+        assert!(solo.receive(3, append(term + 1, (2, 2), vec![], 0)).messages().is_empty());
         // The lost voter's pre-vote and vote do not count.
         solo.timer(Timer::Election);
-        solo.hear(3, vote(term + 1, true, true));
+        solo.receive(3, vote(term + 1, true, true));
         assert_eq!(solo.peer.term().0, term);
-        solo.hear(2, vote(term + 1, true, true));
+        solo.receive(2, vote(term + 1, true, true));
         assert_eq!(solo.peer.term().0, term + 1, "n2 is heard");
     }
 }
@@ -182,7 +182,7 @@ fn whoever_is_buried_is_not_heard_not_even_after_a_restart() {
 fn whoever_has_a_leader_or_has_just_begun_does_not_testify() {
     let mut solo = Solo::with_log(1, THREE, 3, &[1, 2]);
     assert_eq!(testify(&mut solo), None, "it has just begun");
-    solo.hear(2, append(3, (2, 2), vec![], 0));
+    solo.receive(2, append(3, (2, 2), vec![], 0));
     assert_eq!(testify(&mut solo), None, "n2 leads");
     let mut five = Solo::with_log(1, &[1, 2, 3, 4, 5], 3, &[1]);
     five.timer(Timer::Election);

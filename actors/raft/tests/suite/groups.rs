@@ -88,7 +88,7 @@ fn a_leader_whose_link_is_down_is_replaced_in_a_moment() {
         world.kill(node(leader));
         let began = world.now_us;
         for number in (1..=3).filter(|number| *number != leader) {
-            world.hear(node(number), node(number), Message::LinkDown(node(leader)));
+            world.receive(node(number), node(number), Message::LinkDown(node(leader)));
         }
         world.elect();
         let took = world.now_us - began;
@@ -231,7 +231,7 @@ fn the_lead_moves_to_who_is_named() {
         let leader = world.leader().unwrap();
         let to = other_than(&world, leader);
         let began = world.now_us;
-        world.hear(node(leader), node(leader), Message::Transfer { to: node(to) });
+        world.receive(node(leader), node(leader), Message::Transfer { to: node(to) });
         world.run_until(1000, "the lead moves", |world| world.leader() == Some(to));
         assert!(world.now_us - began < 50_000, "seed {seed}: {} us", world.now_us - began);
         agree(&mut world, 2);

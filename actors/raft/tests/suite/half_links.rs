@@ -205,12 +205,12 @@ const THREE: &[u32] = &[1, 2, 3];
 /// each retry.
 fn starving(retries: u32) -> Solo {
     let mut solo = Solo::with_log(1, THREE, 4, &[]);
-    solo.hear(2, append(4, (0, 0), vec![], 0));
-    solo.hear(1, Message::Log(Request::Propose(proposal(1, 1))));
+    solo.receive(2, append(4, (0, 0), vec![], 0));
+    solo.receive(1, Message::Log(Request::Propose(proposal(1, 1))));
     let id = ProposalId { node: node(1), life: 1, seq: 7 };
-    solo.hear(1, Message::Log(Request::ReadBarrier { id }));
+    solo.receive(1, Message::Log(Request::ReadBarrier { id }));
     for _ in 0..retries {
-        solo.hear(2, append(4, (0, 0), vec![], 0));
+        solo.receive(2, append(4, (0, 0), vec![], 0));
         solo.timer(Timer::Retry);
     }
     solo
@@ -231,41 +231,41 @@ fn appeal() -> Appeal {
 #[test]
 fn what_starves_goes_with_an_answer() {
     let beat = append(4, (0, 0), vec![], 0);
-    assert_eq!(starving(2).hear(2, beat.clone()).to(2), [appended(4, 1, 0)]);
+    assert_eq!(starving(2).receive(2, beat.clone()).to(2), [appended(4, 1, 0)]);
     let mut solo = starving(3);
-    assert_eq!(solo.hear(2, beat.clone()).to(2), [Message::Appeal(appeal())]);
-    assert_eq!(solo.hear(2, beat.clone()).to(2), [appended(4, 1, 0)], "said once");
+    assert_eq!(solo.receive(2, beat.clone()).to(2), [Message::Appeal(appeal())]);
+    assert_eq!(solo.receive(2, beat.clone()).to(2), [appended(4, 1, 0)], "said once");
     assert!(solo.timer(Timer::Retry).to(2).is_empty(), "a Forward is not heard");
-    assert_eq!(solo.hear(2, beat).to(2), [Message::Appeal(appeal())], "it may be lost");
+    assert_eq!(solo.receive(2, beat).to(2), [Message::Appeal(appeal())], "it may be lost");
     let mut done = entry(4, None);
     done.payload = Payload::Command(proposal(1, 1));
     let message = append(4, (0, 0), vec![done], 1);
-    assert_eq!(solo.hear(2, message).to(2), [appended(4, 1, 1)]);
+    assert_eq!(solo.receive(2, message).to(2), [appended(4, 1, 1)]);
     solo.timer(Timer::Retry);
     let id = ProposalId { node: node(1), life: 1, seq: 7 };
-    solo.hear(2, Message::Barrier { id, from: Index(2) });
-    assert_eq!(solo.hear(2, append(4, (1, 4), vec![], 1)).to(2), [appended(4, 1, 1)]);
+    solo.receive(2, Message::Barrier { id, from: Index(2) });
+    assert_eq!(solo.receive(2, append(4, (1, 4), vec![], 1)).to(2), [appended(4, 1, 1)]);
 }
 
 /// A new leader resets the route to direct.
 #[test]
 fn a_new_leader_is_asked_directly() {
     let mut solo = starving(3);
-    let said = solo.hear(3, append(5, (0, 0), vec![], 0));
-    assert!(said.to(3).contains(&appended(5, 1, 0)));
-    assert!(said.to(3).iter().any(|message| matches!(message, Message::Forward { .. })));
+    let output = solo.receive(3, append(5, (0, 0), vec![], 0));
+    assert!(output.to(3).contains(&appended(5, 1, 0)));
+    assert!(output.to(3).iter().any(|message| matches!(message, Message::Forward { .. })));
 }
 
 /// If attaching requests to replies fails too, the follower relays both through another follower.
 #[test]
 fn what_starves_on_goes_through_another() {
     let mut solo = starving(6);
-    let said = solo.hear(2, append(4, (0, 0), vec![], 0));
-    assert_eq!(said.to(2), [appended(4, 1, 0)]);
-    assert_eq!(said.to(3), [Message::PassOn { of: node(1), appeal: appeal() }]);
+    let output = solo.receive(2, append(4, (0, 0), vec![], 0));
+    assert_eq!(output.to(2), [appended(4, 1, 0)]);
+    assert_eq!(output.to(3), [Message::PassOn { of: node(1), appeal: appeal() }]);
     // Match results are relayed too, because the leader may not receive them otherwise.
-    let said = solo.hear(2, append(4, (3, 4), vec![], 0));
-    let [Message::PassOn { appeal: passed, .. }] = &said.to(3)[..] else { panic!("one") };
+    let output = solo.receive(2, append(4, (3, 4), vec![], 0));
+    let [Message::PassOn { appeal: passed, .. }] = &output.to(3)[..] else { panic!("one") };
     assert!(matches!(passed.result, Match::Conflict { prev_log_index: LogIndex(3), .. }));
     assert!(passed.proposals.is_empty() && passed.barrier.is_none(), "said once");
 }
@@ -278,7 +278,7 @@ fn silence_is_no_reason_for_a_detour() {
     for _ in 0..10 {
         solo.timer(Timer::Retry);
     }
-    assert_eq!(solo.hear(2, append(4, (0, 0), vec![], 0)).to(2)[0], appended(4, 1, 0));
+    assert_eq!(solo.receive(2, append(4, (0, 0), vec![], 0)).to(2)[0], appended(4, 1, 0));
 }
 
 /// A follower relays only messages that come from the original sender, so they cannot loop.
@@ -286,12 +286,12 @@ fn silence_is_no_reason_for_a_detour() {
 fn a_follower_passes_on_once() {
     let message = Message::PassOn { of: node(1), appeal: appeal() };
     let mut solo = Solo::with_log(3, THREE, 4, &[]);
-    assert!(solo.hear(1, message.clone()).messages().is_empty(), "it knows no leader");
-    solo.hear(2, append(4, (0, 0), vec![], 0));
-    assert_eq!(solo.hear(1, message.clone()).messages(), [(node(2), message.clone())]);
-    assert!(solo.hear(2, message).messages().is_empty(), "it has been passed on");
+    assert!(solo.receive(1, message.clone()).messages().is_empty(), "it knows no leader");
+    solo.receive(2, append(4, (0, 0), vec![], 0));
+    assert_eq!(solo.receive(1, message.clone()).messages(), [(node(2), message.clone())]);
+    assert!(solo.receive(2, message).messages().is_empty(), "it has been passed on");
     let stranger = Message::PassOn { of: node(9), appeal: appeal() };
-    assert!(solo.hear(9, stranger).messages().is_empty());
+    assert!(solo.receive(9, stranger).messages().is_empty());
 }
 
 /// A leader treats an Appeal, relayed or not, as a reply and a Forward from the original sender.
@@ -299,8 +299,8 @@ fn a_follower_passes_on_once() {
 fn a_leader_takes_what_is_passed_on_for_its_authors() {
     for passed_on in [false, true] {
         let mut solo = Solo::with_log(1, THREE, 3, &[]);
-        let said = solo.elect(&[2]);
-        solo.durable(&said);
+        let output = solo.elect(&[2]);
+        solo.durable(&output);
         let id = ProposalId { node: node(3), life: 1, seq: 7 };
         let appeal = Appeal {
             result: Match::Through(LogIndex(1)),
@@ -308,19 +308,19 @@ fn a_leader_takes_what_is_passed_on_for_its_authors() {
             barrier: Some(id),
             ..appeal()
         };
-        let said = match passed_on {
-            false => solo.hear(3, Message::Appeal(appeal)),
-            true => solo.hear(2, Message::PassOn { of: node(3), appeal }),
+        let output = match passed_on {
+            false => solo.receive(3, Message::Appeal(appeal)),
+            true => solo.receive(2, Message::PassOn { of: node(3), appeal }),
         };
-        solo.durable(&said);
+        solo.durable(&output);
         assert_eq!(solo.peer.match_index(node(3)), Some(LogIndex(1)));
         assert_eq!((solo.peer.commit(), solo.peer.log().last()), (LogIndex(1), LogIndex(2)));
-        let rounds = said.to(2).into_iter().filter_map(|message| match message {
+        let rounds = output.to(2).into_iter().filter_map(|message| match message {
             Message::AppendEntries { round, .. } => Some(round),
             _ => None,
         });
-        let said = solo.hear(2, appended(4, rounds.max().expect("a round"), 1));
-        assert!(said.to(3).contains(&Message::Barrier { id, from: Index(1) }));
+        let output = solo.receive(2, appended(4, rounds.max().expect("a round"), 1));
+        assert!(output.to(3).contains(&Message::Barrier { id, from: Index(1) }));
     }
 }
 
@@ -329,19 +329,19 @@ fn a_leader_takes_what_is_passed_on_for_its_authors() {
 #[test]
 fn a_pre_vote_is_answered_by_the_log() {
     let mut solo = Solo::with_log(1, THREE, 3, &[1, 2]);
-    let said = solo.elect(&[2]);
-    solo.durable(&said);
-    let said = solo.hear(3, request_vote(5, (2, 2), true)).to(3);
-    let [append @ Message::AppendEntries { round: 0, .. }, refusal] = &said[..] else {
-        panic!("{said:?}")
+    let output = solo.elect(&[2]);
+    solo.durable(&output);
+    let output = solo.receive(3, request_vote(5, (2, 2), true)).to(3);
+    let [append @ Message::AppendEntries { round: 0, .. }, refusal] = &output[..] else {
+        panic!("{output:?}")
     };
     assert_eq!((append.class(), refusal.class()), (Class::Answer, Class::Answer));
     assert_eq!(*refusal, crate::common::vote(4, true, false));
     let mut follower = Solo::with_log(3, THREE, 4, &[1, 2]);
-    let answer = follower.hear(1, append.clone());
+    let answer = follower.receive(1, append.clone());
     assert_eq!(answer.to(1), [appended(4, 0, 3)]);
     assert_eq!(follower.peer.leader(), Some(node(1)));
     // A peer in another term gets only the rejection, which carries the leader's term.
-    assert_eq!(solo.hear(3, request_vote(4, (2, 2), true)).to(3).len(), 1);
-    assert_eq!(solo.hear(9, request_vote(5, (2, 2), true)).to(9).len(), 1, "no member");
+    assert_eq!(solo.receive(3, request_vote(4, (2, 2), true)).to(3).len(), 1);
+    assert_eq!(solo.receive(9, request_vote(5, (2, 2), true)).to(9).len(), 1, "no member");
 }

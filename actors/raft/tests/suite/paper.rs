@@ -20,21 +20,21 @@ fn follower() -> Solo {
 fn leader(voters: &[u32], log: &[u64]) -> Solo {
     let mut solo = Solo::with_log(1, voters, 3, log);
     let majority = &voters[1..=voters.len() / 2];
-    let said = solo.elect(majority);
-    solo.durable(&said);
+    let output = solo.elect(majority);
+    solo.durable(&output);
     assert_eq!(solo.peer.term(), Term(4));
     solo
 }
 
-fn granted(said: &crate::common::Said, to: u32) -> Option<bool> {
-    said.to(to).iter().find_map(|message| match message {
+fn granted(output: &crate::common::StepOutput, to: u32) -> Option<bool> {
+    output.to(to).iter().find_map(|message| match message {
         Message::Vote { granted, .. } => Some(*granted),
         _ => None,
     })
 }
 
-fn appends_to(said: &crate::common::Said, to: u32) -> Vec<(u64, usize, u64)> {
-    let appends = said.to(to).into_iter().filter_map(|message| match message {
+fn appends_to(output: &crate::common::StepOutput, to: u32) -> Vec<(u64, usize, u64)> {
+    let appends = output.to(to).into_iter().filter_map(|message| match message {
         Message::AppendEntries { prev_log_index, entries, leader_commit, .. } => {
             Some((prev_log_index.0, entries.len(), leader_commit.0))
         }
@@ -43,16 +43,16 @@ fn appends_to(said: &crate::common::Said, to: u32) -> Vec<(u64, usize, u64)> {
     appends.collect()
 }
 
-fn round_of(said: &crate::common::Said, to: u32) -> u64 {
-    let rounds = said.to(to).into_iter().filter_map(|message| match message {
+fn round_of(output: &crate::common::StepOutput, to: u32) -> u64 {
+    let rounds = output.to(to).into_iter().filter_map(|message| match message {
         Message::AppendEntries { round, .. } => Some(round),
         _ => None,
     });
     rounds.max().expect("something was sent")
 }
 
-fn result_of(said: &crate::common::Said, to: u32) -> Match {
-    let results = said.to(to).into_iter().filter_map(|message| match message {
+fn result_of(output: &crate::common::StepOutput, to: u32) -> Match {
+    let results = output.to(to).into_iter().filter_map(|message| match message {
         Message::Appended { result, .. } => Some(result),
         _ => None,
     });
@@ -63,8 +63,8 @@ fn barrier(seq: u64) -> Request {
     Request::ReadBarrier { id: ProposalId { node: node(1), life: 1, seq } }
 }
 
-fn barriers(said: &crate::common::Said) -> Vec<(u64, u64)> {
-    let events = said.events().into_iter().filter_map(|event| match event {
+fn barriers(output: &crate::common::StepOutput) -> Vec<(u64, u64)> {
+    let events = output.events().into_iter().filter_map(|event| match event {
         Event::Barrier { id, from } => Some((id.seq, from.0)),
         _ => None,
     });
@@ -86,9 +86,9 @@ fn position(index: u64, log_index: u64, term: u64) -> Position {
 #[test]
 fn an_old_term_is_refused() {
     let mut solo = follower();
-    let said = solo.hear(2, append(2, (3, 3), vec![], 0));
-    assert!(matches!(said.to(2)[..], [Message::Appended { term: Term(3), round: 0, .. }]));
-    assert_eq!(granted(&solo.hear(2, request_vote(2, (9, 9), false)), 2), Some(false));
+    let output = solo.receive(2, append(2, (3, 3), vec![], 0));
+    assert!(matches!(output.to(2)[..], [Message::Appended { term: Term(3), round: 0, .. }]));
+    assert_eq!(granted(&solo.receive(2, request_vote(2, (9, 9), false)), 2), Some(false));
     assert_eq!(solo.peer.term(), Term(3));
 }
 
@@ -96,11 +96,11 @@ fn an_old_term_is_refused() {
 #[test]
 fn a_higher_term_makes_a_follower() {
     let mut solo = leader(THREE, &[1]);
-    solo.hear(2, appended(9, 0, 0));
+    solo.receive(2, appended(9, 0, 0));
     assert_eq!((solo.peer.term(), solo.peer.status().role), (Term(9), PeerRole::Follower));
     let mut solo = follower();
     solo.timer(Timer::Election);
-    solo.hear(2, append(7, (3, 3), vec![], 0));
+    solo.receive(2, append(7, (3, 3), vec![], 0));
     assert_eq!((solo.peer.term(), solo.peer.leader()), (Term(7), Some(node(2))));
 }
 
@@ -109,16 +109,16 @@ fn a_higher_term_makes_a_follower() {
 #[test]
 fn silence_makes_a_candidate() {
     let mut solo = follower();
-    let said = solo.timer(Timer::Election);
-    assert!(said.records.is_empty());
+    let output = solo.timer(Timer::Election);
+    assert!(output.records.is_empty());
     assert_eq!(solo.peer.term(), Term(3));
     let expected = request_vote(4, (3, 3), true);
-    assert_eq!(said.messages(), [(node(2), expected.clone()), (node(3), expected)]);
-    let said = solo.hear(3, vote(4, true, true));
+    assert_eq!(output.messages(), [(node(2), expected.clone()), (node(3), expected)]);
+    let output = solo.receive(3, vote(4, true, true));
     assert_eq!(solo.peer.term(), Term(4));
-    assert_eq!(said.records, [Record::Voted { term: Term(4), voted_for: Some(node(1)) }]);
-    assert_eq!(said.to(2), [request_vote(4, (3, 3), false)]);
-    assert!(said.at_once.iter().all(|o| !matches!(o, Outbound::Peers(..))), "before the disk");
+    assert_eq!(output.records, [Record::Voted { term: Term(4), voted_for: Some(node(1)) }]);
+    assert_eq!(output.to(2), [request_vote(4, (3, 3), false)]);
+    assert!(output.at_once.iter().all(|o| !matches!(o, Outbound::Peers(..))), "before the disk");
 }
 
 /// Section 5.2: a majority elects a leader, which sends its first message immediately. Its own vote
@@ -127,16 +127,16 @@ fn silence_makes_a_candidate() {
 fn a_majority_makes_a_leader() {
     let mut solo = Solo::with_log(1, FIVE, 3, &[1, 2, 3]);
     solo.timer(Timer::Election);
-    solo.hear(2, vote(4, true, true));
-    let campaign = solo.hear(3, vote(4, true, true));
-    solo.hear(2, vote(4, false, true));
-    solo.hear(2, vote(4, false, true));
-    solo.hear(3, vote(4, false, true));
+    solo.receive(2, vote(4, true, true));
+    let campaign = solo.receive(3, vote(4, true, true));
+    solo.receive(2, vote(4, false, true));
+    solo.receive(2, vote(4, false, true));
+    solo.receive(3, vote(4, false, true));
     assert!(!solo.peer.leads(), "two votes of five, one of them twice");
-    let said = solo.durable(&campaign);
+    let output = solo.durable(&campaign);
     assert!(solo.peer.leads());
     for other in 2..=5 {
-        assert_eq!(appends_to(&said, other), [(3, 1, 0)], "n{other}");
+        assert_eq!(appends_to(&output, other), [(3, 1, 0)], "n{other}");
     }
 }
 
@@ -144,24 +144,24 @@ fn a_majority_makes_a_leader() {
 #[test]
 fn one_vote_in_a_term() {
     let mut solo = follower();
-    let said = solo.hear(2, request_vote(4, (3, 3), false));
-    assert_eq!(granted(&said, 2), Some(true));
-    assert_eq!(granted(&solo.hear(3, request_vote(4, (3, 9), false)), 3), Some(false));
-    assert_eq!(granted(&solo.hear(2, request_vote(4, (3, 3), false)), 2), Some(true), "again");
+    let output = solo.receive(2, request_vote(4, (3, 3), false));
+    assert_eq!(granted(&output, 2), Some(true));
+    assert_eq!(granted(&solo.receive(3, request_vote(4, (3, 9), false)), 3), Some(false));
+    assert_eq!(granted(&solo.receive(2, request_vote(4, (3, 3), false)), 2), Some(true), "again");
     let mut records = vec![Record::Appended { from: LogIndex(1), entries: entries(&[1, 2, 3]) }];
     records.extend(solo.records.clone());
     let mut again = Solo::new(1, THREE, records);
-    assert_eq!(granted(&again.hear(3, request_vote(4, (3, 9), false)), 3), Some(false));
-    assert_eq!(granted(&again.hear(2, request_vote(4, (3, 3), false)), 2), Some(true));
+    assert_eq!(granted(&again.receive(3, request_vote(4, (3, 9), false)), 3), Some(false));
+    assert_eq!(granted(&again.receive(2, request_vote(4, (3, 3), false)), 2), Some(true));
 }
 
 /// Section 5.2: a vote is answered only once it is durable.
 #[test]
 fn a_vote_waits_for_the_disk() {
-    let said = follower().hear(2, request_vote(4, (3, 3), false));
-    assert!(!said.records.is_empty());
-    let at_once = said.at_once.iter().any(|outbound| matches!(outbound, Outbound::Peers(..)));
-    assert!(!at_once, "{:?}", said.at_once);
+    let output = follower().receive(2, request_vote(4, (3, 3), false));
+    assert!(!output.records.is_empty());
+    let at_once = output.at_once.iter().any(|outbound| matches!(outbound, Outbound::Peers(..)));
+    assert!(!at_once, "{:?}", output.at_once);
 }
 
 /// Section 5.2: a candidate that hears the leader of its term follows it.
@@ -169,8 +169,8 @@ fn a_vote_waits_for_the_disk() {
 fn a_candidate_yields_to_the_leader_of_its_term() {
     let mut solo = follower();
     solo.timer(Timer::Election);
-    solo.hear(2, vote(4, true, true));
-    solo.hear(3, append(4, (3, 3), vec![], 0));
+    solo.receive(2, vote(4, true, true));
+    solo.receive(3, append(4, (3, 3), vec![], 0));
     assert_eq!((solo.peer.term(), solo.peer.leader()), (Term(4), Some(node(3))));
 }
 
@@ -178,11 +178,11 @@ fn a_candidate_yields_to_the_leader_of_its_term() {
 #[test]
 fn two_leaders_in_a_term_are_said_aloud() {
     let mut solo = follower();
-    solo.hear(2, append(3, (3, 3), vec![], 0));
-    let said = solo.hear(3, append(3, (3, 3), vec![entry(3, Some(1))], 4));
-    assert!(said.messages().is_empty() && solo.alarms.len() == 1, "{:?}", solo.alarms);
+    solo.receive(2, append(3, (3, 3), vec![], 0));
+    let output = solo.receive(3, append(3, (3, 3), vec![entry(3, Some(1))], 4));
+    assert!(output.messages().is_empty() && solo.alarms.len() == 1, "{:?}", solo.alarms);
     let mut solo = leader(THREE, &[1]);
-    solo.hear(3, append(4, (1, 1), vec![], 0));
+    solo.receive(3, append(4, (1, 1), vec![], 0));
     assert!(solo.peer.leads() && solo.alarms.len() == 1);
 }
 
@@ -194,8 +194,8 @@ fn no_vote_for_a_log_that_lacks_something() {
         [((3, 3), true), ((3, 4), true), ((4, 1), true), ((3, 2), false), ((2, 9), false)]
     {
         for pre_vote in [true, false] {
-            let said = follower().hear(2, request_vote(5, last, pre_vote));
-            assert_eq!(granted(&said, 2), Some(yes), "{last:?}, pre-vote {pre_vote}");
+            let output = follower().receive(2, request_vote(5, last, pre_vote));
+            assert_eq!(granted(&output, 2), Some(yes), "{last:?}, pre-vote {pre_vote}");
         }
     }
 }
@@ -215,16 +215,16 @@ fn election_timeouts_are_a_range() {
 #[test]
 fn campaigns_are_ignored_while_a_leader_is_heard() {
     let mut solo = follower();
-    solo.hear(2, append(3, (3, 3), vec![], 0));
-    assert!(solo.hear(3, request_vote(9, (9, 9), false)).messages().is_empty());
-    assert_eq!(granted(&solo.hear(3, request_vote(9, (9, 9), true)), 3), Some(false));
+    solo.receive(2, append(3, (3, 3), vec![], 0));
+    assert!(solo.receive(3, request_vote(9, (9, 9), false)).messages().is_empty());
+    assert_eq!(granted(&solo.receive(3, request_vote(9, (9, 9), true)), 3), Some(false));
     assert_eq!(solo.peer.term(), Term(3));
     // The shortest timeout is over.
     solo.timer(Timer::Election);
-    assert_eq!(granted(&solo.hear(3, request_vote(9, (9, 9), true)), 3), Some(true));
-    assert_eq!(granted(&solo.hear(3, request_vote(9, (9, 9), false)), 3), Some(true));
+    assert_eq!(granted(&solo.receive(3, request_vote(9, (9, 9), true)), 3), Some(true));
+    assert_eq!(granted(&solo.receive(3, request_vote(9, (9, 9), false)), 3), Some(true));
     let mut solo = leader(THREE, &[1]);
-    solo.hear(3, request_vote(9, (9, 9), false));
+    solo.receive(3, request_vote(9, (9, 9), false));
     assert!(solo.peer.leads());
     let asked = Message::RequestVote {
         term: Term(9),
@@ -233,7 +233,7 @@ fn campaigns_are_ignored_while_a_leader_is_heard() {
         pre_vote: false,
         transfer: true,
     };
-    assert_eq!(granted(&solo.hear(3, asked), 3), Some(true));
+    assert_eq!(granted(&solo.receive(3, asked), 3), Some(true));
 }
 
 // Replication: section 5.3.
@@ -243,19 +243,22 @@ fn campaigns_are_ignored_while_a_leader_is_heard() {
 #[test]
 fn a_leader_writes_while_its_followers_do() {
     let mut solo = leader(FIVE, &[1]);
-    let said = solo.hear(1, Message::Log(Request::Offer(proposal(1, 1))));
-    assert_eq!(said.events(), [Event::Offered { id: proposal(1, 1).id, at: Some((Index(2), 4)) }]);
+    let output = solo.receive(1, Message::Log(Request::Offer(proposal(1, 1))));
+    assert_eq!(
+        output.events(),
+        [Event::Offered { id: proposal(1, 1).id, at: Some((Index(2), 4)) }]
+    );
     let mut sent = 0;
     for other in 2..=5 {
-        solo.hear(other, appended(4, 1, 2));
+        solo.receive(other, appended(4, 1, 2));
         sent += usize::from(solo.peer.commit() == LogIndex(2));
     }
     assert!(sent > 0, "the no-op is committed");
     // Two of five peers have the command. The leader's copy would be the third.
-    solo.hear(2, appended(4, 2, 3));
-    solo.hear(3, appended(4, 2, 3));
+    solo.receive(2, appended(4, 2, 3));
+    solo.receive(3, appended(4, 2, 3));
     assert_eq!(solo.peer.commit(), LogIndex(2), "not durable here");
-    solo.durable(&said);
+    solo.durable(&output);
     assert_eq!(solo.peer.commit(), LogIndex(3));
 }
 
@@ -263,13 +266,13 @@ fn a_leader_writes_while_its_followers_do() {
 #[test]
 fn a_majority_commits() {
     let mut solo = leader(THREE, &[]);
-    solo.hear(1, Message::Log(Request::Subscribe { from: Index(1) }));
-    solo.hear(2, appended(4, 1, 1));
-    let said = solo.hear(1, Message::Log(Request::Propose(proposal(1, 7))));
-    assert_eq!(appends_to(&said, 2), [(1, 1, 1)]);
-    solo.durable(&said);
-    let said = solo.hear(2, appended(4, 2, 2));
-    let chosen = said.events().into_iter().find_map(|event| match event {
+    solo.receive(1, Message::Log(Request::Subscribe { from: Index(1) }));
+    solo.receive(2, appended(4, 1, 1));
+    let output = solo.receive(1, Message::Log(Request::Propose(proposal(1, 7))));
+    assert_eq!(appends_to(&output, 2), [(1, 1, 1)]);
+    solo.durable(&output);
+    let output = solo.receive(2, appended(4, 2, 2));
+    let chosen = output.events().into_iter().find_map(|event| match event {
         Event::Chosen { entries, position } => Some((entries, position)),
         _ => None,
     });
@@ -283,18 +286,18 @@ fn a_majority_commits() {
 /// where the conflicting term starts.
 #[test]
 fn a_follower_accepts_only_what_fits() {
-    let conflict = |said: &crate::common::Said| match result_of(said, 2) {
+    let conflict = |output: &crate::common::StepOutput| match result_of(output, 2) {
         Match::Conflict { conflict_term, conflict_index, .. } => (conflict_term, conflict_index.0),
         other => panic!("{other}"),
     };
     let mut solo = Solo::with_log(1, THREE, 5, &[1, 2, 2, 2, 3]);
-    let said = solo.hear(2, append(5, (9, 5), vec![entry(5, Some(1))], 0));
-    assert_eq!(conflict(&said), (None, 6));
-    let said = solo.hear(2, append(5, (4, 4), vec![entry(5, Some(1))], 0));
-    assert_eq!(conflict(&said), (Some(Term(2)), 2));
+    let output = solo.receive(2, append(5, (9, 5), vec![entry(5, Some(1))], 0));
+    assert_eq!(conflict(&output), (None, 6));
+    let output = solo.receive(2, append(5, (4, 4), vec![entry(5, Some(1))], 0));
+    assert_eq!(conflict(&output), (Some(Term(2)), 2));
     assert_eq!(terms(&solo.peer), [1, 2, 2, 2, 3], "nothing was cut off");
-    let said = solo.hear(2, append(5, (1, 1), vec![entry(5, Some(1))], 0));
-    assert_eq!(result_of(&said, 2), Match::Through(LogIndex(2)));
+    let output = solo.receive(2, append(5, (1, 1), vec![entry(5, Some(1))], 0));
+    assert_eq!(result_of(&output, 2), Match::Through(LogIndex(2)));
     assert_eq!(terms(&solo.peer), [1, 5]);
 }
 
@@ -303,11 +306,11 @@ fn a_follower_accepts_only_what_fits() {
 fn a_late_message_cuts_nothing_off() {
     let mut solo = Solo::with_log(1, THREE, 5, &[]);
     let all = entries(&[4, 4, 5, 5]);
-    solo.hear(2, append(5, (0, 0), all.clone(), 0));
-    let said = solo.hear(2, append(5, (0, 0), all[..2].to_vec(), 0));
-    assert_eq!(result_of(&said, 2), Match::Through(LogIndex(4)), "what is known stays known");
-    let said = solo.hear(2, append(5, (1, 4), vec![], 0));
-    assert!(said.records.is_empty());
+    solo.receive(2, append(5, (0, 0), all.clone(), 0));
+    let output = solo.receive(2, append(5, (0, 0), all[..2].to_vec(), 0));
+    assert_eq!(result_of(&output, 2), Match::Through(LogIndex(4)), "what is known stays known");
+    let output = solo.receive(2, append(5, (1, 4), vec![], 0));
+    assert!(output.records.is_empty());
     assert_eq!(terms(&solo.peer), [4, 4, 5, 5]);
 }
 
@@ -316,9 +319,9 @@ fn a_late_message_cuts_nothing_off() {
 #[test]
 fn a_follower_commits_only_what_it_shares_with_its_leader() {
     let mut solo = Solo::with_log(1, THREE, 5, &[4, 4, 4]);
-    solo.hear(2, append(5, (1, 4), vec![], 3));
+    solo.receive(2, append(5, (1, 4), vec![], 3));
     assert_eq!(solo.peer.commit(), LogIndex(1), "the rest may be another leader's");
-    solo.hear(2, append(5, (1, 4), vec![entry(5, Some(1))], 3));
+    solo.receive(2, append(5, (1, 4), vec![entry(5, Some(1))], 3));
     assert_eq!((solo.peer.commit(), terms(&solo.peer)), (LogIndex(2), vec![4, 5]));
 }
 
@@ -326,10 +329,10 @@ fn a_follower_commits_only_what_it_shares_with_its_leader() {
 #[test]
 fn what_is_committed_is_never_replaced() {
     let mut solo = Solo::with_log(1, THREE, 5, &[]);
-    solo.hear(2, append(5, (0, 0), entries(&[4, 4]), 2));
+    solo.receive(2, append(5, (0, 0), entries(&[4, 4]), 2));
     let before = solo.records.len();
-    assert!(solo.hear(2, append(5, (1, 4), vec![entry(5, Some(9))], 3)).messages().is_empty());
-    assert!(solo.hear(2, append(5, (2, 5), vec![], 2)).messages().is_empty());
+    assert!(solo.receive(2, append(5, (1, 4), vec![entry(5, Some(9))], 3)).messages().is_empty());
+    assert!(solo.receive(2, append(5, (2, 5), vec![], 2)).messages().is_empty());
     assert_eq!((solo.alarms.len(), solo.records.len()), (2, before));
     assert_eq!(terms(&solo.peer), [4, 4]);
 }
@@ -338,24 +341,24 @@ fn what_is_committed_is_never_replaced() {
 #[test]
 fn an_answer_waits_for_the_disk() {
     let mut solo = follower();
-    let said = solo.hear(2, append(3, (3, 3), vec![entry(3, Some(1))], 4));
+    let output = solo.receive(2, append(3, (3, 3), vec![entry(3, Some(1))], 4));
     let at_once = |outbound: &Outbound| matches!(outbound, Outbound::Peers(..));
-    assert!(!said.at_once.iter().any(at_once));
-    assert_eq!(result_of(&said, 2), Match::Through(LogIndex(4)));
+    assert!(!output.at_once.iter().any(at_once));
+    assert_eq!(result_of(&output, 2), Match::Through(LogIndex(4)));
 }
 
 /// Relays messages between a leader and a follower until both are idle. Returns the number of
 /// AppendEntries.
-fn relay(leader: &mut Solo, follower: &mut Solo, first: &crate::common::Said) -> usize {
+fn relay(leader: &mut Solo, follower: &mut Solo, first: &crate::common::StepOutput) -> usize {
     let mut open: Vec<Message> = first.to(follower.me.0);
     let mut count = 0;
     while !open.is_empty() {
         let mut next = vec![];
         for message in open {
             count += usize::from(matches!(message, Message::AppendEntries { .. }));
-            let said = follower.hear(leader.me.0, message);
-            for answer in said.to(leader.me.0) {
-                next.extend(leader.hear(follower.me.0, answer).to(follower.me.0));
+            let output = follower.receive(leader.me.0, message);
+            for answer in output.to(leader.me.0) {
+                next.extend(leader.receive(follower.me.0, answer).to(follower.me.0));
             }
         }
         open = next;
@@ -379,8 +382,8 @@ fn figure_7_logs_become_the_leaders() {
     for other in followers {
         let mut leader = Solo::with_log(1, THREE, 7, &log);
         let mut follower = Solo::with_log(2, THREE, 7, other);
-        let said = leader.elect(&[3]);
-        let count = relay(&mut leader, &mut follower, &said);
+        let output = leader.elect(&[3]);
+        let count = relay(&mut leader, &mut follower, &output);
         assert_eq!(terms(&follower.peer), terms(&leader.peer), "{other:?}");
         assert_eq!(terms(&leader.peer), [&log[..], &[8]].concat());
         assert!(count <= 5, "{count} messages for {other:?}");
@@ -395,8 +398,8 @@ fn back_up_is_by_terms() {
     let good: Vec<u64> = std::iter::repeat_n(1, 3).chain(std::iter::repeat_n(4, 800)).collect();
     let mut leader = Solo::with_log(1, THREE, 5, &good);
     let mut follower = Solo::with_log(2, THREE, 5, &[&good[..3], &stale].concat());
-    let said = leader.elect(&[3]);
-    let count = relay(&mut leader, &mut follower, &said);
+    let output = leader.elect(&[3]);
+    let count = relay(&mut leader, &mut follower, &output);
     assert_eq!(terms(&follower.peer), terms(&leader.peer));
     assert!(count <= 5, "{count} messages");
 }
@@ -405,7 +408,7 @@ fn back_up_is_by_terms() {
 #[test]
 fn stale_answers_take_nothing_back() {
     let mut solo = leader(THREE, &[1, 1, 1]);
-    solo.hear(2, appended(4, 1, 4));
+    solo.receive(2, appended(4, 1, 4));
     assert_eq!(solo.peer.commit(), LogIndex(4));
     let conflict = |prev: u64| Message::Appended {
         term: Term(4),
@@ -417,15 +420,15 @@ fn stale_answers_take_nothing_back() {
         },
     };
     for stale in [conflict(3), conflict(4), appended(4, 1, 0), appended(4, 1, 2)] {
-        let said = solo.hear(2, stale);
-        assert!(appends_to(&said, 2).iter().all(|(prev, ..)| *prev >= 4), "sent again");
+        let output = solo.receive(2, stale);
+        assert!(appends_to(&output, 2).iter().all(|(prev, ..)| *prev >= 4), "sent again");
     }
-    let said = solo.hear(1, Message::Log(Request::Offer(proposal(1, 1))));
-    assert_eq!(appends_to(&said, 2), [(4, 1, 4)]);
-    solo.hear(2, appended(4, 1, 2));
+    let output = solo.receive(1, Message::Log(Request::Offer(proposal(1, 1))));
+    assert_eq!(appends_to(&output, 2), [(4, 1, 4)]);
+    solo.receive(2, appended(4, 1, 2));
     solo.timer(Timer::Heartbeat);
     assert_eq!(appends_to(&solo.timer(Timer::Heartbeat), 2), [(4, 1, 4)], "from where it is");
-    solo.hear(2, appended(4, 2, 99));
+    solo.receive(2, appended(4, 2, 99));
     assert_eq!(solo.alarms.len(), 1, "more than there is");
     assert_eq!(solo.peer.commit(), LogIndex(4));
 }
@@ -434,29 +437,33 @@ fn stale_answers_take_nothing_back() {
 #[test]
 fn a_window_bounds_what_is_under_way() {
     let mut solo = leader(THREE, &[]);
-    solo.hear(2, appended(4, 1, 1));
+    solo.receive(2, appended(4, 1, 1));
     let max = config(1, THREE).limits.messages_in_flight_max;
     let mut sent = 0;
     for seq in 1..=max as u64 + 12 {
-        let said = solo.hear(1, Message::Log(Request::Offer(proposal(1, seq))));
-        sent += appends_to(&said, 2).len();
-        assert!(appends_to(&said, 3).is_empty(), "n3 is probed, and has not answered");
+        let output = solo.receive(1, Message::Log(Request::Offer(proposal(1, seq))));
+        sent += appends_to(&output, 2).len();
+        assert!(appends_to(&output, 3).is_empty(), "n3 is probed, and has not answered");
     }
     assert_eq!(sent, max);
-    let said = solo.hear(2, appended(4, 2, 2));
-    assert_eq!(appends_to(&said, 2), [(max as u64 + 1, 12, 1)], "what has gathered goes together");
+    let output = solo.receive(2, appended(4, 2, 2));
+    assert_eq!(
+        appends_to(&output, 2),
+        [(max as u64 + 1, 12, 1)],
+        "what has gathered goes together"
+    );
 }
 
 /// A few large entries also fill the window.
 #[test]
 fn bytes_bound_what_is_under_way() {
     let mut solo = leader(THREE, &[]);
-    solo.hear(2, appended(4, 1, 1));
+    solo.receive(2, appended(4, 1, 1));
     let length = config(1, THREE).limits.bytes_in_flight_max as usize / 4;
     let mut sent = 0;
     for seq in 1..=10 {
         let long = Proposal::new(proposal(1, seq).id, vec![b'x'; length].into());
-        sent += appends_to(&solo.hear(1, Message::Log(Request::Offer(long))), 2).len();
+        sent += appends_to(&solo.receive(1, Message::Log(Request::Offer(long))), 2).len();
     }
     assert_eq!(sent, 4);
 }
@@ -465,30 +472,30 @@ fn bytes_bound_what_is_under_way() {
 #[test]
 fn what_is_lost_is_sent_again() {
     let mut solo = leader(THREE, &[]);
-    solo.hear(2, appended(4, 1, 1));
+    solo.receive(2, appended(4, 1, 1));
     for seq in 1..=3 {
-        solo.hear(1, Message::Log(Request::Offer(proposal(1, seq))));
+        solo.receive(1, Message::Log(Request::Offer(proposal(1, seq))));
     }
-    let said = solo.timer(Timer::Heartbeat);
-    assert_eq!(appends_to(&said, 2), [(1, 0, 1)], "they may be on their way");
-    let said = solo.timer(Timer::Heartbeat);
-    assert_eq!(appends_to(&said, 2), [(1, 3, 1)]);
+    let output = solo.timer(Timer::Heartbeat);
+    assert_eq!(appends_to(&output, 2), [(1, 0, 1)], "they may be on their way");
+    let output = solo.timer(Timer::Heartbeat);
+    assert_eq!(appends_to(&output, 2), [(1, 3, 1)]);
 }
 
 /// Messages queue behind each other on the link, so each reply restarts the timeout of the rest.
 #[test]
 fn an_answer_gives_the_rest_its_time_anew() {
     let mut solo = leader(THREE, &[]);
-    solo.hear(2, appended(4, 1, 1));
+    solo.receive(2, appended(4, 1, 1));
     for seq in 1..=3 {
-        solo.hear(1, Message::Log(Request::Offer(proposal(1, seq))));
+        solo.receive(1, Message::Log(Request::Offer(proposal(1, seq))));
     }
     solo.timer(Timer::Heartbeat);
-    solo.hear(2, appended(4, 2, 2));
-    let said = solo.timer(Timer::Heartbeat);
-    assert_eq!(appends_to(&said, 2), [(2, 0, 1)], "the rest may be on its way");
-    let said = solo.timer(Timer::Heartbeat);
-    assert_eq!(appends_to(&said, 2), [(2, 2, 1)]);
+    solo.receive(2, appended(4, 2, 2));
+    let output = solo.timer(Timer::Heartbeat);
+    assert_eq!(appends_to(&output, 2), [(2, 0, 1)], "the rest may be on its way");
+    let output = solo.timer(Timer::Heartbeat);
+    assert_eq!(appends_to(&output, 2), [(2, 2, 1)]);
 }
 
 // Commitment: section 5.4.2.
@@ -499,12 +506,12 @@ fn an_answer_gives_the_rest_its_time_anew() {
 fn figure_8_earlier_terms_are_not_counted() {
     let mut solo = leader(FIVE, &[1, 2]);
     for other in [2, 3, 4] {
-        solo.hear(other, appended(4, 1, 2));
+        solo.receive(other, appended(4, 1, 2));
     }
     assert_eq!(solo.peer.commit(), LogIndex(0), "four of five have it");
-    solo.hear(2, appended(4, 1, 3));
+    solo.receive(2, appended(4, 1, 3));
     assert_eq!(solo.peer.commit(), LogIndex(0));
-    solo.hear(3, appended(4, 1, 3));
+    solo.receive(3, appended(4, 1, 3));
     assert_eq!(solo.peer.commit(), LogIndex(3));
 }
 
@@ -515,16 +522,16 @@ fn figure_8_earlier_terms_are_not_counted() {
 #[test]
 fn a_leader_without_quorum_steps_down() {
     let mut solo = leader(THREE, &[1]);
-    solo.hear(1, Message::Log(Request::Offer(proposal(1, 1))));
-    solo.hear(2, appended(4, 1, 2));
+    solo.receive(1, Message::Log(Request::Offer(proposal(1, 1))));
+    solo.receive(2, appended(4, 1, 2));
     solo.timer(Timer::Quorum);
     assert!(solo.peer.leads(), "n2 has answered");
-    let said = solo.timer(Timer::Quorum);
+    let output = solo.timer(Timer::Quorum);
     assert!(!solo.peer.leads());
-    assert_eq!(said.events(), [Event::Role { leader: None }]);
-    assert_eq!((solo.peer.term(), said.records.len()), (Term(4), 0));
-    let said = solo.hear(2, append(6, (2, 4), vec![], 0));
-    assert!(said.events().contains(&Event::Dropped { id: proposal(1, 1).id }));
+    assert_eq!(output.events(), [Event::Role { leader: None }]);
+    assert_eq!((solo.peer.term(), output.records.len()), (Term(4), 0));
+    let output = solo.receive(2, append(6, (2, 4), vec![], 0));
+    assert!(output.events().contains(&Event::Dropped { id: proposal(1, 1).id }));
 }
 
 /// Thesis, 9.6: a partitioned peer fails its pre-votes and keeps its term.
@@ -544,8 +551,8 @@ fn a_peer_that_is_cut_off_keeps_its_term() {
 fn a_pre_vote_binds_nobody() {
     let mut solo = follower();
     for other in [2, 3] {
-        let said = solo.hear(other, request_vote(4, (3, 3), true));
-        assert_eq!((granted(&said, other), said.records.len()), (Some(true), 0));
+        let output = solo.receive(other, request_vote(4, (3, 3), true));
+        assert_eq!((granted(&output, other), output.records.len()), (Some(true), 0));
     }
 }
 
@@ -555,22 +562,22 @@ fn a_pre_vote_binds_nobody() {
 #[test]
 fn a_follower_takes_proposals_to_the_leader() {
     let mut solo = Solo::with_log(1, THREE, 4, &[]);
-    let said = solo.hear(1, Message::Log(Request::Propose(proposal(1, 1))));
-    assert!(said.messages().is_empty(), "nobody leads");
-    let forward = |said: &crate::common::Said, to| {
-        let forwards = said.to(to).into_iter().filter_map(|message| match message {
+    let output = solo.receive(1, Message::Log(Request::Propose(proposal(1, 1))));
+    assert!(output.messages().is_empty(), "nobody leads");
+    let forward = |output: &crate::common::StepOutput, to| {
+        let forwards = output.to(to).into_iter().filter_map(|message| match message {
             Message::Forward { proposals, .. } => Some(proposals.len()),
             _ => None,
         });
         forwards.sum::<usize>()
     };
-    assert_eq!(forward(&solo.hear(2, append(4, (0, 0), vec![], 0)), 2), 1);
-    assert_eq!(forward(&solo.hear(2, append(4, (0, 0), vec![], 0)), 2), 0, "once");
-    assert_eq!(forward(&solo.hear(3, append(5, (0, 0), vec![], 0)), 3), 1);
+    assert_eq!(forward(&solo.receive(2, append(4, (0, 0), vec![], 0)), 2), 1);
+    assert_eq!(forward(&solo.receive(2, append(4, (0, 0), vec![], 0)), 2), 0, "once");
+    assert_eq!(forward(&solo.receive(3, append(5, (0, 0), vec![], 0)), 3), 1);
     assert_eq!(forward(&solo.timer(Timer::Retry), 3), 1, "it may be lost");
     let proposal = quorate_raft::Payload::Command(proposal(1, 1));
     let entry = quorate_raft::Entry { term: Term(5), payload: proposal };
-    solo.hear(3, append(5, (0, 0), vec![entry], 1));
+    solo.receive(3, append(5, (0, 0), vec![entry], 1));
     assert_eq!(forward(&solo.timer(Timer::Retry), 3), 0);
 }
 
@@ -580,8 +587,8 @@ fn a_leader_takes_a_proposal_up_once() {
     let mut solo = leader(THREE, &[]);
     let forward =
         Message::Forward { proposals: vec![proposal(2, 1), proposal(2, 2)], barrier: None };
-    solo.hear(2, forward.clone());
-    solo.hear(2, forward);
+    solo.receive(2, forward.clone());
+    solo.receive(2, forward);
     assert_eq!(solo.peer.log().last(), LogIndex(3));
 }
 
@@ -589,25 +596,25 @@ fn a_leader_takes_a_proposal_up_once() {
 #[test]
 fn who_has_forwarded_hears_of_the_commit_at_once() {
     let mut solo = leader(THREE, &[]);
-    solo.hear(2, appended(4, 1, 1));
-    solo.hear(3, appended(4, 1, 1));
+    solo.receive(2, appended(4, 1, 1));
+    solo.receive(3, appended(4, 1, 1));
     let forward = Message::Forward { proposals: vec![proposal(2, 1)], barrier: None };
-    let said = solo.hear(2, forward);
-    solo.durable(&said);
-    let said = solo.hear(3, appended(4, 2, 2));
-    assert_eq!(appends_to(&said, 2), [(1, 0, 2)]);
-    assert!(appends_to(&said, 3).is_empty());
+    let output = solo.receive(2, forward);
+    solo.durable(&output);
+    let output = solo.receive(3, appended(4, 2, 2));
+    assert_eq!(appends_to(&output, 2), [(1, 0, 2)]);
+    assert!(appends_to(&output, 3).is_empty());
 }
 
 /// Only a leader accepts an offer, and it reports the offer's index.
 #[test]
 fn only_a_leader_takes_an_offer() {
     let offer = Message::Log(Request::Offer(proposal(1, 1)));
-    let said = follower().hear(1, offer.clone());
-    assert_eq!(said.events(), [Event::Offered { id: proposal(1, 1).id, at: None }]);
-    let said = leader(THREE, &[1, 2]).hear(1, offer);
+    let output = follower().receive(1, offer.clone());
+    assert_eq!(output.events(), [Event::Offered { id: proposal(1, 1).id, at: None }]);
+    let output = leader(THREE, &[1, 2]).receive(1, offer);
     let at = Some((Index(3), 4));
-    assert_eq!(said.events(), [Event::Offered { id: proposal(1, 1).id, at }]);
+    assert_eq!(output.events(), [Event::Offered { id: proposal(1, 1).id, at }]);
 }
 
 /// Section 8: a leader answers no read before it has committed an entry of its own term, nor before
@@ -615,13 +622,13 @@ fn only_a_leader_takes_an_offer() {
 #[test]
 fn reads_wait_for_a_commit_and_for_a_round() {
     let mut solo = leader(THREE, &[1, 1]);
-    let said = solo.hear(1, Message::Log(barrier(1)));
-    assert!(said.messages().is_empty() && barriers(&said).is_empty(), "nothing of term 4 yet");
-    let said = solo.hear(2, appended(4, 1, 3));
-    let round = round_of(&said, 3);
-    assert!(barriers(&said).is_empty());
-    assert!(barriers(&solo.hear(3, appended(4, round - 1, 3))).is_empty(), "an older round");
-    assert_eq!(barriers(&solo.hear(3, appended(4, round, 3))), [(1, 3)]);
+    let output = solo.receive(1, Message::Log(barrier(1)));
+    assert!(output.messages().is_empty() && barriers(&output).is_empty(), "nothing of term 4 yet");
+    let output = solo.receive(2, appended(4, 1, 3));
+    let round = round_of(&output, 3);
+    assert!(barriers(&output).is_empty());
+    assert!(barriers(&solo.receive(3, appended(4, round - 1, 3))).is_empty(), "an older round");
+    assert_eq!(barriers(&solo.receive(3, appended(4, round, 3))), [(1, 3)]);
 }
 
 /// A reply to a stale leader carries round 0. The receiver may lead the reply's term by then, and
@@ -637,15 +644,15 @@ fn a_refusal_answers_no_round() {
         leader_commit: LogIndex(0),
         round: 1000,
     };
-    let said = solo.hear(2, stale);
-    assert!(matches!(said.to(2)[..], [Message::Appended { round: 0, .. }]));
+    let output = solo.receive(2, stale);
+    assert!(matches!(output.to(2)[..], [Message::Appended { round: 0, .. }]));
 }
 
 /// Reads that come together share a round; those of followers are answered over the network.
 #[test]
 fn reads_share_a_round() {
     let mut solo = leader(THREE, &[]);
-    solo.hear(2, appended(4, 1, 1));
+    solo.receive(2, appended(4, 1, 1));
     let asked = solo.step(|peer, out| {
         use quorate_protocol::Core as _;
         for seq in 1..=5 {
@@ -657,10 +664,10 @@ fn reads_share_a_round() {
     });
     assert_eq!(appends_to(&asked, 2).len(), 1, "one round");
     let round = round_of(&asked, 2);
-    let said = solo.hear(2, appended(4, round, 1));
-    assert_eq!(barriers(&said), [(5, 1)]);
+    let output = solo.receive(2, appended(4, round, 1));
+    assert_eq!(barriers(&output), [(5, 1)]);
     let id = ProposalId { node: node(3), life: 8, seq: 5 };
-    assert!(said.to(3).contains(&Message::Barrier { id, from: Index(1) }));
+    assert!(output.to(3).contains(&Message::Barrier { id, from: Index(1) }));
 }
 
 /// A peer alone in its group leads, commits and reads by itself.
@@ -669,12 +676,12 @@ fn a_group_of_one_needs_nobody() {
     let mut solo = Solo::new(1, &[1], vec![]);
     let campaign = solo.timer(Timer::Election);
     assert!(!solo.peer.leads(), "its vote is not durable");
-    let said = solo.durable(&campaign);
-    solo.durable(&said);
-    let said = solo.hear(1, Message::Log(Request::Offer(proposal(1, 1))));
-    solo.durable(&said);
+    let output = solo.durable(&campaign);
+    solo.durable(&output);
+    let output = solo.receive(1, Message::Log(Request::Offer(proposal(1, 1))));
+    solo.durable(&output);
     assert_eq!(solo.peer.commit(), LogIndex(2));
-    assert_eq!(barriers(&solo.hear(1, Message::Log(barrier(1)))), [(1, 2)]);
+    assert_eq!(barriers(&solo.receive(1, Message::Log(barrier(1)))), [(1, 2)]);
 }
 
 // Leadership transfer: thesis, 3.10.
@@ -684,15 +691,16 @@ fn a_group_of_one_needs_nobody() {
 #[test]
 fn the_lead_is_handed_over_to_who_has_everything() {
     let mut solo = leader(THREE, &[1]);
-    let now =
-        |said: &crate::common::Said| said.to(2).contains(&Message::TimeoutNow { term: Term(4) });
-    let said = solo.hear(1, Message::Transfer { to: node(2) });
-    assert!(!now(&said), "it lacks an entry");
-    let said = solo.hear(1, Message::Log(Request::Offer(proposal(1, 1))));
-    assert_eq!(said.events(), [Event::Offered { id: proposal(1, 1).id, at: None }]);
-    assert!(now(&solo.hear(2, appended(4, 1, 2))));
+    let now = |output: &crate::common::StepOutput| {
+        output.to(2).contains(&Message::TimeoutNow { term: Term(4) })
+    };
+    let output = solo.receive(1, Message::Transfer { to: node(2) });
+    assert!(!now(&output), "it lacks an entry");
+    let output = solo.receive(1, Message::Log(Request::Offer(proposal(1, 1))));
+    assert_eq!(output.events(), [Event::Offered { id: proposal(1, 1).id, at: None }]);
+    assert!(now(&solo.receive(2, appended(4, 1, 2))));
     assert!(now(&solo.timer(Timer::Heartbeat)), "it may be lost");
-    solo.hear(1, Message::Log(Request::Propose(proposal(1, 2))));
+    solo.receive(1, Message::Log(Request::Propose(proposal(1, 2))));
     assert_eq!(solo.peer.log().last(), LogIndex(2));
     solo.timer(Timer::Transfer);
     assert_eq!(solo.peer.log().last(), LogIndex(3), "it leads on");
@@ -702,14 +710,14 @@ fn the_lead_is_handed_over_to_who_has_everything() {
 #[test]
 fn who_is_told_to_campaigns_at_once() {
     let mut solo = follower();
-    solo.hear(2, append(3, (3, 3), vec![], 0));
-    let said = solo.hear(2, Message::TimeoutNow { term: Term(3) });
+    solo.receive(2, append(3, (3, 3), vec![], 0));
+    let output = solo.receive(2, Message::TimeoutNow { term: Term(3) });
     assert_eq!(solo.peer.term(), Term(4));
-    let asks = said.to(3);
+    let asks = output.to(3);
     assert!(matches!(asks[..], [Message::RequestVote { pre_vote: false, transfer: true, .. }]));
     let mut solo = follower();
-    solo.hear(2, append(3, (3, 3), vec![], 0));
-    assert!(solo.hear(2, Message::TimeoutNow { term: Term(2) }).messages().is_empty(), "stale");
+    solo.receive(2, append(3, (3, 3), vec![], 0));
+    assert!(solo.receive(2, Message::TimeoutNow { term: Term(2) }).messages().is_empty(), "stale");
 }
 
 // Snapshots: section 7.
@@ -719,8 +727,8 @@ fn who_is_told_to_campaigns_at_once() {
 #[test]
 fn who_is_far_behind_is_offered_a_snapshot() {
     let mut solo = leader(THREE, &[1, 1, 1]);
-    solo.hear(2, appended(4, 1, 4));
-    solo.hear(1, Message::Log(Request::Forget { saved: position(3, 4, 4), below: Index(4) }));
+    solo.receive(2, appended(4, 1, 4));
+    solo.receive(1, Message::Log(Request::Forget { saved: position(3, 4, 4), below: Index(4) }));
     // The base is a command entry, so a peer that has applied it needs only later entries.
     assert_eq!(solo.peer.log().base().to_string(), "3@3t1");
     let conflict = Message::Appended {
@@ -732,16 +740,16 @@ fn who_is_far_behind_is_offered_a_snapshot() {
             conflict_index: LogIndex(1),
         },
     };
-    let offers = |said: &crate::common::Said| {
-        said.to(3).iter().filter(|m| matches!(m, Message::InstallSnapshot { .. })).count()
+    let offers = |output: &crate::common::StepOutput| {
+        output.to(3).iter().filter(|m| matches!(m, Message::InstallSnapshot { .. })).count()
     };
-    assert_eq!(offers(&solo.hear(3, conflict)), 1);
+    assert_eq!(offers(&solo.receive(3, conflict)), 1);
     assert_eq!(offers(&solo.timer(Timer::Heartbeat)), 1);
     let fetching = Message::Appended { term: Term(4), round: 2, result: Match::Fetching };
-    assert_eq!(offers(&solo.hear(3, fetching)), 0);
-    solo.hear(1, Message::Log(Request::Offer(proposal(1, 1))));
-    let said = solo.hear(3, appended(4, 2, 4));
-    assert_eq!(appends_to(&said, 3), [(4, 1, 4)]);
+    assert_eq!(offers(&solo.receive(3, fetching)), 0);
+    solo.receive(1, Message::Log(Request::Offer(proposal(1, 1))));
+    let output = solo.receive(3, appended(4, 2, 4));
+    assert_eq!(appends_to(&output, 3), [(4, 1, 4)]);
 }
 
 /// Section 7: a snapshot past the end of the log replaces the log. The leader is notified once that
@@ -749,25 +757,25 @@ fn who_is_far_behind_is_offered_a_snapshot() {
 #[test]
 fn a_snapshot_takes_the_place_of_the_log() {
     let mut solo = Solo::with_log(1, THREE, 5, &[1, 2, 2]);
-    solo.hear(1, Message::Log(Request::Subscribe { from: Index(1) }));
+    solo.receive(1, Message::Log(Request::Subscribe { from: Index(1) }));
     let offer = Message::InstallSnapshot { term: Term(5), position: position(7, 9, 4), round: 3 };
-    let said = solo.hear(2, offer.clone());
-    assert_eq!(result_of(&said, 2), Match::Fetching);
-    assert!(said.events().contains(&Event::Behind { ask: node(2), index: Index(7) }));
+    let output = solo.receive(2, offer.clone());
+    assert_eq!(result_of(&output, 2), Match::Fetching);
+    assert!(output.events().contains(&Event::Behind { ask: node(2), index: Index(7) }));
     let saved = position(8, 10, 5);
-    let said =
-        solo.hear(1, Message::Log(Request::Forget { saved: saved.clone(), below: Index(9) }));
-    assert_eq!(said.records, [Record::Installed { base: saved }]);
-    assert!(said.to(2).contains(&appended(5, 3, 10)));
-    assert!(said.once_durable.iter().any(|outbound| matches!(outbound, Outbound::Peers(..))));
+    let output =
+        solo.receive(1, Message::Log(Request::Forget { saved: saved.clone(), below: Index(9) }));
+    assert_eq!(output.records, [Record::Installed { base: saved }]);
+    assert!(output.to(2).contains(&appended(5, 3, 10)));
+    assert!(output.once_durable.iter().any(|outbound| matches!(outbound, Outbound::Peers(..))));
     assert_eq!((terms(&solo.peer), solo.peer.commit()), (vec![], LogIndex(10)));
     assert_eq!(
-        result_of(&solo.hear(2, offer), 2),
+        result_of(&solo.receive(2, offer), 2),
         Match::Through(LogIndex(10)),
         "no need any more"
     );
-    let said = solo.hear(2, append(5, (10, 5), vec![entry(5, Some(1))], 11));
-    let chosen = said.events().into_iter().find_map(|event| match event {
+    let output = solo.receive(2, append(5, (10, 5), vec![entry(5, Some(1))], 11));
+    let chosen = output.events().into_iter().find_map(|event| match event {
         Event::Chosen { entries, .. } => Some(entries[0].index),
         _ => None,
     });
@@ -780,17 +788,17 @@ fn a_snapshot_takes_the_place_of_the_log() {
 fn a_snapshot_of_a_prefix_keeps_the_rest() {
     let mut solo = Solo::with_log(1, THREE, 5, &[1, 1, 2, 2]);
     let forget = |saved, below| Message::Log(Request::Forget { saved, below: Index(below) });
-    solo.hear(1, forget(position(3, 3, 2), 3));
+    solo.receive(1, forget(position(3, 3, 2), 3));
     assert_eq!(solo.peer.commit(), LogIndex(3), "what is saved is committed");
     assert_eq!(
         (solo.peer.log().base().log_index, terms(&solo.peer)),
         (2, vec![2, 2]),
         "a tail is kept"
     );
-    solo.hear(1, forget(position(3, 3, 2), 4));
+    solo.receive(1, forget(position(3, 3, 2), 4));
     assert_eq!((solo.peer.log().base().log_index, terms(&solo.peer)), (3, vec![2]));
-    let said = solo.hear(1, forget(position(1, 1, 1), 2));
-    assert!(said.records.is_empty());
+    let output = solo.receive(1, forget(position(1, 1, 1), 2));
+    assert!(output.records.is_empty());
     assert!(solo.alarms.is_empty());
 }
 
@@ -799,7 +807,7 @@ fn a_snapshot_of_a_prefix_keeps_the_rest() {
 fn a_snapshot_of_a_later_term_brings_the_term() {
     let mut solo = follower();
     let saved = position(8, 10, 6);
-    solo.hear(1, Message::Log(Request::Forget { saved, below: Index(9) }));
+    solo.receive(1, Message::Log(Request::Forget { saved, below: Index(9) }));
     assert_eq!((solo.peer.term(), solo.peer.log().last_term()), (Term(6), Term(6)));
 }
 
@@ -808,9 +816,9 @@ fn a_snapshot_of_a_later_term_brings_the_term() {
 fn an_rsm_that_is_behind_its_own_log_is_sent_to_another() {
     let mut solo = Solo::with_log(1, THREE, 5, &[1, 1, 2, 2]);
     let saved = position(3, 3, 2);
-    solo.hear(1, Message::Log(Request::Forget { saved, below: Index(4) }));
-    let said = solo.hear(1, Message::Log(Request::Subscribe { from: Index(2) }));
-    assert_eq!(said.events(), [Event::Behind { ask: node(2), index: Index(3) }]);
+    solo.receive(1, Message::Log(Request::Forget { saved, below: Index(4) }));
+    let output = solo.receive(1, Message::Log(Request::Subscribe { from: Index(2) }));
+    assert_eq!(output.events(), [Event::Behind { ask: node(2), index: Index(3) }]);
 }
 
 // Crash recovery: the persistent state of Figure 2.

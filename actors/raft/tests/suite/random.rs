@@ -71,7 +71,7 @@ impl Run {
             8 => {
                 let to = node(self.anybody());
                 let message = quorate_raft::Message::Transfer { to };
-                self.world.hear(id, id, message);
+                self.world.receive(id, id, message);
             }
             _ if changes_members => {
                 let incarnation = 1 + self.world.below(3);
@@ -88,7 +88,7 @@ impl Run {
             _ => {
                 let up = quorate_raft::Message::LinkUp(id);
                 let hearer = node(self.anybody());
-                self.world.hear(hearer, id, up);
+                self.world.receive(hearer, id, up);
             }
         }
     }

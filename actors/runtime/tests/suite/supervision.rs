@@ -9,52 +9,52 @@ use std::{
 use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_runtime::{Actor, Context, CrashMode, Limits, Message, Node, PendingActor};
 
-enum Told {
+enum Command {
     Add(u64),
     Panic,
     Wake(u64),
     Flush,
 }
 
-impl Message for Told {
+impl Message for Command {
     const KINDS: &'static [&'static str] = &["Add", "Panic", "Wake", "Flush"];
 
     fn kind(&self) -> usize {
         match self {
-            Told::Add(_) => 0,
-            Told::Panic => 1,
-            Told::Wake(_) => 2,
-            Told::Flush => 3,
+            Command::Add(_) => 0,
+            Command::Panic => 1,
+            Command::Wake(_) => 2,
+            Command::Flush => 3,
         }
     }
 }
 
-impl fmt::Display for Told {
+impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(Self::KINDS[self.kind()])
     }
 }
 
-type Seen = Arc<Mutex<Vec<String>>>;
+type EventLog = Arc<Mutex<Vec<String>>>;
 
 struct Counter {
-    seen: Seen,
+    seen: EventLog,
     sum: u64,
 }
 
 impl Actor for Counter {
-    type Message = Told;
+    type Message = Command;
     type Timer = u64;
 
-    fn receive(&mut self, _: Name, message: Told, ctx: &mut Context<Self>) {
+    fn receive(&mut self, _: Name, message: Command, ctx: &mut Context<Self>) {
         match message {
-            Told::Add(n) => {
+            Command::Add(n) => {
                 self.sum += n;
                 self.seen.lock().unwrap().push(format!("sum {}", self.sum));
             }
-            Told::Panic => panic!("poison"),
-            Told::Wake(ms) => ctx.set_timer(ms, Duration::from_millis(ms)),
-            Told::Flush => ctx.request_flush(),
+            Command::Panic => panic!("poison"),
+            Command::Wake(ms) => ctx.set_timer(ms, Duration::from_millis(ms)),
+            Command::Flush => ctx.request_flush(),
         }
     }
 
@@ -71,14 +71,16 @@ fn name() -> Name {
     Name::new(NodeId(1), GroupId(1), Role::Rsm)
 }
 
-fn with_runtime(test: impl AsyncFnOnce(Node, quorate_runtime::Mailbox<Told>, Seen, Seen)) {
+fn with_runtime(
+    test: impl AsyncFnOnce(Node, quorate_runtime::Mailbox<Command>, EventLog, EventLog),
+) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .unwrap();
     tokio::task::LocalSet::new().block_on(&runtime, async {
-        let (seen, died) = (Seen::default(), Seen::default());
+        let (seen, died) = (EventLog::default(), EventLog::default());
         let told = died.clone();
         let fatal = move |fatal: quorate_runtime::Fatal| told.lock().unwrap().push(fatal.reason);
         let node = Node::new(NodeId(1), 0, 7, Limits::default(), fatal, None);
@@ -97,9 +99,9 @@ async fn settle() {
 #[test]
 fn a_panic_costs_memory_and_one_message_and_nothing_that_waits() {
     with_runtime(async |node, mailbox, seen, _| {
-        mailbox.send(name(), Told::Add(5));
-        mailbox.send(name(), Told::Panic);
-        mailbox.send(name(), Told::Add(1));
+        mailbox.send(name(), Command::Add(5));
+        mailbox.send(name(), Command::Panic);
+        mailbox.send(name(), Command::Add(1));
         settle().await;
         assert_eq!(*seen.lock().unwrap(), ["sum 5", "sum 1"]);
         let view = node.mailbox(name()).unwrap().mailbox();
@@ -113,18 +115,18 @@ fn a_panic_costs_memory_and_one_message_and_nothing_that_waits() {
 #[test]
 fn injected_crashes_strike_where_they_are_told_and_have_no_limit() {
     with_runtime(async |node, mailbox, seen, died| {
-        mailbox.send(name(), Told::Add(5));
+        mailbox.send(name(), Command::Add(5));
         node.crash(name(), CrashMode::Now).unwrap();
-        mailbox.send(name(), Told::Add(1));
+        mailbox.send(name(), Command::Add(1));
         node.crash(name(), CrashMode::BeforeNext).unwrap();
-        mailbox.send(name(), Told::Add(100));
-        mailbox.send(name(), Told::Add(2));
+        mailbox.send(name(), Command::Add(100));
+        mailbox.send(name(), Command::Add(2));
         settle().await;
         assert_eq!(*seen.lock().unwrap(), ["sum 5", "sum 1", "sum 2"]);
         for _ in 0..500 {
             node.crash(name(), CrashMode::Now).unwrap();
         }
-        mailbox.send(name(), Told::Add(9));
+        mailbox.send(name(), Command::Add(9));
         settle().await;
         assert_eq!(seen.lock().unwrap().last().unwrap(), "sum 9");
         assert!(died.lock().unwrap().is_empty());
@@ -136,9 +138,9 @@ fn injected_crashes_strike_where_they_are_told_and_have_no_limit() {
 fn a_poison_message_that_comes_again_and_again_ends_the_node() {
     with_runtime(async |_, mailbox, seen, died| {
         for _ in 0..20 {
-            mailbox.send(name(), Told::Panic);
+            mailbox.send(name(), Command::Panic);
         }
-        mailbox.send(name(), Told::Add(1));
+        mailbox.send(name(), Command::Add(1));
         settle().await;
         let died = died.lock().unwrap();
         assert_eq!(died.len(), 1);
@@ -151,17 +153,17 @@ fn a_poison_message_that_comes_again_and_again_ends_the_node() {
 fn timers_fire_in_order_move_and_do_not_survive_a_crash() {
     with_runtime(async |node, mailbox, seen, _| {
         for ms in [30, 10, 20] {
-            mailbox.send(name(), Told::Wake(ms));
+            mailbox.send(name(), Command::Wake(ms));
         }
         tokio::time::sleep(Duration::from_millis(15)).await;
-        mailbox.send(name(), Told::Wake(20));
+        mailbox.send(name(), Command::Wake(20));
         tokio::time::sleep(Duration::from_millis(16)).await;
         assert_eq!(*seen.lock().unwrap(), ["woken 10", "woken 30"]);
         tokio::time::sleep(Duration::from_millis(20)).await;
         assert_eq!(seen.lock().unwrap()[2], "woken 20");
-        mailbox.send(name(), Told::Wake(20));
+        mailbox.send(name(), Command::Wake(20));
         node.crash(name(), CrashMode::Now).unwrap();
-        mailbox.send(name(), Told::Wake(40));
+        mailbox.send(name(), Command::Wake(40));
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert_eq!(seen.lock().unwrap()[3..], ["woken 40"]);
     });
@@ -170,9 +172,9 @@ fn timers_fire_in_order_move_and_do_not_survive_a_crash() {
 #[test]
 fn a_flush_comes_after_what_was_waiting_and_before_what_came_later() {
     with_runtime(async |_, mailbox, seen, _| {
-        mailbox.send(name(), Told::Flush);
-        mailbox.send(name(), Told::Add(1));
-        mailbox.send(name(), Told::Add(1));
+        mailbox.send(name(), Command::Flush);
+        mailbox.send(name(), Command::Add(1));
+        mailbox.send(name(), Command::Add(1));
         settle().await;
         assert_eq!(*seen.lock().unwrap(), ["sum 1", "sum 2", "flush"]);
     });

@@ -14,7 +14,7 @@ use quorate_protocol::{
 };
 use quorate_raft::{Config, Entry, Limits, LogIndex, Match, Message, Payload, Peer, Term, Timing};
 
-pub use solo::{Said, Solo};
+pub use solo::{Solo, StepOutput};
 pub use world::World;
 
 pub const fn ms(ms: u64) -> Duration {

@@ -20,13 +20,13 @@ pub struct Solo {
 
 /// The output of one step.
 #[derive(Default)]
-pub struct Said {
+pub struct StepOutput {
     pub at_once: Vec<Outbound>,
     pub once_durable: Vec<Outbound>,
     pub records: Vec<Record>,
 }
 
-impl Said {
+impl StepOutput {
     /// Messages to peers with their receivers, immediate sends first.
     pub fn messages(&self) -> Vec<(NodeId, Message)> {
         let all = self.at_once.iter().chain(&self.once_durable);
@@ -68,40 +68,40 @@ impl Solo {
         Solo::new(me, voters, vec![voted, appended])
     }
 
-    pub fn step(&mut self, step: impl FnOnce(&mut Peer, &mut Out<Peer>)) -> Said {
-        let mut said = Said::default();
+    pub fn step(&mut self, step: impl FnOnce(&mut Peer, &mut Out<Peer>)) -> StepOutput {
+        let mut output = StepOutput::default();
         let mut out = Out::default();
         step(&mut self.peer, &mut out);
         loop {
             self.peer.invariants();
             self.timers.extend(out.timers.drain(..));
             self.alarms.append(&mut out.alarms);
-            said.at_once.append(&mut out.sends_at_once);
-            said.once_durable.append(&mut out.sends);
-            said.records.append(&mut out.records);
+            output.at_once.append(&mut out.sends_at_once);
+            output.once_durable.append(&mut out.sends);
+            output.records.append(&mut out.records);
             if !std::mem::take(&mut out.drain) {
                 break;
             }
             self.peer.on_drained(&mut out);
         }
-        self.records.extend(said.records.iter().cloned());
-        said
+        self.records.extend(output.records.iter().cloned());
+        output
     }
 
-    pub fn hear(&mut self, from: u32, message: Message) -> Said {
+    pub fn receive(&mut self, from: u32, message: Message) -> StepOutput {
         self.step(|peer, out| peer.on_message(name(NodeId(from)), message, out))
     }
 
-    pub fn timer(&mut self, timer: Timer) -> Said {
+    pub fn timer(&mut self, timer: Timer) -> StepOutput {
         self.timers.remove(&timer);
         self.step(|peer, out| peer.on_timer(timer, out))
     }
 
     /// Delivers the peer's messages to itself, as if its records had become durable.
-    pub fn durable(&mut self, said: &Said) -> Said {
-        let mut all = Said::default();
-        for message in said.to(self.me.0) {
-            let more = self.hear(self.me.0, message);
+    pub fn durable(&mut self, output: &StepOutput) -> StepOutput {
+        let mut all = StepOutput::default();
+        for message in output.to(self.me.0) {
+            let more = self.receive(self.me.0, message);
             all.at_once.extend(more.at_once);
             all.once_durable.extend(more.once_durable);
             all.records.extend(more.records);
@@ -110,19 +110,19 @@ impl Solo {
     }
 
     /// Wins an election: the votes of `voters` besides its own.
-    pub fn elect(&mut self, voters: &[u32]) -> Said {
+    pub fn elect(&mut self, voters: &[u32]) -> StepOutput {
         self.timer(Timer::Election);
         let pre_term = self.peer.term().next();
-        let mut said = Said::default();
+        let mut output = StepOutput::default();
         for voter in voters {
             if self.peer.term() < pre_term {
-                said = self.hear(*voter, vote(pre_term.0, true, true));
+                output = self.receive(*voter, vote(pre_term.0, true, true));
             }
         }
-        let mut last = self.durable(&said);
+        let mut last = self.durable(&output);
         for voter in voters {
             if !self.peer.leads() {
-                last = self.hear(*voter, vote(pre_term.0, false, true));
+                last = self.receive(*voter, vote(pre_term.0, false, true));
             }
         }
         assert!(self.peer.leads(), "it has a majority and does not lead");

@@ -55,7 +55,7 @@ impl Journal {
     }
 }
 
-enum Due {
+enum ScheduledEvent {
     Deliver { from: NodeId, to: NodeId, message: Message },
     Timer { node: NodeId, version: u64, timer: Timer },
     Sync { node: NodeId, life: u64 },
@@ -107,7 +107,7 @@ impl Rules {
 /// A group of peers.
 pub struct World {
     pub now_us: u64,
-    queue: BTreeMap<(u64, u64), Due>,
+    queue: BTreeMap<(u64, u64), ScheduledEvent>,
     seq: u64,
     pub rng: ChaCha8Rng,
     pub nodes: BTreeMap<NodeId, Node>,
@@ -186,7 +186,7 @@ impl World {
         self.start(NodeId(number));
     }
 
-    fn push(&mut self, at: u64, due: Due) {
+    fn push(&mut self, at: u64, due: ScheduledEvent) {
         self.seq += 1;
         self.queue.insert((at, self.seq), due);
     }
@@ -251,10 +251,10 @@ impl World {
     }
 
     pub fn tell(&mut self, id: NodeId, request: Request) {
-        self.hear(id, id, Message::Log(request));
+        self.receive(id, id, Message::Log(request));
     }
 
-    pub fn hear(&mut self, id: NodeId, from: NodeId, message: Message) {
+    pub fn receive(&mut self, id: NodeId, from: NodeId, message: Message) {
         if self.runs(id) {
             self.step(id, |peer, out| peer.on_message(name(from), message, out));
         }
@@ -386,7 +386,7 @@ impl World {
         on.draining |= out.drain;
         if drains {
             let now = self.now_us;
-            self.push(now, Due::Drain { node: id, life });
+            self.push(now, ScheduledEvent::Drain { node: id, life });
         }
         for outbound in released {
             self.perform(id, outbound);
@@ -399,7 +399,7 @@ impl World {
             on.syncing = true;
             let life = on.life;
             let at = self.now_us + self.below(self.sync_us_max + 1);
-            self.push(at, Due::Sync { node: id, life });
+            self.push(at, ScheduledEvent::Sync { node: id, life });
         }
     }
 
@@ -413,7 +413,7 @@ impl World {
                 on.timers.insert(timer, version);
                 let range = at_least.as_micros() as u64..=at_most.as_micros() as u64;
                 let at = self.now_us + self.rng.random_range(range);
-                self.push(at, Due::Timer { node, version, timer });
+                self.push(at, ScheduledEvent::Timer { node, version, timer });
             }
         }
     }
@@ -433,7 +433,7 @@ impl World {
     fn post(&mut self, from: NodeId, to: NodeId, message: Message) {
         if from == to {
             let now = self.now_us;
-            return self.push(now, Due::Deliver { from, to, message });
+            return self.push(now, ScheduledEvent::Deliver { from, to, message });
         }
         let Rules { loss_permille, duplicates_permille, delay_us, late_permille, .. } = self.rules;
         if self.rules.stops(from, to, &message) || self.permille(loss_permille) {
@@ -445,7 +445,7 @@ impl World {
             let range = if late { 200_000..=2_000_000 } else { delay_us.0..=delay_us.1 };
             let at = self.now_us + self.rng.random_range(range);
             let message = message.clone();
-            self.push(at, Due::Deliver { from, to, message });
+            self.push(at, ScheduledEvent::Deliver { from, to, message });
         }
     }
 
@@ -454,23 +454,23 @@ impl World {
         let Some(((at, _), due)) = self.queue.pop_first() else { return false };
         self.now_us = self.now_us.max(at);
         match due {
-            Due::Deliver { from, to, message } => {
+            ScheduledEvent::Deliver { from, to, message } => {
                 if !self.rules.stops(from, to, &message) && self.nodes.contains_key(&to) {
                     if from != to && self.runs(to) {
                         let kind = kind_of(&message);
                         *self.delivered.entry(kind).or_default() += 1;
                     }
-                    self.hear(to, from, message);
+                    self.receive(to, from, message);
                 }
             }
-            Due::Timer { node, version, timer } => {
+            ScheduledEvent::Timer { node, version, timer } => {
                 let on = self.nodes.get_mut(&node).unwrap();
                 if on.timers.get(&timer) == Some(&version) {
                     on.timers.remove(&timer);
                     self.step(node, |peer, out| peer.on_timer(timer, out));
                 }
             }
-            Due::Sync { node, life } => {
+            ScheduledEvent::Sync { node, life } => {
                 let begin_segment = self.permille(300);
                 let on = self.nodes.get_mut(&node).unwrap();
                 if on.life == life && on.syncing {
@@ -482,14 +482,14 @@ impl World {
                     self.want_sync(node);
                 }
             }
-            Due::Drain { node, life } => {
+            ScheduledEvent::Drain { node, life } => {
                 let on = self.nodes.get_mut(&node).unwrap();
                 if on.life == life && on.draining {
                     on.draining = false;
                     self.step(node, |peer, out| peer.on_drained(out));
                 }
             }
-            Due::Fetch { node, life, ask, index } => self.fetch(node, life, ask, index),
+            ScheduledEvent::Fetch { node, life, ask, index } => self.fetch(node, life, ask, index),
         }
         true
     }
@@ -591,7 +591,7 @@ impl World {
                     let below = Index((saved.index.0 + 1).saturating_sub(kept));
                     let now = self.now_us;
                     let message = Message::Log(Request::Forget { saved, below });
-                    self.push(now, Due::Deliver { from: id, to: id, message });
+                    self.push(now, ScheduledEvent::Deliver { from: id, to: id, message });
                 }
             }
             Event::Barrier { id: barrier, from } => {
@@ -607,7 +607,7 @@ impl World {
                     on.fetching = true;
                     let life = on.life;
                     let at = self.now_us + self.below(50_000);
-                    self.push(at, Due::Fetch { node: id, life, ask, index });
+                    self.push(at, ScheduledEvent::Fetch { node: id, life, ask, index });
                 }
             }
             Event::Offered { id: offer, at: Some(log_index) } => {
