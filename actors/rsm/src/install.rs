@@ -167,7 +167,7 @@ impl<M: StateMachine> RsmActor<M> {
             return self.begin(ctx);
         }
         let from = self.install.behind.map_or_else(String::new, |(from, _)| format!(" of {from}"));
-        tracing::info!(group = %ctx.name().group, %index, "took over a snapshot{from}");
+        tracing::info!(group = %ctx.name().group, %index, "installed a snapshot{from}");
         self.checkpoints.kept_from = self.next();
         self.checkpoints.saving = None;
         self.install.count += 1;
