@@ -10,11 +10,11 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 
 use crate::answer::Refusal;
 
-/// What supervisors ask for. It tells nothing but whether the node serves.
+/// The health check paths. They reveal only whether the node is serving.
 const HEALTH: [&str; 2] = ["/readyz", "/healthz"];
 
-/// Whether a request names this node as only a client that means it can. The page of any site can have its own
-/// name lead to this address (DNS rebinding), and would then be taken for ours by the browser.
+/// Whether `host` is an accepted name of this node. Any site can point its own name at this address
+/// (DNS rebinding), and the browser then treats its pages as same-origin.
 fn is_meant(host: &str, names: &[String]) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -26,8 +26,8 @@ fn is_meant(host: &str, names: &[String]) -> bool {
         || names.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
-/// Whether the token was shown: by a program (`Bearer`), or as a password that a browser has asked for (`Basic`). It
-/// takes as long whatever is wrong.
+/// Whether the header carries the token, as `Bearer` (programs) or as a `Basic` password
+/// (browsers). The comparison takes constant time.
 fn has_shown(token: &str, authorization: &str) -> bool {
     let (scheme, shown) = authorization.split_once(' ').unwrap_or_default();
     let shown = match scheme {
@@ -42,7 +42,7 @@ fn has_shown(token: &str, authorization: &str) -> bool {
     shown.len() == token.len() && differs == 0
 }
 
-/// DASHBOARD-6 and DASHBOARD-7, for a node with these names and this token.
+/// Enforces DASHBOARD-6 and DASHBOARD-7 for a node with these names and this token.
 pub(crate) fn check(
     request: &ServiceRequest,
     names: &[String],
@@ -85,7 +85,7 @@ mod tests {
 
     use super::*;
 
-    /// What anybody gets from each place, with and without the token.
+    /// Checks the status code for local and remote clients, with and without the token.
     #[test]
     fn other_machines_learn_only_whether_the_node_serves_without_the_token() {
         let here = ["127.0.0.1:1", "[::1]:1"];

@@ -1,4 +1,4 @@
-//! What is answered: JSON, and errors in words.
+//! JSON responses and error responses.
 
 use std::fmt;
 
@@ -8,12 +8,12 @@ use actix_web::{
 };
 use serde::Serialize;
 
-/// An error answer: what is wrong, and what to do next.
+/// An error response: what went wrong, and what to do next.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     status: StatusCode,
     text: String,
-    /// What there is instead, if that helps.
+    /// The valid alternatives, with their JSON key.
     instead: Option<(&'static str, Vec<String>)>,
 }
 
@@ -22,7 +22,7 @@ impl Refusal {
         Refusal { status, text: text.into(), instead: None }
     }
 
-    /// With a list of what there is, under a key of its own.
+    /// Adds a list of valid alternatives under `key`.
     pub(crate) fn instead(self, key: &'static str, list: Vec<String>) -> Self {
         Refusal { instead: Some((key, list)), ..self }
     }
@@ -46,18 +46,18 @@ impl ResponseError for Refusal {
         }
         let mut response = HttpResponse::build(self.status);
         if [StatusCode::REQUEST_TIMEOUT, StatusCode::PAYLOAD_TOO_LARGE].contains(&self.status) {
-            // What is left of the request is not waited for.
+            // Do not wait for the rest of the request.
             response.force_close();
         }
         if self.status == StatusCode::UNAUTHORIZED {
-            // A browser asks for it then.
+            // This header makes a browser prompt for the token.
             response.insert_header((header::WWW_AUTHENTICATE, "Basic realm=\"quorate\""));
         }
         response.json(body)
     }
 }
 
-/// 200, as JSON.
+/// A 200 response with a JSON body.
 pub(crate) fn json(body: impl Serialize) -> HttpResponse {
     HttpResponse::Ok().json(body)
 }

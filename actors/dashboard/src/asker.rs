@@ -1,4 +1,4 @@
-//! Asks an actor on behalf of all requests, with one question at a time and a time limit.
+//! Queries an actor on behalf of all HTTP requests, one query at a time and with a timeout.
 
 use std::{
     fmt,
@@ -10,12 +10,12 @@ use quorate_protocol::Name;
 use quorate_runtime::Sender;
 use tokio::{sync::oneshot, time::timeout};
 
-/// Why there is no answer.
+/// Why a query failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoAnswer {
-    /// It did not answer within this time.
+    /// The actor did not reply within this timeout.
     Late(Duration),
-    /// The question was lost: the actor restarted, or is gone.
+    /// The query was lost because the actor restarted or stopped.
     Lost,
 }
 
@@ -32,15 +32,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
-/// The waiters of an open question; `None` once it is answered. Only the actor's sender keeps it alive, so a lost
-/// question is noticed.
+/// The waiters of a pending query; `None` after the reply. Only the actor's reply sender keeps it
+/// alive, so the waiters notice a lost query.
 struct Question<A>(Mutex<Option<Vec<oneshot::Sender<A>>>>);
 
-/// Asks on behalf of everybody.
+/// Shares one query among concurrent requests.
 pub(crate) struct Asker<A> {
     me: Name,
     ask: Sender<Sender<A>>,
-    /// So long the actor may take.
+    /// The timeout for the actor's reply.
     limit: Duration,
     current: Mutex<Weak<Question<A>>>,
 }
@@ -50,7 +50,7 @@ impl<A: Clone + Send + 'static> Asker<A> {
         Asker { me, ask, limit, current: Mutex::default() }
     }
 
-    /// What the actor answers.
+    /// Queries the actor and returns its reply.
     pub(crate) async fn ask(&self) -> Result<A, NoAnswer> {
         match timeout(self.limit, self.question()).await {
             Ok(Ok(answer)) => Ok(answer),
@@ -59,7 +59,7 @@ impl<A: Clone + Send + 'static> Asker<A> {
         }
     }
 
-    /// Joins the question that is under way, or puts one.
+    /// Joins the query in flight, or starts a new one.
     fn question(&self) -> oneshot::Receiver<A> {
         let (answer, answered) = oneshot::channel();
         let mut current = lock(&self.current);
@@ -115,7 +115,7 @@ mod tests {
             let reply = asked.lock().unwrap()[0].clone();
             let whole = Status { applied: 7, ..Status::default() };
             reply.send(me, NodeStatus { whole, groups: vec![] });
-            // A second answer, or a late one, is nobody's.
+            // A duplicate or late reply is ignored.
             reply.send(me, NodeStatus::default());
         });
         assert_eq!((both.0.unwrap().whole.applied, both.1.unwrap().whole.applied), (7, 7));

@@ -34,53 +34,53 @@ use tokio::{sync::oneshot, time::timeout};
 
 use crate::answer::Refusal;
 
-/// A backup that is not read for so long is given up.
+/// A backup is aborted if the client reads nothing for this long.
 pub const BACKUP_STALL: Duration = Duration::from_secs(30);
-/// So many backups may be under way at one time on a node, each of one group.
+/// Maximum number of concurrent backups on a node. Each covers one group.
 pub const BACKUPS_MAX: usize = 32;
-/// So long a group may take for the read that a backup begins with.
+/// Timeout for the read that starts a backup.
 const CAPTURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) const CONTENT_TYPE: &str = "application/octet-stream";
 
-/// What backups of a node are made of.
+/// The data source for a node's backups.
 #[derive(Clone)]
 pub struct BackupOf {
-    /// The cluster.
+    /// The cluster's id.
     pub cluster_id: String,
     /// Its engine: "paxos" or "raft".
     pub engine: String,
     /// The time of day, in milliseconds since 1970.
     pub wall_ms: fn() -> u64,
-    /// Asks a group for all that it holds. A question may be dropped; then it counts as lost.
+    /// Requests all data of a group. A dropped request counts as lost.
     pub capture: Sender<AskCapture>,
 }
 
-/// The question for all that a group holds.
+/// A request for all data of a group.
 #[derive(Clone, Debug)]
 pub struct AskCapture {
-    /// Which group.
+    /// The group to capture.
     pub group: u32,
-    /// Where the answer goes.
+    /// Receives the reply.
     pub reply: Sender<Captured>,
 }
 
 /// A group's answer to a request for all its data.
 #[derive(Clone, Debug)]
 pub enum Captured {
-    /// This.
+    /// The captured data.
     Done(Arc<Capture>),
-    /// There is no replica of it here that serves; of these there is.
+    /// This node has no serving replica of the group. Lists the groups that it does serve.
     NoReplica(Vec<u32>),
-    /// The group did not carry it out, for this reason.
+    /// The group refused the read, for this reason.
     Refused(String),
 }
 
-/// The backups under way.
+/// The number of running backups.
 #[derive(Default)]
 pub(crate) struct Backups(Arc<AtomicUsize>);
 
-/// A backup under way counts until this is dropped.
+/// Counts as one running backup until dropped.
 struct Permit(Arc<AtomicUsize>);
 
 impl Drop for Permit {
@@ -96,7 +96,7 @@ impl Backups {
         Some(Permit(self.0.clone()))
     }
 
-    /// Begins one.
+    /// Starts a backup of `group`.
     pub(crate) async fn begin(
         &self,
         of: &BackupOf,
@@ -157,7 +157,7 @@ async fn ask(of: &BackupOf, group: u32, me: Name) -> Result<Captured, String> {
     }
 }
 
-/// What is still to be sent, and how often something was taken of it.
+/// The unsent part of a backup, and the number of reads from it.
 struct Shared {
     stream: Mutex<Option<Stream>>,
     steps: AtomicU64,
@@ -169,7 +169,7 @@ impl Shared {
     }
 }
 
-/// Lets go what nobody reads.
+/// Frees the backup if the client stops reading.
 async fn watch(of: std::sync::Weak<Shared>) {
     let mut before = None;
     loop {
@@ -186,7 +186,7 @@ async fn watch(of: std::sync::Weak<Shared>) {
     }
 }
 
-/// The stream as the body of an answer.
+/// The stream as a response body.
 struct Body {
     shared: Arc<Shared>,
     _permit: Permit,
@@ -256,7 +256,7 @@ mod tests {
         let mut body = body(&shared);
         assert!(next(&mut body).await.is_some_and(|block| block.is_ok()));
         let watching = tokio::spawn(watch(Arc::downgrade(&shared)));
-        // Read now and then, it stays.
+        // Occasional reads keep the backup alive.
         for _ in 0..2 {
             tokio::time::sleep(BACKUP_STALL * 9 / 10).await;
             assert!(next(&mut body).await.is_some_and(|block| block.is_ok()));

@@ -1,58 +1,59 @@
-//! The debug endpoints and the metrics of one node, over HTTP; a page that shows how the whole cluster is.
+//! A node's HTTP interface: debug endpoints, metrics, and a status page for the whole cluster.
 //!
 //! ```text
-//!   GET  /                                   a page: the service, the nodes, and the actors of this one, live
-//!   GET  /debug/cluster                      how all nodes are, as the monitor of each tells
+//!   GET  /                                   live page: the service, the nodes, and this node's actors
+//!   GET  /debug/cluster                      the state of all nodes, as their monitors report it
 //!   GET  /debug/actors                       all actors
-//!   GET  /debug/actors/{name}                one of them: n1/g1/acceptor, n1/gateway
-//!   GET  /debug/actors/{name}/mailbox        what it has handled, what waits
+//!   GET  /debug/actors/{name}                one actor: n1/g1/acceptor, n1/gateway
+//!   GET  /debug/actors/{name}/mailbox        its handled and queued messages
 //!   POST /debug/actors/{name}/crash?mode=    now | before | after        (only with faults on)
-//!   GET  /debug/status                       where the replica stands
-//!   GET  /debug/faults                       the faults set on its links
-//!   POST /debug/checkpoint                   make one now; GET: where the last one stands
-//!   GET  /debug/backup?group=                all that a group holds, at one moment, as a backup
-//!   POST /debug/faults                       set them                    (only with faults on)
-//!   GET  /debug/disk                         whether the disk is to seem full
-//!   POST /debug/disk?full=true               have it so; false: no more  (only with faults on)
-//!   GET  /metrics                            OpenMetrics text, or Prometheus' older one, by Accept
-//!   GET  /healthz                            200 as long as the process lives
+//!   GET  /debug/status                       replica status
+//!   GET  /debug/faults                       the faults set on this node's links
+//!   POST /debug/checkpoint                   take a checkpoint; GET: the index of the last one
+//!   GET  /debug/backup?group=                a point-in-time backup of a group
+//!   POST /debug/faults                       set link faults             (only with faults on)
+//!   GET  /debug/disk                         whether a full disk is simulated
+//!   POST /debug/disk?full=true               simulate it; false: stop    (only with faults on)
+//!   GET  /metrics                            OpenMetrics or classic Prometheus text, chosen by Accept
+//!   GET  /healthz                            200 while the process runs
 //!   GET  /readyz                             200 when it can serve, 503 and the reason otherwise
 //! ```
 //!
-//! In a path, the slashes of a name may stand as they are or as `%2F`. Answers are JSON, errors
-//! are `{"error": ".."}` with what to do next; HEAD works wherever GET does. Only what never
-//! becomes a request is answered without words: 400, 408 or 431, and the connection ends.
+//! Slashes in an actor name may be literal or escaped as `%2F`. Responses are JSON. Errors are
+//! `{"error": ".."}` and say what to do next. HEAD works wherever GET does. Input that does not
+//! form a request gets a bare 400, 408 or 431, and the connection closes.
 //!
 //! # When a node is ready
-//! `/readyz` says 200 when the rsm answers, has recovered its state, is linked with a majority of its group, and either
-//! knows a leader or has no waiting request. Without the last clause a Paxos group would never be ready before its
-//! first command: an idle group holds no election.
+//! `/readyz` returns 200 when the rsm responds, has recovered its state, is connected to a majority
+//! of its group, and either knows a leader or has no pending request. Without the last clause a
+//! Paxos group would never be ready before its first command: an idle group holds no election.
 //!
 //! # What always holds
-//! DASHBOARD-1. Looking changes nothing: a GET reads counters, and sends no message but two, `AskStatus` to
-//!     the rsm and `Look` to the [`Monitor`]. An idle group stays idle, on the network and on the disk. A backup is
-//!     a read like any other: it asks for one read barrier.
-//! DASHBOARD-2. At most one `AskStatus` and one `Look` are under way, however many ask: a stuck rsm finds one question
-//!     in its mailbox, not one per scrape. No request waits longer than [`STATUS_TIMEOUT`] and [`LOOK_TIMEOUT`].
-//! DASHBOARD-3. Nothing can be broken from here unless [`Sources::faults_allowed`] says so, nor by a page of
-//!     another site in the operator's browser.
-//! DASHBOARD-4. Every request is bounded in size and time, and so is their number ([`CONNECTIONS_MAX`]). A backup lasts
-//!     as long as its reader reads. It is dropped after [`BACKUP_STALL`] without a read, and at most [`BACKUPS_MAX`]
-//!     are under way.
-//! DASHBOARD-5. HTTP never runs on the thread of an actor, so a stuck actor can be looked at.
-//! DASHBOARD-6. A request with a foreign host name reaches only the monitoring routes. So a web page whose name
-//!     resolves to this node reads nothing.
-//! DASHBOARD-7. If a token is set ([`Sources::token`]), a request from another machine without it learns only whether
-//!     the node serves.
-//! DASHBOARD-8. Monitors ask each other only to answer a query, and do not keep asking a silent node. They never ask an
-//!     older version that has no monitor.
+//! DASHBOARD-1. A GET has no side effects. It reads counters and sends only two messages:
+//!     `AskStatus` to the rsm and `Look` to the [`Monitor`]. An idle group stays idle, on the
+//!     network and on disk. A backup is an ordinary read: it requests one read barrier.
+//! DASHBOARD-2. At most one `AskStatus` and one `Look` are in flight, however many requests
+//!     arrive. A stuck rsm has one query in its mailbox, not one per scrape. No request waits
+//!     longer than [`STATUS_TIMEOUT`] and [`LOOK_TIMEOUT`].
+//! DASHBOARD-3. Fault injection requires [`Sources::faults_allowed`]. A cross-origin page in the
+//!     operator's browser can never inject faults.
+//! DASHBOARD-4. Requests are bounded in size, time and number ([`CONNECTIONS_MAX`]). A backup
+//!     lasts as long as its client keeps reading. It is dropped after [`BACKUP_STALL`] without a
+//!     read, and at most [`BACKUPS_MAX`] run at once.
+//! DASHBOARD-5. HTTP never runs on an actor's thread, so a stuck actor can be inspected.
+//! DASHBOARD-6. A request with a foreign host name reaches only the monitoring routes. So a web
+//!     page whose name resolves to this node reads nothing.
+//! DASHBOARD-7. If a token is set ([`Sources::token`]), a remote request without it learns only
+//!     whether the node is serving.
+//! DASHBOARD-8. Monitors contact each other only to answer a query, and do not keep asking an
+//!     unresponsive node. They never contact an older version that has no monitor.
 //!
 //! # Deviations
-//! - Only the monitor is an actor of the runtime. actix-web has its own threads, and sends to actors from outside. It
-//!   reads counters in shared memory; see `runtime`.
-//! - Nothing is encrypted. The address belongs on loopback, or into a network of its own.
-//! - `GET /debug/faults` shows what was set at the start or from here; what is set behind its back,
-//!   through the cluster's handle, does not show.
+//! - Only the monitor is an actor of the runtime. actix-web has its own threads, and sends to
+//!   actors from outside. It reads counters in shared memory; see `runtime`.
+//! - Nothing is encrypted. Listen on loopback or on a private network.
+//! - `GET /debug/faults` shows the faults set at startup or over HTTP. It omits faults set directly
+//!   through the cluster's handle.
 
 mod access;
 mod answer;

@@ -1,4 +1,4 @@
-//! What monitors say to each other, and what they tell of the nodes. Plain data.
+//! Messages between monitors, and the node reports that they carry. Plain data.
 
 use std::fmt;
 
@@ -6,20 +6,20 @@ use quorate_protocol::{NodeId, Protocol};
 use quorate_runtime::{Class, Sender, WireMessage};
 use serde::{Deserialize, Serialize};
 
-/// The oldest protocol in which monitors speak to each other.
+/// The oldest protocol version that has monitor messages.
 pub(crate) const MONITORS: Protocol = Protocol(8);
 
 /// A message to the monitor of a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Message {
-    /// From a monitor, of any node: how is yours?
+    /// From any node's monitor: requests this node's report.
     Ask,
     /// The answer to Ask.
     Told(Figures),
-    /// From this node: what Ask wants to know.
+    /// From this node: the measurements for the reply to Ask.
     #[serde(skip)]
     Measured(Figures),
-    /// From the debug endpoints: how are all nodes? They ask one question at a time.
+    /// From the debug endpoints: requests the state of all nodes. At most one is in flight.
     #[serde(skip)]
     Look(Sender<Vec<NodeView>>),
 }
@@ -56,56 +56,56 @@ impl fmt::Display for Message {
     }
 }
 
-/// How a node is, as it says itself.
+/// A node's report on its own state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Figures {
     /// The version of the program.
     pub version: String,
-    /// Seconds since it has started.
+    /// Seconds since the node started.
     pub uptime_s: u64,
-    /// Its replicas; none if they do not answer.
+    /// Its replicas; empty if they do not respond.
     pub groups: Vec<GroupFigures>,
-    /// Commands of clients that it has answered in a second, lately.
+    /// The recent rate of completed client commands.
     pub operations_per_s: u64,
-    /// Errors among the answers.
+    /// The recent rate of error replies.
     pub errors_per_s: u64,
-    /// How long half of the commands took at most, in microseconds; `None` if there were none.
+    /// Median command latency in microseconds; `None` if there were no commands.
     pub latency_median_us: Option<u64>,
-    /// The same of 99 in 100.
+    /// The 99th percentile of command latency.
     pub latency_p99_us: Option<u64>,
-    /// How long half of the journal's last syncs took at most, in microseconds; `None` before the first one.
+    /// Median duration of recent journal syncs in microseconds; `None` before the first sync.
     pub sync_median_us: Option<u64>,
-    /// The longest of them.
+    /// Maximum duration of recent journal syncs.
     pub sync_longest_us: Option<u64>,
-    /// Bytes that are free on its disk.
+    /// Free disk space.
     pub disk_free_bytes: Option<u64>,
     /// Memory of the process.
     pub memory_bytes: u64,
-    /// The last minutes.
+    /// Client load in the last few minutes.
     pub history: History,
 }
 
-/// How the replica of a group is.
+/// The state of a node's replica of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupFigures {
     /// The group; 0 is the shardmaster's.
     pub group: u32,
-    /// The node that leads it, as far as is known there.
+    /// The leader, if the replica knows it.
     pub leader: Option<u32>,
-    /// Whether a majority of the voters can be reached from there.
+    /// Whether the replica can reach a majority of the voters.
     pub majority: bool,
     /// Whether it has recovered its state.
     pub ready: bool,
-    /// Whether writes are refused, since a majority of the disks has no room.
+    /// Whether writes are refused because a majority of the disks are full.
     pub full: bool,
-    /// The last entry of the log that it has applied.
+    /// The last applied log index.
     pub applied: u64,
 }
 
-/// What clients have asked a node for: one number for each interval, the last one last.
+/// A node's client load: one sample per interval, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
-    /// How long an interval is.
+    /// The length of an interval.
     pub interval_ms: u64,
     /// As [`Figures::operations_per_s`].
     pub operations_per_s: Vec<u64>,
@@ -117,18 +117,18 @@ pub struct History {
     pub latency_p99_us: Vec<Option<u64>>,
 }
 
-/// How a node is, as another one sees it.
+/// The state of a node, as seen by another node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct NodeView {
-    /// Its number.
+    /// The node's id.
     pub node: NodeId,
     /// Whether it answers.
     pub reachable: bool,
-    /// Whether it runs a version that cannot tell how it is.
+    /// Whether it runs an older version that cannot report its state.
     pub older: bool,
-    /// Entries of the log that the leader has applied and this node has not, in the group where these are the most.
+    /// How many applied log entries it lags behind the leader, in the group with the largest lag.
     pub behind: Option<u64>,
-    /// What it says itself, if it answers.
+    /// Its own report, if it responded.
     #[serde(flatten)]
     pub figures: Option<Figures>,
 }

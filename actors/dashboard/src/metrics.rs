@@ -1,7 +1,7 @@
-//! `/metrics`: what is counted, as OpenMetrics text.
+//! `/metrics`: the node's counters as OpenMetrics text.
 //!
-//! The counters live with the actors that count. A scrape reads them into a registry of its own, so many nodes fit into
-//! one process.
+//! Each actor owns its counters. A scrape copies them into a fresh registry, so one process can
+//! host many nodes.
 
 pub(crate) mod classic;
 mod families;
@@ -27,10 +27,10 @@ use self::families::Page;
 pub use self::measured::{Host, Measured};
 use crate::status::NodeStatus;
 
-/// What [`render`] writes.
+/// The content type of [`render`]'s output.
 pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The counts of the journal.
+/// The journal's counters.
 #[derive(Clone, Debug)]
 pub(crate) struct JournalCounts {
     syncs: u64,
@@ -59,13 +59,13 @@ pub(crate) struct Scrape {
     pub(crate) journal: JournalCounts,
     pub(crate) gateway: Arc<Totals>,
     pub(crate) stages: Arc<Stages>,
-    /// None if it could not be looked at in time.
+    /// None if measuring the host timed out.
     pub(crate) host: Option<Host>,
     /// None if the rsm did not answer.
     pub(crate) status: Option<NodeStatus>,
 }
 
-/// The text of a scrape.
+/// Encodes a scrape as OpenMetrics text.
 pub(crate) fn render(scrape: Scrape) -> Result<String, fmt::Error> {
     let node = (Cow::Borrowed("node"), Cow::Owned(scrape.node.to_string()));
     let mut registry = Registry::with_prefix_and_labels("quorate", [node].into_iter());

@@ -1,12 +1,12 @@
-//! The monitor: tells how all nodes are, whichever of them is asked.
+//! The monitor collects the state of all nodes. Any node's monitor can be queried.
 //!
 //! ```text
 //!   debug endpoints      monitor                       monitors of all nodes, this one included
 //!        | -- Look ------> | -- Ask ---------------------> |
-//!        |                 |                               |   each has its own node measured
+//!        |                 |                               |   each measures its own node
 //!        | <- [NodeView] - | <- Told {figures} ----------- |
 //! ```
-//! It asks other nodes only to answer a query, so an idle cluster sends nothing.
+//! It contacts other nodes only to answer a query, so an idle cluster sends nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,37 +22,37 @@ use crate::messages::{Figures, GroupFigures, MONITORS, Message, NodeView};
 
 /// A query is answered after this time, even if some nodes have not reported.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(800);
-/// A question that is not answered for so long counts as lost.
+/// A request counts as lost after this long without a reply.
 const LOST: Duration = Duration::from_secs(2);
-/// What a node has told is good for so long, should it be slow to tell more.
+/// How long a node's last report stays valid if the next one is late.
 const FRESH: Duration = Duration::from_secs(3);
 
-/// A node, and the protocol that the link to it speaks; `None`: there is no link.
+/// A node and the protocol version of its link; `None` if there is no link.
 pub type NodeLink = (NodeId, Option<Protocol>);
 
-/// What a monitor is made from.
+/// The monitor's configuration.
 #[derive(Clone)]
 pub struct MonitorConfig {
     /// The monitors of all nodes.
     pub peers: Peers<Message>,
     /// The other nodes.
     pub others: Rc<dyn Fn() -> Vec<NodeLink>>,
-    /// Has this node measured.
+    /// Starts a measurement of this node.
     pub measure: Rc<dyn Fn(Sender<Figures>)>,
 }
 
-/// The actor.
+/// The monitor actor.
 pub struct Monitor {
     config: MonitorConfig,
-    /// The open query: when it began, and where its answer goes.
+    /// The pending query: its start time and reply sender.
     looking: Option<(Instant, Sender<Vec<NodeView>>)>,
-    /// Questions under way: since when.
+    /// The send time of each request in flight.
     asked: BTreeMap<NodeId, Instant>,
-    /// What each node has told last, and when.
+    /// Each node's latest report and its arrival time.
     told: BTreeMap<NodeId, (Instant, Figures)>,
     /// The nodes that wait for this node's report.
     askers: BTreeSet<NodeId>,
-    /// Since when that is being measured.
+    /// The start time of the running measurement.
     measuring: Option<Instant>,
 }
 
@@ -65,7 +65,7 @@ fn is_under_way(since: Option<&Instant>, now: Instant) -> bool {
 }
 
 impl Monitor {
-    /// A monitor that has heard of nobody yet.
+    /// Creates a monitor with no reports.
     pub fn new(config: MonitorConfig) -> Self {
         Monitor {
             config,
@@ -90,7 +90,7 @@ impl Monitor {
         self.answer_if_complete(ctx);
     }
 
-    /// The nodes that can be asked: this one, and those that understand the question.
+    /// The nodes to query: this one, and connected nodes whose version has a monitor.
     fn linked(&self, me: NodeId) -> Vec<NodeId> {
         let others = (self.config.others)().into_iter();
         let others =
@@ -151,7 +151,7 @@ impl Monitor {
     }
 }
 
-/// How far each node is behind the one that has applied the most, which the leader has.
+/// Sets each node's lag behind the highest applied index, which is the leader's.
 fn set_behind(views: &mut [NodeView]) {
     let mut most: BTreeMap<u32, u64> = BTreeMap::new();
     for GroupFigures { group, applied, .. } in

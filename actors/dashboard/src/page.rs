@@ -1,10 +1,10 @@
-//! The files of the page, part of the program.
+//! The web page's files, embedded in the binary.
 
 use actix_web::{HttpResponse, web};
 
 use crate::routes::looking;
 
-/// Where a file is, its type, and what is in it.
+/// A file's URL path, content type and content.
 struct File(&'static str, &'static str, &'static str);
 
 const HTML: &str = "text/html; charset=utf-8";

@@ -1,4 +1,4 @@
-//! What is asked, and what is answered.
+//! HTTP routes and their handlers.
 
 use std::{
     collections::BTreeMap,
@@ -59,13 +59,13 @@ const FAULTS_EXAMPLE: &str = concat!(
     r#""links": [{"from": 1, "to": 2, "switches": {"cut": true}}]}"#
 );
 
-/// What the handlers share.
+/// State shared by the handlers.
 pub(crate) struct Inside {
     sources: Sources,
     asker: Asker<NodeStatus>,
     looker: Asker<Vec<NodeView>>,
     backups: Backups,
-    /// What was set last; the cluster actor cannot be asked.
+    /// A copy of the faults set last, because the cluster actor cannot be queried.
     faults: Mutex<Faults>,
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn configure(app: &mut web::ServiceConfig) {
         .default_service(web::to(async |request| Answer::Err(unknown_path(&request))));
 }
 
-/// A resource that can be looked at; for everything else it has words.
+/// A resource for GET and HEAD. Other methods get an error with an explanation.
 pub(crate) fn looking<F, Args>(path: &str, handler: F) -> Resource
 where
     F: Handler<Args> + Clone,
@@ -101,7 +101,8 @@ where
         .default_service(web::to(async |request| Answer::Err(wrong_method(&request))))
 }
 
-/// DASHBOARD-4, as far as actix-web leaves it to us: it reads at most 128 KiB of a head.
+/// Enforces the limits of DASHBOARD-4 that actix-web does not. actix-web itself reads at most 128
+/// KiB of a request head.
 pub(crate) async fn bounded<B: MessageBody + 'static>(
     request: ServiceRequest,
     next: Next<B>,
@@ -138,8 +139,8 @@ async fn actors(inside: Here) -> HttpResponse {
     json(mailboxes.iter().map(|stats| stats.actor()).collect::<Vec<_>>())
 }
 
-/// What follows `/debug/actors/`, its escaped slashes made plain: nothing else in a name needs to
-/// be escaped.
+/// Returns the path after `/debug/actors/` with slashes unescaped. No other character of a name
+/// needs escaping.
 fn tail(request: &HttpRequest) -> String {
     let tail = request.match_info().query("tail");
     tail.replace("%2F", "/").replace("%2f", "/").trim_matches('/').to_string()
@@ -173,7 +174,7 @@ async fn checkpointed(inside: Here) -> Answer {
     }
 }
 
-/// The node makes them by itself too, and one at a time.
+/// Requests a checkpoint. The node also takes checkpoints automatically, and only one at a time.
 async fn checkpoint(request: HttpRequest, inside: Here) -> Answer {
     own_page(&request)?;
     let me = Name::of_node(inside.sources.node.id(), Role::Outside);
@@ -182,7 +183,8 @@ async fn checkpoint(request: HttpRequest, inside: Here) -> Answer {
     Ok(HttpResponse::Accepted().json(told))
 }
 
-/// Everything that is stored: no page of another site may look, whatever a browser lets it read.
+/// Streams a backup. It exposes all stored data, so cross-origin requests are refused whatever the
+/// browser allows.
 async fn backup(request: HttpRequest, inside: Here) -> Answer {
     own_page(&request)?;
     if request.method() == Method::HEAD {
@@ -229,7 +231,7 @@ async fn crash(request: HttpRequest, inside: Here) -> Answer {
     Ok(HttpResponse::Accepted().json(told))
 }
 
-/// A status, and whose.
+/// A status with its node and cluster.
 #[derive(Serialize)]
 struct Named {
     node: NodeId,
@@ -290,7 +292,7 @@ async fn set_faults(request: HttpRequest, body: web::Payload, inside: Here) -> A
         bad(format!("these are no faults: {error}. Write {FAULTS_EXAMPLE}; {{}} heals everything"))
     })?;
     known_nodes(&read, cluster).map_err(bad)?;
-    // Kept and sent under one lock: what is shown is what was sent last.
+    // Store and send under one lock, so the copy always matches the faults sent last.
     let mut shown = inside.faults();
     cluster.set_faults(faults.clone());
     *shown = faults;
@@ -298,7 +300,7 @@ async fn set_faults(request: HttpRequest, body: web::Payload, inside: Here) -> A
     Ok(json(&*shown))
 }
 
-/// A link to a node that does not exist is a slip, and would be cut in silence.
+/// Rejects links to unknown nodes. Such a typo would otherwise be accepted silently.
 fn known_nodes(read: &[u8], cluster: &ClusterHandle) -> Result<(), String> {
     #[derive(Deserialize)]
     struct Links {
@@ -444,7 +446,7 @@ impl Inside {
         Refusal::new(StatusCode::NOT_FOUND, words).instead("actors", names)
     }
 
-    /// DASHBOARD-3: the switch is on, and no other site's page asks.
+    /// DASHBOARD-3: checks that fault injection is enabled and the request is not cross-origin.
     fn faults_allowed(&self, request: &HttpRequest) -> Result<(), Refusal> {
         let forbidden = |text: &str| Err(Refusal::new(StatusCode::FORBIDDEN, text));
         if !self.sources.faults_allowed {
@@ -457,7 +459,7 @@ impl Inside {
     }
 }
 
-/// DASHBOARD-3: no other site's page asks.
+/// DASHBOARD-3: rejects cross-origin requests.
 fn own_page(request: &HttpRequest) -> Result<(), Refusal> {
     let text = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     let origin = text(header::ORIGIN).map(|origin| {

@@ -20,19 +20,19 @@ use crate::{
     sources::Sources,
 };
 
-/// So many connections may be open at one time; more wait until one ends.
+/// Maximum number of open connections. Further connections wait until one closes.
 pub const CONNECTIONS_MAX: usize = 64;
 /// A connection without a request is closed after this time.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(5);
-/// The head of a request must have come within this time.
+/// Timeout for receiving a request head.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// A client that does not close when told to is cut off after this time.
+/// How long a client may take to close its connection before the server drops it.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// What is under way when the server is asked to stop gracefully may take so long, in seconds.
+/// How long requests in flight may take during a graceful shutdown.
 const SHUTDOWN_SECONDS: u64 = 1;
 
-/// Makes the server. It serves when its future is polled, on the threads of actix-web: one for
-/// accepting, one for answering. The future must be awaited in a tokio runtime or an actix system.
+/// Builds the server. It runs once its future is polled, on two actix-web threads: one acceptor and
+/// one worker. Await the future in a tokio runtime or an actix system.
 ///
 /// # Errors
 /// The socket cannot be used.
@@ -64,7 +64,7 @@ pub fn serve(listener: TcpListener, sources: Sources) -> io::Result<(Server, Ser
     Ok((server, handle))
 }
 
-/// A server on threads of its own. It stops when this is dropped.
+/// A server that runs on its own threads. Dropping the handle stops it.
 pub struct Handle {
     address: SocketAddr,
     server: ServerHandle,
@@ -72,23 +72,23 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Where it listens.
+    /// The listening address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Stops it at once, and waits until it has stopped; requests under way are cut off. Blocks
-    /// for some milliseconds: not for the thread of an actor.
+    /// Stops the server, aborts requests in flight, and waits for the shutdown. It blocks for a few
+    /// milliseconds, so do not call it on an actor's thread.
     pub fn stop(mut self) {
         self.tell_to_stop();
         if let Some(thread) = self.thread.take() {
-            // A panic there has been reported by the thread itself.
+            // The thread has already reported any panic.
             let _ = thread.join();
         }
     }
 
     fn tell_to_stop(&self) {
-        // The order is given by the call; the future only waits.
+        // The call sends the stop command. The future only waits for completion.
         drop(self.server.stop(false));
     }
 }
@@ -101,10 +101,10 @@ impl Drop for Handle {
     }
 }
 
-/// Serves on threads of its own.
+/// Starts the server on its own threads.
 ///
 /// # Errors
-/// The socket cannot be used, or no thread can be had.
+/// The socket cannot be used, or the thread cannot be spawned.
 pub fn spawn_thread(listener: TcpListener, sources: Sources) -> io::Result<Handle> {
     let address = listener.local_addr()?;
     let (tell, told) = mpsc::sync_channel(1);
@@ -112,10 +112,10 @@ pub fn spawn_thread(listener: TcpListener, sources: Sources) -> io::Result<Handl
     let thread = std::thread::Builder::new().name(name).spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let served = runtime.and_then(|runtime| {
-            // Inside of the runtime: actix-web looks for one when it is built.
+            // actix-web must be built inside the runtime.
             runtime.block_on(async {
                 let (server, handle) = serve(listener, sources)?;
-                // Nobody listens any more only if the caller's thread is gone.
+                // The send fails only if the caller's thread has exited.
                 let _ = tell.send(Ok(handle));
                 server.await
             })

@@ -1,4 +1,4 @@
-//! Where the endpoints get their answers, and what a request may take.
+//! The endpoints' data sources and request limits.
 
 use std::time::Duration;
 
@@ -8,53 +8,53 @@ use quorate_runtime::{Node, Sender};
 
 use crate::{backup::BackupOf, messages::NodeView, metrics::Measured, status::NodeStatus};
 
-/// So long the rsm may take to say where it stands.
+/// Timeout for the rsm's status reply.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// So long the monitor may take, which itself waits for others.
+/// Timeout for the monitor's reply. The monitor itself waits for other nodes.
 pub const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The body of a request must have come within this time.
+/// Timeout for receiving a request body.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A path and its query are at most so long.
+/// Maximum length of a path and its query.
 pub const TARGET_BYTES_MAX: usize = 2 * 1024;
 
-/// Headers are at most so long, all together.
+/// Maximum total size of the headers.
 pub const HEADERS_BYTES_MAX: usize = 16 * 1024;
 
-/// A body is at most so long.
+/// Maximum size of a body.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
 
-/// What can be looked at.
+/// The data sources of the endpoints.
 #[derive(Clone)]
 pub struct Sources {
     /// The node, with its actors.
     pub node: Node,
     /// Its links to other nodes, if it has any.
     pub cluster: Option<ClusterHandle>,
-    /// What its journal counts.
+    /// The journal's counters.
     pub journal: JournalSubscribers,
-    /// What it measures besides.
+    /// Request and host metrics.
     pub measured: Measured,
-    /// Asks the replicas where they stand. A question may be dropped; then it counts as lost.
+    /// Requests the replicas' status. A dropped request counts as lost.
     pub ask_status: Sender<Sender<NodeStatus>>,
-    /// Asks how all nodes of the cluster are, on the same terms.
+    /// Requests the state of all nodes. A dropped request counts as lost.
     pub look: Sender<Sender<Vec<NodeView>>>,
-    /// Has each of the replicas make a checkpoint.
+    /// Makes every replica take a checkpoint.
     pub take_checkpoint: Sender<()>,
-    /// What backups are made of.
+    /// The data source for backups.
     pub backup: BackupOf,
-    /// The faults that hold at the start, as the cluster actor was told.
+    /// The initial faults, as passed to the cluster actor.
     pub faults: Faults,
-    /// Has the node's disk seem full.
+    /// Simulates a full disk.
     pub full_disk: FullDiskSwitch,
     /// Whether actors may be crashed and faults set from here.
     pub faults_allowed: bool,
     /// The version of the program.
     pub version: String,
-    /// The names, besides `localhost`, under which the node may be asked.
+    /// Accepted host names, besides `localhost`.
     pub names: Vec<String>,
-    /// What requests from other machines have to show; `None`: nothing.
+    /// The token that remote requests must present, if any.
     pub token: Option<String>,
 }

@@ -1,12 +1,13 @@
-//! Where a node and its replicas stand.
+//! The status of a node and its replicas.
 
 use quorate_rsm::Status;
 use serde::{Deserialize, Serialize};
 
-/// Where a node stands: all its replicas together, and each by itself.
+/// A node's status, aggregated and per replica.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// Ready if all are; the leader is that of the first; the rest are sums.
+    /// The aggregate. It is ready if all replicas are, and has the first known leader. The other
+    /// fields are sums.
     #[serde(flatten)]
     pub whole: Status,
     /// Each replica.
@@ -14,7 +15,7 @@ pub struct NodeStatus {
     pub groups: Vec<GroupStatus>,
 }
 
-/// Where the replica of a group stands.
+/// The status of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct GroupStatus {
     /// The group; 0 is the shardmaster's.
@@ -22,52 +23,52 @@ pub struct GroupStatus {
     /// Its rsm.
     #[serde(flatten)]
     pub status: Status,
-    /// Its shards, where the store is divided.
+    /// Its shards, if the store is sharded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shards: Option<Shards>,
-    /// Its members, as far as is known here to be chosen; none while nothing is.
+    /// The latest membership that this replica knows to be chosen, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<Members>,
 }
 
-/// The members of a group, each by its number and its life: `n3` since the group was formed, `n3.1`
-/// after it was taken in once more.
+/// The members of a group, named by number and generation: `n3` is an original member, `n3.1` has
+/// rejoined once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
-    /// Which of them this node is; `None` if none.
+    /// This node's member name; `None` if it is not a member.
     pub me: Option<String>,
-    /// Whether it has a vote, and needs no longer to be taken in.
+    /// Whether this node is a voter and has finished joining.
     pub voter: bool,
-    /// Those that have a vote.
+    /// The voting members.
     pub voters: Vec<String>,
-    /// Those that get the log and have no vote yet.
+    /// Members that receive the log but do not vote yet.
     pub learners: Vec<String>,
-    /// Those of the former configuration, while that rules too.
+    /// Members of the previous configuration, while it is still in force too.
     pub outgoing: Vec<String>,
-    /// Numbers of nodes that may become members when they come.
+    /// Numbers of the nodes that are allowed to join.
     pub expected: Vec<u32>,
-    /// Whether a majority of those with a vote can be reached from here, this node included.
+    /// Whether this node can reach a majority of the voters, counting itself.
     #[serde(default = "yes")]
     pub majority: bool,
 }
 
-/// What an older version does not say is taken to be so.
+/// The default for older versions, which omit the field.
 fn yes() -> bool {
     true
 }
 
-/// The shards of a group, as its replica has applied it.
+/// A group's shards, according to the replica's applied state.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Shards {
-    /// The configuration that was taken over last.
+    /// The number of the last adopted configuration.
     pub configuration: u64,
-    /// Shards that are served.
+    /// The number of shards served.
     pub serving: u16,
-    /// Those on their way.
+    /// The migrating shards.
     pub moving: Vec<MovingShard>,
 }
 
-/// A shard on its way.
+/// A migrating shard.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MovingShard {
     /// Its number.
@@ -76,14 +77,14 @@ pub struct MovingShard {
     pub phase: String,
     /// The other group.
     pub other: u32,
-    /// Bytes that have come, or that are kept.
+    /// Bytes received so far, or bytes still retained.
     pub bytes: u64,
-    /// Bytes in all, once that is known.
+    /// The total size in bytes, once known.
     pub total: Option<u64>,
 }
 
 impl NodeStatus {
-    /// Of these replicas.
+    /// Aggregates the status of these replicas.
     pub fn of(groups: Vec<GroupStatus>) -> Self {
         let mut all = groups.iter().map(|group| &group.status);
         let Some(mut whole) = all.next().cloned() else { return NodeStatus::default() };

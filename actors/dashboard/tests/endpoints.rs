@@ -1,4 +1,4 @@
-//! The endpoints, asked over a real socket.
+//! Tests the endpoints over a real socket.
 
 mod common;
 
@@ -129,7 +129,7 @@ fn a_crash_strikes_and_is_counted() {
     for (mode, before) in [("before", 1), ("after", 2)] {
         let told = scene.post(&format!("{path}?mode={mode}"), "");
         assert_eq!((told.status, &told.json()["restarts_so_far"]), (202, &json!(before)));
-        // The order has come before the message: one mailbox, in order.
+        // The mailbox is FIFO, so the crash request arrives before this message.
         scene.send(&scene.acceptor, Told::Ping);
         eventually("it restarts", || restarts() == before + 1);
     }
@@ -466,7 +466,7 @@ fn the_page_is_whole() {
     let mut parts: Vec<String> = vec![page.text];
     let mut found = BTreeSet::new();
     while let Some(text) = parts.pop() {
-        // Addresses of the page, and what its modules import.
+        // Follow the page's URLs and its modules' imports.
         let named =
             text.split('"').filter_map(|part| part.strip_prefix("./").or(part.strip_prefix('/')));
         for part in named.filter(|part| !part.contains(' ')) {
@@ -491,7 +491,7 @@ fn stopping_closes_the_port() {
     std::net::TcpListener::bind(address).unwrap();
 }
 
-/// The body of a stream, which is no text.
+/// Fetches a streamed binary body.
 fn body(address: std::net::SocketAddr, path: &str) -> (u16, Vec<u8>) {
     use std::io::{Read, Write};
     let mut stream = std::net::TcpStream::connect(address).unwrap();
@@ -550,7 +550,7 @@ fn only_so_many_backups_are_under_way_and_one_that_nobody_reads_ends_with_its_co
         write!(stream, "GET /debug/backup?group=2 HTTP/1.1\r\nHost: {address}\r\n\r\n").unwrap();
         stream
     };
-    // Sixteen megabytes do not fit into a socket: none of them is at its end.
+    // Sixteen megabytes exceed the socket buffer, so none of these backups finishes.
     let slow: Vec<_> = (0..BACKUPS_MAX).map(|_| ask()).collect();
     let is_full = || scene.ask("GET", "/debug/backup?group=7", "", "").status == 503;
     eventually("no more are begun", is_full);
@@ -558,7 +558,8 @@ fn only_so_many_backups_are_under_way_and_one_that_nobody_reads_ends_with_its_co
     eventually("they end with their readers", || !is_full());
 }
 
-/// DASHBOARD-6. The page of a site can have its own name lead to this address, and is then no foreign one to a browser.
+/// DASHBOARD-6. A site can point its own name at this address, and a browser then treats its pages
+/// as same-origin.
 #[test]
 fn who_asks_by_a_foreign_name_reads_and_does_nothing() {
     let scene = scene(true);

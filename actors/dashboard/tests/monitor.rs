@@ -1,4 +1,4 @@
-//! The monitor of n1, among others that the test plays, on virtual time.
+//! Tests n1's monitor on virtual time, with mock peers.
 
 use std::{
     cell::{Cell, RefCell},
@@ -15,7 +15,7 @@ use quorate_runtime::{
     Envelope, Limits, Mailbox, Node, Peers, PendingActor, Sender, Transport, WireMessage,
 };
 
-/// What the monitor has sent to other nodes.
+/// Records the messages that the monitor sends to other nodes.
 #[derive(Clone, Default)]
 struct Wire(Arc<Mutex<Vec<(NodeId, Message)>>>);
 
@@ -79,7 +79,7 @@ impl Scene {
         self.monitor.send(self.monitor.name(), Message::Look(reply));
     }
 
-    /// A message of another node's monitor.
+    /// Delivers a message from another node's monitor.
     fn hear(&self, from: u32, message: Message) {
         self.monitor.send(Name::of_node(NodeId(from), Role::Monitor), message);
     }
@@ -88,13 +88,13 @@ impl Scene {
         tokio::time::sleep(Duration::from_millis(ms)).await;
     }
 
-    /// Who was sent how many questions, since this was last looked at.
+    /// The number of requests sent to `node`.
     fn asked(&self, node: u32) -> usize {
         let wire = self.wire.0.lock().unwrap();
         wire.iter().filter(|(to, message)| to.0 == node && matches!(message, Message::Ask)).count()
     }
 
-    /// The last answer: of each node whether it is reachable, and how far behind.
+    /// Each node's reachability and lag in the last reply.
     fn last(&self) -> Vec<(u32, bool, Option<u64>)> {
         let views = self.views.lock().unwrap();
         let last = views.last().expect("whoever looks is answered");

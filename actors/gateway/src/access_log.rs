@@ -1,4 +1,4 @@
-//! What was refused to users: ACL LOG.
+//! ACL LOG: denied requests and failed logins.
 
 use std::collections::VecDeque;
 
@@ -6,28 +6,28 @@ use bytes::Bytes;
 
 use crate::resp::Value;
 
-/// So many are kept.
+/// Maximum number of entries.
 const ENTRIES_MAX: usize = 128;
-/// The same again within so long counts up.
+/// A repeat within this time increments the existing entry.
 const SAME_US: u64 = 60_000_000;
 
-/// What is asked of the log.
+/// An ACL LOG request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessLogCall {
-    /// So many of the last ones.
+    /// Returns up to this many of the newest entries.
     Get(usize),
-    /// Forget them.
+    /// Clears the log.
     Reset,
 }
 
-/// Something that was refused.
+/// A denied request or failed login.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refused {
     /// `auth`, `command` or `key`.
     pub(crate) reason: &'static str,
     /// `toplevel` or `multi`.
     pub(crate) context: &'static str,
-    /// Which one.
+    /// The name of the denied object, such as a command or key.
     pub(crate) object: Bytes,
     pub(crate) user: Bytes,
 }
@@ -43,7 +43,7 @@ struct Entry {
     client: String,
 }
 
-/// The last ones, the newest first.
+/// The recent entries, newest first.
 #[derive(Default)]
 pub(crate) struct AccessLog {
     entries: VecDeque<Entry>,

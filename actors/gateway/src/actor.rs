@@ -1,4 +1,4 @@
-//! The gateway's mailbox: sockets on one side, the clerk on the other.
+//! The gateway actor, which connects client sockets to the clerk.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -42,72 +42,73 @@ use crate::{
     socket::{ReadBuffer, read, write_rest},
 };
 
-/// Bytes of answers that all clients together may leave unread (1 GiB). Beyond, the one that leaves the most
-/// is disconnected, of those that do not read.
+/// Maximum bytes of unread replies across all clients (1 GiB). Above it, the gateway disconnects
+/// the non-reading client with the largest backlog.
 const UNREAD_BYTES_MAX: usize = 1024 * 1024 * 1024;
-/// Bytes that all clients together may have sent and not been answered (256 MiB). Beyond, those that have sent much
-/// are read one after the other.
+/// Maximum bytes of unanswered requests across all clients (256 MiB). Above it, clients with large
+/// inputs are read one at a time.
 const INPUT_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// A client that has sent no more waits for nobody.
+/// A client with at most this much pending input is never throttled.
 const INPUT_BYTES_FREE: usize = 64 * 1024;
 /// How often the replicas are asked for their leaders and sizes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How soon they are asked when a leader may have changed: a client was redirected, or a node has come or gone.
+/// The polling delay when a leader may have changed: after a redirect, or when a node goes up or
+/// down.
 const LOOK_SOON: Duration = Duration::from_millis(50);
 /// The shortest pause between checks that the targets of redirects still lead.
 const TRY_PAUSE: Duration = Duration::from_secs(1);
-/// What a client is told that comes when there are too many; Redis' own text.
+/// Redis' error for a client that exceeds the connection limit.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
-/// What a gateway is made from.
+/// The gateway's configuration.
 pub struct Config {
-    /// Where clients come, bound already. It stays bound while the actor restarts.
+    /// The bound client listener. It stays bound while the actor restarts.
     pub listen: TcpListener,
-    /// The same for clients that talk to a sentinel only; `None`: they find none.
+    /// The listener for clients that require a sentinel, if any.
     pub listen_sentinel: Option<TcpListener>,
-    /// Where operations go.
+    /// The clerk, which executes operations.
     pub clerk: Mailbox<ToClerk>,
-    /// How clients may encrypt; `None`: they cannot.
+    /// The TLS settings; `None` disables TLS.
     pub encryption: Option<Encryption>,
-    /// What is known of the node at the start.
+    /// The node's initial state.
     pub info: NodeInfo,
     /// Whether clients are redirected to the leader.
     pub redirect: Redirect,
-    /// The groups that there may be, with their nodes. Empty where the store is not divided.
+    /// All configured groups with their nodes. Empty if the store is not sharded.
     pub groups: BTreeMap<GroupId, Vec<NodeId>>,
-    /// Connections at one time.
+    /// Maximum number of concurrent connections.
     pub clients_max: usize,
     /// How long a client may take for its TLS handshake, and then for its login if it needs one.
     pub login_deadline: Duration,
-    /// The machine's clock, in microseconds since 1970, which may be set at any time; `None`: that of the runtime.
+    /// The wall clock in microseconds since 1970, which may jump. `None` uses the runtime's clock.
     pub clock: Option<fn() -> u64>,
-    /// What the process takes of the machine; `None`: that is not known.
+    /// Measures the process's resource usage; `None` if unavailable.
     pub usage: Option<fn() -> Usage>,
-    /// Asks for a [`crate::ClusterStatus`] and, where the store is divided, for the newest configuration. They
-    /// come as messages; a gateway that has begun anew has no other way to learn them.
+    /// Requests a [`crate::ClusterStatus`] and, in a sharded store, the latest configuration. Both
+    /// arrive as messages. A restarted gateway has no other way to learn them.
     pub look: Sender<()>,
     /// Saves the users for the next start.
     pub remember_users: Sender<Arc<Users>>,
-    /// To the gateway of another node, or to those of all others.
+    /// Sends to another node's gateway, or to all other gateways if the node is `None`.
     pub others: Sender<(Option<NodeId>, Message)>,
-    /// Has the replicas of this node tell what they change ([`Message::Changed`]), or not any more.
+    /// Turns the local replicas' change reports ([`Message::Changed`]) on or off.
     pub changes: Sender<bool>,
-    /// Where calls about the members go, and where the answer is to be sent.
+    /// Receives membership calls, each with its reply sender.
     pub members: Sender<(Manage, Sender<Managed>)>,
-    /// Where the numbers of connections and counters are kept across restarts.
+    /// Keeps connection ids and counters across restarts.
     pub counts: Rc<Counts>,
 }
 
-/// What a gateway asks to be woken for.
+/// The gateway's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
     /// Ask the replicas for their leaders and sizes.
     Look,
-    /// The time of CLIENT PAUSE is over.
+    /// CLIENT PAUSE has expired.
     Resume,
-    /// A client has waited long enough for something to take.
+    /// A blocked client has timed out.
     Unblock,
-    /// Tell other nodes again that the users have changed.
+    /// Resend user change notifications to other nodes.
     Change,
 }
 
@@ -117,24 +118,24 @@ struct Client {
     socket: Arc<Socket>,
     outcomes: Sender<Outcomes>,
     administered: Sender<Administered>,
-    /// Bytes that are being written by a task, since they did not fit at once.
+    /// Bytes that did not fit into the socket, which a task is writing.
     writing: usize,
-    /// Those, and the answers behind them.
+    /// `writing` plus the bytes of the replies queued after it.
     unread: usize,
-    /// It has read nothing for a while: it may read when it has written everything.
+    /// The client has not read for a while. It may read only after sending all its requests.
     only_writes: bool,
-    /// The reader waits to be told to go on.
+    /// The reader task is paused.
     paused: bool,
-    /// For its turn, in the queue of the gateway.
+    /// The client is in the gateway's queue of throttled clients.
     waits: bool,
-    /// Bytes that it has sent and that are not done with.
+    /// Bytes of its unfinished requests.
     input: usize,
-    /// It goes on when this is known of the users.
+    /// The update of the users that the client is waiting for.
     awaited_users: Option<users::Awaited>,
     tally: crate::Tally,
-    /// When something was last read from it, or written to it.
+    /// The time of the last read or write.
     active: Instant,
-    /// It was given something that it has not asked for, which is written at the end of the turn.
+    /// It has push messages, which are written at the end of the turn.
     has_pushed: bool,
 }
 
@@ -157,19 +158,19 @@ pub struct Gateway {
     config: Rc<Config>,
     info: NodeInfo,
     clients: BTreeMap<ConnectionId, Client>,
-    /// Those of them that may do nothing before they log in, and since when.
+    /// Clients that must still authenticate, and since when.
     strangers: BTreeMap<ConnectionId, Instant>,
     listeners: Vec<AbortHandle>,
     out: BytesMut,
     read_buffer: ReadBuffer,
     /// Bytes of answers that clients have not read.
     unread: usize,
-    /// Bytes that clients have sent and that are not done with.
+    /// Bytes of all clients' unfinished requests.
     input: usize,
-    /// Clients that have sent much, and are read on when there is room.
+    /// Throttled clients with large inputs. Reading resumes when there is room.
     waiting: VecDeque<ConnectionId>,
-    /// The one that is read though there is none, and what it had sent when that was looked at last: so one request
-    /// after the other is complete, and makes room.
+    /// The one client that is read despite the input limit, and its input size at the last check.
+    /// This lets requests complete one at a time and free memory.
     favoured: Option<(ConnectionId, usize)>,
     /// A leader may have changed since the replicas were last asked.
     doubted: bool,
@@ -179,20 +180,20 @@ pub struct Gateway {
     slow_log: SlowLog,
     access_log: AccessLog,
     users: users::Copy,
-    /// Clients that wait for something to take, and when the first of them gives up.
+    /// Blocked clients, and their earliest timeout.
     blocked: blocked::Blocked,
     blocked_until_us: Option<u64>,
-    /// Clients that were given something that they have not asked for.
+    /// Clients with unwritten push messages.
     pushed: Vec<ConnectionId>,
     /// Messages that wait until the clients' rights are known.
     held_messages: messages::Held,
     /// The clients that track changes.
     caches: caches::Caches,
-    /// What clients of Sentinel know.
+    /// The master as announced to Sentinel clients.
     masters: masters::Masters,
-    /// When the node began, in microseconds since 1970.
+    /// The node's start time, in microseconds since 1970.
     began_us: u64,
-    /// When the last look was, and what had been counted by then.
+    /// The time and counters of the last sample.
     looked: (Instant, Counters),
 }
 
@@ -270,7 +271,7 @@ impl Gateway {
                         mailbox.send(mailbox.name(), Message::Opened(ConnectionId(id), socket));
                     }
                     Err(error) => {
-                        // Out of file descriptors, most likely: some will be given back.
+                        // The process is probably out of file descriptors. Some will be released.
                         tracing::warn!(%error, "cannot accept a client now, trying again");
                         tokio::time::sleep(Duration::from_millis(50)).await;
                     }
@@ -283,7 +284,7 @@ impl Gateway {
 
     fn on_opened(&mut self, id: ConnectionId, socket: Arc<Socket>, ctx: &mut Context<Self>) {
         if self.stopped {
-            // As if nobody listened any more: clients try another node.
+            // Close without a reply, so that the client tries another node.
             return socket.refuse(b"");
         }
         self.make_place();
@@ -331,8 +332,9 @@ impl Gateway {
         self.note_stranger(id, ctx);
     }
 
-    /// Clients were sent to other nodes. Should one of those be frozen, its group notices only when it is asked for
-    /// something, and nobody here asks: the clients come back again and again.
+    /// Probes the leaders that clients were redirected to. A group detects a frozen leader only
+    /// when it gets a request, and a redirecting node sends none. Without a probe, clients would be
+    /// redirected to it repeatedly.
     fn try_leaders(&mut self, ctx: &mut Context<Self>) {
         let now = ctx.now();
         if self.tried.is_some_and(|tried| now - tried < TRY_PAUSE) {
@@ -378,7 +380,8 @@ impl Gateway {
         self.info.uptime_s = self.info.now_us.saturating_sub(self.began_us) / 1_000_000;
     }
 
-    /// Lets a connection go as far as it can: what it asks to the clerk, answers to the socket.
+    /// Advances a connection as far as possible. Sends its requests to the clerk and its replies to
+    /// the socket.
     fn advance(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         self.update_time(ctx);
         self.info.blocked_clients = self.blocked.len();
@@ -388,7 +391,7 @@ impl Gateway {
         self.info.client_bytes = (self.input + self.unread) as u64;
         self.judge_users();
         let (mut ops, mut calls, mut asked) = (vec![], vec![], vec![]);
-        // An answer at once may let the connection go on.
+        // An immediate reply may unblock further requests.
         let (mut answered, mut has_side_effects) = (true, !self.info.monitors.is_empty());
         while std::mem::take(&mut answered) {
             let Some(client) = self.clients.get_mut(&id) else { return };
@@ -426,7 +429,7 @@ impl Gateway {
                     refused => refused,
                 };
                 answered = true;
-                // Certainly not executed: nobody has been asked.
+                // The request was never submitted, so it was certainly not executed.
                 let why = if self.stopped { Refusal::NotReady } else { Refusal::NoQuorum };
                 match refused {
                     Work::Administer(_) => {
@@ -450,7 +453,7 @@ impl Gateway {
             let own_calls =
                 self.clients.get_mut(&id).map(|client| client.connection.take_own_calls());
             for call in own_calls.into_iter().flatten() {
-                // It was answered as a part of EXEC.
+                // The reply to EXEC already covered this call.
                 self.on_call(id, Seq(u64::MAX), call, ctx);
             }
             self.note_reads(id, ctx);
@@ -482,7 +485,7 @@ impl Gateway {
         self.unblock_those_that_wait(ctx);
     }
 
-    /// Has a client read on if it wants that and has no need to wait for its turn.
+    /// Resumes reading from a client if its connection wants input and is not throttled.
     fn read_on(&mut self, id: ConnectionId) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         let input = client.connection.input_bytes();
@@ -496,7 +499,7 @@ impl Gateway {
         }
         if input > INPUT_BYTES_FREE && self.input > INPUT_BYTES_MAX && !is_favoured {
             if self.strangers.contains_key(&id) {
-                // Those that have logged in would wait behind it.
+                // Queueing this client would delay authenticated clients.
                 return self.turn_away(id, strangers::TOO_MUCH);
             }
             client.waits = true;
@@ -522,7 +525,8 @@ impl Gateway {
         }
     }
 
-    /// One that is favoured and sends nothing keeps nobody waiting.
+    /// Revokes the favoured client's priority if it sent nothing, so that it cannot stall the
+    /// others.
     fn look_at_favoured(&mut self) {
         let Some((id, before)) = self.favoured else { return };
         let now = self.clients.get(&id).map_or(before, |client| client.input);
@@ -530,7 +534,7 @@ impl Gateway {
         self.read_those_that_wait();
     }
 
-    /// Writes what there is to be read, at once if it fits into the socket.
+    /// Writes a client's pending output, immediately if it fits into the socket.
     fn write(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         while client.writing == 0 && client.connection.has_output() {
@@ -601,7 +605,7 @@ impl Gateway {
         }
     }
 
-    /// Disconnects clients that only write, when all together leave too much unread.
+    /// Disconnects non-reading clients while the total of unread replies exceeds the limit.
     fn shed_unread(&mut self) {
         while self.unread > UNREAD_BYTES_MAX {
             let only_write = self.clients.iter().filter(|(_, client)| client.only_writes);
@@ -614,8 +618,8 @@ impl Gateway {
         }
     }
 
-    /// A client that has read nothing for a while may be writing, and read when it has written everything. To
-    /// leave its requests in the socket would stop both sides for ever.
+    /// Handles a client that has not read for a while. It may read only after sending all its
+    /// requests, so leaving them in the socket would deadlock both sides.
     fn on_unread(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         if self.strangers.contains_key(&id) {
             return self.close(id);
@@ -663,7 +667,7 @@ impl Gateway {
 
     fn on_closed(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         let Some(client) = self.clients.get_mut(&id) else { return };
-        // It may have closed only its own way out, and wait for what is under way.
+        // The client may have half-closed the socket and still expect its pending replies.
         client.connection.end();
         self.advance(id, ctx);
     }
@@ -677,7 +681,7 @@ impl Actor for Gateway {
         let node = ctx.node();
         self.began_us = (node.wall_ms() * 1000).saturating_sub(node.uptime().as_micros() as u64);
         self.info.snapshot_us = self.began_us;
-        // Those of a former life are closed.
+        // Connections from before the restart are closed.
         self.count_clients();
         if let Err(error) = self.listen(ctx) {
             ctx.fatal(format!("cannot listen for clients: {error}"));
@@ -713,10 +717,10 @@ impl Actor for Gateway {
                 self.info.on_peer(node, up);
                 if up {
                     if self.info.users_copy == UsersCopy::Lost {
-                        // It may lead to the store.
+                        // The store may be reachable through this peer.
                         self.info.users_copy = UsersCopy::Old;
                     }
-                    // One of us may have started anew, and know none of the other's scripts.
+                    // Either node may have restarted and lost the other's scripts.
                     let ask = Message::AskScripts(ctx.name().node);
                     self.config.others.send(ctx.name(), (Some(node), ask));
                 }
@@ -748,7 +752,7 @@ impl Actor for Gateway {
                 let former = self.info.configuration.number;
                 self.info.on_configured(configuration);
                 if self.info.configuration.number != former {
-                    // Others may have served what this node took for its own.
+                    // Other nodes may have served keys that this node considered its own.
                     self.invalidate_all(ctx);
                 }
             }

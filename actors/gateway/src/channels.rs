@@ -6,29 +6,29 @@ use bytes::Bytes;
 use quorate_kvserver::{Publication, commands::glob, users::User};
 use serde::{Deserialize, Serialize};
 
-/// What clients can subscribe to.
+/// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Kind {
     /// A channel.
     Channel,
-    /// All channels whose names fit a pattern.
+    /// All channels that match a pattern.
     Pattern,
-    /// A channel of a shard. Here it reaches all nodes as well.
+    /// A shard channel. In Quorate its messages also reach all nodes.
     Shard,
 }
 
-/// How the channels of keyspace events begin.
+/// The prefix of keyspace event channels.
 const KEY_EVENTS: &[u8] = b"__key";
 
-/// A name, and what kind of name it is.
+/// A subscription's kind and name.
 pub(crate) type Subject = (Kind, Bytes);
 
-/// Which clients of a node have subscribed to what.
+/// The subscribers on this node, by channel or pattern.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Channels(BTreeMap<Kind, BTreeMap<Bytes, BTreeSet<u64>>>);
 
 impl Channels {
-    /// A client begins to listen, or ends that.
+    /// Subscribes or unsubscribes a client.
     pub fn set(&mut self, client: u64, (kind, name): &Subject, listens: bool) {
         let names = self.0.entry(*kind).or_default();
         if listens {
@@ -45,7 +45,7 @@ impl Channels {
         self.0.get(&kind).into_iter().flatten()
     }
 
-    /// Whether somebody wants to hear of keyspace events, by a name or a pattern that begins as theirs do.
+    /// Whether any subscribed channel or pattern starts with the keyspace event prefix.
     pub fn hear_key_events(&self) -> bool {
         let mut names = self.names(Kind::Channel).chain(self.names(Kind::Pattern));
         names.any(|(name, _)| name.starts_with(KEY_EVENTS))
@@ -70,39 +70,40 @@ impl Channels {
         direct.chain(patterns.map(|(pattern, clients)| (Some(pattern), clients))).collect()
     }
 
-    /// The channels that somebody listens to, and how many do.
+    /// The channels that have subscribers, with their subscriber counts.
     pub fn active(&self, kind: Kind) -> impl Iterator<Item = (&Bytes, u64)> {
         self.names(kind).map(|(name, clients)| (name, clients.len() as u64))
     }
 
-    /// How many listen to a channel.
+    /// The number of subscribers of a channel.
     pub fn count(&self, kind: Kind, name: &Bytes) -> u64 {
         let clients = self.0.get(&kind).and_then(|names| names.get(name));
         clients.map_or(0, |clients| clients.len() as u64)
     }
 }
 
-/// What a client has subscribed to.
+/// One client's subscriptions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Subscriptions {
     names: BTreeSet<Subject>,
-    /// What has changed since that was looked at.
+    /// Changes that the gateway has not taken yet.
     changes: Vec<(Subject, bool)>,
 }
 
 impl Subscriptions {
-    /// Whether there is any.
+    /// Whether the client has no subscriptions.
     pub(crate) fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
 
-    /// How many there are that count together with this kind: those of shards count for themselves.
+    /// The subscription count for this kind. Channels and patterns count together, shard channels
+    /// separately.
     pub(crate) fn count(&self, kind: Kind) -> i64 {
         let is_alike = |other: &Kind| (*other == Kind::Shard) == (kind == Kind::Shard);
         self.names.iter().filter(|(other, _)| is_alike(other)).count() as i64
     }
 
-    /// Whether a user may hear all of it.
+    /// Whether `user` is permitted all of these subscriptions.
     pub(crate) fn are_allowed_to(&self, user: &User) -> bool {
         self.names.iter().all(|(kind, name)| user.may_use_channel(name, *kind == Kind::Pattern))
     }
@@ -113,7 +114,7 @@ impl Subscriptions {
         names.map(|(_, name)| name.clone()).collect()
     }
 
-    /// Begins to listen, or ends that.
+    /// Subscribes or unsubscribes.
     pub(crate) fn set(&mut self, subject: Subject, listens: bool) {
         let has_changed = match listens {
             true => self.names.insert(subject.clone()),
@@ -124,13 +125,13 @@ impl Subscriptions {
         }
     }
 
-    /// Ends all.
+    /// Removes all subscriptions.
     pub(crate) fn clear(&mut self) {
         let names = std::mem::take(&mut self.names);
         self.changes.extend(names.into_iter().map(|subject| (subject, false)));
     }
 
-    /// Takes what has changed.
+    /// Takes the changes since the last call.
     pub(crate) fn take_changes(&mut self) -> Vec<(Subject, bool)> {
         std::mem::take(&mut self.changes)
     }

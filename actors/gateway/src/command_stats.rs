@@ -1,4 +1,4 @@
-//! How often each command was called, and how long it took: what INFO and LATENCY HISTOGRAM tell.
+//! Call counts and latencies per command, for INFO and LATENCY HISTOGRAM.
 
 use std::collections::BTreeMap;
 
@@ -6,26 +6,26 @@ use hdrhistogram::Histogram;
 
 use crate::resp::Value;
 
-/// Significant digits of what is told about times.
+/// Significant digits of reported latencies.
 const DIGITS: u8 = 2;
-/// Nanoseconds up to which commands are counted together at first; then up to twice as many, and so on.
+/// The upper bound of the first histogram bucket, in nanoseconds. Each further bucket doubles it.
 const FIRST_NS: u64 = 1024;
 
-/// What a command does with the store.
+/// How a command accesses the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
     Read,
     Write,
 }
 
-/// A command that was answered.
+/// A completed command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Answered {
     pub(crate) command: &'static str,
-    /// `None`: it had no need of the store.
+    /// `None` if the command did not use the store.
     pub(crate) access: Option<Access>,
     pub(crate) took_us: u64,
-    /// Refused before it was tried.
+    /// The command was rejected before execution.
     pub(crate) is_rejected: bool,
     /// Its answer is an error.
     pub(crate) has_failed: bool,
@@ -47,7 +47,7 @@ impl Default for Stats {
     }
 }
 
-/// All commands that were called since the node began, or since CONFIG RESETSTAT.
+/// Statistics per command since the node started, or since CONFIG RESETSTAT.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CommandStats(BTreeMap<&'static str, Stats>);
 
@@ -64,7 +64,7 @@ impl CommandStats {
         stats.calls += 1;
         stats.us += took_us;
         stats.failed += u64::from(has_failed);
-        // It fails only where a time cannot be counted, which is longer than any.
+        // Recording fails only for durations far beyond any real latency.
         let _ = stats.took_ns.record(took_us * 1000);
     }
 
@@ -97,7 +97,7 @@ impl CommandStats {
     /// The answer to LATENCY HISTOGRAM about these commands, or all if none is named.
     pub(crate) fn histogram(&self, names: &[String]) -> Value {
         let is_asked = |command: &str| {
-            // The name of a command means its subcommands too.
+            // A command's name also selects its subcommands.
             let own = command.split('|').next().unwrap_or_default();
             names.is_empty() || names.iter().any(|name| name == command || name == own)
         };

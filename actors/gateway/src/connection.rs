@@ -1,13 +1,13 @@
-//! One connection: bytes in, operations out, outcomes in, answers out.
+//! The state machine of one connection. It converts bytes to operations, and outcomes to replies.
 //!
-//! The shell's loop, whenever something has happened:
+//! The actor runs this loop after every event:
 //!
-//! 1. Bytes were read, if [`Connection::wants_input`]: they are in [`Connection::buffer`].
-//! 2. Outcomes have come: [`Connection::complete`] for each.
-//! 3. [`Connection::advance`]; all it gives goes to the clerk, in that order.
-//! 4. [`Connection::drain_output`] once what was drained before has been written, and again from 3
-//!    when something was drained.
-//! 5. When [`Connection::is_finished`], the socket is closed.
+//! 1. If [`Connection::wants_input`], read bytes into [`Connection::buffer`].
+//! 2. Call [`Connection::complete`] for each outcome received.
+//! 3. Call [`Connection::advance`], and send its submissions to the clerk in order.
+//! 4. Call [`Connection::drain_output`] once the previous output is written. If it drained
+//!    anything, repeat from step 3.
+//! 5. Close the socket when [`Connection::is_finished`].
 
 mod taken;
 
@@ -28,37 +28,36 @@ use crate::slow_log::{Begun, Slow};
 use crate::{GatewayCall, Manage, Managed, NodeInfo, Session, Transaction};
 use crate::{Tally, waiting::Waiting};
 
-/// Most requests of one connection that are decoded and not answered yet. What lies beyond stays in
-/// the socket.
+/// Maximum number of decoded, unanswered requests per connection. Further requests stay in the
+/// socket.
 pub const OUTSTANDING_MAX: usize = 1024;
 
-/// Things that the requests of one connection name which are under way: keys, fields, members, values. Each takes time
-/// on every replica, and other clients wait meanwhile. One request may name more.
+/// Maximum number of items (keys, fields, members, values) in flight per connection. Each item
+/// takes time on every replica and delays other clients. A single request may exceed the limit.
 const ITEMS_MAX: usize = 8192;
 
-/// Bytes of the requests of one connection that are under way (2 MiB). The writes of other clients stand behind them in the
-/// log, on the links and on the disks. One request may be longer.
+/// Maximum request bytes in flight per connection (2 MiB). Other clients' writes queue behind them
+/// in the log, on the links and on the disks. A single request may exceed the limit.
 const UNDER_WAY_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// Bytes of answers that may wait for the client to read them (64 MiB), before its further requests
-/// are left in the socket. A client that writes all its requests before it reads needs more, see
-/// [`Connection::allow_output`].
+/// Maximum bytes of unread replies (64 MiB). Above it, further requests stay in the socket. A
+/// client that sends all its requests before reading needs more; see [`Connection::allow_output`].
 pub const OUTPUT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Reads go through the log behind writes of so many bytes at most (1 MiB): their answers are kept with the session, and
-/// what was just written is what they most likely read.
+/// A read goes through the log only while fewer bytes than this are in flight (1 MiB). Its reply is
+/// stored with the session, and probably contains the data just written.
 const ORDERED_BYTES_MAX: usize = 1024 * 1024;
 
-/// Bytes that a client may send while it waits for something to take.
+/// Maximum input to buffer for a blocked client.
 const WAITING_BYTES_MAX: usize = 64 * 1024;
 
-/// Places for answers that an idle connection keeps.
+/// The reply queue capacity that an idle connection keeps.
 const ANSWERS_KEPT: usize = 8;
 
-/// Bytes of answers known at once that may wait behind operations (1 MiB).
+/// Maximum bytes of immediate replies queued behind pending operations (1 MiB).
 const LOCAL_BYTES_MAX: usize = 1024 * 1024;
 
-/// Number of a request of one connection that waits for an outcome, ascending.
+/// The ascending sequence number of a pending request within its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Seq(pub u64);
 
@@ -68,42 +67,42 @@ impl fmt::Display for Seq {
     }
 }
 
-/// Something for the clerk.
+/// A request to submit to the clerk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Submission {
-    /// Which request it is; its outcome is told with this number.
+    /// Identifies the request and its outcome.
     pub seq: Seq,
-    /// What to do.
+    /// The work to execute.
     pub work: Work,
 }
 
-/// What the clerk is asked to do.
+/// The payload of a submission.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
     /// An operation on the store; see [`Connection::complete`].
     Operate(Op),
     /// A call to the shardmaster; see [`Connection::administered`].
     Administer(Command),
-    /// A call about the members; see [`Connection::managed`].
+    /// A membership request; see [`Connection::managed`].
     Manage(Manage),
     /// A call about this node and its clients; see [`Connection::told`].
     Gateway(GatewayCall),
 }
 
-/// Whose answer is waited for.
+/// The source of a pending reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Responder {
-    /// The clerk's, which is given this shape.
+    /// The clerk. Its outcome is converted with this shape.
     Clerk(Shape),
-    /// The same, of a read that goes through the log.
+    /// The clerk, for a read that goes through the log.
     Ordered(Shape),
-    /// The clerk's, which says the versions of these keys.
+    /// The clerk, which returns the versions of these keys.
     Versions(Box<RedisCall>),
-    /// The shardmaster's.
+    /// The shardmaster.
     Master,
-    /// The membership actor's.
+    /// The membership actor.
     Membership,
-    /// The gateway's own.
+    /// The gateway itself.
     Gateway,
 }
 
@@ -114,51 +113,51 @@ pub struct Connection {
     decoder: Decoder,
     /// A request that has been decoded, but must wait for others (GATEWAY-2).
     held: Option<(Work, Pending)>,
-    /// The keys that it reads, if the client wants to hear of their changes.
+    /// The keys that the held request reads, if the client tracks them.
     held_reads: Vec<Key>,
     under_way: UnderWay,
-    /// Requests that have no answer yet, or one that must wait for those before it.
+    /// Pending requests, and the replies queued behind them.
     answers: VecDeque<Answer>,
-    /// The number of the first of them.
+    /// The sequence number of the first entry in `answers`.
     first: Seq,
-    /// Bytes of those that are known already.
+    /// Bytes of the entries in `answers` that are already encoded.
     local_bytes: usize,
-    /// Bytes of the operations that are under way, and how many things they name.
+    /// The bytes and item count of the operations in flight.
     operation_bytes: usize,
     operation_items: usize,
-    /// What the client is to read, in order.
+    /// Encoded output for the client, in order.
     output: BytesMut,
-    /// As much of it may wait.
+    /// The size limit of `output`.
     output_bytes_max: usize,
-    /// What comes next must wait for an outcome: that of WATCH, of EXEC behind one, or of CLIENT LIST.
+    /// Further requests must wait for an outcome: of WATCH, of EXEC after WATCH, or of CLIENT LIST.
     awaits: bool,
-    /// The command that is under way waits if it finds nothing.
+    /// The command in flight, if it blocks when it finds no data.
     may_wait: Option<Waiting>,
-    /// It has found nothing, and waits.
+    /// A command that has blocked, until the gateway takes it.
     waiting: Option<(Seq, Waiting)>,
-    /// Somebody else knows of that.
+    /// The blocked command that the gateway has queued.
     is_waiting: Option<Seq>,
     /// The answer to a change of users. It waits until this gateway has the change, so the client's next command sees
     /// it.
     changed_users: Option<(Seq, Value)>,
-    /// What comes next must wait for the newest users.
+    /// Further requests must wait for the latest users.
     wants_users: bool,
-    /// The request that is to be read again then, or after a pause, and when it was read first.
+    /// The request to retry after fetching the users or after a pause, and its original start time.
     again: Option<Vec<Bytes>>,
     again_since: Option<Begun>,
-    /// Nothing more is read.
+    /// The connection reads no more requests.
     ending: bool,
     tally: Tally,
-    /// Requests that were answered since it was looked how long they took, and whether by an error.
+    /// Completed requests whose latency is not recorded yet. The flag marks errors.
     ended: Vec<(Begun, Option<Access>, bool)>,
-    /// What was read since that was looked at, by clients that want to hear when it changes.
+    /// Tracked reads that the gateway has not taken yet.
     reads: Vec<(Seq, Vec<Key>)>,
-    /// Those for the statistics of the gateway, and those that took long.
+    /// Completed commands for the gateway's statistics and slow log.
     answered: Vec<Answered>,
     slow: Vec<Slow>,
 }
 
-/// How to answer what the clerk is at.
+/// The state needed to reply to a request in flight.
 #[derive(Debug)]
 struct Pending {
     asked: Responder,
@@ -167,9 +166,9 @@ struct Pending {
     footprint: Footprint,
     /// It changes the users.
     changes_users: bool,
-    /// Of the keys and values.
+    /// The size of its keys and values.
     bytes: usize,
-    /// How many things it names.
+    /// The number of its items.
     items: usize,
     begun: Begun,
 }
@@ -188,18 +187,18 @@ impl Pending {
 
 #[derive(Debug)]
 enum Answer {
-    /// The clerk is at it.
+    /// The request is in flight.
     Pending(Pending),
-    /// Its outcome has come.
+    /// Its outcome has arrived.
     Outcome(Value, Protocol),
-    /// It was known at once, and has been encoded. Empty when it is silenced.
+    /// An encoded immediate reply. Empty if the reply is suppressed.
     Encoded(Bytes),
-    /// No answer: a message that came meanwhile.
+    /// A push message queued between replies.
     Pushed(Bytes),
 }
 
 impl Connection {
-    /// A connection that has just begun.
+    /// Creates a connection.
     pub fn new(session: Session) -> Connection {
         Connection {
             session,
@@ -231,37 +230,37 @@ impl Connection {
         }
     }
 
-    /// What the connection remembers.
+    /// The connection's session state.
     pub fn session(&self) -> &Session {
         &self.session
     }
 
-    /// What the connection has answered.
+    /// The connection's reply counters.
     pub fn tally(&self) -> &Tally {
         &self.tally
     }
 
-    /// Where to put what was read from the socket.
+    /// The buffer for bytes read from the socket.
     pub fn buffer(&mut self) -> &mut BytesMut {
         self.decoder.buffer()
     }
 
-    /// Puts bytes that were read elsewhere.
+    /// Appends bytes to the input buffer.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.buffer().extend_from_slice(bytes);
     }
 
-    /// Whether more should be read from the socket. Not while the connection is full: then some
-    /// outcome has to come, or the client has to read its answers.
+    /// Whether to read more from the socket. A full connection needs an outcome first, or the
+    /// client must read its replies.
     pub fn wants_input(&self) -> bool {
-        // One that waits may go: that is seen only by reading.
+        // Keep reading from a blocked client to detect a disconnect.
         let waits = self.is_waiting.is_some() && self.decoder.buffered() < WAITING_BYTES_MAX;
         let is_held = self.held.is_some() || self.again.is_some();
         !self.ending && !is_held && (self.has_room() || waits)
     }
 
-    /// Decodes what has arrived, as far as there is room, and gives what it asks of the clerk, in the
-    /// order of the requests. What can be answered at once is.
+    /// Decodes buffered requests up to the limits, and returns their submissions in request order.
+    /// Replies immediately where possible.
     pub fn advance(&mut self, node: &NodeInfo) -> Vec<Submission> {
         for (begun, access, has_failed) in self.ended.drain(..) {
             let (command, took_us) = (begun.command, begun.took_us(node));
@@ -307,22 +306,23 @@ impl Connection {
         submissions
     }
 
-    /// Whether what comes next waits for the newest users.
+    /// Whether further requests wait for the latest users.
     pub fn wants_users(&self) -> bool {
         self.wants_users
     }
 
-    /// Whether that is because it has changed them: all nodes are to know that before it is answered.
+    /// Whether the connection waits because it changed the users. All nodes must have the change
+    /// before the reply is sent.
     pub fn has_changed_users(&self) -> bool {
         self.changed_users.is_some()
     }
 
-    /// Whether the client may stay connected, as the users are now.
+    /// Whether the current ACL lets the client stay connected.
     pub(crate) fn may_stay(&mut self, node: &NodeInfo) -> bool {
         self.session.may_stay(node)
     }
 
-    /// Goes on with the newest users, if the store has told them.
+    /// Resumes after a query for the users. `is_told` is whether the store replied.
     pub fn learned_users(&mut self, is_told: bool) {
         if std::mem::take(&mut self.wants_users) {
             self.awaits = false;
@@ -334,7 +334,7 @@ impl Connection {
         }
     }
 
-    /// Takes the outcome of an operation. One that is not waited for is ignored.
+    /// Handles the outcome of an operation. Ignores it if the request is not pending.
     pub fn complete(&mut self, seq: Seq, outcome: Outcome) {
         let Some(pending) = self.pending(seq) else { return };
         let command = pending.begun.command;
@@ -366,19 +366,19 @@ impl Connection {
         self.flush();
     }
 
-    /// What is under way and has found nothing, to wait for more.
+    /// Takes the command that has just blocked, if any.
     pub(crate) fn take_waiting(&mut self) -> Option<(Seq, Waiting)> {
         let waiting = self.waiting.take();
         self.is_waiting = waiting.as_ref().map_or(self.is_waiting, |(seq, _)| Some(*seq));
         waiting
     }
 
-    /// How what the client caches is kept right from now on.
+    /// Sets the client's tracking options.
     pub(crate) fn track(&mut self, tracking: Option<Tracking>) {
         self.session.tracking = tracking;
     }
 
-    /// Whether the answer to a request, and all before it, can be read.
+    /// Whether the replies to this request and all earlier ones have reached the output.
     pub(crate) fn is_answered(&self, seq: Seq) -> bool {
         seq < self.first
     }
@@ -389,13 +389,13 @@ impl Connection {
         (open > 0).then(|| Seq(self.first.0 + open - 1))
     }
 
-    /// The client listens to nothing any more.
+    /// Removes all of the client's subscriptions.
     pub(crate) fn unsubscribe(&mut self) {
         self.session.subscriptions.clear();
     }
 
-    /// Gives the client a message that it has not asked for. In RESP2 nothing tells a message from an answer: it must
-    /// come behind what the client has asked before, above all behind the answer to SUBSCRIBE.
+    /// Queues a push message. RESP2 cannot distinguish it from a reply, so it must follow the
+    /// replies to earlier requests, especially SUBSCRIBE.
     pub(crate) fn push(&mut self, message: &[u8]) {
         if self.session.protocol == Protocol::Resp2 && !self.answers.is_empty() {
             self.local_bytes += message.len();
@@ -405,34 +405,34 @@ impl Connection {
         }
     }
 
-    /// Whether a command has found nothing, and [`Connection::take_waiting`] gives it.
+    /// Whether a command has just blocked, so that [`Connection::take_waiting`] returns it.
     pub(crate) fn begins_to_wait(&self) -> bool {
         self.waiting.is_some()
     }
 
-    /// Whether a command waits, or is under way that may wait.
+    /// Whether a command is blocked, or is in flight and may block.
     pub(crate) fn is_blocked(&self) -> bool {
         self.is_waiting.is_some() || self.may_wait.is_some()
     }
 
-    /// Whether a command is under way that will wait if it finds nothing.
+    /// Whether a command in flight will block if it finds no data.
     pub(crate) fn may_wait(&self) -> bool {
         self.may_wait.is_some()
     }
 
-    /// There may be something now. `false`: nobody waits for it any more.
+    /// Prepares to retry a blocked command. Returns `false` if it is no longer blocked.
     pub(crate) fn try_again(&mut self, seq: Seq, waiting: Waiting) -> bool {
         let waits = self.is_waiting.take_if(|is| *is == seq).is_some();
         self.may_wait = Some(waiting).filter(|_| waits);
         waits
     }
 
-    /// Nothing has come in time.
+    /// Ends the blocked command with the timeout reply.
     pub(crate) fn give_up_waiting(&mut self) {
         self.end_waiting(commands::NOTHING);
     }
 
-    /// The client need not wait any more, and is answered this. `false`: it does not wait.
+    /// Unblocks the client with this reply. Returns `false` if it is not blocked.
     pub(crate) fn end_waiting(&mut self, answer: Value) -> bool {
         let waiting = self.waiting.take().map(|(seq, _)| seq);
         let Some(seq) = self.is_waiting.take().or(waiting) else { return false };
@@ -442,7 +442,7 @@ impl Connection {
         true
     }
 
-    /// The outcome of EXEC has come.
+    /// Handles the outcome of EXEC.
     fn executed(&mut self, shape: Shape, outcome: Outcome) -> Value {
         let is_done = matches!(outcome, Outcome::Done(Reply::Each(_)));
         if let Some(before) = self.session.before_exec.take() {
@@ -458,7 +458,7 @@ impl Connection {
         answer
     }
 
-    /// The versions of keys that are to be watched have come, or will not.
+    /// Handles the outcome of WATCH's query for key versions.
     fn watch(&mut self, call: RedisCall, outcome: Outcome) -> Value {
         self.awaits = false;
         let keys = call.args.into_iter().skip(1);
@@ -479,7 +479,7 @@ impl Connection {
         if is_known { Value::OK } else { Shape::Whole.answer(outcome) }
     }
 
-    /// Takes the outcome of a call to the shardmaster. One that is not waited for is ignored.
+    /// Handles the outcome of a shardmaster call. Ignores it if the request is not pending.
     pub fn administered(&mut self, seq: Seq, outcome: Outcome<Administered>) {
         if self.pending(seq).is_some_and(|pending| pending.asked == Responder::Master) {
             self.answer(seq, cmd::administered(outcome));
@@ -487,7 +487,7 @@ impl Connection {
         }
     }
 
-    /// Takes what became of a call about the members. One that is not waited for is ignored.
+    /// Handles the outcome of a membership request. Ignores it if the request is not pending.
     pub fn managed(&mut self, seq: Seq, managed: Managed) {
         if self.pending(seq).is_some_and(|pending| pending.asked == Responder::Membership) {
             self.answer(seq, cmd::managed(managed));
@@ -495,7 +495,7 @@ impl Connection {
         }
     }
 
-    /// Takes the answer to a question about all connections. One that is not waited for is ignored.
+    /// Handles the reply to a gateway call. Ignores it if the request is not pending.
     pub fn told(&mut self, seq: Seq, answer: Value) {
         if self.pending(seq).is_some_and(|pending| pending.asked == Responder::Gateway) {
             self.awaits = false;
@@ -504,7 +504,7 @@ impl Connection {
         }
     }
 
-    /// What is under way under a number.
+    /// Returns the pending request with this sequence number.
     fn pending(&self, seq: Seq) -> Option<&Pending> {
         let place = usize::try_from(seq.0.checked_sub(self.first.0)?).ok()?;
         match self.answers.get(place)? {
@@ -529,12 +529,13 @@ impl Connection {
         };
     }
 
-    /// No outcome will come for what is under way: a write may or may not take effect.
+    /// Fails the clerk's requests in flight, whose outcomes will never arrive. A write may or may
+    /// not take effect.
     pub fn abandon(&mut self) {
         for place in 0..self.answers.len() {
             let Some(Answer::Pending(pending)) = self.answers.get(place) else { continue };
             let seq = Some(Seq(self.first.0 + place as u64));
-            // The clerk has answered for these.
+            // The clerk has already replied to these.
             if self.is_waiting == seq || self.changed_users.as_ref().map(|(seq, _)| *seq) == seq {
                 continue;
             }
@@ -547,7 +548,7 @@ impl Connection {
                 Responder::Ordered(shape) => shape.answer(lost(true)),
                 Responder::Versions(call) => self.watch(*call, lost(true)),
                 Responder::Master => cmd::administered(lost(is_read)),
-                // The clerk has nothing to do with it.
+                // These requests do not go through the clerk.
                 Responder::Membership | Responder::Gateway => continue,
             };
             self.answer(Seq(self.first.0 + place as u64), value);
@@ -561,8 +562,8 @@ impl Connection {
         self.answers.iter().filter(|answer| matches!(answer, Answer::Pending(_))).count()
     }
 
-    /// Moves to `out` what the client is to read next. No memory is kept for what comes later: most
-    /// connections are idle.
+    /// Moves the pending output to `out`. Keeps no spare capacity, because most connections are
+    /// idle.
     pub fn drain_output(&mut self, out: &mut BytesMut) {
         if out.is_empty() {
             *out = std::mem::take(&mut self.output);
@@ -572,12 +573,12 @@ impl Connection {
         self.flush();
     }
 
-    /// So many bytes of answers may wait from now on.
+    /// Sets the limit for unread replies, in bytes.
     pub fn allow_output(&mut self, bytes: usize) {
         self.output_bytes_max = bytes;
     }
 
-    /// Bytes that have come from the client and are not done with: requests that are not complete, and operations.
+    /// Bytes of unfinished input: incomplete requests and pending operations.
     pub fn input_bytes(&self) -> usize {
         let held = self.held.as_ref().map_or(0, |(_, pending)| pending.bytes);
         let queued = self.session.transaction.as_ref().map_or(0, Transaction::bytes);
@@ -594,7 +595,7 @@ impl Connection {
         !self.output.is_empty()
     }
 
-    /// Ends the connection: nothing more is read; what is under way is still answered.
+    /// Stops reading requests. Requests in flight still get their replies.
     pub fn end(&mut self) {
         self.give_up_waiting();
         self.ending = true;
@@ -692,7 +693,7 @@ impl Connection {
                 (Work::Manage(call), Responder::Membership, footprint, 0)
             }
             Action::Gateway(call) => {
-                // What comes next may change what is told of this connection.
+                // Later requests could change the connection state that this call reports.
                 self.awaits = true;
                 (Work::Gateway(call), Responder::Gateway, Footprint::of_gateway(), 0)
             }
@@ -705,8 +706,8 @@ impl Connection {
         self.held = Some((work, pending));
     }
 
-    /// The keys of an action whose changes the client wants to hear of. What CLIENT CACHING has said is about one
-    /// command, or one transaction.
+    /// Returns the keys to track for an action. CLIENT CACHING applies to one command or one
+    /// transaction.
     fn tracked_reads(&mut self, action: &Action) -> Vec<Key> {
         let Some(tracking) = &mut self.session.tracking else { return vec![] };
         let reads = match action {
@@ -720,8 +721,8 @@ impl Connection {
         reads
     }
 
-    /// A read that would have to wait for writes of the same connection goes through the log behind them, where that
-    /// can be done.
+    /// Routes a read through the log, if possible, when it would otherwise wait for this
+    /// connection's writes.
     fn in_order(&self, work: Work, pending: Pending, node: &NodeInfo) -> (Work, Pending) {
         match (work, &pending.asked) {
             (Work::Operate(read), Responder::Clerk(shape))
@@ -767,7 +768,7 @@ impl Connection {
         self.answers.push_back(Answer::Encoded(bytes.freeze()));
     }
 
-    /// Moves the answers that nothing stands before to the output, as far as there is room.
+    /// Moves completed replies from the front of the queue to the output, up to the output limit.
     fn flush(&mut self) {
         while self.output.len() < self.output_bytes_max {
             let is_answer = !matches!(self.answers.front(), Some(Answer::Pushed(_)));
@@ -799,13 +800,14 @@ fn changes_users(op: &Op) -> bool {
     }
 }
 
-/// The outcome of a read that went through the log. Whatever has become of it, nothing has changed.
+/// Converts the outcome of a read that went through the log. A read has no effects, so an unknown
+/// outcome becomes a refusal.
 fn of_read(outcome: Outcome) -> Outcome {
     match outcome {
         Outcome::Done(Reply::Each(mut replies)) if replies.len() == 1 => {
             replies.pop().map_or(Outcome::Refused(Refusal::Busy), Outcome::Done)
         }
-        // The shard has come to a group that is not as far.
+        // The shard has moved to a group with a lower feature level.
         Outcome::Done(Reply::Error(KvError::FeatureLevel { .. })) => {
             Outcome::Refused(Refusal::Busy)
         }
@@ -814,7 +816,7 @@ fn of_read(outcome: Outcome) -> Outcome {
     }
 }
 
-/// The outcome of what was under way when the clerk began anew.
+/// The outcome of a request that was in flight when the clerk restarted.
 fn lost<R>(is_read: bool) -> Outcome<R> {
     match is_read {
         true => Outcome::Refused(Refusal::NotReady),

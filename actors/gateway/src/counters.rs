@@ -1,6 +1,6 @@
-//! What has happened at the gateway since its node began.
+//! The gateway's counters since the node started.
 
-/// The fields of INFO for the first words of all errors that are answered.
+/// The INFO field for each error prefix.
 const FIELDS: [&str; 26] = [
     "errorstat_BUSYGROUP",
     "errorstat_BUSYKEY",
@@ -30,23 +30,23 @@ const FIELDS: [&str; 26] = [
     "errorstat_WRONGTYPE",
 ];
 
-/// Where `ERR` stands, the word of all that has no word of its own. Scripts choose words, too.
+/// The index of `ERR`, which also counts unlisted prefixes. Scripts can return any prefix.
 const OTHER: usize = 5;
 const MOVED: usize = 12;
 
-/// Errors that were answered, by their first words.
+/// Error reply counts, by error prefix.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Errors([u64; FIELDS.len()]);
 
 impl Errors {
-    /// How many first words there are.
+    /// The number of prefixes.
     pub(crate) const KINDS: usize = FIELDS.len();
 
     pub(crate) fn new(counts: [u64; Errors::KINDS]) -> Errors {
         Errors(counts)
     }
 
-    /// Counts one, by its text.
+    /// Counts an error under its prefix.
     pub(crate) fn add(&mut self, text: &[u8]) {
         let word = text.split(|byte| *byte == b' ').next().unwrap_or_default();
         let is = |field: &&str| field.as_bytes().strip_prefix(b"errorstat_") == Some(word);
@@ -54,39 +54,39 @@ impl Errors {
         self.0[place.unwrap_or(OTHER)] += 1;
     }
 
-    /// What has been counted since an earlier moment.
+    /// Returns the increase since `earlier`.
     pub(crate) fn since(&self, earlier: &Errors) -> Errors {
         Errors(std::array::from_fn(|kind| self.0[kind] - earlier.0[kind]))
     }
 
-    /// How many there are of each kind.
+    /// The count for each prefix.
     pub(crate) fn counts(&self) -> [u64; Errors::KINDS] {
         self.0
     }
 
-    /// Each word that was answered, as INFO names it, and how often.
+    /// The non-zero counts, by INFO field name.
     pub fn each(&self) -> impl Iterator<Item = (&'static str, u64)> {
         FIELDS.into_iter().zip(self.0).filter(|(_, count)| *count > 0)
     }
 
-    /// All first words, and how often each was answered.
+    /// All prefixes with their counts.
     pub fn by_word(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let word = |field: &'static str| field.trim_start_matches("errorstat_");
         FIELDS.into_iter().map(word).zip(self.0)
     }
 
-    /// How many clients were sent elsewhere.
+    /// The number of MOVED redirects.
     pub fn moved(&self) -> u64 {
         self.0[MOVED]
     }
 
-    /// How many there are.
+    /// The total number of errors.
     pub fn total(&self) -> u64 {
         self.0.iter().sum()
     }
 }
 
-/// What has happened at the gateway since the node began, or since CONFIG RESETSTAT.
+/// The gateway's counters since the node started, or since CONFIG RESETSTAT.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Connections that are open now.
@@ -97,27 +97,27 @@ pub struct Counters {
     pub rejected: u64,
     /// Commands that were answered.
     pub commands: u64,
-    /// Errors among the answers.
+    /// Error replies.
     pub errors: Errors,
     /// Bytes read.
     pub input_bytes: u64,
     /// Bytes written.
     pub output_bytes: u64,
-    /// How often something was read from a socket.
+    /// The number of socket reads.
     pub socket_reads: u64,
-    /// How often something was written to one.
+    /// The number of socket writes.
     pub socket_writes: u64,
-    /// Keys that were read and there.
+    /// Reads of existing keys.
     pub hits: u64,
-    /// Keys that were read and not there.
+    /// Reads of missing keys.
     pub misses: u64,
-    /// Keys that were removed because they were due.
+    /// Keys that expired.
     pub expired: u64,
-    /// Keys that were removed to make room.
+    /// Keys evicted to free memory.
     pub evicted: u64,
 }
 
-/// What happens at the gateway in a second.
+/// The gateway's throughput per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rates {
     /// Commands that are answered.
@@ -129,7 +129,7 @@ pub struct Rates {
 }
 
 impl Counters {
-    /// What has been counted since an earlier moment. A replica that has begun anew counts from 0.
+    /// Returns the increase since `earlier`. A restarted replica counts from 0.
     pub(crate) fn since(&self, earlier: &Counters) -> Counters {
         Counters {
             clients: self.clients,

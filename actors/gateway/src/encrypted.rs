@@ -1,4 +1,4 @@
-//! TLS on a client's socket, between reads and writes that do not wait.
+//! TLS on a client's non-blocking socket.
 
 use std::{
     io::{self, ErrorKind, IoSlice, Read, Write},
@@ -12,18 +12,18 @@ use tokio::net::TcpStream;
 
 use crate::socket::read_available;
 
-/// What a client's first byte is if it wants TLS. No request begins with it.
+/// The first byte of a TLS handshake. No request starts with it.
 pub(crate) const FIRST_BYTE: u8 = 0x16;
 
-/// rustls asks a socket for so many bytes at one time. When fewer come, there are no more.
+/// The size of rustls' socket reads. A shorter read means that the socket is empty.
 const PIECE_BYTES: usize = 4096;
-/// So much is read before the gateway looks at it, or a little more.
+/// The approximate maximum to read before the gateway processes the input.
 const READ_BYTES: usize = 64 * 1024;
 
 /// The TLS state of one client. Its reader and writer share it after the handshake.
 pub(crate) struct Encrypted(Mutex<ServerConnection>);
 
-/// A socket, as rustls wants it.
+/// Adapts a socket to the I/O traits that rustls needs.
 struct Raw<'a>(&'a TcpStream);
 
 impl Read for Raw<'_> {
@@ -46,7 +46,7 @@ impl Write for Raw<'_> {
     }
 }
 
-/// Writes what rustls has to say. An error of the kind `WouldBlock`: the socket takes no more just now.
+/// Writes rustls' pending output. Returns `WouldBlock` if the socket is full.
 fn flush(connection: &mut ServerConnection, stream: &TcpStream) -> io::Result<()> {
     while connection.wants_write() {
         connection.write_tls(&mut Raw(stream))?;
@@ -54,7 +54,7 @@ fn flush(connection: &mut ServerConnection, stream: &TcpStream) -> io::Result<()
     Ok(())
 }
 
-/// The same; the rest may follow later.
+/// Like `flush`, but a full socket is not an error.
 fn flush_some(connection: &mut ServerConnection, stream: &TcpStream) -> io::Result<()> {
     match flush(connection, stream) {
         Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(()),
@@ -72,12 +72,12 @@ impl Encrypted {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the client may not be written to yet.
+    /// Whether the handshake is still running, so that replies cannot be written yet.
     pub(crate) fn is_handshaking(&self) -> bool {
         self.connection().is_handshaking()
     }
 
-    /// Appends what has come, and gives how much; 0: nothing will follow.
+    /// Appends the received plaintext and returns its length. 0 means end of stream.
     pub(crate) fn read(&self, stream: &TcpStream, into: &mut BytesMut) -> io::Result<usize> {
         let (mut connection, before) = (self.connection(), into.len());
         loop {
@@ -89,7 +89,7 @@ impl Encrypted {
             let state = match connection.process_new_packets() {
                 Ok(state) => state,
                 Err(error) => {
-                    // The client is told why, if it listens.
+                    // Try to send the TLS alert.
                     let _ = flush(&mut connection, stream);
                     return Err(io::Error::new(ErrorKind::InvalidData, error));
                 }
@@ -98,7 +98,7 @@ impl Encrypted {
             into.resize(from + state.plaintext_bytes_to_read(), 0);
             connection.reader().read_exact(&mut into[from..])?;
             match shakes_hands {
-                // The client waits for it, and a socket that nothing was written to has room.
+                // The client waits for the handshake data, and a new socket has room for it.
                 true => flush(&mut connection, stream).map_err(io::Error::other)?,
                 false => flush_some(&mut connection, stream)?,
             }
@@ -110,7 +110,7 @@ impl Encrypted {
         Ok(into.len() - before)
     }
 
-    /// Takes bytes to be written, and gives how many. Some of them may wait for the socket: see
+    /// Returns the number of bytes accepted for writing. Some may stay buffered; see
     /// [`Encrypted::is_behind`].
     pub(crate) fn write(&self, stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
         let mut connection = self.connection();
@@ -120,12 +120,12 @@ impl Encrypted {
         Ok(taken)
     }
 
-    /// Whether something waits for the socket.
+    /// Whether buffered output is waiting for the socket.
     pub(crate) fn is_behind(&self) -> bool {
         self.connection().wants_write()
     }
 
-    /// Tells the client that nothing will follow.
+    /// Sends `close_notify`.
     pub(crate) fn end(&self, stream: &TcpStream) {
         let mut connection = self.connection();
         connection.send_close_notify();

@@ -10,7 +10,7 @@ use crate::{NodeInfo, UsersCopy};
 /// The login state of a connection.
 #[derive(Clone, Debug, Default)]
 enum Login {
-    /// Nothing was asked yet.
+    /// The client has sent no request yet.
     #[default]
     New,
     /// It has to log in.
@@ -24,13 +24,13 @@ enum Login {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Identity {
     who: Login,
-    /// What it follows from.
+    /// The users from which the login state was derived.
     users: Option<Arc<Users>>,
-    /// It has logged in while nobody could tell whether its password is still right.
+    /// The client logged in against a copy of the users that may be stale.
     is_uncertain: bool,
 }
 
-/// What a request may expect of somebody.
+/// A client's authentication status.
 pub(crate) enum Standing<'a> {
     /// The client has to log in first.
     Unknown,
@@ -41,7 +41,8 @@ pub(crate) enum Standing<'a> {
 }
 
 impl Identity {
-    /// Takes the current users. As in Redis, a connection stays logged in when its password changes.
+    /// Updates to the current users. As in Redis, a connection stays logged in when its password
+    /// changes.
     fn follow(&mut self, users: &Arc<Users>) {
         if self.users.as_ref().is_some_and(|known| Arc::ptr_eq(known, users)) {
             return;
@@ -61,7 +62,7 @@ impl Identity {
         };
     }
 
-    /// Where it stands, as the node knows the users.
+    /// Returns the status under the node's current copy of the users.
     pub(crate) fn standing(&mut self, node: &NodeInfo) -> Standing<'_> {
         self.follow(&node.users);
         self.is_uncertain &= node.users_copy != UsersCopy::Fresh;
@@ -72,7 +73,7 @@ impl Identity {
         }
     }
 
-    /// Takes a name and a password. False: they do not fit.
+    /// Authenticates the connection. Returns `false` if the credentials are wrong.
     pub(crate) fn log_in(&mut self, name: &[u8], password: &[u8], node: &NodeInfo) -> bool {
         let user = node.users.get(name).filter(|user| user.knows(password));
         let Some(user) = user else { return false };
@@ -88,7 +89,7 @@ impl Identity {
         matches!(self.who, Login::New | Login::Unknown) && !is_open()
     }
 
-    /// Whether it is the default user without having said so: anybody is, where that one needs no password.
+    /// Whether the client is the default user and that user needs no password.
     pub(crate) fn is_anybody(&self, users: &Users) -> bool {
         let is_open = || users.get(DEFAULT).is_some_and(|user| user.is_open());
         let is_default = match &self.who {

@@ -6,41 +6,44 @@
 //! ```text
 //!   socket          Connection            clerk
 //!      | -- bytes --> |                     |
-//!      |              | -- Submission --> * |   all that one read holds, together
+//!      |              | -- Submission --> * |   one batch per socket read
 //!      |              | <---- Outcome ---   |   in any order
-//!      | <- answers - |                     |   in the order of the requests
+//!      | <- replies - |                     |   in request order
 //! ```
 //!
 //! # Invariants
-//! GATEWAY-1. Answers leave in the order of their requests, one for each that is not silenced.
-//! GATEWAY-2. A pipeline sees its own effects: while a write of a key is under way on the same connection, a read of
-//!     it goes through the log behind that, or is not handed over yet; nor is a write while a read is that does
-//!     not. Operations are handed over in the order of their requests.
-//! GATEWAY-3. An error that makes client libraries send a command again (TRYAGAIN, CLUSTERDOWN, LOADING)
-//!     is given only when the command was certainly not executed.
-//! GATEWAY-4. A connection's memory is bounded: one incomplete request, [`OUTSTANDING_MAX`] operations, and about
-//!     [`OUTPUT_BYTES_MAX`] bytes of answers that the client does not read. A client that only writes may leave more,
-//!     as long as all clients together leave less than 1 GiB.
-//! GATEWAY-5. No input harms anything but its own connection.
-//! GATEWAY-6. The map names a node for each of the 16384 hash slots, whichever nodes are known, alive or members. No
-//!     client is redirected to the node that it asked, or to one that may not lead.
-//! GATEWAY-7. A client that has yet to log in is bounded in time and request size, and never keeps a new client out.
-//! GATEWAY-8. When a change of users is acknowledged, each gateway knows it, or asks the store before it serves again.
-//!     A gateway always answers commands about its node, since an operator needs them to repair a cluster.
+//! GATEWAY-1. Replies are sent in request order, one per request unless it is suppressed.
+//! GATEWAY-2. A pipeline sees its own effects. While a connection has a write of a key in flight,
+//!     its read of that key follows the write through the log or is held back. A write is held back
+//!     while a read of its key is in flight outside the log. Operations are submitted in request
+//!     order.
+//! GATEWAY-3. An error that makes client libraries retry (TRYAGAIN, CLUSTERDOWN, LOADING) is
+//!     returned only when the command was certainly not executed.
+//! GATEWAY-4. A connection's memory is bounded: one incomplete request, [`OUTSTANDING_MAX`]
+//!     operations, and about [`OUTPUT_BYTES_MAX`] bytes of unread replies. A client that only
+//!     writes may leave more unread, as long as the total of all clients is below 1 GiB.
+//! GATEWAY-5. Bad input affects only its own connection.
+//! GATEWAY-6. The map names a node for each of the 16384 hash slots, whichever nodes are known,
+//!     alive or members. No client is redirected to the node that it asked, or to a guessed leader.
+//! GATEWAY-7. An unauthenticated client is limited in time and request size, and never keeps a
+//!     new client out.
+//! GATEWAY-8. Once a change of users is acknowledged, each gateway has it, or queries the store
+//!     before it serves again. A gateway always answers commands about its node, since an operator
+//!     needs them to repair a cluster.
 //!
 //! # Deviations
-//! From Redis, and each answered by name: values are at most 16 MiB, keys at most 64 KiB, a request at most
-//! 64 MiB; CONFIG SET of most parameters is refused.
-//! WAIT never waits, since an acknowledged write is on a majority already.
+//! These limits differ from Redis, and each has its own error: values are at most 16 MiB, keys at
+//! most 64 KiB, and a request at most 64 MiB. CONFIG SET refuses most parameters. WAIT never
+//! blocks, since an acknowledged write is already on a majority.
 //!
-//! - Any node answers any key, and keys of several hash slots in one command, unless the configuration
-//!   says `redirect = "always"`: then MOVED and CROSSSLOT are given as Redis Cluster gives them. The keys
-//!   of one command (MGET, MSET, DEL, UNLINK, EXISTS) are then each atomic by itself: those of several
-//!   shards are read and written at several moments, and an error may come after some have been written.
-//! - One port takes encrypted connections and others. The first byte tells which one it is.
-//! - READONLY costs no freshness: a replica's reads are linearizable. It only ends their being redirected.
-//! - The map names a node even for an unassigned slot, since clients take a gap for an error. CLUSTER INFO reports such
-//!   slots.
+//! - Any node serves any key, and one command may span hash slots. Such a command (MGET, MSET, DEL,
+//!   UNLINK, EXISTS) is atomic per key: different shards are accessed at different times, and an
+//!   error may follow a partial write. With `redirect = "always"`, the gateway instead returns
+//!   MOVED and CROSSSLOT as Redis Cluster does.
+//! - One port accepts both TLS and plaintext connections. The first byte distinguishes them.
+//! - READONLY only stops reads from being redirected. A replica's reads are still linearizable.
+//! - The map names a node even for an unassigned slot, since clients treat a gap as an error.
+//!   CLUSTER INFO reports such slots.
 //! - SHARDS and MEMBERS are Quorate's own commands, for operators.
 
 mod access_log;

@@ -1,4 +1,4 @@
-//! What clients have asked for in the last minutes, and how long it took.
+//! Command counts and latencies of the last few minutes.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -6,31 +6,31 @@ use hdrhistogram::Histogram;
 
 use crate::command_stats::Answered;
 
-/// Commands are counted together for so long.
+/// The length of one sampling interval.
 pub const LOAD_INTERVAL: Duration = Duration::from_secs(2);
-/// So many intervals are kept: five minutes.
+/// The number of intervals to keep: five minutes.
 const INTERVALS_MAX: usize = 150;
-/// Significant digits of what is told about times.
+/// Significant digits of reported latencies.
 const DIGITS: u8 = 2;
 
-/// What was answered within one interval.
+/// The statistics of one interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LoadInterval {
     /// Commands that were answered.
     pub commands: u64,
-    /// Errors among the answers.
+    /// Error replies.
     pub errors: u64,
-    /// Half of the commands took no longer, in microseconds; `None` if there were none.
+    /// Median latency in microseconds; `None` if there were no commands.
     pub median_us: Option<u64>,
-    /// The same of 99 in 100.
+    /// The 99th percentile of the latency.
     pub p99_us: Option<u64>,
 }
 
-/// The last intervals. Times are those since the node began.
+/// The recent intervals. Times are relative to the node's start.
 #[derive(Clone, Debug)]
 pub(crate) struct Load {
     past: VecDeque<LoadInterval>,
-    /// The number of the interval that is under way, and what was answered in it.
+    /// The number and statistics of the current interval.
     current: u128,
     counted: LoadInterval,
     took_us: Histogram<u32>,
@@ -45,18 +45,18 @@ impl Default for Load {
 }
 
 impl Load {
-    /// Counts a command that is answered now.
+    /// Counts a command that completed at `now`.
     pub(crate) fn add(&mut self, answered: &Answered, now: Duration) {
         self.go_on(now);
         self.counted.commands += 1;
         self.counted.errors += u64::from(answered.has_failed || answered.is_rejected);
         if !answered.is_rejected {
-            // It fails only where a time cannot be counted, which is longer than any.
+            // Recording fails only for durations far beyond any real latency.
             let _ = self.took_us.record(answered.took_us);
         }
     }
 
-    /// The intervals that are over, the last one last.
+    /// Returns the completed intervals, oldest first.
     pub(crate) fn past(&mut self, now: Duration) -> Vec<LoadInterval> {
         self.go_on(now);
         self.past.iter().copied().collect()

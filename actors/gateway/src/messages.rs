@@ -1,4 +1,4 @@
-//! What the gateway hears. Plain data, but for the socket of a client that has come.
+//! The gateway's messages. They are plain data, except for a new client's socket.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -11,47 +11,47 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Managed, Member, Publication, Socket};
 
-/// Number of a connection, different for each of a node's, also across restarts of the gateway.
+/// A connection id. It is unique within a node, even across gateway restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnectionId(pub u64);
 
-/// What the gateway can be told. Only what is published comes from other nodes.
+/// A message to the gateway. Other nodes send only publications, scripts and user changes.
 #[derive(Serialize, Deserialize)]
 pub enum Message {
-    /// From its listener: a client has come.
+    /// From the listener: a client has connected.
     #[serde(skip)]
     Opened(ConnectionId, Arc<Socket>),
     /// From the task that reads a socket.
     #[serde(skip)]
     Input(ConnectionId, BytesMut),
-    /// From that task: the client has gone, or will not send more.
+    /// From the reader task: the client has disconnected or half-closed the socket.
     #[serde(skip)]
     Closed(ConnectionId),
-    /// From the task that writes what did not fit at once: it has.
+    /// From the writer task: the remaining output is written.
     #[serde(skip)]
     Written(ConnectionId),
-    /// From that task: the client has read nothing for a while.
+    /// From the writer task: the client has not read for a while.
     #[serde(skip)]
     Unread(ConnectionId),
-    /// From the clerk. Tokens are numbers of requests.
+    /// From the clerk: outcomes of operations. Tokens are request sequence numbers.
     #[serde(skip)]
     Outcomes(ConnectionId, Outcomes),
-    /// From the clerk: what the shardmaster has answered. Tokens are numbers of requests.
+    /// From the clerk: the shardmaster's replies. Tokens are request sequence numbers.
     #[serde(skip)]
     Administered(ConnectionId, Administered),
-    /// From the clerk: it has started, and what a former life owed will not come.
+    /// From the clerk: it has started. Requests from before a restart get no reply.
     #[serde(skip)]
     ClerkStarted,
-    /// From the cluster: another node answers, or does not.
+    /// From the cluster: a peer is up or down.
     #[serde(skip)]
     Peer(NodeId, bool),
     /// From the node: the leader and size of each group with a replica here.
     #[serde(skip)]
     Status(ClusterStatus),
-    /// From the node: the newest configuration that it knows. Never where the store is not divided.
+    /// From the node: its latest shard configuration. Sent only in a sharded store.
     #[serde(skip)]
     Configured(Arc<Configuration>),
-    /// From the node: what became of a call about the members. The token is the number of its request.
+    /// From the node: the outcome of a membership request. The token is its sequence number.
     #[serde(skip)]
     Managed(ConnectionId, u64, Managed),
     /// From the node: the other nodes, and this one as they see it.
@@ -62,26 +62,28 @@ pub enum Message {
         /// The others.
         peers: Vec<Member>,
     },
-    /// From a replica of this node, while clients listen: what it has changed. `None`: anything may have changed.
+    /// From a local replica, while clients need them: its key changes. `None` means that any key
+    /// may have changed.
     #[serde(skip)]
     Changed(Option<Changes>),
-    /// From the node: it stops. No more clients; those that are there get what is under way.
+    /// From the node: it is stopping. New clients are refused, and requests in flight still get
+    /// their replies.
     #[serde(skip)]
     Stop,
-    /// From the gateway of another node: clients here may listen to it.
+    /// From another gateway: a message for local subscribers.
     Published(Publication),
-    /// From the gateway of another node: which scripts have clients loaded here?
+    /// From another gateway: requests the scripts loaded here.
     AskScripts(NodeId),
-    /// From the gateway of another node: clients have loaded a script there.
+    /// From another gateway: a script loaded there.
     Script(Bytes),
-    /// From the gateway of another node, until it is answered: the users have changed.
+    /// From another gateway: the users have changed. Resent until confirmed.
     UsersChanged {
         /// The other node.
         node: NodeId,
-        /// Which change it is: a number that it has drawn.
+        /// The random id of the change.
         change: u64,
     },
-    /// From the gateway of another node: its copy of the users has been asked for after this change.
+    /// From another gateway: confirms that it fetched the users after this change.
     UsersKnown {
         /// The other node.
         node: NodeId,
@@ -90,14 +92,14 @@ pub enum Message {
     },
 }
 
-/// Where this node's replicas stand.
+/// The status of this node's replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterStatus {
-    /// Each group that has a replica here. Where the store is not divided: g1.
+    /// Each group with a local replica. An unsharded store has only g1.
     pub groups: BTreeMap<GroupId, GroupSummary>,
 }
 
-/// Where this node's replica of a group stands.
+/// The status of this node's replica of one group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupSummary {
     /// The leader, as far as this node knows.
@@ -108,48 +110,48 @@ pub struct GroupSummary {
     pub ready: bool,
     /// The feature level of the group, as the replica knows it.
     pub feature_level: FeatureLevel,
-    /// More of what it holds.
+    /// Its keyspace statistics.
     pub held: Held,
-    /// What of it is on disk.
+    /// Its log and snapshot statistics.
     pub persistence: Persistence,
 }
 
-/// The keys of a database.
+/// The key counts of a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Keys {
-    /// How many there are.
+    /// The number of keys.
     pub count: u64,
-    /// How many of them have a deadline.
+    /// The number of keys with an expiry.
     pub expires: u64,
 }
 
-/// What INFO tells of the log and the snapshots of a node's replicas.
+/// Log and snapshot statistics of a node's replicas, for INFO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Persistence {
-    /// Snapshots that were written since the replica has begun, those of other nodes among them.
+    /// Snapshots written since the replica started, including those received from other nodes.
     pub snapshots: u64,
-    /// Entries of the log that are applied and in no snapshot.
+    /// Log entries applied since the last snapshot.
     pub entries: u64,
     /// Bytes of the log.
     pub log_bytes: u64,
-    /// Writes are refused, because a majority has no room on its disks.
+    /// Writes are refused because a majority of the disks are full.
     pub is_full: bool,
 }
 
-/// What INFO tells of the keys in a node's replicas, besides their size.
+/// Keyspace statistics of a node's replicas, for INFO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Held {
-    /// Of each database, by its number.
+    /// Key counts by database number.
     pub databases: [Keys; Database::COUNT as usize],
-    /// Bytes that count for the limit.
+    /// Bytes that count towards the memory limit.
     pub limited_bytes: u64,
-    /// Keys that were removed because they were due, since the replica has begun.
+    /// Keys expired since the replica started.
     pub expired: u64,
-    /// Keys that were removed to make room, since the replica has begun.
+    /// Keys evicted since the replica started.
     pub evicted: u64,
-    /// How much a node may hold.
+    /// The memory limit per node.
     pub limit: MemoryLimit,
-    /// A number that differs where the users do.
+    /// A fingerprint of the users.
     pub users: u64,
 }
 

@@ -1,4 +1,4 @@
-//! What the gateway must know about its node to answer for it. Plain data, filled in by the shell.
+//! The node state that commands need. Plain data, filled in by the actor.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,9 +21,9 @@ use crate::{
 pub struct Member {
     /// Its number.
     pub node: NodeId,
-    /// 40 lower-case hexadecimal digits, different for each node and the same for ever.
+    /// A unique, permanent id of 40 lower-case hexadecimal digits.
     pub id: String,
-    /// Where clients reach it. Empty: the host that the client has asked.
+    /// Its host for clients. Empty means the host that the client connected to.
     pub host: String,
     /// Its Redis port.
     pub port: u16,
@@ -33,154 +33,154 @@ pub struct Member {
     pub alive: bool,
 }
 
-/// What a client is told whose key another node leads.
+/// How to handle a key whose leader is another node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Redirect {
-    /// Nothing: the operation is forwarded. Any node answers any key, and several at once.
+    /// Forward the operation. Any node serves any key, and a command may span hash slots.
     #[default]
     Never,
-    /// MOVED, and where to, as Redis Cluster does; the keys of one command must share a hash slot.
+    /// Reply with MOVED, as Redis Cluster does. The keys of one command must share a hash slot.
     Always,
 }
 
-/// How what a node knows of the users stands.
+/// The freshness of the node's copy of the users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum UsersCopy {
-    /// Nobody counts on a change that is not known here.
+    /// The copy includes every acknowledged change.
     #[default]
     Fresh,
-    /// The store is asked before a request is carried out.
+    /// The copy has expired. The store is queried before a request is executed.
     Old,
-    /// The store was asked, and has not answered.
+    /// The store did not answer the query.
     Lost,
 }
 
-/// What the process takes of the machine.
+/// The process's resource usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Bytes of memory now.
+    /// Current memory usage in bytes.
     pub memory: u64,
-    /// At most, since it began.
+    /// Peak memory usage since the process started.
     pub memory_peak: u64,
-    /// Bytes of memory that the machine has.
+    /// The machine's total memory in bytes.
     pub memory_of_machine: u64,
-    /// So little memory is left that nothing may be stored which takes more.
+    /// Memory is so low that writes which need more are refused.
     pub is_memory_short: bool,
-    /// Time of the processors, in its own code.
+    /// User CPU time.
     pub user: Duration,
-    /// The same, in the system's.
+    /// System CPU time.
     pub system: Duration,
 }
 
-/// The node and what it knows of the others, at one moment.
+/// The node's current state and its view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeInfo {
     /// This node.
     pub own: Member,
-    /// Which of its clients listen to what.
+    /// Its clients' subscriptions.
     pub channels: Channels,
-    /// The others.
+    /// The other nodes.
     pub peers: Vec<Member>,
     /// Version of this program.
     pub version: String,
-    /// The machine's system and its version.
+    /// The operating system and its version.
     pub system: String,
-    /// Process that it runs in.
+    /// The process id.
     pub process_id: u32,
-    /// Microseconds since 1970, by the shell's clock, which never jumps.
+    /// Microseconds since 1970, by the actor's monotonic clock.
     pub now_us: u64,
-    /// The same by the machine's clock, as it is set now.
+    /// Microseconds since 1970, by the wall clock.
     pub clock_us: u64,
-    /// Seconds since the node began.
+    /// Seconds since the node started.
     pub uptime_s: u64,
     /// Whether it is still recovering, or already stopping.
     pub loading: bool,
     /// Whether clients are redirected to the leader.
     pub redirect: Redirect,
-    /// The groups that there may be, with their nodes. Empty where the store is not divided.
+    /// All configured groups with their nodes. Empty if the store is not sharded.
     pub groups: BTreeMap<GroupId, Vec<NodeId>>,
-    /// The newest configuration; the empty one until there is one, if the store is divided.
+    /// The latest shard configuration. Empty until the first one arrives.
     pub configuration: Arc<Configuration>,
-    /// The leaders of the groups that have a replica here, as far as is known.
+    /// The known leaders of the groups with a local replica.
     pub leaders: BTreeMap<GroupId, NodeId>,
-    /// So many clients may be connected.
+    /// Maximum number of connected clients.
     pub clients_max: u64,
-    /// Clients that wait for something to take.
+    /// The number of blocked clients.
     pub blocked_clients: u64,
-    /// Clients that are told when what they have read changes, and the keys that are remembered for them.
+    /// The number of clients with CLIENT TRACKING enabled.
     pub tracking_clients: u64,
-    /// See [`NodeInfo::tracking_clients`].
+    /// The number of keys tracked for [`NodeInfo::tracking_clients`].
     pub tracked_keys: u64,
-    /// See [`NodeInfo::tracking_clients`]: how many of them read these keys, all keys together.
+    /// The number of readers among [`NodeInfo::tracking_clients`], summed over all tracked keys.
     pub tracking_readers: u64,
-    /// See [`NodeInfo::tracking_clients`]: the beginnings of keys of which some want to hear.
+    /// The number of key prefixes tracked for [`NodeInfo::tracking_clients`].
     pub tracking_prefixes: u64,
-    /// Bytes that clients have sent and that are not done with, and answers that they have not read.
+    /// Bytes of unfinished requests and unread replies.
     pub client_bytes: u64,
-    /// The most that one client had sent when the gateway looked last.
+    /// The largest pending input of any client at the last sample.
     pub client_input_max: u64,
-    /// The most that one had left unread then.
+    /// The largest unread output of any client at the last sample.
     pub client_output_max: u64,
-    /// Clients that are shown what others ask.
+    /// The clients in MONITOR mode.
     pub monitors: BTreeSet<u64>,
-    /// The feature levels of these groups.
+    /// The feature levels of the groups with a local replica.
     pub levels: BTreeMap<GroupId, FeatureLevel>,
-    /// The node that clients of Sentinel are led to.
+    /// The master reported to Sentinel clients.
     pub master: NodeId,
     /// The node for each hash slot. [`NodeInfo::remap`] derives it from the other fields.
     pub map: SlotMap,
     /// Bytes of the keys and values in this node's replicas.
     pub bytes: u64,
-    /// More of what they hold.
+    /// The replicas' keyspace statistics.
     pub held: Held,
-    /// What of that is on disk.
+    /// The replicas' log and snapshot statistics.
     pub persistence: Persistence,
-    /// When a snapshot was written last, in microseconds since 1970; before the first one, when the node began.
+    /// The time of the last snapshot, in microseconds since 1970. Initially the node's start time.
     pub snapshot_us: u64,
-    /// What the process takes.
+    /// The process's resource usage.
     pub usage: Usage,
-    /// What happens in a second.
+    /// Throughput per second.
     pub rates: Rates,
-    /// What has happened since the node began.
+    /// Counters since the node started, or since CONFIG RESETSTAT.
     pub counters: Counters,
     /// How often each command was called, and how long it took.
     pub commands: CommandStats,
-    /// The scripts that it knows.
+    /// The script cache.
     pub scripts: Scripts,
-    /// What CONFIG SET has said.
+    /// The settings from CONFIG SET.
     pub settings: Settings,
-    /// Operations wait.
+    /// The active CLIENT PAUSE, if any.
     pub pause: Option<Pause>,
-    /// Clients of other machines are refused while anybody may do anything without a password.
+    /// Protected mode: remote clients are refused while the default user needs no password.
     pub is_protected: bool,
     /// The users, and what each may do.
     pub users: Arc<Users>,
     /// The users are not known yet, so no request is read.
     pub awaits_users: bool,
-    /// Whether that is what they are now.
+    /// The freshness of `users`.
     pub users_copy: UsersCopy,
     /// Too many logins have failed lately.
     pub refuses_logins: bool,
 }
 
 impl NodeInfo {
-    /// Every node, this one first: the places of [`crate::Row`].
+    /// All nodes, this one first. [`crate::Row`] refers to nodes by their index in this order.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         std::iter::once(&self.own).chain(&self.peers)
     }
 
-    /// The node at a place.
+    /// The node at this index.
     pub(crate) fn member(&self, place: usize) -> &Member {
         place.checked_sub(1).and_then(|peer| self.peers.get(peer)).unwrap_or(&self.own)
     }
 
-    /// Whether clients are sent to the node that leads, as in Redis Cluster.
+    /// Whether clients are redirected to the leader, as in Redis Cluster.
     pub(crate) fn redirects(&self) -> bool {
         self.redirect == Redirect::Always
     }
 
-    /// What this is, in Redis' words. Clients of a cluster choose the node for each key themselves, and use no other
-    /// database than the first: nobody needs that where any node answers any key.
+    /// The Redis server mode. Cluster clients route each key themselves and use only database 0.
+    /// That is unnecessary when any node serves any key.
     pub(crate) fn mode(&self) -> &'static str {
         if self.redirects() { "cluster" } else { "standalone" }
     }
@@ -190,8 +190,8 @@ impl NodeInfo {
         !self.groups.is_empty()
     }
 
-    /// Another node answers, or does not. One that does not is no leader any more, as far as is known: when
-    /// it comes back others may lead.
+    /// Marks a peer as up or down. A peer that is down no longer counts as a leader, since another
+    /// node may lead when it returns.
     pub fn on_peer(&mut self, node: NodeId, up: bool) {
         if let Some(member) = self.peers.iter_mut().find(|member| member.node == node)
             && std::mem::replace(&mut member.alive, up) != up
@@ -201,7 +201,7 @@ impl NodeInfo {
         }
     }
 
-    /// These are the other nodes from now on, and this one as they see it.
+    /// Sets the peers, and this node as they see it.
     pub fn on_members(&mut self, own: Member, peers: Vec<Member>) {
         if (&self.own, &self.peers) != (&own, &peers) {
             (self.own, self.peers) = (own, peers);
@@ -213,7 +213,7 @@ impl NodeInfo {
         node == self.own.node || self.peers.iter().any(|peer| peer.node == node && peer.alive)
     }
 
-    /// Where the replicas of this node stand. A leader that does not answer is old news.
+    /// Updates the status of the local replicas. An unreachable leader is ignored as stale.
     pub fn on_status(&mut self, status: &ClusterStatus) {
         let groups = &status.groups;
         self.bytes = groups.values().map(|group| group.bytes).sum();
@@ -237,7 +237,7 @@ impl NodeInfo {
             persistence.log_bytes += log_bytes;
             persistence.is_full |= is_full;
         }
-        // At first it is not known when those were written that are there.
+        // In the first status, the age of existing snapshots is unknown.
         if persistence.snapshots > self.persistence.snapshots && !self.levels.is_empty() {
             self.snapshot_us = self.now_us;
         }
@@ -253,7 +253,7 @@ impl NodeInfo {
         }
     }
 
-    /// A configuration; one that is older than what is known is ignored.
+    /// Adopts a configuration, unless it is older than the current one.
     pub fn on_configured(&mut self, configuration: Arc<Configuration>) {
         let older = configuration.number < self.configuration.number;
         if !older && configuration != self.configuration {
@@ -262,8 +262,8 @@ impl NodeInfo {
         }
     }
 
-    /// Makes the map anew. To be called when nodes, groups, leaders or the configuration have been set
-    /// from outside.
+    /// Rebuilds the slot map. Call it after setting nodes, groups, leaders or the configuration
+    /// directly.
     pub fn remap(&mut self) {
         self.own.alive = true;
         let nodes: Vec<(NodeId, bool)> = self.members().map(|m| (m.node, m.alive)).collect();
@@ -277,14 +277,14 @@ impl NodeInfo {
         }
     }
 
-    /// The node that clients of Sentinel are led to. Any would do, but all nodes must name the same one: that which leads
-    /// the first hash slot.
+    /// The master reported to Sentinel clients: the leader of the first hash slot. Any node would
+    /// work, but all nodes must report the same one.
     pub(crate) fn master(&self) -> &Member {
         self.members().find(|member| member.node == self.master).unwrap_or(&self.own)
     }
 
-    /// Whether every group that an operation needs can be reached. What nobody serves is the clerk's to
-    /// find out about.
+    /// Whether every group that an operation needs is reachable. Unassigned slots are left to the
+    /// clerk.
     pub fn reaches(&self, op: &Op) -> bool {
         if let [only] = self.map.ranges()
             && only.row.reachable
@@ -320,13 +320,14 @@ impl NodeInfo {
         slots.values().nth((turn % slots.len().max(1) as u64) as usize).copied()
     }
 
-    /// Whether the machine has no memory left for an operation. A script is let through: it may be what frees some.
+    /// Whether the machine lacks memory for an operation. Scripts are allowed, because they may
+    /// free memory.
     pub(crate) fn lacks_memory_for(&self, op: &Op) -> bool {
         self.usage.is_memory_short && op.may_grow()
     }
 
-    /// Whether a read may go through the log, behind the writes that were sent before it: its group is at the
-    /// feature level for that, and its keys are of one hash slot.
+    /// Whether a read may follow earlier writes through the log. Its group must have the required
+    /// feature level, and its keys must share a hash slot.
     pub(crate) fn orders(&self, read: &Op) -> bool {
         let mut slots = read.hash_slots();
         let Some(first) = slots.next() else { return false };
@@ -343,7 +344,7 @@ impl NodeInfo {
         }
     }
 
-    /// Whether a replica of this node applies what is changed in a hash slot.
+    /// Whether this node has a replica of the hash slot.
     pub(crate) fn has_replica_of(&self, slot: HashSlot) -> bool {
         self.group_of(slot).is_some_and(|group| self.levels.contains_key(&group))
     }
@@ -354,7 +355,7 @@ impl NodeInfo {
         pause.is_some_and(|pause| pause.is_for_all || !is_read)
     }
 
-    /// How many other nodes answer and have replicas of what this one has.
+    /// The number of reachable peers that share a group with this node.
     pub(crate) fn connected_replicas(&self) -> u64 {
         let rows = self.map.ranges().iter().map(|range| &range.row).filter(|row| row.owned);
         let nodes = |row: &Row| -> BTreeSet<usize> {
@@ -365,8 +366,8 @@ impl NodeInfo {
         others.into_iter().filter(|place| self.member(*place).alive).count() as u64
     }
 
-    /// How many other nodes hold a write when it is acknowledged, whatever its key: a majority without
-    /// one.
+    /// The minimum number of other nodes that hold an acknowledged write, for any key: a majority
+    /// minus one.
     pub(crate) fn copies_elsewhere(&self) -> u64 {
         let nodes = 1 + self.peers.len();
         let smallest = self.configuration.groups.values().map(Vec::len).min();

@@ -1,9 +1,9 @@
-//! Which operations of one connection may be under way together.
+//! Decides which operations of one connection may be in flight together.
 //!
-//! The clerk keeps the order of writes, but a read takes another way than a write and may overtake
-//! it. A client that sends `SET k 1` and `GET k` in one go must nevertheless see its own write, and
-//! must not see the write that it sends after a read. So the two are kept apart when they share a
-//! key, or the read goes through the log as a write does; all others go together.
+//! The clerk preserves the order of writes, but a read takes a different path and may overtake a
+//! write. A client that pipelines `SET k 1` and `GET k` must still see its own write, and a read
+//! must not see a later write. So a read and a write that share a key run one after the other, or
+//! the read goes through the log too. All other operations run concurrently.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ enum Keys {
     Some(Vec<Key>),
     /// The whole store.
     All,
-    /// Nothing that is stored: administration is not about keys.
+    /// No keys, as for administrative calls.
     None,
 }
 
@@ -47,22 +47,22 @@ impl Footprint {
         Footprint { keys, is_read: op.is_read() }
     }
 
-    /// That of a call to the shardmaster, which is in nobody's way.
+    /// The footprint of a shardmaster call, which never conflicts.
     pub(crate) fn of_call(call: &Command) -> Footprint {
         Footprint { keys: Keys::None, is_read: matches!(call, Command::Query { .. }) }
     }
 
-    /// That of a call to the gateway, which is in nobody's way.
+    /// The footprint of a gateway call, which never conflicts.
     pub(crate) fn of_gateway() -> Footprint {
         Footprint { keys: Keys::None, is_read: true }
     }
 
-    /// That of a call about the members, which is in nobody's way.
+    /// The footprint of a membership request, which never conflicts.
     pub(crate) fn of_members(call: &Manage) -> Footprint {
         Footprint { keys: Keys::None, is_read: matches!(call, Manage::List | Manage::Checksum(..)) }
     }
 
-    /// Whether the operation leaves the store as it is.
+    /// Whether the operation is read-only.
     pub(crate) fn is_read(&self) -> bool {
         self.is_read
     }
@@ -76,14 +76,14 @@ impl Footprint {
     }
 }
 
-/// How many operations under way read and write something.
+/// The number of reads and writes in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Uses {
     reads: u64,
     writes: u64,
 }
 
-/// The operations of one connection that are under way.
+/// One connection's operations in flight.
 #[derive(Debug, Default)]
 pub(crate) struct UnderWay {
     keys: BTreeMap<Key, Uses>,
@@ -92,7 +92,7 @@ pub(crate) struct UnderWay {
 }
 
 impl UnderWay {
-    /// Whether an operation must wait for one that is under way.
+    /// Whether an operation must wait for one in flight.
     pub(crate) fn conflicts(&self, footprint: &Footprint) -> bool {
         let whole = match (footprint.is_read, &footprint.keys) {
             (_, Keys::None) => false,

@@ -1,4 +1,4 @@
-//! The scripts that a node knows by their names.
+//! The node's script cache, keyed by hash.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -9,25 +9,25 @@ use std::{
 use bytes::Bytes;
 use quorate_kvserver::commands::scripts::check;
 
-/// Bytes of scripts that clients have loaded.
+/// Maximum total size of the scripts from SCRIPT LOAD.
 const LOADED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Scripts that nobody has loaded, but that have run lately.
+/// Maximum number of scripts that are cached only because they ran recently.
 const RUN_MAX: usize = 500;
-/// Bytes of these.
+/// Maximum total size of these recently run scripts.
 const RUN_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The scripts that clients have loaded at any node, and those that have run at this one. A client that is told NOSCRIPT
-/// sends the text, but some look only once whether their scripts are known: so a node that starts asks the others for
-/// what was loaded.
+/// The scripts loaded at any node, and the scripts that ran at this node. A client resends the
+/// source after NOSCRIPT, but some clients check their scripts only once. So a starting node
+/// fetches the loaded scripts from its peers.
 #[derive(Clone, Default)]
 pub struct Scripts(Arc<Mutex<ScriptCache>>);
 
 #[derive(Default)]
 struct ScriptCache {
-    /// By their names.
+    /// Script sources by hash.
     texts: BTreeMap<String, Bytes>,
     loaded_bytes: usize,
-    /// Those that nobody has loaded, the oldest one first.
+    /// Scripts that ran without SCRIPT LOAD, oldest first.
     run: VecDeque<String>,
     run_bytes: usize,
 }
@@ -51,19 +51,19 @@ impl Scripts {
         self.0.lock().expect("nothing panics while it is held")
     }
 
-    /// How many there are, and the bytes of their texts.
+    /// The number of scripts and their total size in bytes.
     pub(crate) fn size(&self) -> (u64, u64) {
         let known = self.known();
         (known.texts.len() as u64, (known.loaded_bytes + known.run_bytes) as u64)
     }
 
-    /// The text of a script; letters of its name may be of any case.
+    /// Returns a script's source. The hash is case-insensitive.
     pub(crate) fn text(&self, name: &[u8]) -> Option<Bytes> {
         let name = String::from_utf8_lossy(name).to_lowercase();
         self.known().texts.get(&name).cloned()
     }
 
-    /// Keeps a script until it is told to forget it. Tells whether there was room.
+    /// Caches a script until SCRIPT FLUSH. Returns `false` if the cache is full.
     pub(crate) fn load(&self, name: &str, text: &Bytes) -> bool {
         let mut known = self.known();
         let has_run = known.run.iter().position(|run| run == name);
@@ -82,22 +82,22 @@ impl Scripts {
         true
     }
 
-    /// The texts of all that clients have loaded.
+    /// The sources of all loaded scripts.
     pub(crate) fn loaded(&self) -> Vec<Bytes> {
         let known = self.known();
         let is_loaded = |name: &&String| !known.run.contains(*name);
         known.texts.keys().filter(is_loaded).map(|name| known.texts[name].clone()).collect()
     }
 
-    /// Another node says that this was loaded.
+    /// Caches a script that was loaded at another node.
     pub(crate) fn hear(&self, text: &Bytes) {
         if let Ok(name) = check(text) {
-            // Without room for it clients send the text.
+            // If the cache is full, clients resend the source.
             let _ = self.load(&name, text);
         }
     }
 
-    /// Keeps a script for a while.
+    /// Caches a script that just ran. It may be evicted later.
     pub(crate) fn has_run(&self, name: &str, text: &Bytes) {
         let mut known = self.known();
         if known.texts.contains_key(name) {

@@ -1,4 +1,4 @@
-//! What a connection remembers between its requests.
+//! Connection state that persists between requests.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -18,24 +18,24 @@ use crate::{
 /// Whether requests of a connection are answered (CLIENT REPLY).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Replies {
-    /// They are.
+    /// Send all replies.
     #[default]
     On,
-    /// None is.
+    /// Suppress all replies.
     Off,
-    /// The next one is not.
+    /// Suppress the reply to the next request.
     SkipNext,
-    /// The one that is being read is not.
+    /// Suppress the reply to the current request.
     SkipThis,
 }
 
-/// What is told of a connection that has sent no command, or none that there is.
+/// The command name reported when a connection has sent no command or an unknown one.
 pub(crate) const NO_COMMAND: &str = "NULL";
 
-/// What a connection remembers between its requests.
+/// Connection state that persists between requests.
 #[derive(Clone, Debug)]
 pub struct Session {
-    /// Number of the connection, different for each of a node's.
+    /// The connection id, unique within the node.
     pub id: u64,
     /// Address of the client.
     pub peer: String,
@@ -43,30 +43,30 @@ pub struct Session {
     pub(crate) is_elsewhere: bool,
     /// Address that the client has connected to.
     pub local: String,
-    /// Its host.
+    /// The host part of `local`.
     local_host: String,
-    /// Whether it has come by the port for clients that look for a sentinel.
+    /// Whether the client connected to the sentinel port.
     pub(crate) is_at_sentinel: bool,
-    /// The masters that it has asked for since that was looked at, by their names.
+    /// Requested master names that the gateway has not taken yet.
     pub(crate) masters: Vec<Bytes>,
-    /// When it began, in microseconds since 1970.
+    /// The time of connecting, in microseconds since 1970.
     pub since_us: u64,
-    /// Which form of the protocol it speaks.
+    /// The RESP version.
     pub protocol: Protocol,
     /// Whether its requests are answered.
     pub replies: Replies,
     /// The database that it has selected.
     pub database: Database,
-    /// What it was before EXEC, whose outcome is not known.
+    /// The state to restore if the pending EXEC fails.
     pub(crate) before_exec: Option<Box<(Database, Protocol, Identity)>>,
     /// The time of day of its last command, in microseconds since 1970.
     pub(crate) asked_us: u64,
     /// Its last command, and when it came, in microseconds since 1970.
     pub(crate) last_command: &'static str,
     pub(crate) last_us: u64,
-    /// What EXEC has asked of the gateway, which does it once EXEC has taken effect.
+    /// Gateway calls from a transaction. They run once EXEC has taken effect.
     pub(crate) own_calls: Vec<GatewayCall>,
-    /// What has come since MULTI.
+    /// The commands queued since MULTI.
     pub transaction: Option<Transaction>,
     /// The keys that it watches.
     pub watched: Watching,
@@ -74,31 +74,31 @@ pub struct Session {
     pub reads_replicas: bool,
     /// The name it has given itself; may be empty.
     pub name: Bytes,
-    /// The client library and its version, as far as told.
+    /// The client library and its version, if the client reported them.
     pub lib_name: Bytes,
     /// See [`Session::lib_name`].
     pub lib_version: Bytes,
     /// Its user.
     pub(crate) identity: Identity,
-    /// What it listens to.
+    /// Its subscriptions.
     pub(crate) subscriptions: Subscriptions,
-    /// How what it caches is kept right.
+    /// Its CLIENT TRACKING options.
     pub(crate) tracking: Option<Tracking>,
-    /// Whether it is shown what others ask, and what it has asked since that was looked at.
+    /// Whether it is in MONITOR mode, and its own requests not yet sent to monitoring clients.
     pub(crate) monitors: bool,
     pub(crate) seen: Vec<String>,
-    /// What it has published since that was looked at.
+    /// Published messages that the gateway has not taken yet.
     pub(crate) published: Vec<Publication>,
-    /// Which scripts it has loaded since that was looked at.
+    /// Loaded scripts that the gateway has not taken yet.
     pub(crate) scripts: Vec<Bytes>,
-    /// The request that is read has asked the store for the users already; whether it has answered.
+    /// Set once the current request has queried the users: whether the store replied.
     pub(crate) asked_users: Option<bool>,
-    /// What was refused to it since that was looked at.
+    /// ACL denials that the gateway has not taken yet.
     pub(crate) refused: Vec<Refused>,
 }
 
 impl Session {
-    /// A connection that has just begun.
+    /// Creates the session of a new connection.
     pub fn new(id: u64, peer: String, local: String, since_us: u64) -> Session {
         let ip = |text: &str| text.parse().map(|at: SocketAddr| at.ip().to_canonical()).ok();
         Session {
@@ -136,12 +136,13 @@ impl Session {
         }
     }
 
-    /// Whether protected mode refuses it: it comes from another machine, and anybody may do anything.
+    /// Whether protected mode refuses the client: it is remote, and the default user without a
+    /// password.
     pub(crate) fn is_denied(&self, node: &NodeInfo) -> bool {
         node.is_protected && self.is_elsewhere && self.identity.is_anybody(&node.users)
     }
 
-    /// Whether it may stay connected: its user is there, and may hear what it listens to.
+    /// Whether the client may stay connected: its user exists and is permitted its subscriptions.
     pub(crate) fn may_stay(&mut self, node: &NodeInfo) -> bool {
         match self.identity.standing(node) {
             Standing::Unknown => true,
@@ -150,14 +151,14 @@ impl Session {
         }
     }
 
-    /// Whether it may do nothing before it has logged in.
+    /// Whether the client must authenticate before it can do anything.
     pub(crate) fn is_stranger(&self, node: &NodeInfo) -> bool {
-        // Before that is known, nobody is.
+        // No client counts as unauthenticated until the users are loaded.
         !node.awaits_users && (self.identity.is_unknown(&node.users) || self.is_denied(node))
     }
 
-    /// The host by which the client reaches a node. To a client on another machine a loopback address means that machine:
-    /// it is told the address that it has reached here.
+    /// The host at which the client can reach `member`. A loopback address would point a remote
+    /// client at its own machine, so it gets the address that it connected to.
     pub(crate) fn host_of<'a>(&'a self, member: &'a Member) -> &'a str {
         let is_loopback = || match member.host.parse::<IpAddr>() {
             Ok(ip) => ip.to_canonical().is_loopback(),
@@ -169,12 +170,12 @@ impl Session {
         }
     }
 
-    /// What a node is for this client, in Redis' words.
+    /// The Redis server mode reported to this client.
     pub(crate) fn mode(&self, node: &NodeInfo) -> &'static str {
         if self.is_at_sentinel { "sentinel" } else { node.mode() }
     }
 
-    /// RESET: as it began, but for the library, which is still the same.
+    /// RESET: restores the initial state, except for the library name and version.
     pub(crate) fn reset(&mut self) {
         self.protocol = Protocol::default();
         self.replies = Replies::default();
@@ -187,7 +188,7 @@ impl Session {
         (self.tracking, self.monitors) = (None, false);
     }
 
-    /// The line of CLIENT INFO. What this node does not measure is 0.
+    /// The line of CLIENT INFO. Unmeasured fields are 0.
     pub(crate) fn describe(&self, node: &NodeInfo) -> String {
         let seconds = |since_us| node.now_us.saturating_sub(since_us) / 1_000_000;
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();

@@ -1,21 +1,23 @@
-//! What CONFIG SET changes of one node.
+//! Per-node settings that CONFIG SET changes.
 
-/// What CONFIG SET has said of this node. It lasts until the node stops.
+/// This node's settings from CONFIG SET. They last until the node stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// SLOWLOG keeps commands that take as long or longer, in microseconds; negative: none.
+    /// SLOWLOG records commands that take at least this many microseconds. A negative value
+    /// disables it.
     pub slower_than_us: i64,
-    /// SLOWLOG keeps so many.
+    /// Maximum number of SLOWLOG entries.
     pub slow_log_len_max: u64,
-    /// LATENCY keeps the slowest command of each second that takes as long or longer, in milliseconds; 0: none.
+    /// LATENCY records each second's slowest command if it takes at least this many milliseconds. 0
+    /// disables it.
     pub latency_ms: u64,
-    /// A client that is silent for so many seconds is disconnected; 0: none is.
+    /// The idle timeout for clients, in seconds. 0 disables it.
     pub idle_s_max: u64,
 }
 
 impl Default for Settings {
     fn default() -> Settings {
-        // A write waits for disks and for other nodes: ten times as long as in Redis is nothing unusual.
+        // A write waits for disks and other nodes, so the threshold is ten times that of Redis.
         Settings { slower_than_us: 100_000, slow_log_len_max: 128, latency_ms: 0, idle_s_max: 0 }
     }
 }

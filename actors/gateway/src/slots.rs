@@ -11,21 +11,22 @@ use quorate_shardmaster::{Configuration, ShardId};
 
 const ALL: RangeInclusive<u16> = 0..=HASH_SLOT_COUNT - 1;
 
-/// Slots next to each other of which the same is known.
+/// Adjacent slots with the same route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotRange {
-    /// Which slots.
+    /// The slots.
     pub slots: RangeInclusive<u16>,
-    /// What is known of them.
+    /// Their route.
     pub row: Row,
 }
 
-/// What is known of a slot. Nodes are told by their place: 0 is this node, then its peers in order.
+/// The route of a slot. Nodes are indexes: 0 is this node, followed by its peers in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Row {
     /// The node to ask.
     pub first: usize,
-    /// Whether that is the leader; otherwise it is a guess, and this node may as well be asked.
+    /// Whether `first` is the leader. Otherwise it is a guess, and this node is an equally good
+    /// choice.
     pub leads: bool,
     /// The other nodes that answer reads.
     pub replicas: Vec<usize>,
@@ -35,23 +36,24 @@ pub struct Row {
     pub reachable: bool,
 }
 
-/// What is known of every hash slot: all 16384, without gap or overlap.
+/// The routes of all 16384 hash slots, without gaps or overlaps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotMap {
-    /// By slot, the place of its range. There are no more ranges than slots, and they fit.
+    /// Each slot's index into `ranges`. It fits a `u16`, because there are no more ranges than
+    /// slots.
     places: Box<[u16]>,
     ranges: Vec<SlotRange>,
 }
 
 impl Default for SlotMap {
-    /// This node answers for everything.
+    /// Routes all slots to this node.
     fn default() -> Self {
         let row = Row { owned: true, reachable: true, ..Row::default() };
         SlotMap::of([(ALL, row)])
     }
 }
 
-/// What a map is made from.
+/// The input for building a map.
 pub(crate) struct View<'a> {
     /// The nodes, this one first, and whether each answers.
     pub(crate) nodes: &'a [(NodeId, bool)],
@@ -82,8 +84,8 @@ impl View<'_> {
         let replicas = nodes.iter().copied().filter(|place| *place != first).filter(alive);
         let replicas: Vec<usize> = replicas.collect();
         let up = nodes.iter().filter(|place| alive(place)).count();
-        // A replica here needs a majority that it can reach itself. Elsewhere one may do: whether it has
-        // a majority cannot be seen from here.
+        // A local replica must reach a majority itself. For a remote group one live node suffices,
+        // because this node cannot see whether it has a majority.
         let needed = if here { nodes.len() / 2 + 1 } else { 1 };
         let reachable = up >= needed;
         Row { first, leads: leader.is_some(), replicas, owned: true, reachable }
@@ -122,7 +124,7 @@ impl SlotMap {
         }))
     }
 
-    /// Of slots in order, all of them.
+    /// Builds a map from ordered ranges that cover all slots.
     fn of(rows: impl IntoIterator<Item = (RangeInclusive<u16>, Row)>) -> SlotMap {
         let mut places: Vec<u16> = Vec::with_capacity(usize::from(HASH_SLOT_COUNT));
         let mut ranges: Vec<SlotRange> = Vec::new();
@@ -132,27 +134,27 @@ impl SlotMap {
                 Some(range) => range.slots = *range.slots.start()..=*slots.end(),
                 None => ranges.push(SlotRange { slots, row }),
             }
-            // There are no more of them than slots.
+            // The cast is safe: there are no more ranges than slots.
             places.resize(end, (ranges.len() - 1) as u16);
         }
         assert_eq!(places.len(), usize::from(HASH_SLOT_COUNT), "GATEWAY-6: a row for each slot");
         SlotMap { places: places.into(), ranges }
     }
 
-    /// What is known of a slot.
+    /// Returns the route of a slot.
     ///
     /// # Panics
-    /// If there is no such slot: they end at [`HASH_SLOT_COUNT`].
+    /// If `slot` is not below [`HASH_SLOT_COUNT`].
     pub fn row(&self, slot: u16) -> &Row {
         &self.ranges[usize::from(self.places[usize::from(slot)])].row
     }
 
-    /// All slots, in order, as few ranges as can be.
+    /// All slots in order, merged into as few ranges as possible.
     pub fn ranges(&self) -> &[SlotRange] {
         &self.ranges
     }
 
-    /// All slots, in order, as few ranges as can be when only this is looked at.
+    /// All slots in order. Adjacent ranges are merged if `of` returns the same key.
     pub(crate) fn runs<'a, K: PartialEq>(
         &'a self,
         of: impl Fn(&'a Row) -> K,
@@ -168,10 +170,10 @@ impl SlotMap {
         runs
     }
 
-    /// How many slots are like this.
+    /// Counts the slots whose row matches the predicate.
     pub(crate) fn count(&self, is: impl Fn(&Row) -> bool) -> u16 {
         let ranges = self.ranges.iter().filter(|range| is(&range.row));
-        // All of them are 16384.
+        // The sum is at most 16384.
         ranges.map(|range| range.slots.len() as u16).sum()
     }
 }

@@ -1,7 +1,7 @@
-//! Commands that took long: what SLOWLOG and LATENCY tell.
+//! Slow commands, for SLOWLOG and LATENCY.
 //!
-//! A command takes from when it was read until its answer was known, so what it waits for on disks and in other nodes
-//! counts.
+//! A command's duration runs from parsing until its reply is known. It includes waiting for disks
+//! and other nodes.
 
 use std::collections::VecDeque;
 
@@ -9,20 +9,20 @@ use bytes::Bytes;
 
 use crate::{NodeInfo, resp::Value, session::NO_COMMAND};
 
-/// Bytes that are shown of an argument.
+/// Maximum bytes shown per argument.
 const ARGUMENT_BYTES_MAX: usize = 128;
-/// Seconds of which the slowest command is kept.
+/// Maximum number of samples. Each is the slowest command of one second.
 const SAMPLES_MAX: usize = 160;
 /// Seconds that LATENCY GRAPH shows, and the length of its longest bar.
 const BARS_MAX: usize = 30;
 const BAR: u64 = 50;
-/// The only event that is watched: Redis' name for a command that took long.
+/// The only monitored latency event: Redis' name for a slow command.
 const EVENT: &str = "command";
 
-/// What is asked of the log.
+/// A SLOWLOG or LATENCY request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SlowLogCall {
-    /// SLOWLOG GET: so many of the last ones; `None`: all.
+    /// SLOWLOG GET: this many of the newest entries, or all if `None`.
     Get(Option<usize>),
     /// SLOWLOG LEN.
     Len,
@@ -40,7 +40,7 @@ pub enum SlowLogCall {
     Doctor,
 }
 
-/// A command that is under way.
+/// The start record of a command in flight.
 #[derive(Clone, Debug)]
 pub(crate) struct Begun {
     /// Its name in the table.
@@ -68,12 +68,12 @@ impl Begun {
         }
     }
 
-    /// How long it has taken, now that it is answered.
+    /// The time elapsed since the command started.
     pub(crate) fn took_us(&self, node: &NodeInfo) -> u64 {
         node.now_us.saturating_sub(self.at_us)
     }
 
-    /// What is to be kept of it then.
+    /// Returns a log entry if the completed command reached a threshold.
     pub(crate) fn end(&self, node: &NodeInfo) -> Option<Slow> {
         let (took_us, settings) = (self.took_us(node), node.settings);
         let is_slow = u64::try_from(settings.slower_than_us).is_ok_and(|most| took_us >= most);
@@ -90,29 +90,29 @@ impl Begun {
     }
 }
 
-/// A command that took long.
+/// A slow command.
 #[derive(Clone, Debug)]
 pub(crate) struct Slow {
     at_us: u64,
     took_us: u64,
-    /// For SLOWLOG, and for LATENCY.
+    /// Whether it reached the SLOWLOG threshold, and the LATENCY threshold.
     is_slow: bool,
     is_late: bool,
     args: Vec<Bytes>,
 }
 
-/// The last ones.
+/// The recent slow commands.
 #[derive(Debug, Default)]
 pub(crate) struct SlowLog {
-    /// As they are told, the last one first.
+    /// The entries in reply format, newest first.
     entries: VecDeque<Value>,
     last: u64,
-    /// By second since 1970, the milliseconds of the slowest.
+    /// Pairs of a Unix time in seconds and that second's highest latency in milliseconds.
     samples: VecDeque<(u64, u64)>,
 }
 
 impl SlowLog {
-    /// Keeps a command of this client.
+    /// Records a client's slow command.
     pub(crate) fn add(&mut self, slow: Slow, (peer, name): (&str, &Bytes), node: &NodeInfo) {
         let second = slow.at_us / 1_000_000;
         if slow.is_late {
@@ -139,13 +139,13 @@ impl SlowLog {
         self.trim(node);
     }
 
-    /// Keeps no more than CONFIG SET allows.
+    /// Truncates the log to its configured length.
     pub(crate) fn trim(&mut self, node: &NodeInfo) {
         let most = usize::try_from(node.settings.slow_log_len_max).unwrap_or(usize::MAX);
         self.entries.truncate(most);
     }
 
-    /// The last samples as bars, for a person.
+    /// Renders the latest samples as a bar chart.
     fn graph(&self, now: u64) -> String {
         let from = self.samples.len().saturating_sub(BARS_MAX);
         let shown = || self.samples.iter().skip(from);
@@ -157,7 +157,7 @@ impl SlowLog {
         shown().map(line).collect()
     }
 
-    /// What the samples mean, in words.
+    /// Summarizes the samples for LATENCY DOCTOR.
     fn diagnosis(&self, now: u64, threshold_ms: u64) -> String {
         let count = self.samples.len() as u64;
         let Some((last, _)) = self.samples.back().filter(|_| threshold_ms > 0) else {

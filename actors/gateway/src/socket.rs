@@ -23,26 +23,26 @@ use crate::{
     messages::{ConnectionId, Message},
 };
 
-/// Bytes asked of a socket at one time.
+/// The size of one socket read.
 const READ_BYTES: usize = 64 * 1024;
-/// A client that has not read for so long may be writing, and read when it has written everything.
+/// A client that has not read for this long may be sending all its requests before it reads.
 const UNREAD_AFTER: Duration = Duration::from_secs(1);
-/// A client may go on writing for so long after its connection has ended.
+/// How long input is still drained after a connection has ended.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// As Redis does by default: a client that is silent for so long is asked whether it is still there.
+/// The idle time before TCP keepalive probes start. It equals Redis' default.
 const KEEPALIVE: Duration = Duration::from_secs(300);
 
-/// Three questions without an answer end the connection, after ten minutes in all.
+/// Three unanswered probes close the connection, after ten minutes in total.
 fn keepalive() -> TcpKeepalive {
     TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3)
 }
 
-/// What a client is told that does not encrypt where it has to.
+/// The error for a plaintext client when TLS is required.
 const ONLY_TLS: &[u8] =
     b"-ERR this node takes encrypted connections only: connect with TLS (rediss://, redis-cli --tls)\r\n";
 
-/// Where sockets are read into, by turns: so an idle connection holds no memory for it.
+/// A read buffer shared by all sockets, so that an idle connection needs none.
 pub(crate) type ReadBuffer = Rc<RefCell<BytesMut>>;
 
 /// A client's socket, shared by the gateway and the task that reads it.
@@ -52,19 +52,19 @@ pub struct Socket {
     encrypted: OnceLock<Encrypted>,
     pub(crate) peer: SocketAddr,
     pub(crate) local: SocketAddr,
-    /// It has come by the port for clients that look for a sentinel.
+    /// The client connected to the sentinel port.
     pub(crate) is_sentinel: bool,
     closed: AtomicBool,
-    /// The gateway is done with what was read last, and wants more.
+    /// The gateway has processed the last input and wants more.
     wanted: AtomicBool,
-    /// The reader has found more, and waits until it is wanted.
+    /// The reader has more input and waits for `wanted`.
     waits: AtomicBool,
     /// Wakes the reader: it may go on, or the socket is closed.
     go_on: Notify,
 }
 
-/// Reads what has come into room for so many bytes. A read that leaves some of it has taken all: the socket counts as empty
-/// until the system tells of more, and no call is spent on finding nothing.
+/// Reads up to `room` bytes. A short read has emptied the socket, so it clears the readiness flag.
+/// This saves a system call that would return nothing.
 pub(crate) fn read_available(
     stream: &TcpStream,
     room: usize,
@@ -85,9 +85,9 @@ impl Socket {
         (peer, local): (SocketAddr, SocketAddr),
         is_sentinel: bool,
     ) -> Socket {
-        // A client that waits for an answer must not wait for a timer of TCP.
+        // Nagle's algorithm must not delay replies.
         let _ = stream.set_nodelay(true);
-        // One whose machine is gone gives its place back.
+        // Keepalive frees the connection of a client whose machine has disappeared.
         let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive());
         Socket {
             stream,
@@ -102,8 +102,8 @@ impl Socket {
         }
     }
 
-    /// Waits for the client's first byte, and makes the handshake if that begins TLS. Returns the bytes that follow. It
-    /// fails if the client must encrypt and does not, or takes too long.
+    /// Waits for the client's first byte, and performs the handshake if it starts TLS. Returns the
+    /// bytes that follow. Fails on timeout, or if TLS is required and the client does not use it.
     async fn begin(
         self: &Arc<Self>,
         encryption: &Encryption,
@@ -117,7 +117,7 @@ impl Socket {
             let handshake = self.clone().shake_hands(Encrypted::new(&encryption.tls)?);
             let handshake = encryption.handshakes.run(handshake);
             let (encrypted, behind) = timeout(deadline, handshake).await??;
-            // It is set here only, and once.
+            // This is the only place that sets it, so it cannot fail.
             let _ = self.encrypted.set(encrypted);
             return Ok(behind);
         }
@@ -154,7 +154,7 @@ impl Socket {
         }
     }
 
-    /// Takes bytes to be written, and gives how many.
+    /// Writes without blocking. Returns the number of bytes accepted.
     pub(crate) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self.encrypted.get() {
             None => self.stream.try_write(bytes),
@@ -162,17 +162,18 @@ impl Socket {
         }
     }
 
-    /// Whether bytes were taken that still wait for the socket: to write nothing more takes them along.
+    /// Whether accepted bytes are still buffered. An empty write flushes them.
     pub(crate) fn is_behind(&self) -> bool {
         self.encrypted.get().is_some_and(Encrypted::is_behind)
     }
 
-    /// Ends it at once, with a word.
+    /// Sends an error and closes the socket immediately.
     pub(crate) fn refuse(&self, why: &[u8]) {
-        // Nobody waits for one that does not read it.
+        // Best effort: do not wait for a client that is not reading.
         let _ = self.try_write(why);
         self.end_encryption();
-        // Closed while input waits in it, it would be reset, and the client would not read why.
+        // Closing with unread input would reset the connection, and the client would miss the
+        // error.
         self.drain_input();
         let _ = SockRef::from(&self.stream).shutdown(Shutdown::Both);
     }
@@ -183,7 +184,7 @@ impl Socket {
         }
     }
 
-    /// Forgets what can be read now. True if nothing will follow.
+    /// Discards the available input. Returns `true` at the end of the stream.
     fn drain_input(&self) -> bool {
         let mut forgotten = [0; 4096];
         loop {
@@ -195,7 +196,7 @@ impl Socket {
         }
     }
 
-    /// More may be read.
+    /// Lets the reader continue.
     pub(crate) fn read_on(&self) {
         self.wanted.store(true, Relaxed);
         if self.waits.swap(false, Relaxed) {
@@ -203,7 +204,7 @@ impl Socket {
         }
     }
 
-    /// Waits until more may be read, or nothing more will be.
+    /// Waits until the gateway wants more input or the socket is closed.
     async fn wanted(&self) {
         while !self.wanted.load(Relaxed) && !self.is_closed() {
             self.waits.store(true, Relaxed);
@@ -211,7 +212,7 @@ impl Socket {
         }
     }
 
-    /// Nothing more is read from it or written to it.
+    /// Stops all reads and writes.
     pub(crate) fn close(&self) {
         self.closed.store(true, Relaxed);
         self.go_on.notify_one();
@@ -222,8 +223,8 @@ impl Socket {
     }
 }
 
-/// Reads a socket until it ends. Reads again only when the gateway wants more. `begin`: how the client may encrypt,
-/// and how long it may take for that.
+/// Reads a socket until it closes. After each read, waits until the gateway wants more. `begin`
+/// holds the TLS settings and the handshake timeout.
 pub(crate) async fn read(
     id: ConnectionId,
     socket: Arc<Socket>,
@@ -236,7 +237,7 @@ pub(crate) async fn read(
         let begun = tokio::select! {
             biased;
             () = socket.go_on.notified() => Ok(BytesMut::new()),
-            // Boxed: what it takes is given back before the connection idles.
+            // Boxed, so that the handshake's memory is freed before the connection idles.
             begun = Box::pin(socket.begin(&encryption, deadline)) => begun,
         };
         let Ok(behind) = begun else {
@@ -281,17 +282,17 @@ fn read_some(socket: &Socket, buffer: &ReadBuffer) -> io::Result<BytesMut> {
     Ok(buffer.split())
 }
 
-/// Lets a client read its last answers. A socket that is closed while input waits in it is reset, and the
-/// client finds an error in their place.
+/// Lets a client read its last replies. Closing a socket with unread input resets it, and the
+/// client would get an error instead.
 async fn linger(socket: &Socket) {
     socket.end_encryption();
     let _ = SockRef::from(&socket.stream).shutdown(Shutdown::Write);
     let rest = async { while socket.stream.readable().await.is_ok() && !socket.drain_input() {} };
-    // One that writes on and on is reset after all.
+    // A client that keeps writing is reset after the timeout.
     let _ = timeout(LINGER, rest).await;
 }
 
-/// Writes what did not fit into the socket at once.
+/// Writes the output that did not fit into the socket immediately.
 pub(crate) async fn write_rest(
     id: ConnectionId,
     socket: Arc<Socket>,

@@ -1,17 +1,17 @@
-//! What a connection has answered, in numbers.
+//! Reply counters per connection.
 
 use crate::{Errors, resp::Value};
 
-/// What a connection has answered.
+/// The reply counters of one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Requests that were answered, or silenced.
+    /// Completed requests, including those with a suppressed reply.
     pub commands: u64,
-    /// Those whose answer was an error.
+    /// Error replies.
     pub errors: Errors,
-    /// Keys that were read and there.
+    /// Reads of existing keys.
     pub hits: u64,
-    /// Keys that were read and not there.
+    /// Reads of missing keys.
     pub misses: u64,
 }
 
@@ -22,7 +22,7 @@ impl Tally {
         }
     }
 
-    /// Whether the answer to a command that reads strings has found them.
+    /// Counts hits and misses in the reply to a string read.
     pub(crate) fn count_keys(&mut self, command: &str, answer: &Value) {
         let is_there = |value: &&Value| match value {
             Value::Bulk(text) => !text.is_empty() || command == "get",

@@ -1,14 +1,14 @@
-//! Commands that wait, and until when.
+//! Blocking commands and their deadlines.
 
 use quorate_kvserver::{Op, RedisCall, commands};
 
 use crate::NodeInfo;
 
-/// A command whose client waits for something to take.
+/// A blocking command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Waiting {
     pub(crate) call: RedisCall,
-    /// In microseconds since 1970; `None`: for ever.
+    /// The deadline in microseconds since 1970; `None` blocks indefinitely.
     pub(crate) until_us: Option<u64>,
 }
 

@@ -2,10 +2,10 @@
 
 use actix_web::{HttpMessage, HttpRequest, http::header::Accept};
 
-/// What [`convert`] writes.
+/// The content type of [`convert`]'s output.
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Whether a request prefers it to OpenMetrics.
+/// Whether a request prefers the classic format to OpenMetrics.
 pub(crate) fn is_preferred(request: &HttpRequest) -> bool {
     let ranked = request.get_header::<Accept>().map(|accept| accept.ranked()).unwrap_or_default();
     let mut types = ranked.iter().map(|mime| mime.essence_str());
@@ -13,7 +13,8 @@ pub(crate) fn is_preferred(request: &HttpRequest) -> bool {
         == Some("text/plain")
 }
 
-/// The samples are the same. A family has the full name of its samples, and there is no type `info`.
+/// Converts OpenMetrics text to the classic format. Samples are unchanged. A family takes the full
+/// name of its samples, and the type `info` does not exist.
 pub(crate) fn convert(open_metrics: &str) -> String {
     let (mut text, mut help) = (String::with_capacity(open_metrics.len()), "");
     for line in open_metrics.lines() {

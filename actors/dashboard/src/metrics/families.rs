@@ -1,4 +1,4 @@
-//! Families of metrics: a name, and all that bears it.
+//! Metric families: all samples that share a name.
 
 use std::fmt;
 

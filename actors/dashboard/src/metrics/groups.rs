@@ -1,4 +1,4 @@
-//! Where the replicas of a node stand, each by its group.
+//! Replica metrics, labelled by group.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! What a node measures while it serves, and what it takes of its host.
+//! Request metrics and host resource usage.
 
 use std::{fmt, sync::Arc};
 
@@ -7,23 +7,23 @@ use quorate_rsm::Stages;
 
 use super::families::Page;
 
-/// Counters of others, and how to ask for the rest.
+/// The sources of request and host metrics.
 #[derive(Clone)]
 pub struct Measured {
-    /// What its gateway counts.
+    /// The gateway's counters.
     pub gateway: Arc<Totals>,
-    /// What its replicas measure.
+    /// The replicas' timings.
     pub stages: Arc<Stages>,
-    /// Looks at the host. That may take long, if a disk does not answer.
+    /// Measures the host. It may block for a long time if a disk hangs.
     pub host: Arc<dyn Fn() -> Host + Send + Sync>,
 }
 
-/// What a node takes of its host, and what is left there.
+/// A node's resource usage, and the resources left on its host.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Host {
-    /// Memory and processors.
+    /// Memory and CPU usage.
     pub usage: Usage,
-    /// Bytes that the disk of the data directory has room for; `None`: it does not say.
+    /// Free bytes on the data directory's disk; `None` if unknown.
     pub disk_available: Option<u64>,
     /// When the certificate of the node expires, in seconds since 1970; `None`: it has none.
     pub certificate_expires: Option<u64>,

@@ -27,14 +27,14 @@ use quorate_runtime::{Actor, Context, Limits, Mailbox, Message, Node, PendingAct
 use serde_json::Value;
 use tokio::sync::oneshot;
 
-/// Everything that is waited for comes much sooner.
+/// A timeout far above any expected wait.
 const DEADLINE: Duration = Duration::from_secs(30);
 const NODE: NodeId = NodeId(1);
 
-/// What a toy can be told.
+/// A message to a toy actor.
 pub(crate) enum Told {
     Ping,
-    /// Be stuck until the other end is dropped.
+    /// Blocks the actor until the sender is dropped.
     Stick(Receiver<()>),
     AskStatus(Sender<Status>),
     TakeCheckpoint,
@@ -76,7 +76,7 @@ impl Actor for Toy {
     }
 }
 
-/// What a backup of a group is made of: g1 has a thousand keys, g2 more than any socket takes at once.
+/// Backup data: g1 has a thousand keys, and g2 exceeds any socket buffer.
 fn captured(group: u32) -> Captured {
     static LARGE: OnceLock<Arc<Capture>> = OnceLock::new();
     let capture = |keys: u32, bytes: usize| {
@@ -97,7 +97,7 @@ fn captured(group: u32) -> Captured {
 /// Threads end when this is dropped.
 type Alive = oneshot::Sender<()>;
 
-/// Runs something on a thread as actors need it; answers what it made.
+/// Runs `make` on a new thread with an actor runtime, and returns its result.
 fn on_thread<T: Send + 'static>(make: impl FnOnce() -> T + Send + 'static) -> (T, Alive) {
     let (alive, gone) = oneshot::channel::<()>();
     let (tell, told) = channel();
@@ -125,7 +125,7 @@ pub(crate) fn name(role: Role) -> Name {
     Name::new(NODE, GroupId(1), role)
 }
 
-/// What a scene is made of.
+/// The options of a scene.
 #[derive(Default)]
 pub(crate) struct Plan {
     pub(crate) faults_allowed: bool,
@@ -143,7 +143,7 @@ pub(crate) struct Scene {
     _alive: Vec<Alive>,
 }
 
-/// A scene on the usual plan: recovered, node 1 leads.
+/// The default scene: the node has recovered, and node 1 is the leader.
 pub(crate) fn scene(faults_allowed: bool) -> Scene {
     let status =
         Status { leader: Some(1), applied: 9, commands: 7, ready: true, ..Status::default() };
@@ -234,7 +234,7 @@ fn links(node: &Node) -> (ClusterHandle, Alive) {
     })
 }
 
-/// An HTTP answer.
+/// An HTTP response.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -247,7 +247,7 @@ impl Answer {
         serde_json::from_str(&self.text).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
-    /// The words of an error answer.
+    /// The message of an error response.
     pub(crate) fn error(&self) -> String {
         self.json()["error"].as_str().unwrap().to_string()
     }
@@ -258,7 +258,7 @@ impl Scene {
         to.send(Name::of_node(NODE, Role::Outside), message);
     }
 
-    /// Makes an actor stuck until what this answers is dropped.
+    /// Blocks an actor until the returned sender is dropped.
     pub(crate) fn stick(&self, actor: &Mailbox<Told>) -> mpsc::Sender<()> {
         let (go_on, until) = channel::<()>();
         self.send(actor, Told::Stick(until));
@@ -298,18 +298,18 @@ pub(crate) fn parse(raw: &str) -> Option<Answer> {
     Some(Answer { status, head: head.to_string(), text })
 }
 
-/// Sends bytes, and reads what comes until the other side has had enough.
+/// Sends bytes, and reads until the server closes the connection.
 pub(crate) fn raw(address: SocketAddr, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
-    // Whoever has read enough may close while we still write.
+    // The server may close the connection during the write.
     let _ = stream.write_all(bytes);
     let mut read = Vec::new();
     let _ = stream.read_to_end(&mut read);
     String::from_utf8_lossy(&read).into_owned()
 }
 
-/// Waits until something holds that must come to hold.
+/// Polls until `holds` returns true. Panics on timeout.
 pub(crate) fn eventually(what: &str, holds: impl Fn() -> bool) {
     let pause = Duration::from_millis(5);
     let mut waited = Duration::ZERO;
@@ -356,7 +356,7 @@ pub(crate) fn metrics(text: &str) -> Metrics {
     read
 }
 
-/// A handle that may go from thread to thread.
+/// Asserts that a handle can be shared between threads.
 pub(crate) fn assert_shared<T: Clone + Send + Sync>(_: &T) {}
 
 #[allow(unused, reason = "says what the types must be")]

@@ -1,8 +1,8 @@
-//! Clients that wait for something to take (BLPOP and its like).
+//! Clients blocked in BLPOP and similar commands.
 //!
-//! A command that has found nothing waits here, behind those that wait for the same. One question for all of them is
-//! with a replica, which answers as soon as there is something. Then the first one tries again, and the next, until
-//! one finds nothing. So each element is taken through the log, by one client.
+//! A command that finds no data is queued behind identical commands. Each queue has one readiness
+//! query pending at a replica, which replies as soon as there is data. The clients then retry in
+//! order until one finds nothing. So each element is popped through the log, by exactly one client.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -25,32 +25,32 @@ use crate::{
 /// The connection id for answers about blocked clients. No client has it.
 pub(super) const OWN: ConnectionId = ConnectionId(u64::MAX - 1);
 
-/// What a command takes, and from where: its arguments without the time.
+/// Identifies a queue: the command's database and its arguments without the timeout.
 type What = (Database, Vec<Bytes>);
 
-/// Those that wait for the same.
+/// Clients blocked on the same command.
 #[derive(Default)]
 struct Queue {
-    /// In the order in which they came.
+    /// In arrival order.
     waiting: VecDeque<(ConnectionId, Seq, Waiting)>,
-    /// The question that a replica has.
+    /// The id of the pending readiness query.
     asked: Option<u64>,
-    /// The one that tries.
+    /// The client that is retrying.
     trying: Option<ConnectionId>,
-    /// Where there was something to take; nothing: anywhere.
+    /// The keys that have data. Empty means any key.
     ready: Vec<Bytes>,
 }
 
-/// Clients that wait.
+/// All blocked clients.
 #[derive(Default)]
 pub(super) struct Blocked {
     queues: BTreeMap<What, Queue>,
-    /// What each client tries to take, or waits for.
+    /// The queue of each blocked or retrying client.
     clients: BTreeMap<ConnectionId, What>,
-    /// The questions that the clerk has, by number.
+    /// The readiness queries in flight, by id.
     questions: BTreeMap<u64, What>,
     last_question: u64,
-    /// Calls that are to end the waiting of a client whose command is still under way.
+    /// CLIENT UNBLOCK calls whose target still has its command in flight.
     unblocking: Vec<Unblocking>,
 }
 
@@ -62,24 +62,24 @@ pub(super) struct Unblocking {
 }
 
 impl Blocked {
-    /// The clerk has restarted, and will answer no question that it had.
+    /// Drops the pending queries, which a restarted clerk will never answer.
     pub(super) fn forget_questions(&mut self) {
         self.questions.clear();
         self.queues.values_mut().for_each(|queue| queue.asked = None);
     }
 
-    /// Whether a client waits, or tries to take what it has waited for.
+    /// Whether a client is blocked or retrying.
     pub(super) fn has(&self, id: ConnectionId) -> bool {
         self.clients.contains_key(&id)
     }
 
-    /// How many clients wait.
+    /// The number of blocked clients.
     pub(super) fn len(&self) -> u64 {
         self.clients.len() as u64
     }
 }
 
-/// Those that an answer names.
+/// Extracts the keys from a readiness reply.
 fn keys(answer: Value) -> Vec<Bytes> {
     let Value::Array(keys) = answer else { return vec![] };
     let key = |value| if let Value::Bulk(key) = value { Some(key) } else { None };
@@ -91,7 +91,7 @@ fn what(call: &RedisCall) -> What {
 }
 
 impl Gateway {
-    /// Looks whether a client waits now, or has found what it waited for.
+    /// Updates the queues when a client has blocked or unblocked.
     pub(super) fn look_whether_blocked(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         let client = self.clients.get_mut(&id);
         let (waits, is_blocked) = client.map_or((None, false), |client| {
@@ -103,7 +103,7 @@ impl Gateway {
         }
         let former = self.blocked.clients.remove(&id);
         let Some((seq, waiting)) = waits else {
-            // It has found something, or is gone: the next one may find more.
+            // The client got data or disconnected. The next one may find more.
             if let Some(what) = former {
                 self.try_next(&what, id, ctx);
             }
@@ -124,12 +124,12 @@ impl Gateway {
         self.ask_for(&what, ctx);
     }
 
-    /// Keeps a call that is to end the waiting of a client, until it is known whether that waits.
+    /// Defers a CLIENT UNBLOCK until it is known whether the target blocks.
     pub(super) fn unblock_later(&mut self, unblocking: Unblocking) {
         self.blocked.unblocking.push(unblocking);
     }
 
-    /// Makes the calls that were kept for clients of which it is known now.
+    /// Executes the deferred CLIENT UNBLOCK calls whose targets have blocked or finished.
     pub(super) fn unblock_those_that_wait(&mut self, ctx: &mut Context<Self>) {
         if self.blocked.unblocking.is_empty() {
             return;
@@ -145,7 +145,7 @@ impl Gateway {
         }
     }
 
-    /// Has a replica tell when there is something to take.
+    /// Sends a readiness query, which a replica answers once there is data.
     fn ask_for(&mut self, what: &What, ctx: &mut Context<Self>) {
         let Some(queue) = self.blocked.queues.get_mut(what) else { return };
         let Some((.., waiting)) = queue.waiting.front() else {
@@ -169,7 +169,7 @@ impl Gateway {
         self.config.clerk.send(ctx.name(), ToClerk::Wait { token: question, op: read, reply });
     }
 
-    /// A replica has answered.
+    /// Handles replies to readiness queries.
     pub(super) fn on_ready(&mut self, outcomes: Outcomes, ctx: &mut Context<Self>) {
         self.update_time(ctx);
         for (question, outcome) in outcomes {
@@ -183,16 +183,17 @@ impl Gateway {
                     self.try_first(&what, ctx);
                 }
                 Outcome::Done(_) => self.ask_for(&what, ctx),
-                // Nobody can tell just now: it is asked again with the next look.
+                // The query failed. The next periodic poll retries it.
                 _ => {}
             }
         }
     }
 
-    /// The first one that waits tries again; all, where nobody takes anything.
+    /// Retries the first blocked client, or all of them if the command consumes nothing.
     fn try_first(&mut self, what: &What, ctx: &mut Context<Self>) {
         if !self.has_fresh_users(ctx) {
-            // The first one may have been removed. It is asked for again when that is known.
+            // The first client's user may have been removed. The query is resent once the users are
+            // fresh.
             self.refresh_users(ctx);
             return;
         }
@@ -201,7 +202,7 @@ impl Gateway {
         while let Some((id, seq, waiting)) = queue.waiting.pop_front() {
             let Some(client) = self.clients.get_mut(&id) else { continue };
             let args = commands::narrowed(&waiting.call.args, &queue.ready);
-            // The time at which it began to wait would set the store's clock back.
+            // The original timestamp would set the store's clock back.
             let unix_us = self.info.clock_us;
             let op = Op::Redis(RedisCall { args, unix_us, ..waiting.call.clone() });
             if !client.connection.try_again(seq, waiting) {
@@ -235,7 +236,7 @@ impl Gateway {
         }
     }
 
-    /// Those whose time is over are told that nothing has come.
+    /// Sends a null reply to the clients that have timed out.
     pub(super) fn unblock(&mut self, ctx: &mut Context<Self>) {
         self.blocked_until_us = None;
         self.update_time(ctx);
@@ -258,12 +259,12 @@ impl Gateway {
                 client.connection.give_up_waiting();
             }
             self.advance(id, ctx);
-            // It may be gone.
+            // The client may have disconnected.
             self.look_whether_blocked(id, ctx);
         }
     }
 
-    /// Asks again for what nobody could tell, and forgets those that were disconnected while they waited.
+    /// Retries failed readiness queries, and removes clients that disconnected while blocked.
     pub(super) fn ask_for_blocked(&mut self, ctx: &mut Context<Self>) {
         let waiting = self.blocked.clients.keys();
         let gone: Vec<_> = waiting.filter(|id| !self.clients.contains_key(id)).copied().collect();

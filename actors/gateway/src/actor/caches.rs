@@ -19,26 +19,26 @@ use crate::{
     resp::{self, Protocol, Value},
 };
 
-/// Keys that are remembered. Beyond, their readers are told that one has changed.
+/// Maximum number of tracked keys. Excess keys are invalidated.
 const KEYS_MAX: usize = 1_000_000;
 
-/// The channel on which clients that speak the older protocol hear of changes.
+/// The invalidation channel for RESP2 clients.
 const CHANNEL: &str = "__redis__:invalidate";
 
-/// Which clients have read what.
+/// Tracks which clients have read which keys.
 #[derive(Default)]
 pub(super) struct Caches {
-    /// By key its readers, each with the number of the request that has read it last.
+    /// The readers of each key, with the sequence number of their latest read.
     readers: BTreeMap<Bytes, BTreeMap<ConnectionId, Seq>>,
-    /// How many readers all keys have together.
+    /// The total number of readers over all keys.
     reader_count: u64,
-    /// Clients that track.
+    /// Clients with tracking enabled.
     clients: BTreeSet<ConnectionId>,
-    /// What clients are to be told behind the answer to a request; `None`: that everything may have changed.
+    /// Invalidations to send after the reply to a request. `None` invalidates all keys.
     later: BTreeMap<ConnectionId, Vec<(Seq, Option<Bytes>)>>,
-    /// The replicas have been asked to tell.
+    /// Change reports from the replicas are enabled.
     is_listening: bool,
-    /// A group does not answer here, so nobody knows what is changed.
+    /// A local group has no known leader, so changes may be missed.
     is_cut_off: bool,
 }
 
@@ -74,7 +74,7 @@ impl Caches {
 }
 
 impl Gateway {
-    /// CLIENT TRACKING. `None`: the connection that is to be told is not there.
+    /// Executes CLIENT TRACKING. Returns `None` if the redirect target does not exist.
     pub(super) fn track(&mut self, id: ConnectionId, tracking: Option<Tracking>) -> Option<()> {
         let redirect = tracking.as_ref().and_then(|tracking| tracking.redirect);
         if redirect.is_some_and(|other| !self.clients.contains_key(&ConnectionId(other))) {
@@ -90,8 +90,8 @@ impl Gateway {
         Some(())
     }
 
-    /// Has the replicas tell what changes, if somebody wants to know. To be called again and again: a replica that has
-    /// begun anew does not know that.
+    /// Enables the replicas' change reports if any client needs them. Call it periodically, because
+    /// a restarted replica loses the setting.
     pub(super) fn listen_to_changes(&mut self, ctx: &Context<Self>) {
         let tracks = |id: &ConnectionId| {
             let client = self.clients.get(id);
@@ -111,7 +111,7 @@ impl Gateway {
         self.caches.is_listening = wants;
     }
 
-    /// Remembers what a client reads. To be called before anybody is asked for it.
+    /// Records the keys that a client reads. Call it before submitting the reads.
     pub(super) fn note_reads(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         for (seq, keys) in client.connection.take_reads() {
@@ -119,7 +119,7 @@ impl Gateway {
                 if self.info.has_replica_of(HashSlot::of(&key)) {
                     self.caches.add_reader(key, id, seq);
                 } else {
-                    // It is stored elsewhere, and may not be kept.
+                    // The key has no local replica, so the client must not cache it.
                     self.caches.later.entry(id).or_default().push((seq, Some(key)));
                 }
             }
@@ -132,7 +132,7 @@ impl Gateway {
         }
     }
 
-    /// A replica has changed something. `None`: nobody knows what.
+    /// Handles a replica's change report. `None` means that any key may have changed.
     pub(super) fn on_changes(&mut self, changes: Option<Changes>, ctx: &mut Context<Self>) {
         let Some(Changes { events, has_more }) = changes else { return self.invalidate_all(ctx) };
         if self.info.channels.hear_key_events() {
@@ -169,7 +169,7 @@ impl Gateway {
         }
     }
 
-    /// Tells clients that want to hear of all keys that begin in some way.
+    /// Notifies the clients that track key prefixes (BCAST).
     fn broadcast(&mut self, events: &[KeyEvent], ctx: &mut Context<Self>) {
         let clients: Vec<ConnectionId> = self.caches.clients.iter().copied().collect();
         for id in clients {
@@ -190,7 +190,7 @@ impl Gateway {
         }
     }
 
-    /// Any key may have changed.
+    /// Invalidates all keys for all tracking clients.
     pub(super) fn invalidate_all(&mut self, ctx: &mut Context<Self>) {
         (self.caches.readers, self.caches.reader_count) = (BTreeMap::new(), 0);
         let clients: Vec<ConnectionId> = self.caches.clients.iter().copied().collect();
@@ -203,7 +203,8 @@ impl Gateway {
         }
     }
 
-    /// While a group does not answer here, others may change what it holds.
+    /// Invalidates all keys when a local group loses its leader, since other nodes may still change
+    /// its data.
     pub(super) fn look_whether_cut_off(&mut self, ctx: &mut Context<Self>) {
         let mut groups = self.info.levels.keys();
         let is_cut_off = groups.any(|group| !self.info.leaders.contains_key(group));
@@ -213,7 +214,7 @@ impl Gateway {
         self.caches.is_cut_off = is_cut_off;
     }
 
-    /// Tells a client what had to wait for an answer.
+    /// Sends the invalidations that were deferred until after a reply.
     pub(super) fn tell_later(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         if self.caches.later.is_empty() {
             return;
@@ -230,7 +231,7 @@ impl Gateway {
         }
     }
 
-    /// Tells a client to forget these keys; `None`: all.
+    /// Sends a client an invalidation for these keys, or for all keys if `None`.
     fn invalidate(&mut self, id: ConnectionId, keys: Option<&[Bytes]>, ctx: &mut Context<Self>) {
         let Some(client) = self.clients.get(&id) else { return };
         let Some(tracking) = &client.connection.session().tracking else { return };
@@ -249,13 +250,13 @@ impl Gateway {
             Protocol::Resp2 if redirect.is_some() && !session.subscriptions.is_empty() => {
                 vec![Value::bulk("message"), Value::bulk(CHANNEL), keys]
             }
-            // It has no way to be told.
+            // This RESP2 connection cannot receive pushes.
             Protocol::Resp2 => return,
         };
         self.tell(told, &Value::Push(message), ctx);
     }
 
-    /// The connection is gone that was to be told in place of this one.
+    /// Handles a client whose redirect target has disconnected.
     fn on_broken_redirect(
         &mut self,
         id: ConnectionId,
@@ -265,14 +266,14 @@ impl Gateway {
         let Some(client) = self.clients.get_mut(&id) else { return };
         let gone = Value::count(tracking.redirect.unwrap_or_default());
         client.connection.track(Some(tracking));
-        // A client of the older protocol would take it for an answer. It asks CLIENT TRACKINGINFO.
+        // A RESP2 client would mistake the push for a reply. It must use CLIENT TRACKINGINFO.
         if client.connection.session().protocol == Protocol::Resp3 {
             let broken = vec![Value::bulk("tracking-redir-broken"), gone];
             self.tell(id, &Value::Push(broken), ctx);
         }
     }
 
-    /// Gives a client something that it has not asked for.
+    /// Encodes a message and pushes it to a client.
     pub(super) fn tell(&mut self, id: ConnectionId, message: &Value, ctx: &mut Context<Self>) {
         let Some(client) = self.clients.get(&id) else { return };
         let mut bytes = BytesMut::new();

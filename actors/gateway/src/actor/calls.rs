@@ -1,4 +1,4 @@
-//! Calls of clients about the node itself and its other clients.
+//! Client commands that the gateway executes itself, on the node or on other clients.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ fn password(digits: usize) -> Value {
 }
 
 impl Gateway {
-    /// Makes a call for a client.
+    /// Executes a client's call.
     pub(super) fn on_call(
         &mut self,
         id: ConnectionId,
@@ -80,13 +80,13 @@ impl Gateway {
         }
     }
 
-    /// Has all connections go on.
+    /// Advances all connections.
     pub(super) fn advance_all(&mut self, ctx: &mut Context<Self>) {
         let clients: Vec<ConnectionId> = self.clients.keys().copied().collect();
         clients.into_iter().for_each(|id| self.advance(id, ctx));
     }
 
-    /// Answers a client that asks about all connections, or ends some.
+    /// Executes CLIENT LIST or CLIENT KILL.
     fn on_connections(&mut self, id: ConnectionId, seq: Seq, call: &Connections) {
         let sessions = self.clients.values().map(|client| client.connection.session());
         let (answer, ended) = call.answer(id.0, sessions, &self.info);

@@ -1,4 +1,4 @@
-//! What a gateway counts, and what it looks at from time to time.
+//! The gateway's counters and periodic measurements.
 
 use std::{
     cell::RefCell,
@@ -37,7 +37,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// The counters. Which keys have gone by themselves the replicas know.
+    /// Returns the counters. Expired and evicted keys are counted by the replicas instead.
     pub fn counters(&self) -> Counters {
         Counters {
             clients: self.clients.load(Relaxed),
@@ -56,12 +56,12 @@ impl Totals {
         }
     }
 
-    /// How long commands took that read the store, from being read to being answered.
+    /// Latency of store reads, from parsing to reply.
     pub fn reads(&self) -> TimingsView {
         self.reads.view()
     }
 
-    /// The same, of all others that went to the store.
+    /// Latency of all other store commands.
     pub fn writes(&self) -> TimingsView {
         self.writes.view()
     }
@@ -76,28 +76,29 @@ impl Totals {
     }
 }
 
-/// Counted across restarts of the gateway.
+/// Counters that survive gateway restarts.
 #[derive(Default)]
 pub struct Counts {
     pub(super) totals: Arc<Totals>,
-    /// What there was when they were set to 0 (CONFIG RESETSTAT).
+    /// The values at the last CONFIG RESETSTAT.
     reset: RefCell<Counters>,
     pub(super) load: RefCell<Load>,
 }
 
 impl Counts {
-    /// What others may look at.
+    /// Returns a shared handle to the totals.
     pub fn totals(&self) -> Arc<Totals> {
         self.totals.clone()
     }
 
-    /// What clients have asked for in the last minutes: each [`LOAD_INTERVAL`](crate::LOAD_INTERVAL) that is over, the
-    /// last one last. `uptime` is the time since the node began.
+    /// Returns the client load of the last few minutes: each completed
+    /// [`LOAD_INTERVAL`](crate::LOAD_INTERVAL), oldest first. `uptime` is the time since the node
+    /// started.
     pub fn load(&self, uptime: Duration) -> Vec<LoadInterval> {
         self.load.borrow_mut().past(uptime)
     }
 
-    /// Brings the counters up to date that INFO tells.
+    /// Updates the counters that INFO reports.
     pub(super) fn tell(&self, info: &mut NodeInfo) {
         info.counters = self.since_start(info).since(&self.reset.borrow());
     }
@@ -115,8 +116,7 @@ impl Counts {
         }
     }
 
-    /// Adds what a connection has answered since it was counted last. Gives how many of its answers sent the client
-    /// elsewhere.
+    /// Adds a connection's replies since the last call. Returns the number of redirects among them.
     pub(super) fn add(&self, now: &Tally, then: &mut Tally) -> u64 {
         let totals = &self.totals;
         for (count, now, then) in [
@@ -155,7 +155,7 @@ impl Gateway {
         let (now, counters) = (ctx.now(), self.config.counts.totals.counters());
         let (then, before) = &self.looked;
         let passed_ms = now.saturating_duration_since(*then).as_millis() as u64;
-        // Some looks come sooner, and tell little.
+        // An early poll covers too little time for a meaningful rate.
         if passed_ms >= LOOK_EVERY.as_millis() as u64 / 2 {
             let since = counters.since(before);
             let rate = |count: u64| count * 1000 / passed_ms;
@@ -175,7 +175,7 @@ impl Gateway {
         ctx.set_timer(Timer::Look, LOOK_EVERY);
     }
 
-    /// To be called when one has come or gone.
+    /// Updates the client count. Call it when a client connects or disconnects.
     pub(super) fn count_clients(&mut self) {
         self.info.counters.clients = self.clients.len() as u64;
         self.config.counts.totals.clients.store(self.info.counters.clients, Relaxed);

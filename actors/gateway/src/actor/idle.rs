@@ -1,4 +1,4 @@
-//! Clients that say nothing for longer than CONFIG SET timeout allows.
+//! Disconnects clients that are idle for longer than the `timeout` parameter.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::{Client, Gateway};
 use crate::messages::ConnectionId;
 
 impl Client {
-    /// Whether it may go: nobody expects a client to speak that waits, or listens.
+    /// Whether the idle timeout applies. Waiting, subscribed and monitoring clients are exempt.
     fn may_idle_out(&self) -> bool {
         let session = self.connection.session();
         let waits = self.connection.outstanding() > 0 || self.writing > 0;
@@ -17,7 +17,7 @@ impl Client {
 }
 
 impl Gateway {
-    /// Ends connections that were silent for too long. To be called now and then.
+    /// Closes connections that have been idle for too long. Call it periodically.
     pub(super) fn end_idle(&mut self, ctx: &Context<Self>) {
         let (now, most) = (ctx.now(), Duration::from_secs(self.info.settings.idle_s_max));
         if most.is_zero() {

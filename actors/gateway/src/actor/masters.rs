@@ -1,4 +1,4 @@
-//! Clients of Sentinel hear when the master is another one.
+//! Notifies Sentinel clients when the master changes.
 
 use std::collections::BTreeSet;
 
@@ -9,16 +9,16 @@ use super::Gateway;
 use crate::{Member, Publication, cmd::MASTER, messages::ConnectionId};
 
 const CHANNEL: &[u8] = b"+switch-master";
-/// So many names of masters are remembered that clients have asked for.
+/// Maximum number of requested master names to remember.
 const NAMES_MAX: usize = 100;
-/// Bytes of a name that is.
+/// Maximum length of a remembered name.
 const NAME_BYTES_MAX: usize = 256;
 
-/// What clients of Sentinel know.
+/// The master as announced to Sentinel clients.
 pub(super) struct Masters {
-    /// They ignore what is said of a master that they call otherwise.
+    /// The master names that clients use. A client ignores announcements for other names.
     names: BTreeSet<Bytes>,
-    /// The one that they have heard of last.
+    /// The master announced last.
     current: Option<Member>,
 }
 
@@ -31,14 +31,14 @@ impl Default for Masters {
 impl Masters {
     pub(super) fn add(&mut self, name: Bytes) {
         if self.names.len() < NAMES_MAX && name.len() <= NAME_BYTES_MAX {
-            // What has come is a slice of all that came with it.
+            // Copy the name, because the slice would keep the whole read buffer alive.
             self.names.insert(Bytes::copy_from_slice(&name));
         }
     }
 }
 
 impl Gateway {
-    /// Tells clients that listen if the master is another one. To be called whenever that may be.
+    /// Notifies subscribers if the master has changed. Call it whenever it may have.
     pub(super) fn announce_master(&mut self, ctx: &mut Context<Self>) {
         let master = self.info.master();
         let is_at = |known: &Member| (&known.host, known.port) == (&master.host, master.port);

@@ -16,18 +16,18 @@ use crate::{
 /// Messages that wait until the clients' rights are known.
 #[derive(Default)]
 pub(super) struct Held {
-    /// Each with whether it tells of a keyspace event.
+    /// The flag marks keyspace events.
     messages: Vec<(Publication, bool)>,
     bytes: usize,
 }
 
-/// So much waits for the end of a turn.
+/// Maximum output to buffer until the end of a turn.
 const PUSHED_BYTES_MAX: usize = 256 * 1024;
-/// Bytes that a client may leave unread while it listens: 32 MiB, as in Redis. Beyond, it is disconnected.
+/// A subscriber with more unread bytes is disconnected: 32 MiB, as in Redis.
 const UNREAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 impl Gateway {
-    /// Takes what a client has published, which scripts it has loaded, and what it listens to from now on.
+    /// Processes a client's published messages, loaded scripts and subscription changes.
     pub(super) fn look_what_is_published(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         let (changes, published) = client.connection.take_messages();
@@ -49,7 +49,7 @@ impl Gateway {
         }
     }
 
-    /// A client has gone: it listens to nothing.
+    /// Removes the subscriptions of a disconnected client.
     pub(super) fn forget_subscriptions(&mut self, id: ConnectionId, client: &mut super::Client) {
         client.connection.unsubscribe();
         for (subject, listens) in client.connection.take_messages().0 {
@@ -57,7 +57,7 @@ impl Gateway {
         }
     }
 
-    /// Sends a message to all clients of this node that listen to its channel.
+    /// Sends a message to this node's subscribers of its channel.
     pub(super) fn deliver(
         &mut self,
         publication: &Publication,
@@ -112,8 +112,8 @@ impl Gateway {
         }
     }
 
-    /// Gives a client something that it has not asked for. What comes in one turn is written together: to write costs
-    /// more than all else.
+    /// Queues a push message. All pushes of one turn are written together, because the socket write
+    /// dominates the cost.
     pub(super) fn push(&mut self, id: ConnectionId, bytes: &[u8], ctx: &mut Context<Self>) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         client.connection.push(bytes);
@@ -126,7 +126,7 @@ impl Gateway {
         }
     }
 
-    /// Writes what clients were given since the last turn.
+    /// Writes the push messages queued since the last turn.
     pub(super) fn write_all_pushed(&mut self, ctx: &mut Context<Self>) {
         for id in std::mem::take(&mut self.pushed) {
             if let Some(client) = self.clients.get_mut(&id) {
@@ -136,7 +136,7 @@ impl Gateway {
         }
     }
 
-    /// A client that is sent what it has not asked for must read it.
+    /// Writes a client's push messages, and disconnects it if it leaves too much unread.
     fn write_pushed(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         self.write(id, ctx);
         let unread = self.clients.get(&id).map_or(0, |client| client.unread);

@@ -1,4 +1,4 @@
-//! MONITOR: clients that are shown what the others ask of this node.
+//! MONITOR: streams this node's requests to monitoring clients.
 
 use quorate_runtime::Context;
 
@@ -6,7 +6,7 @@ use super::Gateway;
 use crate::messages::ConnectionId;
 
 impl Gateway {
-    /// Shows the requests of a client to those that want to see them, and looks whether it is one of those.
+    /// Sends a client's requests to the monitoring clients, and records whether it is monitoring.
     pub(super) fn show_requests(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         let seen = client.connection.take_seen();

@@ -7,9 +7,10 @@ use quorate_runtime::Context;
 use super::{Gateway, TOO_MANY};
 use crate::messages::ConnectionId;
 
-/// What a client is told that has not logged in by its deadline.
+/// The error for a client that misses the login deadline.
 const TOO_LATE: &[u8] = b"-ERR no login has come on this connection in time: connect again\r\n";
-/// What one is told that sends much instead, where all clients together have sent too much.
+/// The error for an unauthenticated client with a large input while the total input exceeds its
+/// limit.
 pub(super) const TOO_MUCH: &[u8] =
     b"-ERR this node has much to read just now: log in before you send more\r\n";
 
@@ -23,7 +24,7 @@ impl Gateway {
         }
     }
 
-    /// Where all places are taken, the stranger that came first gives up its own.
+    /// At the connection limit, evicts the oldest unauthenticated client.
     pub(super) fn make_place(&mut self) {
         let is_full = self.clients.len() >= self.config.clients_max;
         if let Some((&id, _)) = self.strangers.first_key_value().filter(|_| is_full) {
@@ -32,7 +33,7 @@ impl Gateway {
         }
     }
 
-    /// To be called now and then.
+    /// Disconnects clients that missed the login deadline. Call it periodically.
     pub(super) fn look_at_strangers(&mut self, ctx: &Context<Self>) {
         let (now, deadline) = (ctx.now(), self.config.login_deadline);
         let late = self.strangers.iter().filter(|(_, since)| now - **since >= deadline);
@@ -40,7 +41,7 @@ impl Gateway {
         late.into_iter().for_each(|id| self.turn_away(id, TOO_LATE));
     }
 
-    /// Ends a connection at once, and says why.
+    /// Sends an error and closes the connection immediately.
     pub(super) fn turn_away(&mut self, id: ConnectionId, why: &[u8]) {
         if let Some(client) = self.clients.get(&id) {
             client.socket.refuse(why);

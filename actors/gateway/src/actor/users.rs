@@ -1,18 +1,18 @@
-//! The gateway's copy of the users in the store.
+//! The gateway's cached copy of the users in the store.
 //!
 //! ```text
 //!   client     gateway of n1            gateway of n2          store
 //!     | SETUSER -> | ------------------------------------------> * |
 //!     |            | -- UsersChanged -------> |                    |
-//!     |            | -- who are they? ---------------------------> |
-//!     |            |                          | -- the same -----> |
+//!     |            | -- fetch users -----------------------------> |
+//!     |            |                          | -- fetch users --> |
 //!     |            | <---------- UsersKnown - |                    |
 //!     | <---- OK - |                          |                    |
 //! ```
 //!
-//! A copy is valid for [`FRESH`] after it was requested. So after [`CHANGE_MAX`] a silent node knows a change or serves
-//! no client, and the change can be acknowledged. While clients are active the copy is kept fresh, so commands rarely
-//! wait for it.
+//! A copy is valid for [`FRESH`] after it was requested. So after [`CHANGE_MAX`] an unresponsive
+//! node either has the change or serves no client, and the change can be acknowledged. While
+//! clients are active the copy is kept fresh, so commands rarely wait for it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,42 +33,43 @@ use crate::{
     messages::{ConnectionId, Message},
 };
 
-/// What the gateway asks for itself.
+/// The connection id of the gateway's own queries.
 pub(super) const OWN: ConnectionId = ConnectionId(0);
-/// More logins may not fail between two looks, one second: each asks the store.
+/// Maximum failed logins per polling interval (one second). Each one queries the store.
 const FAILED_MAX: u64 = 20;
-/// For so long a copy counts after it was asked for.
+/// How long a copy is valid after it was requested.
 const FRESH: Duration = Duration::from_secs(2);
-/// After so long no older copy counts anywhere, even if the clocks of two machines differ in pace by a tenth.
+/// After this time every older copy has expired, even if clock rates differ by 10%.
 const CHANGE_MAX: Duration = Duration::from_millis(2200);
-/// A change is told again after so long to nodes that do not answer.
+/// The interval for resending a change to nodes that have not confirmed it.
 const TELL_EVERY: Duration = Duration::from_millis(200);
-/// The copy is kept fresh for so long after a client has wanted something.
+/// How long the copy is kept fresh after the last client request.
 const KEPT: Duration = Duration::from_secs(2);
 
-/// When the store was asked: since the node began, and by the machine's clock, which goes on while the machine sleeps.
+/// The time of a query, as uptime and as wall clock time. The wall clock also advances while the
+/// machine is suspended.
 #[derive(Clone, Copy, Debug)]
 struct Moment {
     uptime: Duration,
     clock_us: u64,
 }
 
-/// How the copy stands.
+/// The refresh state of the copy.
 #[derive(Default)]
 pub(super) struct Copy {
-    /// The number of the last question, and of the last that was answered.
+    /// The ids of the last query sent and the last query answered.
     asked: u64,
     answered: u64,
-    /// How often a group has not answered: then another one is asked.
+    /// Counts unanswered queries. Each one moves the next query to another group.
     turn: u64,
-    /// When the questions were asked that are under way.
+    /// The send time of each query in flight.
     under_way: BTreeMap<u64, Moment>,
-    /// When the newest question was asked that the store has answered.
+    /// The send time of the newest answered query.
     known: Option<Moment>,
-    /// When a client has wanted something last.
+    /// The time of the last client request.
     pub(super) used: Option<Instant>,
     pub(super) failed_logins: u64,
-    /// Changes at other nodes, and the question after whose answer each is known here.
+    /// Changes made at other nodes, each with the id of the query that will fetch it.
     heard: BTreeMap<(NodeId, u64), u64>,
     /// Changes that clients of this node have made.
     changes: BTreeMap<ConnectionId, Change>,
@@ -79,20 +80,20 @@ struct Change {
     number: u64,
     /// Nodes that have not confirmed it.
     missing: BTreeSet<NodeId>,
-    /// From then on nobody counts on older users any more.
+    /// All older copies have expired by this time.
     until: Instant,
 }
 
-/// What a client waits for.
+/// The event that a client waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Awaited {
-    /// The answer to this question.
+    /// The reply to the query with this id.
     Answer(u64),
-    /// That all nodes know what it has changed.
+    /// Confirmation of the client's change by all nodes.
     AllNodes,
 }
 
-/// What the store has said.
+/// Parses the users from the store's reply.
 fn told(outcome: Outcome) -> Option<Users> {
     match outcome {
         Outcome::Done(Reply::Redis(Value::Array(lines))) => {
@@ -100,7 +101,7 @@ fn told(outcome: Outcome) -> Option<Users> {
             let users = Users::of_lines(lines.into_iter().map(line));
             users.inspect_err(|error| tracing::error!(%error, "the users cannot be read")).ok()
         }
-        // Versions that know no users are in the cluster yet.
+        // The cluster still has nodes whose version does not support users.
         Outcome::Done(Reply::Error(KvError::FeatureLevel { .. })) => Some(Users::default()),
         _ => None,
     }
@@ -113,13 +114,13 @@ impl Gateway {
         Moment { uptime, clock_us: self.info.clock_us }
     }
 
-    /// Looks whether the copy still counts.
+    /// Updates the time and returns whether the copy is still valid.
     pub(super) fn has_fresh_users(&mut self, ctx: &Context<Self>) -> bool {
         self.update_time(ctx);
         self.judge_users()
     }
 
-    /// The same, where the time was just looked at.
+    /// Returns whether the copy is still valid. The caller has just updated the time.
     pub(super) fn judge_users(&mut self) -> bool {
         let now = self.moment();
         let is_fresh = self.users.known.is_some_and(|known| {
@@ -134,7 +135,7 @@ impl Gateway {
         is_fresh
     }
 
-    /// Asks the store for the users, and returns the number of the question.
+    /// Queries the store for the users, and returns the query's id.
     pub(super) fn ask_users(&mut self, ctx: &Context<Self>) -> u64 {
         self.users.asked += 1;
         self.update_time(ctx);
@@ -156,7 +157,8 @@ impl Gateway {
         self.users.asked
     }
 
-    /// The question that makes the copy fresh: the last one, unless it should have been answered by now.
+    /// Returns the id of a query that will refresh the copy. Reuses the last query in flight unless
+    /// it is overdue.
     pub(super) fn refresh_users(&mut self, ctx: &Context<Self>) -> u64 {
         let is_young = |asked: &Moment| ctx.uptime().saturating_sub(asked.uptime) < LOOK_EVERY / 2;
         let last = self.users.under_way.last_key_value();
@@ -169,12 +171,12 @@ impl Gateway {
         }
     }
 
-    /// To be called now and then.
+    /// Resets the failed login count and refreshes the copy if needed. Call it periodically.
     pub(super) fn look_at_users(&mut self, ctx: &mut Context<Self>) {
         (self.users.failed_logins, self.info.refuses_logins) = (0, false);
         let is_used = self.users.used.is_some_and(|used| ctx.now() - used < KEPT);
         if self.users.known.is_none() {
-            // A question that has come too early is answered late, and all clients wait.
+            // Retry soon: a query sent too early gets a late reply, and all clients wait for it.
             self.ask_users(ctx);
             ctx.set_timer(Timer::Look, LOOK_SOON);
         } else if is_used || self.info.held.users != self.info.users.fingerprint() {
@@ -182,13 +184,13 @@ impl Gateway {
         }
     }
 
-    /// A login has failed, as far as is known here.
+    /// Counts a login that failed against the local copy.
     pub(super) fn count_failed_login(&mut self) {
         self.users.failed_logins += 1;
         self.info.refuses_logins = self.users.failed_logins >= FAILED_MAX;
     }
 
-    /// A client goes on when it knows the users.
+    /// Suspends a client that needs the latest users until they arrive.
     pub(super) fn await_users(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         let Some(client) = self.clients.get(&id) else { return };
         if !client.connection.wants_users() || client.awaited_users.is_some() {
@@ -201,7 +203,8 @@ impl Gateway {
             }
             () if self.has_fresh_users(ctx) => {
                 if self.strangers.contains_key(&id) {
-                    // Counted before it is certain: many may ask at one time.
+                    // Count the failure before it is confirmed, because many logins may be in
+                    // flight.
                     self.count_failed_login();
                 }
                 Awaited::Answer(self.ask_users(ctx))
@@ -241,7 +244,7 @@ impl Gateway {
             }
             self.confirm_changes(number, is_told, ctx);
             let is_fresh = self.has_fresh_users(ctx);
-            // An answer that has taken too long tells nothing of now.
+            // A reply that took too long is already stale.
             let again = (is_told && !is_fresh).then(|| self.refresh_users(ctx));
             self.release(number, is_told, again, ctx);
             if is_fresh && !was_fresh {
@@ -253,7 +256,7 @@ impl Gateway {
         }
     }
 
-    /// Has clients go on that wait for this answer; or wait for another one.
+    /// Resumes the clients that wait for query `number`, or makes them wait for query `again`.
     fn release(&mut self, number: u64, is_told: bool, again: Option<u64>, ctx: &mut Context<Self>) {
         let mut released = vec![];
         for (id, client) in &mut self.clients {
@@ -289,7 +292,8 @@ impl Gateway {
         }
     }
 
-    /// A client has changed the users. It is answered when all nodes know that.
+    /// Starts propagating a client's change of the users. The client gets its reply once the change
+    /// is in force on all nodes.
     fn begin_change(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         let number = ctx.rng().number();
         let missing = self.info.members().map(|member| member.node).collect();
@@ -298,7 +302,7 @@ impl Gateway {
         self.tell_changes(ctx);
     }
 
-    /// Tells changes to the nodes that have not confirmed them.
+    /// Sends changes to the nodes that have not confirmed them.
     pub(super) fn tell_changes(&mut self, ctx: &mut Context<Self>) {
         let (now, own) = (ctx.now(), ctx.name().node);
         for change in self.users.changes.values().filter(|change| change.until > now) {
@@ -316,7 +320,7 @@ impl Gateway {
         }
     }
 
-    /// Tells something to the gateway of a node, this one included.
+    /// Sends a message to the gateway of any node, including this one.
     fn tell_node(&self, node: NodeId, message: Message, ctx: &Context<Self>) {
         match node == ctx.name().node {
             true => ctx.mailbox().send(ctx.name(), message),
@@ -324,7 +328,7 @@ impl Gateway {
         }
     }
 
-    /// Answers clients whose changes hold everywhere.
+    /// Replies to the clients whose changes are in force on all nodes.
     fn end_changes(&mut self, ctx: &mut Context<Self>) {
         let now = ctx.now();
         let holds = |change: &Change| change.missing.is_empty() || change.until <= now;
@@ -342,7 +346,7 @@ impl Gateway {
         }
     }
 
-    /// A node has changed the users: it hears when that is known here.
+    /// Fetches the users after `node` changed them. The confirmation is sent when they arrive.
     pub(super) fn on_users_changed(&mut self, node: NodeId, change: u64, ctx: &Context<Self>) {
         if !self.users.heard.contains_key(&(node, change)) {
             let question = self.ask_users(ctx);
@@ -350,7 +354,8 @@ impl Gateway {
         }
     }
 
-    /// What was changed before this question was asked is known here, if it was answered. If not, it is told again.
+    /// Confirms the changes that preceded query `number`, if it succeeded. Otherwise their senders
+    /// retry.
     fn confirm_changes(&mut self, number: u64, is_told: bool, ctx: &Context<Self>) {
         let (known, heard) = std::mem::take(&mut self.users.heard)
             .into_iter()
@@ -363,14 +368,14 @@ impl Gateway {
         }
     }
 
-    /// A node knows of a change.
+    /// Records a node's confirmation of a change.
     pub(super) fn on_users_known(&mut self, node: NodeId, change: u64, ctx: &mut Context<Self>) {
         let changes = self.users.changes.values_mut().filter(|known| known.number == change);
         changes.for_each(|change| _ = change.missing.remove(&node));
         self.end_changes(ctx);
     }
 
-    /// The clerk has begun anew: what it was asked before is answered by nobody.
+    /// Repeats the query after a clerk restart, which loses all queries in flight.
     pub(super) fn ask_users_again(&mut self, ctx: &Context<Self>) {
         self.users.under_way.clear();
         self.users.heard.clear();

@@ -1,9 +1,9 @@
-//! Outcomes to answers.
+//! Converts outcomes to replies.
 //!
-//! Client libraries send a command again by themselves when its error begins with TRYAGAIN,
-//! CLUSTERDOWN or LOADING. These words are therefore used only for [`Outcome::Refused`], which says
-//! that the command was certainly not executed. What may have been executed is INDETERMINATE, a
-//! word that no library knows.
+//! Client libraries retry a command automatically when its error starts with TRYAGAIN, CLUSTERDOWN
+//! or LOADING. These prefixes are therefore used only for [`Outcome::Refused`], which guarantees
+//! that the command was not executed. A command that may have been executed gets INDETERMINATE,
+//! which no library recognizes.
 
 use quorate_clerk::{Outcome, Refusal};
 use quorate_kvserver::{KvError, Reply};
@@ -11,26 +11,26 @@ use quorate_kvserver::{KvError, Reply};
 use super::{Part, error};
 use crate::resp::Value;
 
-/// How the outcome of an operation is answered.
+/// How to convert an operation's outcome to a reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shape {
-    /// As the store gives it.
+    /// The store's reply, unchanged.
     Whole,
-    /// These parameters, and those that the store gives (CONFIG GET).
+    /// The node's parameters merged with the store's (CONFIG GET).
     Parameters {
-        /// Those of the node.
+        /// The node's parameters.
         own: Vec<(Value, Value)>,
-        /// Those of a store that cannot hold any yet.
+        /// The defaults for a store that does not support parameters yet.
         at_first: Vec<(Value, Value)>,
     },
-    /// Of what SCAN has found, no more keys than these (CLUSTER GETKEYSINSLOT).
+    /// At most this many keys of a SCAN result (CLUSTER GETKEYSINSLOT).
     Found(usize),
     /// An array of these (EXEC), or null when a watched key has changed.
     Each(Vec<Part>),
 }
 
 impl Shape {
-    /// The answer to an outcome.
+    /// Converts an outcome to a reply.
     pub fn answer(self, outcome: Outcome) -> Value {
         match outcome {
             Outcome::Done(Reply::Error(error)) => self.error(error),
@@ -105,26 +105,26 @@ impl Shape {
             )),
             // A clerk follows redirects. If it gives up, nothing was executed.
             KvError::WrongGroup { .. } => refused(Refusal::Moving),
-            // The others are answers of former versions, which the clerk has translated.
+            // The remaining errors come from older versions, and the clerk has translated them.
             other => Value::error(format!("ERR {other}")),
         }
     }
 }
 
-/// The answer to what was certainly not executed.
+/// The error for a command that was certainly not executed.
 pub(super) fn refused(refusal: Refusal) -> Value {
     let word = match refusal {
         Refusal::Busy | Refusal::Moving => "TRYAGAIN",
         Refusal::NoQuorum => "CLUSTERDOWN",
         Refusal::NotReady => "LOADING",
-        // What Redis says when it cannot write to its disk.
+        // Redis uses this prefix when it cannot write to disk.
         Refusal::DiskFull => "MISCONF",
         Refusal::TooLong | Refusal::NeedsSession => "ERR",
     };
     Value::error(format!("{word} {refusal}; the command was not executed"))
 }
 
-/// The answer to what may have been executed.
+/// The error for a command that may have been executed.
 pub(super) fn unknown() -> Value {
     error::fixed(
         "INDETERMINATE the outcome is unknown: the command may have been executed, or may still be; \

@@ -1,4 +1,4 @@
-//! Arguments of a request, checked as they are taken.
+//! Access to a request's arguments, with validation.
 
 use bytes::Bytes;
 use quorate_kvserver::{KEY_BYTES_MAX, VALUE_BYTES_MAX, canonical_i64};
@@ -6,32 +6,32 @@ use quorate_kvserver::{KEY_BYTES_MAX, VALUE_BYTES_MAX, canonical_i64};
 use super::{Call, error};
 use crate::resp::Value;
 
-/// Most bytes that the keys and values of one operation may have together. It is one command in the
-/// log, however many keys it has.
+/// Maximum total size of one operation's keys and values. An operation is one command in the log,
+/// however many keys it has.
 pub(crate) const OP_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX;
 
 impl Call<'_> {
-    /// How many arguments there are, the command's name among them.
+    /// The number of arguments, including the command name.
     pub(super) fn len(&self) -> usize {
         self.args.len()
     }
 
-    /// Looks at an argument that the arity promises.
+    /// Borrows an argument that the arity check guarantees.
     pub(super) fn arg(&self, at: usize) -> &[u8] {
         self.args.get(at).map_or(&[], |arg| arg)
     }
 
-    /// Whether an argument is this word, in letters of any case.
+    /// Whether an argument equals `word`, ignoring case.
     pub(super) fn is(&self, at: usize, word: &str) -> bool {
         self.arg(at).eq_ignore_ascii_case(word.as_bytes())
     }
 
-    /// Takes any argument.
+    /// Moves an argument out of the request.
     pub(super) fn take(&mut self, at: usize) -> Bytes {
         self.args.get_mut(at).map(std::mem::take).unwrap_or_default()
     }
 
-    /// Refuses an operation of which a key or a value is too long, or all of it together.
+    /// Rejects an operation if a key, a value or their total is too long.
     pub(super) fn check_lengths(&self) -> Result<(), Value> {
         let total: usize = self.args.iter().skip(1).map(Bytes::len).sum();
         if total > OP_BYTES_MAX {
@@ -51,7 +51,7 @@ impl Call<'_> {
         }
     }
 
-    /// Reads an integer, in the one form that Redis accepts.
+    /// Parses an integer in the canonical form that Redis requires.
     pub(super) fn integer(&self, at: usize) -> Result<i64, Value> {
         canonical_i64(self.arg(at)).ok_or(error::fixed(error::NOT_AN_INTEGER))
     }

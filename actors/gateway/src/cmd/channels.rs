@@ -1,4 +1,4 @@
-//! Messages from client to client: SUBSCRIBE, PUBLISH and what belongs to them.
+//! Pub/Sub: SUBSCRIBE, PUBLISH and related commands.
 
 use bytes::Bytes;
 use quorate_kvserver::commands::glob;
@@ -148,7 +148,8 @@ fn listeners(call: &mut Call<'_>, kind: Kind) -> Parsed {
     Ok(Action::Answer(Value::Array(counts.collect())))
 }
 
-/// A client that listens can do little else, unless its protocol tells messages from answers.
+/// Rejects most commands from a subscribed RESP2 client, which cannot distinguish messages from
+/// replies.
 pub(super) fn refused(spec: &Spec, session: &Session) -> Option<Value> {
     let is_allowed =
         spec.name.ends_with("subscribe") || ["ping", "quit", "reset"].contains(&spec.name);
@@ -162,7 +163,7 @@ pub(super) fn refused(spec: &Spec, session: &Session) -> Option<Value> {
     })
 }
 
-/// The message as a client hears it, by this pattern if by one.
+/// Builds the push message for a subscriber, with the matching pattern if there is one.
 pub(crate) fn heard(publication: &Publication, pattern: Option<&Bytes>) -> Value {
     let Publication { channel, message, is_of_shard } = publication;
     let (channel, message) = (Value::Bulk(channel.clone()), Value::Bulk(message.clone()));

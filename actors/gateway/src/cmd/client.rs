@@ -1,4 +1,4 @@
-//! CLIENT: what a connection says about itself, and asks about itself.
+//! CLIENT: reads and changes the state of a connection.
 
 use super::connection::{BAD_NAME, is_plain};
 use super::table::Spec;

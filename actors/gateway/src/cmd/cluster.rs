@@ -153,7 +153,7 @@ fn replicas(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Answer(Value::Array(lines.collect())))
 }
 
-/// The line of each node, and the id of the one that it follows.
+/// Returns each node's master id and its line of CLUSTER NODES.
 fn described<'a>(
     node: &'a NodeInfo,
     session: &'a Session,
@@ -189,8 +189,9 @@ fn described<'a>(
     })
 }
 
-/// The id of the node that a replica follows: that of the first slots of which it has one. `None` for a node
-/// that leads slots, or has no part in any. Of a node that does not answer it is not known which it has.
+/// Returns the id of a replica's master: the leader of the first slots that it replicates. Returns
+/// `None` for a node that leads slots or replicates none. The slots of an unreachable node are
+/// unknown.
 fn master_of(node: &NodeInfo, place: usize, alive: bool) -> Option<&str> {
     let rows = || node.map.ranges().iter().map(|range| &range.row);
     if rows().any(|row| row.first == place) {
@@ -203,8 +204,9 @@ fn master_of(node: &NodeInfo, place: usize, alive: bool) -> Option<&str> {
 /// The indexes of the node to ask for some slots, and of the nodes that also answer reads.
 type SlotNodes = (usize, Vec<usize>);
 
-/// A node that leads slots stands nowhere as a replica: clients take a node for one or the other, and would not send it
-/// what is for all that lead, as SCRIPT LOAD and SCAN.
+/// Returns the nodes of each slot range. A node that leads any slots is never listed as a replica.
+/// Clients assign one role per node, and would skip it for commands sent to all masters, such as
+/// SCRIPT LOAD and SCAN.
 fn asked(call: &Call<'_>) -> Vec<(RangeInclusive<u16>, SlotNodes)> {
     let map = &call.node.map;
     let leads: BTreeSet<usize> = map.ranges().iter().map(|range| range.row.first).collect();

@@ -1,4 +1,4 @@
-//! COMMAND: the table of commands, for programs.
+//! COMMAND: the command table in machine-readable form.
 
 use super::table::{self, Keys, Spec};
 use super::{Action, Call, Parsed, error};
@@ -75,7 +75,7 @@ fn list(call: &mut Call<'_>) -> Parsed {
     answer(all.filter(|spec| wanted(spec)).map(|spec| Value::bulk(spec.name)))
 }
 
-/// The command that GETKEYS and its like are asked about, with its arguments.
+/// Parses the command and arguments passed to GETKEYS or GETKEYSANDFLAGS.
 fn with_keys(call: &mut Call<'_>) -> Result<(&'static Spec, Vec<Bytes>), Value> {
     let args = call.args.split_off(2);
     let spec = table::find(&args).map_err(|_| error::fixed("ERR Invalid command specified"))?;
@@ -110,7 +110,7 @@ fn map(pairs: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
     Value::Map(pairs.into_iter().map(|(key, value)| (Value::bulk(key), value)).collect())
 }
 
-/// The row of a command, in the ten elements that clients know.
+/// Describes a command in the ten-element format that clients expect.
 fn describe(spec: &Spec) -> Value {
     let fixed = spec.keys.filter(|keys| !keys.is_movable());
     let place = |place: Option<i64>| Value::Integer(place.unwrap_or(0));
@@ -130,7 +130,7 @@ fn describe(spec: &Spec) -> Value {
         Value::Set(tips(spec.name).map(Value::bulk).collect()),
         Value::Set(spec.keys.map_or(vec![], |keys| key_specs(spec, keys))),
         match spec.subcommands {
-            // Redis has an array of them, and a set of none.
+            // Redis returns subcommands as an array, but an empty list as a set.
             [] => Value::Set(Vec::new()),
             subcommands => Value::Array(subcommands.iter().map(describe).collect()),
         },
@@ -167,7 +167,7 @@ fn tips(name: &str) -> impl Iterator<Item = &'static str> {
     tips.into_iter().flat_map(|tips| tips.split(' '))
 }
 
-/// Where the search for keys begins, and how it goes on, as Redis says it.
+/// Builds a Redis key specification: where the key search begins, and how it finds keys.
 fn key_spec(
     uses: &'static str,
     (begin, from): (&'static str, Vec<(&'static str, Value)>),
@@ -194,7 +194,7 @@ fn range(last: i64, step: usize, limit: i64) -> (&'static str, Vec<(&'static str
     ("range", vec![("lastkey", last), ("keystep", step as i64), ("limit", limit)])
 }
 
-/// A row of keys, all of which are used alike.
+/// The key specification for a range of keys with the same flags.
 fn row_spec(keys: Keys, uses: &'static str) -> Value {
     let Keys { first, last, step, .. } = keys;
     match last {
@@ -202,9 +202,9 @@ fn row_spec(keys: Keys, uses: &'static str) -> Value {
             let numbers = vec![("keynumidx", 0), ("firstkey", 1), ("keystep", step as i64)];
             key_spec(uses, at_index(first - 1), ("keynum", numbers))
         }
-        // Half of what stands behind the word.
+        // The keys are the first half of the arguments after STREAMS.
         Keys::STREAMS => key_spec(uses, at_word("STREAMS", first), range(-1, 1, 2)),
-        // Counted from the first key here, unless from the end.
+        // A positive `last` becomes relative to the first key. A negative one counts from the end.
         _ if last > 0 => key_spec(uses, at_index(first), range(last - first as i64, step, 0)),
         _ => key_spec(uses, at_index(first), range(last, step, 0)),
     }
@@ -256,7 +256,7 @@ fn document(spec: &Spec) -> Value {
     map(pairs)
 }
 
-/// The arguments of a syntax, each as it stands there: words, and brackets of both kinds with what they hold.
+/// Splits a syntax string into top-level arguments: words and bracketed groups.
 fn arguments(syntax: &'static str) -> Vec<&'static str> {
     let mut arguments = Vec::new();
     let mut rest = syntax.trim_start();

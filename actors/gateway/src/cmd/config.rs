@@ -1,4 +1,4 @@
-//! CONFIG: the parameters that clients ask for, as far as they mean something here.
+//! CONFIG: the Redis parameters that clients use and that apply to Quorate.
 
 use std::ops::RangeInclusive;
 
@@ -42,8 +42,8 @@ const SLOWER_THAN: &str = "slowlog-log-slower-than";
 const SLOWLOG_LEN: &str = "slowlog-max-len";
 const TIMEOUT: &str = "timeout";
 
-/// What Redis' parameters would be called here, but for those of the store. Every write is on disk before it is
-/// answered, so `appendonly` is true in every sense that a client can mean.
+/// Returns the node's values for Redis' parameters, excluding the store's parameters. Every write
+/// is on disk before its reply, so `appendonly` is `yes`.
 fn parameters(call: &Call<'_>) -> Vec<(&'static str, String)> {
     let fixed = [
         ("appendfsync", "always"),
@@ -52,7 +52,7 @@ fn parameters(call: &Call<'_>) -> Vec<(&'static str, String)> {
         ("databases", "16"),
         // Subscribers get all events, so there is nothing to configure.
         (EVENTS, "AKE"),
-        // Nobody knows it: only its sum is kept.
+        // Only the password's hash is stored.
         (PASSWORD, ""),
         ("save", ""),
     ];
@@ -72,7 +72,7 @@ fn parameters(call: &Call<'_>) -> Vec<(&'static str, String)> {
     all
 }
 
-/// Redis does not even let them be set to what they are.
+/// Redis refuses to set these, even to their current value.
 const IMMUTABLE: [&str; 2] = ["cluster-enabled", "databases"];
 
 fn get(call: &mut Call<'_>) -> Parsed {
@@ -92,7 +92,7 @@ fn get(call: &mut Call<'_>) -> Parsed {
     }
     match store::forward(call)? {
         Action::Operate { op: Op::Redis(mut asked), .. } => {
-            // All groups have the same: any of them will do.
+            // All groups have the same parameters, so query only one.
             asked.slots.truncate(1);
             asked.slots.iter_mut().for_each(|slots| *slots = (0, 0));
             let shape = Shape::Parameters { own, at_first };
@@ -102,7 +102,7 @@ fn get(call: &mut Call<'_>) -> Parsed {
     }
 }
 
-/// Changes a setting of this node; `None`: this parameter is none.
+/// Changes a node setting. Returns `None` if `name` is not a node setting.
 fn set_own(settings: &mut Settings, name: &str, value: &[u8]) -> Option<Result<(), Value>> {
     let number = std::str::from_utf8(value).ok().and_then(|text| text.parse::<i64>().ok());
     let (bounds, set): (RangeInclusive<i64>, fn(&mut Settings, i64)) = match name {
@@ -126,8 +126,8 @@ fn set_own(settings: &mut Settings, name: &str, value: &[u8]) -> Option<Result<(
     })
 }
 
-/// What only the store knows is for the store to check and to change. Of all others little can be changed, but to say
-/// what is the case is no error.
+/// Executes CONFIG SET. The store validates and changes its own parameters. Most others are fixed,
+/// but setting one to its current value succeeds.
 fn set(call: &mut Call<'_>) -> Parsed {
     if !call.len().is_multiple_of(2) {
         return Err(error::fixed(error::SYNTAX));

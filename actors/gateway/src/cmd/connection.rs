@@ -1,4 +1,4 @@
-//! The connection itself: greetings, names, ends.
+//! Connection commands, such as HELLO, AUTH, PING and QUIT.
 
 use bytes::Bytes;
 use quorate_kvserver::{Database, canonical_i64, users::DEFAULT};
@@ -8,7 +8,7 @@ use super::{Action, Call, Parsed, error, users};
 use crate::identity::Standing;
 use crate::resp::{Protocol, Value};
 
-/// The version of Redis that clients are told, since they choose by it what they send.
+/// The Redis version reported to clients, which use it to choose their commands.
 pub(super) const REDIS_VERSION: &str = "7.2.4";
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -42,7 +42,7 @@ const fn connection(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Pa
 
 fn ping(call: &mut Call<'_>) -> Parsed {
     if call.session.protocol == Protocol::Resp2 && !call.session.subscriptions.is_empty() {
-        // One that listens takes everything for a message.
+        // A subscribed client parses every reply as a message.
         let message = if call.len() > 1 { call.take(1) } else { Bytes::new() };
         return Ok(Action::Answer(Value::Array(vec![Value::bulk("pong"), Value::Bulk(message)])));
     }
@@ -70,7 +70,7 @@ fn auth(call: &mut Call<'_>) -> Parsed {
     let is_open = call.node.users.get(DEFAULT).is_some_and(|user| user.is_open());
     let name = match call.len() {
         2 if is_open => {
-            // Another node may have been told one just now.
+            // A password may just have been set through another node.
             if let Some(first) = users::ask_first(call) {
                 return first;
             }
@@ -94,7 +94,7 @@ fn select(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Answer(Value::OK))
 }
 
-/// A name that a line of CLIENT LIST can hold.
+/// Whether a name is safe to print in a line of CLIENT LIST.
 pub(super) fn is_plain(name: &[u8]) -> bool {
     name.iter().all(|byte| byte.is_ascii_graphic())
 }
@@ -102,7 +102,7 @@ pub(super) fn is_plain(name: &[u8]) -> bool {
 pub(super) const BAD_NAME: &str =
     "ERR Client names cannot contain spaces, newlines or special characters.";
 
-/// Nothing is changed unless everything is in order.
+/// Executes HELLO. The session changes only if all options are valid.
 fn hello(call: &mut Call<'_>) -> Parsed {
     let protocol = match call.args.get(1).map(|version| canonical_i64(version)) {
         None => call.session.protocol,

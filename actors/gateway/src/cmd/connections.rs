@@ -1,34 +1,34 @@
-//! CLIENT LIST and CLIENT KILL: what is asked about all connections of this node.
+//! CLIENT LIST and CLIENT KILL, which operate on all connections of this node.
 
 use bytes::Bytes;
 
 use super::{Action, Call, GatewayCall, Parsed, error};
 use crate::{NodeInfo, Session, resp::Value};
 
-/// Which connections are meant. Each word that was said must fit.
+/// A connection filter. All given conditions must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
     ids: Option<Vec<u64>>,
-    /// The client's address, and that which it has connected to.
+    /// The client's address, and the local address that it connected to.
     peer: Option<Bytes>,
     local: Option<Bytes>,
     user: Option<Bytes>,
-    /// Whether it listens to channels.
+    /// Whether the client has subscriptions.
     listens: Option<bool>,
-    /// None fits: a kind was named that no connection here has.
+    /// The filter names a client type that does not exist here, so nothing matches.
     is_empty: bool,
-    /// All but the one that asks.
+    /// Excludes the calling connection.
     others_only: bool,
 }
 
-/// What is asked about connections.
+/// A request to list or close connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Connections {
     /// CLIENT LIST.
     List(Selection),
-    /// CLIENT KILL with words: how many it has ended.
+    /// CLIENT KILL with filters. Returns the number of closed connections.
     Kill(Selection),
-    /// CLIENT KILL with an address alone: an error if nobody has it.
+    /// CLIENT KILL with only an address. Fails if no client has it.
     KillAt(Bytes),
 }
 
@@ -45,7 +45,7 @@ impl Selection {
             && self.user.as_ref().is_none_or(|user| *user == session.identity.name())
     }
 
-    /// Takes the word TYPE. No client here is a server.
+    /// Applies the TYPE filter. No client here is a master or a replica.
     fn of_kind(&mut self, kind: &[u8]) -> Result<(), Value> {
         match kind.to_ascii_lowercase().as_slice() {
             b"normal" => self.listens = Some(false),
@@ -58,7 +58,7 @@ impl Selection {
 }
 
 impl Connections {
-    /// The answer for the connection of this number, and the connections that end.
+    /// Returns the reply for connection `own`, and the ids of the connections to close.
     pub fn answer<'a>(
         &self,
         own: u64,

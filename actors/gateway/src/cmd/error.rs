@@ -1,4 +1,4 @@
-//! The texts of errors: Redis' own where Redis has one.
+//! Error messages, identical to Redis' where Redis has one.
 
 use bytes::Bytes;
 pub(super) use quorate_kvserver::commands::errors::{
@@ -7,13 +7,13 @@ pub(super) use quorate_kvserver::commands::errors::{
 
 use crate::resp::Value;
 
-/// An error with a text that does not vary.
+/// An error with a constant message.
 pub(super) fn fixed(text: &'static str) -> Value {
     Value::error(text)
 }
 
-/// Redis shows 128 bytes of the name, and of the arguments as many whole ones as begin within 128
-/// bytes, the last one cut.
+/// Like Redis, shows up to 128 bytes of the name and the arguments that start within 128 bytes. The
+/// last argument is truncated.
 pub(super) fn unknown_command(args: &[Bytes]) -> Value {
     let (name, rest) = args.split_first().map_or((&[][..], &[][..]), |(name, rest)| (name, rest));
     let mut shown = Vec::new();
@@ -36,14 +36,14 @@ pub(super) fn unknown_subcommand(command: &str, subcommand: &[u8]) -> Value {
     Value::error([b"ERR unknown subcommand '", text(subcommand, 128), help.as_bytes()].concat())
 }
 
-/// A subcommand has more arguments than it can have.
+/// The error for a subcommand with too many arguments.
 pub(super) fn wrong_subcommand(command: &str, subcommand: &[u8]) -> Value {
     let start = b"ERR unknown subcommand or wrong number of arguments for '";
     let help = format!("'. Try {} HELP.", command.to_uppercase());
     Value::error([start, text(subcommand, 128), help.as_bytes()].concat())
 }
 
-/// The beginning of an argument as C sees a string: up to its first zero byte.
+/// Truncates an argument at its first zero byte, as C does, and to `most` bytes.
 fn text(arg: &[u8], most: usize) -> &[u8] {
     let arg = arg.split(|&byte| byte == 0).next().unwrap_or_default();
     &arg[..arg.len().min(most)]

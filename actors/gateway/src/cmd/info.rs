@@ -43,7 +43,7 @@ fn info(call: &mut Call<'_>) -> Parsed {
         |words: &[&str]| (1..call.len()).any(|at| words.iter().any(|word| call.is(at, word)));
     let wanted = |name: &str| call.len() == 1 || is_named(&["default", "all", "everything", name]);
     let mut text = String::new();
-    // A sentinel watches a master, and is none.
+    // A sentinel is not a master, so it has no replication section.
     let other = if call.session.is_at_sentinel { "Replication" } else { "Sentinel" };
     for (name, fields) in SECTIONS.iter().filter(|(name, _)| wanted(name) && *name != other) {
         if !text.is_empty() {
@@ -92,7 +92,7 @@ fn clients(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// Bytes as Redis writes them for people.
+/// Formats a byte count in Redis' human-readable form.
 fn human(bytes: u64) -> String {
     match bytes.checked_ilog2().unwrap_or(0) / 10 {
         0 => format!("{bytes}B"),
@@ -122,7 +122,7 @@ fn memory(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
         ("maxmemory", node.held.limit.bytes.to_string()),
         ("maxmemory_human", human(node.held.limit.bytes)),
         ("maxmemory_policy", node.held.limit.policy.name().into()),
-        // What is left of the memory counts for the limit.
+        // The rest of the memory counts towards the limit.
         ("mem_not_counted_for_evict", resident.saturating_sub(node.held.limited_bytes).to_string()),
         ("mem_clients_normal", node.client_bytes.to_string()),
     ]
@@ -171,7 +171,8 @@ fn stats(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// Replication here is not Redis' own: no replica is named, so that nobody makes a master of it.
+/// Quorate does not use Redis replication. The section lists no replicas, so that no tool tries to
+/// promote one.
 fn replication(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
     vec![("role", "master".into()), ("connected_slaves", node.connected_replicas().to_string())]
 }
@@ -191,7 +192,7 @@ fn processor(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
     vec![("used_cpu_sys", seconds(node.usage.system)), ("used_cpu_user", seconds(node.usage.user))]
 }
 
-/// The errors that were answered, by their first words.
+/// Error reply counts, by error prefix.
 fn error_stats(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
     node.counters.errors.each().map(|(field, count)| (field, format!("count={count}"))).collect()
 }

@@ -9,7 +9,7 @@ use super::table::Spec;
 use super::{Action, Call, Parsed, error};
 use crate::resp::Value;
 
-/// Longer addresses are refused: they are in the log, and in the memory of every node.
+/// Maximum address length. Addresses are stored in the log and in every node's memory.
 const ADDRESS_BYTES_MAX: usize = 256;
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::container("members", "cluster", SUBCOMMANDS)
@@ -42,41 +42,42 @@ const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -
     Spec::new(name, arity, "cluster", run).flags("admin noscript loading stale").since("0.1.0")
 }
 
-/// A call about the members.
+/// A membership request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Manage {
     /// List the members.
     List,
-    /// The checksum of this group's replica: a new one, or the one of this index.
+    /// Compute a new checksum of this group's replica, or return the one taken at this index.
     Checksum(GroupId, Option<Index>),
-    /// Expect this node there.
+    /// Expect this node to join at this address.
     Add(NodeId, Address),
-    /// Take this node out.
+    /// Remove this node.
     Remove(NodeId),
-    /// This member is there from now on, with its directory or with an empty one; or wherever it was.
+    /// Replace this member's machine, with its old directory or an empty one. `None` keeps the
+    /// address.
     Replace(NodeId, Option<Address>),
     /// Give a number to the node with this ticket and address.
     Join(Incarnation, Address),
 }
 
-/// What became of a call about the members.
+/// The outcome of a membership request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Managed {
     /// The members of each group that has a replica here.
     Members(Vec<GroupMembers>),
-    /// An index, and the checksum of the replica there; `None`: there is none yet.
+    /// A log index and the replica's checksum at that index; `None` if there is none yet.
     Checksum(Option<(Index, u32)>),
-    /// It is made, and these are the members now.
+    /// The change was applied. Contains the new members.
     Done(String),
-    /// It had been made before.
+    /// The change was already in effect.
     AlreadySo(String),
-    /// The number, and the configuration (TOML) with which that node is to begin.
+    /// The joining node's number and initial configuration (TOML).
     Joined(NodeId, String),
-    /// It was not made, and will not be; why.
+    /// The change was rejected for this reason and will never be applied.
     Refused(String),
-    /// No majority could be reached: nobody was asked for it.
+    /// No majority was reachable, so the change was not proposed.
     NoQuorum,
-    /// It may have been made, or may still be.
+    /// The change may have been applied, or may be applied later.
     Unknown,
 }
 
@@ -85,11 +86,11 @@ pub enum Managed {
 pub struct GroupMembers {
     /// The group; 0 is the shardmaster's.
     pub group: u32,
-    /// The node that answers.
+    /// The reporting node.
     pub node: NodeId,
     /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
-    /// The index that is applied here.
+    /// The replica's applied index.
     pub applied: u64,
     /// The members, and the nodes that are expected.
     pub members: Vec<MemberView>,
@@ -98,15 +99,15 @@ pub struct GroupMembers {
 /// A member of a group, or a node that is to become one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberView {
-    /// Which node, in which life.
+    /// The node's number and generation.
     pub node: NodeId,
     /// "voter", "learner" (gets the log and has no vote yet), "leaving", or "expected".
     pub role: &'static str,
-    /// Where other nodes reach it.
+    /// Its address for other nodes.
     pub peer: String,
-    /// Where clients reach it.
+    /// Its address for clients.
     pub client: String,
-    /// Whether it answers the node that tells this.
+    /// Whether the reporting node can reach it.
     pub reachable: bool,
 }
 
@@ -125,7 +126,7 @@ impl fmt::Display for Managed {
     }
 }
 
-/// The number of a node, which may have its message before it.
+/// Parses a node number with an optional `n` prefix.
 fn node(call: &Call<'_>) -> Result<NodeId, Value> {
     let text = call.arg(2);
     let digits = match text.split_first() {
@@ -141,7 +142,7 @@ fn node(call: &Call<'_>) -> Result<NodeId, Value> {
     })
 }
 
-/// `host:port`.
+/// Parses `host:port`.
 fn host_and_port(call: &Call<'_>, at: usize) -> Result<String, Value> {
     let bytes = call.arg(at);
     let text = std::str::from_utf8(bytes).ok().filter(|text| text.len() <= ADDRESS_BYTES_MAX);
@@ -159,7 +160,7 @@ fn host_and_port(call: &Call<'_>, at: usize) -> Result<String, Value> {
     }
 }
 
-/// The addresses for nodes and, if it is said, for clients.
+/// Parses the peer address and the optional client address.
 fn address(call: &Call<'_>, at: usize) -> Result<Address, Value> {
     if call.len() > at + 2 {
         return Err(error::wrong_arity(call.spec.name));
@@ -214,7 +215,7 @@ fn join(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Manage(Manage::Join(Incarnation(ticket), address(call, 3)?)))
 }
 
-/// The answer to what became of a call.
+/// Converts the outcome of a membership request to a reply.
 pub(crate) fn managed(managed: Managed) -> Value {
     match managed {
         Managed::Members(groups) => Value::Array(groups.iter().map(describe).collect()),

@@ -1,9 +1,9 @@
-//! Requests to actions: what each command asks for, and how its answer looks.
+//! Converts requests to actions.
 //!
-//! One table (`table.rs`) names every command with its arity, flags and keys, and the function that
-//! reads its arguments. Such a function either answers at once, from the connection and the node,
-//! or gives an operation for the clerk together with the shape of the answer ([`Shape`]). Before it is
-//! called, its keys may lead the client elsewhere (`redirect.rs`).
+//! One table (`table.rs`) lists every command with its arity, flags, keys and handler. A handler
+//! either replies immediately from connection and node state, or returns an operation for the clerk
+//! and the [`Shape`] of its reply. Before the handler runs, the command's keys may cause a redirect
+//! (`redirect.rs`).
 
 mod answers;
 mod args;
@@ -51,84 +51,84 @@ use crate::{AccessLogCall, NodeInfo, Session, Settings, SlowLogCall};
 use table::Spec;
 use users::Barred;
 
-/// What a request leads to.
+/// The result of parsing a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// This answer, at once.
+    /// Send this reply immediately.
     Answer(Value),
-    /// These answers, at once: one for each thing that was asked.
+    /// Send these replies immediately, one per requested item.
     Each(Vec<Value>),
-    /// An operation for the clerk; its outcome is answered in this shape.
+    /// Submit an operation to the clerk.
     Operate {
-        /// What to do.
+        /// The operation.
         op: Op,
-        /// How to answer.
+        /// How to convert its outcome to a reply.
         shape: Shape,
     },
-    /// A question for the versions of keys, which the connection is to watch.
+    /// Query the versions of the keys to watch.
     Watch(RedisCall),
-    /// A call to the shardmaster, for the clerk to make.
+    /// Call the shardmaster through the clerk.
     Administer(Command),
-    /// A call about the members, for the node to make.
+    /// Send a membership request to the node.
     Manage(Manage),
-    /// A call about this node and its clients, for the gateway to make.
+    /// Execute a call in the gateway itself.
     Gateway(GatewayCall),
-    /// The users as the store knows them now; then this request comes again.
+    /// Fetch the latest users from the store, then retry this request.
     AskUsers(Vec<Bytes>),
-    /// Nothing, until CLIENT PAUSE is over; then this request comes again.
+    /// Wait until CLIENT PAUSE ends, then retry this request.
     Hold(Vec<Bytes>),
     /// No answer (CLIENT REPLY).
     Silence,
-    /// `OK`, and the connection ends.
+    /// Reply `OK` and close the connection.
     Quit,
-    /// The connection ends without an answer: what speaks here is no client of ours.
+    /// Close the connection without a reply, because the peer is not a Redis client.
     Close,
 }
 
-/// What is asked of the gateway itself.
+/// A call that the gateway executes itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GatewayCall {
-    /// A question about connections.
+    /// CLIENT LIST or CLIENT KILL.
     Connections(Connections),
-    /// A question about slow commands.
+    /// SLOWLOG or LATENCY.
     SlowLog(SlowLogCall),
-    /// What CONFIG SET has said of this node.
+    /// New node settings from CONFIG SET.
     Configure(Settings),
-    /// Operations wait from now on, or no longer.
+    /// CLIENT PAUSE; `None` ends the pause.
     Pause(Option<Pause>),
-    /// CLIENT TRACKING; `None`: no longer.
+    /// CLIENT TRACKING; `None` turns it off.
     Track(Option<Tracking>),
     /// CLIENT UNBLOCK.
     Unblock {
-        /// The connection that waits.
+        /// The blocked connection.
         client: u64,
-        /// It is told so by an error; otherwise as if nothing had come in time.
+        /// Whether the client gets an error instead of the timeout reply.
         with_error: bool,
     },
-    /// What is counted begins at 0 again.
+    /// Resets the counters to 0.
     ResetCounters,
-    /// A password that nobody can guess.
+    /// Generates a random password.
     Password {
-        /// Of so many hexadecimal digits.
+        /// Its length in hexadecimal digits.
         digits: usize,
     },
-    /// A question for what was refused to users.
+    /// ACL LOG.
     AccessLog(AccessLogCall),
 }
 
-/// How long operations wait (CLIENT PAUSE).
+/// An active CLIENT PAUSE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pause {
-    /// Until then, in microseconds since 1970.
+    /// The end time, in microseconds since 1970.
     pub until_us: u64,
-    /// Reads as well, and whatever else is asked.
+    /// Whether all commands are paused, not only writes.
     pub is_for_all: bool,
 }
 
-/// What a command's function gives: an action, or an error to answer.
+/// A handler's result: an action, or an error reply.
 pub(crate) type Parsed = Result<Action, Value>;
 
-/// A request under way: the command, its arguments with its name, and its connection and node.
+/// A handler's input: the command, its arguments including the name, the session and the node.
 pub(crate) struct Call<'a> {
     spec: &'static Spec,
     args: Vec<Bytes>,
@@ -136,7 +136,7 @@ pub(crate) struct Call<'a> {
     node: &'a NodeInfo,
 }
 
-/// Commands that are about more than the store, and cannot stand in a transaction.
+/// Commands that affect more than the store and are not allowed in a transaction.
 const ALONE: [&str; 17] = [
     "acl",
     "psubscribe",
@@ -162,10 +162,10 @@ fn is_of(spec: &Spec, name: &str) -> bool {
     spec.name.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
 }
 
-/// Reads a request, which has at least its name.
+/// Parses a request into an action. `args` contains at least the command name.
 pub fn read(args: Vec<Bytes>, session: &mut Session, node: &NodeInfo) -> Action {
     let name = args.first().map_or(&[][..], |name| name);
-    // A browser that was led here by a web page; what follows is chosen by that page.
+    // This is HTTP from a browser. A web page controls the bytes that follow.
     if name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:") {
         return Action::Close;
     }
@@ -211,12 +211,12 @@ pub fn read(args: Vec<Bytes>, session: &mut Session, node: &NodeInfo) -> Action 
         Some(transaction) if is_queued => Action::Answer(transaction.queue(args)),
         _ => run(spec, args, session, node),
     };
-    // One that comes again is shown then.
+    // MONITOR shows a retried request only on the retry.
     session.seen.extend(seen.filter(|_| !matches!(action, Action::AskUsers(_))));
     action
 }
 
-/// Carries out a request that has the right number of arguments.
+/// Runs the handler of a request that passed the arity check.
 fn run(spec: &'static Spec, args: Vec<Bytes>, session: &mut Session, node: &NodeInfo) -> Action {
     let mut call = Call { spec, args, session, node };
     (spec.run)(&mut call).unwrap_or_else(Action::Answer)

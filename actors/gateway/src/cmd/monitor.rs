@@ -1,4 +1,4 @@
-//! MONITOR: what clients ask of this node, in lines for people.
+//! MONITOR: formats this node's requests as human-readable lines.
 
 use std::fmt::Write;
 

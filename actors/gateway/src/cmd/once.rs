@@ -1,4 +1,4 @@
-//! QUORATE.ONCE: a command with a name that its client has chosen, so that it can be sent again.
+//! QUORATE.ONCE: tags a command with a client-chosen id, so that it is safe to retry.
 
 use quorate_kvserver::{Op, client_id};
 
@@ -12,7 +12,7 @@ pub(super) const COMMANDS: &[Spec] = &[Spec::new("quorate.once", -4, "transactio
         "Carries out a command once, however often and at whichever node it is sent under this name",
     )];
 
-/// What a command does that has to do with keys, and with nothing that a connection remembers.
+/// The flags of commands that operate on keys and not on connection state.
 const FLAGS: [&str; 3] = ["write", "readonly", "movablekeys"];
 
 fn once(call: &mut Call<'_>) -> Parsed {
@@ -39,7 +39,7 @@ fn once(call: &mut Call<'_>) -> Parsed {
             let op = Op::Once { client_id, serial, op: Box::new(op) };
             Ok(Action::Operate { op, shape })
         }
-        // Reads can be sent again without.
+        // Reads are safe to retry without an id.
         action @ (Action::Operate { .. } | Action::Answer(_)) => Ok(action),
         _ => Err(not_alone()),
     }

@@ -8,16 +8,16 @@ use super::table::Spec;
 use crate::resp::Value;
 use crate::{NodeInfo, Redirect, Session};
 
-/// What to answer instead, if the client is to ask somebody else. As in Redis this comes before the
-/// arguments are looked at. Nobody is sent here, nor to where the leader is only guessed: two nodes that
-/// guess could send a client to and fro.
+/// Returns the redirect error for a request, if any. As in Redis, this precedes argument
+/// validation. A client is never redirected to this node or to a guessed leader: two guessing nodes
+/// could create a redirect loop.
 pub(super) fn elsewhere(
     spec: &Spec,
     args: &[Bytes],
     session: &Session,
     node: &NodeInfo,
 ) -> Option<Value> {
-    // What puts a backup back asks one node for everything.
+    // Restoring a backup sends all keys to one node.
     if node.redirect == Redirect::Never || spec.name == "vrestore" {
         return None;
     }

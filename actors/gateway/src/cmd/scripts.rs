@@ -1,4 +1,4 @@
-//! Scripts: what a client names by its sum goes to the store as text.
+//! Script commands. The gateway resolves a script's hash and sends its source to the store.
 
 use bytes::Bytes;
 use quorate_kvserver::commands::{Keys, scripts};

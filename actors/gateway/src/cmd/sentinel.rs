@@ -1,15 +1,15 @@
-//! SENTINEL and ROLE: for clients that ask a sentinel where the master is.
+//! SENTINEL and ROLE, for clients that discover the master through a sentinel.
 //!
-//! Every node takes reads and writes. Sentinel clients expect all sentinels to name one master, so all nodes name the
-//! leader. Subscribers are notified when it changes (`actor/masters.rs`).
+//! Every node accepts reads and writes. Sentinel clients expect all sentinels to name one master,
+//! so all nodes name the leader. Subscribers are notified when it changes (`actor/masters.rs`).
 //!
-//! Some clients look whether they talk to a sentinel. They are served at a port of their own, where a node says that it
-//! is one.
+//! Some clients verify that they are connected to a sentinel. They use a separate port, on which
+//! the node identifies as one.
 
 use super::{Action, Call, Parsed, table::Spec};
 use crate::{NodeInfo, node::Member, resp::Value};
 
-/// What sentinels call the master that they watch if nobody has chosen a name.
+/// Sentinel's default master name.
 pub(crate) const NAME: &str = "mymaster";
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -55,7 +55,7 @@ const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -
     Spec::new(name, arity, "server", run).flags("admin loading stale").since("2.8.4")
 }
 
-/// A subcommand about a master of some name.
+/// A subcommand that takes a master name.
 const fn named(name: &'static str, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
     sub(name, 3, run)
 }

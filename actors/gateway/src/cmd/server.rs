@@ -24,7 +24,7 @@ fn time(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Answer(Value::Array(parts.into())))
 }
 
-/// The same of disks: this node's own may be the one that lags, but a majority has synced.
+/// Like WAIT, for durability. This node's disk may lag, but a majority has synced.
 fn waitaof(call: &mut Call<'_>) -> Parsed {
     if !(0..=1).contains(&call.integer(1)?) {
         return Err(error::fixed("ERR value is out of range, value must between 0 and 1"));
@@ -45,8 +45,7 @@ fn check_timeout(call: &Call<'_>, at: usize) -> Result<(), Value> {
     }
 }
 
-/// Answered behind the writes before it, which then are on a majority: there is nothing to wait
-/// for.
+/// WAIT never blocks. Its reply follows those of earlier writes, which are on a majority by then.
 fn wait(call: &mut Call<'_>) -> Parsed {
     call.integer(1)?;
     check_timeout(call, 2)?;

@@ -38,7 +38,7 @@ const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -
     Spec::new(name, arity, "cluster", run).flags("admin noscript loading stale").since("0.1.0")
 }
 
-/// Nothing can be asked where there are no shards.
+/// Builds a shardmaster call. Fails if the store is not sharded.
 fn administer(call: &Call<'_>, command: impl FnOnce() -> Result<Command, Value>) -> Parsed {
     if !call.node.is_divided() {
         return Err(error::fixed("ERR this cluster is not divided into shards"));
@@ -46,7 +46,7 @@ fn administer(call: &Call<'_>, command: impl FnOnce() -> Result<Command, Value>)
     Ok(Action::Administer(command()?))
 }
 
-/// Reads a number that may have its kind's message before it.
+/// Parses a number, optionally prefixed with the first letter of `kind`.
 fn number<N: TryFrom<i64>>(call: &Call<'_>, at: usize, kind: &str) -> Result<N, Value> {
     let delivery = kind.as_bytes()[0];
     let text = call.arg(at);
@@ -122,7 +122,7 @@ fn query(call: &mut Call<'_>) -> Parsed {
     })
 }
 
-/// The answer to what became of a call.
+/// Converts the outcome of a shardmaster call to a reply.
 pub(crate) fn administered(outcome: Outcome<Reply>) -> Value {
     match outcome {
         Outcome::Done(Reply::Done { number }) => Value::count(number),

@@ -1,4 +1,4 @@
-//! Commands that the store carries out itself: its own table says what they are.
+//! Commands that the store executes. The store's own table defines them.
 
 use bytes::Bytes;
 use quorate_kvserver::{
@@ -10,7 +10,7 @@ use quorate_shardmaster::ShardId;
 use super::{Action, Call, Parsed, Shape, table::Spec};
 use crate::{NodeInfo, Redirect, resp::Value};
 
-/// The rows of these commands.
+/// The table entries of these commands.
 pub(super) fn specs() -> impl Iterator<Item = Spec> {
     commands::all().map(spec_of)
 }
@@ -27,8 +27,9 @@ fn spec_of(command: &StoreCommand) -> Spec {
     row.subcommands(subcommands.leak())
 }
 
-/// The hash slots that commands about all keys are about, in a divided store. Where clients are redirected, each leader
-/// answers for what it leads, and clients add up; a node that leads nothing answers for all.
+/// Returns the hash slots that whole-keyspace commands cover in a sharded store. With redirects,
+/// each leader covers the slots that it leads, and clients combine the results. A node that leads
+/// no slots covers all of them.
 pub(super) fn own_slots(node: &NodeInfo) -> Vec<(u16, u16)> {
     if !node.is_divided() {
         return vec![];
@@ -42,11 +43,12 @@ pub(super) fn own_slots(node: &NodeInfo) -> Vec<(u16, u16)> {
     }
 }
 
-/// The slots that SCAN goes on with: of one shard, since a cursor is about one place. `None` when it is at its end. Its
-/// cursor has the slot above the place within it.
+/// Returns the next slots for SCAN, or `None` at the end. They belong to one shard, because a
+/// cursor is a single position. The cursor's high bits hold the slot, and its low bits the position
+/// within the slot.
 fn scanned(call: &mut Call<'_>, slots: &[(u16, u16)]) -> Option<(u16, u16)> {
     let cursor = std::str::from_utf8(call.arg(1)).ok().and_then(|text| text.parse::<u64>().ok());
-    // What is wrong with it is for the store to say.
+    // The store reports an invalid cursor.
     let at = cursor.unwrap_or_default() >> 32;
     let next = slots.iter().find(|(_, last)| at <= u64::from(*last))?;
     let first = next.0.max(at as u16);
@@ -58,14 +60,14 @@ fn scanned(call: &mut Call<'_>, slots: &[(u16, u16)]) -> Option<(u16, u16)> {
     Some((first, end.min(next.1)))
 }
 
-/// Hands a command to the store as it is.
+/// Forwards a command to the store unchanged.
 pub(super) fn forward(call: &mut Call<'_>) -> Parsed {
     call.check_lengths()?;
     let row = Row::of(&call.args);
     let command = row.command(&call.args);
     let is_read = command.is_some_and(|command| command.only_reads(&call.args));
     let is_whole = command.is_some_and(|command| command.keys.first == 0);
-    // What all groups have alike, any of them can tell.
+    // All groups share this data, so any group can answer.
     let is_alike = command.is_some_and(|command| is_read && command.group == "scripting");
     let mut slots = match (is_whole, is_alike && call.node.is_divided()) {
         (true, false) => own_slots(call.node),
@@ -84,12 +86,13 @@ pub(super) fn forward(call: &mut Call<'_>) -> Parsed {
         }
     }
     let database = call.session.database;
-    // Another moment for each command: chance rests on it. If that is far from the clock, the clock was set back.
+    // Each command needs a distinct timestamp, which seeds its randomness. A timestamp far ahead of
+    // the clock means that the clock was set back.
     let (clock_us, next_us) = (call.node.clock_us, call.session.asked_us + 1);
     let unix_us = if next_us > clock_us + 1_000_000 { clock_us } else { clock_us.max(next_us) };
     call.session.asked_us = unix_us;
     let args = std::mem::take(&mut call.args);
-    // Its commands are known only where it runs.
+    // The store checks a script's permissions, because its commands are known only at run time.
     let is_script = !is_read && call.spec.group == "scripting";
     let user = if is_script { call.session.identity.limited() } else { Bytes::new() };
     let form = Form::default();

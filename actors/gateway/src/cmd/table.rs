@@ -1,4 +1,4 @@
-//! The one table of commands. Arity checks, COMMAND and its like, HELP and parsing all follow it.
+//! The command table. It drives parsing, arity checks, COMMAND and HELP.
 
 use std::sync::LazyLock;
 
@@ -17,28 +17,28 @@ use crate::resp::Value;
 pub(super) struct Spec {
     /// In lower case; a subcommand as `client|id`.
     pub(super) name: &'static str,
-    /// How many arguments it takes, its name included; negative: at least as many.
+    /// The number of arguments, including the name. A negative arity is a minimum.
     pub(super) arity: i32,
-    /// Redis' words for what it does, with a space between them.
+    /// Redis' command flags, separated by spaces.
     pub(super) flags: &'static str,
-    /// Where its keys stand.
+    /// The positions of its keys.
     pub(super) keys: Option<Keys>,
-    /// Its family.
+    /// Its command group.
     pub(super) group: &'static str,
-    /// The version of Redis that has it first; of Quorate for our own.
+    /// The Redis version that introduced it, or the Quorate version for Quorate's own commands.
     pub(super) since: &'static str,
-    /// One line for a person.
+    /// A one-line description.
     pub(super) summary: &'static str,
     /// Its arguments, optional ones in brackets, with `...` after one that may be repeated.
     pub(super) syntax: &'static str,
-    /// What it is divided into.
+    /// Its subcommands.
     pub(super) subcommands: &'static [Spec],
-    /// Reads its arguments.
+    /// The handler.
     pub(super) run: fn(&mut Call<'_>) -> Parsed,
 }
 
 impl Spec {
-    /// A command of the first version of Redis, without keys and arguments.
+    /// Creates a command with the defaults: no keys, no syntax, and the first Redis version.
     pub(super) const fn new(
         name: &'static str,
         arity: i32,
@@ -60,7 +60,7 @@ impl Spec {
         }
     }
 
-    /// A command that is nothing but its subcommands.
+    /// Creates a command that only groups subcommands.
     pub(super) const fn container(
         name: &'static str,
         group: &'static str,
@@ -69,7 +69,7 @@ impl Spec {
         Spec { subcommands, ..Spec::new(name, -2, group, without_subcommand) }
     }
 
-    /// The subcommand that lists the others.
+    /// Creates the HELP subcommand.
     pub(super) const fn help(name: &'static str, group: &'static str) -> Spec {
         Spec::new(name, 2, group, help).flags("loading stale").says("", "Prints this help")
     }
@@ -78,12 +78,12 @@ impl Spec {
         Spec { flags, ..self }
     }
 
-    /// With the same key positions as `first last step` of COMMAND.
+    /// Sets the key positions, as in `first last step` of COMMAND.
     pub(super) const fn keys(self, first: usize, last: i64, step: usize) -> Spec {
         Spec { keys: Some(Keys::new(first, last, step)), ..self }
     }
 
-    /// What it does to its keys, if not anything: see [`Keys::uses`].
+    /// Narrows how the command accesses its keys; see [`Keys::uses`].
     pub(super) const fn uses(self, uses: &'static [&'static str]) -> Spec {
         match self.keys {
             Some(keys) => Spec { keys: Some(Keys { uses, ..keys }), ..self },
@@ -95,7 +95,7 @@ impl Spec {
         Spec { since, ..self }
     }
 
-    /// With its arguments, and what it does.
+    /// Sets the syntax and the summary.
     pub(super) const fn says(self, syntax: &'static str, summary: &'static str) -> Spec {
         Spec { syntax, summary, ..self }
     }
@@ -128,7 +128,7 @@ impl Spec {
         self.flags.split(' ').any(|word| word == flag)
     }
 
-    /// What rules about users ask for.
+    /// The properties that ACL rules match.
     pub(super) fn traits(&self) -> CommandTraits<'static> {
         let Spec { name, flags, group, .. } = *self;
         CommandTraits { name, flags, group, is_container: !self.subcommands.is_empty() }
@@ -161,7 +161,7 @@ static TABLE: LazyLock<ByName<Spec>> = LazyLock::new(|| {
         slow_log::COMMANDS,
         users::COMMANDS,
     ];
-    // What stands in both tables has something to do here before the store has it.
+    // A command in both tables uses the gateway's handler, which runs before the store's.
     let rows = STORE.iter().chain(families.into_iter().flatten());
     ByName::new(rows.map(|spec| (spec.name, spec)))
 });
@@ -173,12 +173,12 @@ pub(super) fn all() -> impl ExactSizeIterator<Item = &'static Spec> {
     TABLE.all()
 }
 
-/// The command of this name, in letters of any case.
+/// Finds a command by name, ignoring case.
 pub(super) fn command(name: &[u8]) -> Option<&'static Spec> {
     TABLE.find(name)
 }
 
-/// The command or subcommand that a request names; the answer when there is none.
+/// Finds a request's command or subcommand, or returns the error reply.
 pub(super) fn find(args: &[Bytes]) -> Result<&'static Spec, Value> {
     let name = args.first().map_or(&[][..], |name| name);
     let spec = command(name).ok_or_else(|| error::unknown_command(args))?;
@@ -197,7 +197,7 @@ pub(super) fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
     parts.next().map_or(Some(spec), |sub| spec.subcommand(sub))
 }
 
-/// A container is never run itself: its arity asks for a subcommand.
+/// A container never runs, because its arity requires a subcommand.
 fn without_subcommand(call: &mut Call<'_>) -> Parsed {
     Err(error::wrong_arity(call.spec.name))
 }
@@ -243,7 +243,7 @@ mod tests {
         }
     }
 
-    /// The page of all commands, but for the part about what is not there.
+    /// Generates the command reference, except for its section on unsupported commands.
     fn page() -> String {
         let mut page = "# All commands\n\nThis table is made from the one that the program uses. The version is that of Redis \
             which has the command first; 9.0.0 is Valkey's, and 0.1.0 our own.\n\n\

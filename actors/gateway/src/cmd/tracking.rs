@@ -5,37 +5,37 @@ use bytes::Bytes;
 use super::{Action, Call, GatewayCall, Parsed, error};
 use crate::resp::Value;
 
-/// How a client has its cache kept right.
+/// A client's tracking options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tracking {
-    /// The connection that is told in its place.
+    /// The connection that receives the invalidations instead.
     pub redirect: Option<u64>,
-    /// That one is gone.
+    /// The redirect target has disconnected.
     pub is_redirect_broken: bool,
-    /// It is told of all keys that begin with one of these; `None`: of those that it has read.
+    /// The key prefixes to track (BCAST). `None` tracks the keys that the client has read.
     pub prefixes: Option<Vec<Bytes>>,
-    /// Which of its reads count.
+    /// Which reads are tracked.
     pub counted: Counted,
     /// CLIENT CACHING has made an exception for the next command.
     pub is_exception: bool,
-    /// It does not want to hear of what it changes itself.
+    /// The client wants no invalidations for its own writes (NOLOOP).
     pub without_own: bool,
 }
 
-/// Which reads of a client count.
+/// Which of a client's reads are tracked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Counted {
-    /// All.
+    /// All reads.
     #[default]
     All,
-    /// Only those behind CLIENT CACHING YES.
+    /// Only reads after CLIENT CACHING YES.
     OptIn,
-    /// All but those behind CLIENT CACHING NO.
+    /// All reads except after CLIENT CACHING NO.
     OptOut,
 }
 
 impl Tracking {
-    /// Whether the keys that the client reads now are to be remembered.
+    /// Whether to track the keys that the current command reads.
     pub(crate) fn counts_reads(&self) -> bool {
         self.prefixes.is_none()
             && match self.counted {
@@ -46,7 +46,8 @@ impl Tracking {
     }
 }
 
-/// CLIENT TRACKING ON|OFF and its options. Whether the other connection is there, the gateway knows.
+/// Parses CLIENT TRACKING ON|OFF and its options. The gateway checks that the redirect target
+/// exists.
 pub(super) fn tracking(call: &mut Call<'_>) -> Parsed {
     let (mut next, mut prefixes, mut is_broadcast, mut at) =
         (Tracking::default(), vec![], false, 3);
@@ -122,7 +123,8 @@ pub(super) fn tracking(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Gateway(GatewayCall::Track(Some(next))))
 }
 
-/// The prefixes of a client and those that it names now. None may begin with another one: it would be told twice.
+/// Merges a client's existing and new prefixes. Overlaps are rejected, because they would cause
+/// duplicate notifications.
 fn joined(mut known: Vec<Bytes>, given: Vec<Bytes>) -> Result<Vec<Bytes>, Value> {
     let overlap = |one: &Bytes, other: &Bytes| one.starts_with(other) || other.starts_with(one);
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
@@ -145,7 +147,7 @@ fn joined(mut known: Vec<Bytes>, given: Vec<Bytes>) -> Result<Vec<Bytes>, Value>
     }
     known.extend(given);
     if known.is_empty() {
-        // All keys begin so.
+        // The empty prefix matches all keys.
         known.push(Bytes::new());
     }
     Ok(known)

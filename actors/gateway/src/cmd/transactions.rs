@@ -1,4 +1,5 @@
-//! MULTI, EXEC and what belongs to them: commands are gathered here, and go to the store as one operation.
+//! MULTI, EXEC and related commands. The gateway queues a transaction and sends it to the store as
+//! one operation.
 
 use std::borrow::Cow;
 
@@ -33,14 +34,14 @@ pub(super) const COMMANDS: &[Spec] = &[
         .says("key...", "Lets the next transaction fail if one of these keys is changed before"),
 ];
 
-/// What a connection has gathered between MULTI and EXEC.
+/// The commands queued between MULTI and EXEC.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
     /// The commands, each with its name and arguments.
     commands: Vec<Vec<Bytes>>,
-    /// Of these.
+    /// The total size of the commands.
     bytes: usize,
-    /// One was refused: nothing will be carried out.
+    /// A command was rejected, so none will be executed.
     is_aborted: bool,
 }
 
@@ -55,12 +56,12 @@ impl Transaction {
         self.bytes
     }
 
-    /// A command was refused.
+    /// Aborts the transaction after a rejected command.
     pub(super) fn abort(&mut self) {
         *self = Transaction { is_aborted: true, ..Transaction::default() };
     }
 
-    /// Keeps a command for EXEC.
+    /// Queues a command for EXEC.
     pub(super) fn queue(&mut self, args: Vec<Bytes>) -> Value {
         let bytes = args.iter().map(|arg| 8 + arg.len()).sum::<usize>();
         if self.bytes + bytes > OPERATION_BYTES_MAX {
@@ -77,16 +78,16 @@ impl Transaction {
     }
 }
 
-/// What stands in the answer to EXEC in the place of a command.
+/// One command's element in the reply to EXEC.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// This.
+    /// A reply that the gateway has already computed.
     Known(Value),
-    /// What the store answers, in this shape.
+    /// The store's reply, in this shape.
     Stored(Shape),
 }
 
-/// Whether CLIENT PAUSE holds a command that lets reads pass: it may change keys, or be heard at other nodes.
+/// Whether CLIENT PAUSE WRITE delays a command: it may change keys or publish to other nodes.
 pub(super) fn may_write(spec: &Spec, session: &Session) -> bool {
     const OTHERS: [&str; 5] = ["eval", "evalsha", "fcall", "publish", "spublish"];
     let may_write = |spec: &Spec| spec.has_flag("write") || OTHERS.contains(&spec.name);
@@ -114,7 +115,7 @@ fn exec(call: &mut Call<'_>) -> Parsed {
     let Some(transaction) = &call.session.transaction else {
         return Err(error::fixed("ERR EXEC without MULTI"));
     };
-    // Whether a password is wrong is known only then, and the commands behind it depend on it.
+    // A queued login needs the latest users, and the commands after it depend on its result.
     let is_login = |args: &Vec<Bytes>| table::find(args).is_ok_and(|spec| spec.has_flag("no_auth"));
     if call.session.asked_users.is_none() && transaction.commands.iter().any(is_login) {
         return Ok(Action::AskUsers(call.args.clone()));
@@ -125,7 +126,7 @@ fn exec(call: &mut Call<'_>) -> Parsed {
         return Err(error::fixed("EXECABORT Transaction discarded because of previous errors."));
     }
     let Some(conditions) = watched.keys else { return Ok(Action::Answer(Value::NullArray)) };
-    // If the keys have changed nothing of this has been, neither SELECT nor AUTH.
+    // If a watched key has changed, SELECT and AUTH must be rolled back too.
     if !conditions.is_empty() {
         let Session { database, protocol, identity, .. } = &*call.session;
         call.session.before_exec = Some(Box::new((*database, *protocol, identity.clone())));
@@ -144,7 +145,7 @@ fn exec(call: &mut Call<'_>) -> Parsed {
         };
         parts.push(match action {
             Action::Answer(value) => {
-                // It is sent if EXEC takes effect.
+                // The messages are published only if EXEC takes effect.
                 let published = std::mem::take(&mut call.session.published);
                 Part::Known(match published.is_empty() {
                     true => value,
@@ -193,7 +194,7 @@ fn unwatch(call: &mut Call<'_>) -> Parsed {
 /// The keys that a connection watches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Watching {
-    /// With their versions; `None`: one of them is not known, so no transaction can go through.
+    /// The keys with their versions. `None` if a version is unknown, so the transaction must fail.
     keys: Option<Vec<Watched>>,
 }
 
@@ -204,7 +205,7 @@ impl Default for Watching {
 }
 
 impl Watching {
-    /// These are watched too.
+    /// Adds keys to watch.
     pub(crate) fn add(&mut self, found: Option<Vec<Watched>>) {
         self.keys = self.keys.take().zip(found).map(|(keys, found)| [keys, found].concat());
     }

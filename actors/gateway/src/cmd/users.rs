@@ -1,4 +1,4 @@
-//! ACL, and whether a connection may do what it asks for.
+//! ACL commands and permission checks.
 
 use bytes::Bytes;
 use quorate_kvserver::users::{
@@ -48,7 +48,7 @@ const fn part(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) 
     Spec::new(name, arity, "server", run).flags("admin noscript loading stale").since("6.0.0")
 }
 
-/// What a client of another machine is told while there is no password; its first word is Redis' own.
+/// The error for remote clients while no password is set. The prefix is the same as in Redis.
 const PROTECTED: &str = "DENIED this cluster has no password yet, so only clients on its own machines are served. Set one \
                          there with `quorate password`; or write `protected_mode = false` into node.toml if only your \
                          own machines reach this port";
@@ -56,15 +56,15 @@ const PROTECTED: &str = "DENIED this cluster has no password yet, so only client
 const NOBODY_KNOWS: &str =
     "CLUSTERDOWN no majority of the nodes answers, so nobody here knows the users now";
 
-/// What becomes of a request that may not be carried out.
+/// How a forbidden request is handled.
 pub(super) enum Barred {
-    /// This is answered.
+    /// Send this reply.
     Answer(Value),
-    /// The connection ends.
+    /// Close the connection.
     End,
 }
 
-/// Whether what is known of the users holds now; `None`: the store has to be asked.
+/// Whether the cached users are current. `None` means that the store must be queried.
 fn is_certain(session: &Session, node: &NodeInfo, is_about_node: bool) -> Option<bool> {
     match node.users_copy {
         UsersCopy::Fresh => Some(true),
@@ -81,7 +81,7 @@ fn is_about_node(spec: &Spec) -> bool {
     ["cluster", "connection"].contains(&spec.group) || others.iter().any(|name| is_of(spec, name))
 }
 
-/// What there is to do before a request can be judged, if anything.
+/// Returns the action to take before a request's permissions can be checked, if any.
 pub(super) fn before(
     spec: &Spec,
     args: &[Bytes],
@@ -99,7 +99,7 @@ pub(super) fn before(
     }
 }
 
-/// Whether the connection may do what a request asks for.
+/// Checks the connection's permissions for a request.
 pub(super) fn check(
     spec: &Spec,
     args: &[Bytes],
@@ -150,8 +150,9 @@ fn denied_to(user: &User, spec: &Spec, args: &[Bytes]) -> Option<Denied> {
     denied.or_else(|| channels::used(spec, args).find(may_use).cloned().map(Denied::Channel))
 }
 
-/// Takes a name and a password. Where they do not fit the users that are known here, the store is asked for the newest
-/// ones first, and the request comes again. Gives what else there is to do; `None`: they fit.
+/// Authenticates the connection. Returns `None` on success, and otherwise the next action. If the
+/// credentials do not match the cached users, the request is first retried with the latest users
+/// from the store.
 pub(super) fn log_in(call: &mut Call<'_>, name: &Bytes, password: &Bytes) -> Option<Parsed> {
     if is_certain(call.session, call.node, true).is_none() {
         return Some(Ok(Action::AskUsers(call.args.clone())));
@@ -169,7 +170,8 @@ pub(super) fn log_in(call: &mut Call<'_>, name: &Bytes, password: &Bytes) -> Opt
     Some(Err(error::fixed("WRONGPASS invalid username-password pair or user is disabled.")))
 }
 
-/// What there is to do before the users are known as the store has them now. `None`: they are.
+/// Returns the action that fetches the latest users, or an error if that failed. Returns `None`
+/// once this request has them.
 pub(super) fn ask_first(call: &Call<'_>) -> Option<Parsed> {
     match call.session.asked_users {
         None => Some(Ok(Action::AskUsers(call.args.clone()))),
@@ -285,7 +287,7 @@ fn log(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Gateway(GatewayCall::AccessLog(call)))
 }
 
-/// Whether the commands and categories are there that a rule names.
+/// Whether the commands and categories in a rule exist.
 fn is_known(rule: &Bytes) -> bool {
     let rule = String::from_utf8_lossy(rule).to_lowercase();
     let Some(name) = rule.strip_prefix(['+', '-']) else { return true };
@@ -297,13 +299,13 @@ fn is_known(rule: &Bytes) -> bool {
     match (table::command(command.as_bytes()), part) {
         (None, _) => false,
         (Some(_), None) => true,
-        // Calls with such a first argument can be allowed, not forbidden.
+        // A rule can allow a specific first argument, but cannot deny one.
         (Some(spec), Some(_)) if spec.subcommands.is_empty() => rule.starts_with('+'),
         (Some(spec), Some(part)) => spec.subcommand(part.as_bytes()).is_some(),
     }
 }
 
-/// Passwords go to the log as their sums.
+/// Executes ACL SETUSER. Passwords are hashed before they enter the log.
 fn setuser(call: &mut Call<'_>) -> Parsed {
     let rules = joined(&call.args[3..]).map_err(|open| {
         let text = b"ERR Unmatched parenthesis in acl selector starting at '";
@@ -340,7 +342,7 @@ pub(super) fn set_default_password(call: &mut Call<'_>, password: &[u8]) -> Pars
 }
 
 impl Session {
-    /// Keeps for ACL LOG what was refused.
+    /// Records a denial for ACL LOG.
     fn refused(&mut self, reason: &'static str, object: Bytes) {
         let user = self.identity.name();
         self.refused_to(&user, reason, object);

@@ -1,4 +1,4 @@
-//! What the gateway takes from a connection after it has gone on: it is about others too.
+//! Side effects that reach beyond a connection. The gateway collects them after advancing it.
 
 use bytes::Bytes;
 use quorate_kvserver::Key;
@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl Connection {
-    /// Whether its requests have done something besides asking the store. Most have not.
+    /// Whether the requests had effects other than store operations. Most have none.
     pub(crate) fn has_side_effects(&self) -> bool {
         let session = &self.session;
         self.wants_users
@@ -29,28 +29,28 @@ impl Connection {
         self.decoder.buffered() > 0 || self.again.is_some()
     }
 
-    /// Gives the commands that were answered since the last time.
+    /// Drains the commands completed since the last call.
     pub(crate) fn drain_answered(&mut self) -> impl Iterator<Item = Answered> {
         self.answered.drain(..)
     }
 
-    /// Takes the commands that took long.
+    /// Takes the slow commands.
     pub(crate) fn take_slow(&mut self) -> Vec<Slow> {
         std::mem::take(&mut self.slow)
     }
 
-    /// Takes what was refused to the user of this connection.
+    /// Takes the denials for ACL LOG.
     pub(crate) fn take_refused(&mut self) -> Vec<Refused> {
         std::mem::take(&mut self.session.refused)
     }
 
-    /// Takes what the client listens to since the last time, and what it has published.
+    /// Takes the subscription changes and published messages since the last call.
     pub(crate) fn take_messages(&mut self) -> (Vec<(Subject, bool)>, Vec<Publication>) {
         let published = std::mem::take(&mut self.session.published);
         (self.session.subscriptions.take_changes(), published)
     }
 
-    /// Takes the keys that the client reads since the last time, if it wants to hear of their changes.
+    /// Takes the tracked reads since the last call.
     pub(crate) fn take_reads(&mut self) -> Vec<(Seq, Vec<Key>)> {
         std::mem::take(&mut self.reads)
     }
@@ -65,7 +65,7 @@ impl Connection {
         std::mem::take(&mut self.session.masters)
     }
 
-    /// Takes what a transaction has asked of the gateway, once it has taken effect.
+    /// Takes a transaction's gateway calls, once the transaction has taken effect.
     pub(crate) fn take_own_calls(&mut self) -> Vec<GatewayCall> {
         match self.session.before_exec {
             None => std::mem::take(&mut self.session.own_calls),

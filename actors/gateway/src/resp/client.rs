@@ -1,4 +1,5 @@
-//! The client's side: requests to bytes, and bytes to answers. The command line and the benchmark use it.
+//! The client side: encodes requests and decodes replies. The command line and the benchmark use
+//! it.
 
 use std::fmt;
 
@@ -10,13 +11,13 @@ use super::encode::{bulk, length};
 use super::line::{Line, LineScan};
 use super::request::{ARGS_MAX, BULK_BYTES_MAX, LINE_BYTES_MAX};
 
-/// Deepest nesting of an answer.
+/// Maximum nesting depth of a reply.
 pub const DEPTH_MAX: usize = 32;
 
-/// Most elements of one array, and most of the nested ones of an answer together.
+/// Maximum number of elements in one array, and in all nested arrays of a reply.
 pub const ITEMS_MAX: usize = 4 * ARGS_MAX;
 
-/// Most bytes of one answer (256 MiB).
+/// Maximum size of one reply (256 MiB).
 pub const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Appends a request: its name and arguments.
@@ -27,14 +28,14 @@ pub fn encode_command<A: AsRef<[u8]>>(args: &[A], out: &mut BytesMut) {
     }
 }
 
-/// Why bytes are not an answer. Nothing that follows can be trusted.
+/// An error in decoding a reply. The rest of the stream is unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AnswerError {
-    /// No answer begins with this byte.
+    /// The type byte is unknown.
     UnknownType(u8),
-    /// A length or a number is not one.
+    /// A length or a number is malformed.
     InvalidNumber,
-    /// A line does not end.
+    /// A line exceeds the length limit.
     LineTooLong,
     /// A byte string is not followed by a line end.
     MissingLineEnd,
@@ -61,16 +62,16 @@ impl fmt::Display for AnswerError {
 
 impl std::error::Error for AnswerError {}
 
-/// Reads answers, RESP2 or RESP3, out of bytes that arrive in pieces of any size.
+/// An incremental decoder for RESP2 and RESP3 replies.
 #[derive(Debug, Default)]
 pub struct AnswerDecoder {
     buffer: BytesMut,
     line: Line,
-    /// The length of the byte string that has begun, and what it is.
+    /// The type and length of the incomplete byte string.
     blob: Option<(Blob, usize)>,
-    /// The arrays that have begun, the outermost first.
+    /// The incomplete arrays, outermost first.
     stack: Vec<Partial>,
-    /// Bytes and elements of the answer that has begun.
+    /// The bytes and elements of the current reply so far.
     bytes: usize,
     items: usize,
     failed: Option<AnswerError>,
@@ -89,7 +90,7 @@ enum Kind {
     Set,
     Push,
     Map,
-    /// Remarks on the value after them, which are read and dropped.
+    /// Metadata for the next value. It is parsed and discarded.
     Attribute,
 }
 
@@ -101,25 +102,25 @@ struct Partial {
     items: Vec<Value>,
 }
 
-/// What one step of reading gives.
+/// The result of one decoding step.
 enum Token {
     Value(Value),
     Begin(Kind, usize),
 }
 
 impl AnswerDecoder {
-    /// Nothing read yet.
+    /// Creates an empty decoder.
     pub fn new() -> AnswerDecoder {
         AnswerDecoder::default()
     }
 
-    /// Where to put what was read from the socket.
+    /// The buffer for bytes read from the socket.
     pub fn buffer(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
 
-    /// The next answer. `None`: more bytes are needed. After an error there is nothing but that
-    /// error.
+    /// Returns the next reply, or `None` if more bytes are needed. After an error, every call
+    /// returns that error.
     pub fn decode(&mut self) -> Result<Option<Value>, AnswerError> {
         if let Some(error) = self.failed {
             return Err(error);
@@ -162,7 +163,7 @@ impl AnswerDecoder {
         Ok(None)
     }
 
-    /// Puts a value where it belongs; gives the answer when that completes it.
+    /// Adds a value to its enclosing array. Returns the reply if it is now complete.
     fn place(&mut self, mut value: Value) -> Option<Value> {
         loop {
             let Some(partial) = self.stack.last_mut() else { return Some(value) };
@@ -247,7 +248,7 @@ impl AnswerDecoder {
             Blob::Bulk => Value::Bulk(bytes),
             Blob::Error => Value::Error(bytes),
             Blob::Verbatim => {
-                // Three letters say of what kind the text is.
+                // Skip the three-letter format prefix.
                 bytes.advance(if bytes.get(3) == Some(&b':') { 4 } else { 0 });
                 Value::Verbatim(bytes)
             }

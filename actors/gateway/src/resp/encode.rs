@@ -1,4 +1,4 @@
-//! Answers to bytes.
+//! Encodes replies.
 
 use bytes::{BufMut, BytesMut};
 use quorate_kvserver::commands::digits;
@@ -26,7 +26,7 @@ pub fn encode(value: &Value, protocol: Protocol, out: &mut BytesMut) {
         Value::Array(items) => list(b'*', items, protocol, out),
         Value::Set(items) => list(if resp3 { b'~' } else { b'*' }, items, protocol, out),
         Value::Push(items) => list(if resp3 { b'>' } else { b'*' }, items, protocol, out),
-        // The gateway has sent the rest.
+        // The gateway has already published the attached messages.
         Value::Telling(answer, _) => encode(answer, protocol, out),
         Value::Named(pairs) if !resp3 => of_two(pairs, protocol, out),
         Value::Pairs(pairs) if resp3 => of_two(pairs, protocol, out),
@@ -80,7 +80,8 @@ fn list(kind: u8, items: &[Value], protocol: Protocol, out: &mut BytesMut) {
     }
 }
 
-/// A line must not end early: a line break within it becomes a space, and one at its end is left out, as Redis has it.
+/// Appends a single line. As in Redis, inner line breaks become spaces and trailing ones are
+/// dropped.
 fn line(kind: u8, text: &[u8], out: &mut BytesMut) {
     out.put_u8(kind);
     let start = out.len();

@@ -29,7 +29,7 @@ pub(super) fn split(line: &Bytes) -> Option<Vec<Bytes>> {
     }
 }
 
-/// Reads an argument that has quotes in it; gives it and the place after it.
+/// Parses an argument that contains quotes. Returns it and the offset after it.
 fn unquote(line: &[u8], start: usize) -> Option<(Bytes, usize)> {
     let mut arg = BytesMut::new();
     let mut at = start;
@@ -47,7 +47,7 @@ fn unquote(line: &[u8], start: usize) -> Option<(Bytes, usize)> {
     Some((arg.freeze(), at))
 }
 
-/// Reads from an opening quote; gives the place after the closing one.
+/// Parses from an opening quote. Returns the offset after the closing quote.
 fn quoted(line: &[u8], open: usize, arg: &mut BytesMut) -> Option<usize> {
     let quote = line[open];
     let mut at = open + 1;
@@ -97,7 +97,7 @@ fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | 0x0b | 0x0c | b'\r')
 }
 
-/// What ends an argument without quotes: fewer bytes than [`is_space`], as Redis has it.
+/// Whether a byte ends an unquoted argument. As in Redis, this is a subset of [`is_space`].
 fn ends_word(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r')
 }

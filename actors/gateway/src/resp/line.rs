@@ -1,9 +1,8 @@
-//! Finding the end of a line that has arrived in part.
+//! Incremental search for the end of a line.
 
 use bytes::BytesMut;
 
-/// A line that begins at the front of a buffer, while it arrives: what has been searched once is
-/// not searched again.
+/// The search state for the line at the front of a buffer. No byte is scanned twice.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Line {
     searched: usize,
@@ -11,17 +10,17 @@ pub(super) struct Line {
 
 /// Whether a line is complete.
 pub(super) enum LineScan {
-    /// Not yet.
+    /// The line is incomplete.
     No,
-    /// Its text ends here, before the byte that was looked for.
+    /// The terminator is at this offset.
     At(usize),
-    /// It has more bytes than are allowed.
+    /// The line exceeds the length limit.
     TooLong,
 }
 
 impl Line {
-    /// Looks for the byte that ends the line, which may have `max` bytes before it. The answer does
-    /// not depend on how the bytes were cut when they arrived.
+    /// Searches for the terminator `end`, after at most `max` bytes. The result does not depend on
+    /// how the input was fragmented.
     pub(super) fn find(&mut self, end: u8, max: usize, buffer: &BytesMut) -> LineScan {
         let window = &buffer[self.searched..buffer.len().min(max + 1)];
         match window.iter().position(|&byte| byte == end) {

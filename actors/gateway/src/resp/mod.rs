@@ -1,5 +1,4 @@
-//! The Redis protocol, RESP2 and RESP3: bytes to requests, answers to bytes, and the client's side
-//! of both.
+//! Encoders and decoders for the Redis protocol, RESP2 and RESP3, for servers and clients.
 //!
 //! ```text
 //!   client          gateway
@@ -7,8 +6,8 @@
 //!      | <------ $5 value ---- |   encode             a Value, in the connection's protocol
 //! ```
 //!
-//! Requests are decoded without copying: an argument is a slice of what was read. Whatever a peer
-//! sends costs memory in proportion to the bytes it has really sent, never to what it announces.
+//! Decoding is zero-copy: an argument is a slice of the read buffer. Memory usage is proportional
+//! to the bytes that a peer has sent, never to the lengths that it declares.
 
 pub mod client;
 mod encode;

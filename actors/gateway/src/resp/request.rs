@@ -1,12 +1,12 @@
-//! Bytes to requests: arrays of byte strings, and inline commands.
+//! Decodes requests: arrays of byte strings, and inline commands.
 //!
-//! Every limit and every text is Redis', but for two bounds: a byte string may not be longer than a value may
-//! be, and all that a request holds is bounded. A request beyond them is read to its end without being kept,
-//! and refused; the connection goes on. After any other error nothing that follows can be trusted: the
-//! connection answers it and ends.
+//! Limits and error messages match Redis, with two exceptions: a byte string is limited by the
+//! maximum value size, and a request's total size is limited. A request above these limits is read,
+//! discarded and rejected, and the connection stays open. Any other error is fatal: the connection
+//! reports it and closes.
 //!
-//! Like Redis, the decoder does not look at the line feed of a length line nor at the two bytes
-//! after a byte string.
+//! Like Redis, the decoder checks neither the line feed of a length line nor the two bytes after a
+//! byte string.
 
 use std::fmt;
 
@@ -16,31 +16,32 @@ use quorate_kvserver::{VALUE_BYTES_MAX, canonical_i64};
 use super::inline;
 use super::line::{Line, LineScan};
 
-/// Most arguments of one request, its name included.
+/// Maximum number of arguments in a request, including the name.
 pub const ARGS_MAX: usize = 1024 * 1024;
 
 /// Longest inline command, and longest line that announces a length, in bytes.
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
 
-/// Longest byte string that is kept: a value and 64 KiB, so that commands see by how much one is too long.
+/// Maximum length of a retained byte string: the value limit plus 64 KiB, so that commands see by
+/// how much a value is too long.
 pub const BULK_BYTES_MAX: usize = VALUE_BYTES_MAX + 64 * 1024;
 
-/// Longest byte string that may be announced (512 MiB), as in Redis.
+/// Maximum declared length of a byte string (512 MiB), as in Redis.
 pub const ANNOUNCED_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// Most bytes that the arguments of one request may have together (64 MiB).
+/// Maximum total size of a request's arguments (64 MiB).
 pub const REQUEST_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Most arguments of a request before a login, as in Redis.
+/// Maximum number of arguments before authentication, as in Redis.
 pub const STRANGER_ARGS_MAX: usize = 10;
 
 /// Longest argument of a request before a login (16 KiB), as in Redis.
 pub const STRANGER_BULK_BYTES_MAX: usize = 16 * 1024;
 
-/// Redis' text for what does not fit into a value.
+/// Redis' error for an oversized value.
 const STRING_TOO_LONG: &str = "string exceeds maximum allowed size (proto-max-bulk-len)";
 
-/// Why bytes are not a request.
+/// An error in decoding a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
     /// The number of arguments is not a number, or too large.
@@ -53,16 +54,16 @@ pub enum ProtocolError {
     StrangerBulkLength,
     /// An argument does not begin with `$`.
     ExpectedBulk {
-        /// What it begins with.
+        /// The byte found instead.
         got: u8,
     },
     /// A quote of an inline command is not closed, or not followed by a space.
     UnbalancedQuotes,
     /// An inline command is longer than [`LINE_BYTES_MAX`].
     InlineTooBig,
-    /// The line with the number of arguments does not end.
+    /// The line with the argument count is too long.
     CountLineTooBig,
-    /// The line with the length of an argument does not end.
+    /// The line with an argument's length is too long.
     LengthLineTooBig,
     /// The arguments have more than [`REQUEST_BYTES_MAX`] bytes together.
     RequestTooBig,
@@ -71,19 +72,19 @@ pub enum ProtocolError {
 }
 
 impl ProtocolError {
-    /// Whether nothing that follows can be trusted. Otherwise the request has been read to its end.
+    /// Whether the rest of the stream is unusable. Otherwise the request was fully consumed.
     pub fn is_fatal(self) -> bool {
         !matches!(self, ProtocolError::RequestTooBig | ProtocolError::StringTooLong)
     }
 
-    /// The error as it is answered.
+    /// The text of the error reply.
     pub fn answer(self) -> Bytes {
         if !self.is_fatal() {
             return Bytes::from(format!("ERR {self}"));
         }
         let mut text = b"ERR Protocol error: ".to_vec();
         match self {
-            // Any byte, which need not be text; a zero byte would end the line in some clients.
+            // The byte need not be valid UTF-8. A zero byte would end the line in some clients.
             ProtocolError::ExpectedBulk { got } => {
                 text.extend_from_slice(b"expected '$', got '");
                 text.push(if got == 0 { b' ' } else { got });
@@ -121,17 +122,17 @@ impl fmt::Display for ProtocolError {
 
 impl std::error::Error for ProtocolError {}
 
-/// Reads requests out of bytes that arrive in pieces of any size.
+/// An incremental request decoder.
 #[derive(Debug, Default)]
 pub struct Decoder {
     buffer: BytesMut,
-    /// The line that has begun at the front of the buffer.
+    /// The incomplete line at the front of the buffer.
     line: Line,
-    /// The request that has begun.
+    /// The incomplete request.
     request: Option<Request>,
     /// The client has yet to log in.
     of_stranger: bool,
-    /// What went wrong, once something has.
+    /// The fatal error, if one has occurred.
     failed: Option<ProtocolError>,
 }
 
@@ -139,20 +140,20 @@ pub struct Decoder {
 #[derive(Debug)]
 struct Request {
     args: Vec<Bytes>,
-    /// How many are still to come.
+    /// The number of arguments still missing.
     missing: usize,
-    /// The bytes still to come of the next one and its line end, once its length has arrived.
+    /// The remaining bytes of the next argument and its line end, once its length is known.
     next: Option<usize>,
     /// The bytes of all arguments so far, announced ones included.
     bytes: usize,
-    /// Those that are kept.
+    /// The bytes retained in `args`.
     kept: usize,
-    /// Why its arguments are not kept.
+    /// The error that causes the arguments to be discarded.
     refused: Option<ProtocolError>,
 }
 
 impl Request {
-    /// An argument of so many bytes comes next.
+    /// Records the declared length of the next argument.
     fn announce(&mut self, len: usize) {
         self.next = Some(len + 2);
         self.bytes = self.bytes.saturating_add(len);
@@ -168,17 +169,17 @@ impl Request {
 }
 
 impl Decoder {
-    /// Nothing read yet.
+    /// Creates an empty decoder.
     pub fn new() -> Decoder {
         Decoder::default()
     }
 
-    /// Where to put what was read from the socket.
+    /// The buffer for bytes read from the socket.
     pub fn buffer(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
 
-    /// Whether the client has yet to log in. It needs no large requests for that, and gets none.
+    /// Sets whether the client is unauthenticated. Such a client may send only small requests.
     pub fn bound_stranger(&mut self, is_stranger: bool) {
         self.of_stranger = is_stranger;
     }
@@ -188,8 +189,8 @@ impl Decoder {
         self.buffer.len() + self.request.as_ref().map_or(0, |request| request.kept)
     }
 
-    /// The next request: its name and arguments, at least one. `None`: more bytes are needed. After a fatal
-    /// error there is nothing but that error.
+    /// Returns the next request, which has at least a name, or `None` if more bytes are needed.
+    /// After a fatal error, every call returns that error.
     pub fn decode(&mut self) -> Result<Option<Vec<Bytes>>, ProtocolError> {
         if let Some(error) = self.failed {
             return Err(error);
@@ -202,7 +203,7 @@ impl Decoder {
             (self.buffer, self.request) = (BytesMut::new(), None);
         }
         if self.buffer.is_empty() {
-            // Even an empty one holds the memory that it was read into.
+            // Even an empty buffer keeps its allocation alive.
             self.buffer = BytesMut::new();
         }
         result
@@ -225,9 +226,9 @@ impl Decoder {
                     if self.of_stranger && count > STRANGER_ARGS_MAX as i64 {
                         return Err(ProtocolError::StrangerMultibulkLength);
                     }
-                    // No argument, or fewer: nothing was asked.
+                    // A count of zero or less is an empty request.
                     if let Some(missing) = usize::try_from(count).ok().filter(|&count| count > 0) {
-                        // What is announced is not believed before it arrives.
+                        // Do not trust the declared count for allocation.
                         let args = Vec::with_capacity(missing.min(16));
                         self.request = Some(Request {
                             args,
@@ -248,7 +249,7 @@ impl Decoder {
         }
     }
 
-    /// Goes on with the arguments of the request that has begun.
+    /// Continues decoding the current request's arguments.
     fn arguments(&mut self) -> Result<Option<Vec<Bytes>>, ProtocolError> {
         loop {
             let Some(request) = &self.request else { return Ok(None) };
@@ -299,14 +300,14 @@ impl Decoder {
         }
     }
 
-    /// Takes a line that ends with a carriage return and a byte more; at least one byte of it is
-    /// left when it is given.
+    /// Consumes a line that ends with a carriage return and one more byte. The returned line is
+    /// never empty.
     fn length_line(&mut self, too_big: ProtocolError) -> Result<Option<Bytes>, ProtocolError> {
         match self.line.find(b'\r', LINE_BYTES_MAX, &self.buffer) {
             LineScan::No => Ok(None),
             LineScan::TooLong => Err(too_big),
             LineScan::At(end) if self.buffer.len() < end + 2 => Ok(None),
-            // An empty line: what stands in the place of its first byte is its end.
+            // For an empty line, return the carriage return as its first byte.
             LineScan::At(end) => {
                 let line = self.buffer.split_to(end.max(1)).freeze();
                 self.buffer.advance(if end == 0 { 1 } else { 2 });
@@ -315,7 +316,7 @@ impl Decoder {
         }
     }
 
-    /// Takes an inline command; without arguments it asks for nothing.
+    /// Consumes an inline command. A line without arguments is an empty request.
     fn inline(&mut self) -> Result<Option<Vec<Bytes>>, ProtocolError> {
         match self.line.find(b'\n', LINE_BYTES_MAX, &self.buffer) {
             LineScan::No => Ok(None),

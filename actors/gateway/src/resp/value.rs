@@ -1,9 +1,9 @@
-//! Which form of the protocol a connection speaks.
+//! The RESP version of a connection.
 
-/// Which form of the protocol a connection speaks; HELLO changes it.
+/// The RESP version of a connection. HELLO changes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Protocol {
-    /// RESP2, how every connection begins.
+    /// RESP2, the default for new connections.
     #[default]
     Resp2,
     /// RESP3, with maps, sets, doubles, booleans and pushes.

@@ -1,4 +1,4 @@
-//! The actor: real sockets on one side, a clerk that the test plays on the other.
+//! Tests the actor with real sockets and a mock clerk.
 
 use std::{cell::Cell, collections::BTreeSet, net::TcpListener, rc::Rc, time::Duration};
 
@@ -17,18 +17,18 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-/// Each with its token.
+/// Operations with their tokens.
 type Operations = Vec<(u64, Op)>;
 
-/// Does everything at once, and tells the gateway of new configurations.
+/// A mock clerk. It executes operations immediately and sends new configurations to the gateway.
 struct Clerk {
     machine: Machine,
     at: At,
     master: ShardMaster,
     gateway: Mailbox<Message>,
-    /// Questions for what is not there yet.
+    /// Readiness queries that wait for data.
     awaited: Vec<(u64, Op, Sender<Outcomes>)>,
-    /// What is done about the key `late`, until something else is asked.
+    /// Operations on the key `late`, delayed until the next request.
     late: Vec<(Operations, Sender<Outcomes>)>,
 }
 
@@ -117,14 +117,14 @@ pub(crate) struct Scene {
 }
 
 impl Scene {
-    /// Sends a command and gives its answer, which comes in one piece: it is short.
+    /// Sends a command and returns its reply, which must fit in one read.
     pub(crate) async fn command(&mut self, line: &str) -> String {
         let words: Vec<&str> = line.split(' ').collect();
         self.stream.write_all(&request(&words)).await.unwrap();
         self.heard().await
     }
 
-    /// What comes next, in one piece.
+    /// Returns the result of one socket read.
     pub(crate) async fn heard(&mut self) -> String {
         let mut answer = vec![0; 4096];
         let length = self.stream.read(&mut answer).await.unwrap();
@@ -136,16 +136,16 @@ impl Scene {
     }
 }
 
-/// Node 1 of `divided`, in a cluster of two shards; whenever it looks, these are the leaders.
+/// Runs a test on node 1 of `divided` with two shards. Every status poll reports `leaders`.
 pub(crate) fn scene(leaders: &'static [(u32, u32)], test: impl AsyncFnOnce(Scene)) {
     encrypted_scene(leaders, None, test);
 }
 
-/// So many may be connected.
+/// The connection limit.
 const CLIENTS: usize = 50;
-/// How long a client may take for its handshake, where the time is real.
+/// The handshake timeout, for tests on real time.
 const HANDSHAKE: Duration = Duration::from_secs(2);
-/// And for its login, where it is not.
+/// The login timeout, for tests on virtual time.
 const LOGIN: Duration = Duration::from_secs(60);
 
 fn encrypted_scene(
@@ -155,7 +155,7 @@ fn encrypted_scene(
 ) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        // Hands are shaken on another thread, which has the time of the machine.
+        // Handshakes run on another thread, which uses real time.
         .start_paused(encryption.is_none())
         .build()
         .unwrap();
@@ -188,7 +188,7 @@ fn encrypted_scene(
             }),
             remember_users: Sender::from_fn(|_, _| {}),
             changes: Sender::from_fn(|_, _| {}),
-            // The other nodes know at once what is changed here.
+            // The other nodes confirm changes immediately.
             others: Sender::from_fn(move |from, (node, message)| {
                 if let (Some(node), Message::UsersChanged { change, .. }) = (node, message) {
                     others.send(from, Message::UsersKnown { node, change });
@@ -248,19 +248,19 @@ fn connections_are_listed_and_ended() {
         assert!(list.contains(&format!("addr={other_address} ")) && list.contains("name=other "));
         assert_eq!(scene.command(&format!("CLIENT KILL ADDR {other_address}")).await, ":1\r\n");
         assert_eq!(other.stream.read(&mut [0]).await.unwrap(), 0, "it has ended");
-        // Its own connection ends behind the answer.
+        // The caller's own connection closes after the reply.
         assert_eq!(scene.command("CLIENT KILL TYPE normal SKIPME no").await, ":1\r\n");
         assert_eq!(scene.stream.read(&mut [0]).await.unwrap(), 0);
     });
 }
 
-/// Who is sent elsewhere because of old news must not be sent to and fro for a second.
+/// A stale leader must not keep a client in a redirect loop for a whole second.
 #[test]
 fn who_leads_is_asked_again_soon_after_a_redirection() {
     scene(&[(1, 1)], async |mut scene| {
         assert_eq!(scene.command("SHARDS JOIN g1").await, ":1\r\n");
         assert_eq!(scene.command("GET a").await, "$-1\r\n");
-        // Old news: what the node finds when it looks is that it leads itself.
+        // This status is stale. The next poll reports this node as the leader.
         scene.tell(Message::Status(status(&[(1, 2)])));
         let begin = tokio::time::Instant::now();
         let mut redirected = 0;
@@ -280,7 +280,7 @@ fn a_machine_without_memory_takes_nothing_more() {
         assert_eq!(scene.command("SET a 1").await, "+OK\r\n");
         for (is_short, set) in [(true, oom), (false, "+OK\r\n")] {
             IS_SHORT.set(is_short);
-            // It looks every second.
+            // The gateway polls every second.
             tokio::time::sleep(Duration::from_secs(3)).await;
             assert_eq!(scene.command("SET a 1").await, set);
             assert_eq!(scene.command("GET a").await, "$1\r\n1\r\n");
@@ -310,7 +310,7 @@ fn counters_begin_at_0_again() {
     });
 }
 
-/// Whether it may change keys or be heard at other nodes decides, as in Redis, not how it is sent.
+/// As in Redis, a command is paused if it may change keys or publish, however it is sent.
 #[test]
 fn only_what_may_write_waits_for_a_pause_of_writes() {
     scene(&[(100, 1), (101, 1)], async |mut scene| {
@@ -355,7 +355,7 @@ fn parameters_are_set_when_a_transaction_takes_effect() {
     });
 }
 
-/// It tries another node, as if nobody listened here any more.
+/// The connection closes without a reply, so the client tries another node.
 #[test]
 fn who_comes_while_a_node_stops_is_told_nothing() {
     scene(&[(100, 1), (101, 1)], async |scene| {
@@ -375,7 +375,7 @@ fn who_does_not_log_in_keeps_no_place() {
         for _ in 1..CLIENTS {
             strangers.push(TcpStream::connect(address).await.unwrap());
         }
-        // Nobody is a stranger where there is no password.
+        // The login deadline does not apply without a password.
         tokio::time::sleep(2 * LOGIN).await;
         assert_eq!(scene.command("CONFIG SET requirepass secret").await, "+OK\r\n");
         let begun = tokio::time::Instant::now();
@@ -402,7 +402,7 @@ fn who_does_not_log_in_keeps_no_place() {
     });
 }
 
-/// Each asks the store, and would do so at one time.
+/// Each failed login queries the store, and many could do so at once.
 #[test]
 fn only_so_many_logins_fail_in_a_second() {
     scene(&[(100, 1), (101, 1)], async |mut scene| {
@@ -431,7 +431,8 @@ fn only_so_many_logins_fail_in_a_second() {
     });
 }
 
-/// Clients that have logged in and sent much wait for each other, and for no stranger.
+/// Authenticated clients with large inputs wait for each other, but never for an unauthenticated
+/// one.
 #[test]
 fn a_stranger_that_sends_much_goes_when_there_is_much_to_read() {
     scene(&[(100, 1), (101, 1)], async |mut scene| {
@@ -532,7 +533,7 @@ fn one_port_serves_clients_that_encrypt_and_others() {
             writer.write_all(&request(&["QUIT"])).await.unwrap();
             writer.flush().await.unwrap();
             let mut rest = vec![];
-            // It ends as TLS wants it, or this is an error.
+            // The read fails unless TLS shuts down cleanly.
             reader.read_to_end(&mut rest).await.unwrap();
             assert_eq!(rest, b"+OK\r\n");
         });

@@ -1,4 +1,4 @@
-//! Where clients are told that nodes are: in CLUSTER, in MOVED, and by sentinels.
+//! The node addresses reported by CLUSTER, MOVED and SENTINEL.
 
 use quorate_gateway::{Connection, Message, NodeInfo, Redirect, Session};
 use quorate_protocol::NodeId;
@@ -9,7 +9,8 @@ use crate::{
     common::{Server, node, status},
 };
 
-/// To them a loopback address means their own machine. `node.toml` has one where a node runs alone, and in a container.
+/// A loopback address points a remote client at its own machine. `node.toml` has one for a single
+/// node and in a container.
 #[test]
 fn clients_of_other_machines_are_not_sent_to_themselves() {
     for (host, client, expected) in [

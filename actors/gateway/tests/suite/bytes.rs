@@ -1,4 +1,4 @@
-//! Bytes that are no requests, or arrive in pieces.
+//! Malformed and fragmented input.
 
 use crate::common::{Server, request};
 use bytes::{Bytes, BytesMut};
@@ -8,7 +8,7 @@ use quorate_gateway::resp::{Decoder, Protocol, ProtocolError, Value, encode};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-/// Each is answered in Redis' own words, and ends the connection.
+/// Each gets Redis' error message and closes the connection.
 #[test]
 fn protocol_errors() {
     let long = "1".repeat(70_000);
@@ -74,7 +74,7 @@ fn announced_lengths_cost_nothing() {
     assert!(decoder.buffer().capacity() < 4096, "nothing is reserved for what has not arrived");
 }
 
-/// What is too long is read to its end, without being kept, and refused; the connection goes on.
+/// An oversized request is read, discarded and rejected. The connection stays open.
 #[test]
 fn requests_that_are_too_long_are_refused_by_name() {
     let whole = REQUEST_BYTES_MAX / BULK_BYTES_MAX;
@@ -137,7 +137,7 @@ fn a_pipeline_may_be_split_at_every_byte() {
     assert_eq!(answers, expected, "byte by byte");
 }
 
-/// Whatever is sent, and however it is cut: the answers are the same and nothing panics.
+/// No input panics, and fragmentation does not change the replies.
 #[test]
 fn random_bytes_cut_at_random() {
     let words = [
@@ -185,7 +185,7 @@ fn random_bytes_cut_at_random() {
         }
         assert_eq!(answers, expected, "seed {seed}: {}", sent.escape_ascii());
 
-        // Whatever was answered is well formed.
+        // All replies are well formed.
         let mut decoder = AnswerDecoder::new();
         decoder.buffer().extend_from_slice(&expected);
         while decoder.decode().expect("well-formed answers").is_some() {}
@@ -193,7 +193,7 @@ fn random_bytes_cut_at_random() {
     }
 }
 
-/// Arguments of any bytes come out as they went in, however they are cut.
+/// Arbitrary arguments survive a round trip, however they are fragmented.
 #[test]
 fn what_is_encoded_is_decoded() {
     for seed in 0..500 {

@@ -1,4 +1,4 @@
-//! Clients that keep what they have read are told when it changes.
+//! Invalidation of client-side caches.
 
 use quorate_gateway::Message;
 use quorate_kvserver::{Changes, Database, KeyEvent};
@@ -12,11 +12,11 @@ use crate::{
     common::request,
 };
 
-/// This node has the only replica of all there is.
+/// Runs a test in which this node has the only replica of all keys.
 fn with_replica(test: impl AsyncFnOnce(Scene)) {
     scene(&[(1, 1)], async |mut scene| {
         assert_eq!(scene.command("SHARDS JOIN g1").await, ":1\r\n");
-        // It has looked who leads.
+        // The gateway has polled the leaders by now.
         assert_eq!(scene.command("SET a 1").await, "+OK\r\n");
         test(scene).await;
     });
@@ -66,7 +66,7 @@ fn a_client_is_told_once_of_each_key_that_it_has_read() {
     });
 }
 
-/// Whether the answer has the old value or the new one, nobody knows: it may not be kept.
+/// The reply may hold the old or the new value, so the client must not cache it.
 #[test]
 fn what_changes_while_it_is_read_is_told_behind_the_answer_too() {
     with_replica(async |mut scene| {
@@ -84,7 +84,7 @@ fn what_is_stored_elsewhere_may_not_be_kept() {
         assert_eq!(scene.command("SET b 1").await, "+OK\r\n");
         scene.command("HELLO 3").await;
         scene.command("CLIENT TRACKING ON").await;
-        // Nobody knows whose it is.
+        // The key's owner is unknown.
         scene.stream.write_all(&request(&["GET", "b"])).await.unwrap();
         reads(&mut scene, &format!("$1\r\n1\r\n{}", invalid("b"))).await;
     });
@@ -121,7 +121,7 @@ fn a_client_chooses_which_reads_count_and_who_is_told() {
     });
 }
 
-/// A client of RESP2 would take the message for an answer.
+/// A RESP2 client would mistake the push for a reply.
 #[test]
 fn that_the_one_to_be_told_is_gone_is_said_only_where_it_is_no_answer() {
     with_replica(async |mut scene| {
@@ -145,7 +145,7 @@ fn that_the_one_to_be_told_is_gone_is_said_only_where_it_is_no_answer() {
     });
 }
 
-/// The clerk of the test publishes something while it reads this key.
+/// The mock clerk publishes a message while it reads this key.
 #[test]
 fn a_message_comes_behind_the_answers_that_a_client_of_resp2_expects() {
     with_replica(async |mut scene| {

@@ -1,4 +1,4 @@
-//! Random subscriptions at Redis and here: the same bytes. See `redis.rs`.
+//! Compares random subscription commands with Redis, byte for byte. See `redis.rs`.
 
 use quorate_gateway::resp::client::AnswerDecoder;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
@@ -31,7 +31,7 @@ fn words(rng: &mut ChaCha8Rng) -> Vec<&'static str> {
     let name = *COMMANDS.choose(rng).expect("there are some");
     let mut words = vec![name];
     match name {
-        // With several names, nobody says in which order all of them go.
+        // Always pass names: the order of unsubscribing from all is unspecified.
         "unsubscribe" | "punsubscribe" | "sunsubscribe" | "subscribe" | "psubscribe"
         | "ssubscribe" => {
             let count = rng.random_range(1..4);
@@ -39,7 +39,7 @@ fn words(rng: &mut ChaCha8Rng) -> Vec<&'static str> {
         }
         "ping" if rng.random() => words.push("text"),
         "get" => words.push("none"),
-        // What HELLO answers is no part of this.
+        // This test does not compare HELLO's reply.
         "hello" => words.push("9"),
         "pubsub" => words.push("unknown"),
         "multi" => words.push("too many"),

@@ -32,7 +32,7 @@ fn cluster() {
     assert_eq!(shards.matches("$6\\r\\nmaster").count(), 1);
     assert_eq!(shards.matches("$7\\r\\nreplica\\r\\n").count(), 2);
 
-    // All follow the leader; each stands there as in CLUSTER NODES.
+    // All replicas follow the leader. Their lines match CLUSTER NODES.
     let nodes = server.command("CLUSTER NODES");
     let leader = "0000000000000000000000000000000000000002";
     let replicas = server.command(&format!("CLUSTER REPLICAS {leader}"));
@@ -49,7 +49,7 @@ fn cluster() {
         ),
     ]);
 
-    // The leader is dead, and one other with it: the slots are this node's to answer for.
+    // The leader and another node are down, so the slots map to this node.
     server.node.on_peer(NodeId(2), false);
     server.node.on_peer(NodeId(3), false);
     let slots = "*1\n*3\n:0\n:16383\n\
@@ -66,7 +66,7 @@ fn cluster() {
     }
 }
 
-/// Three groups on four nodes: the leader of g1 is known here, of the others somebody to ask.
+/// Three groups on four nodes. This node knows g1's leader, and only a replica of each other group.
 #[test]
 fn cluster_of_a_divided_store() {
     const ID: &str = "$40\n000000000000000000000000000000000000000";
@@ -102,7 +102,7 @@ fn cluster_of_a_divided_store() {
     let info = server.command("CLUSTER INFO");
     assert!(info.contains("cluster_size:3\\r\\ncluster_current_epoch:3\\r\\n"), "{info}");
 
-    // g3 is gone with its one node; a quarter of the slots had been its, and a quarter moved there.
+    // g3's only node goes down. g3 owns a quarter of the slots, plus a quarter that moved to it.
     server.node.on_peer(NodeId(4), false);
     server.transcript(&[
         (
@@ -122,13 +122,13 @@ fn cluster_of_a_divided_store() {
     assert!(info.contains(expected), "{info}");
 }
 
-/// Clients of a cluster ask all that lead, and add up what they say.
+/// Cluster clients query all leaders and combine the results.
 #[test]
 fn a_leader_answers_for_the_keys_that_it_leads_where_clients_are_redirected() {
     let mut server = Server::divided(4);
     server.transcript(&[("SHARDS JOIN g2 g3", ":2\n"), ("SHARDS MOVE s0 g3", ":3\n")]);
     server.configure();
-    // Of slots 4096 to 8191; `c` and `g` are in 7365 and 7233, `b` in 3300.
+    // This node leads slots 4096 to 8191. `c` and `g` are in 7365 and 7233, `b` in 3300.
     server.node.on_status(&status(&[(1, 1)]));
     server.transcript(&[
         ("MSET c 1 g 2 b 3 foo 4", "+OK\n"),
@@ -164,7 +164,7 @@ fn what_nobody_serves_is_in_the_map_and_told() {
         cluster_slots_pfail:0\\r\\ncluster_slots_fail:0\\r\\n";
     assert!(info.contains(expected) && info.contains("cluster_size:0\\r\\n"), "{info}");
     assert!(server.command("CLUSTER SLOTS").starts_with("*1\\r\\n*3\\r\\n:0\\r\\n:16383\\r\\n"));
-    // Who serves it is the clerk's to find out: it may know more.
+    // The clerk finds the owner, since it may have newer information.
     server.transcript(&[("SET a 1", "+OK\n")]);
 }
 
@@ -211,7 +211,7 @@ fn whoever_asks_another_than_the_leader_is_sent_there() {
         ("MSET a 1 b 2", CROSSSLOT),
         ("MSET a b {a}1 c", MOVED),
         ("VPUT a x 0", MOVED),
-        // What has no keys is answered everywhere.
+        // Any node serves commands without keys.
         ("PING", "+PONG\n"),
         ("DBSIZE", ":0\n"),
         ("CLUSTER COUNTKEYSINSLOT 15495", ":0\n"),
@@ -226,7 +226,7 @@ fn whoever_asks_another_than_the_leader_is_sent_there() {
     )]);
     assert_eq!(server.node.counters.errors.moved(), 7);
     assert!(server.store.is_empty());
-    // What a backup held is taken by any node.
+    // Any node accepts keys restored from a backup.
     server.transcript(&[("VRESTORE a x 3", ":3\n")]);
 
     // As soon as this node leads, or no leader is known, it answers.
@@ -279,12 +279,12 @@ fn replicas_answer_reads_after_readonly() {
     server.configure();
     server.node.on_status(&status(&[(1, 2), (2, 3)]));
     server.transcript(&[("GET b", "$-1\n"), ("GET a", "-MOVED 15495 192.0.2.7:7003\n")]);
-    // Nor is anybody sent to a guess: the node passes it on.
+    // The node forwards the request instead of redirecting to a guessed leader.
     server.node.on_status(&status(&[(1, 2)]));
     server.transcript(&[("GET a", "$-1\n")]);
 }
 
-/// GATEWAY-1: redirections keep their place between answers that take their time.
+/// GATEWAY-1: redirects keep their position among delayed replies.
 #[test]
 fn redirections_stand_in_the_order_of_their_requests() {
     let mut server = redirecting(divided());
@@ -316,7 +316,7 @@ fn redirections_stand_in_the_order_of_their_requests() {
     let number = |number| Outcome::Done(Administered::Done { number });
     c.administered(Seq(5), number(2));
     c.complete(Seq(3), done(2));
-    // Outcomes of another kind than what was asked are nobody's.
+    // Outcomes of the wrong kind are ignored.
     c.administered(Seq(0), number(99));
     c.complete(Seq(2), done(99));
     assert_eq!(output(c), b"");
@@ -420,7 +420,7 @@ fn each_outcome_of_a_call_has_its_word() {
         server.connection.administered(seq, outcome);
         assert_eq!(output(&mut server.connection), format!("{answer}\r\n").into_bytes());
     }
-    // The clerk has begun anew: a question was not answered, a change may have been made.
+    // After a clerk restart, a query is refused and a change has an unknown outcome.
     let mut server = Server::divided(2);
     for words in [&["SHARDS", "QUERY"][..], &["SHARDS", "MOVE", "0", "1"]] {
         server.connection.feed(&request(words));

@@ -1,4 +1,4 @@
-//! Random commands on collections to Redis and to us: the same answers. See `redis.rs`.
+//! Compares random collection commands with Redis. See `redis.rs`.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ use crate::{
     redis::{COLLECTIONS, Words, shown, words},
 };
 
-/// What they give is anybody's choice: [`any_members_are_some_of_those_that_are_there`] looks at them.
+/// Commands with random results. [`any_members_are_some_of_those_that_are_there`] tests them.
 const CHOSEN: [&str; 4] = ["hrandfield", "spop", "srandmember", "zrandmember"];
-/// The order of their answers is Redis' own, or nobody's.
+/// Commands whose reply order is unspecified.
 pub(crate) const UNORDERED: [&str; 10] = [
     "hgetall", "hkeys", "hscan", "hvals", "sdiff", "sinter", "smembers", "sscan", "sunion", "zscan",
 ];
@@ -27,7 +27,7 @@ fn keys(group: &str) -> [String; 3] {
     [1, 2, 3].map(|number| format!("{{t}}{group}{number}"))
 }
 
-/// `has_one_score`: all members of sorted sets have the same, without which there is no order of members alone.
+/// `has_one_score` gives all sorted set members the same score, which lexicographic order requires.
 pub(crate) fn word(group: &str, name: &str, has_one_score: bool, rng: &mut ChaCha8Rng) -> Vec<u8> {
     if name.chars().all(|letter| !letter.is_lowercase()) {
         return name.into();
@@ -62,14 +62,14 @@ pub(crate) fn word(group: &str, name: &str, has_one_score: bool, rng: &mut ChaCh
     choices.choose(rng).expect("there are some").as_bytes().to_vec()
 }
 
-/// The answers in these bytes, those without order in one.
+/// Decodes replies, and sorts the unordered ones.
 fn answers(requests: &[Words], bytes: &[u8]) -> Vec<Value> {
     let mut decoder = AnswerDecoder::new();
     decoder.buffer().extend_from_slice(bytes);
     let answer = |words: &Words| {
         let mut answer = decoder.decode().expect("answers").expect("one for each request");
         let name = String::from_utf8_lossy(&words[0]).into_owned();
-        // What comes in parts is cut at any place.
+        // A partial scan may end anywhere.
         let is_part = |answer: &Value| match answer {
             Value::Array(items) => items.first().is_some_and(|next| *next != Value::bulk("0")),
             _ => false,
@@ -118,14 +118,14 @@ fn random_commands_on_collections_get_the_answers_of_redis() {
         redis.send(&begin, 2);
         ours.send(&begin);
         for _ in 0..2500 {
-            // Each fifth program has one score for all.
+            // Every fifth run uses one score for all members.
             let has_one_score = seed % 5 == 0;
             let command = table.choose(&mut rng).expect("a table");
             if command.name.contains("lex") && !has_one_score {
                 continue;
             }
             let mut asking = vec![command.name.as_bytes().to_vec()];
-            // Redis 7.2 has it first.
+            // WITHSCORE requires Redis 7.2.
             let syntax = command.syntax.replace(" [WITHSCORE]", "");
             let word = |name: &str, rng: &mut _| word(command.group, name, has_one_score, rng);
             words(&syntax, &word, &mut rng, &mut asking);
@@ -135,10 +135,10 @@ fn random_commands_on_collections_get_the_answers_of_redis() {
             if rng.random_range(0..40) == 0 && asking.len() > 1 {
                 asking.pop();
             }
-            // What has become of the collections is seen at once.
+            // Read the collections back after each command.
             let mut requests = vec![asking];
             if command.flags.contains("blocking") {
-                // In a transaction nothing waits.
+                // Commands do not block in a transaction.
                 requests.insert(0, vec![b"multi".to_vec()]);
                 requests.push(vec![b"exec".to_vec()]);
             }
@@ -153,7 +153,7 @@ fn random_commands_on_collections_get_the_answers_of_redis() {
             }));
             let bytes: Vec<u8> = requests.iter().flat_map(|words| request(words)).collect();
             let theirs = redis.send(&bytes, requests.len());
-            // Redis knows a second zero, which is the same score.
+            // Redis can return -0, which is the same score as 0.
             let theirs = String::from_utf8_lossy(&theirs).replace("$2\r\n-0\r\n", "$1\r\n0\r\n");
             let theirs = theirs.replace(",-0\r\n", ",0\r\n").into_bytes();
             let answer = ours.send(&bytes);
@@ -161,7 +161,7 @@ fn random_commands_on_collections_get_the_answers_of_redis() {
             *tried += 1;
             *done += u32::from(!answer.starts_with(b"-"));
             let (mine, other) = (answers(&requests, &answer), answers(&requests, &theirs));
-            // Of two scans one may be whole.
+            // One side's scan may be complete while the other's is partial.
             let is_part = requests[0][0].ends_with(b"scan")
                 && [&mine, &other].iter().any(|all| all[0] == Value::Null);
             if mine[usize::from(is_part)..] != other[usize::from(is_part)..] {

@@ -1,4 +1,4 @@
-//! Random commands to Redis and to us: the same keyspace events. See `redis.rs`.
+//! Compares the keyspace events of random commands with Redis. See `redis.rs`.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +20,14 @@ use crate::{
 /// Event and key.
 type Event = (String, String);
 
-/// What is changed by chance, or is not Redis' own; and scripts, whose commands are tried by themselves.
+/// Skipped commands: those with random effects, those not in Redis, and scripts, whose commands are
+/// tested directly.
 const ELSEWHERE: [&str; 10] = [
     "spop", "delifeq", "vput", "vrestore", "restore", "eval", "evalsha", "fcall", "swapdb",
     "xsetid",
 ];
 
-/// The events in what was answered.
+/// Extracts the events from received messages.
 fn events(answers: &[Value]) -> Vec<Event> {
     let text = |value: &Value| match value {
         Value::Bulk(bytes) => bytes.escape_ascii().to_string(),
@@ -36,7 +37,7 @@ fn events(answers: &[Value]) -> Vec<Event> {
         Value::Array(parts) if parts[0] == Value::bulk("pmessage") => {
             let channel = text(&parts[2]);
             let name = channel.rsplit(':').next()?.to_string();
-            // Redis removes what is due at any later time.
+            // Redis expires keys at an unpredictable time.
             (name != "expired").then(|| (name, text(&parts[3])))
         }
         _ => None,
@@ -82,14 +83,14 @@ fn random_commands_have_the_keyspace_events_of_redis() {
         redis.send(&request(&["flushall"]), 1);
         for _ in 0..1500 {
             let command = match rng.random_range(0..12) {
-                // Few other commands on streams do anything without them.
+                // Most stream commands have no effect without these two.
                 0 => commands::find(b"xadd").expect("it is there"),
                 1 => by_name("xgroup|create"),
                 _ => *table.choose(&mut rng).expect("a table"),
             };
             let mut requests = vec![asking(command, &mut rng)];
             if command.flags.contains("blocking") {
-                // In a transaction nothing waits.
+                // Commands do not block in a transaction.
                 requests.insert(0, vec![b"multi".to_vec()]);
                 requests.push(vec![b"exec".to_vec()]);
             }
@@ -101,7 +102,7 @@ fn random_commands_have_the_keyspace_events_of_redis() {
             };
             let mine: Vec<Event> = ours.take_events().into_iter().map(event).collect();
             *told.entry(command.name).or_default() += u32::from(!mine.is_empty());
-            // What Redis stores with a deadline in the past, it removes later.
+            // Redis stores a key with an expiry in the past and removes it later.
             let is_past =
                 requests[0].iter().any(|word| word.to_ascii_uppercase().ends_with(b"XAT"))
                     && theirs.last().is_some_and(|(name, _)| name == "expire");
@@ -127,7 +128,7 @@ fn random_commands_have_the_keyspace_events_of_redis() {
     let silent: Vec<_> =
         table.iter().filter(|command| told.get(command.name).is_none_or(|n| *n == 0)).collect();
     let silent: Vec<&str> = silent.into_iter().map(|command| command.name).collect();
-    // These have none, unless a consumer is new.
+    // These commands emit no events unless they create a consumer.
     let without = ["flushall", "flushdb", "xack", "xautoclaim", "xclaim"];
     assert!(silent.iter().all(|name| without.contains(name)), "nothing was told of {silent:?}");
 }

@@ -1,4 +1,4 @@
-//! FUNCTION and FCALL to Redis and to us: the same answers, byte for byte.
+//! Compares FUNCTION and FCALL with Redis, byte for byte.
 
 use quorate_gateway::resp::client::AnswerDecoder;
 use quorate_kvserver::{Value, commands};
@@ -74,7 +74,7 @@ fn libraries_go_from_one_to_the_other() {
         for policy in ["append", "foo"] {
             let [ours, theirs] =
                 [ours.send(&restore(&from_us, policy)), redis.send(&restore(&from_us, policy), 1)];
-            // Which of several is there already is anybody's choice.
+            // The error may name any of several existing libraries.
             assert!(ours == theirs || number > 0 && policy == "append", "{policy}");
         }
         let call = request(&["fcall", &format!("f{number}"), "0", "x"]);

@@ -1,4 +1,4 @@
-//! What a node says of itself: INFO, HELLO and CONFIG GET.
+//! Node information in INFO, HELLO and CONFIG GET.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ fn fields(server: &mut Server, section: &str) -> BTreeMap<String, String> {
     pairs.map(|(name, value)| (name.to_string(), value.to_string())).collect()
 }
 
-/// Clients that are told of a cluster choose nodes by themselves, and refuse other databases.
+/// In cluster mode, clients route keys themselves and use only database 0.
 #[test]
 fn it_is_a_cluster_only_where_clients_are_redirected() {
     for (redirect, mode, enabled, word) in
@@ -84,7 +84,7 @@ fn snapshots_and_the_log_are_told_in_the_words_of_redis() {
     }
 }
 
-/// WAIT tells how many of them have a write for certain.
+/// WAIT returns the number of replicas that are guaranteed to have a write.
 #[test]
 fn replicas_are_the_nodes_that_answer_and_have_the_same_keys() {
     let mut server = Server::new();
@@ -93,7 +93,7 @@ fn replicas_are_the_nodes_that_answer_and_have_the_same_keys() {
     assert_eq!(server.command("WAIT 0 100"), ":1\\r\\n");
     server.node.on_peer(NodeId(3), false);
     assert_eq!(replicas(&mut server), "1");
-    // Of four nodes, two have replicas of the group that is here.
+    // Two of the other three nodes share this node's group.
     let mut server = Server::divided(4);
     assert_eq!(replicas(&mut server), "2");
 }
@@ -119,7 +119,7 @@ fn errors_are_counted_by_their_first_words() {
     assert_eq!(fields, expected.map(|(name, count)| (name.into(), count.into())).into());
 }
 
-/// Redis tells insertions and deletions from other changes; here all are updates.
+/// Redis distinguishes insertions and deletions from updates. Quorate reports all as updates.
 #[test]
 fn what_a_command_does_with_its_keys_is_told_as_by_redis() {
     let Some(mut redis) = Redis::start() else { return };

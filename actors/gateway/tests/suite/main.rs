@@ -1,4 +1,4 @@
-//! The suites of this crate, in one program: what they call is compiled and linked once.
+//! All test suites of this crate. One binary compiles and links their dependencies only once.
 
 mod actor;
 mod addresses;

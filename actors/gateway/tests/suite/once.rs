@@ -1,11 +1,11 @@
-//! QUORATE.ONCE: what it hands over, and what it refuses.
+//! The commands that QUORATE.ONCE submits and rejects.
 
 use quorate_gateway::Work;
 use quorate_kvserver::{Op, client_id};
 
 use crate::common::{Server, request, words_of};
 
-/// What a request asks of the store; its answer if it asks nothing.
+/// Returns a request's store operation, or its reply if it has none.
 fn asked(server: &mut Server, line: &str) -> Result<Op, String> {
     let words: Vec<&str> = line.split(' ').collect();
     server.connection.feed(&request(&words));

@@ -1,4 +1,4 @@
-//! Order, bounds and ends of a connection whose operations take their time.
+//! Ordering, limits and shutdown of a connection with operations in flight.
 
 use crate::common::{connection, node, output, request, words_of};
 use bytes::BytesMut;
@@ -91,7 +91,7 @@ fn a_read_waits_for_the_writes_of_its_key() {
     assert!(c.wants_input());
 }
 
-/// Where the group is at the feature level for that, nothing waits.
+/// At the required feature level, reads are not held back.
 #[test]
 fn a_read_goes_through_the_log_behind_the_writes_of_its_key() {
     let mut node = node();
@@ -111,7 +111,7 @@ fn a_read_goes_through_the_log_behind_the_writes_of_its_key() {
     c.complete(Seq(3), Outcome::Done(Reply::Redis(Value::Null)));
     assert_eq!(text(&mut c), ":1\\r\\n$1\\r\\n1\\r\\n:2\\r\\n$-1\\r\\n");
     assert_eq!(seqs(&c.advance(&node)), [4, 5]);
-    // A read whose outcome nobody knows has changed nothing.
+    // A read with an unknown outcome has no effects.
     let mut c = connection();
     for line in ["INCR a", "GET a"] {
         c.feed(&request(&line.split(' ').collect::<Vec<_>>()));
@@ -157,14 +157,14 @@ fn a_client_that_does_not_read_is_not_read() {
     c.drain_output(&mut out);
     assert!(out.len() >= OUTPUT_BYTES_MAX && c.wants_input());
 
-    // One that only writes is read on.
+    // The connection keeps reading from a client that only writes.
     while c.wants_input() {
         send(&mut c, &[&echo]);
     }
     c.allow_output(2 * OUTPUT_BYTES_MAX);
     assert!(c.wants_input());
 
-    // The same behind an operation: what is known at once is bounded there, too.
+    // Immediate replies queued behind an operation are bounded too.
     let mut c = connection();
     send(&mut c, &["INCR a", &echo, &echo, &echo]);
     assert!(!c.wants_input());
@@ -217,7 +217,7 @@ fn an_end_waits_for_what_is_under_way() {
     assert!(c.is_finished());
 }
 
-/// GATEWAY-3: words that make client libraries send again only where nothing was executed.
+/// GATEWAY-3: retryable errors are returned only if nothing was executed.
 #[test]
 fn each_outcome_has_its_word() {
     let not = "; the command was not executed";
@@ -255,7 +255,7 @@ fn each_outcome_has_its_word() {
     }
 }
 
-/// Others would wait for all of them, and the last ones would be taken for lost.
+/// Otherwise they would delay other clients, and the last ones would be considered lost.
 #[test]
 fn few_requests_that_name_much_are_under_way_at_one_time() {
     let mut c = connection();
@@ -268,7 +268,7 @@ fn few_requests_that_name_much_are_under_way_at_one_time() {
     assert_eq!(seqs(&c.advance(&node())), [3]);
 }
 
-/// What other clients write stands behind these in the log.
+/// Other clients' writes queue behind these in the log.
 #[test]
 fn a_pipeline_of_large_values_has_few_of_them_under_way() {
     let (mut c, set) = (connection(), format!("SET k {}", "v".repeat(1 << 20)));

@@ -1,4 +1,4 @@
-//! Random commands on places and on HyperLogLogs to Redis and to us: the same answers. See `redis.rs`.
+//! Compares random geo and HyperLogLog commands with Redis. See `redis.rs`.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use crate::{
     redis::{Words, shown, words},
 };
 
-/// The groups that are tried here.
+/// The command groups under test.
 pub(crate) const GROUPS: [&str; 2] = ["geo", "hyperloglog"];
 
-/// No place lies on the last meridian or parallel: around those Redis does not find all that is near.
+/// Avoids the extreme longitudes and latitudes, where Redis misses nearby points.
 pub(crate) fn word(group: &str, name: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {
     if name.chars().all(|letter| !letter.is_lowercase()) {
         return name.into();
@@ -57,7 +57,7 @@ pub(crate) fn word(group: &str, name: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {
     choices.choose(rng).expect("there are some").as_bytes().to_vec()
 }
 
-/// The answers in these bytes. Places that were not asked for in an order come in any.
+/// Decodes replies. The order of points is unspecified unless the request sorts them.
 fn answers(requests: &[Words], bytes: &[u8]) -> Vec<Value> {
     let mut decoder = AnswerDecoder::new();
     decoder.buffer().extend_from_slice(bytes);
@@ -94,7 +94,7 @@ fn random_commands_on_places_and_sketches_get_the_answers_of_redis() {
             if rng.random_range(0..40) == 0 && asking.len() > 1 {
                 asking.pop();
             }
-            // Which ones are enough is anybody's choice.
+            // ANY may return any matching points.
             let has = |name: &[u8]| asking.iter().any(|word| word == name);
             if has(b"ANY") && has(b"COUNT") {
                 continue;

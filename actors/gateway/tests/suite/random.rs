@@ -1,8 +1,8 @@
-//! Random sequences of all commands on all types of keys, to Redis and to us: the same answers, and the same keys after
-//! each step.
+//! Runs random sequences of all commands on all key types against Redis and Quorate. Replies and
+//! keys must match after each step.
 //!
-//! `QUORATE_RANDOM=100000` tries so many commands, `QUORATE_SEED=n` begins with another seed. What differs is cut to the
-//! shortest sequence that still does, and printed as one types it into redis-cli.
+//! `QUORATE_RANDOM=100000` sets the number of commands, and `QUORATE_SEED=n` the first seed. A
+//! failing sequence is shrunk and printed as redis-cli input.
 
 mod generator;
 mod meant;
@@ -25,18 +25,19 @@ use crate::{
     types::{KEYS, OWN_ANSWERS, answers, bytes, is_alike, split},
 };
 
-/// Steps until both sides begin anew.
+/// The number of steps before both sides are reset.
 const STEPS: usize = 120;
 
 /// A user who may use some of the keys.
 const USER: &str =
     "ACL SETUSER some on nopass +@all &* ~{t}text ~{t}list ~{t}board ~{t}group ~{t}none";
 
-/// Runs the commands among its arguments, each behind the number of its words, by `redis.call` or `redis.pcall`.
+/// Runs the commands in its arguments with `redis.call` or `redis.pcall`. Each is prefixed with its
+/// word count.
 const SCRIPT: &str = "local r,i={},1 while ARGV[i] do local n=tonumber(ARGV[i]) \
                       r[#r+1]=redis.call(unpack(ARGV,i+1,i+n)) i=i+n+1 end return r";
 
-/// The same as functions.
+/// The same script as a function library.
 const LIBRARY: &str = "#!lua name=random\nlocal function run(call, words) local r,i={},1 while words[i] do \
     local n=tonumber(words[i]) r[#r+1]=call(unpack(words,i+1,i+n)) i=i+n+1 end return r end \
     local function try(_, words) return run(redis.pcall, words) end \
@@ -52,7 +53,7 @@ fn load(script: &str) -> Words {
     ["SCRIPT", "LOAD", script].map(|word| word.into()).into()
 }
 
-/// What both sides are asked first.
+/// The setup requests for both sides.
 fn beginning() -> Vec<Words> {
     let begin = ["HELLO 2 AUTH default x", "SELECT 0", "FLUSHALL", USER];
     let makes = KEYS.iter().map(|(_, make)| *make);
@@ -67,15 +68,15 @@ fn beginning() -> Vec<Words> {
 enum Way {
     Pipeline,
     Transaction,
-    /// The same, which ends without effect.
+    /// A transaction that ends with DISCARD.
     Discarded,
-    /// The first command stands between WATCH and MULTI.
+    /// The first command runs between WATCH and MULTI.
     Watched(String),
-    /// A command that runs a script, and which one.
+    /// The command that runs a script, and the script.
     Script(&'static str, String),
 }
 
-/// What is sent at once.
+/// Commands that are sent together.
 #[derive(Clone, Debug)]
 struct Step {
     protocol: u8,
@@ -86,7 +87,7 @@ struct Step {
 }
 
 impl Step {
-    /// Who asks, and where.
+    /// The requests that select the protocol, user and database.
     fn place(&self) -> [Words; 2] {
         let user = if self.is_limited { "some" } else { "default" };
         let hello = format!("HELLO {} AUTH {user} x", self.protocol);
@@ -122,7 +123,8 @@ impl Step {
         commands
     }
 
-    /// The commands, each with its answers on both sides; a word for what has none of its own.
+    /// Pairs each command with the replies of both sides. A reply without a command of its own gets
+    /// a label.
     fn pairs<'a>(
         &'a self,
         ours: &'a [Value],
@@ -156,7 +158,7 @@ impl Step {
     }
 }
 
-/// The full name of what a request asks for, such as `xgroup|create`.
+/// The full command name of a request, such as `xgroup|create`.
 fn name(words: &Words) -> String {
     let args: Vec<bytes::Bytes> = words.iter().map(|word| word.clone().into()).collect();
     match args.first().and_then(|name| commands::find(name)) {
@@ -165,10 +167,10 @@ fn name(words: &Words) -> String {
     }
 }
 
-/// What differs in a step.
+/// A mismatch in a step.
 #[derive(Clone, Debug)]
 struct Difference {
-    /// What to tell it by from others, in the shortest sequence too.
+    /// Identifies the mismatch, also after shrinking.
     kind: String,
     ours: String,
     theirs: String,
@@ -178,7 +180,7 @@ fn has_error(value: &Value, beginning: &str) -> bool {
     matches!(value, Value::Error(text) if text.starts_with(beginning.as_bytes()))
 }
 
-/// An answer without what is anybody's choice.
+/// Normalizes the unspecified parts of a reply.
 fn settled(name: &str, group: &str, value: &Value) -> Value {
     let mut value = value.clone();
     if UNORDERED.contains(&name) {
@@ -196,7 +198,8 @@ fn settled(name: &str, group: &str, value: &Value) -> Value {
     }
 }
 
-/// One number has many texts: Redis 7.0 writes 17 digits, 7.2 as many as it takes.
+/// Parses numbers, because their format varies: Redis 7.0 prints 17 digits, and 7.2 only as many as
+/// needed.
 fn with_numbers(value: Value) -> Value {
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse().ok();
     match value {
@@ -217,7 +220,7 @@ fn is_one_number(ours: &Value, theirs: &Value) -> bool {
     double(ours).is_some() && double(ours) == double(theirs)
 }
 
-/// Whether the answers to a command say the same.
+/// Whether two replies to a command are equivalent.
 fn is_same(name: &str, ours: &Value, theirs: &Value) -> bool {
     let is_part = |value: &Value| match value {
         Value::Array(items) => items.first().is_some_and(|next| *next != Value::bulk("0")),
@@ -235,7 +238,7 @@ fn is_same(name: &str, ours: &Value, theirs: &Value) -> bool {
     }
 }
 
-/// Redis and we, who are asked the same.
+/// Redis and Quorate, which receive the same requests.
 struct Both {
     redis: Redis,
     ours: Ours,
@@ -261,7 +264,7 @@ impl Both {
         );
     }
 
-    /// What the keys hold in both databases.
+    /// Compares the keys in both databases.
     fn keys_differ(&mut self) -> Option<Difference> {
         self.ask(&[split("HELLO 3 AUTH default x")]);
         for database in 0..2 {
@@ -291,7 +294,7 @@ impl Both {
         None
     }
 
-    /// Takes a step on both sides, and gives what differs.
+    /// Runs a step on both sides and returns any difference.
     fn step(&mut self, step: &Step) -> Option<Difference> {
         let mut requests = step.place().to_vec();
         let from = requests.len();
@@ -313,7 +316,7 @@ impl Both {
         self.keys_differ()
     }
 
-    /// Takes these steps from the beginning, and gives what differs first, and where.
+    /// Runs the steps from the initial state. Returns the first difference and its index.
     fn run(&mut self, steps: &[Step]) -> Option<(usize, Difference)> {
         self.begin();
         for (at, step) in steps.iter().enumerate() {
@@ -324,7 +327,7 @@ impl Both {
         self.exchange().map(|found| (steps.len().saturating_sub(1), found))
     }
 
-    /// Has Redis restore what we have dumped, and gives what differs then.
+    /// Restores Quorate's dumps in Redis and returns any difference.
     fn exchange(&mut self) -> Option<Difference> {
         let mut restore = vec![];
         for database in 0..2 {
@@ -395,7 +398,7 @@ impl Both {
     }
 }
 
-/// The same step with less in it.
+/// Returns simpler variants of a step.
 fn simpler(step: Option<&Step>) -> Vec<Step> {
     let Some(step) = step else { return vec![] };
     let mut simpler = vec![];
@@ -421,7 +424,7 @@ fn simpler(step: Option<&Step>) -> Vec<Step> {
             simpler.push(fewer);
         }
     }
-    // What waits does so only where it stands alone.
+    // Blocking commands would block outside a transaction or script.
     let waits = |step: &Step| step.way == Way::Pipeline && step.commands.iter().any(may_wait);
     simpler.retain(|step| !waits(step));
     simpler
@@ -431,7 +434,7 @@ fn may_wait(words: &Words) -> bool {
     commands::find(&words[0]).is_some_and(|command| command.flags.contains("blocking"))
 }
 
-/// Redis notes in a HyperLogLog what PFCOUNT has found.
+/// Strips the PFCOUNT result that Redis caches in a HyperLogLog.
 fn without_count(value: &Value) -> Value {
     match value {
         Value::Bulk(text) if text.starts_with(b"HYLL") && text.len() >= 16 => {
@@ -441,7 +444,7 @@ fn without_count(value: &Value) -> Value {
     }
 }
 
-/// What shows all that a key of this type holds.
+/// The requests that read the whole content of a key of this type.
 fn looks(key: &str, kind: &Value) -> Vec<Words> {
     let Value::Simple(kind) = kind else { panic!("{kind:?}") };
     let look = match &kind[..] {
@@ -468,7 +471,7 @@ fn typed(words: &Words) -> String {
     words.iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
-/// Everything that one types to see a difference.
+/// The redis-cli input that reproduces a difference.
 fn script(steps: &[Step]) -> String {
     let mut lines = vec![];
     let mut place = [split("HELLO 2 AUTH default x"), split("SELECT 0")];
@@ -526,7 +529,7 @@ fn random_sequences_do_the_same_as_in_redis() {
     let list = bytes(&[split("COMMAND LIST")]);
     let (ours, theirs) = (names(&both.ours.send(&list)), names(&both.redis.send(&list, 1)));
     let is_missing = |name: &&String| {
-        // Of commands that the store does not know, the subcommand is not noted.
+        // Subcommands are recorded only for store commands.
         let is_it = |done: &str| is_of(done, name) || is_of(name, done);
         let is_done = both.done.iter().any(|(done, count)| *count > 0 && is_it(done));
         !is_done && !is_elsewhere(name) && !name.ends_with("|help")

@@ -1,7 +1,7 @@
-//! Random commands to Redis and to us: the same answers, byte for byte.
+//! Compares random commands with Redis, byte for byte.
 //!
-//! What is asked follows from the syntax in the table of commands, so a new command is tried as soon as it has
-//! a row. Debian's redis-server 7.0 answers what is right; what is newer has tests of its own.
+//! Requests are generated from the syntax in the command table, so new commands are covered
+//! automatically. Debian's redis-server 7.0 is the reference. Newer commands have their own tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,16 +23,17 @@ use crate::{
 
 /// Not in Redis 7.0.
 pub(crate) const NEWER: &[&str] = &["delifeq", "version", "vget", "vput", "vrestore"];
-/// Redis keeps equal values in different ways, by how they came about, notes when they were used, and compresses what it
-/// dumps; we do not.
+/// Commands that expose internals. Unlike Quorate, Redis picks encodings by a value's history,
+/// records access times and compresses dumps.
 const KEPT: &[&str] =
     &["dump", "memory|usage", "object|encoding", "object|idletime", "object|refcount"];
-/// Their answers are anybody's choice; [`choices_are_among_what_is_there`] looks at them.
+/// Commands with nondeterministic replies. [`choices_are_among_what_is_there`] tests them.
 const CHOSEN: &[&str] = &["randomkey", "scan", "keys"];
-/// `scripts.rs` and `functions.rs` try them.
+/// Tested in `scripts.rs` and `functions.rs`.
 pub(crate) const SCRIPTS: &[&str] = &["eval", "eval_ro", "fcall", "fcall_ro"];
 
-/// They change what others answer. [`parameters_and_a_full_store_are_answered_as_by_redis`] tries them.
+/// These affect other commands' replies. [`parameters_and_a_full_store_are_answered_as_by_redis`]
+/// tests them.
 const PARAMETERS: &[&str] = &["config|get", "config|set"];
 
 /// The groups of the commands on collections.
@@ -43,7 +44,7 @@ const KEYS: [&[u8]; 6] = [b"a", b"b", b"c", b"{t}1", b"{t}2", b""];
 
 pub(crate) type Words = Vec<Vec<u8>>;
 
-/// What may stand in the place of a word of the syntax.
+/// Generates an argument for a placeholder in the syntax.
 pub(crate) fn word(name: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {
     let choose = |from: &[&str], rng: &mut ChaCha8Rng| {
         from.choose(rng).expect("there is a choice").as_bytes().to_vec()
@@ -65,13 +66,14 @@ pub(crate) fn word(name: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {
             2 => (0..rng.random_range(0..60)).map(|_| rng.random()).collect(),
             _ => vec![b'x'; rng.random_range(0..70)],
         },
-        // No deadline is so near that the two could differ about it.
+        // Avoid expiries so near that the two sides could disagree.
         "seconds" | "milliseconds" | "unix-time-seconds" | "unix-time-milliseconds" => {
             let near =
                 choose(&["-1", "0", "x", "9223372036854775807", "-9223372036854775808"], rng);
             let far =
                 [500_000_i64, 900_000, 4_000_000_000, 4_000_000_000_000][rng.random_range(0..4)];
-            // The same time from now is later when it is asked for later: that must decide nothing.
+            // Equal relative times give later expiries when sent later. Add jitter so that this
+            // never decides a result.
             let far = far + rng.random_range(0..100_000);
             if rng.random_range(0..4) == 0 { near } else { far.to_string().into() }
         }
@@ -102,7 +104,7 @@ pub(crate) fn word(name: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {
     }
 }
 
-/// Words that a syntax allows, in the places of which `word` puts others.
+/// Generates arguments that match a syntax. `word` fills the placeholders.
 pub(crate) fn words(
     syntax: &str,
     word: &dyn Fn(&str, &mut ChaCha8Rng) -> Vec<u8>,
@@ -163,7 +165,7 @@ pub(crate) fn words(
     }
 }
 
-/// A command, and sometimes one that is not quite right.
+/// Generates a command, occasionally a malformed one.
 pub(crate) fn command(name: &str, syntax: &str, rng: &mut ChaCha8Rng) -> Words {
     let mut command: Words = name.split('|').map(|word| word.as_bytes().to_vec()).collect();
     words(syntax, &word, rng, &mut command);
@@ -177,7 +179,7 @@ pub(crate) fn command(name: &str, syntax: &str, rng: &mut ChaCha8Rng) -> Words {
         _ => {}
     }
     if syntax.contains("seconds") {
-        // Nor is one that stands there by mistake.
+        // A misplaced argument must not become a near expiry either.
         let is_near = |word: &Vec<u8>| {
             let number = std::str::from_utf8(word).ok().and_then(|text| text.parse::<i64>().ok());
             number.is_some_and(|number| (1..400_000).contains(&number))
@@ -188,7 +190,7 @@ pub(crate) fn command(name: &str, syntax: &str, rng: &mut ChaCha8Rng) -> Words {
 }
 
 fn table() -> Vec<(&'static str, &'static str)> {
-    // `collections.rs`, `places.rs` and `streams.rs` try these.
+    // Tested in `collections.rs`, `places.rs` and `streams.rs`.
     let of_one = |command: &&StoreCommand| {
         let elsewhere = [&COLLECTIONS[..], &places::GROUPS, &["stream"]].concat();
         !elsewhere.contains(&command.group)
@@ -198,7 +200,7 @@ fn table() -> Vec<(&'static str, &'static str)> {
         .flat_map(parts)
         .map(|command| (command.name, command.syntax));
     let elsewhere = [NEWER, KEPT, CHOSEN, SCRIPTS, PARAMETERS].concat();
-    // `functions.rs` and `users.rs` try these.
+    // Tested in `functions.rs` and `users.rs`.
     let is_elsewhere = |name: &str| name.starts_with("function") || name.starts_with("acl");
     let data = data.filter(|(name, _)| !elsewhere.contains(name) && !is_elsewhere(name));
     let own = [("ping", "[message]"), ("echo", "message"), ("select", "index")];
@@ -224,7 +226,7 @@ pub(crate) fn shown(words: &[Words]) -> String {
     words.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// A time that is left differs by what passes between the two.
+/// Compares TTLs, allowing for the time between the two requests.
 fn is_near(name: &[u8], ours: &[u8], theirs: &[u8]) -> bool {
     let number = |answer: &[u8]| -> Option<i64> {
         let line = answer.split(|byte| *byte == b'\r').next()?;
@@ -275,7 +277,7 @@ fn random_commands_get_the_answers_of_redis() {
                 let end = if rng.random_range(0..8) == 0 { "discard" } else { "exec" };
                 all.push(vec![end.into()]);
             }
-            // What has become of the store is seen at once.
+            // Read the keys back after each step.
             all.push([b"mget".to_vec()].into_iter().chain(KEYS.map(Vec::from)).collect());
             let requests: Vec<u8> = all.iter().flat_map(|words| request(words)).collect();
             let theirs = redis.send(&requests, all.len());
@@ -287,14 +289,14 @@ fn random_commands_get_the_answers_of_redis() {
                 *tried += 1;
                 *done += u32::from(!answer.starts_with(b"-"));
             }
-            // Redis counts keys that are gone until it has removed them.
+            // Redis counts expired keys until it removes them.
             let varies = [&b"ttl"[..], b"time", b"dbsize"];
             let has_time = all.iter().any(|words| varies.iter().any(|end| words[0].ends_with(end)));
             let is_same = answer == theirs
                 || count == 1 && !is_atomic && is_near(&all[0][0], &answer, &theirs)
                 || has_time && answer.len() == theirs.len();
             if !is_same && all.iter().any(|words| words[0] == b"incrbyfloat") {
-                // Redis' numbers have 64 binary digits. Both begin anew.
+                // Redis rounds to 64 binary digits. Reset both sides.
                 rounded += 1;
                 redis.send(&request(&["flushall"]), 1);
                 ours.send(&request(&["flushall"]));
@@ -335,7 +337,7 @@ fn what_one_dumps_the_other_restores() {
     for round in 0..600 {
         let value = match round % 2 {
             0 => word("value", &mut rng),
-            // Words that come again, as in texts.
+            // Repeated words, as in natural text.
             _ => (0..rng.random_range(0..3000))
                 .flat_map(|_| word("value", &mut rng))
                 .take(70_000)
@@ -379,7 +381,7 @@ fn the_manual_tells_which_commands_of_redis_are_not_there() {
         names.into_iter().map(name).collect()
     };
     let (ours, theirs) = (commands(true), commands(false));
-    // Where a command is not there, nobody looks for its subcommands.
+    // The subcommands of an unsupported command need not be listed.
     let is_expected = |name: &&String| name.split_once('|').is_none_or(|(of, _)| ours.contains(of));
     let expected: BTreeSet<String> =
         theirs.difference(&ours).filter(is_expected).cloned().collect();
@@ -448,7 +450,7 @@ fn parameters_and_a_full_store_are_answered_as_by_redis() {
     }
 }
 
-/// SCAN, KEYS and RANDOMKEY choose their order: what they give is what is there.
+/// SCAN, KEYS and RANDOMKEY return the existing keys in an unspecified order.
 #[test]
 fn choices_are_among_what_is_there() {
     let mut ours = Ours::new();
@@ -479,7 +481,7 @@ fn choices_are_among_what_is_there() {
         let Value::Array(found) = found else { panic!("{found:?}") };
         seen.extend(texts(&found[1]));
         (cursor, calls) = (text(&found[0]), calls + 1);
-        // What comes and goes meanwhile takes nothing away.
+        // Keys added and deleted during the scan must not hide others.
         let passing = format!("{{one}}passing{calls}");
         ask(&mut ours, &["set", &passing, "v", "ex", "100"]);
         ask(&mut ours, &["del", &passing]);

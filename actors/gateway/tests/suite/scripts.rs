@@ -1,4 +1,4 @@
-//! Scripts to Redis and to us: the same answers, byte for byte. Redis runs the original of Lua.
+//! Compares scripts with Redis, byte for byte. Redis runs the reference Lua implementation.
 
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
@@ -8,12 +8,12 @@ use crate::common::{
     request,
 };
 
-/// Shows the types and texts of its arguments. What stands for an address is left out.
+/// Formats the types and values of its arguments, without memory addresses.
 const SHOW: &str = "local function show(...) local out = {} for i = 1, select('#', ...) do \
      local v = select(i, ...) local t = type(v) local plain = t == 'string' or t == 'number' or t == 'boolean' \
      out[i] = t .. ':' .. (plain and tostring(v) or '') end return table.concat(out, ' ') end ";
 
-/// Runs scripts on both sides, and gives what differs.
+/// Runs scripts on both sides and returns the differences.
 fn differences(
     scripts: impl Iterator<Item = String>,
     keys: &[&str],
@@ -74,7 +74,7 @@ fn key(rng: &mut ChaCha8Rng) -> String {
     }
 }
 
-/// Changes a table in many ways, and shows all that can be seen of it.
+/// Generates a program that mutates a table and prints its observable state.
 fn table_program(rng: &mut ChaCha8Rng) -> String {
     let items = (0..rng.random_range(0..30)).map(|number| match rng.random_range(0..4) {
         0 => format!("[{}]={number}", key(rng)),

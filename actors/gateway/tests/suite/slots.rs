@@ -1,4 +1,4 @@
-//! The map of hash slots (GATEWAY-6): whatever is known, there is somebody to ask for each.
+//! The hash slot map (GATEWAY-6): every slot always maps to a node.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,7 +12,7 @@ use rand_chacha::ChaCha8Rng;
 
 const SLOTS: u16 = 16_384;
 
-/// A configuration by the owners of its shards; the groups are those of `divided`.
+/// Builds a configuration from shard owners, with the groups of `divided`.
 fn configuration(number: u64, owners: &[u32]) -> Arc<Configuration> {
     let owners = owners.iter().map(|group| GroupId(*group)).collect();
     Arc::new(Configuration { number, owners, groups: divided().groups })
@@ -41,7 +41,7 @@ fn a_store_that_is_not_divided_is_one_group_on_all_nodes() {
     assert!(!node.map.row(16383).reachable);
     node.on_status(&status(&[(1, 1)]));
     assert_eq!(ranges(&node), [(0, 16383, 1, true, vec![])]);
-    // It knows what it leads, so no configuration can take it for one that is divided.
+    // An unsharded node ignores shard configurations.
     node.on_configured(configuration(5, &[2, 3]));
     assert_eq!(ranges(&node), [(0, 16383, 1, true, vec![])]);
 }
@@ -66,7 +66,7 @@ fn each_slot_is_asked_of_the_leader_of_its_group() {
     node.on_configured(configuration(1, &[1, 2, 3, 1]));
     let expected = [
         (0, 4095, 3, true, vec![1, 2]),
-        // Of the others no leader is heard of here: the first that answers.
+        // The other groups' leaders are unknown here, so the first reachable node is used.
         (4096, 8191, 2, false, vec![3, 4]),
         (8192, 12287, 4, false, vec![]),
         (12288, 16383, 3, true, vec![1, 2]),
@@ -113,7 +113,7 @@ fn what_is_older_than_what_is_known_changes_nothing() {
     assert_eq!(ranges(&node), [(0, 16383, 2, false, vec![3, 4])]);
 }
 
-/// A node of a cluster of up to seven, which is told something new a few times.
+/// A node in a cluster of up to seven, which receives random updates.
 struct Walk {
     rng: ChaCha8Rng,
     node: NodeInfo,
@@ -170,7 +170,7 @@ impl Walk {
         }
     }
 
-    /// Holds the map against what it must say, slot by slot, from first principles.
+    /// Checks each slot of the map against an independently computed route.
     fn check(&self, before: &NodeInfo) {
         let node = &self.node;
         let members: Vec<_> = node.members().collect();
@@ -250,7 +250,7 @@ fn integer(value: &Value) -> u16 {
     u16::try_from(*number).expect("a slot, or a port")
 }
 
-/// What clients are told says the same as the map.
+/// Checks that replies to clients agree with the map.
 fn check_answers(mut server: Server, seed: u64) {
     let leader_of = |node: &NodeInfo, slot: u16| {
         let first = node.map.row(slot).first;

@@ -1,4 +1,4 @@
-//! SORT with random words to Redis and to us: the same answers. See `redis.rs`.
+//! Compares SORT with random options against Redis. See `redis.rs`.
 
 use quorate_kvserver::commands;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
@@ -45,7 +45,7 @@ fn elements_are_sorted_as_redis_sorts_them() {
             ["rpush", "names", "b", "a", "C", "10", "9", "", "ab"].map(String::from).into(),
         ];
         for number in 0..12_i32 {
-            // No two weigh the same: Redis leaves their order to chance.
+            // Weights are distinct, because Redis orders ties arbitrarily.
             let (weight, number) = ((number * 7 % 12 - 4).to_string(), number.to_string());
             let text = format!("{}{weight}", if rng.random() { "a" } else { "b" });
             let line = |words: &[&str]| words.iter().map(|word| word.to_string()).collect();
@@ -67,7 +67,8 @@ fn elements_are_sorted_as_redis_sorts_them() {
             let syntax = commands::find(name).expect("it is there").syntax;
             let mut asking: Words = vec![name.to_vec()];
             words(syntax, &word, &mut rng, &mut asking);
-            // The order of a set that is not sorted is nobody's, nor is that of texts behind which nothing stands.
+            // The order is unspecified for an unsorted set, and for strings whose sort keys are
+            // missing.
             let has = |word: &[u8]| asking.iter().any(|asked| asked == word);
             let by = asking.iter().position(|word| word == b"BY").map(|at| &asking[at + 1]);
             let is_fixed = by.is_some_and(|by| !by.contains(&b'*'));

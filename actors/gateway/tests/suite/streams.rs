@@ -1,4 +1,4 @@
-//! Random commands on streams to Redis and to us: the same answers, and the same streams. See `redis.rs`.
+//! Compares random stream commands and the resulting streams with Redis. See `redis.rs`.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,8 @@ const KEYS: [&str; 2] = ["{t}one", "{t}two"];
 
 pub(crate) fn word(name: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {
     let choices: &[&str] = match name {
-        // What is removed about here, is removed elsewhere in nodes; and no id is the time, which two servers read apart.
+        // Avoid approximate trimming, which Redis does by whole nodes. Avoid time-based ids, which
+        // differ between servers.
         "~" => &["="],
         "*" => &["20-*"],
         _ if name.chars().all(|letter| !letter.is_lowercase()) => return name.into(),
@@ -46,7 +47,7 @@ pub(crate) fn word(name: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {
     choices.choose(rng).expect("there are some").as_bytes().to_vec()
 }
 
-/// Without what depends on the time, on memory, or on the version of Redis.
+/// Strips the parts that depend on time, memory or the Redis version.
 pub(crate) fn settled(value: Value) -> Value {
     let items = match value {
         Value::Array(items) => items,
@@ -119,7 +120,7 @@ fn random_commands_on_streams_get_the_answers_of_redis() {
             }
             let mut requests = vec![asking.clone()];
             if command.flags.contains("blocking") {
-                // In a transaction nothing waits.
+                // Commands do not block in a transaction.
                 requests.insert(0, split("multi"));
                 requests.push(split("exec"));
             }
@@ -148,7 +149,7 @@ fn random_commands_on_streams_get_the_answers_of_redis() {
                 break;
             }
         }
-        // Both read what the other dumps.
+        // Each side restores the other's dumps.
         for key in KEYS {
             let dumped = |bytes: &[u8]| match &answers(bytes, 1)[0] {
                 Value::Bulk(dumped) => Some(dumped.clone()),

@@ -1,6 +1,7 @@
-//! Every command on every type of key, to Redis and to us: the same answers, and the same keys afterwards.
+//! Runs every command on every key type against Redis and Quorate. Replies and keys must match.
 //!
-//! What is asked follows from the syntax in the table of commands, so a new command is tried as soon as it has a row.
+//! Requests are generated from the syntax in the command table, so new commands are covered
+//! automatically.
 
 use std::collections::BTreeMap;
 
@@ -35,10 +36,10 @@ pub(crate) const KEYS: [(&str, &str); 11] = [
     ("{t}none", "DEL {t}none"),
 ];
 
-/// In 2096: all keys live until then.
+/// The expiry of all keys, in 2096.
 const DEADLINE: &str = "4000000000000";
 
-/// Their answers follow from chance, or from how Redis keeps things. The keys are the same afterwards.
+/// Commands whose replies are random or depend on Redis internals. The keys must still match.
 pub(crate) const OWN_ANSWERS: [&str; 15] = [
     "dump",
     "hrandfield",
@@ -49,7 +50,7 @@ pub(crate) const OWN_ANSWERS: [&str; 15] = [
     "object|refcount",
     "randomkey",
     "scan",
-    // Told not to sort, they give a set in any order.
+    // Without sorting, these return a set in any order.
     "sort",
     "sort_ro",
     "spop",
@@ -57,9 +58,10 @@ pub(crate) const OWN_ANSWERS: [&str; 15] = [
     "sscan",
     "zrandmember",
 ];
-/// They change what a key holds each in its own way: SPOP takes any members, PFCOUNT has Redis note the count.
+/// Commands after which the keys differ: SPOP removes random members, and Redis caches PFCOUNT's
+/// result.
 const OWN_KEYS: [&str; 2] = ["pfcount", "spop"];
-/// Their answers come in any order, or tell how much time is left.
+/// Commands whose replies are unordered or contain a TTL.
 const LOOSE: [&str; 6] = ["pttl", "sdiff", "sinter", "smembers", "sunion", "ttl"];
 
 /// How a command reaches the store.
@@ -71,14 +73,14 @@ enum Way {
     Transaction,
 }
 
-/// Stands for the number of what follows it.
+/// A placeholder for the number of items that follow.
 pub(crate) const COUNT: &[u8] = b"\0count";
 
-/// What may stand in the place of a word of the syntax.
+/// Generates an argument for a placeholder in the syntax.
 fn word(name: &str, key: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {
     let is_key = name.ends_with("key") || name.starts_with("key");
     let choices: &[&str] = match name {
-        // A time of day is another one a moment later, and `~` may mean more than that.
+        // Avoid time-based ids and approximate trimming, which differ between the sides.
         "*" => &["20-*"],
         "~" => &["="],
         _ if name.chars().all(|letter| !letter.is_lowercase()) => return name.into(),
@@ -109,17 +111,17 @@ fn word(name: &str, key: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {
     choices.choose(rng).expect("there are choices").as_bytes().to_vec()
 }
 
-/// A command, of which most keys are this one.
+/// Generates a command that mostly uses `key`.
 pub(crate) fn asking(command: &StoreCommand, key: &str, rng: &mut ChaCha8Rng) -> Words {
     let mut asking: Words = command.name.split('|').map(|word| word.into()).collect();
     let word = |name: &str, rng: &mut ChaCha8Rng| word(name, key, rng);
-    // Redis 7.2 has it first.
+    // WITHSCORE requires Redis 7.2.
     words(&command.syntax.replace(" [WITHSCORE]", ""), &word, rng, &mut asking);
     count(&mut asking);
     asking
 }
 
-/// Writes numbers of keys and of fields where they belong, and as many ids as there are streams.
+/// Fills in the key and field counts, and one id per stream.
 pub(crate) fn count(asking: &mut Words) {
     let is_key = |word: &Vec<u8>| word.starts_with(b"{t}");
     for at in 0..asking.len() {
@@ -130,7 +132,7 @@ pub(crate) fn count(asking: &mut Words) {
         }
     }
     if let Some(at) = asking.iter().position(|word| word == b"STREAMS") {
-        // As many places as streams.
+        // One id per stream.
         let keys = asking[at + 1..].iter().filter(|word| is_key(word)).count();
         asking.resize(at + 1 + 2 * keys, b"0".into());
     }
@@ -150,7 +152,7 @@ pub(crate) fn answers(bytes: &[u8]) -> Vec<Value> {
     std::iter::from_fn(|| decoder.decode().expect("answers")).collect()
 }
 
-/// What shows all that the keys hold, which are of these types.
+/// The requests that read the whole content of the keys, given their types.
 fn looks(kinds: &[Value]) -> Vec<Words> {
     let look = |((key, _), kind): (&(&str, &str), &Value)| {
         let Value::Simple(kind) = kind else { panic!("{kind:?}") };
@@ -168,7 +170,7 @@ fn looks(kinds: &[Value]) -> Vec<Words> {
     KEYS.iter().zip(kinds).flat_map(look).collect()
 }
 
-/// Whether two answers are the same; of times, whether they are but for what passes between two questions.
+/// Whether two replies are equal, allowing for the time between the two requests.
 fn is_near(ours: &Value, theirs: &Value) -> bool {
     match (ours, theirs) {
         (Value::Integer(ours), Value::Integer(theirs)) => ours.abs_diff(*theirs) < 60_000,
@@ -176,7 +178,7 @@ fn is_near(ours: &Value, theirs: &Value) -> bool {
     }
 }
 
-/// The same, in any order.
+/// Whether two replies match, ignoring order.
 pub(crate) fn is_alike(ours: &Value, theirs: &Value) -> bool {
     match (ours, theirs) {
         (Value::Array(ours), Value::Array(theirs)) | (Value::Set(ours), Value::Set(theirs)) => {
@@ -208,7 +210,7 @@ fn every_command_meets_every_type_as_in_redis() {
     let cases = cases.flat_map(|(command, key)| ways.map(|way| (command, key, way)));
     for (number, (command, key, way)) in cases.flat_map(|case| [case; 3]).enumerate() {
         let waits = command.flags.contains("blocking");
-        // Scripts may call most of those only since Redis 7.2.
+        // Scripts can call most blocking commands only since Redis 7.2.
         let is_in_script = way == Way::Script && command.group == "stream";
         if waits && way != Way::Transaction && !is_in_script {
             continue;
@@ -238,7 +240,7 @@ fn every_command_meets_every_type_as_in_redis() {
         let held = answers(&redis.send(&bytes(&looks), looks.len()));
         let own = answers(&ours.send(&bytes(&looks)));
 
-        // EXEC gives the answer within a list.
+        // EXEC wraps the reply in an array.
         let has_failed = |answers: &[Value]| match &answers[to - 1] {
             Value::Array(items) if way == Way::Transaction => {
                 matches!(items[..], [Value::Error(_)])

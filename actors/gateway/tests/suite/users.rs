@@ -1,4 +1,4 @@
-//! Users, passwords and rules, beside Redis.
+//! Compares users, passwords and ACL rules with Redis.
 
 use std::collections::BTreeMap;
 
@@ -17,8 +17,8 @@ use crate::{
     types::{answers, asking},
 };
 
-/// Asked in this order, of both. Redis 7.0 gives the rules about single commands in any order, so nobody who is shown has
-/// two of them.
+/// Requests sent to both sides, in order. Redis 7.0 lists per-command rules in any order, so no
+/// listed user has two.
 const ASKED: &str = "
 acl
 acl foo
@@ -183,7 +183,7 @@ fn users_are_asked_for_and_refused_as_by_redis() {
     for line in ASKED.trim().lines() {
         let words: Vec<&str> = line.split(' ').collect();
         let (answer, theirs) = (ours.send(&request(&words)), redis.send(&request(&words), 1));
-        // What is told of the connection and of the version differs.
+        // Connection details and versions differ.
         let varies = ["info", "client", "hello"].contains(&words[0]) && !answer.starts_with(b"-");
         if answer != theirs && !(varies && answer[0] == theirs[0]) {
             let (answer, theirs) = (answer.escape_ascii(), theirs.escape_ascii());
@@ -193,7 +193,7 @@ fn users_are_asked_for_and_refused_as_by_redis() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-/// Who has yet to log in gets what he needs for that.
+/// An unauthenticated client may send only the small requests that a login needs.
 #[test]
 fn requests_before_a_login_are_bounded_as_by_redis() {
     let (most, longest) = (["mget"; 10], "k".repeat(16 * 1024));
@@ -216,7 +216,7 @@ fn requests_before_a_login_are_bounded_as_by_redis() {
     }
 }
 
-/// Random rules, and whether random requests are let through by them.
+/// Checks random requests against random rules.
 #[test]
 fn rules_let_through_what_those_of_redis_do() {
     const RULES: &[&str] = &[
@@ -324,7 +324,7 @@ fn rules_let_through_what_those_of_redis_do() {
     assert!((200..3000).contains(&allowed), "{allowed} of 3600 requests were let through");
 }
 
-/// What a command does to its keys, as COMMAND INFO tells it.
+/// Extracts a command's key specifications from COMMAND INFO.
 fn key_specs(command: &Value) -> Vec<String> {
     let Value::Array(parts) = command else { panic!("{command:?}") };
     let (Value::Set(specs) | Value::Array(specs)) = &parts[8] else { panic!("{parts:?}") };
@@ -333,7 +333,7 @@ fn key_specs(command: &Value) -> Vec<String> {
         let told = spec.iter().filter(|(name, _)| *name != Value::bulk("notes"));
         format!("{:?}", told.collect::<Vec<_>>())
     });
-    // Of the keys to which the patterns of SORT lead nothing can be told.
+    // The keys that SORT's patterns refer to are unknown.
     told.filter(|spec| !(spec.contains("unknown") && spec.contains("RO"))).collect()
 }
 
@@ -360,7 +360,7 @@ fn commands_use_their_keys_as_those_of_redis() {
     let (ours, theirs) = (described(ours), described(theirs));
     let mut differences = vec![];
     for (name, specs) in ours {
-        // Channels of shards are no keys here.
+        // Quorate does not treat shard channels as keys.
         let Some(theirs) =
             theirs.get(&name).filter(|specs| !specs.iter().any(|s| s.contains("not_key")))
         else {
@@ -375,7 +375,7 @@ fn commands_use_their_keys_as_those_of_redis() {
     assert!(compared > 150, "{compared} commands have keys");
 }
 
-/// Users who may read or write keys, or only some, and whether each command is let through.
+/// Checks each command for users with read-only, write-only or partial key access.
 #[test]
 fn each_command_needs_the_same_rights_as_in_redis() {
     const USERS: [&[&str]; 8] = [
@@ -428,8 +428,8 @@ mget {t}none";
             let words = request(&[&begin[..], &command].concat());
             let (answer, theirs) = (ours.send(&words), redis.send(&words, 1));
             (asked, allowed) = (asked + 1, allowed + usize::from(answer == b"+OK\r\n"));
-            // Redis refuses SORT the keys of its patterns only when it is carried out, and finds no keys in a PFMERGE that
-            // names one: whoever may call it may do that to any key.
+            // Redis checks SORT's pattern keys only during execution. It also finds no keys in a
+            // single-key PFMERGE, so it allows that on any key.
             let is_late =
                 answer.ends_with(b"'*' key\r\n") || command[0] == b"pfmerge" && command.len() == 2;
             if answer != theirs && !(is_late && theirs == b"+OK\r\n") {
@@ -465,7 +465,7 @@ fn passwords_are_neither_in_the_log_nor_in_answers() {
     );
 }
 
-/// Only the change itself waits for them, not what was asked before it.
+/// Only the change waits for the users. Earlier requests do not.
 #[test]
 fn a_change_of_users_is_answered_when_the_gateway_knows_them() {
     let (mut connection, node) = (connection(), node());

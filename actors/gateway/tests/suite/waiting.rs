@@ -1,4 +1,4 @@
-//! Clients that wait for something to take, while keys change their types and others end their waiting.
+//! Blocked clients, with key type changes and CLIENT UNBLOCK.
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -22,7 +22,7 @@ impl Scene {
         self.stream.write_all(&request(&words)).await.unwrap();
     }
 
-    /// What comes next.
+    /// Returns the result of one socket read.
     async fn told(&mut self) -> String {
         let mut bytes = vec![0; 4096];
         let length = self.stream.read(&mut bytes).await.unwrap();
@@ -30,7 +30,7 @@ impl Scene {
     }
 }
 
-/// So many clients wait.
+/// Waits until `count` clients are blocked.
 async fn wait_for(scene: &mut Scene, count: u32) {
     while !scene.command("INFO clients").await.contains(&format!("blocked_clients:{count}\r\n")) {}
 }
@@ -79,7 +79,7 @@ fn who_has_only_begun_to_wait_can_be_told_to_end() {
         let id = waiting.command("CLIENT ID").await;
         let id = id.trim_matches([':', '\r', '\n']);
         waiting.send("BLPOP late 0").await;
-        // Its command is with the clerk, which answers it behind the next one.
+        // The mock clerk holds this command until the next one arrives.
         while !scene.command("CLIENT LIST").await.contains("cmd=blpop") {}
         other.send(&format!("CLIENT UNBLOCK {id} ERROR")).await;
         while !scene.command("CLIENT LIST").await.contains("cmd=client|unblock") {}

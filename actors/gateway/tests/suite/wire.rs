@@ -1,4 +1,4 @@
-//! What stands on the wire, byte for byte. A line feed in an expected answer stands for `\r\n`.
+//! Exact replies on the wire. A line feed in an expected reply stands for `\r\n`.
 
 use crate::common::{Server, request};
 use quorate_kvserver::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -49,7 +49,7 @@ fn handshake_resp2() {
     ]);
 }
 
-/// ioredis 6: hello in small letters, INFO as ready check, CLUSTER INFO in a cluster.
+/// ioredis 6: lower-case hello, INFO as ready check, CLUSTER INFO in a cluster.
 #[test]
 fn handshake_ioredis() {
     let mut server = Server::new();
@@ -287,7 +287,7 @@ fn unknown_commands_and_arities() {
         ("DBSIZE x", "-ERR wrong number of arguments for 'dbsize' command\n"),
         ("VPUT a 1", "-ERR wrong number of arguments for 'vput' command\n"),
     ]);
-    // Bytes that would break the line do not.
+    // Special bytes must not break the error line.
     let odd = request(&["fo\r\no", "a\0b", "\u{e9}"]);
     let shown = "-ERR unknown command 'fo  o', with args beginning with: 'a' '\u{e9}' \r\n";
     assert_eq!(server.send(&odd), shown.as_bytes());
@@ -629,7 +629,8 @@ fn a_browser_is_sent_away_without_an_answer() {
     }
 }
 
-/// As redis-py's `pipeline()` sends it. A connection goes back to its pool, and counts as a fresh one.
+/// The sequence that redis-py's `pipeline()` sends. The connection then returns to its pool and
+/// must be clean.
 #[test]
 fn a_transaction_is_carried_out_as_a_whole_or_not_at_all() {
     const ABORTED: &str = "-EXECABORT Transaction discarded because of previous errors.\n";
@@ -693,14 +694,14 @@ fn a_transaction_fails_when_a_watched_key_was_changed() {
         ("MULTI", "+OK\n"),
         ("INCR a", "+QUEUED\n"),
         ("EXEC", "*1\n:10\n"),
-        // Also when it holds the same again.
+        // EXEC fails even if the key has its old value again.
         ("WATCH a", "+OK\n"),
         ("DEL a", ":1\n"),
         ("SET a 10", "+OK\n"),
         ("MULTI", "+OK\n"),
         ("EXEC", "*-1\n"),
     ]);
-    // All in one write, as pipelines come.
+    // All in one write, as in a pipeline.
     let requests = [&["WATCH", "a"][..], &["MULTI"], &["GET", "a"], &["EXEC"]];
     let all: Vec<u8> = requests.iter().flat_map(|words| request(words)).collect();
     assert_eq!(server.send(&all), b"+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n$2\r\n10\r\n");

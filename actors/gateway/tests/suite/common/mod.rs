@@ -1,5 +1,4 @@
-//! A gateway in front of a store, without sockets: every operation is done as soon as it is handed
-//! over.
+//! A gateway and a store without sockets. Every operation completes immediately.
 #![allow(dead_code, reason = "each suite uses a part of it")]
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -50,15 +49,14 @@ pub(crate) fn groups(groups: &[(u32, &[u32])]) -> BTreeMap<GroupId, Vec<NodeId>>
     groups.iter().map(group).collect()
 }
 
-/// Node 1 of three, of which node 2 leads the one group that there is.
+/// Node 1 of three. Node 2 leads the only group.
 pub(crate) fn node() -> NodeInfo {
     let mut node = undivided();
     node.on_status(&status(&[(1, 2)]));
     node
 }
 
-/// Node 1 of four. Groups g1 on n1, n2, n3 and g2 on n2, n3, n4 and g3 on n4 have replicas; nobody has
-/// a shard yet.
+/// Node 1 of four. g1 runs on n1, n2, n3; g2 on n2, n3, n4; g3 on n4. No shard is assigned yet.
 pub(crate) fn divided() -> NodeInfo {
     let mut node = undivided();
     node.peers.push(member(4));
@@ -86,7 +84,8 @@ pub(crate) fn connection() -> Connection {
     Connection::new(Session::new(9, "10.0.0.5:1234".into(), "10.0.0.1:7001".into(), since))
 }
 
-/// Tells a connection that waits for them who the users are now, as the gateway does. False: it does not wait.
+/// Delivers the current users to a waiting connection, as the gateway does. Returns `false` if it
+/// is not waiting.
 pub(crate) fn tell_users(
     connection: &mut Connection,
     node: &mut NodeInfo,
@@ -130,7 +129,7 @@ impl Server {
         Server { store, master, connection: connection(), node }
     }
 
-    /// A divided cluster of so many shards, of which g1 has all.
+    /// A sharded cluster in which g1 owns all shards.
     pub(crate) fn divided(shards: u16) -> Server {
         let mut server = Server::of(divided());
         server.administer(Command::Form { shards });
@@ -149,7 +148,7 @@ impl Server {
         self.node.on_configured(Arc::clone(self.master.newest()));
     }
 
-    /// Sends bytes and gives everything that is answered.
+    /// Sends bytes and returns all replies.
     pub(crate) fn send(&mut self, bytes: &[u8]) -> Vec<u8> {
         self.connection.feed(bytes);
         let mut out = Vec::new();
@@ -170,7 +169,7 @@ impl Server {
                         let (answer, _) = call.answer(own.id, [&own].into_iter(), &self.node);
                         self.connection.told(seq, answer);
                     }
-                    // The actor's own.
+                    // Only the actor handles these calls.
                     Work::Gateway(call) => panic!("{call:?}"),
                     Work::Administer(call) => {
                         let reply = self.administer(call);
@@ -209,7 +208,7 @@ pub(crate) fn request<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
     out.to_vec()
 }
 
-/// What an operation asks for: its command, or in parentheses those that it carries out at one moment.
+/// Formats an operation as its command. The commands of an atomic operation are in parentheses.
 pub(crate) fn words_of(op: &Op) -> String {
     match op {
         Op::Redis(call) => String::from_utf8_lossy(&call.args.join(&b' ')).into_owned(),

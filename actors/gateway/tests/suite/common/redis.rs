@@ -1,4 +1,4 @@
-//! A server of Redis, and our side, which are asked the same.
+//! A Redis server and a Quorate store, for differential tests.
 #![expect(
     clippy::disallowed_methods,
     reason = "Redis has the clock of the machine, and so have we"
@@ -19,7 +19,7 @@ use quorate_rsm::{At, StateMachine};
 
 use super::{connection, node, request, tell_users};
 
-/// A server of Redis that ends with its test.
+/// A Redis server that is killed on drop.
 pub(crate) struct Redis {
     process: Child,
     socket: UnixStream,
@@ -42,7 +42,8 @@ impl Drop for Redis {
 }
 
 impl Redis {
-    /// `None` where it is not installed; where others' programs are required, that is an error.
+    /// Starts Redis. Returns `None` if it is not installed, or fails if external programs are
+    /// required.
     pub(crate) fn start() -> Option<Redis> {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("redis.sock");
@@ -74,7 +75,7 @@ impl Redis {
         Some(Redis { process, socket, decoder, listener: None, _dir: dir })
     }
 
-    /// Sends requests, and gives the bytes of so many answers.
+    /// Sends requests and returns the bytes of `answers` replies.
     pub(crate) fn send(&mut self, requests: &[u8], answers: usize) -> Vec<u8> {
         self.socket.write_all(requests).expect("redis takes it");
         let (mut all, mut complete, mut part) = (vec![], 0, [0; 64 * 1024]);
@@ -91,11 +92,11 @@ impl Redis {
     }
 }
 
-/// A channel on which nothing else is said.
+/// A channel used only as an end marker.
 const LAST: &str = "that was all";
 
 impl Redis {
-    /// Another connection listens to all channels that fit this pattern.
+    /// Subscribes a second connection to this pattern.
     pub(crate) fn listen(&mut self, pattern: &str) {
         let socket = UnixStream::connect(self._dir.path().join("redis.sock")).expect("it listens");
         socket.set_read_timeout(Some(Duration::from_secs(20))).expect("a socket can wait");
@@ -103,17 +104,17 @@ impl Redis {
         let subscribe = [request(&["psubscribe", pattern]), request(&["subscribe", LAST])];
         let (socket, _) = self.listener.as_mut().expect("it is there");
         socket.write_all(&subscribe.concat()).expect("redis takes it");
-        // Its answer names the channel too.
+        // The subscription's confirmation also contains the marker.
         self.heard();
     }
 
-    /// Sends requests, and gives what the listener hears meanwhile.
+    /// Sends requests and returns the messages that the subscriber receives.
     pub(crate) fn hear(&mut self, requests: &[u8], answers: usize) -> Vec<Value> {
         self.send(&[requests, &request(&["publish", LAST, ""])].concat(), answers + 1);
         self.heard()
     }
 
-    /// What the listener hears before the next word on that channel.
+    /// Returns the subscriber's messages up to the next end marker.
     fn heard(&mut self) -> Vec<Value> {
         let (socket, decoder) = self.listener.as_mut().expect("it listens");
         let (mut all, mut part) = (vec![], [0; 64 * 1024]);
@@ -131,7 +132,7 @@ impl Redis {
     }
 }
 
-/// Our side: a connection and a store, without anything between them.
+/// The Quorate side: a connection wired directly to a store.
 pub(crate) struct Ours {
     connection: Connection,
     node: NodeInfo,
@@ -149,12 +150,12 @@ impl Ours {
         Ours { connection: connection(), node, machine, begun: Instant::now(), at }
     }
 
-    /// Notes events from now on.
+    /// Starts recording events.
     pub(crate) fn listen(&mut self) {
         self.machine.note_changes(true);
     }
 
-    /// Takes those that clients are told of, each with its key.
+    /// Takes the client-visible events, each with its key.
     pub(crate) fn take_events(&mut self) -> Vec<(&'static str, Vec<u8>)> {
         let changes = self.machine.take_changes().and_then(|changes| changes.downcast().ok());
         let Some(changes): Option<Box<Changes>> = changes else { return vec![] };

@@ -1,4 +1,4 @@
-//! Which commands are drawn, with which arguments.
+//! Generates random commands and arguments.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::{
     types::{COUNT, KEYS, answers, bytes, count, split},
 };
 
-/// Numbers at their limits, and what is none.
+/// Boundary values and malformed numbers.
 const LIMITS: [&str; 19] = [
     "",
     "x",
@@ -42,10 +42,10 @@ const LIMITS: [&str; 19] = [
     "4294967296",
 ];
 
-/// Redis takes these for numbers in some places, as C does, and hexadecimal ones too. We take them for none.
+/// Like C, Redis sometimes accepts these and hexadecimal strings as numbers. Quorate rejects them.
 const LENIENT: [&str; 4] = ["", "+1", "01", " 1"];
 
-/// What COMMAND LIST has answered.
+/// Parses the reply to COMMAND LIST.
 pub(super) fn names(answer: &[u8]) -> BTreeSet<String> {
     let Value::Array(names) = answers(answer).remove(0) else {
         panic!("{}", answer.escape_ascii())
@@ -57,13 +57,13 @@ pub(super) fn names(answer: &[u8]) -> BTreeSet<String> {
     names.into_iter().map(name).collect()
 }
 
-/// Draws steps.
+/// Generates random steps.
 pub(super) struct Generator {
     /// Names, groups and syntax.
     table: Vec<[&'static str; 3]>,
-    /// What Redis has dumped of each type.
+    /// A Redis dump of each type.
     dumped: Vec<Vec<u8>>,
-    /// How to run a script, and which.
+    /// Pairs of a script command and its script.
     scripts: Vec<(&'static str, String)>,
 }
 
@@ -112,7 +112,7 @@ impl Generator {
             "serialized-value" if rng.random_range(0..10) > 0 => {
                 self.dumped.choose(rng).expect("keys were dumped").clone()
             }
-            // What is no sum of few binary digits, Redis rounds.
+            // Redis rounds numbers without a short exact binary representation.
             "increment" if !COLLECTIONS[2..].contains(&group) => {
                 any(&["1", "-7", "0.5", "-2.5", "x", "", "nan"], rng)
             }
@@ -141,7 +141,7 @@ impl Generator {
         let [name, group, syntax] = *self.table.choose(rng).expect("a table");
         let mut asking: Words = name.split('|').map(|word| word.into()).collect();
         let word = |name: &str, rng: &mut _| self.word(group, name, rng);
-        // Redis 7.2 has it first.
+        // WITHSCORE requires Redis 7.2.
         words(&syntax.replace(" [WITHSCORE]", ""), &word, rng, &mut asking);
         count(&mut asking);
         if rng.random_range(0..50) == 0 && asking.len() > name.split('|').count() {
@@ -159,7 +159,7 @@ impl Generator {
             commands: vec![],
         };
         if rng.random_range(0..6) == 0 {
-            // So that no type dies out.
+            // Recreate a key, so that every type stays present.
             let (key, make) = KEYS.choose(rng).expect("there are keys");
             step.commands = vec![split(&format!("DEL {key}")), split(make)];
             return step;
@@ -182,7 +182,7 @@ impl Generator {
             *key = String::from_utf8_lossy(word).into_owned();
         }
         if step.commands.iter().any(may_wait) {
-            // Nothing waits there.
+            // Commands do not block in a transaction.
             step.way = Way::Transaction;
         }
         AVOIDED.iter().for_each(|(_, avoid)| avoid(&mut step));
@@ -190,7 +190,7 @@ impl Generator {
     }
 }
 
-/// Two of three times a key that was made for commands of this group.
+/// Picks a key. Two times out of three, its type suits this command group.
 fn key(group: &str, rng: &mut ChaCha8Rng) -> &'static str {
     let own: &[&str] = match group {
         "string" | "bitmap" => &["{t}text", "{t}number"],
@@ -222,7 +222,7 @@ const OWN: [[&str; 3]; 4] = [
     ["unwatch", "transactions", ""],
 ];
 
-/// Commands that are not drawn, and why.
+/// Commands that are never generated, with the reason.
 const ELSEWHERE: [(&str, &[&str]); 4] = [
     (
         "They are about connections and nodes",

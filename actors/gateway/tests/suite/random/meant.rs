@@ -1,13 +1,13 @@
-//! Differences from Redis that are meant, each with its reason. Nobody loses data by any of them.
+//! Intentional differences from Redis, each with its reason. None of them loses data.
 
 use quorate_kvserver::{Value, commands};
 
 use super::{Step, Way, has_error, is_one_number};
 use crate::redis::Words;
 
-/// Whether two answers differ so, ours before theirs.
+/// Whether Quorate's reply (first) and Redis' reply (second) differ in this way.
 type Differ = fn(&Value, &Value) -> bool;
-/// The same, with the name of the command.
+/// Like `Differ`, with the command name.
 type Part = fn(&str, &Value, &Value) -> bool;
 type Avoid = fn(&mut Step);
 
@@ -28,7 +28,7 @@ pub(super) const ANSWERS: [(&str, Differ); 3] = [
     }),
 ];
 
-/// So may these. The keys differ from then on, so both sides begin anew.
+/// Allowed differences after which the keys diverge, so both sides are reset.
 pub(super) const PARTING: [(&str, Part); 2] = [
     ("Redis adds with 64 binary digits, we exactly", |name, ours, theirs| {
         name.ends_with("incrbyfloat") && ours != theirs && is_one_number(ours, theirs)
@@ -38,7 +38,7 @@ pub(super) const PARTING: [(&str, Part); 2] = [
     }),
 ];
 
-/// Steps are changed so that they do not meet these.
+/// Steps are rewritten to avoid these differences.
 pub(super) const AVOIDED: [(&str, Avoid); 8] = [
     ("SPOP takes any members, so it takes all", |step| {
         for words in named(step, "spop").filter(|words| words.len() > 1) {
@@ -51,7 +51,7 @@ pub(super) const AVOIDED: [(&str, Avoid); 8] = [
             let key = words[1].clone();
             words.push(key);
         }
-        // So it writes, and scripts which only read must not call it.
+        // That makes PFCOUNT a write, which read-only scripts must not call.
         if named(step, "pfcount").next().is_some() && matches!(step.way, Way::Script(..)) {
             step.way = Way::Transaction;
         }
@@ -93,7 +93,7 @@ pub(super) const AVOIDED: [(&str, Avoid); 8] = [
     }),
 ];
 
-/// The commands of a step whose names begin so.
+/// The commands of a step whose names have this prefix.
 fn named<'a>(step: &'a mut Step, beginning: &'a str) -> impl Iterator<Item = &'a mut Words> {
     let is_named = move |words: &&mut Words| words[0].starts_with(beginning.as_bytes());
     step.commands.iter_mut().filter(is_named)
