@@ -55,7 +55,7 @@ pub(crate) fn check(
         return Err(Refusal::new(
             StatusCode::MISDIRECTED_REQUEST,
             format!(
-                "`{}` is no name of this node: ask by its IP address, or write the name into `nodes` of its \
+                "`{}` is not a name of this node: use its IP address, or add the name to `nodes` of its \
                  configuration",
                 host.escape_debug()
             ),

@@ -23,7 +23,7 @@ impl fmt::Display for NoAnswer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             NoAnswer::Late(limit) => write!(f, "has not answered within {limit:?}"),
-            NoAnswer::Lost => f.write_str("has lost the question: it restarts, or is gone"),
+            NoAnswer::Lost => f.write_str("dropped the request because it restarted or stopped"),
         }
     }
 }

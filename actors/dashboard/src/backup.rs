@@ -105,7 +105,7 @@ impl Backups {
         me: Name,
     ) -> Result<HttpResponse, Refusal> {
         let unready = |text: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text);
-        let full = || unready(format!("{BACKUPS_MAX} backups are under way here; try again later"));
+        let full = || unready(format!("{BACKUPS_MAX} backups are already running on this node; try again later"));
         let permit = self.enter().ok_or_else(full)?;
         let taken_ms = (of.wall_ms)();
         let capture = match ask(of, group, me).await.map_err(unready)? {
@@ -148,7 +148,7 @@ async fn ask(of: &BackupOf, group: u32, me: Name) -> Result<Captured, String> {
     match timeout(CAPTURE_TIMEOUT, told).await {
         Ok(Ok(captured)) => Ok(captured),
         Ok(Err(_)) => {
-            Err(format!("g{group} has lost the question: it restarts, or is gone; ask again"))
+            Err(format!("g{group} dropped the request because it restarted or stopped; try again"))
         }
         Err(_) => Err(format!(
             "g{group} has not answered a read within {CAPTURE_TIMEOUT:?}: a majority of its nodes must be \
@@ -178,7 +178,7 @@ async fn watch(of: std::sync::Weak<Shared>) {
         let steps = shared.steps.load(Ordering::Relaxed);
         if before == Some(steps) || (before.is_none() && steps == 0) {
             if shared.stream().take().is_some() {
-                tracing::warn!("backup stopped: nobody reads it");
+                tracing::warn!("backup stopped: the client is not reading it");
             }
             return;
         }

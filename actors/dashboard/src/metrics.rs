@@ -110,7 +110,7 @@ impl Scrape {
         };
         page.counters(
             "actor_messages_enqueued",
-            "Messages put into an actor's mailbox; AskStatus is what this page asks the rsm",
+            "Messages put into an actor's mailbox; AskStatus is sent to the rsm by each scrape",
             kinds().map(|(labels, kind)| (labels, kind.enqueued)),
         )?;
         page.counters(
@@ -128,7 +128,7 @@ impl Scrape {
         let seconds = |ns: u64| Duration::from_nanos(ns).as_secs_f64();
         page.gauges(
             "actor_busy_seconds",
-            "How long an actor has been working on its present message, 0 for none",
+            "How long an actor has been working on its current message, 0 for none",
             actors().map(|(labels, actor)| {
                 (labels, actor.busy.as_ref().map_or(0.0, |busy| seconds(busy.age_ns)))
             }),
@@ -151,25 +151,25 @@ impl Scrape {
 
     fn write_rsm(&self, page: &mut Page<'_>) -> fmt::Result {
         let answered = if self.status.is_some() { 1.0 } else { 0.0 };
-        let help = "1 if the rsm answered this scrape in time; if not, nothing else of it is here";
+        let help = "1 if the rsm answered this scrape in time; otherwise its other metrics are missing";
         page.gauge("rsm_answered", help, answered)?;
         let Some(NodeStatus { whole: rsm, groups }) = &self.status else { return Ok(()) };
         groups::write(self.node, groups, page)?;
         let flag = |is: bool| if is { 1.0 } else { 0.0 };
         let leader = f64::from(rsm.leader.unwrap_or_default());
         page.gauge("rsm_ready", "1 when the state has been recovered", flag(rsm.ready))?;
-        let help = "1 while writes are refused, because a majority has no room on its disks";
+        let help = "1 while writes are refused because a majority of the disks are full";
         page.gauge("rsm_disks_full", help, flag(rsm.full))?;
-        page.gauge("rsm_leader", "The node that leads, as far as known here, or 0", leader)?;
+        page.gauge("rsm_leader", "The leader according to this node, or 0 if unknown", leader)?;
         page.gauge("rsm_applied", "Last index applied", rsm.applied as f64)?;
         let help = "Last index in a durable checkpoint";
         page.gauge("rsm_checkpointed", help, rsm.checkpointed as f64)?;
         let help = "Bytes of the log since the last checkpoint was begun";
         page.gauge("rsm_log_bytes", help, rsm.log_bytes as f64)?;
         page.counter("rsm_checkpoints_taken", "Checkpoints made since the rsm started", rsm.taken)?;
-        let help = "Checkpoints of other nodes taken over since the rsm started";
+        let help = "Checkpoints installed from other nodes since the rsm started";
         page.counter("rsm_checkpoints_installed", help, rsm.installed)?;
-        page.gauge("rsm_waiting", "Commands and reads that wait", rsm.waiting as f64)?;
+        page.gauge("rsm_waiting", "Pending commands and reads", rsm.waiting as f64)?;
         let help = "Commands applied since the rsm started, duplicates not counted";
         page.counter("rsm_commands", help, rsm.commands)?;
         page.counter("rsm_duplicates", "Duplicates found since the rsm started", rsm.duplicates)
@@ -203,7 +203,7 @@ fn write_peers(peers: &[PeerView], page: &mut Page<'_>) -> fmt::Result {
     )?;
     page.counters(
         "cluster_received_parcels",
-        "Messages received from a peer, by the actor that they are for",
+        "Messages received from a peer, by destination actor",
         received().map(|(labels, tally)| (labels, tally.envelopes)),
     )?;
     page.counters(
@@ -213,7 +213,7 @@ fn write_peers(peers: &[PeerView], page: &mut Page<'_>) -> fmt::Result {
     )?;
     page.counters(
         "cluster_dropped_parcels",
-        "Messages to or from a peer that were lost here; n0 stands for all that are no peers",
+        "Messages to or from a peer that were lost here; n0 stands for all unknown nodes",
         named.iter().flat_map(|(peer, view)| {
             view.dropped.iter().map(move |(reason, count)| {
                 ([("peer", peer.as_str()), ("reason", reason.as_str())], *count)
@@ -223,11 +223,11 @@ fn write_peers(peers: &[PeerView], page: &mut Page<'_>) -> fmt::Result {
     let each = |count: fn(&PeerView) -> u64| {
         named.iter().map(move |(peer, view)| ([("peer", peer.as_str())], count(view)))
     };
-    page.counters("cluster_connects", "How often the link was made", each(|view| view.connects))?;
+    page.counters("cluster_connects", "Times the link was established", each(|view| view.connects))?;
     page.counters("cluster_refusals", "Handshakes refused here", each(|view| view.refusals))?;
     let help = "Handshakes refused by the peer";
     page.counters("cluster_refusals_by_peer", help, each(|view| view.refusals_by_it))?;
-    page.counters("cluster_alarms", "How often it broke the rules", each(|view| view.alarms))?;
+    page.counters("cluster_alarms", "Protocol violations by the peer", each(|view| view.alarms))?;
     page.gauges(
         "cluster_link_up",
         "1 if the link to a peer works in both directions",
@@ -236,5 +236,5 @@ fn write_peers(peers: &[PeerView], page: &mut Page<'_>) -> fmt::Result {
         }),
     )?;
     let waiting = each(|view| view.queued_bytes).map(|(labels, bytes)| (labels, bytes as f64));
-    page.gauges("cluster_queued_bytes", "Bytes that wait for the link", waiting)
+    page.gauges("cluster_queued_bytes", "Bytes queued for the link", waiting)
 }

@@ -195,7 +195,7 @@ async fn backup(request: HttpRequest, inside: Here) -> Answer {
     let query = query.map_err(|error| bad(format!("{error}; write ?group=1")))?;
     let group = query.get("group").map_or("1", String::as_str);
     let group = group.trim_start_matches('g').parse();
-    let group = group.map_err(|_| bad("a group is a number; write ?group=1".into()))?;
+    let group = group.map_err(|_| bad("the group must be a number; write ?group=1".into()))?;
     let me = Name::of_node(inside.sources.node.id(), Role::Outside);
     inside.backups.begin(&inside.sources.backup, group, &inside.sources.version, me).await
 }
@@ -261,7 +261,7 @@ async fn fill_disk(request: HttpRequest, inside: Here) -> Answer {
         "full=false" => false,
         _ => {
             let text =
-                "write ?full=true for a disk without room, ?full=false for one that has it again";
+                "write ?full=true to simulate a full disk, or ?full=false to stop";
             return Err(Refusal::new(StatusCode::BAD_REQUEST, text));
         }
     };
@@ -280,7 +280,7 @@ async fn set_faults(request: HttpRequest, body: web::Payload, inside: Here) -> A
     let bad = |text: String| Refusal::new(StatusCode::BAD_REQUEST, text);
     let read = timeout(BODY_TIMEOUT, body.to_bytes_limited(BODY_BYTES_MAX)).await;
     let read = read.map_err(|_| {
-        let text = format!("the body has not come within {BODY_TIMEOUT:?}; send it again");
+        let text = format!("the body did not arrive within {BODY_TIMEOUT:?}; send it again");
         Refusal::new(StatusCode::REQUEST_TIMEOUT, text)
     })?;
     let read = read.map_err(|_| {
@@ -289,7 +289,7 @@ async fn set_faults(request: HttpRequest, body: web::Payload, inside: Here) -> A
     })?;
     let read = read.map_err(|error| bad(format!("the body cannot be read: {error}")))?;
     let faults: Faults = serde_json::from_slice(&read).map_err(|error| {
-        bad(format!("these are no faults: {error}. Write {FAULTS_EXAMPLE}; {{}} heals everything"))
+        bad(format!("invalid faults: {error}. Write {FAULTS_EXAMPLE}; {{}} heals everything"))
     })?;
     known_nodes(&read, cluster).map_err(bad)?;
     // Store and send under one lock, so the copy always matches the faults sent last.
@@ -338,7 +338,7 @@ async fn metrics(inside: Here, request: HttpRequest) -> Answer {
         status: status.ok(),
     };
     let text = metrics::render(scrape).map_err(|_| {
-        let text = "a number that the format cannot hold; /debug/actors and /debug/status have it";
+        let text = "a value cannot be encoded as a metric; see /debug/actors and /debug/status";
         Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text)
     })?;
     let (content_type, text) = match metrics::classic::is_preferred(&request) {
@@ -359,7 +359,7 @@ async fn readyz(inside: Here) -> Answer {
     let unready = |text: &str| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text);
     if status.groups.iter().flat_map(|group| &group.members).any(|members| !members.majority) {
         return Err(unready(
-            "no majority of the members can be reached, so nothing is answered: start those that are down",
+            "no majority of the members can be reached, so no commands are served: start the nodes that are down",
         ));
     }
     let status = status.whole;
@@ -385,12 +385,12 @@ fn readiness(status: &Status) -> Result<(), &'static str> {
 }
 
 fn wrong_method(request: &HttpRequest) -> Refusal {
-    let text = format!("{} {} cannot be done; see `endpoints`", request.method(), request.path());
+    let text = format!("{} {} is not supported; see `endpoints`", request.method(), request.path());
     Refusal::new(StatusCode::METHOD_NOT_ALLOWED, text).instead("endpoints", endpoints())
 }
 
 fn unknown_path(request: &HttpRequest) -> Refusal {
-    let text = format!("nothing is at {}; see `endpoints`", request.path());
+    let text = format!("no endpoint at {}; see `endpoints`", request.path());
     Refusal::new(StatusCode::NOT_FOUND, text).instead("endpoints", endpoints())
 }
 
@@ -437,7 +437,7 @@ impl Inside {
             Some(name) => format!("{name} lives on {}, and this is {node}; ask there", name.node),
             None => {
                 let text: String = text.chars().take(64).collect();
-                format!("no actor `{text}` on {node}; see `actors` for those that live here")
+                format!("no actor `{text}` on {node}; see `actors` for the actors on this node")
             }
         };
         words.truncate(256);
@@ -468,7 +468,7 @@ fn own_page(request: &HttpRequest) -> Result<(), Refusal> {
     match origin {
         Some(origin) if text(header::HOST) != Some(origin) => Err(Refusal::new(
             StatusCode::FORBIDDEN,
-            "the page of another site may not do this; use this node's own page, or curl",
+            "requests from another site are not allowed; use this node's own page, or curl",
         )),
         _ => Ok(()),
     }

@@ -121,11 +121,11 @@ pub fn spawn_thread(listener: TcpListener, sources: Sources) -> io::Result<Handl
             })
         });
         if let Err(error) = served {
-            tracing::error!(%address, %error, "the debug endpoints have stopped; the node goes on without them");
+            tracing::error!(%address, %error, "the debug endpoints have stopped; the node continues without them");
             let _ = tell.try_send(Err(error));
         }
     })?;
-    let gone = |_| Err(io::Error::other("the thread of the debug endpoints ended at once"));
+    let gone = |_| Err(io::Error::other("the thread of the debug endpoints exited during startup"));
     let server = told.recv().unwrap_or_else(gone)?;
     Ok(Handle { address, server, thread: Some(thread) })
 }

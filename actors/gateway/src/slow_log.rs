@@ -162,7 +162,7 @@ impl SlowLog {
         let count = self.samples.len() as u64;
         let Some((last, _)) = self.samples.back().filter(|_| threshold_ms > 0) else {
             return match threshold_ms {
-                0 => "Nothing is watched. CONFIG SET latency-monitor-threshold 100 keeps the slowest command of \
+                0 => "Latency monitoring is off. CONFIG SET latency-monitor-threshold 100 keeps the slowest command of \
                       each second, from 100 ms on.\n"
                     .into(),
                 ms => format!("No command of this node took {ms} ms or longer.\n"),
@@ -173,7 +173,7 @@ impl SlowLog {
         format!(
             "In {count} different seconds a command took {threshold_ms} ms or longer: {} ms on average, {most} ms at \
              most. The last time was {} s ago.\nSLOWLOG GET names such commands. A write waits for the disks of a \
-             majority of the nodes, and for a new leader when one is lost: the log of each node tells of both.\n",
+             majority of the nodes, and for a new leader when one is lost: each node logs both.\n",
             sum / count,
             now.saturating_sub(*last),
         )
@@ -240,7 +240,7 @@ mod tests {
             Value::Verbatim(text) | Value::Error(text) => String::from_utf8(text.to_vec()).unwrap(),
             other => panic!("{other:?}"),
         };
-        assert!(text(&mut log, SlowLogCall::Doctor, &node).contains("Nothing is watched"));
+        assert!(text(&mut log, SlowLogCall::Doctor, &node).contains("monitoring is off"));
         node.settings.latency_ms = 10;
         assert!(text(&mut log, SlowLogCall::Doctor, &node).contains("No command"));
         let graph = || SlowLogCall::Graph("command".into());

@@ -40,7 +40,7 @@ fn keepalive() -> TcpKeepalive {
 
 /// The error for a plaintext client when TLS is required.
 const ONLY_TLS: &[u8] =
-    b"-ERR this node takes encrypted connections only: connect with TLS (rediss://, redis-cli --tls)\r\n";
+    b"-ERR this node accepts encrypted connections only: connect with TLS (rediss://, redis-cli --tls)\r\n";
 
 /// A read buffer shared by all sockets, so that an idle connection needs none.
 pub(crate) type ReadBuffer = Rc<RefCell<BytesMut>>;

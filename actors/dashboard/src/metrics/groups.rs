@@ -16,11 +16,11 @@ pub(super) fn write(node: NodeId, groups: &[GroupStatus], page: &mut Page<'_>) -
     let each = |value: fn(&GroupStatus) -> u64| {
         named.iter().map(move |(name, group)| ([("group", name.as_str())], value(group) as f64))
     };
-    let help = "Last index applied here; how far a member is behind shows against the others";
+    let help = "Last index applied here; compare members to see their lag";
     page.gauges("group_applied", help, each(|group| group.status.applied))?;
     page.gauges(
         "group_leads",
-        "1 on the node that leads, as far as it knows",
+        "1 if this node considers itself the leader",
         named.iter().map(|(name, group)| {
             let leads = group.status.leader == Some(node.0);
             ([("group", name.as_str())], f64::from(leads))
@@ -28,7 +28,7 @@ pub(super) fn write(node: NodeId, groups: &[GroupStatus], page: &mut Page<'_>) -
     )?;
     page.gauges(
         "group_majority_reachable",
-        "1 if a majority of the members with a vote can be reached from here, this node included",
+        "1 if this node can reach a majority of the voters, counting itself",
         named.iter().filter_map(|(name, group)| {
             let majority = group.members.as_ref()?.majority;
             Some(([("group", name.as_str())], f64::from(majority)))
@@ -45,12 +45,12 @@ fn write_memory(groups: &[GroupStatus], page: &mut Page<'_>) -> fmt::Result {
     let figures = |name: &'static str| {
         stores().map(move |group| group.status.figures.get(name).copied().unwrap_or_default())
     };
-    let help = "What the keys take, as maxmemory counts it";
+    let help = "Memory used by the keys, as counted for maxmemory";
     page.gauge("store_memory_bytes", help, figures("maxmemory_used").sum::<u64>() as f64)?;
     let most = figures("maxmemory").max().unwrap_or_default();
-    page.gauge("store_memory_max_bytes", "What maxmemory allows; 0: no limit", most as f64)?;
-    let help = "Keys that were removed because they were due";
+    page.gauge("store_memory_max_bytes", "The maxmemory limit, or 0 for none", most as f64)?;
+    let help = "Keys that expired";
     page.counter("store_expired_keys", help, figures("expired_keys").sum::<u64>())?;
-    let help = "Keys that were removed to make room";
+    let help = "Keys evicted to free memory";
     page.counter("store_evicted_keys", help, figures("evicted_keys").sum::<u64>())
 }

@@ -32,15 +32,15 @@ pub struct Host {
 impl Host {
     pub(super) fn write(&self, page: &mut Page<'_>) -> fmt::Result {
         let Host { usage, disk_available, certificate_expires } = self;
-        let help = "Memory that the process takes";
+        let help = "Memory used by the process";
         page.gauge("process_memory_bytes", help, usage.memory as f64)?;
-        let help = "Time of the processors that the process has taken";
+        let help = "CPU time used by the process";
         page.counter("process_cpu_seconds", help, (usage.user + usage.system).as_secs_f64())?;
         let help =
-            "1 while writes are refused that take more, because the machine has little memory left";
+            "1 while writes that need more memory are refused because the machine is low on memory";
         page.gauge("process_memory_short", help, f64::from(usage.is_memory_short))?;
         if let Some(bytes) = disk_available {
-            let help = "Free room on the disk of the data directory";
+            let help = "Free space on the disk of the data directory";
             page.gauge("disk_available_bytes", help, *bytes as f64)?;
         }
         if let Some(seconds) = certificate_expires {
@@ -55,26 +55,26 @@ pub(super) fn write_gateway(totals: &Totals, page: &mut Page<'_>) -> fmt::Result
     let counters = totals.counters();
     page.histograms(
         "gateway_command_duration_seconds",
-        "From when a command was read until it was answered, of those that need the store",
+        "Latency of store commands, from parsing to reply",
         [("read", totals.reads()), ("write", totals.writes())]
             .into_iter()
             .map(|(access, view)| ([("access", access)], view)),
     )?;
     page.gauge("gateway_clients", "Clients that are connected", counters.clients as f64)?;
-    let help = "Clients that have come, refused ones included";
+    let help = "Connections received, including refused ones";
     page.counter("gateway_connections", help, counters.connections)?;
     let help = "Clients that were refused, because clients_max were connected";
     page.counter("gateway_clients_refused", help, counters.rejected)?;
     page.counter("gateway_commands", "Commands that were answered", counters.commands)?;
     page.counters(
         "gateway_errors",
-        "Errors that were answered, by their first word",
+        "Error replies, by error prefix",
         counters.errors.by_word().map(|(word, count)| ([("kind", word)], count)),
     )?;
     page.counter("gateway_received_bytes", "Bytes read from clients", counters.input_bytes)?;
     page.counter("gateway_sent_bytes", "Bytes written to clients", counters.output_bytes)?;
-    page.counter("gateway_hits", "Keys that were read and there", counters.hits)?;
-    page.counter("gateway_misses", "Keys that were read and not there", counters.misses)
+    page.counter("gateway_hits", "Reads of existing keys", counters.hits)?;
+    page.counter("gateway_misses", "Reads of missing keys", counters.misses)
 }
 
 pub(super) fn write_stages(stages: &Stages, page: &mut Page<'_>) -> fmt::Result {
@@ -89,8 +89,8 @@ pub(super) fn write_stages(stages: &Stages, page: &mut Page<'_>) -> fmt::Result 
          it is applied",
         each.into_iter().map(|(stage, view)| ([("stage", stage)], view)),
     )?;
-    let help = "From when a snapshot is begun until it is on the disk";
+    let help = "Time from the start of a snapshot until it is on disk";
     page.histogram("rsm_snapshot_duration_seconds", help, stages.snapshots.view())?;
-    let help = "How often a leader was found where none was known, or another one";
+    let help = "Leader changes, including from no known leader";
     page.counter("rsm_leader_changes", help, stages.leader_changes())
 }

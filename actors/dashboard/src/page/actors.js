@@ -1,12 +1,12 @@
-// The actors of this node, each with its mailbox and, when it is chosen, the messages that it has handled last.
+// This node's actors and their mailboxes. The selected actor also shows its recent messages.
 
 import { count, time } from "./words.js";
 
-// An actor that works on one message for so long is shown as stuck.
+// An actor that spends this long on one message is shown as stuck.
 const STUCK_NS = 1e9;
-// So many waiting messages fill the bar; it is drawn by powers of two.
+// The queue depth that fills the bar. The scale is logarithmic.
 const FULL = 1 << 16;
-// So many of its last messages are shown.
+// The number of recent messages to show.
 const SHOWN = 12;
 
 const rows = new Map();
@@ -44,7 +44,7 @@ function choose(name) {
   }
 }
 
-/** What has to be asked for, to show the messages that were chosen. */
+/** The URL of the selected actor's mailbox, if any. */
 export const wanted = () => chosen && `/debug/actors/${chosen}/mailbox`;
 
 function addRow(name) {
@@ -114,11 +114,11 @@ export function showMessages(mailbox) {
   const oldest = mailbox.oldest;
   waiting.textContent = oldest
     ? `${count(mailbox.depth)} wait; the first, ${oldest.kind}, for ${time(Math.round(oldest.age_ns / 1000))}. `
-    : "Nothing waits. ";
+    : "No messages are queued. ";
   const link = document.createElement("a");
   link.href = `/debug/actors/${mailbox.name}/mailbox`;
-  link.textContent = "All of it as data";
-  // What has the focus keeps it.
+  link.textContent = "Full mailbox as JSON";
+  // Preserve the keyboard focus.
   const isFocused = place.contains(document.activeElement);
   waiting.append(link);
   place.replaceChildren(waiting, table);

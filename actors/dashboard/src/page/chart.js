@@ -1,10 +1,10 @@
-// A chart without axes: it shows how something went, and the text beneath says up to where.
+// A sparkline. The caption below it states the maximum.
 
 const SVG = "http://www.w3.org/2000/svg";
 const WIDTH = 300;
 const HEIGHT = 60;
 
-/** The line through the numbers; it ends where one is missing, and goes on behind. */
+/** The SVG path through the numbers, with a gap for each missing value. */
 function line(numbers, top) {
   const step = WIDTH / Math.max(numbers.length - 1, 1);
   let isDown = false;
@@ -21,7 +21,7 @@ function line(numbers, top) {
   return parts.join("");
 }
 
-/** Draws rows of numbers, each in the colour of its class, to one scale. Gives the highest number, if there is any. */
+/** Draws series to one scale, each in its class's colour. Returns the maximum, or `null` without data. */
 export function draw(svg, rows) {
   const numbers = Object.values(rows).flat().filter((number) => number !== null);
   const top = Math.max(1, ...numbers);

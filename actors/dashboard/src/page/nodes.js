@@ -11,7 +11,7 @@ function state(node) {
   return ["good", "answers"];
 }
 
-/** Whom a node takes for the leader; with several groups, of each. */
+/** The leader of each group, according to this node. */
 function leaders(node) {
   const groups = node.groups ?? [];
   const name = (group) => (group.leader === null ? "nobody" : `node ${group.leader}`);

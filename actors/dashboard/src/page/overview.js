@@ -1,4 +1,4 @@
-// The first part of the page: how the service is.
+// The top of the page: the state of the service.
 
 import { draw } from "./chart.js";
 import { row, seconds } from "./past.js";
@@ -7,7 +7,7 @@ import { age, bytes, count, time } from "./words.js";
 
 const element = (id) => document.getElementById(id);
 
-/** Sets a text, if it is another one: what has not changed is not read out again. */
+/** Sets the text only if it changed, so that screen readers do not repeat it. */
 function say(target, text) {
   if (target.textContent !== text) target.textContent = text;
 }
@@ -17,7 +17,7 @@ function tile(id, value, note) {
   say(element(id).querySelector(".note"), note);
 }
 
-/** Draws a chart, and says in words what there is to see; `most` describes the highest value. */
+/** Draws a chart and its caption. `most` formats the maximum. */
 function chart(id, rows, most) {
   const [first] = Object.values(rows);
   const past = `in the last ${age(seconds(first.length))}`;
@@ -33,7 +33,7 @@ function showLoad(nodes, now) {
     say(element(id).querySelector(".value"), count(sum(nodes, field)));
     chart(id, { [id]: row(field, add, now) }, (highest) => `at most ${count(highest)}`);
   }
-  // Of all commands as many take no longer than at the slowest node.
+  // The slowest node's percentile is an upper bound for the whole cluster.
   say(element("median"), time(most(nodes, "latency_median_us")?.latency_median_us));
   say(element("late"), time(most(nodes, "latency_p99_us")?.latency_p99_us));
   const late = row("latency_p99_us", Math.max, now);
@@ -48,7 +48,7 @@ function showMachines(nodes) {
   const room = least(nodes, "disk_free_bytes");
   tile("room", bytes(room?.disk_free_bytes), room ? `the least, at node ${room.node}` : "not known yet");
   const lag = most(nodes, "behind");
-  const none = lag ? "every node has applied all" : "no node tells";
+  const none = lag ? "every node is up to date" : "no node reports its lag";
   tile("lag", lag ? count(lag.behind) : "–", lag?.behind > 0 ? `entries of the log, at node ${lag.node}` : none);
 }
 

@@ -1,4 +1,4 @@
-// Asks this node how all nodes are, and for its actors: one question a second, while somebody looks.
+// Polls this node for the cluster state and its actors: one request per second while the page is visible.
 
 import * as actors from "./actors.js";
 import * as nodes from "./nodes.js";
@@ -8,7 +8,7 @@ import * as past from "./past.js";
 const EVERY_MS = 1000;
 const PATIENCE_MS = 5000;
 
-/** Since when this node has not answered; `null` while it does. */
+/** When this node stopped responding; `null` while it responds. */
 let silentSince = null;
 
 async function ask(path) {
@@ -38,14 +38,14 @@ async function showMessages() {
   if (path) actors.showMessages(await ask(path));
 }
 
-/** Says whether this node answers; `error` tells why not. */
+/** Shows or hides the warning that this node is not responding. */
 function showSilence(error) {
   const silence = document.getElementById("silence");
   if (!error) {
     silentSince = null;
   } else {
     silentSince ??= new Date().toLocaleTimeString();
-    const text = `This node has not answered since ${silentSince}. What is below is from then; ask another node.`;
+    const text = `This node has not answered since ${silentSince}. The data below is from that time; try another node.`;
     if (silence.textContent !== text) silence.textContent = text;
     silence.title = error.message;
     document.title = "No answer – Quorate";
@@ -58,17 +58,17 @@ async function forever() {
   for (let turn = 0; ; turn += 1) {
     const others = [showActors, ...(actors.wanted() ? [showMessages] : [])];
     if (document.hidden) {
-      // Nobody looks.
+      // Do not poll while the page is hidden.
     } else if (turn % 2 === 0) {
       await showCluster().then(() => showSilence(null), showSilence);
     } else {
-      // Whether the node answers at all, the other question tells.
+      // Ignore errors: the cluster request detects an unresponsive node.
       await others[((turn - 1) / 2) % others.length]().catch(() => {});
     }
     await new Promise((wake) => setTimeout(wake, EVERY_MS));
   }
 }
 
-// Whoever chooses an actor need not wait for its turn.
+// Load a selected actor's messages without waiting for the next poll.
 document.getElementById("actors").addEventListener("click", () => showMessages().catch(() => {}));
 forever();

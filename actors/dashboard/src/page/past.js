@@ -1,17 +1,17 @@
-// The last minutes of the whole cluster, put together from what each node remembers of its clients.
+// The cluster's recent load, merged from each node's history.
 
-/** What was heard last of each node: a node that stops answering has had a past all the same. */
-const heard = new Map();
+/** Each node's latest history. It is kept when the node stops responding. */
+const histories = new Map();
 
 export function remember(nodes, now) {
   for (const { node, history } of nodes) {
-    if (history) heard.set(node, { at: now, history });
+    if (history) histories.set(node, { at: now, history });
   }
 }
 
-/** One row of numbers for all nodes, the newest last; `join` puts those of one moment together. */
+/** One series for all nodes, oldest first. `join` combines samples of the same interval. */
 export function row(field, join, now) {
-  const rows = [...heard.values()].map(({ at, history }) => {
+  const rows = [...histories.values()].map(({ at, history }) => {
     const missed = Math.floor((now - at) / history.interval_ms);
     return [...history[field], ...Array(missed).fill(null)].slice(missed);
   });
@@ -22,8 +22,8 @@ export function row(field, join, now) {
   });
 }
 
-/** How many seconds a row of so many numbers goes back. */
+/** The seconds covered by a series of this length. */
 export function seconds(length) {
-  const interval = [...heard.values()][0]?.history.interval_ms ?? 0;
+  const interval = [...histories.values()][0]?.history.interval_ms ?? 0;
   return (length * interval) / 1000;
 }

@@ -1,8 +1,8 @@
-// What all nodes together say of the service.
+// Derives the state of the service from the nodes' reports.
 
 import { nodes as named } from "./words.js";
 
-/** All that the nodes say of each group, by its number. */
+/** The nodes' reports, by group number. */
 function groups(nodes) {
   const found = new Map();
   for (const node of nodes) {
@@ -14,7 +14,7 @@ function groups(nodes) {
   return found;
 }
 
-/** Who leads: whoever says so of itself, or else whom others take for the leader and who answers. */
+/** The node that reports itself as leader, or else a reachable node that others report as leader. */
 function leaderOf(views, answering) {
   const led = views.filter((view) => answering.has(view.leader));
   return (led.find((view) => view.leader === view.by) ?? led[0])?.leader ?? null;
@@ -26,13 +26,13 @@ function describeLeaders(leaders) {
   for (const [group, leader] of leaders) {
     if (leader !== null) led.set(leader, [...(led.get(leader) ?? []), group]);
   }
-  if (led.size === 0) return "Nobody leads now: the next command has a leader elected.";
+  if (led.size === 0) return "There is no leader: the next command starts an election.";
   if (leaders.size === 1) return `Node ${[...led.keys()][0]} leads.`;
   const each = [...led].sort(([a], [b]) => a - b);
   return each.map(([node, of]) => `Node ${node} leads ${of.map((group) => `g${group}`).join(", ")}.`).join(" ");
 }
 
-/** How the service is: a level, a verdict, the reason for it, and who leads which groups. */
+/** Returns the state of the service: a level, a verdict, its reason, and the leaders. */
 export function judge(nodes) {
   const answering = new Set(nodes.filter((node) => node.reachable).map((node) => node.node));
   const silent = nodes.filter((node) => !node.reachable).map((node) => node.node);
@@ -48,15 +48,15 @@ export function judge(nodes) {
     return { ...say("bad", "No majority: commands are not answered", without), led: "" };
   }
   if (views.some((group) => group.some((view) => view.full))) {
-    return say("bad", "Writes are refused: disks are full", "A majority of the disks has no room. Make some, or delete keys.");
+    return say("bad", "Writes are refused: disks are full", "A majority of the disks are full. Free some space, or delete keys.");
   }
   if (silent.length > 0) {
     const verdict = `Serving, but ${named(silent)} ${are} not answer`;
-    return say("warning", verdict, `A majority is there. ${start}`);
+    return say("warning", verdict, `A majority is available. ${start}`);
   }
   const begins = nodes.filter((node) => node.groups?.some((group) => !group.ready)).map((node) => node.node);
   if (begins.length > 0) {
-    return say("warning", `Serving while ${named(begins)} ${begins.length === 1 ? "recovers" : "recover"}`, "A majority is there.");
+    return say("warning", `Serving while ${named(begins)} ${begins.length === 1 ? "recovers" : "recover"}`, "A majority is available.");
   }
   const apart = nodes.filter((node) => node.groups?.some((group) => !group.majority)).map((node) => node.node);
   if (apart.length > 0) {

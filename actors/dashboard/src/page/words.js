@@ -1,4 +1,4 @@
-// Numbers as people read them.
+// Formats numbers for display.
 
 const NONE = "–";
 
@@ -7,7 +7,7 @@ export function count(number) {
   return number.toLocaleString("en", { maximumFractionDigits: 0 });
 }
 
-/** A time that was measured in microseconds. */
+/** Formats a duration given in microseconds. */
 export function time(us) {
   if (us === null || us === undefined) return NONE;
   if (us < 1000) return `${us} µs`;
@@ -26,7 +26,7 @@ export function bytes(number) {
   return `${number.toFixed(number < 10 && unit > 0 ? 1 : 0)} ${units[unit]}`;
 }
 
-/** How long something has been going on, in seconds. */
+/** Formats a duration given in seconds. */
 export function age(seconds) {
   if (seconds === null || seconds === undefined) return NONE;
   if (seconds < 120) return `${Math.floor(seconds)} s`;

@@ -146,10 +146,10 @@ impl Gateway {
         self.info.usage = self.config.usage.map_or_else(Usage::default, |usage| usage());
         match (was_short, self.info.usage.is_memory_short) {
             (false, true) => tracing::warn!(
-                "the machine has little memory left: writes that take more are refused; delete keys, set \
+                "the machine has little memory left: writes that need more are refused; delete keys, set \
                  maxmemory, or give it more"
             ),
-            (true, false) => tracing::info!("the machine has memory again: all writes are taken"),
+            (true, false) => tracing::info!("the machine has memory again: all writes are accepted"),
             _ => {}
         }
         let (now, counters) = (ctx.now(), self.config.counts.totals.counters());

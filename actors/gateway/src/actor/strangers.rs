@@ -12,7 +12,7 @@ const TOO_LATE: &[u8] = b"-ERR no login has come on this connection in time: con
 /// The error for an unauthenticated client with a large input while the total input exceeds its
 /// limit.
 pub(super) const TOO_MUCH: &[u8] =
-    b"-ERR this node has much to read just now: log in before you send more\r\n";
+    b"-ERR this node has too much pending input: log in before you send more\r\n";
 
 impl Gateway {
     /// Notes whether a client has yet to log in, and since when.

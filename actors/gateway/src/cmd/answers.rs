@@ -36,7 +36,7 @@ impl Shape {
             Outcome::Done(Reply::Error(error)) => self.error(error),
             Outcome::Done(reply) => self.reply(reply),
             Outcome::Maybe => error::fixed(
-                "INDETERMINATE the versioned write was carried out or refused, once, and its answer \
+                "INDETERMINATE the versioned write was executed or refused, once, and its answer \
                  is lost: read the key to see which value it holds",
             ),
             Outcome::Refused(refusal) => refused(refusal),
@@ -70,7 +70,7 @@ impl Shape {
             }
             // The server broke the protocol. The operation may have taken effect.
             (_, _) => error::fixed(
-                "INDETERMINATE the store gave an answer of another kind than the command has: \
+                "INDETERMINATE the store returned an unexpected reply type: \
                  the command may have been executed",
             ),
         }
@@ -90,7 +90,7 @@ impl Shape {
                 _ => error::fixed(error::OUT_OF_MEMORY),
             },
             KvError::AnswerNotKept => error::fixed(
-                "FORGOTTEN the command was settled before, and its answer is not kept: the session has gone on, or the \
+                "FORGOTTEN the command completed earlier, and its answer is not kept: the session has advanced, or the \
                  answer was long",
             ),
             KvError::TooManySessions => error::fixed(

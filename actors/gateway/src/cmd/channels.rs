@@ -15,7 +15,7 @@ const ASKS: &str = "pubsub loading stale";
 pub(super) const COMMANDS: &[Spec] = &[
     pubsub("psubscribe", -2, |call| subscribe(call, Kind::Pattern))
         .flags(LISTENS)
-        .says("pattern...", "Listens to all channels whose names fit a pattern"),
+        .says("pattern...", "Subscribes to all channels whose names match a pattern"),
     pubsub("publish", 3, |call| publish(call, false))
         .flags("pubsub loading stale fast")
         .says("channel message", "Sends a message to the subscribers of a channel"),
@@ -26,55 +26,55 @@ pub(super) const COMMANDS: &[Spec] = &[
             pubsub("pubsub|channels", -2, |call| channels(call, Kind::Channel))
                 .flags(ASKS)
                 .since("2.8.0")
-                .says("[pattern]", "Gives the channels that clients of this node listen to"),
+                .says("[pattern]", "Lists the channels that have subscribers on this node"),
             pubsub("pubsub|numpat", 2, |call| {
                 let patterns = call.node.channels.active(Kind::Pattern).count();
                 Ok(Action::Answer(Value::count(patterns as u64)))
             })
             .flags(ASKS)
             .since("2.8.0")
-            .says("", "Counts the patterns that clients of this node listen to"),
+            .says("", "Counts the patterns that have subscribers on this node"),
             pubsub("pubsub|numsub", -2, |call| listeners(call, Kind::Channel))
                 .flags(ASKS)
                 .since("2.8.0")
-                .says("[channel...]", "Counts the clients of this node that listen to channels"),
+                .says("[channel...]", "Counts this node's subscribers of each channel"),
             pubsub("pubsub|shardchannels", -2, |call| channels(call, Kind::Shard))
                 .flags(ASKS)
                 .since("7.0.0")
                 .says(
                     "[pattern]",
-                    "Gives the channels of shards that clients of this node listen to",
+                    "Lists the shard channels that have subscribers on this node",
                 ),
             pubsub("pubsub|shardnumsub", -2, |call| listeners(call, Kind::Shard))
                 .flags(ASKS)
                 .since("7.0.0")
                 .says(
                     "[shardchannel...]",
-                    "Counts the clients of this node that listen to channels of shards",
+                    "Counts this node's subscribers of each shard channel",
                 ),
             Spec::help("pubsub|help", "pubsub").since("6.2.0"),
         ]),
     pubsub("punsubscribe", -1, |call| unsubscribe(call, Kind::Pattern))
         .flags(LISTENS)
-        .says("[pattern...]", "Listens to patterns no longer"),
+        .says("[pattern...]", "Cancels pattern subscriptions"),
     pubsub("spublish", 3, |call| publish(call, true))
         .flags("pubsub loading stale fast")
         .since("7.0.0")
-        .says("shardchannel message", "Sends a message to the subscribers of a channel of a shard"),
+        .says("shardchannel message", "Sends a message to the subscribers of a shard channel"),
     pubsub("ssubscribe", -2, |call| subscribe(call, Kind::Shard))
         .flags(LISTENS)
         .since("7.0.0")
-        .says("shardchannel...", "Listens to channels of shards"),
+        .says("shardchannel...", "Subscribes to shard channels"),
     pubsub("subscribe", -2, |call| subscribe(call, Kind::Channel))
         .flags(LISTENS)
-        .says("channel...", "Listens to channels"),
+        .says("channel...", "Subscribes to channels"),
     pubsub("sunsubscribe", -1, |call| unsubscribe(call, Kind::Shard))
         .flags(LISTENS)
         .since("7.0.0")
-        .says("[shardchannel...]", "Listens to channels of shards no longer"),
+        .says("[shardchannel...]", "Cancels shard channel subscriptions"),
     pubsub("unsubscribe", -1, |call| unsubscribe(call, Kind::Channel))
         .flags(LISTENS)
-        .says("[channel...]", "Listens to channels no longer"),
+        .says("[channel...]", "Cancels channel subscriptions"),
 ];
 
 const fn pubsub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {

@@ -8,24 +8,24 @@ use crate::session::Replies;
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::container("client", "connection", SUBCOMMANDS)
     .since("2.4.0")
-    .says("", "What a connection says and asks about itself")];
+    .says("", "Inspects and manages connections")];
 
 const SUBCOMMANDS: &[Spec] = &[
     sub("client|caching", 3, tracking::caching)
         .since("6.0.0")
-        .says("YES|NO", "Has the reads of the next command tracked, or not"),
-    sub("client|getname", 2, getname).since("2.6.9").says("", "Gives the name of this connection"),
+        .says("YES|NO", "Turns tracking on or off for the next command's reads"),
+    sub("client|getname", 2, getname).since("2.6.9").says("", "Returns the name of this connection"),
     sub("client|getredir", 2, tracking::getredir)
         .since("6.0.0")
-        .says("", "Gives the connection that is told of changes in place of this one"),
+        .says("", "Returns the connection that receives this one's invalidations"),
     Spec::help("client|help", "connection").since("5.0.0"),
-    sub("client|id", 2, id).since("5.0.0").says("", "Gives the number of this connection"),
+    sub("client|id", 2, id).since("5.0.0").says("", "Returns the id of this connection"),
     sub("client|info", 2, info).since("6.2.0").says("", "Describes this connection"),
     sub("client|kill", -3, connections::kill)
         .flags("admin noscript loading stale")
         .says(
             "ip:port|[ID client-id] [TYPE type] [ADDR ip:port] [LADDR ip:port] [USER username] [SKIPME yes|no]",
-            "Ends connections to this node",
+            "Closes connections to this node",
         ),
     sub("client|list", -2, connections::list)
         .flags("admin noscript loading stale")
@@ -33,14 +33,14 @@ const SUBCOMMANDS: &[Spec] = &[
     sub("client|no-evict", 3, on_or_off)
         .flags("admin noscript loading stale")
         .since("7.0.0")
-        .says("ON|OFF", "Changes nothing: no connection is ended for want of memory"),
+        .says("ON|OFF", "Has no effect: connections are not evicted"),
     sub("client|no-touch", 3, on_or_off)
         .since("7.2.0")
-        .says("ON|OFF", "Changes nothing: reading a key leaves no trace"),
+        .says("ON|OFF", "Has no effect: reads do not update access times"),
     sub("client|pause", -3, pause)
         .flags("admin noscript loading stale")
         .since("3.0.0")
-        .says("timeout [WRITE|ALL]", "Lets operations wait for so many milliseconds"),
+        .says("timeout [WRITE|ALL]", "Delays commands for the given number of milliseconds"),
     sub("client|reply", 3, reply)
         .since("3.2.0")
         .says("ON|OFF|SKIP", "Chooses whether requests are answered"),
@@ -52,15 +52,15 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("6.0.0")
         .says(
             "ON|OFF [REDIRECT client-id] [PREFIX prefix...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
-            "Tells this connection when what it has read changes",
+            "Notifies this connection when keys that it has read change",
         ),
     sub("client|trackinginfo", 2, tracking::trackinginfo)
         .since("6.2.0")
-        .says("", "Tells how changes are told to this connection"),
+        .says("", "Returns the tracking options of this connection"),
     sub("client|unblock", -3, unblock)
         .flags("admin noscript loading stale")
         .since("5.0.0")
-        .says("client-id [TIMEOUT|ERROR]", "Ends the waiting of a connection to this node"),
+        .says("client-id [TIMEOUT|ERROR]", "Unblocks a blocked connection on this node"),
     sub("client|unpause", 2, |_| Ok(Action::Gateway(GatewayCall::Pause(None))))
         .flags("admin noscript loading stale")
         .since("6.2.0")

@@ -18,14 +18,14 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec::new("asking", 1, "cluster", accepted)
         .flags("fast")
         .since("3.0.0")
-        .says("", "Changes nothing: nobody is sent elsewhere by ASK"),
+        .says("", "Has no effect: ASK redirects are never sent"),
     Spec::container("cluster", "cluster", SUBCOMMANDS)
         .since("3.0.0")
-        .says("", "Tells which nodes serve which keys"),
+        .says("", "Reports which nodes serve which keys"),
     Spec::new("readonly", 1, "cluster", readonly)
         .flags("loading stale fast")
         .since("3.0.0")
-        .says("", "Has replicas answer reads, as freshly as the leader, where they would redirect"),
+        .says("", "Lets replicas serve linearizable reads instead of redirecting"),
     Spec::new("readwrite", 1, "cluster", readwrite)
         .flags("loading stale fast")
         .since("3.0.0")
@@ -38,18 +38,18 @@ const SUBCOMMANDS: &[Spec] = &[
         .says("slot", "Counts the keys of a hash slot, wherever they are"),
     sub("cluster|getkeysinslot", 4, keys_in_slot)
         .flags("stale")
-        .says("slot count", "Gives keys of a hash slot, wherever they are"),
+        .says("slot count", "Returns keys of a hash slot, wherever they are"),
     Spec::help("cluster|help", "cluster").since("5.0.0"),
-    sub("cluster|info", 2, info).says("", "Says how the cluster is"),
-    sub("cluster|keyslot", 3, keyslot).says("key", "Gives the hash slot of a key"),
-    sub("cluster|myid", 2, myid).says("", "Gives the id of this node"),
+    sub("cluster|info", 2, info).says("", "Reports the state of the cluster"),
+    sub("cluster|keyslot", 3, keyslot).says("key", "Returns the hash slot of a key"),
+    sub("cluster|myid", 2, myid).says("", "Returns the id of this node"),
     sub("cluster|nodes", 2, nodes).says("", "Describes the nodes, one in each line"),
     sub("cluster|replicas", 3, replicas)
         .since("5.0.0")
         .says("node-id", "Describes the nodes that follow this one, as CLUSTER NODES does"),
     sub("cluster|shards", 2, shards)
         .since("7.0.0")
-        .says("", "Gives the hash slots of each leader, and the nodes that hold them"),
+        .says("", "Returns the hash slots of each leader, and the nodes that hold them"),
     sub("cluster|slaves", 3, replicas).says("node-id", "Does the same as CLUSTER REPLICAS"),
     sub("cluster|slots", 2, slots).says("", "Lists the nodes of each range of hash slots"),
 ];

@@ -17,18 +17,18 @@ const SUBCOMMANDS: &[Spec] = &[
     sub("command|count", 2, count).says("", "Counts the commands"),
     sub("command|docs", -2, docs)
         .since("7.0.0")
-        .says("[command...]", "Says what commands do, for people"),
+        .says("[command...]", "Describes commands in human-readable form"),
     sub("command|getkeys", -3, getkeys)
-        .says("command [arg...]", "Gives the keys of a command with its arguments"),
+        .says("command [arg...]", "Returns the keys of a command with its arguments"),
     sub("command|getkeysandflags", -3, getkeysandflags).since("7.0.0").says(
         "command [arg...]",
-        "Gives the keys of a command with its arguments, and what it does with each",
+        "Returns the keys of a command with its arguments, and what it does with each",
     ),
     Spec::help("command|help", "server").since("5.0.0"),
     sub("command|info", -2, info).says("[command...]", "Describes commands, for programs"),
     sub("command|list", -2, list).since("7.0.0").says(
         "[FILTERBY MODULE|ACLCAT|PATTERN filter]",
-        "Gives the names of commands and subcommands",
+        "Returns the names of commands and subcommands",
     ),
 ];
 

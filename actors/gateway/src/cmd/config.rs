@@ -19,15 +19,15 @@ pub(super) const COMMANDS: &[Spec] = &[Spec::container("config", "server", SUBCO
     .says("", "The parameters of this node")];
 
 const SUBCOMMANDS: &[Spec] = &[
-    sub("config|get", -3, get).says("pattern...", "Gives the parameters whose names fit a pattern"),
+    sub("config|get", -3, get).says("pattern...", "Returns the parameters whose names match a pattern"),
     Spec::help("config|help", "server").since("5.0.0"),
-    sub("config|resetstat", 2, resetstat).says("", "Has the counters of INFO begin at 0 again"),
+    sub("config|resetstat", 2, resetstat).says("", "Resets the INFO counters to 0"),
     sub("config|rewrite", 2, rewrite)
         .since("2.8.0")
-        .says("", "Changes nothing: the limit of memory is kept at once, the rest never"),
+        .says("", "Has no effect: the memory limit is saved when set, and other settings are never saved"),
     sub("config|set", -4, set).says(
         "parameter value...",
-        "Changes how much the nodes may hold; or how this one keeps slow commands, and ends idle connections",
+        "Sets the memory limit of all nodes, or this node's slow log and idle timeout",
     ),
 ];
 

@@ -15,7 +15,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     connection("auth", -2, auth)
         .flags("noscript loading stale fast no_auth")
         .says("[username] password", "Logs the connection in"),
-    connection("echo", 2, echo).flags("loading stale fast").says("message", "Gives the message"),
+    connection("echo", 2, echo).flags("loading stale fast").says("message", "Returns the message"),
     connection("hello", -1, hello)
         .flags("noscript loading stale fast no_auth")
         .since("6.0.0")
@@ -30,7 +30,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     connection("reset", 1, reset)
         .flags("noscript loading stale fast no_auth allow_busy")
         .since("6.2.0")
-        .says("", "Makes the connection as it began"),
+        .says("", "Restores the connection's initial state"),
     connection("select", 2, select)
         .flags("loading stale fast")
         .says("index", "Chooses a database, from 0 to 15"),

@@ -14,7 +14,7 @@ const ADDRESS_BYTES_MAX: usize = 256;
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::container("members", "cluster", SUBCOMMANDS)
     .since("0.1.0")
-    .says("", "Which nodes the cluster has")];
+    .says("", "Lists and changes the cluster's nodes")];
 
 const SUBCOMMANDS: &[Spec] = &[
     sub("members|add", -4, add).says(
@@ -23,18 +23,18 @@ const SUBCOMMANDS: &[Spec] = &[
     ),
     sub("members|checksum", -3, checksum).says(
         "group [index]",
-        "Has all replicas take a checksum of their data, or gives the one taken at an index",
+        "Has all replicas take a checksum of their data, or returns the one taken at an index",
     ),
     Spec::help("members|help", "cluster").since("0.1.0"),
     sub("members|join", 5, join).says(
         "ticket peer-address client-address",
-        "Gives a number to a node that starts, and the settings of this one",
+        "Assigns a number to a joining node and returns this node's settings",
     ),
-    sub("members|list", 2, list).says("", "Gives the members of each group that is here"),
-    sub("members|remove", 3, remove).says("number", "Takes a node out of the cluster, for ever"),
+    sub("members|list", 2, list).says("", "Lists the members of each group on this node"),
+    sub("members|remove", 3, remove).says("number", "Removes a node from the cluster permanently"),
     sub("members|replace", -3, replace).says(
         "number [peer-address [client-address]]",
-        "Says where the machine is that takes, or has taken, the place of a member",
+        "Sets the address of the machine that replaces a member",
     ),
 ];
 
@@ -180,7 +180,7 @@ fn list(_: &mut Call<'_>) -> Parsed {
 fn checksum(call: &mut Call<'_>) -> Parsed {
     fn number<T: TryFrom<i64>>(text: &[u8]) -> Result<T, Value> {
         let number = canonical_i64(text).and_then(|number| T::try_from(number).ok());
-        number.ok_or_else(|| error::fixed("ERR the group and the index are numbers from 0 on"))
+        number.ok_or_else(|| error::fixed("ERR the group and the index must be non-negative integers"))
     }
     let index = match call.len() {
         3 => None,

@@ -9,7 +9,7 @@ use crate::{NodeInfo, Session, resp::Value};
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::new("monitor", 1, "server", monitor)
     .flags("admin noscript loading stale")
-    .says("", "Shows what clients ask of this node, until RESET")];
+    .says("", "Streams the commands that this node receives, until RESET")];
 
 fn monitor(call: &mut Call<'_>) -> Parsed {
     call.session.monitors = true;

@@ -9,7 +9,7 @@ pub(super) const COMMANDS: &[Spec] = &[Spec::new("quorate.once", -4, "transactio
     .since("0.2.0")
     .says(
         "session serial command [arg...]",
-        "Carries out a command once, however often and at whichever node it is sent under this name",
+        "Executes a command once per session and serial, even if it is retried at another node",
     )];
 
 /// The flags of commands that operate on keys and not on connection state.
@@ -17,7 +17,7 @@ const FLAGS: [&str; 3] = ["write", "readonly", "movablekeys"];
 
 fn once(call: &mut Call<'_>) -> Parsed {
     let Some(serial) = u64::try_from(call.integer(2)?).ok().filter(|serial| *serial > 0) else {
-        return Err(error::fixed("ERR a serial is a number from 1"));
+        return Err(error::fixed("ERR the serial must be a positive integer"));
     };
     let args = call.args.split_off(3);
     let spec = table::find(&args)?;

@@ -13,12 +13,12 @@ pub(super) const COMMANDS: &[Spec] = &[
     script("eval_ro", eval)
         .uses(&["RO access"])
         .since("7.0.0")
-        .says("script numkeys [key...] [arg...]", "Runs a script that changes nothing"),
+        .says("script numkeys [key...] [arg...]", "Runs a read-only script"),
     script("evalsha", evalsha)
-        .says("sha1 numkeys [key...] [arg...]", "Runs a script that this node knows"),
+        .says("sha1 numkeys [key...] [arg...]", "Runs a cached script"),
     script("evalsha_ro", evalsha).uses(&["RO access"]).since("7.0.0").says(
         "sha1 numkeys [key...] [arg...]",
-        "Runs a script that this node knows, and that changes nothing",
+        "Runs a cached read-only script",
     ),
     Spec::container(
         "script",
@@ -28,18 +28,18 @@ pub(super) const COMMANDS: &[Spec] = &[
                 .since("3.2.0")
                 .says("YES|SYNC|NO", "Refuses YES and SYNC: there is no debugger"),
             part("script|exists", -3, exists)
-                .says("sha1...", "Tells which scripts this node knows"),
-            part("script|flush", -2, flush).says("[ASYNC|SYNC]", "Forgets all scripts"),
+                .says("sha1...", "Checks which scripts are cached on this node"),
+            part("script|flush", -2, flush).says("[ASYNC|SYNC]", "Clears the script cache"),
             Spec::help("script|help", "scripting").since("5.0.0"),
             part("script|kill", 2, |_| {
                 Err(error::fixed("NOTBUSY No scripts in execution right now."))
             })
-            .says("", "Finds nothing to stop: long scripts end by themselves"),
-            part("script|load", 3, load).says("script", "Lets all nodes know a script"),
+            .says("", "Has no effect: long scripts are stopped automatically"),
+            part("script|load", 3, load).says("script", "Caches a script on all nodes"),
         ],
     )
     .since("2.6.0")
-    .says("", "The scripts that this node knows"),
+    .says("", "Manages the script cache"),
 ];
 
 const fn script(name: &'static str, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
@@ -74,7 +74,7 @@ fn load(call: &mut Call<'_>) -> Parsed {
             Ok(Action::Answer(Value::bulk(name.to_string())))
         }
         false => {
-            Err(error::fixed("ERR the scripts exceed 64 MiB together: SCRIPT FLUSH forgets them"))
+            Err(error::fixed("ERR the scripts exceed 64 MiB together: remove them with SCRIPT FLUSH"))
         }
     }
 }

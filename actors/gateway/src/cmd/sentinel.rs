@@ -15,11 +15,11 @@ pub(crate) const NAME: &str = "mymaster";
 pub(super) const COMMANDS: &[Spec] = &[
     Spec::new("role", 1, "server", role).flags("noscript loading stale fast").since("2.8.12").says(
         "",
-        "Says that this node takes reads and writes; at `listen_sentinel`, that it is a sentinel",
+        "Reports this node as a master, or as a sentinel on `listen_sentinel`",
     ),
     Spec::container("sentinel", "server", SUBCOMMANDS)
         .since("2.8.4")
-        .says("", "Answers clients that look for a master: it is the node that leads"),
+        .says("", "Reports the leader as the master to Sentinel clients"),
 ];
 
 const SUBCOMMANDS: &[Spec] = &[
@@ -27,28 +27,28 @@ const SUBCOMMANDS: &[Spec] = &[
         let nodes = call.node.members().filter(|member| member.alive).count();
         answer(Value::Simple(format!("OK {nodes} usable Sentinels.").into()))
     })
-    .says("name", "Says how many nodes answer"),
+    .says("name", "Counts the reachable nodes"),
     named("sentinel|get-master-addr-by-name", get_address)
-        .says("name", "Gives the address of the node that leads"),
+        .says("name", "Returns the address of the leader"),
     Spec::help("sentinel|help", "server").since("2.8.4"),
     named("sentinel|master", |call| {
         let name = String::from_utf8_lossy(call.arg(2)).into_owned();
         answer(master(call, &name))
     })
-    .says("name", "Describes the node that leads"),
+    .says("name", "Describes the leader"),
     sub("sentinel|masters", 2, |call| answer(Value::Array(vec![master(call, NAME)])))
-        .says("", "Describes the node that leads, under the name `mymaster`"),
+        .says("", "Describes the leader, under the name `mymaster`"),
     sub("sentinel|myid", 2, |call| answer(Value::bulk(call.node.own.id.clone())))
-        .says("", "Gives the identity of this node"),
-    named("sentinel|replicas", none).says("name", "Gives nothing: every node is a master"),
+        .says("", "Returns the identity of this node"),
+    named("sentinel|replicas", none).says("name", "Returns nothing: every node is a master"),
     named("sentinel|sentinels", |call| {
         let peers = call.node.peers.iter().filter(|peer| peer.alive);
         answer(Value::Array(
             peers.map(|peer| described(peer, &peer.id, "sentinel", call)).collect(),
         ))
     })
-    .says("name", "Describes the other nodes, which answer the same questions"),
-    named("sentinel|slaves", none).says("name", "Gives nothing: every node is a master"),
+    .says("name", "Describes the other nodes, which also act as sentinels"),
+    named("sentinel|slaves", none).says("name", "Returns nothing: every node is a master"),
 ];
 
 const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {

@@ -8,13 +8,13 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec::new("time", 1, "server", time)
         .flags("loading stale fast")
         .since("2.6.0")
-        .says("", "Gives the clock of this node: seconds and microseconds since 1970"),
+        .says("", "Returns the clock of this node: seconds and microseconds since 1970"),
     Spec::new("wait", 3, "generic", wait)
         .since("3.0.0")
-        .says("numreplicas timeout", "Gives how many other nodes hold what was acknowledged"),
+        .says("numreplicas timeout", "Returns how many other nodes hold each acknowledged write"),
     Spec::new("waitaof", 4, "generic", waitaof).since("7.2.0").says(
         "numlocal numreplicas timeout",
-        "Gives how many nodes have what was acknowledged on disk",
+        "Returns how many nodes have each acknowledged write on disk",
     ),
 ];
 

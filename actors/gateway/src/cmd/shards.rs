@@ -13,25 +13,25 @@ use crate::resp::Value;
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::container("shards", "cluster", SUBCOMMANDS)
     .since("0.1.0")
-    .says("", "Which group serves which shard")];
+    .says("", "Lists and changes the assignment of shards to groups")];
 
 const SUBCOMMANDS: &[Spec] = &[
     Spec::help("shards|help", "cluster").since("0.1.0"),
     sub("shards|join", -3, join).says(
         "group [group...]",
-        "Lets groups serve too, and gives each an even share of the shards",
+        "Adds groups, and gives each an even share of the shards",
     ),
     sub("shards|leave", -3, leave).says(
         "group [group...] [EVENTHELAST]",
-        "Takes all shards away from groups; EVENTHELAST: and their data, if no group is left",
+        "Removes all shards from groups; with EVENTHELAST, drops their data if no group is left",
     ),
     sub("shards|move", 4, move_shard).says(
         "shard group",
-        "Gives a shard to a group, where it stays until the next JOIN or LEAVE",
+        "Moves a shard to a group, where it stays until the next JOIN or LEAVE",
     ),
-    sub("shards|rebalance", 2, rebalance).says("", "Gives each group an even share of the shards"),
+    sub("shards|rebalance", 2, rebalance).says("", "Assigns each group an even share of the shards"),
     sub("shards|query", -2, query)
-        .says("[number]", "Gives a configuration: the newest one, or that of a number"),
+        .says("[number]", "Returns the latest configuration, or the one with the given number"),
 ];
 
 const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {

@@ -18,33 +18,33 @@ const LATENCY: &[Spec] = &[
         .says("", "Explains the event `command` in words"),
     sub("latency|graph", 3, |call| ask(SlowLogCall::Graph(call.take(2))))
         .since("2.8.13")
-        .says("event", "Draws the milliseconds of the event `command`"),
+        .says("event", "Charts the latency of the event `command`"),
     Spec::help("latency|help", "server").since("2.8.13"),
     sub("latency|histogram", -2, histogram)
         .since("7.0.0")
-        .says("[command...]", "Counts how often commands took up to so many microseconds"),
+        .says("[command...]", "Returns a latency histogram per command, in microseconds"),
     sub("latency|history", 3, |call| ask(SlowLogCall::History(call.take(2))))
         .since("2.8.13")
-        .says("event", "Gives the times and milliseconds of the event `command`"),
+        .says("event", "Returns the times and milliseconds of the event `command`"),
     sub("latency|latest", 2, |_| ask(SlowLogCall::Latest))
         .since("2.8.13")
-        .says("", "Gives the last time, the last and the most milliseconds of each event"),
+        .says("", "Returns each event's last time, and its last and highest latency in milliseconds"),
     sub("latency|reset", -2, |call| {
         ask(SlowLogCall::ResetLatency((2..call.len()).map(|at| call.take(at)).collect()))
     })
     .since("2.8.13")
-    .says("[event...]", "Forgets events"),
+    .says("[event...]", "Clears the samples of events"),
 ];
 
 const SLOWLOG: &[Spec] = &[
     sub("slowlog|get", -2, get)
         .since("2.2.12")
-        .says("[count]", "Gives the last ones: number, time, microseconds, command, client"),
+        .says("[count]", "Returns the newest entries: id, time, microseconds, command, client"),
     Spec::help("slowlog|help", "server").since("6.2.0"),
     sub("slowlog|len", 2, |_| ask(SlowLogCall::Len))
         .since("2.2.12")
-        .says("", "Counts those that are kept"),
-    sub("slowlog|reset", 2, |_| ask(SlowLogCall::Reset)).since("2.2.12").says("", "Forgets them"),
+        .says("", "Counts the slow log entries"),
+    sub("slowlog|reset", 2, |_| ask(SlowLogCall::Reset)).since("2.2.12").says("", "Clears the slow log"),
 ];
 
 const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {

@@ -18,7 +18,7 @@ pub struct Tracking {
     pub counted: Counted,
     /// CLIENT CACHING has made an exception for the next command.
     pub is_exception: bool,
-    /// The client wants no invalidations for its own writes (NOLOOP).
+    /// The client passed NOLOOP. It is still notified of its own writes.
     pub without_own: bool,
 }
 

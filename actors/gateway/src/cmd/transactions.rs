@@ -17,7 +17,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     transaction("exec", 1, exec)
         .flags("noscript loading stale skip_slowlog")
         .since("1.2.0")
-        .says("", "Carries out the commands of a transaction at one moment"),
+        .says("", "Executes the queued commands atomically"),
     transaction("multi", 1, multi)
         .flags("noscript loading stale fast allow_busy")
         .since("1.2.0")
@@ -25,13 +25,13 @@ pub(super) const COMMANDS: &[Spec] = &[
     transaction("unwatch", 1, unwatch)
         .flags("noscript loading stale fast allow_busy")
         .since("2.2.0")
-        .says("", "Forgets the keys that are watched"),
+        .says("", "Stops watching all keys"),
     transaction("watch", -2, watch)
         .flags("noscript loading stale fast allow_busy")
         .keys(1, -1, 1)
         .uses(&["RO"])
         .since("2.2.0")
-        .says("key...", "Lets the next transaction fail if one of these keys is changed before"),
+        .says("key...", "Makes the next transaction fail if one of these keys changes first"),
 ];
 
 /// The commands queued between MULTI and EXEC.

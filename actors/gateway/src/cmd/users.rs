@@ -23,26 +23,26 @@ pub(super) const COMMANDS: &[Spec] = &[Spec::container(
         part("acl|deluser", -3, store::forward).says("username...", "Removes users"),
         part("acl|dryrun", -4, dryrun)
             .since("7.0.0")
-            .says("username command [arg...]", "Tells whether a user may call a command"),
+            .says("username command [arg...]", "Checks whether a user may call a command"),
         part("acl|genpass", -2, genpass)
             .flags("noscript loading stale")
-            .says("[bits]", "Gives a password that nobody can guess"),
-        part("acl|getuser", 3, getuser).says("username", "Tells what a user may do"),
+            .says("[bits]", "Generates a random password"),
+        part("acl|getuser", 3, getuser).says("username", "Returns a user's permissions"),
         Spec::help("acl|help", "server").since("6.0.0"),
-        part("acl|list", 2, list).says("", "Gives a line for each user, which makes it again"),
-        part("acl|load", 2, no_file).says("", "Is refused: users stand in the log, not in a file"),
-        part("acl|log", -2, log).says("[count|RESET]", "Tells what this node has refused to users"),
-        part("acl|save", 2, no_file).says("", "Is refused: users stand in the log, not in a file"),
+        part("acl|list", 2, list).says("", "Lists each user with the rules that recreate it"),
+        part("acl|load", 2, no_file).says("", "Always fails: users are stored in the log, not in a file"),
+        part("acl|log", -2, log).says("[count|RESET]", "Lists this node's denied requests and failed logins"),
+        part("acl|save", 2, no_file).says("", "Always fails: users are stored in the log, not in a file"),
         part("acl|setuser", -3, setuser)
-            .says("username [rule...]", "Changes what a user may do, or makes a user"),
+            .says("username [rule...]", "Creates a user or changes its permissions"),
         part("acl|users", 2, names).says("", "Lists the names of the users"),
         part("acl|whoami", 2, whoami)
             .flags("noscript loading stale")
-            .says("", "Tells which user the connection is"),
+            .says("", "Returns the user of this connection"),
     ],
 )
 .since("6.0.0")
-.says("", "The users, their passwords, and what each may do")];
+.says("", "Manages users, passwords and permissions")];
 
 const fn part(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
     Spec::new(name, arity, "server", run).flags("admin noscript loading stale").since("6.0.0")
@@ -54,7 +54,7 @@ const PROTECTED: &str = "DENIED this cluster has no password yet, so only client
                          own machines reach this port";
 
 const NOBODY_KNOWS: &str =
-    "CLUSTERDOWN no majority of the nodes answers, so nobody here knows the users now";
+    "CLUSTERDOWN no majority of the nodes answers, so this node cannot check users and permissions";
 
 /// How a forbidden request is handled.
 pub(super) enum Barred {

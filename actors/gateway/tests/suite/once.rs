@@ -46,8 +46,8 @@ fn a_write_is_named_by_its_user_and_session_and_a_read_is_not() {
 fn what_cannot_be_sent_again_is_refused() {
     let mut server = Server::new();
     for (line, error) in [
-        ("QUORATE.ONCE s 0 DEL a", "ERR a serial is a number from 1"),
-        ("QUORATE.ONCE s -1 DEL a", "ERR a serial is a number from 1"),
+        ("QUORATE.ONCE s 0 DEL a", "ERR the serial must be a positive integer"),
+        ("QUORATE.ONCE s -1 DEL a", "ERR the serial must be a positive integer"),
         (
             "QUORATE.ONCE s 18446744073709551616 DEL a",
             "ERR value is not an integer or out of range",

@@ -237,13 +237,13 @@ fn each_outcome_has_its_word() {
         ),
         (
             Outcome::Maybe,
-            "INDETERMINATE the versioned write was carried out or refused, once, and its answer \
+            "INDETERMINATE the versioned write was executed or refused, once, and its answer \
              is lost: read the key to see which value it holds"
                 .into(),
         ),
         (
             Outcome::Done(Reply::Count(1)),
-            "INDETERMINATE the store gave an answer of another kind than the command has: the \
+            "INDETERMINATE the store returned an unexpected reply type: the \
              command may have been executed"
                 .into(),
         ),
