@@ -15,7 +15,7 @@ const HEALTH: [&str; 2] = ["/readyz", "/healthz"];
 
 /// Whether `host` is an accepted name of this node. Any site can point its own name at this address
 /// (DNS rebinding), and the browser then treats its pages as same-origin.
-fn is_meant(host: &str, names: &[String]) -> bool {
+fn is_own_host(host: &str, names: &[String]) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => host,
@@ -28,7 +28,7 @@ fn is_meant(host: &str, names: &[String]) -> bool {
 
 /// Whether the header carries the token, as `Bearer` (programs) or as a `Basic` password
 /// (browsers). The comparison takes constant time.
-fn has_shown(token: &str, authorization: &str) -> bool {
+fn has_token(token: &str, authorization: &str) -> bool {
     let (scheme, shown) = authorization.split_once(' ').unwrap_or_default();
     let shown = match scheme {
         "Bearer" => shown.as_bytes().to_vec(),
@@ -51,7 +51,7 @@ pub(crate) fn check(
     let text = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
     let is_health = HEALTH.contains(&request.path());
     let is_for_all = is_health || request.path() == "/metrics";
-    if let Some(host) = text(header::HOST).filter(|host| !is_for_all && !is_meant(host, names)) {
+    if let Some(host) = text(header::HOST).filter(|host| !is_for_all && !is_own_host(host, names)) {
         return Err(Refusal::new(
             StatusCode::MISDIRECTED_REQUEST,
             format!(
@@ -65,7 +65,7 @@ pub(crate) fn check(
     match token {
         Some(token) if !is_here && !is_health => {
             let shown = text(header::AUTHORIZATION).unwrap_or_default();
-            has_shown(token, shown).then_some(()).ok_or_else(|| {
+            has_token(token, shown).then_some(()).ok_or_else(|| {
                 Refusal::new(
                     StatusCode::UNAUTHORIZED,
                     "this needs the `debug_token` of the node's configuration: `Authorization: Bearer TOKEN`, or \
@@ -128,7 +128,7 @@ mod tests {
             ("secret".into(), false),
             (String::new(), false),
         ] {
-            assert_eq!(has_shown("secret", &authorization), is_shown, "{authorization}");
+            assert_eq!(has_token("secret", &authorization), is_shown, "{authorization}");
         }
     }
 

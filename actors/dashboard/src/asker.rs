@@ -14,7 +14,7 @@ use tokio::{sync::oneshot, time::timeout};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoAnswer {
     /// The actor did not reply within this timeout.
-    Late(Duration),
+    Timeout(Duration),
     /// The query was lost because the actor restarted or stopped.
     Lost,
 }
@@ -22,7 +22,7 @@ pub(crate) enum NoAnswer {
 impl fmt::Display for NoAnswer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            NoAnswer::Late(limit) => write!(f, "has not answered within {limit:?}"),
+            NoAnswer::Timeout(limit) => write!(f, "has not answered within {limit:?}"),
             NoAnswer::Lost => f.write_str("dropped the request because it restarted or stopped"),
         }
     }
@@ -55,7 +55,7 @@ impl<A: Clone + Send + 'static> Asker<A> {
         match timeout(self.limit, self.question()).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(_)) => Err(NoAnswer::Lost),
-            Err(_) => Err(NoAnswer::Late(self.limit)),
+            Err(_) => Err(NoAnswer::Timeout(self.limit)),
         }
     }
 
@@ -107,7 +107,7 @@ mod tests {
     async fn one_question_at_a_time_however_many_ask() {
         let (asker, asked, me) = asker();
         for _ in 0..3 {
-            assert_eq!(asker.ask().await, Err(NoAnswer::Late(LIMIT)));
+            assert_eq!(asker.ask().await, Err(NoAnswer::Timeout(LIMIT)));
         }
         assert_eq!(asked.lock().unwrap().len(), 1);
 

@@ -105,7 +105,11 @@ impl Backups {
         me: Name,
     ) -> Result<HttpResponse, Refusal> {
         let unready = |text: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text);
-        let full = || unready(format!("{BACKUPS_MAX} backups are already running on this node; try again later"));
+        let full = || {
+            unready(format!(
+                "{BACKUPS_MAX} backups are already running on this node; try again later"
+            ))
+        };
         let permit = self.enter().ok_or_else(full)?;
         let taken_ms = (of.wall_ms)();
         let capture = match ask(of, group, me).await.map_err(unready)? {
@@ -135,17 +139,17 @@ impl Backups {
 }
 
 async fn ask(of: &BackupOf, group: u32, me: Name) -> Result<Captured, String> {
-    let (tell, told) = oneshot::channel();
-    let tell = Mutex::new(Some(tell));
+    let (sender, receiver) = oneshot::channel();
+    let sender = Mutex::new(Some(sender));
     let reply = Sender::from_fn(move |_, captured: Captured| {
-        let tell = tell.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
-        if let Some(tell) = tell {
+        let sender = sender.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
+        if let Some(sender) = sender {
             // The receiver may be gone.
-            let _ = tell.send(captured);
+            let _ = sender.send(captured);
         }
     });
     of.capture.send(me, AskCapture { group, reply });
-    match timeout(CAPTURE_TIMEOUT, told).await {
+    match timeout(CAPTURE_TIMEOUT, receiver).await {
         Ok(Ok(captured)) => Ok(captured),
         Ok(Err(_)) => {
             Err(format!("g{group} dropped the request because it restarted or stopped; try again"))
@@ -194,15 +198,15 @@ struct Body {
 
 /// The reader was too slow.
 #[derive(Debug)]
-struct Stalled;
+struct StallError;
 
-impl fmt::Display for Stalled {
+impl fmt::Display for StallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the backup was not read for {BACKUP_STALL:?}")
     }
 }
 
-impl std::error::Error for Stalled {}
+impl std::error::Error for StallError {}
 
 impl MessageBody for Body {
     type Error = io::Error;
@@ -219,7 +223,7 @@ impl MessageBody for Body {
         self.shared.steps.fetch_add(1, Ordering::Relaxed);
         match stream.as_mut() {
             Some(blocks) => Poll::Ready(blocks.next().map(Ok)),
-            None => Poll::Ready(Some(Err(io::Error::other(Stalled)))),
+            None => Poll::Ready(Some(Err(io::Error::other(StallError)))),
         }
     }
 }

@@ -151,7 +151,8 @@ impl Scrape {
 
     fn write_rsm(&self, page: &mut Page<'_>) -> fmt::Result {
         let answered = if self.status.is_some() { 1.0 } else { 0.0 };
-        let help = "1 if the rsm answered this scrape in time; otherwise its other metrics are missing";
+        let help =
+            "1 if the rsm answered this scrape in time; otherwise its other metrics are missing";
         page.gauge("rsm_answered", help, answered)?;
         let Some(NodeStatus { whole: rsm, groups }) = &self.status else { return Ok(()) };
         groups::write(self.node, groups, page)?;
@@ -223,7 +224,11 @@ fn write_peers(peers: &[PeerView], page: &mut Page<'_>) -> fmt::Result {
     let each = |count: fn(&PeerView) -> u64| {
         named.iter().map(move |(peer, view)| ([("peer", peer.as_str())], count(view)))
     };
-    page.counters("cluster_connects", "Times the link was established", each(|view| view.connects))?;
+    page.counters(
+        "cluster_connects",
+        "Times the link was established",
+        each(|view| view.connects),
+    )?;
     page.counters("cluster_refusals", "Handshakes refused here", each(|view| view.refusals))?;
     let help = "Handshakes refused by the peer";
     page.counters("cluster_refusals_by_peer", help, each(|view| view.refusals_by_it))?;

@@ -45,11 +45,11 @@ pub struct MonitorConfig {
 pub struct Monitor {
     config: MonitorConfig,
     /// The pending query: its start time and reply sender.
-    looking: Option<(Instant, Sender<Vec<NodeView>>)>,
+    pending_query: Option<(Instant, Sender<Vec<NodeView>>)>,
     /// The send time of each request in flight.
-    asked: BTreeMap<NodeId, Instant>,
+    requests_in_flight: BTreeMap<NodeId, Instant>,
     /// Each node's latest report and its arrival time.
-    told: BTreeMap<NodeId, (Instant, Figures)>,
+    reports: BTreeMap<NodeId, (Instant, Figures)>,
     /// The nodes that wait for this node's report.
     askers: BTreeSet<NodeId>,
     /// The start time of the running measurement.
@@ -69,9 +69,9 @@ impl Monitor {
     pub fn new(config: MonitorConfig) -> Self {
         Monitor {
             config,
-            looking: None,
-            asked: BTreeMap::new(),
-            told: BTreeMap::new(),
+            pending_query: None,
+            requests_in_flight: BTreeMap::new(),
+            reports: BTreeMap::new(),
             askers: BTreeSet::new(),
             measuring: None,
         }
@@ -79,10 +79,10 @@ impl Monitor {
 
     fn on_look(&mut self, reply: Sender<Vec<NodeView>>, ctx: &mut Context<Self>) {
         let now = ctx.now();
-        self.looking = Some((now, reply));
+        self.pending_query = Some((now, reply));
         for node in self.linked(ctx.name().node) {
-            if !is_under_way(self.asked.get(&node), now) {
-                self.asked.insert(node, now);
+            if !is_under_way(self.requests_in_flight.get(&node), now) {
+                self.requests_in_flight.insert(node, now);
                 self.config.peers.send(ctx.name(), node, Message::Ask);
             }
         }
@@ -114,22 +114,22 @@ impl Monitor {
     }
 
     fn on_told(&mut self, from: NodeId, figures: Figures, ctx: &mut Context<Self>) {
-        self.asked.remove(&from);
-        self.told.insert(from, (ctx.now(), figures));
+        self.requests_in_flight.remove(&from);
+        self.reports.insert(from, (ctx.now(), figures));
         self.answer_if_complete(ctx);
     }
 
     /// Answers once no report is outstanding. It does not wait for nodes that were asked earlier.
     fn answer_if_complete(&mut self, ctx: &mut Context<Self>) {
-        let since = self.looking.as_ref().map(|(since, _)| *since);
-        if since.is_some_and(|since| self.asked.values().all(|asked| *asked < since)) {
+        let since = self.pending_query.as_ref().map(|(since, _)| *since);
+        if since.is_some_and(|since| self.requests_in_flight.values().all(|sent| *sent < since)) {
             self.answer(ctx);
         }
     }
 
     fn answer(&mut self, ctx: &mut Context<Self>) {
         ctx.cancel_timer(&Late);
-        if let Some((_, reply)) = self.looking.take() {
+        if let Some((_, reply)) = self.pending_query.take() {
             reply.send(ctx.name(), self.views(ctx.name().node, ctx.now()));
         }
     }
@@ -140,9 +140,9 @@ impl Monitor {
         nodes.sort();
         let view = |(node, protocol): NodeLink| {
             let older = protocol.is_some_and(|spoken| spoken < MONITORS);
-            let told =
-                self.told.get(&node).filter(|(at, _)| protocol.is_some() && now - *at < FRESH);
-            let figures = told.filter(|_| !older).map(|(_, figures)| figures.clone());
+            let report =
+                self.reports.get(&node).filter(|(at, _)| protocol.is_some() && now - *at < FRESH);
+            let figures = report.filter(|_| !older).map(|(_, figures)| figures.clone());
             NodeView { node, reachable: older || figures.is_some(), older, behind: None, figures }
         };
         let mut views: Vec<NodeView> = nodes.into_iter().map(view).collect();

@@ -2,7 +2,7 @@
 
 use actix_web::{HttpResponse, web};
 
-use crate::routes::looking;
+use crate::routes::get_resource;
 
 /// A file's URL path, content type and content.
 struct File(&'static str, &'static str, &'static str);
@@ -28,7 +28,7 @@ const FILES: [File; 12] = [
 
 pub(crate) fn configure(app: &mut web::ServiceConfig) {
     for File(path, kind, text) in FILES {
-        app.service(looking(path, move || async move {
+        app.service(get_resource(path, move || async move {
             HttpResponse::Ok().content_type(kind).body(text)
         }));
     }

@@ -60,7 +60,7 @@ const FAULTS_EXAMPLE: &str = concat!(
 );
 
 /// State shared by the handlers.
-pub(crate) struct Inside {
+pub(crate) struct AppState {
     sources: Sources,
     asker: Asker<NodeStatus>,
     looker: Asker<Vec<NodeView>>,
@@ -69,27 +69,27 @@ pub(crate) struct Inside {
     faults: Mutex<Faults>,
 }
 
-type Here = web::Data<Inside>;
+type SharedState = web::Data<AppState>;
 type Answer = Result<HttpResponse, Refusal>;
 
 pub(crate) fn configure(app: &mut web::ServiceConfig) {
     app.configure(page::configure)
-        .service(looking("/debug/cluster", cluster))
-        .service(looking("/debug/actors", actors))
-        .service(looking("/debug/actors/{tail:.*}", actor).route(web::post().to(crash)))
-        .service(looking("/debug/status", status))
-        .service(looking("/debug/checkpoint", checkpointed).route(web::post().to(checkpoint)))
-        .service(looking("/debug/backup", backup))
-        .service(looking("/debug/faults", faults).route(web::post().to(set_faults)))
-        .service(looking("/debug/disk", disk).route(web::post().to(fill_disk)))
-        .service(looking("/metrics", metrics))
-        .service(looking("/healthz", healthz))
-        .service(looking("/readyz", readyz))
+        .service(get_resource("/debug/cluster", cluster))
+        .service(get_resource("/debug/actors", actors))
+        .service(get_resource("/debug/actors/{tail:.*}", actor).route(web::post().to(crash)))
+        .service(get_resource("/debug/status", status))
+        .service(get_resource("/debug/checkpoint", checkpointed).route(web::post().to(checkpoint)))
+        .service(get_resource("/debug/backup", backup))
+        .service(get_resource("/debug/faults", faults).route(web::post().to(set_faults)))
+        .service(get_resource("/debug/disk", disk).route(web::post().to(fill_disk)))
+        .service(get_resource("/metrics", metrics))
+        .service(get_resource("/healthz", healthz))
+        .service(get_resource("/readyz", readyz))
         .default_service(web::to(async |request| Answer::Err(unknown_path(&request))));
 }
 
 /// A resource for GET and HEAD. Other methods get an error with an explanation.
-pub(crate) fn looking<F, Args>(path: &str, handler: F) -> Resource
+pub(crate) fn get_resource<F, Args>(path: &str, handler: F) -> Resource
 where
     F: Handler<Args> + Clone,
     Args: FromRequest + 'static,
@@ -118,24 +118,26 @@ pub(crate) async fn bounded<B: MessageBody + 'static>(
         let text = format!("headers of {headers} bytes; at most {HEADERS_BYTES_MAX}");
         return Err(Refusal::new(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, text).into());
     }
-    if let Some(Sources { names, token, .. }) = request.app_data::<Here>().map(|it| &it.sources) {
+    if let Some(Sources { names, token, .. }) =
+        request.app_data::<SharedState>().map(|it| &it.sources)
+    {
         access::check(&request, names, token.as_deref())?;
     }
     next.call(request).await
 }
 
 /// The state of all nodes, and the node that reports it.
-async fn cluster(inside: Here) -> Answer {
-    let nodes = inside.looker.ask().await.map_err(|why| {
+async fn cluster(state: SharedState) -> Answer {
+    let nodes = state.looker.ask().await.map_err(|why| {
         let text = format!("the monitor {why}; /debug/actors shows which actor is stuck");
         Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
     })?;
-    let (node, cluster) = (inside.sources.node.id(), &inside.sources.backup.cluster_id);
+    let (node, cluster) = (state.sources.node.id(), &state.sources.backup.cluster_id);
     Ok(json(json!({ "node": node, "cluster": cluster, "nodes": nodes })))
 }
 
-async fn actors(inside: Here) -> HttpResponse {
-    let mailboxes = inside.sources.node.mailboxes();
+async fn actors(state: SharedState) -> HttpResponse {
+    let mailboxes = state.sources.node.mailboxes();
     json(mailboxes.iter().map(|stats| stats.actor()).collect::<Vec<_>>())
 }
 
@@ -146,10 +148,10 @@ fn tail(request: &HttpRequest) -> String {
     tail.replace("%2F", "/").replace("%2f", "/").trim_matches('/').to_string()
 }
 
-async fn actor(request: HttpRequest, inside: Here) -> Answer {
+async fn actor(request: HttpRequest, state: SharedState) -> Answer {
     let tail = tail(&request);
     if tail.is_empty() {
-        return Ok(actors(inside).await);
+        return Ok(actors(state).await);
     }
     if tail.ends_with("/crash") {
         return Err(wrong_method(&request));
@@ -158,14 +160,14 @@ async fn actor(request: HttpRequest, inside: Here) -> Answer {
         Some(text) => (text, true),
         None => (tail.as_str(), false),
     };
-    let mailbox = text.parse().ok().and_then(|name| inside.sources.node.mailbox(name));
-    let mailbox = mailbox.ok_or_else(|| inside.no_actor(text))?;
+    let mailbox = text.parse().ok().and_then(|name| state.sources.node.mailbox(name));
+    let mailbox = mailbox.ok_or_else(|| state.no_actor(text))?;
     Ok(if in_full { json(mailbox.mailbox()) } else { json(mailbox.actor()) })
 }
 
 /// Reports the position of the last checkpoint, and takes no new one.
-async fn checkpointed(inside: Here) -> Answer {
-    match inside.asker.ask().await {
+async fn checkpointed(state: SharedState) -> Answer {
+    match state.asker.ask().await {
         Ok(NodeStatus { whole: Status { checkpointed, taken, applied, .. }, .. }) => {
             Ok(HttpResponse::Ok()
                 .json(json!({ "checkpointed": checkpointed, "taken": taken, "applied": applied })))
@@ -175,17 +177,17 @@ async fn checkpointed(inside: Here) -> Answer {
 }
 
 /// Requests a checkpoint. The node also takes checkpoints automatically, and only one at a time.
-async fn checkpoint(request: HttpRequest, inside: Here) -> Answer {
+async fn checkpoint(request: HttpRequest, state: SharedState) -> Answer {
     own_page(&request)?;
-    let me = Name::of_node(inside.sources.node.id(), Role::Outside);
-    inside.sources.take_checkpoint.send(me, ());
-    let told = json!({ "asked": true, "see": "GET /debug/checkpoint" });
-    Ok(HttpResponse::Accepted().json(told))
+    let me = Name::of_node(state.sources.node.id(), Role::Outside);
+    state.sources.take_checkpoint.send(me, ());
+    let response = json!({ "asked": true, "see": "GET /debug/checkpoint" });
+    Ok(HttpResponse::Accepted().json(response))
 }
 
 /// Streams a backup. It exposes all stored data, so cross-origin requests are refused whatever the
 /// browser allows.
-async fn backup(request: HttpRequest, inside: Here) -> Answer {
+async fn backup(request: HttpRequest, state: SharedState) -> Answer {
     own_page(&request)?;
     if request.method() == Method::HEAD {
         return Ok(HttpResponse::Ok().content_type(backup::CONTENT_TYPE).finish());
@@ -196,12 +198,12 @@ async fn backup(request: HttpRequest, inside: Here) -> Answer {
     let group = query.get("group").map_or("1", String::as_str);
     let group = group.trim_start_matches('g').parse();
     let group = group.map_err(|_| bad("the group must be a number; write ?group=1".into()))?;
-    let me = Name::of_node(inside.sources.node.id(), Role::Outside);
-    inside.backups.begin(&inside.sources.backup, group, &inside.sources.version, me).await
+    let me = Name::of_node(state.sources.node.id(), Role::Outside);
+    state.backups.begin(&state.sources.backup, group, &state.sources.version, me).await
 }
 
-async fn crash(request: HttpRequest, inside: Here) -> Answer {
-    inside.faults_allowed(&request)?;
+async fn crash(request: HttpRequest, state: SharedState) -> Answer {
+    state.faults_allowed(&request)?;
     let tail = tail(&request);
     let Some(text) = tail.strip_suffix("/crash") else {
         return Err(wrong_method(&request));
@@ -220,59 +222,58 @@ async fn crash(request: HttpRequest, inside: Here) -> Answer {
             return Err(bad(text));
         }
     };
-    let name: Name = text.parse().map_err(|_| inside.no_actor(text))?;
-    let node = &inside.sources.node;
-    let mailbox = node.mailbox(name).ok_or_else(|| inside.no_actor(text))?;
+    let name: Name = text.parse().map_err(|_| state.no_actor(text))?;
+    let node = &state.sources.node;
+    let mailbox = node.mailbox(name).ok_or_else(|| state.no_actor(text))?;
     let restarts = mailbox.actor().restarts;
-    node.crash(name, mode).map_err(|_| inside.no_actor(text))?;
+    node.crash(name, mode).map_err(|_| state.no_actor(text))?;
     tracing::warn!(actor = %name, ?mode, "a crash was injected from the debug endpoints");
     let actor = name.to_string();
-    let told = json!({ "actor": actor, "strikes": strikes, "restarts_so_far": restarts });
-    Ok(HttpResponse::Accepted().json(told))
+    let response = json!({ "actor": actor, "strikes": strikes, "restarts_so_far": restarts });
+    Ok(HttpResponse::Accepted().json(response))
 }
 
 /// A status with its node and cluster.
 #[derive(Serialize)]
-struct Named {
+struct StatusResponse {
     node: NodeId,
     cluster: String,
     #[serde(flatten)]
     status: NodeStatus,
 }
 
-async fn status(inside: Here) -> Answer {
-    let status = inside.status().await?;
-    let cluster = inside.sources.backup.cluster_id.clone();
-    Ok(json(Named { node: inside.sources.node.id(), cluster, status }))
+async fn status(state: SharedState) -> Answer {
+    let status = state.status().await?;
+    let cluster = state.sources.backup.cluster_id.clone();
+    Ok(json(StatusResponse { node: state.sources.node.id(), cluster, status }))
 }
 
-async fn faults(inside: Here) -> HttpResponse {
-    json(&*inside.faults())
+async fn faults(state: SharedState) -> HttpResponse {
+    json(&*state.faults())
 }
 
-async fn disk(inside: Here) -> HttpResponse {
-    json(json!({ "full": inside.sources.full_disk.is_full() }))
+async fn disk(state: SharedState) -> HttpResponse {
+    json(json!({ "full": state.sources.full_disk.is_full() }))
 }
 
-async fn fill_disk(request: HttpRequest, inside: Here) -> Answer {
-    inside.faults_allowed(&request)?;
+async fn fill_disk(request: HttpRequest, state: SharedState) -> Answer {
+    state.faults_allowed(&request)?;
     let full = match request.query_string() {
         "full=true" => true,
         "full=false" => false,
         _ => {
-            let text =
-                "write ?full=true to simulate a full disk, or ?full=false to stop";
+            let text = "write ?full=true to simulate a full disk, or ?full=false to stop";
             return Err(Refusal::new(StatusCode::BAD_REQUEST, text));
         }
     };
-    inside.sources.full_disk.set(full);
+    state.sources.full_disk.set(full);
     tracing::warn!(full, "the debug endpoints switched the simulation of a full disk");
     Ok(json(json!({ "full": full })))
 }
 
-async fn set_faults(request: HttpRequest, body: web::Payload, inside: Here) -> Answer {
-    inside.faults_allowed(&request)?;
-    let Some(cluster) = &inside.sources.cluster else {
+async fn set_faults(request: HttpRequest, body: web::Payload, state: SharedState) -> Answer {
+    state.faults_allowed(&request)?;
+    let Some(cluster) = &state.sources.cluster else {
         let text = "this node has no links to other nodes, so there is nothing to cut or delay; \
                     crash an actor instead, with POST /debug/actors/{name}/crash";
         return Err(Refusal::new(StatusCode::CONFLICT, text));
@@ -293,7 +294,7 @@ async fn set_faults(request: HttpRequest, body: web::Payload, inside: Here) -> A
     })?;
     known_nodes(&read, cluster).map_err(bad)?;
     // Store and send under one lock, so the copy always matches the faults sent last.
-    let mut shown = inside.faults();
+    let mut shown = state.faults();
     cluster.set_faults(faults.clone());
     *shown = faults;
     tracing::warn!(faults = ?*shown, "faults were set from the debug endpoints");
@@ -320,11 +321,11 @@ fn known_nodes(read: &[u8], cluster: &ClusterHandle) -> Result<(), String> {
     }
 }
 
-async fn metrics(inside: Here, request: HttpRequest) -> Answer {
-    let sources = &inside.sources;
+async fn metrics(state: SharedState, request: HttpRequest) -> Answer {
+    let sources = &state.sources;
     let look = sources.measured.host.clone();
     let host = timeout(STATUS_TIMEOUT, web::block(move || look()));
-    let (status, host) = tokio::join!(inside.asker.ask(), host);
+    let (status, host) = tokio::join!(state.asker.ask(), host);
     let scrape = Scrape {
         node: sources.node.id(),
         version: sources.version.clone(),
@@ -348,14 +349,14 @@ async fn metrics(inside: Here, request: HttpRequest) -> Answer {
     Ok(HttpResponse::Ok().content_type(content_type).insert_header(("Vary", "Accept")).body(text))
 }
 
-async fn healthz(inside: Here) -> HttpResponse {
-    let (node, version) = (inside.sources.node.id(), &inside.sources.version);
-    let uptime_s = inside.sources.node.uptime().as_secs_f64();
+async fn healthz(state: SharedState) -> HttpResponse {
+    let (node, version) = (state.sources.node.id(), &state.sources.version);
+    let uptime_s = state.sources.node.uptime().as_secs_f64();
     json(json!({ "alive": true, "node": node, "version": version, "uptime_s": uptime_s }))
 }
 
-async fn readyz(inside: Here) -> Answer {
-    let status = inside.status().await?;
+async fn readyz(state: SharedState) -> Answer {
+    let status = state.status().await?;
     let unready = |text: &str| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text);
     if status.groups.iter().flat_map(|group| &group.members).any(|members| !members.majority) {
         return Err(unready(
@@ -364,7 +365,7 @@ async fn readyz(inside: Here) -> Answer {
     }
     let status = status.whole;
     readiness(&status).map_err(unready)?;
-    Ok(json(json!({ "ready": true, "node": inside.sources.node.id(), "leader": status.leader })))
+    Ok(json(json!({ "ready": true, "node": state.sources.node.id(), "leader": status.leader })))
 }
 
 /// See the crate's documentation: when a node is ready.
@@ -398,13 +399,13 @@ fn endpoints() -> Vec<String> {
     ENDPOINTS.iter().map(ToString::to_string).collect()
 }
 
-impl Inside {
+impl AppState {
     pub(crate) fn new(sources: Sources) -> Self {
         let me = Name::of_node(sources.node.id(), Role::Outside);
         let asker = Asker::new(me, sources.ask_status.clone(), STATUS_TIMEOUT);
         let looker = Asker::new(me, sources.look.clone(), LOOK_TIMEOUT);
         let faults = Mutex::new(sources.faults.clone());
-        Inside { sources, asker, looker, backups: Backups::default(), faults }
+        AppState { sources, asker, looker, backups: Backups::default(), faults }
     }
 
     fn faults(&self) -> MutexGuard<'_, Faults> {

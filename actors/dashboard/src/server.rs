@@ -16,7 +16,7 @@ use actix_web::{
 };
 
 use crate::{
-    routes::{self, Inside},
+    routes::{self, AppState},
     sources::Sources,
 };
 
@@ -37,14 +37,14 @@ const SHUTDOWN_SECONDS: u64 = 1;
 /// # Errors
 /// The socket cannot be used.
 pub fn serve(listener: TcpListener, sources: Sources) -> io::Result<(Server, ServerHandle)> {
-    let inside = web::Data::new(Inside::new(sources));
+    let state = web::Data::new(AppState::new(sources));
     let app = move || {
         let headers = DefaultHeaders::new()
             .add(("Cache-Control", "no-store"))
             .add(("Content-Security-Policy", "default-src 'self'; frame-ancestors 'none'"))
             .add(("X-Content-Type-Options", "nosniff"));
         App::new()
-            .app_data(inside.clone())
+            .app_data(state.clone())
             .configure(routes::configure)
             .wrap(from_fn(routes::bounded))
             .wrap(headers)
@@ -107,7 +107,7 @@ impl Drop for Handle {
 /// The socket cannot be used, or the thread cannot be spawned.
 pub fn spawn_thread(listener: TcpListener, sources: Sources) -> io::Result<Handle> {
     let address = listener.local_addr()?;
-    let (tell, told) = mpsc::sync_channel(1);
+    let (sender, receiver) = mpsc::sync_channel(1);
     let name = format!("{}-debug", sources.node.id());
     let thread = std::thread::Builder::new().name(name).spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -116,16 +116,16 @@ pub fn spawn_thread(listener: TcpListener, sources: Sources) -> io::Result<Handl
             runtime.block_on(async {
                 let (server, handle) = serve(listener, sources)?;
                 // The send fails only if the caller's thread has exited.
-                let _ = tell.send(Ok(handle));
+                let _ = sender.send(Ok(handle));
                 server.await
             })
         });
         if let Err(error) = served {
             tracing::error!(%address, %error, "the debug endpoints have stopped; the node continues without them");
-            let _ = tell.try_send(Err(error));
+            let _ = sender.try_send(Err(error));
         }
     })?;
     let gone = |_| Err(io::Error::other("the thread of the debug endpoints exited during startup"));
-    let server = told.recv().unwrap_or_else(gone)?;
+    let server = receiver.recv().unwrap_or_else(gone)?;
     Ok(Handle { address, server, thread: Some(thread) })
 }

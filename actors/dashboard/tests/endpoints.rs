@@ -4,7 +4,7 @@ mod common;
 
 use std::collections::BTreeSet;
 
-use common::{Plan, Told, build, eventually, metrics, name, parse, raw, scene};
+use common::{Plan, ToyMessage, build, eventually, metrics, name, parse, raw, scene};
 use quorate_dashboard::BACKUPS_MAX;
 use quorate_kvserver::backup::Decoder;
 use quorate_protocol::{FeatureLevel, NodeId, Protocol, Role};
@@ -15,7 +15,7 @@ use serde_json::json;
 #[test]
 fn every_actor_is_listed_and_shown() {
     let scene = scene(false);
-    scene.send(&scene.acceptor, Told::Ping);
+    scene.send(&scene.acceptor, ToyMessage::Ping);
     eventually("the ping is handled", || scene.acceptor.stats().mailbox().recent.len() == 1);
 
     let all = scene.get("/debug/actors");
@@ -44,7 +44,7 @@ fn a_stuck_actor_can_be_looked_into() {
     let scene = scene(false);
     let stuck = scene.stick(&scene.acceptor);
     for _ in 0..3 {
-        scene.send(&scene.acceptor, Told::Ping);
+        scene.send(&scene.acceptor, ToyMessage::Ping);
     }
     let mailbox = scene.get("/debug/actors/n1/g1/acceptor/mailbox").json();
     assert_eq!((&mailbox["depth"], &mailbox["busy"]["kind"]), (&json!(3), &json!("Stick")));
@@ -130,7 +130,7 @@ fn a_crash_strikes_and_is_counted() {
         let told = scene.post(&format!("{path}?mode={mode}"), "");
         assert_eq!((told.status, &told.json()["restarts_so_far"]), (202, &json!(before)));
         // The mailbox is FIFO, so the crash request arrives before this message.
-        scene.send(&scene.acceptor, Told::Ping);
+        scene.send(&scene.acceptor, ToyMessage::Ping);
         eventually("it restarts", || restarts() == before + 1);
     }
     let shown = metrics(&scene.get("/metrics").text);
@@ -316,7 +316,7 @@ fn the_metrics_come_in_the_format_that_is_asked_for() {
 #[test]
 fn the_metrics_have_names_and_types() {
     let scene = build(Plan { linked: true, ..Plan::default() });
-    scene.send(&scene.acceptor, Told::Ping);
+    scene.send(&scene.acceptor, ToyMessage::Ping);
     eventually("the ping is handled", || scene.acceptor.stats().handled_of("Ping") == 1);
     let answer = scene.get("/metrics");
     assert!(answer.head.contains("content-type: application/openmetrics-text"), "{}", answer.head);

@@ -22,7 +22,7 @@ pub enum AccessLogCall {
 
 /// A denied request or failed login.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Refused {
+pub(crate) struct Denial {
     /// `auth`, `command` or `key`.
     pub(crate) reason: &'static str,
     /// `toplevel` or `multi`.
@@ -33,7 +33,7 @@ pub(crate) struct Refused {
 }
 
 struct Entry {
-    refused: Refused,
+    refused: Denial,
     count: u64,
     id: u64,
     /// In microseconds since 1970.
@@ -51,7 +51,7 @@ pub(crate) struct AccessLog {
 }
 
 impl AccessLog {
-    pub(crate) fn add(&mut self, refused: Refused, client: String, now_us: u64) {
+    pub(crate) fn add(&mut self, refused: Denial, client: String, now_us: u64) {
         let is_same = |entry: &Entry| entry.refused == refused && now_us - entry.last_us < SAME_US;
         let mut entry = match self.entries.iter().position(is_same) {
             Some(place) => self.entries.remove(place).expect("it is there"),
@@ -79,7 +79,7 @@ impl AccessLog {
             return Value::OK;
         };
         let shown = |entry: &Entry| {
-            let Refused { reason, context, object, user } = entry.refused.clone();
+            let Denial { reason, context, object, user } = entry.refused.clone();
             let age = (now_us - entry.last_us) as f64 / 1e6;
             let pairs = [
                 ("count", Value::count(entry.count)),

@@ -131,7 +131,7 @@ struct Client {
     /// Bytes of its unfinished requests.
     input: usize,
     /// The update of the users that the client is waiting for.
-    awaited_users: Option<users::Awaited>,
+    awaited_users: Option<users::WaitCondition>,
     tally: crate::Tally,
     /// The time of the last read or write.
     active: Instant,
@@ -173,20 +173,20 @@ pub struct Gateway {
     /// This lets requests complete one at a time and free memory.
     favoured: Option<(ConnectionId, usize)>,
     /// A leader may have changed since the replicas were last asked.
-    doubted: bool,
+    leaders_stale: bool,
     /// When the targets of redirects were last checked.
-    tried: Option<Instant>,
+    last_probe: Option<Instant>,
     stopped: bool,
     slow_log: SlowLog,
     access_log: AccessLog,
-    users: users::Copy,
+    users: users::RefreshState,
     /// Blocked clients, and their earliest timeout.
-    blocked: blocked::Blocked,
+    blocked: blocked::BlockedClients,
     blocked_until_us: Option<u64>,
     /// Clients with unwritten push messages.
     pushed: Vec<ConnectionId>,
     /// Messages that wait until the clients' rights are known.
-    held_messages: messages::Held,
+    held_messages: messages::HeldMessages,
     /// The clients that track changes.
     caches: caches::Caches,
     /// The master as announced to Sentinel clients.
@@ -194,7 +194,7 @@ pub struct Gateway {
     /// The node's start time, in microseconds since 1970.
     began_us: u64,
     /// The time and counters of the last sample.
-    looked: (Instant, Counters),
+    last_sample: (Instant, Counters),
 }
 
 impl Drop for Gateway {
@@ -215,7 +215,7 @@ impl Gateway {
         for node in reachable {
             info.on_peer(*node, true);
         }
-        let looked = (Instant::now(), config.counts.totals.counters());
+        let last_sample = (Instant::now(), config.counts.totals.counters());
         Gateway {
             config,
             info,
@@ -228,20 +228,20 @@ impl Gateway {
             input: 0,
             waiting: VecDeque::new(),
             favoured: None,
-            doubted: false,
-            tried: None,
+            leaders_stale: false,
+            last_probe: None,
             stopped: false,
             slow_log: SlowLog::default(),
             access_log: AccessLog::default(),
-            users: users::Copy::default(),
-            blocked: blocked::Blocked::default(),
+            users: users::RefreshState::default(),
+            blocked: blocked::BlockedClients::default(),
             blocked_until_us: None,
             pushed: vec![],
-            held_messages: messages::Held::default(),
+            held_messages: messages::HeldMessages::default(),
             caches: caches::Caches::default(),
             masters: masters::Masters::default(),
             began_us: 0,
-            looked,
+            last_sample,
         }
     }
 
@@ -337,10 +337,10 @@ impl Gateway {
     /// redirected to it repeatedly.
     fn try_leaders(&mut self, ctx: &mut Context<Self>) {
         let now = ctx.now();
-        if self.tried.is_some_and(|tried| now - tried < TRY_PAUSE) {
+        if self.last_probe.is_some_and(|last_probe| now - last_probe < TRY_PAUSE) {
             return;
         }
-        self.tried = Some(now);
+        self.last_probe = Some(now);
         let elsewhere = self.info.map.ranges().iter().filter(|range| range.row.first != 0);
         let mut firsts: BTreeMap<usize, u16> = BTreeMap::new();
         for range in elsewhere {
@@ -353,7 +353,7 @@ impl Gateway {
     }
 
     fn look_soon(&mut self, ctx: &mut Context<Self>) {
-        if !self.clients.is_empty() && !std::mem::replace(&mut self.doubted, true) {
+        if !self.clients.is_empty() && !std::mem::replace(&mut self.leaders_stale, true) {
             ctx.set_timer(Timer::Look, LOOK_SOON);
         }
     }
@@ -396,7 +396,7 @@ impl Gateway {
         while std::mem::take(&mut answered) {
             let Some(client) = self.clients.get_mut(&id) else { return };
             if client.connection.has_requests() {
-                self.config.counts.tell(&mut self.info);
+                self.config.counts.update_info(&mut self.info);
             }
             for Submission { seq, work } in client.connection.advance(&self.info) {
                 let refused = match work {
@@ -472,17 +472,17 @@ impl Gateway {
             self.note_stranger(id, ctx);
         }
         if has_side_effects {
-            self.look_what_is_published(id, ctx);
+            self.process_publications(id, ctx);
             self.show_requests(id, ctx);
         }
         self.write(id, ctx);
-        self.tell_later(id, ctx);
+        self.send_deferred_invalidations(id, ctx);
         if begins_to_wait || self.blocked.has(id) {
-            self.look_whether_blocked(id, ctx);
+            self.update_blocked(id, ctx);
         }
         self.read_on(id);
-        self.read_those_that_wait();
-        self.unblock_those_that_wait(ctx);
+        self.resume_throttled();
+        self.run_deferred_unblocks(ctx);
     }
 
     /// Resumes reading from a client if its connection wants input and is not throttled.
@@ -509,7 +509,7 @@ impl Gateway {
         }
     }
 
-    fn read_those_that_wait(&mut self) {
+    fn resume_throttled(&mut self) {
         while let Some(id) = self.waiting.front().copied() {
             let has_room = self.input <= INPUT_BYTES_MAX;
             if !has_room && self.favoured.is_some() {
@@ -531,7 +531,7 @@ impl Gateway {
         let Some((id, before)) = self.favoured else { return };
         let now = self.clients.get(&id).map_or(before, |client| client.input);
         self.favoured = (now != before).then_some((id, now));
-        self.read_those_that_wait();
+        self.resume_throttled();
     }
 
     /// Writes a client's pending output, immediately if it fits into the socket.
@@ -644,7 +644,7 @@ impl Gateway {
             _ => {}
         }
         let Some(client) = self.clients.get_mut(&id) else {
-            return self.look_whether_blocked(id, ctx);
+            return self.update_blocked(id, ctx);
         };
         for (token, outcome) in outcomes {
             client.connection.complete(Seq(token), outcome);
@@ -729,7 +729,7 @@ impl Actor for Gateway {
             Message::Status(status) => {
                 self.update_time(ctx);
                 self.info.on_status(&status);
-                self.look_whether_cut_off(ctx);
+                self.check_cut_off(ctx);
             }
             Message::Changed(changes) => self.on_changes(changes, ctx),
             Message::Managed(id, token, managed) => {
@@ -745,7 +745,7 @@ impl Actor for Gateway {
                     self.config.others.send(ctx.name(), (Some(node), Message::Script(text)));
                 }
             }
-            Message::Script(text) => self.info.scripts.hear(&text),
+            Message::Script(text) => self.info.scripts.load_from_peer(&text),
             Message::UsersChanged { node, change } => self.on_users_changed(node, change, ctx),
             Message::UsersKnown { node, change } => self.on_users_known(node, change, ctx),
             Message::Configured(configuration) => {
@@ -776,7 +776,7 @@ impl Actor for Gateway {
             return self.unblock(ctx);
         }
         if timer == Timer::Change {
-            return self.tell_changes(ctx);
+            return self.send_changes(ctx);
         }
         self.ask_for_blocked(ctx);
         self.look_at_favoured();

@@ -20,7 +20,7 @@ pub(crate) enum Access {
 
 /// A completed command.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Answered {
+pub(crate) struct Completion {
     pub(crate) command: &'static str,
     /// `None` if the command did not use the store.
     pub(crate) access: Option<Access>,
@@ -54,8 +54,8 @@ pub struct CommandStats(BTreeMap<&'static str, Stats>);
 impl Eq for CommandStats {}
 
 impl CommandStats {
-    pub(crate) fn add(&mut self, answered: Answered) {
-        let Answered { command, took_us, is_rejected, has_failed, .. } = answered;
+    pub(crate) fn add(&mut self, answered: Completion) {
+        let Completion { command, took_us, is_rejected, has_failed, .. } = answered;
         let stats = self.0.entry(command).or_default();
         if is_rejected {
             stats.rejected += 1;
@@ -102,7 +102,7 @@ impl CommandStats {
             names.is_empty() || names.iter().any(|name| name == command || name == own)
         };
         let called = self.0.iter().filter(|(name, stats)| stats.calls > 0 && is_asked(name));
-        let told = |(command, stats): (&&'static str, &Stats)| {
+        let describe = |(command, stats): (&&'static str, &Stats)| {
             let mut sum = 0;
             let steps = stats.took_ns.iter_log(FIRST_NS, 2.0).filter_map(|step| {
                 let count = step.count_since_last_iteration();
@@ -115,7 +115,7 @@ impl CommandStats {
             let stats = Value::Map(vec![calls, (Value::bulk("histogram_usec"), steps)]);
             (Value::bulk(*command), stats)
         };
-        Value::Map(called.map(told).collect())
+        Value::Map(called.map(describe).collect())
     }
 }
 
@@ -123,8 +123,8 @@ impl CommandStats {
 mod tests {
     use super::*;
 
-    fn answered(command: &'static str, took_us: u64, is_rejected: bool) -> Answered {
-        Answered { command, access: None, took_us, is_rejected, has_failed: took_us == 0 }
+    fn answered(command: &'static str, took_us: u64, is_rejected: bool) -> Completion {
+        Completion { command, access: None, took_us, is_rejected, has_failed: took_us == 0 }
     }
 
     #[test]

@@ -20,13 +20,13 @@ use quorate_kvserver::{Key, KvError, Op, RedisCall, Reply, Version, Watched, com
 use quorate_shardmaster::{Command, Reply as Administered};
 
 use crate::cmd::{self, Action, Shape, Tracking};
-use crate::command_stats::{Access, Answered};
+use crate::command_stats::{Access, Completion};
 use crate::order::{Footprint, UnderWay};
 use crate::resp::{self, Decoder, Protocol, ProtocolError, Value};
 use crate::session::{NO_COMMAND, Replies};
-use crate::slow_log::{Begun, Slow};
+use crate::slow_log::{CommandStart, SlowCommand};
 use crate::{GatewayCall, Manage, Managed, NodeInfo, Session, Transaction};
-use crate::{Tally, waiting::Waiting};
+use crate::{Tally, waiting::BlockingCall};
 
 /// Maximum number of decoded, unanswered requests per connection. Further requests stay in the
 /// socket.
@@ -132,9 +132,9 @@ pub struct Connection {
     /// Further requests must wait for an outcome: of WATCH, of EXEC after WATCH, or of CLIENT LIST.
     awaits: bool,
     /// The command in flight, if it blocks when it finds no data.
-    may_wait: Option<Waiting>,
+    may_wait: Option<BlockingCall>,
     /// A command that has blocked, until the gateway takes it.
-    waiting: Option<(Seq, Waiting)>,
+    waiting: Option<(Seq, BlockingCall)>,
     /// The blocked command that the gateway has queued.
     is_waiting: Option<Seq>,
     /// The answer to a change of users. It waits until this gateway has the change, so the client's next command sees
@@ -144,23 +144,23 @@ pub struct Connection {
     wants_users: bool,
     /// The request to retry after fetching the users or after a pause, and its original start time.
     again: Option<Vec<Bytes>>,
-    again_since: Option<Begun>,
+    again_since: Option<CommandStart>,
     /// The connection reads no more requests.
     ending: bool,
     tally: Tally,
     /// Completed requests whose latency is not recorded yet. The flag marks errors.
-    ended: Vec<(Begun, Option<Access>, bool)>,
+    ended: Vec<(CommandStart, Option<Access>, bool)>,
     /// Tracked reads that the gateway has not taken yet.
     reads: Vec<(Seq, Vec<Key>)>,
     /// Completed commands for the gateway's statistics and slow log.
-    answered: Vec<Answered>,
-    slow: Vec<Slow>,
+    answered: Vec<Completion>,
+    slow: Vec<SlowCommand>,
 }
 
 /// The state needed to reply to a request in flight.
 #[derive(Debug)]
 struct Pending {
-    asked: Responder,
+    responder: Responder,
     protocol: Protocol,
     silent: bool,
     footprint: Footprint,
@@ -170,12 +170,12 @@ struct Pending {
     bytes: usize,
     /// The number of its items.
     items: usize,
-    begun: Begun,
+    begun: CommandStart,
 }
 
 impl Pending {
     fn access(&self) -> Option<Access> {
-        match &self.asked {
+        match &self.responder {
             Responder::Clerk(_) if !self.footprint.is_read() => Some(Access::Write),
             Responder::Clerk(_) | Responder::Ordered(_) | Responder::Versions(_) => {
                 Some(Access::Read)
@@ -264,7 +264,7 @@ impl Connection {
     pub fn advance(&mut self, node: &NodeInfo) -> Vec<Submission> {
         for (begun, access, has_failed) in self.ended.drain(..) {
             let (command, took_us) = (begun.command, begun.took_us(node));
-            let answered = Answered { command, access, took_us, is_rejected: false, has_failed };
+            let answered = Completion { command, access, took_us, is_rejected: false, has_failed };
             self.answered.push(answered);
             self.slow.extend(begun.end(node));
         }
@@ -322,11 +322,11 @@ impl Connection {
         self.session.may_stay(node)
     }
 
-    /// Resumes after a query for the users. `is_told` is whether the store replied.
-    pub fn learned_users(&mut self, is_told: bool) {
+    /// Resumes after a query for the users. `store_replied` is whether the store replied.
+    pub fn learned_users(&mut self, store_replied: bool) {
         if std::mem::take(&mut self.wants_users) {
             self.awaits = false;
-            self.session.asked_users = self.again.is_some().then_some(is_told);
+            self.session.asked_users = self.again.is_some().then_some(store_replied);
             if let Some((seq, answer)) = self.changed_users.take() {
                 self.answer(seq, answer);
                 self.flush();
@@ -338,7 +338,7 @@ impl Connection {
     pub fn complete(&mut self, seq: Seq, outcome: Outcome) {
         let Some(pending) = self.pending(seq) else { return };
         let command = pending.begun.command;
-        let mut answer = match pending.asked.clone() {
+        let mut answer = match pending.responder.clone() {
             Responder::Clerk(shape @ Shape::Each(_)) => self.executed(shape, outcome),
             Responder::Clerk(shape) => shape.answer(outcome),
             Responder::Ordered(shape) => shape.answer(of_read(outcome)),
@@ -367,7 +367,7 @@ impl Connection {
     }
 
     /// Takes the command that has just blocked, if any.
-    pub(crate) fn take_waiting(&mut self) -> Option<(Seq, Waiting)> {
+    pub(crate) fn take_waiting(&mut self) -> Option<(Seq, BlockingCall)> {
         let waiting = self.waiting.take();
         self.is_waiting = waiting.as_ref().map_or(self.is_waiting, |(seq, _)| Some(*seq));
         waiting
@@ -421,7 +421,7 @@ impl Connection {
     }
 
     /// Prepares to retry a blocked command. Returns `false` if it is no longer blocked.
-    pub(crate) fn try_again(&mut self, seq: Seq, waiting: Waiting) -> bool {
+    pub(crate) fn try_again(&mut self, seq: Seq, waiting: BlockingCall) -> bool {
         let waits = self.is_waiting.take_if(|is| *is == seq).is_some();
         self.may_wait = Some(waiting).filter(|_| waits);
         waits
@@ -481,7 +481,7 @@ impl Connection {
 
     /// Handles the outcome of a shardmaster call. Ignores it if the request is not pending.
     pub fn administered(&mut self, seq: Seq, outcome: Outcome<Administered>) {
-        if self.pending(seq).is_some_and(|pending| pending.asked == Responder::Master) {
+        if self.pending(seq).is_some_and(|pending| pending.responder == Responder::Master) {
             self.answer(seq, cmd::administered(outcome));
             self.flush();
         }
@@ -489,7 +489,7 @@ impl Connection {
 
     /// Handles the outcome of a membership request. Ignores it if the request is not pending.
     pub fn managed(&mut self, seq: Seq, managed: Managed) {
-        if self.pending(seq).is_some_and(|pending| pending.asked == Responder::Membership) {
+        if self.pending(seq).is_some_and(|pending| pending.responder == Responder::Membership) {
             self.answer(seq, cmd::managed(managed));
             self.flush();
         }
@@ -497,7 +497,7 @@ impl Connection {
 
     /// Handles the reply to a gateway call. Ignores it if the request is not pending.
     pub fn told(&mut self, seq: Seq, answer: Value) {
-        if self.pending(seq).is_some_and(|pending| pending.asked == Responder::Gateway) {
+        if self.pending(seq).is_some_and(|pending| pending.responder == Responder::Gateway) {
             self.awaits = false;
             self.answer(seq, answer);
             self.flush();
@@ -542,7 +542,7 @@ impl Connection {
             let is_read = pending.footprint.is_read();
             // The gateway asks for the users again.
             self.wants_users |= pending.changes_users;
-            let value = match pending.asked.clone() {
+            let value = match pending.responder.clone() {
                 Responder::Clerk(shape @ Shape::Each(_)) => self.executed(shape, lost(is_read)),
                 Responder::Clerk(shape) => shape.answer(lost(is_read)),
                 Responder::Ordered(shape) => shape.answer(lost(true)),
@@ -632,7 +632,7 @@ impl Connection {
             self.session.replies = Replies::SkipThis;
         }
         let begun = self.again_since.take();
-        let mut begun = begun.unwrap_or_else(|| Begun::new(&args, node));
+        let mut begun = begun.unwrap_or_else(|| CommandStart::new(&args, node));
         let action = cmd::read(args, &mut self.session, node);
         begun.command = self.session.last_command;
         let silent = matches!(self.session.replies, Replies::Off | Replies::SkipThis);
@@ -640,12 +640,12 @@ impl Connection {
             self.session.replies = Replies::On;
         }
         self.held_reads = self.tracked_reads(&action);
-        let (work, asked, footprint, bytes) = match action {
+        let (work, responder, footprint, bytes) = match action {
             Action::Answer(value) => {
                 if begun.command != NO_COMMAND {
                     let (command, is_rejected) = (begun.command, matches!(value, Value::Error(_)));
                     let (access, took_us, has_failed) = (None, 0, false);
-                    let answered = Answered { command, access, took_us, is_rejected, has_failed };
+                    let answered = Completion { command, access, took_us, is_rejected, has_failed };
                     self.answered.push(answered);
                 }
                 return self.push_local(&value, silent);
@@ -672,7 +672,7 @@ impl Connection {
             }
             Action::Close => return self.ending = true,
             Action::Operate { op, shape } => {
-                self.may_wait = Waiting::of(&op, node);
+                self.may_wait = BlockingCall::of(&op, node);
                 let awaits = changes_users(&op) || self.may_wait.is_some();
                 self.awaits |= awaits || self.session.before_exec.is_some();
                 let (footprint, bytes) = (Footprint::of(&op), op.weight());
@@ -702,7 +702,7 @@ impl Connection {
         let changes_users = matches!(&work, Work::Operate(op) if changes_users(op));
         let items = if let Work::Operate(op) = &work { op.items() } else { 0 };
         let pending =
-            Pending { asked, protocol, silent, footprint, changes_users, bytes, items, begun };
+            Pending { responder, protocol, silent, footprint, changes_users, bytes, items, begun };
         self.held = Some((work, pending));
     }
 
@@ -724,7 +724,7 @@ impl Connection {
     /// Routes a read through the log, if possible, when it would otherwise wait for this
     /// connection's writes.
     fn in_order(&self, work: Work, pending: Pending, node: &NodeInfo) -> (Work, Pending) {
-        match (work, &pending.asked) {
+        match (work, &pending.responder) {
             (Work::Operate(read), Responder::Clerk(shape))
                 if pending.footprint.is_read()
                     && self.operation_bytes < ORDERED_BYTES_MAX
@@ -732,8 +732,9 @@ impl Connection {
                     && node.orders(&read) =>
             {
                 let op = Op::Atomic { conditions: vec![], ops: vec![read] };
-                let (asked, footprint) = (Responder::Ordered(shape.clone()), Footprint::of(&op));
-                (Work::Operate(op), Pending { asked, footprint, ..pending })
+                let (responder, footprint) =
+                    (Responder::Ordered(shape.clone()), Footprint::of(&op));
+                (Work::Operate(op), Pending { responder, footprint, ..pending })
             }
             (work, _) => (work, pending),
         }

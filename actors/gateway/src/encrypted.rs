@@ -21,7 +21,7 @@ const PIECE_BYTES: usize = 4096;
 const READ_BYTES: usize = 64 * 1024;
 
 /// The TLS state of one client. Its reader and writer share it after the handshake.
-pub(crate) struct Encrypted(Mutex<ServerConnection>);
+pub(crate) struct TlsSession(Mutex<ServerConnection>);
 
 /// Adapts a socket to the I/O traits that rustls needs.
 struct Raw<'a>(&'a TcpStream);
@@ -62,10 +62,10 @@ fn flush_some(connection: &mut ServerConnection, stream: &TcpStream) -> io::Resu
     }
 }
 
-impl Encrypted {
-    pub(crate) fn new(tls: &Tls) -> io::Result<Encrypted> {
+impl TlsSession {
+    pub(crate) fn new(tls: &Tls) -> io::Result<TlsSession> {
         let connection = ServerConnection::new(tls.for_clients()).map_err(io::Error::other)?;
-        Ok(Encrypted(Mutex::new(connection)))
+        Ok(TlsSession(Mutex::new(connection)))
     }
 
     fn connection(&self) -> MutexGuard<'_, ServerConnection> {
@@ -111,7 +111,7 @@ impl Encrypted {
     }
 
     /// Returns the number of bytes accepted for writing. Some may stay buffered; see
-    /// [`Encrypted::is_behind`].
+    /// [`TlsSession::is_behind`].
     pub(crate) fn write(&self, stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
         let mut connection = self.connection();
         flush(&mut connection, stream)?;

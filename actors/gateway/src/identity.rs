@@ -15,7 +15,7 @@ enum Login {
     New,
     /// It has to log in.
     Unknown,
-    Known(Bytes, Arc<User>),
+    Authenticated(Bytes, Arc<User>),
     /// The user was removed.
     Removed,
 }
@@ -23,7 +23,7 @@ enum Login {
 /// A connection's user, among the current users.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Identity {
-    who: Login,
+    login: Login,
     /// The users from which the login state was derived.
     users: Option<Arc<Users>>,
     /// The client logged in against a copy of the users that may be stale.
@@ -31,11 +31,11 @@ pub(crate) struct Identity {
 }
 
 /// A client's authentication status.
-pub(crate) enum Standing<'a> {
+pub(crate) enum AuthStatus<'a> {
     /// The client has to log in first.
     Unknown,
     /// The client has this user's rules.
-    Known(&'a Arc<User>),
+    Authenticated(&'a Arc<User>),
     /// There is no such user any more.
     Removed,
 }
@@ -49,13 +49,13 @@ impl Identity {
         }
         self.users = Some(users.clone());
         let open = || users.get(DEFAULT).filter(|user| user.is_open());
-        self.who = match std::mem::take(&mut self.who) {
+        self.login = match std::mem::take(&mut self.login) {
             Login::New | Login::Unknown => open().map_or(Login::Unknown, |user| {
-                Login::Known(Bytes::from_static(DEFAULT), user.clone())
+                Login::Authenticated(Bytes::from_static(DEFAULT), user.clone())
             }),
-            Login::Known(name, user) => match users.get(&name) {
+            Login::Authenticated(name, user) => match users.get(&name) {
                 Some(now) if self.is_uncertain && *now != user => Login::Unknown,
-                Some(user) => Login::Known(name, user.clone()),
+                Some(user) => Login::Authenticated(name, user.clone()),
                 None => Login::Removed,
             },
             Login::Removed => Login::Removed,
@@ -63,13 +63,13 @@ impl Identity {
     }
 
     /// Returns the status under the node's current copy of the users.
-    pub(crate) fn standing(&mut self, node: &NodeInfo) -> Standing<'_> {
+    pub(crate) fn auth_status(&mut self, node: &NodeInfo) -> AuthStatus<'_> {
         self.follow(&node.users);
         self.is_uncertain &= node.users_copy != UsersCopy::Fresh;
-        match &self.who {
-            Login::New | Login::Unknown => Standing::Unknown,
-            Login::Known(_, user) => Standing::Known(user),
-            Login::Removed => Standing::Removed,
+        match &self.login {
+            Login::New | Login::Unknown => AuthStatus::Unknown,
+            Login::Authenticated(_, user) => AuthStatus::Authenticated(user),
+            Login::Removed => AuthStatus::Removed,
         }
     }
 
@@ -79,22 +79,22 @@ impl Identity {
         let Some(user) = user else { return false };
         self.users = Some(node.users.clone());
         self.is_uncertain = node.users_copy != UsersCopy::Fresh;
-        self.who = Login::Known(Bytes::copy_from_slice(name), user.clone());
+        self.login = Login::Authenticated(Bytes::copy_from_slice(name), user.clone());
         true
     }
 
     /// Whether the connection has yet to log in, given these users.
     pub(crate) fn is_unknown(&self, users: &Users) -> bool {
         let is_open = || users.get(DEFAULT).is_some_and(|user| user.is_open());
-        matches!(self.who, Login::New | Login::Unknown) && !is_open()
+        matches!(self.login, Login::New | Login::Unknown) && !is_open()
     }
 
     /// Whether the client is the default user and that user needs no password.
-    pub(crate) fn is_anybody(&self, users: &Users) -> bool {
+    pub(crate) fn is_anonymous(&self, users: &Users) -> bool {
         let is_open = || users.get(DEFAULT).is_some_and(|user| user.is_open());
-        let is_default = match &self.who {
+        let is_default = match &self.login {
             Login::New | Login::Unknown => true,
-            Login::Known(name, _) => name == DEFAULT,
+            Login::Authenticated(name, _) => name == DEFAULT,
             Login::Removed => false,
         };
         is_default && is_open()
@@ -102,16 +102,16 @@ impl Identity {
 
     /// The name of the user.
     pub(crate) fn name(&self) -> Bytes {
-        match &self.who {
-            Login::Known(name, _) => name.clone(),
+        match &self.login {
+            Login::Authenticated(name, _) => name.clone(),
             _ => Bytes::from_static(DEFAULT),
         }
     }
 
     /// The user's name, if its rights are limited.
     pub(crate) fn limited(&self) -> Bytes {
-        match &self.who {
-            Login::Known(name, user) if !user.is_free() => name.clone(),
+        match &self.login {
+            Login::Authenticated(name, user) if !user.is_free() => name.clone(),
             _ => Bytes::new(),
         }
     }

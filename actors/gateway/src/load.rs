@@ -4,7 +4,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use hdrhistogram::Histogram;
 
-use crate::command_stats::Answered;
+use crate::command_stats::Completion;
 
 /// The length of one sampling interval.
 pub const LOAD_INTERVAL: Duration = Duration::from_secs(2);
@@ -46,7 +46,7 @@ impl Default for Load {
 
 impl Load {
     /// Counts a command that completed at `now`.
-    pub(crate) fn add(&mut self, answered: &Answered, now: Duration) {
+    pub(crate) fn add(&mut self, answered: &Completion, now: Duration) {
         self.go_on(now);
         self.counted.commands += 1;
         self.counted.errors += u64::from(answered.has_failed || answered.is_rejected);
@@ -85,8 +85,8 @@ impl Load {
 mod tests {
     use super::*;
 
-    fn answered(took_us: u64, has_failed: bool) -> Answered {
-        Answered { command: "get", access: None, took_us, is_rejected: false, has_failed }
+    fn answered(took_us: u64, has_failed: bool) -> Completion {
+        Completion { command: "get", access: None, took_us, is_rejected: false, has_failed }
     }
 
     #[test]

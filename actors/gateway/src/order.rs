@@ -128,7 +128,8 @@ impl UnderWay {
             (true, _) => {}
         }
         for key in footprint.keys() {
-            let uses = self.keys.get_mut(key).expect("GATEWAY-2: a completed operation was in flight");
+            let uses =
+                self.keys.get_mut(key).expect("GATEWAY-2: a completed operation was in flight");
             *(if footprint.is_read { &mut uses.reads } else { &mut uses.writes }) -= 1;
             if *uses == Uses::default() {
                 self.keys.remove(key);

@@ -90,7 +90,7 @@ impl Scripts {
     }
 
     /// Caches a script that was loaded at another node.
-    pub(crate) fn hear(&self, text: &Bytes) {
+    pub(crate) fn load_from_peer(&self, text: &Bytes) {
         if let Ok(name) = check(text) {
             // If the cache is full, clients resend the source.
             let _ = self.load(&name, text);

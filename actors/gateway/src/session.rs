@@ -5,9 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use bytes::Bytes;
 use quorate_kvserver::Database;
 
-use crate::access_log::Refused;
+use crate::access_log::Denial;
 use crate::cmd::{Tracking, Transaction, Watching};
-use crate::identity::{Identity, Standing};
+use crate::identity::{AuthStatus, Identity};
 use crate::resp::Protocol;
 use crate::{GatewayCall, Member, NodeInfo};
 use crate::{
@@ -86,7 +86,7 @@ pub struct Session {
     pub(crate) tracking: Option<Tracking>,
     /// Whether it is in MONITOR mode, and its own requests not yet sent to monitoring clients.
     pub(crate) monitors: bool,
-    pub(crate) seen: Vec<String>,
+    pub(crate) monitor_lines: Vec<String>,
     /// Published messages that the gateway has not taken yet.
     pub(crate) published: Vec<Publication>,
     /// Loaded scripts that the gateway has not taken yet.
@@ -94,7 +94,7 @@ pub struct Session {
     /// Set once the current request has queried the users: whether the store replied.
     pub(crate) asked_users: Option<bool>,
     /// ACL denials that the gateway has not taken yet.
-    pub(crate) refused: Vec<Refused>,
+    pub(crate) refused: Vec<Denial>,
 }
 
 impl Session {
@@ -128,7 +128,7 @@ impl Session {
             subscriptions: Subscriptions::default(),
             tracking: None,
             monitors: false,
-            seen: vec![],
+            monitor_lines: vec![],
             published: vec![],
             scripts: vec![],
             asked_users: None,
@@ -139,15 +139,15 @@ impl Session {
     /// Whether protected mode refuses the client: it is remote, and the default user without a
     /// password.
     pub(crate) fn is_denied(&self, node: &NodeInfo) -> bool {
-        node.is_protected && self.is_elsewhere && self.identity.is_anybody(&node.users)
+        node.is_protected && self.is_elsewhere && self.identity.is_anonymous(&node.users)
     }
 
     /// Whether the client may stay connected: its user exists and is permitted its subscriptions.
     pub(crate) fn may_stay(&mut self, node: &NodeInfo) -> bool {
-        match self.identity.standing(node) {
-            Standing::Unknown => true,
-            Standing::Known(user) => self.subscriptions.are_allowed_to(user),
-            Standing::Removed => false,
+        match self.identity.auth_status(node) {
+            AuthStatus::Unknown => true,
+            AuthStatus::Authenticated(user) => self.subscriptions.are_allowed_to(user),
+            AuthStatus::Removed => false,
         }
     }
 

@@ -42,7 +42,7 @@ pub enum SlowLogCall {
 
 /// The start record of a command in flight.
 #[derive(Clone, Debug)]
-pub(crate) struct Begun {
+pub(crate) struct CommandStart {
     /// Its name in the table.
     pub(crate) command: &'static str,
     /// In microseconds since 1970.
@@ -53,14 +53,14 @@ pub(crate) struct Begun {
     args: usize,
 }
 
-impl Begun {
-    pub(crate) fn new(args: &[Bytes], node: &NodeInfo) -> Begun {
+impl CommandStart {
+    pub(crate) fn new(args: &[Bytes], node: &NodeInfo) -> CommandStart {
         let shown = |at: usize| match at == 1 && args[0].eq_ignore_ascii_case(b"auth") {
             // It may be a password.
             true => Bytes::from_static(b"(redacted)"),
             false => args.get(at).cloned().unwrap_or_default(),
         };
-        Begun {
+        CommandStart {
             command: NO_COMMAND,
             at_us: node.now_us,
             shown: [shown(0), shown(1)],
@@ -74,7 +74,7 @@ impl Begun {
     }
 
     /// Returns a log entry if the completed command reached a threshold.
-    pub(crate) fn end(&self, node: &NodeInfo) -> Option<Slow> {
+    pub(crate) fn end(&self, node: &NodeInfo) -> Option<SlowCommand> {
         let (took_us, settings) = (self.took_us(node), node.settings);
         let is_slow = u64::try_from(settings.slower_than_us).is_ok_and(|most| took_us >= most);
         let is_late = settings.latency_ms > 0 && took_us >= settings.latency_ms * 1000;
@@ -85,14 +85,14 @@ impl Begun {
             if self.args > args.len() {
                 args.push(format!("... ({} more arguments)", self.args - args.len()).into());
             }
-            Slow { at_us: self.at_us, took_us, is_slow, is_late, args }
+            SlowCommand { at_us: self.at_us, took_us, is_slow, is_late, args }
         })
     }
 }
 
 /// A slow command.
 #[derive(Clone, Debug)]
-pub(crate) struct Slow {
+pub(crate) struct SlowCommand {
     at_us: u64,
     took_us: u64,
     /// Whether it reached the SLOWLOG threshold, and the LATENCY threshold.
@@ -113,7 +113,7 @@ pub(crate) struct SlowLog {
 
 impl SlowLog {
     /// Records a client's slow command.
-    pub(crate) fn add(&mut self, slow: Slow, (peer, name): (&str, &Bytes), node: &NodeInfo) {
+    pub(crate) fn add(&mut self, slow: SlowCommand, (peer, name): (&str, &Bytes), node: &NodeInfo) {
         let second = slow.at_us / 1_000_000;
         if slow.is_late {
             let took_ms = slow.took_us / 1000;

@@ -19,7 +19,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::{io::Interest, net::TcpStream, sync::Notify, time::timeout};
 
 use crate::{
-    encrypted::{Encrypted, FIRST_BYTE},
+    encrypted::{FIRST_BYTE, TlsSession},
     messages::{ConnectionId, Message},
 };
 
@@ -49,7 +49,7 @@ pub(crate) type ReadBuffer = Rc<RefCell<BytesMut>>;
 pub struct Socket {
     stream: TcpStream,
     /// Set after the handshake, if the client uses TLS.
-    encrypted: OnceLock<Encrypted>,
+    encrypted: OnceLock<TlsSession>,
     pub(crate) peer: SocketAddr,
     pub(crate) local: SocketAddr,
     /// The client connected to the sentinel port.
@@ -114,7 +114,7 @@ impl Socket {
         let silence = if encryption.is_required { deadline } else { Duration::MAX };
         let length = timeout(silence, self.stream.peek(&mut first)).await??;
         if length > 0 && first == [FIRST_BYTE] {
-            let handshake = self.clone().shake_hands(Encrypted::new(&encryption.tls)?);
+            let handshake = self.clone().shake_hands(TlsSession::new(&encryption.tls)?);
             let handshake = encryption.handshakes.run(handshake);
             let (encrypted, behind) = timeout(deadline, handshake).await??;
             // This is the only place that sets it, so it cannot fail.
@@ -130,8 +130,8 @@ impl Socket {
 
     async fn shake_hands(
         self: Arc<Self>,
-        encrypted: Encrypted,
-    ) -> io::Result<(Encrypted, BytesMut)> {
+        encrypted: TlsSession,
+    ) -> io::Result<(TlsSession, BytesMut)> {
         let mut behind = BytesMut::new();
         while encrypted.is_handshaking() {
             self.stream.readable().await?;
@@ -164,7 +164,7 @@ impl Socket {
 
     /// Whether accepted bytes are still buffered. An empty write flushes them.
     pub(crate) fn is_behind(&self) -> bool {
-        self.encrypted.get().is_some_and(Encrypted::is_behind)
+        self.encrypted.get().is_some_and(TlsSession::is_behind)
     }
 
     /// Sends an error and closes the socket immediately.

@@ -32,7 +32,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 const NODE: NodeId = NodeId(1);
 
 /// A message to a toy actor.
-pub(crate) enum Told {
+pub(crate) enum ToyMessage {
     Ping,
     /// Blocks the actor until the sender is dropped.
     Stick(Receiver<()>),
@@ -40,20 +40,20 @@ pub(crate) enum Told {
     TakeCheckpoint,
 }
 
-impl Message for Told {
+impl Message for ToyMessage {
     const KINDS: &'static [&'static str] = &["Ping", "Stick", "AskStatus", "TakeCheckpoint"];
 
     fn kind(&self) -> usize {
         match self {
-            Told::Ping => 0,
-            Told::Stick(_) => 1,
-            Told::AskStatus(_) => 2,
-            Told::TakeCheckpoint => 3,
+            ToyMessage::Ping => 0,
+            ToyMessage::Stick(_) => 1,
+            ToyMessage::AskStatus(_) => 2,
+            ToyMessage::TakeCheckpoint => 3,
         }
     }
 }
 
-impl fmt::Display for Told {
+impl fmt::Display for ToyMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(Self::KINDS[self.kind()])
     }
@@ -62,16 +62,16 @@ impl fmt::Display for Told {
 struct Toy(Status);
 
 impl Actor for Toy {
-    type Message = Told;
+    type Message = ToyMessage;
     type Timer = Infallible;
 
-    fn receive(&mut self, _: Name, message: Told, ctx: &mut Context<Self>) {
+    fn receive(&mut self, _: Name, message: ToyMessage, ctx: &mut Context<Self>) {
         match message {
-            Told::Ping | Told::TakeCheckpoint => {}
-            Told::Stick(until) => {
+            ToyMessage::Ping | ToyMessage::TakeCheckpoint => {}
+            ToyMessage::Stick(until) => {
                 let _ = until.recv_timeout(DEADLINE);
             }
-            Told::AskStatus(reply) => reply.send(ctx.name(), self.0.clone()),
+            ToyMessage::AskStatus(reply) => reply.send(ctx.name(), self.0.clone()),
         }
     }
 }
@@ -111,7 +111,7 @@ fn on_thread<T: Send + 'static>(make: impl FnOnce() -> T + Send + 'static) -> (T
     (told.recv_timeout(DEADLINE).unwrap(), alive)
 }
 
-fn toy(node: &Node, name: Name, status: Status) -> (Mailbox<Told>, Alive) {
+fn toy(node: &Node, name: Name, status: Status) -> (Mailbox<ToyMessage>, Alive) {
     let node = node.clone();
     on_thread(move || {
         let pending = PendingActor::<Toy>::new(&node, name);
@@ -135,8 +135,8 @@ pub(crate) struct Plan {
 
 /// The node, and a client of its endpoints.
 pub(crate) struct Scene {
-    pub(crate) acceptor: Mailbox<Told>,
-    pub(crate) rsm: Mailbox<Told>,
+    pub(crate) acceptor: Mailbox<ToyMessage>,
+    pub(crate) rsm: Mailbox<ToyMessage>,
     pub(crate) node: Node,
     pub(crate) cluster: Option<ClusterHandle>,
     pub(crate) http: Handle,
@@ -180,12 +180,14 @@ pub(crate) fn build(plan: Plan) -> Scene {
                 let whole = GroupStatus { group: 1, status, ..GroupStatus::default() };
                 reply.send(from, NodeStatus::of(vec![whole]));
             });
-            asked.send(from, Told::AskStatus(reply));
+            asked.send(from, ToyMessage::AskStatus(reply));
         }),
         look: Sender::from_fn(|from, reply: Sender<Vec<NodeView>>| {
             reply.send(from, vec![NodeView { node: NODE, reachable: true, ..NodeView::default() }]);
         }),
-        take_checkpoint: Sender::from_fn(move |from, ()| told.send(from, Told::TakeCheckpoint)),
+        take_checkpoint: Sender::from_fn(move |from, ()| {
+            told.send(from, ToyMessage::TakeCheckpoint)
+        }),
         backup: BackupOf {
             cluster_id: "test".into(),
             engine: "paxos".into(),
@@ -254,14 +256,14 @@ impl Answer {
 }
 
 impl Scene {
-    pub(crate) fn send(&self, to: &Mailbox<Told>, message: Told) {
+    pub(crate) fn send(&self, to: &Mailbox<ToyMessage>, message: ToyMessage) {
         to.send(Name::of_node(NODE, Role::Outside), message);
     }
 
     /// Blocks an actor until the returned sender is dropped.
-    pub(crate) fn stick(&self, actor: &Mailbox<Told>) -> mpsc::Sender<()> {
+    pub(crate) fn stick(&self, actor: &Mailbox<ToyMessage>) -> mpsc::Sender<()> {
         let (go_on, until) = channel::<()>();
-        self.send(actor, Told::Stick(until));
+        self.send(actor, ToyMessage::Stick(until));
         let stats = actor.stats().clone();
         eventually("it is stuck", || stats.actor().busy.is_some());
         go_on

@@ -19,22 +19,22 @@ use crate::{
     GatewayCall,
     connection::Seq,
     messages::{ConnectionId, Message},
-    waiting::Waiting,
+    waiting::BlockingCall,
 };
 
 /// The connection id for answers about blocked clients. No client has it.
 pub(super) const OWN: ConnectionId = ConnectionId(u64::MAX - 1);
 
 /// Identifies a queue: the command's database and its arguments without the timeout.
-type What = (Database, Vec<Bytes>);
+type QueueKey = (Database, Vec<Bytes>);
 
 /// Clients blocked on the same command.
 #[derive(Default)]
 struct Queue {
     /// In arrival order.
-    waiting: VecDeque<(ConnectionId, Seq, Waiting)>,
+    waiting: VecDeque<(ConnectionId, Seq, BlockingCall)>,
     /// The id of the pending readiness query.
-    asked: Option<u64>,
+    pending_query: Option<u64>,
     /// The client that is retrying.
     trying: Option<ConnectionId>,
     /// The keys that have data. Empty means any key.
@@ -43,29 +43,29 @@ struct Queue {
 
 /// All blocked clients.
 #[derive(Default)]
-pub(super) struct Blocked {
-    queues: BTreeMap<What, Queue>,
+pub(super) struct BlockedClients {
+    queues: BTreeMap<QueueKey, Queue>,
     /// The queue of each blocked or retrying client.
-    clients: BTreeMap<ConnectionId, What>,
+    clients: BTreeMap<ConnectionId, QueueKey>,
     /// The readiness queries in flight, by id.
-    questions: BTreeMap<u64, What>,
+    questions: BTreeMap<u64, QueueKey>,
     last_question: u64,
     /// CLIENT UNBLOCK calls whose target still has its command in flight.
-    unblocking: Vec<Unblocking>,
+    unblocking: Vec<UnblockRequest>,
 }
 
 /// CLIENT UNBLOCK and its caller.
-pub(super) struct Unblocking {
+pub(super) struct UnblockRequest {
     pub(super) client: ConnectionId,
     pub(super) caller: (ConnectionId, Seq),
     pub(super) call: GatewayCall,
 }
 
-impl Blocked {
+impl BlockedClients {
     /// Drops the pending queries, which a restarted clerk will never answer.
     pub(super) fn forget_questions(&mut self) {
         self.questions.clear();
-        self.queues.values_mut().for_each(|queue| queue.asked = None);
+        self.queues.values_mut().for_each(|queue| queue.pending_query = None);
     }
 
     /// Whether a client is blocked or retrying.
@@ -86,13 +86,13 @@ fn keys(answer: Value) -> Vec<Bytes> {
     keys.into_iter().filter_map(key).collect()
 }
 
-fn what(call: &RedisCall) -> What {
+fn queue_key(call: &RedisCall) -> QueueKey {
     (call.database, commands::awaited(&call.args))
 }
 
 impl Gateway {
     /// Updates the queues when a client has blocked or unblocked.
-    pub(super) fn look_whether_blocked(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
+    pub(super) fn update_blocked(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         let client = self.clients.get_mut(&id);
         let (waits, is_blocked) = client.map_or((None, false), |client| {
             (client.connection.take_waiting(), client.connection.is_blocked())
@@ -104,14 +104,14 @@ impl Gateway {
         let former = self.blocked.clients.remove(&id);
         let Some((seq, waiting)) = waits else {
             // The client got data or disconnected. The next one may find more.
-            if let Some(what) = former {
-                self.try_next(&what, id, ctx);
+            if let Some(queue_key) = former {
+                self.try_next(&queue_key, id, ctx);
             }
             return;
         };
-        let what = former.unwrap_or_else(|| what(&waiting.call));
-        self.blocked.clients.insert(id, what.clone());
-        let queue = self.blocked.queues.entry(what.clone()).or_default();
+        let queue_key = former.unwrap_or_else(|| queue_key(&waiting.call));
+        self.blocked.clients.insert(id, queue_key.clone());
+        let queue = self.blocked.queues.entry(queue_key.clone()).or_default();
         let is_first = queue.trying.take_if(|trying| *trying == id).is_some();
         let until_us = waiting.until_us;
         match is_first {
@@ -121,46 +121,46 @@ impl Gateway {
         if let Some(until_us) = until_us {
             self.wake_for_blocked(until_us, ctx);
         }
-        self.ask_for(&what, ctx);
+        self.ask_for(&queue_key, ctx);
     }
 
     /// Defers a CLIENT UNBLOCK until it is known whether the target blocks.
-    pub(super) fn unblock_later(&mut self, unblocking: Unblocking) {
+    pub(super) fn unblock_later(&mut self, unblocking: UnblockRequest) {
         self.blocked.unblocking.push(unblocking);
     }
 
     /// Executes the deferred CLIENT UNBLOCK calls whose targets have blocked or finished.
-    pub(super) fn unblock_those_that_wait(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn run_deferred_unblocks(&mut self, ctx: &mut Context<Self>) {
         if self.blocked.unblocking.is_empty() {
             return;
         }
-        let may_wait = |unblocking: &mut Unblocking| {
+        let may_wait = |unblocking: &mut UnblockRequest| {
             let client = self.clients.get(&unblocking.client);
             !client.is_some_and(|client| client.connection.may_wait())
         };
         let known: Vec<_> = self.blocked.unblocking.extract_if(.., may_wait).collect();
-        for Unblocking { caller: (id, seq), call, .. } in known {
+        for UnblockRequest { caller: (id, seq), call, .. } in known {
             self.on_call(id, seq, call, ctx);
             self.advance(id, ctx);
         }
     }
 
     /// Sends a readiness query, which a replica answers once there is data.
-    fn ask_for(&mut self, what: &What, ctx: &mut Context<Self>) {
-        let Some(queue) = self.blocked.queues.get_mut(what) else { return };
+    fn ask_for(&mut self, queue_key: &QueueKey, ctx: &mut Context<Self>) {
+        let Some(queue) = self.blocked.queues.get_mut(queue_key) else { return };
         let Some((.., waiting)) = queue.waiting.front() else {
             if queue.trying.is_none() {
-                self.blocked.queues.remove(what);
+                self.blocked.queues.remove(queue_key);
             }
             return;
         };
-        if queue.asked.is_some() || queue.trying.is_some() {
+        if queue.pending_query.is_some() || queue.trying.is_some() {
             return;
         }
         self.blocked.last_question += 1;
         let question = self.blocked.last_question;
-        self.blocked.questions.insert(question, what.clone());
-        queue.asked = Some(question);
+        self.blocked.questions.insert(question, queue_key.clone());
+        queue.pending_query = Some(question);
         let read = Op::Redis(RedisCall { is_read: true, ..waiting.call.clone() });
         let mailbox = ctx.mailbox().clone();
         let reply = Sender::from_fn(move |from, outcomes| {
@@ -173,16 +173,18 @@ impl Gateway {
     pub(super) fn on_ready(&mut self, outcomes: Outcomes, ctx: &mut Context<Self>) {
         self.update_time(ctx);
         for (question, outcome) in outcomes {
-            let Some(what) = self.blocked.questions.remove(&question) else { continue };
-            let queue = self.blocked.queues.get_mut(&what);
-            let Some(queue) = queue.filter(|queue| queue.asked == Some(question)) else { continue };
-            queue.asked = None;
+            let Some(queue_key) = self.blocked.questions.remove(&question) else { continue };
+            let queue = self.blocked.queues.get_mut(&queue_key);
+            let Some(queue) = queue.filter(|queue| queue.pending_query == Some(question)) else {
+                continue;
+            };
+            queue.pending_query = None;
             match outcome {
                 Outcome::Done(Reply::Redis(ready @ (Value::Boolean(true) | Value::Array(_)))) => {
                     queue.ready = keys(ready);
-                    self.try_first(&what, ctx);
+                    self.try_first(&queue_key, ctx);
                 }
-                Outcome::Done(_) => self.ask_for(&what, ctx),
+                Outcome::Done(_) => self.ask_for(&queue_key, ctx),
                 // The query failed. The next periodic poll retries it.
                 _ => {}
             }
@@ -190,15 +192,15 @@ impl Gateway {
     }
 
     /// Retries the first blocked client, or all of them if the command consumes nothing.
-    fn try_first(&mut self, what: &What, ctx: &mut Context<Self>) {
+    fn try_first(&mut self, queue_key: &QueueKey, ctx: &mut Context<Self>) {
         if !self.has_fresh_users(ctx) {
             // The first client's user may have been removed. The query is resent once the users are
             // fresh.
             self.refresh_users(ctx);
             return;
         }
-        let Some(queue) = self.blocked.queues.get_mut(what) else { return };
-        let only_reads = what.1[0] == "xread";
+        let Some(queue) = self.blocked.queues.get_mut(queue_key) else { return };
+        let only_reads = queue_key.1[0] == "xread";
         while let Some((id, seq, waiting)) = queue.waiting.pop_front() {
             let Some(client) = self.clients.get_mut(&id) else { continue };
             let args = commands::narrowed(&waiting.call.args, &queue.ready);
@@ -214,16 +216,16 @@ impl Gateway {
                 return queue.trying = Some(id);
             }
         }
-        self.ask_for(what, ctx);
+        self.ask_for(queue_key, ctx);
     }
 
-    fn try_next(&mut self, what: &What, id: ConnectionId, ctx: &mut Context<Self>) {
-        if let Some(queue) = self.blocked.queues.get_mut(what) {
+    fn try_next(&mut self, queue_key: &QueueKey, id: ConnectionId, ctx: &mut Context<Self>) {
+        if let Some(queue) = self.blocked.queues.get_mut(queue_key) {
             let has_tried = queue.trying.take_if(|trying| *trying == id).is_some();
             queue.waiting.retain(|(waiting, ..)| *waiting != id);
             match has_tried {
-                true => self.try_first(what, ctx),
-                false => self.ask_for(what, ctx),
+                true => self.try_first(queue_key, ctx),
+                false => self.ask_for(queue_key, ctx),
             }
         }
     }
@@ -260,7 +262,7 @@ impl Gateway {
             }
             self.advance(id, ctx);
             // The client may have disconnected.
-            self.look_whether_blocked(id, ctx);
+            self.update_blocked(id, ctx);
         }
     }
 
@@ -268,9 +270,9 @@ impl Gateway {
     pub(super) fn ask_for_blocked(&mut self, ctx: &mut Context<Self>) {
         let waiting = self.blocked.clients.keys();
         let gone: Vec<_> = waiting.filter(|id| !self.clients.contains_key(id)).copied().collect();
-        gone.into_iter().for_each(|id| self.look_whether_blocked(id, ctx));
-        let all: Vec<What> = self.blocked.queues.keys().cloned().collect();
-        all.iter().for_each(|what| self.ask_for(what, ctx));
-        self.unblock_those_that_wait(ctx);
+        gone.into_iter().for_each(|id| self.update_blocked(id, ctx));
+        let all: Vec<QueueKey> = self.blocked.queues.keys().cloned().collect();
+        all.iter().for_each(|queue_key| self.ask_for(queue_key, ctx));
+        self.run_deferred_unblocks(ctx);
     }
 }

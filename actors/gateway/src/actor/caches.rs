@@ -205,7 +205,7 @@ impl Gateway {
 
     /// Invalidates all keys when a local group loses its leader, since other nodes may still change
     /// its data.
-    pub(super) fn look_whether_cut_off(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn check_cut_off(&mut self, ctx: &mut Context<Self>) {
         let mut groups = self.info.levels.keys();
         let is_cut_off = groups.any(|group| !self.info.leaders.contains_key(group));
         if is_cut_off && !self.caches.is_cut_off && !self.caches.clients.is_empty() {
@@ -215,7 +215,11 @@ impl Gateway {
     }
 
     /// Sends the invalidations that were deferred until after a reply.
-    pub(super) fn tell_later(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
+    pub(super) fn send_deferred_invalidations(
+        &mut self,
+        id: ConnectionId,
+        ctx: &mut Context<Self>,
+    ) {
         if self.caches.later.is_empty() {
             return;
         }
@@ -235,8 +239,8 @@ impl Gateway {
     fn invalidate(&mut self, id: ConnectionId, keys: Option<&[Bytes]>, ctx: &mut Context<Self>) {
         let Some(client) = self.clients.get(&id) else { return };
         let Some(tracking) = &client.connection.session().tracking else { return };
-        let (told, redirect) = (tracking.redirect.map_or(id, ConnectionId), tracking.redirect);
-        let Some(other) = self.clients.get(&told) else {
+        let (target, redirect) = (tracking.redirect.map_or(id, ConnectionId), tracking.redirect);
+        let Some(other) = self.clients.get(&target) else {
             let tracking = Tracking { is_redirect_broken: true, ..tracking.clone() };
             return self.on_broken_redirect(id, tracking, ctx);
         };
@@ -253,7 +257,7 @@ impl Gateway {
             // This RESP2 connection cannot receive pushes.
             Protocol::Resp2 => return,
         };
-        self.tell(told, &Value::Push(message), ctx);
+        self.push_value(target, &Value::Push(message), ctx);
     }
 
     /// Handles a client whose redirect target has disconnected.
@@ -269,12 +273,17 @@ impl Gateway {
         // A RESP2 client would mistake the push for a reply. It must use CLIENT TRACKINGINFO.
         if client.connection.session().protocol == Protocol::Resp3 {
             let broken = vec![Value::bulk("tracking-redir-broken"), gone];
-            self.tell(id, &Value::Push(broken), ctx);
+            self.push_value(id, &Value::Push(broken), ctx);
         }
     }
 
     /// Encodes a message and pushes it to a client.
-    pub(super) fn tell(&mut self, id: ConnectionId, message: &Value, ctx: &mut Context<Self>) {
+    pub(super) fn push_value(
+        &mut self,
+        id: ConnectionId,
+        message: &Value,
+        ctx: &mut Context<Self>,
+    ) {
         let Some(client) = self.clients.get(&id) else { return };
         let mut bytes = BytesMut::new();
         resp::encode(message, client.connection.session().protocol, &mut bytes);

@@ -6,7 +6,7 @@ use quorate_kvserver::commands;
 use quorate_runtime::Context;
 use rand::{TryRngCore, rngs::OsRng};
 
-use super::{Gateway, Timer, blocked::Unblocking};
+use super::{Gateway, Timer, blocked::UnblockRequest};
 use crate::{CommandStats, Connections, GatewayCall, Seq, messages::ConnectionId, resp::Value};
 
 fn password(digits: usize) -> Value {
@@ -50,7 +50,7 @@ impl Gateway {
                 let other = self.clients.get(&client);
                 if other.is_some_and(|client| client.connection.may_wait()) {
                     let (caller, call) = ((id, seq), call);
-                    return self.unblock_later(Unblocking { client, caller, call });
+                    return self.unblock_later(UnblockRequest { client, caller, call });
                 }
                 let answer = match with_error {
                     true => Value::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),

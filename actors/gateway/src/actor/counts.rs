@@ -14,7 +14,7 @@ use quorate_runtime::{Context, Timings, TimingsView};
 use super::{Gateway, LOOK_EVERY, Timer};
 use crate::{
     Counters, Errors, LoadInterval, NodeInfo, Rates, Tally, Usage,
-    command_stats::{Access, Answered},
+    command_stats::{Access, Completion},
     load::Load,
 };
 
@@ -66,7 +66,7 @@ impl Totals {
         self.writes.view()
     }
 
-    pub(super) fn time(&self, answered: &Answered) {
+    pub(super) fn time(&self, answered: &Completion) {
         let timings = match answered.access {
             Some(Access::Read) => &self.reads,
             Some(Access::Write) => &self.writes,
@@ -99,7 +99,7 @@ impl Counts {
     }
 
     /// Updates the counters that INFO reports.
-    pub(super) fn tell(&self, info: &mut NodeInfo) {
+    pub(super) fn update_info(&self, info: &mut NodeInfo) {
         info.counters = self.since_start(info).since(&self.reset.borrow());
     }
 
@@ -141,7 +141,7 @@ impl Counts {
 
 impl Gateway {
     pub(super) fn look(&mut self, ctx: &mut Context<Self>) {
-        self.doubted = false;
+        self.leaders_stale = false;
         let was_short = self.info.usage.is_memory_short;
         self.info.usage = self.config.usage.map_or_else(Usage::default, |usage| usage());
         match (was_short, self.info.usage.is_memory_short) {
@@ -149,11 +149,13 @@ impl Gateway {
                 "the machine has little memory left: writes that need more are refused; delete keys, set \
                  maxmemory, or give it more"
             ),
-            (true, false) => tracing::info!("the machine has memory again: all writes are accepted"),
+            (true, false) => {
+                tracing::info!("the machine has memory again: all writes are accepted")
+            }
             _ => {}
         }
         let (now, counters) = (ctx.now(), self.config.counts.totals.counters());
-        let (then, before) = &self.looked;
+        let (then, before) = &self.last_sample;
         let passed_ms = now.saturating_duration_since(*then).as_millis() as u64;
         // An early poll covers too little time for a meaningful rate.
         if passed_ms >= LOOK_EVERY.as_millis() as u64 / 2 {
@@ -164,7 +166,7 @@ impl Gateway {
                 input_bytes: rate(since.input_bytes),
                 output_bytes: rate(since.output_bytes),
             };
-            self.looked = (now, counters);
+            self.last_sample = (now, counters);
         }
         let clients = self.clients.values();
         let (input, output) = clients.fold((0, 0), |(input, output), client| {

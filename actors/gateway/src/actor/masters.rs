@@ -73,7 +73,7 @@ impl Gateway {
             let at = |member| format!(" {} {}", session.host_of(member), member.port);
             let places = [at(former), at(master)].concat();
             publication.message = [name, places.as_bytes()].concat().into();
-            self.tell(id, &crate::cmd::heard(&publication, pattern.as_ref()), ctx);
+            self.push_value(id, &crate::cmd::push_message(&publication, pattern.as_ref()), ctx);
         }
     }
 }

@@ -8,14 +8,14 @@ use quorate_runtime::Context;
 use super::Gateway;
 use crate::{
     Publication,
-    cmd::heard,
+    cmd::push_message,
     messages::{ConnectionId, Message},
     resp::{self, Protocol},
 };
 
 /// Messages that wait until the clients' rights are known.
 #[derive(Default)]
-pub(super) struct Held {
+pub(super) struct HeldMessages {
     /// The flag marks keyspace events.
     messages: Vec<(Publication, bool)>,
     bytes: usize,
@@ -28,7 +28,7 @@ const UNREAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 impl Gateway {
     /// Processes a client's published messages, loaded scripts and subscription changes.
-    pub(super) fn look_what_is_published(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
+    pub(super) fn process_publications(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         let (changes, published) = client.connection.take_messages();
         for text in client.connection.take_scripts() {
@@ -77,7 +77,7 @@ impl Gateway {
             return self.hold(publication, is_key_event, ctx);
         }
         for (pattern, clients) in listeners {
-            let message = heard(publication, pattern.as_ref());
+            let message = push_message(publication, pattern.as_ref());
             // Encoded once for each protocol.
             let mut encoded: BTreeMap<bool, Bytes> = BTreeMap::new();
             for id in clients.into_iter().map(ConnectionId) {
@@ -105,9 +105,9 @@ impl Gateway {
     }
 
     /// Sends the held messages, or drops them if the users are still unknown.
-    pub(super) fn deliver_held(&mut self, is_told: bool, ctx: &mut Context<Self>) {
+    pub(super) fn deliver_held(&mut self, store_replied: bool, ctx: &mut Context<Self>) {
         let held = std::mem::take(&mut self.held_messages);
-        for (publication, is_key_event) in held.messages.iter().filter(|_| is_told) {
+        for (publication, is_key_event) in held.messages.iter().filter(|_| store_replied) {
             self.deliver(publication, *is_key_event, ctx);
         }
     }

@@ -42,9 +42,9 @@ const FRESH: Duration = Duration::from_secs(2);
 /// After this time every older copy has expired, even if clock rates differ by 10%.
 const CHANGE_MAX: Duration = Duration::from_millis(2200);
 /// The interval for resending a change to nodes that have not confirmed it.
-const TELL_EVERY: Duration = Duration::from_millis(200);
+const RESEND_EVERY: Duration = Duration::from_millis(200);
 /// How long the copy is kept fresh after the last client request.
-const KEPT: Duration = Duration::from_secs(2);
+const KEEP_FRESH_FOR: Duration = Duration::from_secs(2);
 
 /// The time of a query, as uptime and as wall clock time. The wall clock also advances while the
 /// machine is suspended.
@@ -56,7 +56,7 @@ struct Moment {
 
 /// The refresh state of the copy.
 #[derive(Default)]
-pub(super) struct Copy {
+pub(super) struct RefreshState {
     /// The ids of the last query sent and the last query answered.
     asked: u64,
     answered: u64,
@@ -65,12 +65,12 @@ pub(super) struct Copy {
     /// The send time of each query in flight.
     under_way: BTreeMap<u64, Moment>,
     /// The send time of the newest answered query.
-    known: Option<Moment>,
+    fetched_at: Option<Moment>,
     /// The time of the last client request.
     pub(super) used: Option<Instant>,
     pub(super) failed_logins: u64,
     /// Changes made at other nodes, each with the id of the query that will fetch it.
-    heard: BTreeMap<(NodeId, u64), u64>,
+    remote_changes: BTreeMap<(NodeId, u64), u64>,
     /// Changes that clients of this node have made.
     changes: BTreeMap<ConnectionId, Change>,
 }
@@ -86,7 +86,7 @@ struct Change {
 
 /// The event that a client waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Awaited {
+pub(super) enum WaitCondition {
     /// The reply to the query with this id.
     Answer(u64),
     /// Confirmation of the client's change by all nodes.
@@ -94,7 +94,7 @@ pub(super) enum Awaited {
 }
 
 /// Parses the users from the store's reply.
-fn told(outcome: Outcome) -> Option<Users> {
+fn parse_users(outcome: Outcome) -> Option<Users> {
     match outcome {
         Outcome::Done(Reply::Redis(Value::Array(lines))) => {
             let line = |line| if let Value::Bulk(line) = line { line } else { Bytes::new() };
@@ -123,7 +123,7 @@ impl Gateway {
     /// Returns whether the copy is still valid. The caller has just updated the time.
     pub(super) fn judge_users(&mut self) -> bool {
         let now = self.moment();
-        let is_fresh = self.users.known.is_some_and(|known| {
+        let is_fresh = self.users.fetched_at.is_some_and(|known| {
             let by_clock = Duration::from_micros(now.clock_us.saturating_sub(known.clock_us));
             now.uptime.saturating_sub(known.uptime).max(by_clock) < FRESH
         });
@@ -174,8 +174,8 @@ impl Gateway {
     /// Resets the failed login count and refreshes the copy if needed. Call it periodically.
     pub(super) fn look_at_users(&mut self, ctx: &mut Context<Self>) {
         (self.users.failed_logins, self.info.refuses_logins) = (0, false);
-        let is_used = self.users.used.is_some_and(|used| ctx.now() - used < KEPT);
-        if self.users.known.is_none() {
+        let is_used = self.users.used.is_some_and(|used| ctx.now() - used < KEEP_FRESH_FOR);
+        if self.users.fetched_at.is_none() {
             // Retry soon: a query sent too early gets a late reply, and all clients wait for it.
             self.ask_users(ctx);
             ctx.set_timer(Timer::Look, LOOK_SOON);
@@ -199,7 +199,7 @@ impl Gateway {
         let awaited = match () {
             () if client.connection.has_changed_users() => {
                 self.begin_change(id, ctx);
-                Awaited::AllNodes
+                WaitCondition::AllNodes
             }
             () if self.has_fresh_users(ctx) => {
                 if self.strangers.contains_key(&id) {
@@ -207,9 +207,9 @@ impl Gateway {
                     // flight.
                     self.count_failed_login();
                 }
-                Awaited::Answer(self.ask_users(ctx))
+                WaitCondition::Answer(self.ask_users(ctx))
             }
-            () => Awaited::Answer(self.refresh_users(ctx)),
+            () => WaitCondition::Answer(self.refresh_users(ctx)),
         };
         self.clients.entry(id).and_modify(|client| client.awaited_users = Some(awaited));
     }
@@ -221,12 +221,12 @@ impl Gateway {
                 continue;
             }
             self.users.answered = number;
-            let (was_fresh, users) = (self.has_fresh_users(ctx), told(outcome));
-            let is_told = users.is_some();
+            let (was_fresh, users) = (self.has_fresh_users(ctx), parse_users(outcome));
+            let store_replied = users.is_some();
             let mut has_changed = std::mem::take(&mut self.info.awaits_users);
             match users {
                 Some(users) => {
-                    self.users.known = asked;
+                    self.users.fetched_at = asked;
                     if users != *self.info.users {
                         has_changed = true;
                         self.info.users = Arc::new(users);
@@ -242,11 +242,11 @@ impl Gateway {
                     }
                 }
             }
-            self.confirm_changes(number, is_told, ctx);
+            self.confirm_changes(number, store_replied, ctx);
             let is_fresh = self.has_fresh_users(ctx);
             // A reply that took too long is already stale.
-            let again = (is_told && !is_fresh).then(|| self.refresh_users(ctx));
-            self.release(number, is_told, again, ctx);
+            let again = (store_replied && !is_fresh).then(|| self.refresh_users(ctx));
+            self.release(number, store_replied, again, ctx);
             if is_fresh && !was_fresh {
                 self.ask_for_blocked(ctx);
             }
@@ -257,21 +257,28 @@ impl Gateway {
     }
 
     /// Resumes the clients that wait for query `number`, or makes them wait for query `again`.
-    fn release(&mut self, number: u64, is_told: bool, again: Option<u64>, ctx: &mut Context<Self>) {
+    fn release(
+        &mut self,
+        number: u64,
+        store_replied: bool,
+        again: Option<u64>,
+        ctx: &mut Context<Self>,
+    ) {
         let mut released = vec![];
         for (id, client) in &mut self.clients {
-            if !matches!(client.awaited_users, Some(Awaited::Answer(asked)) if asked <= number) {
+            if !matches!(client.awaited_users, Some(WaitCondition::Answer(asked)) if asked <= number)
+            {
                 continue;
             }
-            client.awaited_users = again.map(Awaited::Answer);
+            client.awaited_users = again.map(WaitCondition::Answer);
             if again.is_none() {
-                client.connection.learned_users(is_told);
+                client.connection.learned_users(store_replied);
                 released.push(*id);
             }
         }
         released.into_iter().for_each(|id| self.advance(id, ctx));
         if again.is_none() {
-            self.deliver_held(is_told, ctx);
+            self.deliver_held(store_replied, ctx);
         }
     }
 
@@ -281,14 +288,14 @@ impl Gateway {
         let mut barred = vec![];
         for (id, client) in &mut self.clients {
             // The client that made the change gets its answer first.
-            let is_answered = client.awaited_users != Some(Awaited::AllNodes);
+            let is_answered = client.awaited_users != Some(WaitCondition::AllNodes);
             if is_answered && !client.connection.may_stay(&self.info) {
                 barred.push(*id);
             }
         }
         for id in barred {
             self.close(id);
-            self.look_whether_blocked(id, ctx);
+            self.update_blocked(id, ctx);
         }
     }
 
@@ -299,15 +306,15 @@ impl Gateway {
         let missing = self.info.members().map(|member| member.node).collect();
         let change = Change { number, missing, until: ctx.now() + CHANGE_MAX };
         self.users.changes.insert(id, change);
-        self.tell_changes(ctx);
+        self.send_changes(ctx);
     }
 
     /// Sends changes to the nodes that have not confirmed them.
-    pub(super) fn tell_changes(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn send_changes(&mut self, ctx: &mut Context<Self>) {
         let (now, own) = (ctx.now(), ctx.name().node);
         for change in self.users.changes.values().filter(|change| change.until > now) {
             for node in &change.missing {
-                self.tell_node(
+                self.send_to_node(
                     *node,
                     Message::UsersChanged { node: own, change: change.number },
                     ctx,
@@ -316,12 +323,12 @@ impl Gateway {
         }
         self.end_changes(ctx);
         if !self.users.changes.is_empty() {
-            ctx.set_timer(Timer::Change, TELL_EVERY);
+            ctx.set_timer(Timer::Change, RESEND_EVERY);
         }
     }
 
     /// Sends a message to the gateway of any node, including this one.
-    fn tell_node(&self, node: NodeId, message: Message, ctx: &Context<Self>) {
+    fn send_to_node(&self, node: NodeId, message: Message, ctx: &Context<Self>) {
         match node == ctx.name().node {
             true => ctx.mailbox().send(ctx.name(), message),
             false => self.config.others.send(ctx.name(), (Some(node), message)),
@@ -348,23 +355,23 @@ impl Gateway {
 
     /// Fetches the users after `node` changed them. The confirmation is sent when they arrive.
     pub(super) fn on_users_changed(&mut self, node: NodeId, change: u64, ctx: &Context<Self>) {
-        if !self.users.heard.contains_key(&(node, change)) {
+        if !self.users.remote_changes.contains_key(&(node, change)) {
             let question = self.ask_users(ctx);
-            self.users.heard.insert((node, change), question);
+            self.users.remote_changes.insert((node, change), question);
         }
     }
 
     /// Confirms the changes that preceded query `number`, if it succeeded. Otherwise their senders
     /// retry.
-    fn confirm_changes(&mut self, number: u64, is_told: bool, ctx: &Context<Self>) {
-        let (known, heard) = std::mem::take(&mut self.users.heard)
+    fn confirm_changes(&mut self, number: u64, store_replied: bool, ctx: &Context<Self>) {
+        let (known, remote_changes) = std::mem::take(&mut self.users.remote_changes)
             .into_iter()
             .partition(|(_, question)| *question <= number);
-        self.users.heard = heard;
+        self.users.remote_changes = remote_changes;
         let known: BTreeMap<(NodeId, u64), u64> = known;
-        for (node, change) in known.into_keys().filter(|_| is_told) {
+        for (node, change) in known.into_keys().filter(|_| store_replied) {
             let own = ctx.name().node;
-            self.tell_node(node, Message::UsersKnown { node: own, change }, ctx);
+            self.send_to_node(node, Message::UsersKnown { node: own, change }, ctx);
         }
     }
 
@@ -378,10 +385,10 @@ impl Gateway {
     /// Repeats the query after a clerk restart, which loses all queries in flight.
     pub(super) fn ask_users_again(&mut self, ctx: &Context<Self>) {
         self.users.under_way.clear();
-        self.users.heard.clear();
+        self.users.remote_changes.clear();
         let asked = self.ask_users(ctx);
         for client in self.clients.values_mut() {
-            if let Some(Awaited::Answer(awaited)) = &mut client.awaited_users {
+            if let Some(WaitCondition::Answer(awaited)) = &mut client.awaited_users {
                 *awaited = asked;
             }
         }

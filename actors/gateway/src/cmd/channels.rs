@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_kvserver::commands::glob;
 
 use super::table::Spec;
-use super::{Action, Call, Parsed, error};
+use super::{Action, Call, ParseResult, error};
 use crate::Session;
 use crate::resp::{Protocol, Value};
 use crate::{Publication, channels::Kind};
@@ -41,17 +41,11 @@ pub(super) const COMMANDS: &[Spec] = &[
             pubsub("pubsub|shardchannels", -2, |call| channels(call, Kind::Shard))
                 .flags(ASKS)
                 .since("7.0.0")
-                .says(
-                    "[pattern]",
-                    "Lists the shard channels that have subscribers on this node",
-                ),
+                .says("[pattern]", "Lists the shard channels that have subscribers on this node"),
             pubsub("pubsub|shardnumsub", -2, |call| listeners(call, Kind::Shard))
                 .flags(ASKS)
                 .since("7.0.0")
-                .says(
-                    "[shardchannel...]",
-                    "Counts this node's subscribers of each shard channel",
-                ),
+                .says("[shardchannel...]", "Counts this node's subscribers of each shard channel"),
             Spec::help("pubsub|help", "pubsub").since("6.2.0"),
         ]),
     pubsub("punsubscribe", -1, |call| unsubscribe(call, Kind::Pattern))
@@ -77,11 +71,11 @@ pub(super) const COMMANDS: &[Spec] = &[
         .says("[channel...]", "Cancels channel subscriptions"),
 ];
 
-const fn pubsub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
+const fn pubsub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     Spec::new(name, arity, "pubsub", run).since("2.0.0")
 }
 
-fn subscribe(call: &mut Call<'_>, kind: Kind) -> Parsed {
+fn subscribe(call: &mut Call<'_>, kind: Kind) -> ParseResult {
     let name = call.spec.name;
     let names = call.args.split_off(1);
     let answer = |subject: Bytes| {
@@ -92,7 +86,7 @@ fn subscribe(call: &mut Call<'_>, kind: Kind) -> Parsed {
     Ok(Action::Each(names.into_iter().map(answer).collect()))
 }
 
-fn unsubscribe(call: &mut Call<'_>, kind: Kind) -> Parsed {
+fn unsubscribe(call: &mut Call<'_>, kind: Kind) -> ParseResult {
     let name = call.spec.name;
     let mut names = call.args.split_off(1);
     if names.is_empty() {
@@ -124,22 +118,22 @@ pub(super) fn used<'a>(
     args.iter().skip(1).take(count)
 }
 
-fn publish(call: &mut Call<'_>, is_of_shard: bool) -> Parsed {
+fn publish(call: &mut Call<'_>, is_of_shard: bool) -> ParseResult {
     let publication = Publication { channel: call.take(1), message: call.take(2), is_of_shard };
-    let heard = call.node.channels.listeners(&publication, false);
-    let heard = heard.iter().map(|(_, clients)| clients.len() as u64).sum();
+    let listeners = call.node.channels.listeners(&publication, false);
+    let receivers = listeners.iter().map(|(_, clients)| clients.len() as u64).sum();
     call.session.published.push(publication);
-    Ok(Action::Answer(Value::count(heard)))
+    Ok(Action::Answer(Value::count(receivers)))
 }
 
-fn channels(call: &mut Call<'_>, kind: Kind) -> Parsed {
+fn channels(call: &mut Call<'_>, kind: Kind) -> ParseResult {
     let pattern = (call.len() > 2).then(|| call.arg(2));
     let fits = |name: &Bytes| pattern.is_none_or(|pattern| glob::fits(pattern, name, false));
     let names = call.node.channels.active(kind).map(|(name, _)| name).filter(|name| fits(name));
     Ok(Action::Answer(Value::Array(names.cloned().map(Value::Bulk).collect())))
 }
 
-fn listeners(call: &mut Call<'_>, kind: Kind) -> Parsed {
+fn listeners(call: &mut Call<'_>, kind: Kind) -> ParseResult {
     let names = call.args.split_off(2).into_iter();
     let counts = names.flat_map(|name| {
         let count = call.node.channels.count(kind, &name);
@@ -164,7 +158,7 @@ pub(super) fn refused(spec: &Spec, session: &Session) -> Option<Value> {
 }
 
 /// Builds the push message for a subscriber, with the matching pattern if there is one.
-pub(crate) fn heard(publication: &Publication, pattern: Option<&Bytes>) -> Value {
+pub(crate) fn push_message(publication: &Publication, pattern: Option<&Bytes>) -> Value {
     let Publication { channel, message, is_of_shard } = publication;
     let (channel, message) = (Value::Bulk(channel.clone()), Value::Bulk(message.clone()));
     Value::Push(match pattern {

@@ -2,7 +2,7 @@
 
 use super::connection::{BAD_NAME, is_plain};
 use super::table::Spec;
-use super::{Action, Call, GatewayCall, Parsed, Pause, connections, error, tracking};
+use super::{Action, Call, GatewayCall, ParseResult, Pause, connections, error, tracking};
 use crate::resp::Value;
 use crate::session::Replies;
 
@@ -67,23 +67,23 @@ const SUBCOMMANDS: &[Spec] = &[
         .says("", "Ends CLIENT PAUSE"),
 ];
 
-const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
+const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     Spec::new(name, arity, "connection", run).flags("noscript loading stale")
 }
 
-fn answer(value: Value) -> Parsed {
+fn answer(value: Value) -> ParseResult {
     Ok(Action::Answer(value))
 }
 
-fn id(call: &mut Call<'_>) -> Parsed {
+fn id(call: &mut Call<'_>) -> ParseResult {
     answer(Value::count(call.session.id))
 }
 
-fn info(call: &mut Call<'_>) -> Parsed {
+fn info(call: &mut Call<'_>) -> ParseResult {
     answer(Value::Verbatim(call.session.describe(call.node).into()))
 }
 
-fn setname(call: &mut Call<'_>) -> Parsed {
+fn setname(call: &mut Call<'_>) -> ParseResult {
     if !is_plain(call.arg(2)) {
         return Err(error::fixed(BAD_NAME));
     }
@@ -91,12 +91,12 @@ fn setname(call: &mut Call<'_>) -> Parsed {
     answer(Value::OK)
 }
 
-fn getname(call: &mut Call<'_>) -> Parsed {
+fn getname(call: &mut Call<'_>) -> ParseResult {
     let name = &call.session.name;
     answer(if name.is_empty() { Value::Null } else { Value::Bulk(name.clone()) })
 }
 
-fn setinfo(call: &mut Call<'_>) -> Parsed {
+fn setinfo(call: &mut Call<'_>) -> ParseResult {
     let (is_name, is_version) = (call.is(2, "LIB-NAME"), call.is(2, "LIB-VER"));
     if !is_name && !is_version {
         return Err(Value::error([b"ERR Unrecognized option '", call.arg(2), b"'"].concat()));
@@ -114,14 +114,14 @@ fn setinfo(call: &mut Call<'_>) -> Parsed {
     answer(Value::OK)
 }
 
-fn on_or_off(call: &mut Call<'_>) -> Parsed {
+fn on_or_off(call: &mut Call<'_>) -> ParseResult {
     if call.is(2, "ON") || call.is(2, "OFF") {
         return answer(Value::OK);
     }
     Err(error::fixed(error::SYNTAX))
 }
 
-fn reply(call: &mut Call<'_>) -> Parsed {
+fn reply(call: &mut Call<'_>) -> ParseResult {
     if call.is(2, "ON") {
         call.session.replies = Replies::On;
         return answer(Value::OK);
@@ -136,7 +136,7 @@ fn reply(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Silence)
 }
 
-fn pause(call: &mut Call<'_>) -> Parsed {
+fn pause(call: &mut Call<'_>) -> ParseResult {
     let is_for_all = match call.len() {
         3 => true,
         4 if call.is(3, "ALL") => true,
@@ -152,7 +152,7 @@ fn pause(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Gateway(GatewayCall::Pause(Some(Pause { until_us, is_for_all }))))
 }
 
-fn unblock(call: &mut Call<'_>) -> Parsed {
+fn unblock(call: &mut Call<'_>) -> ParseResult {
     let with_error = match call.len() {
         3 => false,
         4 if call.is(3, "TIMEOUT") => false,

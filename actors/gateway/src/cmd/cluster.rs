@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_kvserver::{HASH_SLOT_COUNT, HashSlot, Op, RedisCall};
 
 use super::table::Spec;
-use super::{Action, Call, Parsed, Shape, error};
+use super::{Action, Call, ParseResult, Shape, error};
 use crate::node::{Member, NodeInfo};
 use crate::{Session, resp::Value};
 
@@ -54,31 +54,31 @@ const SUBCOMMANDS: &[Spec] = &[
     sub("cluster|slots", 2, slots).says("", "Lists the nodes of each range of hash slots"),
 ];
 
-const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
+const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     Spec::new(name, arity, "cluster", run).flags("loading stale").since("3.0.0")
 }
 
-fn accepted(_: &mut Call<'_>) -> Parsed {
+fn accepted(_: &mut Call<'_>) -> ParseResult {
     Ok(Action::Answer(Value::OK))
 }
 
-fn readonly(call: &mut Call<'_>) -> Parsed {
+fn readonly(call: &mut Call<'_>) -> ParseResult {
     call.session.reads_replicas = true;
     accepted(call)
 }
 
-fn readwrite(call: &mut Call<'_>) -> Parsed {
+fn readwrite(call: &mut Call<'_>) -> ParseResult {
     call.session.reads_replicas = false;
     accepted(call)
 }
 
-fn count_keys_in_slot(call: &mut Call<'_>) -> Parsed {
+fn count_keys_in_slot(call: &mut Call<'_>) -> ParseResult {
     let slot = u16::try_from(call.integer(2)?).ok().filter(|slot| *slot < HASH_SLOT_COUNT);
     let slot = slot.ok_or(error::fixed("ERR Invalid slot"))?;
     Ok(Action::Operate { op: Op::count((slot, slot)), shape: Shape::Whole })
 }
 
-fn keys_in_slot(call: &mut Call<'_>) -> Parsed {
+fn keys_in_slot(call: &mut Call<'_>) -> ParseResult {
     let slot = u16::try_from(call.integer(2)?).ok().filter(|slot| *slot < HASH_SLOT_COUNT);
     let most = usize::try_from(call.integer(3)?).ok();
     let (Some(slot), Some(most)) = (slot, most) else {
@@ -100,15 +100,15 @@ fn keys_in_slot(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Operate { op, shape: Shape::Found(most) })
 }
 
-fn myid(call: &mut Call<'_>) -> Parsed {
+fn myid(call: &mut Call<'_>) -> ParseResult {
     Ok(Action::Answer(Value::bulk(call.node.own.id.clone())))
 }
 
-fn keyslot(call: &mut Call<'_>) -> Parsed {
+fn keyslot(call: &mut Call<'_>) -> ParseResult {
     Ok(Action::Answer(Value::Integer(HashSlot::of(call.arg(2)).number().into())))
 }
 
-fn info(call: &mut Call<'_>) -> Parsed {
+fn info(call: &mut Call<'_>) -> ParseResult {
     let map = &call.node.map;
     let assigned = map.count(|row| row.owned);
     let ok = map.count(|row| row.owned && row.reachable);
@@ -133,12 +133,12 @@ fn info(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Answer(Value::Verbatim(text.into())))
 }
 
-fn nodes(call: &mut Call<'_>) -> Parsed {
+fn nodes(call: &mut Call<'_>) -> ParseResult {
     let lines = described(call.node, call.session).map(|(_, line)| line + "\n");
     Ok(Action::Answer(Value::Verbatim(lines.collect::<String>().into())))
 }
 
-fn replicas(call: &mut Call<'_>) -> Parsed {
+fn replicas(call: &mut Call<'_>) -> ParseResult {
     let is_meant = |id: &str| id.as_bytes() == call.arg(2);
     let mut members = call.node.members().enumerate();
     let Some((place, member)) = members.find(|(_, member)| is_meant(&member.id)) else {
@@ -215,7 +215,7 @@ fn asked(call: &Call<'_>) -> Vec<(RangeInclusive<u16>, SlotNodes)> {
     map.runs(|row| (row.first, replicas(&row.replicas)))
 }
 
-fn slots(call: &mut Call<'_>) -> Parsed {
+fn slots(call: &mut Call<'_>) -> ParseResult {
     let node = |place: &usize| {
         let member = call.node.member(*place);
         Value::Array(vec![
@@ -233,7 +233,7 @@ fn slots(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Answer(Value::Array(ranges.collect())))
 }
 
-fn shards(call: &mut Call<'_>) -> Parsed {
+fn shards(call: &mut Call<'_>) -> ParseResult {
     let map = |pairs: Vec<(&'static str, Value)>| {
         Value::Map(pairs.into_iter().map(|(key, value)| (Value::bulk(key), value)).collect())
     };

@@ -1,7 +1,7 @@
 //! COMMAND: the command table in machine-readable form.
 
 use super::table::{self, Keys, Spec};
-use super::{Action, Call, Parsed, error};
+use super::{Action, Call, ParseResult, error};
 use bytes::Bytes;
 use quorate_kvserver::commands::glob;
 
@@ -32,23 +32,23 @@ const SUBCOMMANDS: &[Spec] = &[
     ),
 ];
 
-const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
+const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     Spec::new(name, arity, "server", run).flags("loading stale").since("2.8.13")
 }
 
-fn answer(items: impl IntoIterator<Item = Value>) -> Parsed {
+fn answer(items: impl IntoIterator<Item = Value>) -> ParseResult {
     Ok(Action::Answer(Value::Array(items.into_iter().collect())))
 }
 
-fn every(_: &mut Call<'_>) -> Parsed {
+fn every(_: &mut Call<'_>) -> ParseResult {
     answer(table::all().map(describe))
 }
 
-fn count(_: &mut Call<'_>) -> Parsed {
+fn count(_: &mut Call<'_>) -> ParseResult {
     Ok(Action::Answer(Value::count(table::all().len() as u64)))
 }
 
-fn info(call: &mut Call<'_>) -> Parsed {
+fn info(call: &mut Call<'_>) -> ParseResult {
     if call.len() == 2 {
         return every(call);
     }
@@ -57,7 +57,7 @@ fn info(call: &mut Call<'_>) -> Parsed {
     )
 }
 
-fn list(call: &mut Call<'_>) -> Parsed {
+fn list(call: &mut Call<'_>) -> ParseResult {
     let wanted: Box<dyn Fn(&Spec) -> bool> = match call.len() {
         2 => Box::new(|_| true),
         5 if call.is(2, "FILTERBY") && call.is(3, "MODULE") => Box::new(|_| false),
@@ -88,12 +88,12 @@ fn with_keys(call: &mut Call<'_>) -> Result<(&'static Spec, Vec<Bytes>), Value> 
     Ok((spec, args))
 }
 
-fn getkeys(call: &mut Call<'_>) -> Parsed {
+fn getkeys(call: &mut Call<'_>) -> ParseResult {
     let (spec, args) = with_keys(call)?;
     answer(spec.keys_of(&args).cloned().map(Value::Bulk))
 }
 
-fn getkeysandflags(call: &mut Call<'_>) -> Parsed {
+fn getkeysandflags(call: &mut Call<'_>) -> ParseResult {
     let (spec, args) = with_keys(call)?;
     let used = spec.keys.map_or(vec![], |keys| keys.uses_in(&args)).into_iter();
     answer(used.map(|used| {
@@ -232,7 +232,7 @@ fn key_specs(spec: &Spec, keys: Keys) -> Vec<Value> {
     }
 }
 
-fn docs(call: &mut Call<'_>) -> Parsed {
+fn docs(call: &mut Call<'_>) -> ParseResult {
     let named = (2..call.len()).filter_map(|at| table::by_full_name(call.arg(at)));
     let specs: Vec<&Spec> = if call.len() == 2 { table::all().collect() } else { named.collect() };
     let pairs = specs.into_iter().map(|spec| (Value::bulk(spec.name), document(spec)));

@@ -11,7 +11,7 @@ use quorate_kvserver::{
     users::DEFAULT,
 };
 
-use super::{Action, Call, GatewayCall, Parsed, Shape, error, store, table::Spec, users};
+use super::{Action, Call, GatewayCall, ParseResult, Shape, error, store, table::Spec, users};
 use crate::{Settings, resp::Value};
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::container("config", "server", SUBCOMMANDS)
@@ -19,19 +19,21 @@ pub(super) const COMMANDS: &[Spec] = &[Spec::container("config", "server", SUBCO
     .says("", "The parameters of this node")];
 
 const SUBCOMMANDS: &[Spec] = &[
-    sub("config|get", -3, get).says("pattern...", "Returns the parameters whose names match a pattern"),
+    sub("config|get", -3, get)
+        .says("pattern...", "Returns the parameters whose names match a pattern"),
     Spec::help("config|help", "server").since("5.0.0"),
     sub("config|resetstat", 2, resetstat).says("", "Resets the INFO counters to 0"),
-    sub("config|rewrite", 2, rewrite)
-        .since("2.8.0")
-        .says("", "Has no effect: the memory limit is saved when set, and other settings are never saved"),
+    sub("config|rewrite", 2, rewrite).since("2.8.0").says(
+        "",
+        "Has no effect: the memory limit is saved when set, and other settings are never saved",
+    ),
     sub("config|set", -4, set).says(
         "parameter value...",
         "Sets the memory limit of all nodes, or this node's slow log and idle timeout",
     ),
 ];
 
-const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
+const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     Spec::new(name, arity, "server", run).flags("admin noscript loading stale").since("2.0.0")
 }
 
@@ -75,7 +77,7 @@ fn parameters(call: &Call<'_>) -> Vec<(&'static str, String)> {
 /// Redis refuses to set these, even to their current value.
 const IMMUTABLE: [&str; 2] = ["cluster-enabled", "databases"];
 
-fn get(call: &mut Call<'_>) -> Parsed {
+fn get(call: &mut Call<'_>) -> ParseResult {
     let fits =
         |name: &str| (2..call.len()).any(|at| glob::fits(call.arg(at), name.as_bytes(), true));
     let mut own = parameters(call);
@@ -128,7 +130,7 @@ fn set_own(settings: &mut Settings, name: &str, value: &[u8]) -> Option<Result<(
 
 /// Executes CONFIG SET. The store validates and changes its own parameters. Most others are fixed,
 /// but setting one to its current value succeeds.
-fn set(call: &mut Call<'_>) -> Parsed {
+fn set(call: &mut Call<'_>) -> ParseResult {
     if !call.len().is_multiple_of(2) {
         return Err(error::fixed(error::SYNTAX));
     }
@@ -188,10 +190,10 @@ fn set(call: &mut Call<'_>) -> Parsed {
     if call.len() == 2 { Ok(Action::Answer(Value::OK)) } else { store::forward(call) }
 }
 
-fn rewrite(_: &mut Call<'_>) -> Parsed {
+fn rewrite(_: &mut Call<'_>) -> ParseResult {
     Ok(Action::Answer(Value::OK))
 }
 
-fn resetstat(_: &mut Call<'_>) -> Parsed {
+fn resetstat(_: &mut Call<'_>) -> ParseResult {
     Ok(Action::Gateway(GatewayCall::ResetCounters))
 }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use quorate_kvserver::{Database, canonical_i64, users::DEFAULT};
 
 use super::table::Spec;
-use super::{Action, Call, Parsed, error, users};
-use crate::identity::Standing;
+use super::{Action, Call, ParseResult, error, users};
+use crate::identity::AuthStatus;
 use crate::resp::{Protocol, Value};
 
 /// The Redis version reported to clients, which use it to choose their commands.
@@ -36,11 +36,11 @@ pub(super) const COMMANDS: &[Spec] = &[
         .says("index", "Chooses a database, from 0 to 15"),
 ];
 
-const fn connection(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
+const fn connection(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     Spec::new(name, arity, "connection", run)
 }
 
-fn ping(call: &mut Call<'_>) -> Parsed {
+fn ping(call: &mut Call<'_>) -> ParseResult {
     if call.session.protocol == Protocol::Resp2 && !call.session.subscriptions.is_empty() {
         // A subscribed client parses every reply as a message.
         let message = if call.len() > 1 { call.take(1) } else { Bytes::new() };
@@ -53,20 +53,20 @@ fn ping(call: &mut Call<'_>) -> Parsed {
     }
 }
 
-fn echo(call: &mut Call<'_>) -> Parsed {
+fn echo(call: &mut Call<'_>) -> ParseResult {
     Ok(Action::Answer(Value::Bulk(call.take(1))))
 }
 
-fn quit(_: &mut Call<'_>) -> Parsed {
+fn quit(_: &mut Call<'_>) -> ParseResult {
     Ok(Action::Quit)
 }
 
-fn reset(call: &mut Call<'_>) -> Parsed {
+fn reset(call: &mut Call<'_>) -> ParseResult {
     call.session.reset();
     Ok(Action::Answer(Value::simple("RESET")))
 }
 
-fn auth(call: &mut Call<'_>) -> Parsed {
+fn auth(call: &mut Call<'_>) -> ParseResult {
     let is_open = call.node.users.get(DEFAULT).is_some_and(|user| user.is_open());
     let name = match call.len() {
         2 if is_open => {
@@ -87,7 +87,7 @@ fn auth(call: &mut Call<'_>) -> Parsed {
     users::log_in(call, &name, &password).unwrap_or(Ok(Action::Answer(Value::OK)))
 }
 
-fn select(call: &mut Call<'_>) -> Parsed {
+fn select(call: &mut Call<'_>) -> ParseResult {
     let number = call.integer(1)?;
     let database = u64::try_from(number).ok().and_then(Database::numbered);
     call.session.database = database.ok_or(error::fixed("ERR DB index is out of range"))?;
@@ -103,7 +103,7 @@ pub(super) const BAD_NAME: &str =
     "ERR Client names cannot contain spaces, newlines or special characters.";
 
 /// Executes HELLO. The session changes only if all options are valid.
-fn hello(call: &mut Call<'_>) -> Parsed {
+fn hello(call: &mut Call<'_>) -> ParseResult {
     let protocol = match call.args.get(1).map(|version| canonical_i64(version)) {
         None => call.session.protocol,
         Some(Some(2)) => Protocol::Resp2,
@@ -136,7 +136,7 @@ fn hello(call: &mut Call<'_>) -> Parsed {
         if let Some(answer) = users::log_in(call, &user, &password) {
             return answer;
         }
-    } else if let Standing::Unknown = call.session.identity.standing(call.node) {
+    } else if let AuthStatus::Unknown = call.session.identity.auth_status(call.node) {
         return Err(error::fixed(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH \
              <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the \

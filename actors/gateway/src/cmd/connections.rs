@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Action, Call, GatewayCall, Parsed, error};
+use super::{Action, Call, GatewayCall, ParseResult, error};
 use crate::{NodeInfo, Session, resp::Value};
 
 /// A connection filter. All given conditions must match.
@@ -91,7 +91,7 @@ fn id(call: &Call<'_>, at: usize, wrong: &'static str) -> Result<u64, Value> {
     id.filter(|id| *id > 0).ok_or(error::fixed(wrong))
 }
 
-pub(super) fn list(call: &mut Call<'_>) -> Parsed {
+pub(super) fn list(call: &mut Call<'_>) -> ParseResult {
     let mut selection = Selection::default();
     match call.len() {
         2 => {}
@@ -105,7 +105,7 @@ pub(super) fn list(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Gateway(GatewayCall::Connections(Connections::List(selection))))
 }
 
-pub(super) fn kill(call: &mut Call<'_>) -> Parsed {
+pub(super) fn kill(call: &mut Call<'_>) -> ParseResult {
     if call.len() == 3 {
         return Ok(Action::Gateway(GatewayCall::Connections(Connections::KillAt(call.take(2)))));
     }

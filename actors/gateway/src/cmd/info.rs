@@ -7,7 +7,7 @@ use quorate_kvserver::Database;
 use super::connection::REDIS_VERSION;
 use super::sentinel::NAME;
 use super::table::Spec;
-use super::{Action, Call, Parsed};
+use super::{Action, Call, ParseResult};
 use crate::channels::Kind;
 use crate::resp::Value;
 use crate::{CommandStats, Keys};
@@ -38,7 +38,7 @@ type LongSection = (&'static str, fn(&CommandStats) -> Vec<String>);
 const LONG_SECTIONS: &[LongSection] =
     &[("Commandstats", CommandStats::calls), ("Latencystats", CommandStats::latencies)];
 
-fn info(call: &mut Call<'_>) -> Parsed {
+fn info(call: &mut Call<'_>) -> ParseResult {
     let is_named =
         |words: &[&str]| (1..call.len()).any(|at| words.iter().any(|word| call.is(at, word)));
     let wanted = |name: &str| call.len() == 1 || is_named(&["default", "all", "everything", name]);

@@ -6,7 +6,7 @@ use quorate_kvserver::canonical_i64;
 use quorate_protocol::{Address, GroupId, Incarnation, NodeId, log::Index};
 
 use super::table::Spec;
-use super::{Action, Call, Parsed, error};
+use super::{Action, Call, ParseResult, error};
 use crate::resp::Value;
 
 /// Maximum address length. Addresses are stored in the log and in every node's memory.
@@ -38,7 +38,7 @@ const SUBCOMMANDS: &[Spec] = &[
     ),
 ];
 
-const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
+const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     Spec::new(name, arity, "cluster", run).flags("admin noscript loading stale").since("0.1.0")
 }
 
@@ -173,14 +173,16 @@ fn address(call: &Call<'_>, at: usize) -> Result<Address, Value> {
     Ok(Address { peer, client })
 }
 
-fn list(_: &mut Call<'_>) -> Parsed {
+fn list(_: &mut Call<'_>) -> ParseResult {
     Ok(Action::Manage(Manage::List))
 }
 
-fn checksum(call: &mut Call<'_>) -> Parsed {
+fn checksum(call: &mut Call<'_>) -> ParseResult {
     fn number<T: TryFrom<i64>>(text: &[u8]) -> Result<T, Value> {
         let number = canonical_i64(text).and_then(|number| T::try_from(number).ok());
-        number.ok_or_else(|| error::fixed("ERR the group and the index must be non-negative integers"))
+        number.ok_or_else(|| {
+            error::fixed("ERR the group and the index must be non-negative integers")
+        })
     }
     let index = match call.len() {
         3 => None,
@@ -190,20 +192,20 @@ fn checksum(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Manage(Manage::Checksum(GroupId(number(call.arg(2))?), index)))
 }
 
-fn add(call: &mut Call<'_>) -> Parsed {
+fn add(call: &mut Call<'_>) -> ParseResult {
     Ok(Action::Manage(Manage::Add(node(call)?, address(call, 3)?)))
 }
 
-fn remove(call: &mut Call<'_>) -> Parsed {
+fn remove(call: &mut Call<'_>) -> ParseResult {
     Ok(Action::Manage(Manage::Remove(node(call)?)))
 }
 
-fn replace(call: &mut Call<'_>) -> Parsed {
+fn replace(call: &mut Call<'_>) -> ParseResult {
     let at = if call.len() > 3 { Some(address(call, 3)?) } else { None };
     Ok(Action::Manage(Manage::Replace(node(call)?, at)))
 }
 
-fn join(call: &mut Call<'_>) -> Parsed {
+fn join(call: &mut Call<'_>) -> ParseResult {
     let text = std::str::from_utf8(call.arg(2)).ok().filter(|text| text.len() == 16);
     let ticket =
         text.and_then(|text| u64::from_str_radix(text, 16).ok()).filter(|ticket| *ticket > 0);

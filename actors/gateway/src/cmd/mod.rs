@@ -32,7 +32,7 @@ mod transactions;
 mod users;
 
 pub use answers::Shape;
-pub(crate) use channels::heard;
+pub(crate) use channels::push_message;
 pub use connections::{Connections, Selection};
 pub(crate) use members::managed;
 pub use members::{GroupMembers, Manage, Managed, MemberView};
@@ -49,7 +49,7 @@ use crate::resp::Value;
 use crate::session::NO_COMMAND;
 use crate::{AccessLogCall, NodeInfo, Session, Settings, SlowLogCall};
 use table::Spec;
-use users::Barred;
+use users::Rejection;
 
 /// The result of parsing a request.
 #[derive(Clone, Debug, PartialEq)]
@@ -126,7 +126,7 @@ pub struct Pause {
 }
 
 /// A handler's result: an action, or an error reply.
-pub(crate) type Parsed = Result<Action, Value>;
+pub(crate) type ParseResult = Result<Action, Value>;
 
 /// A handler's input: the command, its arguments including the name, the session and the node.
 pub(crate) struct Call<'a> {
@@ -189,8 +189,8 @@ pub fn read(args: Vec<Bytes>, session: &mut Session, node: &NodeInfo) -> Action 
     }
     match users::check(spec, &args, session, node) {
         Ok(()) => {}
-        Err(Barred::Answer(error)) => return refused(session, error),
-        Err(Barred::End) => return Action::Close,
+        Err(Rejection::Answer(error)) => return refused(session, error),
+        Err(Rejection::End) => return Action::Close,
     }
     if let Some(elsewhere) = redirect::elsewhere(spec, &args, session, node) {
         return refused(session, elsewhere);
@@ -202,7 +202,7 @@ pub fn read(args: Vec<Bytes>, session: &mut Session, node: &NodeInfo) -> Action 
         return Action::Hold(args);
     }
     let is_shown = !node.monitors.is_empty() && !spec.has_flag("admin");
-    let seen = is_shown.then(|| monitor::line(&args, session, node));
+    let monitor_lines = is_shown.then(|| monitor::line(&args, session, node));
     let is_queued = !["exec", "discard", "multi", "watch", "quit", "reset"].contains(&spec.name);
     let action = match &mut session.transaction {
         Some(_) if ALONE.iter().any(|name| is_of(spec, name)) => {
@@ -212,7 +212,7 @@ pub fn read(args: Vec<Bytes>, session: &mut Session, node: &NodeInfo) -> Action 
         _ => run(spec, args, session, node),
     };
     // MONITOR shows a retried request only on the retry.
-    session.seen.extend(seen.filter(|_| !matches!(action, Action::AskUsers(_))));
+    session.monitor_lines.extend(monitor_lines.filter(|_| !matches!(action, Action::AskUsers(_))));
     action
 }
 

@@ -4,14 +4,14 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 
-use super::{Action, Call, Parsed, table::Spec};
+use super::{Action, Call, ParseResult, table::Spec};
 use crate::{NodeInfo, Session, resp::Value};
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::new("monitor", 1, "server", monitor)
     .flags("admin noscript loading stale")
     .says("", "Streams the commands that this node receives, until RESET")];
 
-fn monitor(call: &mut Call<'_>) -> Parsed {
+fn monitor(call: &mut Call<'_>) -> ParseResult {
     call.session.monitors = true;
     Ok(Action::Answer(Value::OK))
 }

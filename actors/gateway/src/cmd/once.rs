@@ -2,7 +2,7 @@
 
 use quorate_kvserver::{Op, client_id};
 
-use super::{Action, Call, Parsed, error, run, table, table::Spec, users, users::Barred};
+use super::{Action, Call, ParseResult, error, run, table, table::Spec, users, users::Rejection};
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::new("quorate.once", -4, "transactions", once)
     .flags("write noscript")
@@ -15,7 +15,7 @@ pub(super) const COMMANDS: &[Spec] = &[Spec::new("quorate.once", -4, "transactio
 /// The flags of commands that operate on keys and not on connection state.
 const FLAGS: [&str; 3] = ["write", "readonly", "movablekeys"];
 
-fn once(call: &mut Call<'_>) -> Parsed {
+fn once(call: &mut Call<'_>) -> ParseResult {
     let Some(serial) = u64::try_from(call.integer(2)?).ok().filter(|serial| *serial > 0) else {
         return Err(error::fixed("ERR the serial must be a positive integer"));
     };
@@ -30,8 +30,8 @@ fn once(call: &mut Call<'_>) -> Parsed {
     }
     match users::check(spec, &args, call.session, call.node) {
         Ok(()) => {}
-        Err(Barred::Answer(error)) => return Err(error),
-        Err(Barred::End) => return Ok(Action::Close),
+        Err(Rejection::Answer(error)) => return Err(error),
+        Err(Rejection::End) => return Ok(Action::Close),
     }
     let client_id = client_id(&call.session.identity.name(), call.arg(1));
     match run(spec, args, call.session, call.node) {

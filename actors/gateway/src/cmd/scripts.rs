@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_kvserver::commands::{Keys, scripts};
 
-use super::{Action, Call, Parsed, error, store, table::Spec};
+use super::{Action, Call, ParseResult, error, store, table::Spec};
 use crate::resp::Value;
 
 const FLAGS: &str = "noscript stale skip_monitor no_mandatory_keys movablekeys";
@@ -14,12 +14,11 @@ pub(super) const COMMANDS: &[Spec] = &[
         .uses(&["RO access"])
         .since("7.0.0")
         .says("script numkeys [key...] [arg...]", "Runs a read-only script"),
-    script("evalsha", evalsha)
-        .says("sha1 numkeys [key...] [arg...]", "Runs a cached script"),
-    script("evalsha_ro", evalsha).uses(&["RO access"]).since("7.0.0").says(
-        "sha1 numkeys [key...] [arg...]",
-        "Runs a cached read-only script",
-    ),
+    script("evalsha", evalsha).says("sha1 numkeys [key...] [arg...]", "Runs a cached script"),
+    script("evalsha_ro", evalsha)
+        .uses(&["RO access"])
+        .since("7.0.0")
+        .says("sha1 numkeys [key...] [arg...]", "Runs a cached read-only script"),
     Spec::container(
         "script",
         "scripting",
@@ -42,22 +41,22 @@ pub(super) const COMMANDS: &[Spec] = &[
     .says("", "Manages the script cache"),
 ];
 
-const fn script(name: &'static str, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
+const fn script(name: &'static str, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     Spec::new(name, -3, "scripting", run).flags(FLAGS).since("2.6.0").keys(3, Keys::COUNTED, 1)
 }
 
-const fn part(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
+const fn part(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     Spec::new(name, arity, "scripting", run).flags("noscript").since("2.6.0")
 }
 
-fn eval(call: &mut Call<'_>) -> Parsed {
+fn eval(call: &mut Call<'_>) -> ParseResult {
     let text = call.args[1].clone();
     let name = scripts::check(&text)?;
     call.node.scripts.has_run(&name, &text);
     store::forward(call)
 }
 
-fn evalsha(call: &mut Call<'_>) -> Parsed {
+fn evalsha(call: &mut Call<'_>) -> ParseResult {
     let text = call.node.scripts.text(call.arg(1));
     let text = text.ok_or(error::fixed("NOSCRIPT No matching script. Please use EVAL."))?;
     let name = if call.spec.name == "evalsha" { "eval" } else { "eval_ro" };
@@ -65,7 +64,7 @@ fn evalsha(call: &mut Call<'_>) -> Parsed {
     store::forward(call)
 }
 
-fn load(call: &mut Call<'_>) -> Parsed {
+fn load(call: &mut Call<'_>) -> ParseResult {
     let text = call.take(2);
     let name = scripts::check(&text)?;
     match call.node.scripts.load(&name, &text) {
@@ -73,18 +72,18 @@ fn load(call: &mut Call<'_>) -> Parsed {
             call.session.scripts.push(text);
             Ok(Action::Answer(Value::bulk(name.to_string())))
         }
-        false => {
-            Err(error::fixed("ERR the scripts exceed 64 MiB together: remove them with SCRIPT FLUSH"))
-        }
+        false => Err(error::fixed(
+            "ERR the scripts exceed 64 MiB together: remove them with SCRIPT FLUSH",
+        )),
     }
 }
 
-fn exists(call: &mut Call<'_>) -> Parsed {
+fn exists(call: &mut Call<'_>) -> ParseResult {
     let is_known = |at| Value::Integer(call.node.scripts.text(call.arg(at)).is_some().into());
     Ok(Action::Answer(Value::Array((2..call.len()).map(is_known).collect())))
 }
 
-fn flush(call: &mut Call<'_>) -> Parsed {
+fn flush(call: &mut Call<'_>) -> ParseResult {
     if call.len() > 3 || call.len() == 3 && !call.is(2, "ASYNC") && !call.is(2, "SYNC") {
         return Err(error::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
@@ -92,7 +91,7 @@ fn flush(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Answer(Value::OK))
 }
 
-fn debug(call: &mut Call<'_>) -> Parsed {
+fn debug(call: &mut Call<'_>) -> ParseResult {
     match () {
         () if call.is(2, "NO") => Ok(Action::Answer(Value::OK)),
         () if call.is(2, "YES") || call.is(2, "SYNC") => {

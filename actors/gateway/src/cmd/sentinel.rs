@@ -6,17 +6,17 @@
 //! Some clients verify that they are connected to a sentinel. They use a separate port, on which
 //! the node identifies as one.
 
-use super::{Action, Call, Parsed, table::Spec};
+use super::{Action, Call, ParseResult, table::Spec};
 use crate::{NodeInfo, node::Member, resp::Value};
 
 /// Sentinel's default master name.
 pub(crate) const NAME: &str = "mymaster";
 
 pub(super) const COMMANDS: &[Spec] = &[
-    Spec::new("role", 1, "server", role).flags("noscript loading stale fast").since("2.8.12").says(
-        "",
-        "Reports this node as a master, or as a sentinel on `listen_sentinel`",
-    ),
+    Spec::new("role", 1, "server", role)
+        .flags("noscript loading stale fast")
+        .since("2.8.12")
+        .says("", "Reports this node as a master, or as a sentinel on `listen_sentinel`"),
     Spec::container("sentinel", "server", SUBCOMMANDS)
         .since("2.8.4")
         .says("", "Reports the leader as the master to Sentinel clients"),
@@ -51,17 +51,17 @@ const SUBCOMMANDS: &[Spec] = &[
     named("sentinel|slaves", none).says("name", "Returns nothing: every node is a master"),
 ];
 
-const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
+const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     Spec::new(name, arity, "server", run).flags("admin loading stale").since("2.8.4")
 }
 
 /// A subcommand that takes a master name.
-const fn named(name: &'static str, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
+const fn named(name: &'static str, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     sub(name, 3, run)
 }
 
 /// A client that asks for a master by name may subscribe to its changes.
-fn get_address(call: &mut Call<'_>) -> Parsed {
+fn get_address(call: &mut Call<'_>) -> ParseResult {
     let name = call.take(2);
     call.session.masters.push(name);
     let master = call.node.master();
@@ -69,11 +69,11 @@ fn get_address(call: &mut Call<'_>) -> Parsed {
     answer(Value::Array([host, port].map(Value::bulk).into()))
 }
 
-fn answer(value: Value) -> Parsed {
+fn answer(value: Value) -> ParseResult {
     Ok(Action::Answer(value))
 }
 
-fn none(_: &mut Call<'_>) -> Parsed {
+fn none(_: &mut Call<'_>) -> ParseResult {
     answer(Value::Array(vec![]))
 }
 
@@ -97,7 +97,7 @@ fn master(call: &Call<'_>, name: &str) -> Value {
     described(call.node.master(), name, "master", call)
 }
 
-fn role(call: &mut Call<'_>) -> Parsed {
+fn role(call: &mut Call<'_>) -> ParseResult {
     let parts = match call.session.is_at_sentinel {
         true => vec![Value::bulk("sentinel"), Value::Array(vec![Value::bulk(NAME)])],
         false => vec![Value::bulk("master"), Value::Integer(0), Value::Array(vec![])],

@@ -1,7 +1,7 @@
 //! The node's clock, and WAIT.
 
 use super::table::Spec;
-use super::{Action, Call, Parsed, error};
+use super::{Action, Call, ParseResult, error};
 use crate::resp::Value;
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -18,14 +18,14 @@ pub(super) const COMMANDS: &[Spec] = &[
     ),
 ];
 
-fn time(call: &mut Call<'_>) -> Parsed {
+fn time(call: &mut Call<'_>) -> ParseResult {
     let (seconds, rest) = (call.node.clock_us / 1_000_000, call.node.clock_us % 1_000_000);
     let parts = [seconds, rest].map(|part| Value::bulk(part.to_string()));
     Ok(Action::Answer(Value::Array(parts.into())))
 }
 
 /// Like WAIT, for durability. This node's disk may lag, but a majority has synced.
-fn waitaof(call: &mut Call<'_>) -> Parsed {
+fn waitaof(call: &mut Call<'_>) -> ParseResult {
     if !(0..=1).contains(&call.integer(1)?) {
         return Err(error::fixed("ERR value is out of range, value must between 0 and 1"));
     }
@@ -46,7 +46,7 @@ fn check_timeout(call: &Call<'_>, at: usize) -> Result<(), Value> {
 }
 
 /// WAIT never blocks. Its reply follows those of earlier writes, which are on a majority by then.
-fn wait(call: &mut Call<'_>) -> Parsed {
+fn wait(call: &mut Call<'_>) -> ParseResult {
     call.integer(1)?;
     check_timeout(call, 2)?;
     Ok(Action::Answer(Value::count(call.node.copies_elsewhere())))

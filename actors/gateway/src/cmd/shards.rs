@@ -8,7 +8,7 @@ use quorate_protocol::GroupId;
 use quorate_shardmaster::{Command, Configuration, Reply, ShardId};
 
 use super::table::Spec;
-use super::{Action, Call, Parsed, answers, error};
+use super::{Action, Call, ParseResult, answers, error};
 use crate::resp::Value;
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::container("shards", "cluster", SUBCOMMANDS)
@@ -17,10 +17,8 @@ pub(super) const COMMANDS: &[Spec] = &[Spec::container("shards", "cluster", SUBC
 
 const SUBCOMMANDS: &[Spec] = &[
     Spec::help("shards|help", "cluster").since("0.1.0"),
-    sub("shards|join", -3, join).says(
-        "group [group...]",
-        "Adds groups, and gives each an even share of the shards",
-    ),
+    sub("shards|join", -3, join)
+        .says("group [group...]", "Adds groups, and gives each an even share of the shards"),
     sub("shards|leave", -3, leave).says(
         "group [group...] [EVENTHELAST]",
         "Removes all shards from groups; with EVENTHELAST, drops their data if no group is left",
@@ -29,17 +27,18 @@ const SUBCOMMANDS: &[Spec] = &[
         "shard group",
         "Moves a shard to a group, where it stays until the next JOIN or LEAVE",
     ),
-    sub("shards|rebalance", 2, rebalance).says("", "Assigns each group an even share of the shards"),
+    sub("shards|rebalance", 2, rebalance)
+        .says("", "Assigns each group an even share of the shards"),
     sub("shards|query", -2, query)
         .says("[number]", "Returns the latest configuration, or the one with the given number"),
 ];
 
-const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
+const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     Spec::new(name, arity, "cluster", run).flags("admin noscript loading stale").since("0.1.0")
 }
 
 /// Builds a shardmaster call. Fails if the store is not sharded.
-fn administer(call: &Call<'_>, command: impl FnOnce() -> Result<Command, Value>) -> Parsed {
+fn administer(call: &Call<'_>, command: impl FnOnce() -> Result<Command, Value>) -> ParseResult {
     if !call.node.is_divided() {
         return Err(error::fixed("ERR this cluster is not divided into shards"));
     }
@@ -66,7 +65,7 @@ fn group(call: &Call<'_>, at: usize) -> Result<GroupId, Value> {
     number(call, at, "group").map(GroupId)
 }
 
-fn join(call: &mut Call<'_>) -> Parsed {
+fn join(call: &mut Call<'_>) -> ParseResult {
     let call = &*call;
     administer(call, || {
         let known = &call.node.groups;
@@ -85,7 +84,7 @@ fn join(call: &mut Call<'_>) -> Parsed {
     })
 }
 
-fn leave(call: &mut Call<'_>) -> Parsed {
+fn leave(call: &mut Call<'_>) -> ParseResult {
     let call = &*call;
     administer(call, || {
         let even_the_last = call.is(call.len() - 1, "EVENTHELAST");
@@ -95,7 +94,7 @@ fn leave(call: &mut Call<'_>) -> Parsed {
     })
 }
 
-fn move_shard(call: &mut Call<'_>) -> Parsed {
+fn move_shard(call: &mut Call<'_>) -> ParseResult {
     let call = &*call;
     administer(call, || {
         let shard = ShardId(number(call, 2, "shard")?);
@@ -103,11 +102,11 @@ fn move_shard(call: &mut Call<'_>) -> Parsed {
     })
 }
 
-fn rebalance(call: &mut Call<'_>) -> Parsed {
+fn rebalance(call: &mut Call<'_>) -> ParseResult {
     administer(call, || Ok(Command::Rebalance))
 }
 
-fn query(call: &mut Call<'_>) -> Parsed {
+fn query(call: &mut Call<'_>) -> ParseResult {
     let call = &*call;
     administer(call, || {
         let number = match call.len() {

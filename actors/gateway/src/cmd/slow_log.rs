@@ -1,6 +1,6 @@
 //! SLOWLOG and LATENCY: how long commands took.
 
-use super::{Action, Call, GatewayCall, Parsed, error, table::Spec};
+use super::{Action, Call, GatewayCall, ParseResult, error, table::Spec};
 use crate::SlowLogCall;
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -26,9 +26,10 @@ const LATENCY: &[Spec] = &[
     sub("latency|history", 3, |call| ask(SlowLogCall::History(call.take(2))))
         .since("2.8.13")
         .says("event", "Returns the times and milliseconds of the event `command`"),
-    sub("latency|latest", 2, |_| ask(SlowLogCall::Latest))
-        .since("2.8.13")
-        .says("", "Returns each event's last time, and its last and highest latency in milliseconds"),
+    sub("latency|latest", 2, |_| ask(SlowLogCall::Latest)).since("2.8.13").says(
+        "",
+        "Returns each event's last time, and its last and highest latency in milliseconds",
+    ),
     sub("latency|reset", -2, |call| {
         ask(SlowLogCall::ResetLatency((2..call.len()).map(|at| call.take(at)).collect()))
     })
@@ -44,24 +45,26 @@ const SLOWLOG: &[Spec] = &[
     sub("slowlog|len", 2, |_| ask(SlowLogCall::Len))
         .since("2.2.12")
         .says("", "Counts the slow log entries"),
-    sub("slowlog|reset", 2, |_| ask(SlowLogCall::Reset)).since("2.2.12").says("", "Clears the slow log"),
+    sub("slowlog|reset", 2, |_| ask(SlowLogCall::Reset))
+        .since("2.2.12")
+        .says("", "Clears the slow log"),
 ];
 
-const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
+const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     Spec::new(name, arity, "server", run).flags("admin loading stale")
 }
 
-fn ask(call: SlowLogCall) -> Parsed {
+fn ask(call: SlowLogCall) -> ParseResult {
     Ok(Action::Gateway(GatewayCall::SlowLog(call)))
 }
 
-fn histogram(call: &mut Call<'_>) -> Parsed {
+fn histogram(call: &mut Call<'_>) -> ParseResult {
     let name = |at| String::from_utf8_lossy(call.arg(at)).to_lowercase();
     let names: Vec<String> = (2..call.len()).map(name).collect();
     Ok(Action::Answer(call.node.commands.histogram(&names)))
 }
 
-fn get(call: &mut Call<'_>) -> Parsed {
+fn get(call: &mut Call<'_>) -> ParseResult {
     let count = match call.len() {
         2 => 10,
         3 => call

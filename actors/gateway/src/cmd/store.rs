@@ -7,7 +7,7 @@ use quorate_kvserver::{
 };
 use quorate_shardmaster::ShardId;
 
-use super::{Action, Call, Parsed, Shape, table::Spec};
+use super::{Action, Call, ParseResult, Shape, table::Spec};
 use crate::{NodeInfo, Redirect, resp::Value};
 
 /// The table entries of these commands.
@@ -61,7 +61,7 @@ fn scanned(call: &mut Call<'_>, slots: &[(u16, u16)]) -> Option<(u16, u16)> {
 }
 
 /// Forwards a command to the store unchanged.
-pub(super) fn forward(call: &mut Call<'_>) -> Parsed {
+pub(super) fn forward(call: &mut Call<'_>) -> ParseResult {
     call.check_lengths()?;
     let row = Row::of(&call.args);
     let command = row.command(&call.args);

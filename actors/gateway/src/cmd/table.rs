@@ -6,7 +6,7 @@ use bytes::Bytes;
 pub(super) use quorate_kvserver::commands::Keys;
 use quorate_kvserver::{commands::ByName, users::CommandTraits};
 
-use super::{Call, Parsed, error};
+use super::{Call, ParseResult, error};
 use super::{
     channels, client, cluster, command, config, connection, info, members, monitor, once, scripts,
     sentinel, server, shards, slow_log, store, transactions, users,
@@ -34,7 +34,7 @@ pub(super) struct Spec {
     /// Its subcommands.
     pub(super) subcommands: &'static [Spec],
     /// The handler.
-    pub(super) run: fn(&mut Call<'_>) -> Parsed,
+    pub(super) run: fn(&mut Call<'_>) -> ParseResult,
 }
 
 impl Spec {
@@ -43,7 +43,7 @@ impl Spec {
         name: &'static str,
         arity: i32,
         group: &'static str,
-        run: fn(&mut Call<'_>) -> Parsed,
+        run: fn(&mut Call<'_>) -> ParseResult,
     ) -> Spec {
         let (flags, since, summary, syntax) = ("", "1.0.0", "", "");
         Spec {
@@ -198,11 +198,11 @@ pub(super) fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
 }
 
 /// A container never runs, because its arity requires a subcommand.
-fn without_subcommand(call: &mut Call<'_>) -> Parsed {
+fn without_subcommand(call: &mut Call<'_>) -> ParseResult {
     Err(error::wrong_arity(call.spec.name))
 }
 
-fn help(call: &mut Call<'_>) -> Parsed {
+fn help(call: &mut Call<'_>) -> ParseResult {
     let name = call.spec.name.split('|').next().unwrap_or_default();
     let subcommands = command(name.as_bytes()).map_or(&[][..], |spec| spec.subcommands);
     let heading =

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Action, Call, GatewayCall, Parsed, error};
+use super::{Action, Call, GatewayCall, ParseResult, error};
 use crate::resp::Value;
 
 /// A client's tracking options.
@@ -48,7 +48,7 @@ impl Tracking {
 
 /// Parses CLIENT TRACKING ON|OFF and its options. The gateway checks that the redirect target
 /// exists.
-pub(super) fn tracking(call: &mut Call<'_>) -> Parsed {
+pub(super) fn tracking(call: &mut Call<'_>) -> ParseResult {
     let (mut next, mut prefixes, mut is_broadcast, mut at) =
         (Tracking::default(), vec![], false, 3);
     let (mut opts_in, mut opts_out) = (false, false);
@@ -153,7 +153,7 @@ fn joined(mut known: Vec<Bytes>, given: Vec<Bytes>) -> Result<Vec<Bytes>, Value>
     Ok(known)
 }
 
-pub(super) fn caching(call: &mut Call<'_>) -> Parsed {
+pub(super) fn caching(call: &mut Call<'_>) -> ParseResult {
     let tracking = call.session.tracking.as_mut();
     let Some(tracking) = tracking.filter(|tracking| tracking.counted != Counted::All) else {
         return Err(error::fixed(
@@ -178,12 +178,12 @@ pub(super) fn caching(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Answer(Value::OK))
 }
 
-pub(super) fn getredir(call: &mut Call<'_>) -> Parsed {
+pub(super) fn getredir(call: &mut Call<'_>) -> ParseResult {
     let redirect = call.session.tracking.as_ref().map(|tracking| tracking.redirect.unwrap_or(0));
     Ok(Action::Answer(redirect.map_or(Value::Integer(-1), Value::count)))
 }
 
-pub(super) fn trackinginfo(call: &mut Call<'_>) -> Parsed {
+pub(super) fn trackinginfo(call: &mut Call<'_>) -> ParseResult {
     let (flags, prefixes) = match &call.session.tracking {
         None => (vec!["off"], vec![]),
         Some(tracking) => {

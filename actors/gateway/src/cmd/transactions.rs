@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use quorate_kvserver::{OPERATION_BYTES_MAX, Op, RedisCall, Watched};
 
-use super::{Action, Call, GatewayCall, Parsed, Shape, error, run, table, table::Spec, users};
+use super::{Action, Call, GatewayCall, ParseResult, Shape, error, run, table, table::Spec, users};
 use crate::{Session, resp::Value};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -99,11 +99,15 @@ pub(super) fn may_write(spec: &Spec, session: &Session) -> bool {
     }
 }
 
-const fn transaction(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
+const fn transaction(
+    name: &'static str,
+    arity: i32,
+    run: fn(&mut Call<'_>) -> ParseResult,
+) -> Spec {
     Spec::new(name, arity, "transactions", run)
 }
 
-fn multi(call: &mut Call<'_>) -> Parsed {
+fn multi(call: &mut Call<'_>) -> ParseResult {
     if call.session.transaction.is_some() {
         return Err(error::fixed("ERR MULTI calls can not be nested"));
     }
@@ -111,7 +115,7 @@ fn multi(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Answer(Value::OK))
 }
 
-fn exec(call: &mut Call<'_>) -> Parsed {
+fn exec(call: &mut Call<'_>) -> ParseResult {
     let Some(transaction) = &call.session.transaction else {
         return Err(error::fixed("ERR EXEC without MULTI"));
     };
@@ -179,14 +183,14 @@ fn exec(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Operate { op: Op::Atomic { conditions, ops }, shape: Shape::Each(parts) })
 }
 
-fn discard(call: &mut Call<'_>) -> Parsed {
+fn discard(call: &mut Call<'_>) -> ParseResult {
     if call.session.transaction.take().is_none() {
         return Err(error::fixed("ERR DISCARD without MULTI"));
     }
     unwatch(call)
 }
 
-fn unwatch(call: &mut Call<'_>) -> Parsed {
+fn unwatch(call: &mut Call<'_>) -> ParseResult {
     call.session.watched = Watching::default();
     Ok(Action::Answer(Value::OK))
 }
@@ -211,7 +215,7 @@ impl Watching {
     }
 }
 
-fn watch(call: &mut Call<'_>) -> Parsed {
+fn watch(call: &mut Call<'_>) -> ParseResult {
     if call.session.transaction.is_some() {
         return Err(error::fixed("ERR WATCH inside MULTI is not allowed"));
     }

@@ -5,11 +5,13 @@ use quorate_kvserver::users::{
     CATEGORIES, DEFAULT, Denied, Problem, User, UserError, Users, joined, sum_of,
 };
 
-use super::{Action, Call, GatewayCall, Parsed, channels, error, is_of, store, table, table::Spec};
+use super::{
+    Action, Call, GatewayCall, ParseResult, channels, error, is_of, store, table, table::Spec,
+};
 use crate::{
     NodeInfo, Session, UsersCopy,
-    access_log::{AccessLogCall, Refused},
-    identity::Standing,
+    access_log::{AccessLogCall, Denial},
+    identity::AuthStatus,
     resp::Value,
 };
 
@@ -30,9 +32,12 @@ pub(super) const COMMANDS: &[Spec] = &[Spec::container(
         part("acl|getuser", 3, getuser).says("username", "Returns a user's permissions"),
         Spec::help("acl|help", "server").since("6.0.0"),
         part("acl|list", 2, list).says("", "Lists each user with the rules that recreate it"),
-        part("acl|load", 2, no_file).says("", "Always fails: users are stored in the log, not in a file"),
-        part("acl|log", -2, log).says("[count|RESET]", "Lists this node's denied requests and failed logins"),
-        part("acl|save", 2, no_file).says("", "Always fails: users are stored in the log, not in a file"),
+        part("acl|load", 2, no_file)
+            .says("", "Always fails: users are stored in the log, not in a file"),
+        part("acl|log", -2, log)
+            .says("[count|RESET]", "Lists this node's denied requests and failed logins"),
+        part("acl|save", 2, no_file)
+            .says("", "Always fails: users are stored in the log, not in a file"),
         part("acl|setuser", -3, setuser)
             .says("username [rule...]", "Creates a user or changes its permissions"),
         part("acl|users", 2, names).says("", "Lists the names of the users"),
@@ -44,7 +49,7 @@ pub(super) const COMMANDS: &[Spec] = &[Spec::container(
 .since("6.0.0")
 .says("", "Manages users, passwords and permissions")];
 
-const fn part(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> Parsed) -> Spec {
+const fn part(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     Spec::new(name, arity, "server", run).flags("admin noscript loading stale").since("6.0.0")
 }
 
@@ -53,11 +58,11 @@ const PROTECTED: &str = "DENIED this cluster has no password yet, so only client
                          there with `quorate password`; or write `protected_mode = false` into node.toml if only your \
                          own machines reach this port";
 
-const NOBODY_KNOWS: &str =
+const USERS_UNAVAILABLE: &str =
     "CLUSTERDOWN no majority of the nodes answers, so this node cannot check users and permissions";
 
 /// How a forbidden request is handled.
-pub(super) enum Barred {
+pub(super) enum Rejection {
     /// Send this reply.
     Answer(Value),
     /// Close the connection.
@@ -87,7 +92,7 @@ pub(super) fn before(
     args: &[Bytes],
     session: &Session,
     node: &NodeInfo,
-) -> Option<Parsed> {
+) -> Option<ParseResult> {
     if node.users_copy == UsersCopy::Fresh || spec.has_flag("no_auth") {
         return None;
     }
@@ -95,7 +100,7 @@ pub(super) fn before(
     match is_certain(session, node, is_about_node) {
         None => Some(Ok(Action::AskUsers(args.to_vec()))),
         Some(is_certain) if is_certain || is_about_node => None,
-        Some(_) => Some(Err(error::fixed(NOBODY_KNOWS))),
+        Some(_) => Some(Err(error::fixed(USERS_UNAVAILABLE))),
     }
 }
 
@@ -105,21 +110,21 @@ pub(super) fn check(
     args: &[Bytes],
     session: &mut Session,
     node: &NodeInfo,
-) -> Result<(), Barred> {
+) -> Result<(), Rejection> {
     if session.is_denied(node) && !spec.has_flag("no_auth") {
-        return Err(Barred::Answer(error::fixed(PROTECTED)));
+        return Err(Rejection::Answer(error::fixed(PROTECTED)));
     }
-    let denied = match session.identity.standing(node) {
-        Standing::Known(user) if user.is_free() => return Ok(()),
-        Standing::Known(user) => match denied_to(user, spec, args) {
+    let denied = match session.identity.auth_status(node) {
+        AuthStatus::Authenticated(user) if user.is_free() => return Ok(()),
+        AuthStatus::Authenticated(user) => match denied_to(user, spec, args) {
             Some(denied) => denied,
             None => return Ok(()),
         },
-        Standing::Unknown if spec.has_flag("no_auth") => return Ok(()),
-        Standing::Unknown => {
-            return Err(Barred::Answer(error::fixed("NOAUTH Authentication required.")));
+        AuthStatus::Unknown if spec.has_flag("no_auth") => return Ok(()),
+        AuthStatus::Unknown => {
+            return Err(Rejection::Answer(error::fixed("NOAUTH Authentication required.")));
         }
-        Standing::Removed => return Err(Barred::End),
+        AuthStatus::Removed => return Err(Rejection::End),
     };
     let (reason, object) = match &denied {
         Denied::Command => ("command", Bytes::from_static(spec.name.as_bytes())),
@@ -127,7 +132,7 @@ pub(super) fn check(
         Denied::Channel(channel) => ("channel", channel.clone()),
     };
     session.refused(reason, object);
-    Err(Barred::Answer(match denied {
+    Err(Rejection::Answer(match denied {
         Denied::Command => Value::error(format!(
             "NOPERM this user has no permissions to run the '{}' command",
             spec.name
@@ -153,7 +158,7 @@ fn denied_to(user: &User, spec: &Spec, args: &[Bytes]) -> Option<Denied> {
 /// Authenticates the connection. Returns `None` on success, and otherwise the next action. If the
 /// credentials do not match the cached users, the request is first retried with the latest users
 /// from the store.
-pub(super) fn log_in(call: &mut Call<'_>, name: &Bytes, password: &Bytes) -> Option<Parsed> {
+pub(super) fn log_in(call: &mut Call<'_>, name: &Bytes, password: &Bytes) -> Option<ParseResult> {
     if is_certain(call.session, call.node, true).is_none() {
         return Some(Ok(Action::AskUsers(call.args.clone())));
     }
@@ -172,38 +177,41 @@ pub(super) fn log_in(call: &mut Call<'_>, name: &Bytes, password: &Bytes) -> Opt
 
 /// Returns the action that fetches the latest users, or an error if that failed. Returns `None`
 /// once this request has them.
-pub(super) fn ask_first(call: &Call<'_>) -> Option<Parsed> {
+pub(super) fn ask_first(call: &Call<'_>) -> Option<ParseResult> {
     match call.session.asked_users {
         None => Some(Ok(Action::AskUsers(call.args.clone()))),
         Some(true) => None,
-        Some(false) => Some(Err(error::fixed(NOBODY_KNOWS))),
+        Some(false) => Some(Err(error::fixed(USERS_UNAVAILABLE))),
     }
 }
 
-fn told(call: &mut Call<'_>, tell: impl FnOnce(&Users, &[Bytes]) -> Parsed) -> Parsed {
+fn with_latest_users(
+    call: &mut Call<'_>,
+    tell: impl FnOnce(&Users, &[Bytes]) -> ParseResult,
+) -> ParseResult {
     ask_first(call).unwrap_or_else(|| tell(&call.node.users, &call.args))
 }
 
-fn list(call: &mut Call<'_>) -> Parsed {
-    told(call, |users, _| {
+fn list(call: &mut Call<'_>) -> ParseResult {
+    with_latest_users(call, |users, _| {
         Ok(Action::Answer(Value::Array(users.lines().map(Value::Bulk).collect())))
     })
 }
 
-fn names(call: &mut Call<'_>) -> Parsed {
-    told(call, |users, _| {
+fn names(call: &mut Call<'_>) -> ParseResult {
+    with_latest_users(call, |users, _| {
         Ok(Action::Answer(Value::Array(users.names().cloned().map(Value::Bulk).collect())))
     })
 }
 
-fn getuser(call: &mut Call<'_>) -> Parsed {
-    told(call, |users, args| {
+fn getuser(call: &mut Call<'_>) -> ParseResult {
+    with_latest_users(call, |users, args| {
         Ok(Action::Answer(users.get(&args[2]).map_or(Value::Null, |user| user.description())))
     })
 }
 
-fn dryrun(call: &mut Call<'_>) -> Parsed {
-    told(call, |users, args| {
+fn dryrun(call: &mut Call<'_>) -> ParseResult {
+    with_latest_users(call, |users, args| {
         let quoted = |before: &str, text: &[u8], behind: &str| {
             Value::error([before.as_bytes(), text, behind.as_bytes()].concat())
         };
@@ -233,11 +241,11 @@ fn dryrun(call: &mut Call<'_>) -> Parsed {
     })
 }
 
-fn whoami(call: &mut Call<'_>) -> Parsed {
+fn whoami(call: &mut Call<'_>) -> ParseResult {
     Ok(Action::Answer(Value::Bulk(call.session.identity.name())))
 }
 
-fn cat(call: &mut Call<'_>) -> Parsed {
+fn cat(call: &mut Call<'_>) -> ParseResult {
     if call.len() > 3 {
         return Err(error::wrong_subcommand("acl", call.arg(1)));
     }
@@ -254,7 +262,7 @@ fn cat(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Answer(Value::Array(found.map(|spec| Value::bulk(spec.name)).collect())))
 }
 
-fn genpass(call: &mut Call<'_>) -> Parsed {
+fn genpass(call: &mut Call<'_>) -> ParseResult {
     let bits = match call.len() {
         2 => 256,
         3 => call.integer(2)?,
@@ -269,7 +277,7 @@ fn genpass(call: &mut Call<'_>) -> Parsed {
     Ok(Action::Gateway(GatewayCall::Password { digits: (bits as usize).div_ceil(4) }))
 }
 
-fn no_file(_: &mut Call<'_>) -> Parsed {
+fn no_file(_: &mut Call<'_>) -> ParseResult {
     Err(error::fixed(
         "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL \
          SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order \
@@ -277,7 +285,7 @@ fn no_file(_: &mut Call<'_>) -> Parsed {
     ))
 }
 
-fn log(call: &mut Call<'_>) -> Parsed {
+fn log(call: &mut Call<'_>) -> ParseResult {
     let call = match call.len() {
         2 => AccessLogCall::Get(10),
         3 if call.is(2, "RESET") => AccessLogCall::Reset,
@@ -306,7 +314,7 @@ fn is_known(rule: &Bytes) -> bool {
 }
 
 /// Executes ACL SETUSER. Passwords are hashed before they enter the log.
-fn setuser(call: &mut Call<'_>) -> Parsed {
+fn setuser(call: &mut Call<'_>) -> ParseResult {
     let rules = joined(&call.args[3..]).map_err(|open| {
         let text = b"ERR Unmatched parenthesis in acl selector starting at '";
         Value::error([&text[..], &open, b"'."].concat())
@@ -330,7 +338,7 @@ fn setuser(call: &mut Call<'_>) -> Parsed {
 }
 
 /// CONFIG SET requirepass: the password of the default user.
-pub(super) fn set_default_password(call: &mut Call<'_>, password: &[u8]) -> Parsed {
+pub(super) fn set_default_password(call: &mut Call<'_>, password: &[u8]) -> ParseResult {
     let rules = match password {
         b"" => vec![Bytes::from_static(b"nopass")],
         password => vec!["resetpass".into(), format!("#{}", sum_of(password)).into()],
@@ -351,6 +359,6 @@ impl Session {
     fn refused_to(&mut self, user: &Bytes, reason: &'static str, object: Bytes) {
         let context = if self.transaction.is_some() { "multi" } else { "toplevel" };
         let user = Bytes::copy_from_slice(user);
-        self.refused.push(Refused { reason, context, object, user });
+        self.refused.push(Denial { reason, context, object, user });
     }
 }

@@ -5,8 +5,8 @@ use quorate_kvserver::Key;
 
 use super::{Connection, Seq};
 use crate::{
-    GatewayCall, Publication, access_log::Refused, channels::Subject, command_stats::Answered,
-    slow_log::Slow,
+    GatewayCall, Publication, access_log::Denial, channels::Subject, command_stats::Completion,
+    slow_log::SlowCommand,
 };
 
 impl Connection {
@@ -18,7 +18,7 @@ impl Connection {
             || session.subscriptions.has_changes()
             || !(self.reads.is_empty()
                 && session.published.is_empty()
-                && session.seen.is_empty()
+                && session.monitor_lines.is_empty()
                 && session.masters.is_empty()
                 && session.own_calls.is_empty()
                 && session.scripts.is_empty())
@@ -30,17 +30,17 @@ impl Connection {
     }
 
     /// Drains the commands completed since the last call.
-    pub(crate) fn drain_answered(&mut self) -> impl Iterator<Item = Answered> {
+    pub(crate) fn drain_answered(&mut self) -> impl Iterator<Item = Completion> {
         self.answered.drain(..)
     }
 
     /// Takes the slow commands.
-    pub(crate) fn take_slow(&mut self) -> Vec<Slow> {
+    pub(crate) fn take_slow(&mut self) -> Vec<SlowCommand> {
         std::mem::take(&mut self.slow)
     }
 
     /// Takes the denials for ACL LOG.
-    pub(crate) fn take_refused(&mut self) -> Vec<Refused> {
+    pub(crate) fn take_refused(&mut self) -> Vec<Denial> {
         std::mem::take(&mut self.session.refused)
     }
 
@@ -56,8 +56,8 @@ impl Connection {
     }
 
     /// Takes the client's commands since the last call, for MONITOR.
-    pub(crate) fn take_seen(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.session.seen)
+    pub(crate) fn take_monitor_lines(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.session.monitor_lines)
     }
 
     /// Takes the names of the masters that the client has asked for since the last time.
