@@ -1,13 +1,13 @@
-//! What a script is compiled to: instructions for a machine with a stack.
+//! The bytecode of the stack machine.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// So many values: all that there are.
+/// A result count that means "all values".
 pub(crate) const ALL: u8 = u8::MAX;
 
-/// An instruction. Places are counted from the first local of the function.
+/// An instruction. Stack indexes are relative to the function's first local.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Op {
     Nil,
@@ -17,9 +17,9 @@ pub(crate) enum Op {
     /// Pushes a local, or stores into it.
     Local(u16),
     SetLocal(u16),
-    /// A local begins to be. Does nothing.
+    /// Marks the start of a local's scope. A no-op.
     Declare(u16),
-    /// The same for locals that inner functions use as well.
+    /// The corresponding instructions for locals that closures capture.
     DeclareShared(u16),
     Shared(u16),
     SetShared(u16),
@@ -27,36 +27,36 @@ pub(crate) enum Op {
     SetUpvalue(u16),
     Global(u32),
     SetGlobal(u32),
-    /// Table and key: the value.
+    /// Pops a table and a key, and pushes the value.
     Index,
-    /// Table: the value of a key that is constant.
+    /// Pops a table and pushes the value of a constant key.
     Field(u32),
-    /// Object: its function, and below that the object.
+    /// Replaces an object with its method and the object as first argument.
     Method(u32),
-    /// Table, key, value: stores it.
+    /// Pops a table, a key and a value, and stores the value.
     Store,
-    /// Table, value: stores it under a key that is constant.
+    /// Pops a table and a value, and stores the value under a constant key.
     StoreField(u32),
-    /// Value: stores it where table and key stand at this place.
+    /// Pops a value and stores it using the table and key at this index.
     StoreAt(u16),
-    /// Key, value: stores it into the table at this place.
+    /// Pops a key and a value, and stores them in the table at this index.
     StoreInto(u16),
-    /// With room for so many numbers from 1, and other keys.
+    /// Pushes a table with the given array and hash capacities.
     NewTable {
         array: u16,
         others: u16,
     },
-    /// Stores the values above the table at this place into it, as the numbers from this one on.
+    /// Stores the values above the table at `place` in it, under consecutive keys from `first`.
     StoreList {
         place: u16,
         first: u32,
     },
     Closure(u32),
-    /// What the function was given beyond its parameters.
+    /// Pushes the function's variable arguments.
     Varargs {
         results: u8,
     },
-    /// A function and its arguments. An open call has as many more as the instruction before it gave.
+    /// Calls a function. An open call also passes all results of the previous instruction.
     Call {
         args: u8,
         is_open: bool,
@@ -84,33 +84,34 @@ pub(crate) enum Op {
     Unequal,
     Less,
     LessOrEqual,
-    /// With the operands the other way round.
+    /// The less-than comparisons with swapped operands.
     Greater,
     GreaterOrEqual,
     Jump(u32),
     JumpIfFalse(u32),
-    /// Jumps with the value if that is false, or else drops it.
+    /// Jumps and keeps the value if it is false. Otherwise pops it.
     And(u32),
     Or(u32),
-    /// Number, limit and step of a loop stand at this place, and its variable above them.
+    /// Starts a numeric loop. Counter, limit and step are at this index, with the loop variable
+    /// above them.
     ForPrepare(u16),
-    /// Leaves the loop, or goes on behind this instruction.
+    /// Exits the loop or falls through to its body.
     ForNext {
         place: u16,
         exit: u32,
     },
-    /// Function, state and control of a loop stand at this place, and its variables above them. Leaves the loop if
-    /// the first one is nil.
+    /// Exits a generic loop if its first variable is nil. Function, state and control are at
+    /// `place`, with the variables above them.
     ForEach {
         place: u16,
         exit: u32,
     },
-    /// Drops values until so many are left.
+    /// Truncates the stack to this height.
     Truncate(u16),
 }
 
 impl Op {
-    /// By how many values the stack grows.
+    /// Returns the instruction's net effect on the stack height.
     pub(crate) fn growth(self) -> isize {
         match self {
             Op::Nil | Op::True | Op::False | Op::Constant(_) | Op::Local(_) | Op::Shared(_) => 1,
@@ -137,14 +138,14 @@ pub(crate) enum Constant {
     Text(Bytes),
 }
 
-/// Where a new function finds a local of an outer one.
+/// The source of a new closure's upvalue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Capture {
     Local(u16),
     Upvalue(u16),
 }
 
-/// What an operand of an instruction is called in the script, for errors.
+/// The source name of an instruction's operand, for error messages.
 #[derive(Clone, Debug)]
 pub(crate) struct Named {
     pub(crate) at: u32,
@@ -153,14 +154,14 @@ pub(crate) struct Named {
     pub(crate) name: Name,
 }
 
-/// The name of a value, and of what kind it is.
+/// A variable's name and kind.
 #[derive(Clone, Debug)]
 pub(crate) struct Name {
     pub(crate) kind: &'static str,
     pub(crate) text: Bytes,
 }
 
-/// A function as it stands in a script.
+/// A compiled function.
 #[derive(Debug, Default)]
 pub(crate) struct Prototype {
     pub(crate) code: Vec<Op>,
@@ -171,18 +172,18 @@ pub(crate) struct Prototype {
     pub(crate) captures: Vec<Capture>,
     pub(crate) names: Vec<Named>,
     pub(crate) parameters: u16,
-    /// Those that inner functions use as well.
+    /// The parameters that closures capture.
     pub(crate) shared: Vec<u16>,
     pub(crate) is_variadic: bool,
-    /// Whether the local behind the parameters is to be a table of what is beyond them; `None`: there is no such
-    /// local.
+    /// Whether to fill the implicit `arg` local with a table of the varargs. `None` if there is no
+    /// such local.
     pub(crate) arg: Option<bool>,
-    /// How errors call the script.
+    /// The script's name in error messages.
     pub(crate) script: Arc<str>,
 }
 
 impl Prototype {
-    /// What an operand of the instruction at a place is called.
+    /// Returns the source name of an operand of instruction `at`.
     pub(crate) fn name_of(&self, at: usize, operand: usize) -> Option<&Name> {
         let is_it = |named: &&Named| (named.at as usize, named.operand as usize) == (at, operand);
         self.names.iter().find(is_it).map(|named| &named.name)

@@ -1,15 +1,15 @@
-//! From text to tokens.
+//! The lexer.
 
 use std::fmt;
 
 use crate::number;
 
-/// Words that are no names.
+/// Reserved words.
 const RESERVED: &[&str] = &[
     "and", "break", "do", "else", "elseif", "end", "false", "for", "function", "if", "in", "local",
     "nil", "not", "or", "repeat", "return", "then", "true", "until", "while",
 ];
-/// Signs, the longer ones first.
+/// Operators and punctuation, longest first.
 const SIGNS: &[&str] = &[
     "...", "..", "==", "~=", "<=", ">=", "+", "-", "*", "/", "%", "^", "#", "<", ">", "=", "(",
     ")", "{", "}", "[", "]", ";", ":", ",", ".",
@@ -18,7 +18,7 @@ const SIGNS: &[&str] = &[
 /// A token.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Token {
-    /// A reserved word or a sign.
+    /// A reserved word, operator or punctuation mark.
     Fixed(&'static str),
     /// A byte that begins no token.
     Unknown(u8),
@@ -28,10 +28,10 @@ pub(crate) enum Token {
     End,
 }
 
-/// What is wrong with a script, for a person.
+/// A result with a human-readable syntax error.
 pub(crate) type Syntax<T> = Result<T, String>;
 
-/// A token, and where it stands.
+/// A token and its position.
 #[derive(Clone, Debug)]
 pub(crate) struct Lexed {
     pub(crate) token: Token,
@@ -45,7 +45,7 @@ pub(crate) struct Lexer<'a> {
     source: &'a [u8],
     at: usize,
     line: u32,
-    /// How errors call the script.
+    /// The script's name in error messages.
     name: &'a str,
 }
 
@@ -72,7 +72,7 @@ impl<'a> Lexer<'a> {
         format!("{}:{}: {what} near '{text}'", self.name, near.line)
     }
 
-    /// An error in what has been read from a place on.
+    /// Builds an error that quotes the source from offset `from`.
     fn error_since(&self, what: &str, from: usize) -> String {
         let token = if self.here().is_empty() { Token::End } else { Token::Unknown(b' ') };
         self.error(what, &Lexed { token, line: self.line, from, to: self.at })
@@ -128,7 +128,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// A line ends with one of two bytes, or with both.
+    /// Skips CR, LF, or both in either order.
     fn skip_line_end(&mut self) {
         let both = matches!(self.here(), [b'\n', b'\r', ..] | [b'\r', b'\n', ..]);
         self.at += if both { 2 } else { 1 };
@@ -203,7 +203,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// How many equality signs there are between the two brackets that begin a long string here.
+    /// Returns the number of `=` signs if a long bracket opens here.
     fn long_level(&self) -> Option<usize> {
         let rest = self.here().strip_prefix(b"[")?;
         let level = rest.iter().take_while(|byte| **byte == b'=').count();

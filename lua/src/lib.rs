@@ -1,12 +1,13 @@
-//! Lua 5.1 as Redis gives it to scripts, for scripts that every replica runs by itself and that must have the same
-//! result everywhere.
+//! A deterministic implementation of Redis' Lua 5.1. Every replica runs a script independently and
+//! must get the same result.
 //!
-//! So a script sees nothing but what it is given: no clock, no file, no address in memory, and no mathematics of the
-//! C library. It is bounded by counted steps and bytes, and what library functions do for it counts too. Tables keep
-//! their keys in the original's order, since programs can see that.
+//! A script sees only its inputs: no clock, files, memory addresses or platform math library. Step
+//! and memory limits bound its execution, including the work of library functions. Tables keep the
+//! key order of reference Lua, because scripts can observe it.
 //!
-//! What a script gives and what it is counted for is part of what a log means: should two versions differ, one replica
-//! would undo a script that another one keeps. So a change of either needs a feature level.
+//! A script's results and its resource accounting are part of the log's semantics. If two versions
+//! differed, one replica could roll back a script that another commits. Changing either therefore
+//! requires a feature level.
 //!
 //! ```text
 //! text -- compiler --> Program -- Machine --> values, or an error
@@ -32,7 +33,7 @@ pub use crate::{
     value::{FunctionId, Str, TableId, ThreadId, Value},
 };
 
-/// A number with all its digits, so that it reads as the same again.
+/// Formats a number with enough digits to round-trip.
 pub fn digits(value: f64) -> String {
     number::general(value, 17, false)
 }
@@ -42,7 +43,7 @@ pub fn digits(value: f64) -> String {
 pub struct Program(Arc<code::Prototype>);
 
 impl Program {
-    /// Compiles a script. Errors call it by this name.
+    /// Compiles a script. `name` appears in error messages.
     pub fn compile(source: &[u8], name: &str) -> Result<Program, String> {
         compiler::compile(source, name).map(|made| Program(Arc::new(made)))
     }

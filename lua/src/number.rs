@@ -1,7 +1,6 @@
 //! Numbers as text.
 
-/// Reads a number: decimal, hexadecimal, or a word for one that is infinite or none. Space around it does not
-/// matter.
+/// Parses a decimal or hexadecimal number, infinity or NaN. Ignores surrounding whitespace.
 pub(crate) fn parse(text: &[u8]) -> Option<f64> {
     let is_space = |byte: &u8| byte.is_ascii_whitespace() || *byte == 0x0b;
     let from = text.iter().position(|byte| !is_space(byte))?;
@@ -35,7 +34,7 @@ fn hexadecimal(text: &str) -> Option<f64> {
     Some(libm::ldexp(number, exponent.saturating_sub(4 * part.len() as i32)))
 }
 
-/// Reads a whole number in a base from 2 to 36. Space around it does not matter.
+/// Parses an integer in a base from 2 to 36. Ignores surrounding whitespace.
 pub(crate) fn parse_whole(text: &[u8], base: u32) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?.trim();
     let (negative, digits) = match text.strip_prefix('-') {
@@ -51,11 +50,11 @@ pub(crate) fn parse_whole(text: &[u8], base: u32) -> Option<f64> {
     let number = digits.try_fold(0_u64, |number, digit| {
         Some(number.saturating_mul(base.into()).saturating_add(digit?.into()))
     })?;
-    // As C does it: the sign belongs to 64 bits without one.
+    // As in C, negation wraps around in an unsigned 64-bit integer.
     Some(if negative { number.wrapping_neg() } else { number } as f64)
 }
 
-/// A number as `tostring` has it: no more than 14 digits.
+/// Formats a number as `tostring` does, with at most 14 digits.
 pub(crate) fn show(number: f64) -> String {
     if number == number.trunc()
         && number.abs() < 1e14
@@ -66,10 +65,10 @@ pub(crate) fn show(number: f64) -> String {
     general(number, 14, false)
 }
 
-/// The words for what is no finite number.
+/// Returns the text for NaN or an infinity.
 pub(crate) fn word(number: f64) -> Option<&'static str> {
     match number {
-        // Machines disagree on the sign of what is no number, and most show this one.
+        // The sign of NaN depends on the platform. Use the most common one.
         number if number.is_nan() => Some("-nan"),
         f64::INFINITY => Some("inf"),
         f64::NEG_INFINITY => Some("-inf"),
@@ -85,7 +84,7 @@ pub(crate) fn scientific(number: f64, precision: usize) -> String {
     format!("{digits}e{}{:02}", if exponent < 0 { '-' } else { '+' }, exponent.abs())
 }
 
-/// C's `%g`, with the zeros at its end if they are asked for.
+/// C's `%g`, optionally keeping trailing zeros.
 pub(crate) fn general(number: f64, precision: usize, keeps_zeros: bool) -> String {
     if let Some(word) = word(number) {
         return word.to_string();
@@ -105,7 +104,7 @@ pub(crate) fn general(number: f64, precision: usize, keeps_zeros: bool) -> Strin
     shorter(&format!("{number:.places$}"))
 }
 
-/// As C on x86-64 takes a number for a whole one: what does not fit is the least.
+/// Casts like C on x86-64: out-of-range numbers become `i64::MIN`.
 pub(crate) fn whole(number: f64) -> i64 {
     match number {
         _ if number.is_nan() || number >= 2f64.powi(63) => i64::MIN,
@@ -113,7 +112,7 @@ pub(crate) fn whole(number: f64) -> i64 {
     }
 }
 
-/// As C on x86-64 takes a number for one without a sign.
+/// Casts to an unsigned integer like C on x86-64.
 pub(crate) fn unsigned(number: f64) -> u64 {
     match number {
         _ if number >= 2f64.powi(64) => 0,

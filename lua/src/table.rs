@@ -1,20 +1,20 @@
-//! Tables.
+//! Lua tables.
 //!
-//! Programs see the order of a table's keys, in `pairs` and in what `cjson.encode` writes, and they see how long a
-//! table with holes is. So a table has the original's layout: an array for the numbers from 1, and a row of nodes
-//! whose length is a power of two. A key stands at the node that its hash names. Where two meet, the one that is a
-//! guest there moves to the last free node. When none is free the table is laid out anew, with an array that is more
-//! than half full.
+//! Scripts can observe key order, through `pairs` and `cjson.encode`, and the length of a table
+//! with holes. So tables use the layout of reference Lua: an array part for integer keys from 1,
+//! and a hash part whose size is a power of two. A key's hash selects its main node. On a
+//! collision, the key that does not own that node moves to the last free one. If no node is free,
+//! the table is rehashed so that the array part is more than half full.
 
 use crate::value::{Memory, TableId, Value};
 
 /// The end of a chain of nodes.
 const NONE: u32 = u32::MAX;
-/// The array ends at two to this power.
+/// Base-2 logarithm of the maximum array size.
 const ARRAY_BITS_MAX: usize = 26;
 
-/// What a node, a value in the array and an empty table are counted for: not what they take, which another compiler
-/// may lay out otherwise.
+/// Memory charged per node, array value and empty table. These are fixed, because actual sizes can
+/// differ between compilers.
 const NODE_BYTES: usize = 40;
 const VALUE_BYTES: usize = 16;
 const TABLE_BYTES: usize = 80;
@@ -23,7 +23,7 @@ const TABLE_BYTES: usize = 80;
 struct Node {
     key: Value,
     value: Value,
-    /// The next node whose key has the same place by its hash.
+    /// The next node in the collision chain.
     next: u32,
 }
 
@@ -34,7 +34,7 @@ const EMPTY: Node = Node { key: Value::Nil, value: Value::Nil, next: NONE };
 pub(crate) struct Table {
     array: Vec<Value>,
     nodes: Vec<Node>,
-    /// No node from here on is free.
+    /// All nodes at or above this index are in use.
     free_before: usize,
     pub(crate) metatable: Option<TableId>,
     memory: Memory,
@@ -47,7 +47,7 @@ impl Drop for Table {
 }
 
 impl Table {
-    /// An empty table with room for so many numbers from 1, and so many other keys.
+    /// Creates an empty table with the given array and hash capacities.
     pub(crate) fn new(array: usize, others: usize, memory: &Memory) -> Table {
         let (metatable, memory) = (None, memory.clone());
         let (array, nodes) = (vec![Value::Nil; array], vec![EMPTY; node_count(others)]);
@@ -70,7 +70,7 @@ impl Table {
         self.find(key).map_or(&Value::Nil, |at| &self.nodes[at].value)
     }
 
-    /// The value of a number from 1.
+    /// Returns the value at a 1-based index.
     pub(crate) fn at(&self, number: usize) -> &Value {
         match self.array.get(number.wrapping_sub(1)) {
             Some(value) => value,
@@ -78,7 +78,7 @@ impl Table {
         }
     }
 
-    /// Stores a value, or nil. The key is neither nil nor no number.
+    /// Stores a value, which may be nil. The key must not be nil or NaN.
     pub(crate) fn set(&mut self, key: Value, value: Value) {
         if let Value::Number(number) = key
             && let Some(at) = self.array_place(number)
@@ -96,7 +96,7 @@ impl Table {
         (place as f64 == number && place.wrapping_sub(1) < self.array.len()).then(|| place - 1)
     }
 
-    /// The node that a key belongs to.
+    /// Returns the node that a key hashes to.
     fn main_place(&self, key: &Value) -> usize {
         let last = self.nodes.len() - 1;
         let remainder = |hash: u32| hash as usize % (last | 1);
@@ -108,7 +108,7 @@ impl Table {
             }
             Value::String(text) => text.hash() as usize & last,
             Value::Boolean(truth) => usize::from(*truth) & last,
-            // The original takes addresses, which differ between replicas.
+            // Reference Lua hashes addresses, which would differ between replicas.
             Value::Table(TableId(number)) => remainder(*number),
             Value::Function(function) => remainder(function.0),
             Value::Thread(thread) => remainder(thread.0),
@@ -165,9 +165,9 @@ impl Table {
         (self.nodes[at].key, self.nodes[at].value) = (key, value);
     }
 
-    /// Makes room for one more key.
+    /// Rehashes the table to make room for one more key.
     fn lay_out(&mut self, one_more: &Value) {
-        // How many whole numbers there are up to each power of two, above the one before.
+        // Count the integer keys between consecutive powers of two.
         let mut numbers = [0_usize; ARRAY_BITS_MAX + 1];
         let mut count = |key: &Value| {
             let Value::Number(number) = key else { return };
@@ -196,7 +196,7 @@ impl Table {
         self.resize(length, total - within);
     }
 
-    /// Gives the array this length, and the other keys so much room.
+    /// Resizes the array part and the hash part.
     fn resize(&mut self, array: usize, others: usize) {
         let former = self.size();
         let beyond = self.array.split_off(array.min(self.array.len()));
@@ -214,7 +214,7 @@ impl Table {
         }
     }
 
-    /// Lets the array be at least so long.
+    /// Grows the array part to at least `array` elements.
     pub(crate) fn reserve(&mut self, array: usize) {
         if array > self.array.len() {
             let others = self.nodes.len();
@@ -222,7 +222,8 @@ impl Table {
         }
     }
 
-    /// The pair after a key, and the first one after nil. `None`: there is no such key.
+    /// Returns the pair after `key`, or the first pair for nil. The outer `None` means that the key
+    /// does not exist.
     pub(crate) fn next(&self, key: &Value) -> Option<Option<(Value, Value)>> {
         let from = match key {
             Value::Nil => 0,
@@ -239,7 +240,7 @@ impl Table {
         Some(next.map(|node| (node.key.clone(), node.value.clone())))
     }
 
-    /// A number whose value is present while that of the next one is not; 0 if there is none for 1.
+    /// Returns a border: an index with a value whose successor is nil, or 0 if index 1 is nil.
     pub(crate) fn len(&self) -> usize {
         let (mut present, mut absent) = match self.array.len() {
             length if length > 0 && self.array[length - 1].is_nil() => (0, length),

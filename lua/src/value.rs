@@ -1,4 +1,4 @@
-//! What a script can hold.
+//! Lua values.
 
 use std::{
     cell::{Cell, RefCell},
@@ -8,15 +8,15 @@ use std::{
 
 use bytes::Bytes;
 
-/// A value. Tables and functions live in their machine, and a value names them.
+/// A Lua value. The machine owns tables and functions, and values refer to them by id.
 #[derive(Clone, Debug, Default)]
 pub enum Value {
-    /// Nothing.
+    /// Lua's `nil`.
     #[default]
     Nil,
     /// True or false.
     Boolean(bool),
-    /// A number: there are no integers of their own.
+    /// A number. There is no separate integer type.
     Number(f64),
     /// Bytes.
     String(Str),
@@ -26,32 +26,32 @@ pub enum Value {
     Function(FunctionId),
     /// A coroutine of the machine.
     Thread(ThreadId),
-    /// `cjson.null`: nothing, where a table has to hold it.
+    /// `cjson.null`: a null that a table can store.
     Null,
-    /// A local that inner functions use as well. No script ever sees it.
+    /// A local captured by closures. Scripts never see this variant.
     #[doc(hidden)]
     Shared(Rc<RefCell<Value>>),
 }
 
-/// The number of a table.
+/// Identifies a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableId(pub(crate) u32);
 
-/// The number of a function.
+/// Identifies a function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FunctionId(pub(crate) u32);
 
-/// The number of a coroutine.
+/// Identifies a coroutine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ThreadId(pub(crate) u32);
 
 impl Value {
-    /// Whether it counts as true: all but nil and false do.
+    /// Whether the value is truthy, meaning neither nil nor false.
     pub fn is_true(&self) -> bool {
         !matches!(self, Value::Nil | Value::Boolean(false))
     }
 
-    /// Whether it is nothing.
+    /// Whether the value is nil.
     pub fn is_nil(&self) -> bool {
         matches!(self, Value::Nil)
     }
@@ -104,7 +104,7 @@ impl Memory {
     }
 }
 
-/// A string, which is any bytes.
+/// A string of arbitrary bytes.
 #[derive(Clone)]
 pub struct Str(Rc<Text>);
 
@@ -114,7 +114,7 @@ struct Text {
     memory: Memory,
 }
 
-/// What a string costs beside its bytes.
+/// Overhead charged per string.
 const TEXT_BYTES: usize = 72;
 
 impl Str {
@@ -159,7 +159,7 @@ impl fmt::Debug for Str {
     }
 }
 
-/// The hash that Redis' Lua has: the order of a table's keys follows from it.
+/// The string hash of Redis' Lua, which determines the order of table keys.
 fn hash(bytes: &[u8]) -> u32 {
     bytes.iter().rev().fold(bytes.len() as u32, |hash, byte| {
         hash ^ (hash << 5).wrapping_add(hash >> 2).wrapping_add((*byte).into())

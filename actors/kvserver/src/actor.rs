@@ -1,4 +1,4 @@
-//! The kvserver's mailbox, and the store as a replicated machine.
+//! The kvserver actor: passes clerks' requests to the rsm and sends back the replies.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,41 +18,41 @@ use crate::{
     shards::{Command, Machine},
 };
 
-/// Clerks that are remembered.
+/// Maximum number of tracked clerks.
 const CLERKS_MAX: usize = 1024;
 
-/// A client's request as it stands in the log.
+/// Converts a client's request to its log form.
 fn in_log(request: Request<Op>, unix_us: u64) -> Request<Command> {
     let Request { client_id, serial, acked_below, after, mut command } = request;
     command.stamp(unix_us);
     Request { client_id, serial, acked_below, after, command: command.into() }
 }
 
-/// How often it is looked for operations of clerks without sessions that will not be answered.
+/// Interval between sweeps for sessionless operations that will never get a reply.
 const SWEEP: Duration = Duration::from_secs(10);
 
-/// What a kvserver asks to be woken for.
+/// The kvserver's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
-    /// Give up what is never answered.
+    /// Drop sessionless operations that never got a reply.
     Sweep,
 }
 
-/// A clerk that has asked for something.
+/// Per-clerk state.
 struct Clerk {
-    /// Where the rsm puts its answers.
+    /// Channel for the rsm's replies.
     reply: Sender<Answers<Reply>>,
-    /// Which of its messages have come.
+    /// Detects duplicate messages.
     window: Window,
 }
 
-/// The kvserver's actor: the service of a group for its clients.
+/// The actor that serves a group's clients.
 pub struct KvServer {
     rsm: Mailbox<ToRsm<Machine>>,
     clerks: PeerSender<Served>,
-    /// By node and life.
+    /// Clerks by node and client id.
     known: BTreeMap<(NodeId, u64), Clerk>,
-    /// On behalf of clerks without sessions, and where the rsm puts those answers.
+    /// Pending sessionless operations. The rsm sends their replies to `own`.
     sessionless: SessionlessOps,
     own: Sender<Answers<Reply>>,
 }
@@ -104,7 +104,7 @@ impl KvServer {
         }
     }
 
-    /// Answers a clerk, in messages that fit a frame however much was read.
+    /// Sends replies to a clerk, split into messages that each fit a frame.
     fn answer(&self, clerk: NodeId, served: Served, me: Name) {
         let Served { client_id, answers } = served;
         let weight = |(_, outcome): &(u64, Outcome<Reply>)| match outcome {
@@ -116,7 +116,7 @@ impl KvServer {
         }
     }
 
-    /// Where the rsm puts its answers to this message of a clerk; `None` if it has come before.
+    /// Returns the reply channel for a clerk's message, or `None` for a duplicate.
     fn reply_to(
         &mut self,
         (clerk, client_id, number): (NodeId, u64, u64),

@@ -1,4 +1,4 @@
-//! A command, and what it needs to know of its client.
+//! A command and its client context.
 
 use std::fmt;
 
@@ -11,35 +11,34 @@ use crate::{
     legacy,
 };
 
-/// A command of Redis, and what it needs to know of the client.
+/// A Redis command and its client context.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RedisCall {
     /// Its name and its arguments.
     pub args: Vec<Bytes>,
-    /// Whether it leaves the store as it is.
+    /// Whether the call is read-only.
     pub is_read: bool,
     /// The database that the client has selected.
     pub database: Database,
-    /// The time of day where the client is connected, in microseconds since 1970; another one for each command.
+    /// Unix time in microseconds on the client's node. It differs for each command.
     pub unix_us: u64,
-    /// For a command about all keys: those of these hash slots, each pair from the first through the last. Without
-    /// any: all there are.
+    /// Inclusive hash slot ranges that restrict a keyspace-wide command. Empty means all slots.
     pub slots: Vec<(u16, u16)>,
     /// For a script: the user whose rules apply to its commands. Empty means no limits.
     pub user: Bytes,
-    /// How it is written, and answered.
+    /// The encoding of the call and its reply.
     pub form: Form,
-    /// What the table says of it.
+    /// The cached command table row.
     pub row: Row,
 }
 
-/// The row of a command, if it was looked up: that takes time, and a call needs it often. It follows from the name of
-/// the command, so no two calls differ by it.
+/// A cached command table lookup, which a call needs often. The row follows from the command name,
+/// so it does not affect equality.
 #[derive(Clone, Copy, Default)]
 pub struct Row(Option<&'static StoreCommand>);
 
 impl Row {
-    /// That of the command which these arguments begin with.
+    /// Looks up the command named by the first argument.
     pub fn of(args: &[Bytes]) -> Row {
         Row(args.first().and_then(|name| commands::find(name)))
     }
@@ -70,37 +69,37 @@ impl fmt::Debug for Row {
     }
 }
 
-/// How a command stands in a log or on a link.
+/// The encoding of a command in the log or on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Form {
-    /// So that every version can read it that knows it.
+    /// Readable by every version that supports the command.
     #[default]
     Readable,
-    /// By its name.
+    /// Encoded by name.
     Named,
-    /// As one of the operations that were there before commands, and it is answered like these.
+    /// Encoded as a legacy operation, with a legacy reply.
     Old,
-    /// By its number. Needs [`RedisCall::NUMBERED`].
+    /// Encoded by number. Requires [`RedisCall::NUMBERED`].
     Numbered,
 }
 
 impl RedisCall {
-    /// The feature level from which on a log has commands by their numbers.
+    /// The first feature level at which the log encodes commands by number.
     pub const NUMBERED: FeatureLevel = FeatureLevel(2);
 
-    /// A command in database 0, of a client whose time of day does not matter.
+    /// Creates a call in database 0 without a timestamp.
     pub fn new(args: Vec<Bytes>) -> RedisCall {
         let mut call = RedisCall { row: Row::of(&args), args, ..RedisCall::default() };
         call.is_read = call.command().is_some_and(|command| command.only_reads(&call.args));
         call
     }
 
-    /// Its row in the table.
+    /// Returns the table row of the top-level command.
     pub(crate) fn whole(&self) -> Option<&'static StoreCommand> {
         self.row.0.or_else(|| Row::of(&self.args).0)
     }
 
-    /// The same, or that of its subcommand.
+    /// Returns the table row of the subcommand, if any, or else of the command.
     pub fn command(&self) -> Option<&'static StoreCommand> {
         Row(self.whole()).command(&self.args)
     }
@@ -123,7 +122,7 @@ impl RedisCall {
         }
     }
 
-    /// Whether it may take more memory. Of a script each command is asked by itself.
+    /// Whether the call may use more memory. A script's commands are checked individually.
     pub(crate) fn may_grow(&self) -> bool {
         self.command().is_some_and(StoreCommand::may_grow)
     }
@@ -134,27 +133,27 @@ impl RedisCall {
         self.command().is_some_and(|command| REMOVE.contains(&command.name))
     }
 
-    /// Bytes of its arguments, and a little for each of them.
+    /// Returns the size of the arguments in bytes, plus a fixed overhead for each.
     pub(crate) fn weight(&self) -> usize {
         self.args.iter().map(|arg| 8 + arg.len()).sum()
     }
 
-    /// Which arguments are keys.
+    /// Returns the key arguments.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.whole().into_iter().flat_map(|command| command.keys_of(&self.args))
     }
 
-    /// Its key, of a command that always has one.
+    /// Returns the key of a single-key command.
     pub(crate) fn only_key(&self) -> Option<&Key> {
         self.whole()?.keys.is_only_first().then(|| self.args.get(1))?
     }
 
-    /// Whether it tells its client something of its keys without changing them, or is a script, which may.
+    /// Whether the command is a read, or a script, which may read its keys.
     pub(crate) fn tells_of_keys(&self) -> bool {
         self.command().is_some_and(|command| command.is_read() || command.group == "scripting")
     }
 
-    /// Whether it puts a value at a version, on a condition that holds once.
+    /// Whether this is a versioned put, whose condition can hold only once.
     pub fn is_versioned(&self) -> bool {
         self.whole().is_some_and(|command| command.name == "vput")
     }

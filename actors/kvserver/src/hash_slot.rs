@@ -1,5 +1,5 @@
-//! Which of the 16384 hash slots a key belongs to, exactly as Redis Cluster has it, so that
-//! cluster-aware clients and this store always agree.
+//! Maps keys to the 16384 hash slots exactly as Redis Cluster does, so that cluster-aware clients
+//! agree with the store.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ impl HashSlot {
         HashSlot(crc16(tag(key)) % HASH_SLOT_COUNT)
     }
 
-    /// The slot of this number; of one that is too high, the last.
+    /// Returns the slot with this number, clamped to the last slot.
     pub fn numbered(number: u16) -> HashSlot {
         HashSlot(number.min(HASH_SLOT_COUNT - 1))
     }
@@ -27,7 +27,7 @@ impl HashSlot {
         self.0
     }
 
-    /// The slot's place in a table that has one row per slot.
+    /// Returns the index into a per-slot table.
     pub(crate) fn index(self) -> usize {
         usize::from(self.0)
     }
@@ -39,8 +39,8 @@ impl fmt::Display for HashSlot {
     }
 }
 
-/// What is hashed of a key: the bytes between the first `{` and the first `}` after it, when there
-/// is at least one; otherwise the whole key.
+/// Returns the bytes between the first `{` and the next `}`. Returns the whole key if that tag is
+/// missing or empty.
 fn tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|&b| b == b'{') else { return key };
     let inner = &key[open + 1..];
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn slots_are_those_of_redis_cluster() {
-        // Each answered by CLUSTER KEYSLOT of redis-server 7.0.15.
+        // Expected values from CLUSTER KEYSLOT of redis-server 7.0.15.
         for (key, slot) in [
             (&b""[..], 0),
             (b"a", 15495),

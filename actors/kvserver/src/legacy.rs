@@ -1,8 +1,9 @@
-//! Operations and answers as the commits `01e41cb` and `008dd5c` write them.
+//! The operation and reply encodings of commits `01e41cb` and `008dd5c`.
 //!
-//! Before there were commands in logs, there were operations on strings of database 0. Logs that hold them are read for
-//! ever. Links have them still, and so have logs below feature level 2: a node of those versions may have to read them.
-//! Each is a command here as soon as it is read. Its answer goes back in the old form, and the clerk translates it.
+//! Early logs held operations on strings in database 0 instead of commands. Such logs must always
+//! stay readable. Links, and logs below feature level 2, still use this encoding, because older
+//! nodes may read them. Decoding converts each operation to a command. The reply uses the legacy
+//! encoding, and the clerk translates it.
 
 use bytes::Bytes;
 use quorate_protocol::FeatureLevel;
@@ -27,7 +28,7 @@ pub(crate) enum Condition {
     IfVersion(Version),
 }
 
-/// Every form in which an operation is written.
+/// All serialized forms of an operation.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Written {
     Get { key: Key },
@@ -47,11 +48,11 @@ pub(crate) enum Written {
     Redis(Named),
     Once { client_id: u64, serial: u64, op: Box<Op> },
     Do(Numbered),
-    // An old operation with the time of day of the node that has put it into the log. Needs feature level 2.
+    // A legacy operation with the Unix time of the node that proposed it. Requires feature level 2.
     At(u64, Box<Written>),
 }
 
-/// A command by its name.
+/// A command encoded by name.
 #[derive(Deserialize)]
 pub(crate) struct Named {
     args: Vec<Bytes>,
@@ -64,7 +65,7 @@ pub(crate) struct Named {
     user: Bytes,
 }
 
-/// What is empty at the end is left out: commands are many, and few have it.
+/// Omits trailing empty fields to save space. Few commands use them.
 impl Serialize for Named {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Named { args, is_read, database, unix_us, slots, user } = self;
@@ -88,7 +89,7 @@ impl Serialize for Named {
     }
 }
 
-/// A command by its number: that, the time of day, what few commands have, and the arguments.
+/// A command encoded as its number, Unix time, rarely used fields and arguments.
 pub(crate) struct Numbered(RedisCall);
 
 /// Whether it reads, the database, the hash slots and the user.
@@ -188,7 +189,7 @@ fn named(call: &RedisCall) -> Written {
     Written::Redis(Named { args, is_read, database, unix_us, slots, user })
 }
 
-/// What SET is told besides key and value, as far as a Put has it.
+/// Parses SET options. Returns `None` if a legacy Put cannot express them.
 fn conditions(options: &[Bytes]) -> Option<(Condition, bool)> {
     let (mut condition, mut want_old) = (Condition::Always, false);
     for option in options {
@@ -202,7 +203,7 @@ fn conditions(options: &[Bytes]) -> Option<(Condition, bool)> {
     Some((condition, want_old))
 }
 
-/// The feature level that a command needs in its old form; `None`: it has none.
+/// Returns the feature level of a command's legacy form, if it has one.
 pub(crate) fn level(call: &RedisCall) -> Option<FeatureLevel> {
     old(call).map(|written| match written {
         Written::DeleteIf { .. } => FeatureLevel(1),
@@ -273,7 +274,7 @@ fn old(call: &RedisCall) -> Option<Written> {
     })
 }
 
-/// The command that an operation has become.
+/// Builds the command for a legacy operation.
 fn command(name: &'static str, args: impl IntoIterator<Item = Bytes>) -> Op {
     let args = std::iter::once(Bytes::from_static(name.as_bytes())).chain(args).collect();
     Op::Redis(RedisCall { form: Form::Old, ..RedisCall::new(args) })
@@ -335,7 +336,7 @@ impl From<Written> for Op {
     }
 }
 
-/// The answer to a command in the old form. The versions are those of its last key, before it and now.
+/// Converts a reply to its legacy form. `before` and `now` are versions of the command's last key.
 pub(crate) fn reply(call: &RedisCall, answer: Value, (before, now): (Version, Version)) -> Reply {
     let name = call.command().map_or("", |command| command.name);
     let bytes = |value| match value {
@@ -384,7 +385,7 @@ pub(crate) fn reply(call: &RedisCall, answer: Value, (before, now): (Version, Ve
     }
 }
 
-/// The answer to an operation, whatever the form in which it was given.
+/// Converts a reply in any encoding to the current form.
 pub fn translated(op: &Op, reply: Reply) -> Reply {
     match (op, reply) {
         (Op::Redis(call), reply) => answer(call, reply),

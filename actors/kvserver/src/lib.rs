@@ -1,7 +1,7 @@
-//! The key/value machine: what is stored, and what each operation does to it.
+//! The key/value state machine: the stored data and the operations on it.
 //!
-//! Every replica applies the same operations in the same order and must come to the same state, so
-//! the machine is a pure function of them: no clock, no randomness, ordered iteration only.
+//! Every replica applies the same operations in the same order and must reach the same state. The
+//! machine is therefore deterministic: no clock, no randomness, and only ordered iteration.
 //!
 //!   rsm            machine                     another thread
 //!    | -- apply -->   |     a chosen operation, in log order
@@ -12,39 +12,40 @@
 //!    | -- image -->   | --- Snapshot ---------> | the same, of a part that has changed
 //!
 //! # Shards
-//! Where the store is divided (6.824 2015, Lab 4B), the machine of a group is the store and a table of
-//! which shards of it are the group's (`shards/`). Configurations are taken over one by one, as entries
-//! of the log; a shard is given up when the other group asks for it, travels in pieces with the
-//! sessions of its clients, and is deleted when it has arrived. `actors/migrator` does the asking.
+//! In a sharded cluster (6.824 2015, Lab 4B), a group's machine consists of the store and a table
+//! of the group's shards (`shards/`). The group adopts configurations one by one, as log entries.
+//! It gives up a shard when the new owner requests it, sends it in pieces with its client sessions,
+//! and deletes it after it has arrived. `actors/migrator` drives the transfer.
 //!
 //! # Backups
-//! A backup is the state behind a read barrier: [`Machine::capture`] keeps what was, by copy-on-write, and
-//! [`backup`] has its form in bytes and says which group's copy of a shard counts while shards move.
+//! A backup is the state after a read barrier. [`Machine::capture`] preserves that state by
+//! copy-on-write. [`backup`] defines the file format and chooses which copy of a migrating shard to
+//! use.
 //!
 //! # Clerks without sessions
-//! The clerk of 6.5840 2026 keeps no session: it may only read and put at a version, and says
-//! ErrMaybe where it cannot tell. For such a clerk the kvserver submits under a session of its own,
-//! so that an engine which repeats a proposal does not carry it out twice, and nothing is kept of
-//! any client: neither in the log's state nor here, once it is answered. The price: such a clerk
-//! must not share its keys with a Delete, after which a key can be created again, and leans on a network
-//! that does not repeat its messages (TCP does not): a Put that arrives twice meets its own version.
+//! The clerk of 6.5840 2026 has no session. It may only read and do versioned puts, and it returns
+//! ErrMaybe if the outcome is unknown. The kvserver submits these operations under its own session,
+//! so a proposal that the engine repeats executes only once. After the reply, neither the
+//! replicated state nor the kvserver keeps anything per client. This has two costs. The clerk's
+//! keys must not be deleted, because they could then be created again. The network must not
+//! duplicate messages (TCP does not), because a duplicate Put conflicts with its own version.
 //!
 //! # Invariants
 //! KV-1. The same operations in the same order give the same replies and the same snapshot bytes.
 //! KV-2. No stored key is longer than [`KEY_BYTES_MAX`], no value longer than [`VALUE_BYTES_MAX`].
-//! KV-3. An operation that answers an error has changed nothing.
+//! KV-3. An operation that returns an error has changed nothing.
 //! KV-4. A snapshot never changes, whatever is applied after it was taken.
-//! KV-5. Nothing that is stored keeps the buffer alive that it arrived in.
-//! KV-6. A serial of the server's session names one transmission of one clerk for ever, and its answer goes only to
-//!     that clerk.
-//! KV-7. A group executes operations on a shard only between two entries: the one that completes the shard with its
-//!     sessions, and the one that gives it up.
-//! KV-8. An operation that is answered with ErrWrongGroup leaves no trace, neither in the store nor in a session.
-//! KV-9. The content of a part is a function of its number and of the last entry that has changed it.
-//! KV-10. An operation that a client names by its session is carried out once, through whichever node it comes, as long
-//!     as the client is remembered: an hour after its last one.
-//! KV-11. Items of a collection are asked for at places that it has.
-//! KV-12. A collection is changed as what it is, and none that is empty stays.
+//! KV-5. Stored data never keeps the buffer that it arrived in alive.
+//! KV-6. A serial of the server's session permanently identifies one transmission of one clerk,
+//!     and its reply goes only to that clerk.
+//! KV-7. A group executes operations on a shard only between two entries: the one that completes
+//!     the shard with its sessions, and the one that gives it up.
+//! KV-8. An operation that returns ErrWrongGroup changes neither the store nor a session.
+//! KV-9. A part's content is a function of its number and of the last entry that changed it.
+//! KV-10. An operation in a client's session executes once, whichever node receives it, until the
+//!     session expires an hour after its last operation.
+//! KV-11. Collection items are accessed only at valid indexes.
+//! KV-12. A collection is modified only as its own type, and an empty collection is removed.
 
 mod actor;
 pub mod backup;

@@ -1,4 +1,4 @@
-//! What the key/value machine can be told, and what it answers. Plain data.
+//! The operations and replies of the key/value state machine.
 
 use std::{fmt, sync::Arc};
 
@@ -14,9 +14,9 @@ use crate::{
 /// A key: any bytes, at most [`KEY_BYTES_MAX`](crate::KEY_BYTES_MAX).
 pub type Key = Bytes;
 
-/// A key's version: 1 when it is created, plus 1 with every change (6.5840 2026, Lab 2). An absent
-/// key has version 0. No version comes back: where keys of a hash slot were deleted, new ones begin above
-/// all versions that those had. (Below feature level 1 they begin at 1 again.)
+/// A key's version: 1 on creation, incremented by every change (6.5840 2026, Lab 2). An absent key
+/// has version 0. Versions are never reused: new keys start above the versions of all deleted keys
+/// in their hash slot. (Below feature level 1 they restart at 1.)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Version(pub u64);
 
@@ -38,12 +38,12 @@ impl fmt::Display for Version {
 pub struct Database(pub(crate) u8);
 
 impl Database {
-    /// How many there are.
+    /// Number of databases.
     pub const COUNT: u8 = 16;
-    /// The one that every connection begins with.
+    /// The default database of a new connection.
     pub const FIRST: Database = Database(0);
 
-    /// The one of this number, from 0.
+    /// Returns the database with this zero-based number, if it exists.
     pub fn numbered(number: u64) -> Option<Database> {
         u8::try_from(number).ok().filter(|number| *number < Database::COUNT).map(Database)
     }
@@ -58,26 +58,26 @@ impl Database {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(from = "Written")]
 pub enum Op {
-    /// A command, as [`commands`](crate::commands) has it. Answer: [`Reply::Redis`].
+    /// A command from [`commands`](crate::commands). Returns [`Reply::Redis`].
     Redis(RedisCall),
-    /// Carries out several operations at one moment, reads among them. Those that fail change nothing, and the
-    /// others stay. Needs [`Op::ATOMIC`]. Answer: [`Reply::Each`], or [`Reply::NotStored`] if a condition does not
-    /// hold.
+    /// Executes several operations atomically, including reads. A failed operation has no effect
+    /// and does not roll back the others. Requires [`Op::ATOMIC`]. Returns [`Reply::Each`], or
+    /// [`Reply::NotStored`] if a condition fails.
     Atomic {
-        /// Keys that must be as they were.
+        /// Keys that must be unchanged.
         conditions: Vec<Watched>,
-        /// What to do, in this order. None is itself atomic in this sense.
+        /// The operations, in order. They must not be `Atomic` themselves.
         ops: Vec<Op>,
     },
-    /// Carries out an operation for a client that may send it again, also through another node. Needs [`Op::ONCE`].
-    /// Answer: that of the operation; when it was carried out before, the former one.
+    /// Executes an operation once, even if the client retries through another node. Requires
+    /// [`Op::ONCE`]. A retry gets the original reply.
     Once {
         /// The client, see [`client_id`](crate::client_id).
         client_id: u64,
-        /// Which of its operations. A client has one under way at a time, and each has a higher serial than the one
-        /// before.
+        /// The operation's serial. Serials increase, and a client has one operation in flight at a
+        /// time.
         serial: u64,
-        /// What to do: a write, and none of this kind.
+        /// The operation: a write that is not `Once` itself.
         op: Box<Op>,
     },
 }
@@ -85,11 +85,11 @@ pub enum Op {
 /// A key at a version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watched {
-    /// The database that it is in.
+    /// The key's database.
     pub database: Database,
-    /// Which key.
+    /// The key.
     pub key: Key,
-    /// Its version; 0: it is absent.
+    /// The expected version; 0 means absent.
     pub version: Version,
 }
 
@@ -99,12 +99,12 @@ impl Op {
     /// The feature level that [`Op::Once`] needs.
     pub const ONCE: FeatureLevel = FeatureLevel(1);
 
-    /// A command by a client whose time of day does not matter.
+    /// Creates a command without a timestamp.
     pub fn command(args: impl IntoIterator<Item = impl Into<Bytes>>) -> Op {
         Op::Redis(RedisCall::new(args.into_iter().map(Into::into).collect()))
     }
 
-    /// The number of all keys in these hash slots, from the first through the last.
+    /// Creates an operation that counts the keys in an inclusive range of hash slots.
     pub fn count(slots: (u16, u16)) -> Op {
         let call = RedisCall::new(vec![Bytes::from_static(b"dbsize")]);
         Op::Redis(RedisCall { slots: vec![slots], ..call })
@@ -121,7 +121,7 @@ impl Op {
         }
     }
 
-    /// It goes into the log of a group at this feature level.
+    /// Selects the log encoding for a group at `level`.
     pub(crate) fn enter_log(&mut self, level: FeatureLevel) {
         match self {
             Op::Redis(call) => call.enter_log(level),
@@ -130,7 +130,7 @@ impl Op {
         }
     }
 
-    /// Gives this time of day to commands that have come in an old form, which has none.
+    /// Adds a timestamp to legacy commands, which arrive without one.
     pub(crate) fn stamp(&mut self, unix_us: u64) {
         match self {
             Op::Redis(call) if call.form == Form::Old => call.unix_us = unix_us,
@@ -140,7 +140,7 @@ impl Op {
         }
     }
 
-    /// The conditions and operations of an atomic one; any other is its own only part.
+    /// Returns the conditions and operations of an atomic operation, or else the operation itself.
     fn parts(&self) -> (&[Watched], &[Op]) {
         match self {
             Op::Atomic { conditions, ops } => (conditions, ops),
@@ -149,7 +149,6 @@ impl Op {
         }
     }
 
-    /// The commands that it has.
     fn calls(&self) -> impl Iterator<Item = &RedisCall> {
         self.parts().1.iter().filter_map(|op| match op {
             Op::Redis(call) => Some(call),
@@ -157,7 +156,7 @@ impl Op {
         })
     }
 
-    /// Its command, if it is nothing but that.
+    /// Returns the command, unless this is a transaction.
     pub fn call(&self) -> Option<&RedisCall> {
         match self {
             Op::Redis(call) => Some(call),
@@ -166,12 +165,12 @@ impl Op {
         }
     }
 
-    /// Whether the operation leaves the store as it is.
+    /// Whether the operation is read-only.
     pub fn is_read(&self) -> bool {
         matches!(self, Op::Redis(call) if call.is_read)
     }
 
-    /// Whether it may take more memory. Of a script each command is asked by itself.
+    /// Whether the operation may use more memory. A script's commands are checked individually.
     pub fn may_grow(&self) -> bool {
         self.calls().any(RedisCall::may_grow)
     }
@@ -179,14 +178,14 @@ impl Op {
     /// Bytes of its keys and values.
     pub fn weight(&self) -> usize {
         if let Op::Redis(call) = self {
-            // As a rule it is one, and this is asked often.
+            // Fast path for the common case of a single command.
             return call.weight();
         }
         let keys: usize = self.parts().0.iter().map(|watched| watched.key.len()).sum();
         keys + self.calls().map(RedisCall::weight).sum::<usize>()
     }
 
-    /// How many things it names: keys, fields, members, values. Each takes time of its own.
+    /// Returns the number of arguments, as a measure of execution time.
     pub fn items(&self) -> usize {
         match self {
             Op::Redis(call) => call.args.len(),
@@ -197,46 +196,46 @@ impl Op {
     /// Whether it is longer than [`OPERATION_BYTES_MAX`].
     pub fn is_too_long(&self) -> bool {
         let bytes = self.weight();
-        // To count the keys takes time, and most operations are short.
+        // Counting keys is slow, so skip it for short operations.
         bytes > OPERATION_BYTES_MAX / 2
             && bytes + 8 * self.hash_slots().count() > OPERATION_BYTES_MAX
     }
 
-    /// The hash slots that it is about, as often as they are named; of [`Op::slots`], the first ones and the last
-    /// ones.
+    /// Returns the hash slot of each key, with duplicates, and both ends of each range in
+    /// [`Op::slots`].
     pub fn hash_slots(&self) -> impl Iterator<Item = HashSlot> {
         let ends = self.slots().flat_map(|(first, last)| [first, last]);
         self.keys().map(|key| HashSlot::of(key)).chain(ends.map(HashSlot::numbered))
     }
 
-    /// The hash slots whose keys it is about, whatever they are: from the first through the last of each pair.
+    /// Returns the inclusive hash slot ranges that keyspace-wide commands cover.
     pub fn slots(&self) -> impl Iterator<Item = (u16, u16)> {
         self.calls().flat_map(|call| call.slots.iter().copied())
     }
 
-    /// The keys that it names, as often as it does.
+    /// Returns the keys, with duplicates.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         let conditions = self.parts().0.iter().map(|watched| &watched.key);
         conditions.chain(self.calls().flat_map(RedisCall::keys))
     }
 
-    /// The keys of which it tells its client something without changing them, and those of scripts, which may read them.
+    /// Returns the keys of read-only commands and of scripts, which may read them.
     pub fn keys_read(&self) -> impl Iterator<Item = &Key> {
         self.calls().filter(|call| call.tells_of_keys()).flat_map(RedisCall::keys)
     }
 
-    /// Its key, of an operation that always has one.
+    /// Returns the key of a single-key operation.
     pub fn key(&self) -> Option<&Key> {
         self.call()?.only_key()
     }
 
-    /// Whether it is about all keys that there are, or many.
+    /// Whether a command names no key, and so may access many or all keys.
     pub fn is_about_many(&self) -> bool {
         self.calls().any(|call| call.keys().next().is_none())
     }
 
-    /// Whether a clerk without sessions may ask for it: it can be sent again without being carried
-    /// out twice, because a version comes only once.
+    /// Whether a sessionless clerk may send this operation. Reads and versioned puts are safe to
+    /// retry, because versions are never reused.
     pub fn is_sessionless(&self) -> bool {
         self.is_read() || matches!(self, Op::Redis(call) if call.is_versioned())
     }
@@ -254,17 +253,17 @@ impl Op {
 /// A present key's value and version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versioned {
-    /// What is stored.
+    /// The stored value.
     pub value: Bytes,
     /// Its version, from 1.
     pub version: Version,
 }
 
-/// What an operation answers once it has been applied.
+/// The result of an applied operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// The value, or `None` when the key is (or was) absent. This and the next five are the answers of
-    /// [`legacy`](crate::translated).
+    /// The value, or `None` if the key is (or was) absent. This variant and the next six are
+    /// [`legacy`](crate::translated) replies.
     Value(Option<Versioned>),
     /// One per key asked for.
     Values(Vec<Option<Bytes>>),
@@ -292,7 +291,7 @@ pub enum Reply {
     Redis(Value),
     /// Nothing was changed, for this reason.
     Error(KvError),
-    /// Which shards are with the group.
+    /// The state of the group's shards.
     View(View),
     /// A part of a shard, encoded; `None` if it has not been given up, or has been deleted.
     Piece(Option<Bytes>),
@@ -317,12 +316,12 @@ impl Reply {
     }
 }
 
-/// Why an operation changed nothing. The same on every replica.
+/// Why an operation had no effect. All replicas return the same error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KvError {
-    /// ErrNoKey: a versioned Put with a version above 0 met an absent key.
+    /// ErrNoKey: a versioned Put with a version above 0 found no key.
     NoKey,
-    /// ErrVersion: a versioned Put met another version.
+    /// ErrVersion: a versioned Put found a different version.
     Version {
         /// The version that is stored.
         stored: Version,
@@ -335,26 +334,26 @@ pub enum KvError {
     Overflow,
     /// The value would become longer than [`VALUE_BYTES_MAX`].
     TooLong,
-    /// The store holds more than it may, and nothing can go. Needs feature level 1.
+    /// The store exceeds its memory limit and cannot evict any key. Requires feature level 1.
     OutOfMemory,
-    /// The keys are of several shards, each of which may be somewhere else: ask for each by itself.
+    /// The keys span shards, which may be in different groups. Send one request per shard.
     CrossShard,
     /// The group has a lower feature level than the operation needs: not all its members support it yet.
     FeatureLevel {
         /// The level that is needed.
         needed: FeatureLevel,
     },
-    /// What a client has sent with its session ([`Op::Once`]) was settled before: it took effect, or never will. Its
-    /// answer is not kept, because the client has gone on since, or because it was long.
+    /// An [`Op::Once`] is already settled: it took effect or never will. Its reply was discarded
+    /// because it was too long or the client has sent a later operation.
     AnswerNotKept,
-    /// The group remembers as many clients as it may.
+    /// The group has reached its maximum number of client sessions.
     TooManySessions,
-    /// ErrWrongGroup: the group does not serve the shard, at this place of its log. The operation had no
-    /// effect, and its identity is not used up.
+    /// ErrWrongGroup: the group does not serve the shard at this log index. The operation had no
+    /// effect and may be retried with the same serial.
     WrongGroup {
         /// The group that may serve it; group 0 if unknown.
         ask: GroupId,
-        /// The newest configuration that the group has taken over.
+        /// The group's latest adopted configuration.
         number: u64,
     },
 }

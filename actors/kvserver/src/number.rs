@@ -1,7 +1,7 @@
 //! Integers as decimal text, in the one form that Redis accepts.
 
-/// Reads a decimal integer of 64 bits in its canonical form: what formatting the number would give.
-/// No sign but a leading minus, no leading zero, no `-0`, no space.
+/// Parses a 64-bit decimal integer in canonical form. Rejects a plus sign, leading zeros, `-0` and
+/// whitespace.
 pub fn canonical_i64(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -13,7 +13,7 @@ pub fn canonical_i64(text: &[u8]) -> Option<i64> {
         [b'0', ..] => return None,
         _ => {}
     }
-    // Counted downwards, since the smallest number has no positive counterpart.
+    // Accumulate negatively, because `i64::MIN` has no positive counterpart.
     let mut number: i64 = 0;
     for &digit in digits {
         if !digit.is_ascii_digit() {

@@ -1,8 +1,8 @@
-//! Operations of clients that bring a session of their own, and may send one again through another node.
+//! Deduplication for clients that have their own session and may retry through another node.
 //!
-//! Raft, section 8. A clerk's sessions cover what the clerk sends again; these cover what its users do. They lie beside
-//! those of clerks, and travel with their shard. A client has one operation under way at a time, so one answer is
-//! kept for it.
+//! See Raft, section 8. Clerk sessions cover a clerk's retries; these sessions cover retries by its
+//! clients. They are stored with the clerk sessions and migrate with their shard. A client has one
+//! operation in flight at a time, so one reply is cached per client.
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 use quorate_rsm::{At, Scopes, StateMachine, Verdict};
@@ -13,11 +13,11 @@ use crate::{Command, KvError, Machine, Reply, Value, store::CORRECTIONS};
 /// Longer answers are not kept. A retry then learns only that the operation was settled.
 pub const KEPT_ANSWER_BYTES_MAX: usize = 4096;
 
-/// Clients that a group remembers. With their answers they take 300 MB at most.
+/// Maximum client sessions per group. With their replies they use at most 300 MB.
 const CLIENTS_MAX: usize = 64 * 1024;
 
-/// The client of a session. It follows from the user too, so that nobody meets the sessions of others, and is a sum
-/// that nobody can aim at the number of a clerk.
+/// Derives a client id from a user and a session name. The user isolates sessions from other users.
+/// The cryptographic hash prevents deliberate collisions with a clerk's id.
 pub fn client_id(user: &[u8], session: &[u8]) -> u64 {
     let sum = Sha256::new().chain_update((user.len() as u64).to_be_bytes());
     let sum: [u8; 32] = sum.chain_update(user).chain_update(session).finalize().into();
@@ -25,7 +25,7 @@ pub fn client_id(user: &[u8], session: &[u8]) -> u64 {
 }
 
 impl Machine {
-    /// KV-10. Carries out a command that a client has named, unless that was done before.
+    /// KV-10. Executes a client's command unless its serial was already applied.
     pub(crate) fn apply_once(
         &mut self,
         at: At,
@@ -46,11 +46,11 @@ impl Machine {
         }
         let reply = self.apply_among(at, command, scopes);
         let kept = match &reply {
-            // Its messages are sent once.
+            // A retry must not publish the messages again.
             Reply::Redis(Value::Telling(answer, _)) => Reply::Redis((**answer).clone()),
             reply => reply.clone(),
         };
-        // A text of so many bytes is kept; its head did count.
+        // The limit applies to the payload. Lower feature levels also count the header.
         let head = if self.store().level() >= CORRECTIONS { Value::HEAD_BYTES } else { 0 };
         let kept = match kept.weight() > KEPT_ANSWER_BYTES_MAX + head {
             true => Reply::Error(KvError::AnswerNotKept),

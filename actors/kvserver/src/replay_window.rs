@@ -1,17 +1,16 @@
-//! Which messages of a clerk have come.
+//! Detects duplicate messages from a clerk.
 
-/// A sliding window over their numbers, as against replays in RFC 4303, section 3.4.3: what a network
-/// repeats is not taken in again, though it may have been refused the first time. What comes that much too
-/// late counts as lost.
+/// A sliding anti-replay window over message numbers (RFC 4303, section 3.4.3). It drops duplicates
+/// even if the original was rejected. Messages older than the window count as lost.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Window {
     highest: u64,
-    /// Bit i: the one that is i below the highest has come.
+    /// Bit i is set if message `highest - i` was received.
     come: u64,
 }
 
 impl Window {
-    /// Whether this is the first message of that number; they begin at 1.
+    /// Records a message number and returns whether it is new. Numbers start at 1.
     pub(crate) fn admits(&mut self, number: u64) -> bool {
         if number > self.highest {
             let further = u32::try_from(number - self.highest).unwrap_or(u32::MAX);

@@ -1,4 +1,4 @@
-//! What a kvserver hears from clerks, and what it answers. Plain data.
+//! Messages between clerks and the kvserver.
 
 use std::fmt;
 
@@ -8,42 +8,42 @@ use serde::{Deserialize, Serialize};
 
 use crate::messages::{Op, Reply};
 
-/// What a kvserver can be told.
+/// A message to the kvserver.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Message {
-    /// From a clerk: carry these out. Answered by [`Served`], each by itself.
+    /// From a clerk: execute these operations. Each gets its own reply in a [`Served`].
     Serve {
-        /// Of this message, among all of this life of the clerk; from 1 on. One that a network repeats is
-        /// without effect.
+        /// The message's sequence number, from 1 at each start of the clerk. Duplicates are
+        /// ignored.
         number: u64,
-        /// The operations, with their clients and serials, each behind a number that names this copy of
-        /// it: what is sent again is the same operation by another number.
+        /// The operations, each with a transmission number. A retry keeps its client and serial but
+        /// gets a new transmission number.
         requests: Vec<(u64, Request<Op>)>,
     },
-    /// From a clerk without sessions: carry these out, each at most once for this message. What is
-    /// sent again is another one. Answered by [`Served`], each by itself.
+    /// From a sessionless clerk: execute each operation at most once for this message. A retry
+    /// counts as a new operation. Each gets its own reply in a [`Served`].
     ServeSessionless {
-        /// The clerk's life; comes back with the answers.
+        /// Identifies this run of the clerk. Replies echo it.
         client_id: u64,
-        /// Reads and versioned Puts, each behind a number that names this copy of it.
+        /// Reads and versioned Puts, each with a transmission number.
         ops: Vec<(u64, Op)>,
     },
-    /// From the rsm: what became of some that this server has submitted as its own.
+    /// From the rsm: outcomes of operations submitted under the server's own session.
     #[serde(skip)]
     AnsweredOwn {
-        /// The server's session: serials of a former one mean other operations.
+        /// The server's session. Serials are unique only within it.
         session: u64,
-        /// By the server's serial.
+        /// Outcomes by the server's serial.
         answers: Answers<Reply>,
     },
-    /// From the rsm: what became of some of them.
+    /// From the rsm: outcomes of a clerk's operations.
     #[serde(skip)]
     Answered {
         /// The clerk's node.
         to: NodeId,
-        /// The clerk's life: serials of a former one mean other operations.
+        /// Identifies the run of the clerk. Serials are unique only within it.
         client_id: u64,
-        /// By the clerk's number.
+        /// Outcomes by transmission number.
         answers: Answers<Reply>,
     },
 }
@@ -97,12 +97,12 @@ impl fmt::Display for Message {
     }
 }
 
-/// What a kvserver answers to a clerk.
+/// The kvserver's reply to a clerk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Served {
-    /// Whose numbers these are. A clerk that has started anew is somebody else.
+    /// The clerk's id, which changes when the clerk restarts.
     pub client_id: u64,
-    /// By the number of the copy that is answered. What a server says that it has not carried out is that
-    /// copy, and no other.
+    /// Outcomes by transmission number. A rejection applies only to that transmission, not to other
+    /// attempts.
     pub answers: Vec<(u64, Outcome<Reply>)>,
 }

@@ -10,20 +10,20 @@ use crate::{
     request::Served,
 };
 
-/// Operations under way at one time; beyond, they are refused. Well below the number of replies
-/// that are kept for one session.
+/// Maximum operations in flight; more are rejected. Well below the number of cached replies per
+/// session.
 pub(crate) const SESSIONLESS_MAX: usize = REPLIES_MAX / 2;
 
 /// The receiver of an answer: the clerk's node, its client id, and its number.
 type Clerk = (NodeId, u64, u64);
 
-/// What is under way on behalf of clerks without sessions.
+/// The in-flight operations of sessionless clerks.
 pub(crate) struct SessionlessOps {
-    /// Drawn at random: the client_id of all of them.
+    /// The random client id that all these operations share.
     session: u64,
     last_serial: u64,
     pending: BTreeMap<u64, Clerk>,
-    /// What is pending through this serial was so already when the timer was set.
+    /// The last serial assigned before the previous sweep.
     old: u64,
 }
 
@@ -40,7 +40,7 @@ impl SessionlessOps {
         self.pending.is_empty()
     }
 
-    /// Names operations, each by a serial of ours. What is not taken in has its answer already.
+    /// Assigns a server serial to each operation. Also returns the replies for rejected operations.
     pub(crate) fn admit(
         &mut self,
         clerk: NodeId,
@@ -69,7 +69,7 @@ impl SessionlessOps {
         self.pending.first_key_value().map_or(self.last_serial + 1, |(serial, _)| *serial)
     }
 
-    /// Sorts answers by the clerks that they are for.
+    /// Groups replies by clerk.
     pub(crate) fn settle(&mut self, answers: Answers<Reply>) -> Vec<(NodeId, Served)> {
         let mut served: BTreeMap<(NodeId, u64), Answers<Reply>> = BTreeMap::new();
         for (own, answer) in answers {
@@ -81,9 +81,9 @@ impl SessionlessOps {
         served.map(|((node, client_id), answers)| (node, Served { client_id, answers })).collect()
     }
 
-    /// Gives up what was pending at the last look already: its answer is lost (an actor has
-    /// crashed), or its clerk has asked elsewhere long ago. Should it be applied after all, and
-    /// something later before it, it counts as answered.
+    /// Drops operations that were already pending at the previous sweep. Either an actor crashed
+    /// and lost the reply, or the clerk has retried elsewhere. If such an operation commits after a
+    /// later one, it counts as already answered.
     pub(crate) fn sweep(&mut self) {
         self.pending = self.pending.split_off(&(self.old + 1));
         self.old = self.last_serial;

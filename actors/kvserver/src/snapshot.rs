@@ -1,6 +1,6 @@
-//! The store at one moment, and its form in bytes.
+//! Point-in-time snapshots of the store, and their encoding.
 //!
-//! The bytes are one stream that is cut into chunks at any place; all numbers are little-endian:
+//! The encoding is one byte stream, split into chunks at any offset. All numbers are little-endian:
 //!
 //! ```text
 //! header   "quorate-kv" (10 bytes)   format u16   number of keys u64
@@ -8,14 +8,14 @@
 //! key 1    key length u32   value length u32   version u64   [flags u8   [deadline u64]]   key   value
 //! ...      ordered by hash slot; then by key in format 1, by CRC-32 of the key, database and key in format 2
 //! ```
+//! Format 1 dates from 01e41cb, and is used whenever it can represent the data. Format 2 adds each
+//! hash slot's highest deleted version (`lost`) and per-key flags: the database (bits 0 to 3),
+//! whether there is a deadline (bit 4), and the type (bits 5 to 7; 0 is a string). For a
+//! collection, the value length is the item count, and the value is `form u8` followed by `length
+//! u32   item` for each item; see `store::collection`.
 //!
-//! Format 1 is that of 01e41cb. It is written where it can hold everything; format 2 also has the highest
-//! version that each hash slot has lost, and of each key its flags: the database (bits 0 to 3), whether there
-//! is a deadline (bit 4), and its type (bits 5 to 7; 0 is a string). Of another type the value length is a number of
-//! items, and the value is `form u8` and so many times `length u32   item`: see `store::collection`.
-//!
-//! Equal states give equal bytes. Chunks have no checksums here: the code that stores or sends them adds those. The
-//! reader still checks everything that the machine relies on.
+//! Equal states give equal bytes. Chunks have no checksums; the code that stores or sends them adds
+//! those. The decoder still validates everything that the machine relies on.
 
 use std::fmt;
 use std::ops::Range;
@@ -30,7 +30,7 @@ use crate::{
     store::{Address, Collection, Content, Entry, Slot, Slots, Text, Totals, hash},
 };
 
-/// Newest version of the form above. A change of the form changes it.
+/// The newest snapshot format. Increment it whenever the encoding changes.
 pub const FORMAT: u16 = 2;
 
 /// Longest chunk that is produced (256 KiB).
@@ -41,7 +41,7 @@ const DATABASE: u8 = 0x0f;
 const HAS_DEADLINE: u8 = 0x10;
 const TYPE_SHIFT: u32 = 5;
 
-/// Bytes of items that are prepared at one go.
+/// Bytes of collection items encoded per step.
 const ITEMS_BYTES: usize = 32 * 1024;
 
 /// The machine's state at one moment, or a part of it. It can be sent to another thread and encoded there.
@@ -64,7 +64,7 @@ impl Snapshot {
         self.len() == 0
     }
 
-    /// How many bytes all chunks will have together.
+    /// Returns the total size of all chunks.
     pub fn encoded_len(&self) -> u64 {
         encoded_len(&self.totals)
     }
@@ -100,7 +100,7 @@ impl Snapshot {
 #[derive(Clone, Debug)]
 pub(crate) struct Entries {
     slots: Slots,
-    /// The next one: in which slot, in which leaf, and its place there.
+    /// Position of the next entry: slot, leaf and index in the leaf.
     next: (usize, usize, usize),
 }
 
@@ -109,7 +109,7 @@ impl Entries {
         Entries { slots, next: (0, 0, 0) }
     }
 
-    /// The next entry, and the place of its slot in the row.
+    /// Returns the next entry and the index of its slot.
     pub(crate) fn next(&mut self) -> Option<(usize, Entry)> {
         loop {
             let (slot, leaf, place) = self.next;
@@ -155,7 +155,7 @@ enum Source {
 #[derive(Clone, Debug)]
 pub struct Chunks {
     source: Source,
-    /// What is still to be written of an entry: its lengths and key, then its value.
+    /// The unwritten rest of the current entry: lengths and key, then the value.
     head: Bytes,
     value: Bytes,
     /// The collection of that entry, and how many of its items are written.
@@ -163,7 +163,7 @@ pub struct Chunks {
 }
 
 impl Chunks {
-    /// Prepares what comes next; false when there is nothing.
+    /// Prepares the next bytes. Returns `false` at the end.
     fn advance(&mut self) -> bool {
         if let Some((collection, written)) = self.items.take() {
             let (part, items, written) = collection.part(written, ITEMS_BYTES, 0);
@@ -218,43 +218,43 @@ impl Iterator for Chunks {
     }
 }
 
-/// Why bytes are not a snapshot of this machine.
+/// An error decoding a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// They do not begin like one.
+    /// The input does not start with the magic bytes.
     NotASnapshot,
-    /// They are one of a newer format than [`FORMAT`].
+    /// The format is newer than [`FORMAT`].
     Format {
-        /// The format that they announce.
+        /// The format in the header.
         found: u16,
     },
-    /// A key is announced that is longer than [`KEY_BYTES_MAX`].
+    /// A key length exceeds [`KEY_BYTES_MAX`].
     KeyTooLong {
-        /// The announced length.
+        /// The declared length.
         len: u32,
     },
-    /// A value is announced that is longer than [`VALUE_BYTES_MAX`].
+    /// A value length exceeds [`VALUE_BYTES_MAX`].
     ValueTooLong {
-        /// The announced length.
+        /// The declared length.
         len: u32,
     },
-    /// A collection has items that cannot stand there.
+    /// A collection has invalid or misordered items.
     Items,
-    /// A key has flags that no version of this format gives.
+    /// A key has invalid flags.
     Flags {
-        /// Those flags.
+        /// The invalid flags.
         found: u8,
     },
     /// A present key has version 0.
     ZeroVersion,
-    /// A key does not come after the one before it, or belongs to another part.
+    /// A key is out of order, or belongs to another part.
     OutOfOrder,
-    /// They end too early.
+    /// The input ends early.
     Truncated {
-        /// How many keys are missing, as far as that can be said.
+        /// Number of keys known to be missing.
         missing: u64,
     },
-    /// They go on after the last key, or parts follow what is whole.
+    /// Data follows the last key, or parts follow a complete snapshot.
     TrailingBytes,
 }
 
@@ -283,20 +283,20 @@ impl fmt::Display for DecodeError {
 
 impl std::error::Error for DecodeError {}
 
-/// What comes next.
+/// The section that the decoder expects next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Section {
     #[default]
     Header,
-    /// How many slots have lost versions, before so many keys.
+    /// The number of deleted-version records. `keys` entries follow the records.
     LostCount { keys: u64 },
-    /// The versions that so many slots have lost, before so many keys.
+    /// `left` deleted-version records, followed by `keys` entries.
     Lost { left: u32, keys: u64 },
-    /// So many keys, in this format.
+    /// `left` entries in `format`.
     Entries { left: u64, format: u16 },
 }
 
-/// The entry of a collection that is coming.
+/// A partly decoded collection entry.
 #[derive(Debug)]
 struct Open {
     database: Database,
@@ -306,31 +306,32 @@ struct Open {
     collection: Collection,
 }
 
-/// A store that is being restored from chunks as they arrive, however they are cut. Between two
-/// chunks it holds at most one incomplete entry besides the store.
+/// Restores a store incrementally from chunks split at any offset. It buffers at most one
+/// incomplete entry between chunks.
 #[derive(Debug, Default)]
 pub struct Restore {
     store: Store,
-    /// Bytes that do not make an entry yet.
+    /// The bytes of an incomplete entry.
     partial: BytesMut,
     section: Section,
-    /// A collection of which so many items have still to come, and its entry.
+    /// A partly decoded collection and the number of items remaining.
     open: Option<(Open, u32)>,
-    /// The last entry: its hash slot, the hash of its key where they are ordered by that, database and key.
+    /// Sort key of the previous entry: hash slot, key hash (if the format sorts by it), database
+    /// and key.
     last: Option<(HashSlot, u32, Database, Vec<u8>)>,
-    /// The hash slots of the part that comes; `None`: all of them.
+    /// The hash slots of the current part; `None` means all.
     slots: Option<Range<usize>>,
 }
 
 impl Restore {
-    /// Nothing restored yet.
+    /// Starts an empty restore.
     pub fn new() -> Restore {
         Restore::default()
     }
 
-    /// Takes the next bytes. After an error the whole restoration must be given up.
+    /// Decodes the next chunk. After an error, the caller must abandon the restore.
     pub fn feed(&mut self, chunk: &[u8]) -> Result<(), DecodeError> {
-        // An entry that lies in one chunk is read where it lies.
+        // Decode in place if an entry lies within one chunk.
         let mut input = chunk;
         while !input.is_empty() {
             if self.partial.is_empty() {
@@ -355,7 +356,7 @@ impl Restore {
         Ok(())
     }
 
-    /// How many keys are missing, if all that stands before them has come.
+    /// Fails with the number of missing keys if the input is incomplete.
     fn missing(&self) -> Result<(), DecodeError> {
         match self.section {
             _ if self.open.is_some() => Err(DecodeError::Truncated { missing: 1 }),
@@ -367,8 +368,8 @@ impl Restore {
         }
     }
 
-    /// What came is complete, and what comes next is a snapshot of the keys in these hash slots, of which
-    /// nothing has come.
+    /// Checks that the previous part is complete and starts the part for `slots`, which must not
+    /// have been restored yet.
     pub(crate) fn next_part(&mut self, slots: Range<usize>) -> Result<(), DecodeError> {
         self.missing()?;
         if self.slots.is_none() && !self.store.is_empty() {
@@ -378,13 +379,13 @@ impl Restore {
         Ok(())
     }
 
-    /// The store, when everything has arrived.
+    /// Returns the store. Fails if the input is incomplete.
     pub fn finish(self) -> Result<Store, DecodeError> {
         self.missing().map(|()| self.store)
     }
 
-    /// How many bytes there must be before more can be said: more than there are, unless the header
-    /// or an entry is complete.
+    /// Returns the bytes needed for the next step. This exceeds the input length unless the header
+    /// or entry is complete.
     fn wanted(&self, input: &[u8]) -> Result<usize, DecodeError> {
         if self.open.is_some() {
             let length = input.first_chunk().map(|length| u32::from_le_bytes(*length));
@@ -417,14 +418,14 @@ impl Restore {
             return Err(DecodeError::ValueTooLong { len: value });
         }
         let flags = if format > 1 { input[LENGTHS_BYTES] } else { 0 };
-        // Of a collection its items follow one by one.
+        // A collection's items are decoded in later steps.
         let value = if flags >> TYPE_SHIFT == 0 { value } else { 1 };
         let deadline = if flags & HAS_DEADLINE == 0 { 0 } else { 8 };
         Ok(fixed + deadline + key as usize + value as usize)
     }
 
-    /// Reads the header, a number or one entry from the front of the input. Gives the bytes used; 0 when
-    /// there are not enough.
+    /// Decodes the header, a number or one entry. Returns the bytes consumed, or 0 if more input is
+    /// needed.
     fn step(&mut self, input: &[u8]) -> Result<usize, DecodeError> {
         let is_header = self.section == Section::Header;
         if is_header && !input.starts_with(&MAGIC[..MAGIC.len().min(input.len())]) {
@@ -507,7 +508,7 @@ impl Restore {
         }
     }
 
-    /// All items of a collection have come.
+    /// Stores a collection after its last item.
     fn close(&mut self, open: Open) -> Result<(), DecodeError> {
         let Open { database, key, version, deadline, mut collection } = open;
         if !collection.complete() {
@@ -518,7 +519,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Whether a key may come here.
+    /// Validates the order and version of the next key.
     fn expect(
         &mut self,
         (hash, address): (u32, Address<'_>),
@@ -541,7 +542,7 @@ impl Restore {
 }
 
 impl Store {
-    /// The store that these chunks describe, see [`Restore`].
+    /// Decodes a store from chunks; see [`Restore`].
     pub fn decode<C: AsRef<[u8]>>(
         chunks: impl IntoIterator<Item = C>,
     ) -> Result<Store, DecodeError> {

@@ -1,4 +1,4 @@
-//! How many bytes a snapshot takes.
+//! Size calculations for snapshots.
 
 use crate::store::Totals;
 
@@ -6,18 +6,18 @@ pub(crate) const MAGIC: &[u8; 10] = b"quorate-kv";
 
 pub(crate) const HEADER_BYTES: usize = MAGIC.len() + 2 + 8;
 
-/// What stands before key and value of an entry.
+/// Size of an entry's two lengths and version.
 pub(crate) const LENGTHS_BYTES: usize = 4 + 4 + 8;
 
-/// A hash slot, and the highest version that it has lost.
+/// Size of a hash slot number and its highest deleted version.
 pub(crate) const LOST_BYTES: usize = 2 + 8;
 
-/// Whether format 1 can hold all that there is.
+/// Whether format 1 can represent the data.
 pub(crate) fn is_plain(totals: &Totals) -> bool {
     totals.deadlines == 0 && totals.elsewhere == 0 && totals.collections() == 0 && totals.lost == 0
 }
 
-/// Bytes of a snapshot of what amounts to this; where there are collections, about.
+/// Returns the snapshot size for `totals`. It is approximate if there are collections.
 pub(crate) fn encoded_len(totals: &Totals) -> u64 {
     let plain = HEADER_BYTES as u64 + totals.keys * LENGTHS_BYTES as u64 + totals.bytes;
     match is_plain(totals) {

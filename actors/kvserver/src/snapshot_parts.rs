@@ -1,12 +1,12 @@
-//! The parts that a store is cut into for its checkpoints.
+//! Splits a store into parts for checkpoints.
 //!
-//! The hash slots are 256 units of 64 each. A part is a node of the binary tree above the units,
-//! numbered from its root: 1 is everything, 2 and 3 are its halves, 2n and 2n + 1 those of n. A part
-//! that is too large is cut in two, down to units. So a small store is one part, parts grow with the
-//! store until there are 256, and where the keys of a hash tag gather the cut is finer than elsewhere.
+//! The hash slots form 256 units of 64 slots. A part is a node of the binary tree over the units:
+//! part 1 is the root, and part n has the halves 2n and 2n + 1. A part that is too large is halved,
+//! down to single units. A small store is thus one part, a large one has up to 256, and regions
+//! with a popular hash tag are split more finely.
 //!
-//! Of each unit the last entry that has changed it is known, also of one that is empty by now: the last
-//! change of a part is the latest of its units.
+//! The store tracks the last log index that changed each unit, even an empty one. A part's last
+//! change is the latest among its units.
 
 use std::ops::Range;
 
@@ -17,7 +17,7 @@ use crate::{HASH_SLOT_COUNT, snapshot_layout::encoded_len, store::Totals};
 
 /// Number of units.
 pub(crate) const UNITS: usize = 256;
-/// Hash slots in each.
+/// Hash slots per unit.
 const UNIT_SLOTS: usize = HASH_SLOT_COUNT as usize / UNITS;
 
 /// The unit of a hash slot.
@@ -38,15 +38,14 @@ pub(crate) fn units_of(part: u32) -> Option<Range<usize>> {
     Some(place * units..(place + 1) * units)
 }
 
-/// What a unit holds.
+/// A unit's totals and the index of its last change.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Unit {
     pub(crate) totals: Totals,
     pub(crate) changed: Index,
 }
 
-/// The parts of a store with these units, of at most `bytes_max` bytes where they can be cut so fine.
-/// What is empty is no part.
+/// Splits the units into parts of at most `bytes_max` bytes where possible. Omits empty parts.
 pub(crate) fn cut(units: &[Unit], bytes_max: u64) -> Vec<Part> {
     let mut parts = vec![];
     cut_node(1, units, bytes_max, &mut parts);

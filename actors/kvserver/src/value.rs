@@ -1,4 +1,4 @@
-//! What an answer to a Redis command consists of.
+//! Reply values of Redis commands.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -10,62 +10,60 @@ pub struct Publication {
     pub channel: Bytes,
     /// The message.
     pub message: Bytes,
-    /// Whether the channel is one of a shard.
+    /// Whether this is a shard channel (SPUBLISH).
     pub is_of_shard: bool,
 }
 
-/// One answer. The variants are those of RESP3; in RESP2 each has the form that Redis gives it
-/// there.
+/// A reply. The variants follow RESP3, and map to RESP2 as in Redis.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Value {
     /// A status, such as `OK`: one line.
     Simple(Bytes),
-    /// An error: one line, its first word says of what kind.
+    /// A one-line error whose first word is the error code.
     Error(Bytes),
     /// An integer.
     Integer(i64),
     /// A byte string.
     Bulk(Bytes),
-    /// Text for a person, such as INFO. In RESP2 a byte string.
+    /// Human-readable text, such as INFO. In RESP2 a byte string.
     Verbatim(Bytes),
-    /// Nothing. In RESP2 a null byte string.
+    /// Null. In RESP2 a null byte string.
     Null,
-    /// Nothing, in the place of an array. In RESP2 a null array; in RESP3 the same as
-    /// [`Value::Null`].
+    /// A null array in RESP2. In RESP3 the same as [`Value::Null`].
     NullArray,
     /// Values in order.
     Array(Vec<Value>),
-    /// Pairs. In RESP2 an array of keys and values in turn.
+    /// A map. In RESP2 an array of alternating keys and values.
     Map(Vec<(Value, Value)>),
-    /// Pairs in order. In RESP2 an array of all that is in them.
+    /// Ordered pairs. In RESP2 a flat array.
     Pairs(Vec<(Value, Value)>),
-    /// Values in no order that matters. In RESP2 an array.
+    /// Unordered values. In RESP2 an array.
     Set(Vec<Value>),
     /// A floating-point number. In RESP2 a byte string.
     Double(f64),
-    /// The same, with these digits.
+    /// A preformatted floating-point number.
     Decimal(Bytes),
     /// True or false. In RESP2 1 or 0.
     Boolean(bool),
-    /// Pairs of a name and what has it. In RESP2 an array of arrays of both.
+    /// Name/value pairs. In RESP2 an array of two-element arrays.
     Named(Vec<(Value, Value)>),
-    /// A message that answers no request. In RESP2 an array.
+    /// An out-of-band message. In RESP2 an array.
     Push(Vec<Value>),
-    /// An answer, and what its script has published meanwhile, which the gateway sends.
+    /// A script's reply and its published messages, which the gateway sends.
     Telling(Box<Value>, Vec<Publication>),
 }
 
-/// No command answers a number that is none.
+/// No command returns NaN.
 impl Eq for Value {}
 
 impl Value {
     /// The status `OK`.
     pub const OK: Value = Value::Simple(Bytes::from_static(b"OK"));
 
-    /// What each value counts besides its bytes: see [`Value::weight`].
+    /// Overhead per value; see [`Value::weight`].
     pub(crate) const HEAD_BYTES: usize = 8;
 
-    /// Takes what was published with it, or with a part of it.
+    /// Takes the published messages from this value and its nested values.
     pub fn take_published(&mut self) -> Vec<Publication> {
         match self {
             Value::Telling(answer, published) => {
@@ -85,7 +83,7 @@ impl Value {
         }
     }
 
-    /// Bytes of the texts and values in it, and a little for each of them.
+    /// Returns the size of the contents, plus a fixed overhead per value.
     pub fn weight(&self) -> usize {
         let items = |items: &[Value]| items.iter().map(Value::weight).sum::<usize>();
         Value::HEAD_BYTES
@@ -112,17 +110,17 @@ impl Value {
         Value::Simple(Bytes::from_static(text.as_bytes()))
     }
 
-    /// A byte string out of text.
+    /// Creates a byte string.
     pub fn bulk(text: impl Into<Bytes>) -> Value {
         Value::Bulk(text.into())
     }
 
-    /// An error; its first word should say of what kind.
+    /// Creates an error. Its first word should be the error code.
     pub fn error(text: impl Into<Bytes>) -> Value {
         Value::Error(text.into())
     }
 
-    /// An integer out of a count, which is never negative.
+    /// Creates an integer from a count.
     pub fn count(count: u64) -> Value {
         Value::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }

@@ -8,28 +8,28 @@ use crate::{
     lexer::{Syntax, Token},
 };
 
-/// So many values of a list are stored at once.
+/// Number of list items that a table constructor stores per batch.
 const LIST_LENGTH: usize = 50;
-/// Most arguments of a call, and values of a list.
+/// Maximum number of call arguments or expressions in a list.
 const VALUES_MAX: usize = 250;
 
-/// How tightly a sign before an expression binds.
+/// Precedence of unary operators.
 const UNARY: u8 = 8;
 
-/// What is known of the value that an expression has left.
+/// Compile-time information about an expression's result.
 #[derive(Default)]
 pub(super) struct Pushed {
-    /// What it is called in the script.
+    /// The name in the source.
     name: Option<Name>,
-    /// The instruction that could give more values than one.
+    /// The instruction that can produce multiple values.
     pub(super) open: Option<usize>,
-    /// It is this constant.
+    /// The constant's index, if the value is a constant.
     constant: Option<u32>,
-    /// So many texts were put together for it, by the last instruction.
+    /// Number of operands that the last instruction concatenated.
     joined: u16,
 }
 
-/// Where a value can be found or stored. What is needed for that is on the stack.
+/// A location to load from or store to. Its operands are on the stack.
 pub(super) enum Place {
     Local(usize),
     Upvalue(u16, Box<[u8]>),
@@ -46,7 +46,7 @@ fn name(kind: &'static str, text: &[u8]) -> Option<Name> {
     Some(Name { kind, text: Bytes::copy_from_slice(text) })
 }
 
-/// Signs between two expressions: how tightly each binds to the left, and to the right.
+/// Returns a binary operator's left and right precedence.
 fn binds(sign: &str) -> Option<(u8, u8)> {
     Some(match sign {
         "or" => (1, 1),
@@ -65,7 +65,7 @@ impl Compiler<'_> {
         self.binary(0)
     }
 
-    /// An expression whose signs bind more tightly than this.
+    /// Compiles an expression whose operators bind tighter than `limit`.
     fn binary(&mut self, limit: u8) -> Syntax<Pushed> {
         self.enter()?;
         let unary = [("not", Op::Not), ("-", Op::Negate), ("#", Op::Length)];
@@ -127,7 +127,7 @@ impl Compiler<'_> {
             ">" => Op::Greater,
             ">=" => Op::GreaterOrEqual,
             _ => {
-                // Several texts are put together at once.
+                // Merge consecutive concatenations into one instruction.
                 if right.joined > 0 {
                     let former = self.function().made.code.pop();
                     self.function().made.lines.pop();
@@ -148,7 +148,7 @@ impl Compiler<'_> {
         Pushed::default()
     }
 
-    /// Takes back the last instruction, which has pushed one value.
+    /// Removes the last instruction, which must push one value.
     fn drop_last(&mut self) {
         let function = self.function();
         function.made.code.pop();
@@ -214,7 +214,7 @@ impl Compiler<'_> {
         Ok(pushed)
     }
 
-    /// Finds out what a name stands for.
+    /// Resolves a name to a local, an upvalue or a global.
     pub(super) fn resolve(&mut self, text: &[u8]) -> Syntax<Place> {
         let level = self.functions.len() - 1;
         if let Some(local) = self.find_local(level, text) {
@@ -264,7 +264,7 @@ impl Compiler<'_> {
         Pushed { name, ..Pushed::default() }
     }
 
-    /// A name or an expression in brackets, and what follows it: fields, elements and calls.
+    /// Compiles a name or parenthesized expression with its suffixes: fields, indexes and calls.
     pub(super) fn place(&mut self) -> Syntax<Place> {
         let mut place = match &self.current.token {
             Token::Name(_) => {
@@ -314,7 +314,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// A field of what is at a place. The sign between the two comes next.
+    /// Compiles a field access on `place`. The current token is the separator.
     pub(super) fn field_of(&mut self, place: Place) -> Syntax<Place> {
         let table = self.load(place).name;
         self.advance()?;
@@ -326,7 +326,7 @@ impl Compiler<'_> {
         matches!(self.function().made.constants[constant as usize], Constant::Text(_))
     }
 
-    /// A call of the function on the stack, which has been given so many arguments already.
+    /// Compiles a call. The function and `given` arguments are already on the stack.
     fn call(&mut self, function: Option<Name>, given: usize) -> Syntax<Pushed> {
         let line = self.current.line;
         let (mut count, mut open) = (1, None);
@@ -355,7 +355,8 @@ impl Compiler<'_> {
         Ok(Pushed { open: Some(at), ..Pushed::default() })
     }
 
-    /// Expressions with commas between them: how many there are, and which instruction may give more.
+    /// Compiles an expression list. Returns its length and the instruction that may produce more
+    /// values.
     pub(super) fn expressions(&mut self) -> Syntax<(usize, Option<usize>)> {
         let (mut count, mut open) = (1, self.expression()?.open);
         while self.take(",")? {
@@ -378,7 +379,7 @@ impl Compiler<'_> {
             let is_named =
                 matches!(self.current.token, Token::Name(_)) && *self.ahead()? == Token::Fixed("=");
             let is_pair = is_named || self.is_at("[");
-            // What stands before another item gives one value.
+            // Only the last item can produce multiple values.
             open = None;
             if listed > 0 && listed.is_multiple_of(LIST_LENGTH) {
                 self.store_list(place, listed);
@@ -413,7 +414,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// Stores what is on the stack above a table, which are the last ones of so many.
+    /// Stores the pending items above the table. `listed` is the total item count so far.
     fn store_list(&mut self, place: usize, listed: usize) {
         let count = self.function().height - 1 - place;
         if count > 0 {
@@ -422,7 +423,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// Parameters and statements of a function, up to its end.
+    /// Compiles a function's parameters and body, through `end`.
     pub(super) fn body(&mut self, is_method: bool, line: u32) -> Syntax<()> {
         self.begin_function(line);
         self.expect("(")?;
@@ -449,7 +450,7 @@ impl Compiler<'_> {
         let count = parameters.len();
         self.function().made.parameters = count as u16;
         if self.function().made.is_variadic {
-            // Scripts of former times find there what is beyond the parameters.
+            // Legacy scripts read their varargs from `arg`.
             parameters.push((*b"arg").into());
         }
         self.function().height = parameters.len();
@@ -469,7 +470,7 @@ impl Compiler<'_> {
     }
 }
 
-/// The original notes the length of a table in eight bits, and so rounds it up.
+/// Rounds up like reference Lua, which encodes table sizes in eight bits.
 fn rounded(mut length: usize) -> u16 {
     let mut halved = 0;
     while length >= 16 {

@@ -1,9 +1,9 @@
-//! From tokens to instructions, in one pass.
+//! A single-pass compiler from tokens to instructions.
 //!
-//! The locals of a function stand at the bottom of its part of the stack, and what is being computed above them.
-//! So a local is where its first value was left, and at each place of the script it is known how high the stack is.
-//! Whether an inner function uses a local as well is known when its scope ends: then the instructions about it are
-//! exchanged for those of shared ones.
+//! A function's locals are at the bottom of its stack frame, with temporaries above them. A local
+//! stays where its initial value was pushed, so the stack height is always known at compile time.
+//! The compiler knows only at the end of a scope whether a closure captures a local. It then
+//! patches that local's instructions to their shared variants.
 
 mod expressions;
 mod statements;
@@ -17,15 +17,15 @@ use crate::{
     lexer::{Lexed, Lexer, Syntax, Token},
 };
 
-/// The original's limits.
+/// The limits of reference Lua.
 const LOCALS_MAX: usize = 200;
 const UPVALUES_MAX: usize = 60;
 const LEVELS_MAX: usize = 200;
 
-/// For the function of a call, in the place of an operand.
+/// The operand number that denotes the called function.
 pub(crate) const CALLED: u16 = u16::MAX;
 
-/// Compiles a script. Errors call it by this name.
+/// Compiles a script. `name` appears in error messages.
 pub(crate) fn compile(source: &[u8], name: &str) -> Syntax<Prototype> {
     let mut lexer = Lexer::new(source, name);
     let current = lexer.next()?;
@@ -50,9 +50,9 @@ pub(crate) fn compile(source: &[u8], name: &str) -> Syntax<Prototype> {
 struct Local {
     name: Box<[u8]>,
     place: u16,
-    /// The instructions about it.
+    /// The instructions that access the local.
     uses: Vec<usize>,
-    /// Whether an inner function uses it as well.
+    /// Whether a closure captures the local.
     is_shared: bool,
     is_parameter: bool,
 }
@@ -66,15 +66,15 @@ struct Loop {
 #[derive(Default)]
 struct Function {
     made: Prototype,
-    /// Those that can be seen here.
+    /// The locals in scope.
     locals: Vec<Local>,
     upvalues: Vec<Box<[u8]>>,
     texts: BTreeMap<Bytes, u32>,
     numbers: BTreeMap<u64, u32>,
-    /// How many values are on its part of the stack.
+    /// Number of values in the stack frame.
     height: usize,
     loops: Vec<Loop>,
-    /// Where it begins; 0: it is the whole script.
+    /// The first line; 0 for the main chunk.
     line: u32,
 }
 
@@ -82,11 +82,11 @@ pub(super) struct Compiler<'a> {
     lexer: Lexer<'a>,
     current: Lexed,
     ahead: Option<Lexed>,
-    /// Of the token before the current one.
+    /// The line of the previous token.
     last_line: u32,
-    /// The innermost one last.
+    /// The functions being compiled, innermost last.
     functions: Vec<Function>,
-    /// How deep expressions and statements stand in each other.
+    /// Nesting depth of expressions and statements.
     levels: usize,
     script: Arc<str>,
 }
@@ -144,7 +144,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// Expects the end of what has begun with a word in a line.
+    /// Expects `word`, which closes the `begin` token on `line`.
     fn expect_end(&mut self, word: &str, begin: &str, line: u32) -> Syntax<()> {
         if self.is_at(word) || line == self.current.line {
             return self.expect(word);
@@ -201,7 +201,7 @@ impl Compiler<'_> {
         self.function().made.code.len() as u32
     }
 
-    /// Lets a jump lead here.
+    /// Patches a jump to target the next instruction.
     fn land(&mut self, jump: usize) {
         let here = self.here();
         match &mut self.function().made.code[jump] {
@@ -239,13 +239,13 @@ impl Compiler<'_> {
         number
     }
 
-    /// An operand of an instruction has this name.
+    /// Records an operand's name for error messages.
     fn call_it(&mut self, at: usize, operand: u16, name: Option<Name>) {
         let named = name.map(|name| Named { at: at as u32, operand, name });
         self.function().made.names.extend(named);
     }
 
-    /// Wants so many results of a call, or of what is beyond the parameters.
+    /// Sets the result count of a call or vararg instruction.
     fn want(&mut self, open: usize, wanted: u8) {
         match &mut self.function().made.code[open] {
             Op::Call { results, .. } | Op::Varargs { results } => *results = wanted,
@@ -259,7 +259,7 @@ impl Compiler<'_> {
 
     // Scopes.
 
-    /// The value on the stack at a place is a local from here on.
+    /// Declares the value at stack index `place` as a local.
     fn declare(&mut self, name: Box<[u8]>, place: usize, is_parameter: bool) -> Syntax<()> {
         let local =
             Local { name, place: place as u16, uses: vec![], is_shared: false, is_parameter };
@@ -271,7 +271,7 @@ impl Compiler<'_> {
         self.check_limit(count, LOCALS_MAX, "local variables")
     }
 
-    /// An instruction about a local.
+    /// Emits an instruction that accesses a local, and records it for patching.
     fn emit_about(&mut self, local: usize, op: fn(u16) -> Op) -> usize {
         let place = self.function().locals[local].place;
         let at = self.emit(op(place));
@@ -279,7 +279,7 @@ impl Compiler<'_> {
         at
     }
 
-    /// Forgets all locals but the first ones.
+    /// Ends the scope of all locals after the first `kept`.
     fn close_scope(&mut self, kept: usize) {
         let Function { locals, made, .. } = self.function();
         for local in locals.drain(kept..).filter(|local| local.is_shared) {
@@ -302,7 +302,7 @@ impl Compiler<'_> {
         self.functions[level].locals.iter().rposition(|local| &*local.name == name)
     }
 
-    /// The upvalue of a function for a name that an outer one has.
+    /// Finds or creates the upvalue for a variable of an enclosing function.
     fn find_upvalue(&mut self, level: usize, name: &[u8]) -> Syntax<Option<u16>> {
         let known = self.functions[level].upvalues.iter().position(|upvalue| &**upvalue == name);
         if let Some(known) = known {

@@ -1,4 +1,4 @@
-//! Statements. Each leaves the stack as high as the locals are.
+//! Statements. Each leaves only the locals on the stack.
 
 use super::{Compiler, Loop, expressions::Place};
 use crate::{
@@ -7,7 +7,7 @@ use crate::{
 };
 
 impl Compiler<'_> {
-    /// Statements up to a word that ends them. Their locals end with them.
+    /// Compiles a block in its own scope.
     pub(super) fn block(&mut self) -> Syntax<()> {
         let (locals, height) = (self.function().locals.len(), self.function().height);
         self.statements()?;
@@ -32,7 +32,7 @@ impl Compiler<'_> {
         self.current.token == Token::End || ends.iter().any(|word| self.is_at(word))
     }
 
-    /// One statement. Tells whether none may follow it.
+    /// Compiles a statement. Returns whether it must be the last in its block.
     fn statement(&mut self) -> Syntax<bool> {
         let line = self.current.line;
         let word = match self.current.token {
@@ -71,7 +71,7 @@ impl Compiler<'_> {
         Ok(false)
     }
 
-    /// A condition. Gives the jump that is taken where it does not hold.
+    /// Compiles a condition. Returns the jump taken if it is false.
     fn condition(&mut self) -> Syntax<usize> {
         self.expression()?;
         Ok(self.emit(Op::JumpIfFalse(0)))
@@ -103,7 +103,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// From here on a `break` leads to the end of this loop.
+    /// Makes this loop the target of `break`.
     fn begin_loop(&mut self) {
         let height = self.function().height;
         self.function().loops.push(Loop { height, breaks: vec![] });
@@ -230,7 +230,7 @@ impl Compiler<'_> {
         match (count, open, last) {
             (1, Some(open), Some(Op::Call { args, is_open, .. })) => {
                 self.function().made.code[open] = Op::TailCall { args, is_open };
-                // For what is no function of the script.
+                // Reached only if the callee is not a Lua function.
                 self.emit(Op::Return { count: 0, is_open: true });
             }
             _ => {
@@ -244,7 +244,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// Lets an expression list leave so many values.
+    /// Pads or truncates an expression list to `wanted` values.
     fn adjust(&mut self, wanted: usize, (given, open): (usize, Option<usize>)) {
         let height = self.function().height - given + wanted;
         if let Some(open) = open {
@@ -301,7 +301,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// Stores the value on the stack. What the place needs stands below it.
+    /// Stores the top value in `place`, whose operands are below it.
     fn store(&mut self, place: Place) {
         let (op, table, operand) = match place {
             Place::Local(local) => {
@@ -361,7 +361,8 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// Lets a place wait until its value is known: table and key stay on the stack, where it is told.
+    /// Keeps an assignment target's table and key on the stack until its value is known. Also
+    /// returns their stack index.
     fn settle(&mut self, place: Place) -> (Place, usize) {
         if let Place::Field(constant, _) = place {
             self.emit(Op::Constant(constant));

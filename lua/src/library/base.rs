@@ -9,7 +9,7 @@ use crate::{
     number as numbers,
 };
 
-/// Most values that a function may be given.
+/// Maximum number of values passed to a function.
 const VALUES_MAX: i64 = 8000;
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
@@ -36,7 +36,7 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("xpcall", xpcall),
 ];
 
-/// What a global variable is that does not exist.
+/// Raises the error for an undefined global.
 pub(super) fn missing(_: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
     let name = String::from_utf8_lossy(&args.text(2)?).into_owned();
     Err(raised(format!("Script attempted to access nonexistent global variable '{name}'")))
@@ -58,7 +58,7 @@ impl Machine<'_> {
     }
 }
 
-/// Nothing is collected: what a script has held is freed when it ends.
+/// Collects nothing. A script's memory is freed when the script ends.
 fn collectgarbage(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
     let what = match args.get(1) {
         Value::Nil => "collect".into(),
@@ -177,10 +177,10 @@ fn unpack(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
     Ok((from..=to).map(|number| table.get(&Value::Number(number as f64)).clone()).collect())
 }
 
-/// What a script gets that has caught an error.
+/// Returns the value that a script receives for a caught error.
 fn caught(machine: &Machine<'_>, stop: Stop) -> Result<Value, Stop> {
     let Stop::Thrown(Thrown { value, .. }) = stop else { return Err(stop) };
-    // As in Redis: its errors are tables, and scripts expect text.
+    // As in Redis, unwrap error tables, because scripts expect a string.
     Ok(match &value {
         Value::Table(table) => match machine.field(*table, "err") {
             text @ (Value::String(_) | Value::Number(_)) => text,
@@ -221,7 +221,7 @@ fn xpcall(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
     }
 }
 
-/// How errors call a script that was given as text.
+/// Formats the name of a dynamically loaded chunk for error messages.
 fn script_name(name: &[u8]) -> String {
     let shown = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
     match name {

@@ -18,9 +18,9 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("tohex", tohex),
 ];
 
-/// The last 32 bits of a number, which is rounded first.
+/// Rounds an argument and returns its low 32 bits.
 fn bits(args: &Args, at: usize) -> Result<i32, Stop> {
-    // Beyond this no number has a part below 1, and the last bits are those of the whole.
+    // Adding 2^52 + 2^51 drops the fraction and leaves the integer in the low mantissa bits.
     const WHOLE: f64 = 6_755_399_441_055_744.0;
     Ok((args.number(at)? + WHOLE).to_bits() as i32)
 }

@@ -6,7 +6,7 @@ use crate::{
     number,
 };
 
-/// How a value is to be shown.
+/// A parsed format specifier.
 #[derive(Default)]
 struct Form {
     to_left: bool,
@@ -56,7 +56,7 @@ impl Form {
         }
     }
 
-    /// Fills up to the width. Zeros go behind the sign.
+    /// Pads to the width. Zeros go after the sign.
     fn pad(&self, sign: &str, text: &[u8], with_zeros: bool) -> Vec<u8> {
         let missing = self.width.saturating_sub(sign.len() + text.len());
         let (spaces, zeros) = (vec![b' '; missing], vec![b'0'; missing]);
@@ -84,7 +84,7 @@ impl Form {
         self.pad(sign, digits.as_bytes(), self.with_zeros && self.precision.is_none())
     }
 
-    /// The other form begins with a zero, which counts as a digit.
+    /// The alternate form (`#`) has a leading zero, which counts as a digit.
     fn octal(&self, number: u64) -> Vec<u8> {
         let digits = format!("{number:o}");
         match self.precision.unwrap_or(1) {
@@ -117,7 +117,7 @@ impl Form {
     }
 }
 
-/// As C on x86-64 takes a number for a character.
+/// Casts a number to a character like C on x86-64.
 fn character(number: f64) -> u8 {
     match number::whole(number) {
         whole @ -0x8000_0000..=0x7fff_ffff => whole as u8,
@@ -125,12 +125,12 @@ fn character(number: f64) -> u8 {
     }
 }
 
-/// C's strings end with a zero.
+/// Truncates at the first NUL, like a C string.
 fn before_zero(text: &[u8]) -> &[u8] {
     text.split(|byte| *byte == 0).next().unwrap_or(text)
 }
 
-/// A text that the compiler would read as the same again.
+/// Quotes a string as a Lua literal.
 fn quoted(text: &[u8]) -> Vec<u8> {
     let mut quoted = vec![b'"'];
     for byte in text {

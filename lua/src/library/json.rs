@@ -39,7 +39,7 @@ pub(super) fn constants() -> Vec<(&'static str, Constant)> {
     ]
 }
 
-/// What a script has chosen.
+/// The `cjson` settings of a script.
 #[derive(Debug)]
 pub(crate) struct Settings {
     encode_depth: i64,
@@ -70,7 +70,7 @@ impl Default for Settings {
     }
 }
 
-/// Sets a number if one is given, and gives what it is now.
+/// Updates a numeric setting if the argument is present, and returns its value.
 fn option(
     args: &Args,
     at: usize,
@@ -223,7 +223,7 @@ fn write_number(machine: &Machine<'_>, value: f64, text: &mut Vec<u8>) -> Result
     Ok(())
 }
 
-/// How long a table is as an array. `None`: it is an object.
+/// Returns a table's array length, or `None` if it encodes as an object.
 fn array_length(machine: &mut Machine<'_>, table: TableId) -> Result<Option<usize>, Stop> {
     let (mut length, mut count, mut key) = (0_usize, 0, Value::Nil);
     while let Some(Some((next, _))) = machine.heap.table(table).next(&key) {
@@ -263,17 +263,17 @@ fn quote(part: &[u8], text: &mut Vec<u8>) {
     text.push(b'"');
 }
 
-/// A part of a text that is read.
+/// A JSON token.
 enum Token {
     Sign(u8),
     Value(Value),
     End,
-    /// What is wrong with it.
+    /// An invalid token, with the reason.
     Wrong(&'static str),
 }
 
 impl Token {
-    /// The original's name for it.
+    /// Returns the token's name in lua-cjson.
     fn name(&self) -> &'static str {
         match self {
             Token::Sign(b'{') => "T_OBJ_BEGIN",
@@ -292,7 +292,7 @@ impl Token {
     }
 }
 
-/// A table that is being read, and the key of what comes next in it.
+/// A table being decoded, and the key of its next value.
 struct Reading {
     table: TableId,
     key: Value,
@@ -318,7 +318,7 @@ fn decode(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
     let mut open: Vec<Reading> = vec![];
     let mut token = reader.next(machine)?;
     loop {
-        // A value comes here, or the end of an array without any.
+        // Expect a value, or the end of an empty array.
         let value = match token {
             Token::Value(value) => value,
             Token::Sign(begin @ (b'{' | b'[')) => {
@@ -343,7 +343,7 @@ fn decode(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
             }
             other => return Err(reader.expected("value", &other)),
         };
-        // What is complete goes into the table around it, which may be complete then.
+        // Add the finished value to its parent, which may then be finished too.
         let mut value = value;
         loop {
             let next = reader.next(machine)?;
@@ -380,7 +380,7 @@ impl Reader<'_> {
         raised(format!("Expected {what} but found {} at character {at}", found.name()))
     }
 
-    /// The key of an object, and the token behind the colon.
+    /// Parses an object key. Also returns the token after the colon.
     fn key(&mut self, machine: &mut Machine<'_>, token: Token) -> Result<(Value, Token), Stop> {
         let Token::Value(key @ Value::String(_)) = token else {
             return Err(self.expected("object key string", &token));
@@ -471,7 +471,7 @@ impl Reader<'_> {
     }
 }
 
-/// A character as `\u` and four digits, or twice that, and how many bytes that takes.
+/// Decodes a `\uXXXX` escape or a surrogate pair. Also returns the bytes consumed.
 fn unicode(text: &[u8]) -> Option<(char, usize)> {
     let unit = |text: &[u8]| {
         let digits = text.strip_prefix(b"\\u")?.get(..4)?;
@@ -486,7 +486,7 @@ fn unicode(text: &[u8]) -> Option<(char, usize)> {
     char::decode_utf16([first, second]).next()?.ok().map(|found| (found, 12))
 }
 
-/// How many bytes there are that C would read as a number.
+/// Returns the length of the prefix that C would parse as a number.
 fn number_length(text: &[u8]) -> usize {
     let digits = |from: usize, fits: fn(&u8) -> bool| {
         from + text[from.min(text.len())..].iter().take_while(|byte| fits(byte)).count()
@@ -515,7 +515,7 @@ fn number_length(text: &[u8]) -> usize {
     end
 }
 
-/// Whether JSON itself has this form of a number.
+/// Whether standard JSON allows this form of number.
 fn is_plain(text: &[u8]) -> bool {
     match text.strip_prefix(b"-").unwrap_or(text) {
         [b'0', next, ..] => !next.is_ascii_alphanumeric(),

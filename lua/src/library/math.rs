@@ -1,4 +1,4 @@
-//! `math`. Its functions are not those of the C library, which differ between machines in the last digit.
+//! `math`. It avoids the platform's C library, whose results can differ in the last digit.
 
 use super::{Constant, number};
 use crate::{
@@ -85,7 +85,7 @@ fn extreme(args: &Args, replaces: fn(f64, f64) -> bool) -> Result<Values, Stop> 
     number(found?)
 }
 
-/// The numbers that Redis' scripts get: those of `lrand48`, from the same seed for each script.
+/// The `lrand48` generator, which Redis uses for scripts.
 #[derive(Debug)]
 pub(crate) struct Random(u64);
 

@@ -28,7 +28,7 @@ pub(super) fn constants() -> Vec<(&'static str, Constant)> {
     ]
 }
 
-/// Tables that stand deeper in each other are written as nil.
+/// Maximum nesting depth. Deeper tables encode as nil.
 const DEPTH_MAX: usize = 16;
 
 fn pack(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
@@ -42,8 +42,8 @@ fn pack(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
     machine.one_text(made)
 }
 
-/// The head of something that is so long: in a byte of its own, or with one, two or four bytes behind a mark. A mark of 0:
-/// there is no such form.
+/// Writes a length header: a single byte, or a marker plus one, two or four bytes. A marker of 0
+/// means that the form does not exist.
 fn head(made: &mut Vec<u8>, length: usize, (short, most): (u8, usize), marks: [u8; 3]) {
     match length {
         _ if length <= most => made.push(short | length as u8),
@@ -174,7 +174,7 @@ fn unpack(
     Ok(values)
 }
 
-/// Deeper than this nothing is read: it takes room on the stack.
+/// Maximum nesting depth for decoding, which bounds stack use.
 const READ_DEPTH_MAX: usize = 200;
 
 fn take<'a>(rest: &mut &'a [u8], count: usize) -> Result<&'a [u8], Stop> {
@@ -184,7 +184,7 @@ fn take<'a>(rest: &mut &'a [u8], count: usize) -> Result<&'a [u8], Stop> {
     Ok(taken)
 }
 
-/// A whole number of so many bytes, without a sign.
+/// Reads an unsigned integer of `count` bytes.
 fn take_whole(rest: &mut &[u8], count: usize) -> Result<u64, Stop> {
     Ok(take(rest, count)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
 }

@@ -24,11 +24,11 @@ use crate::{
     value::Memory,
 };
 
-/// A library: its name, its functions, and what else is in it.
+/// A library's name, functions and constants.
 type Library =
     (&'static str, &'static [(&'static str, Native)], fn() -> Vec<(&'static str, Constant)>);
 
-/// A value of a library that is no function.
+/// A library constant.
 enum Constant {
     Number(f64),
     Text(&'static str),
@@ -49,16 +49,16 @@ const LIBRARIES: &[Library] = &[
 /// The table of the globals.
 pub(crate) const GLOBALS: TableId = TableId(0);
 
-/// Functions and tables that no script can change. Many machines of a thread share them.
+/// Read-only functions and tables, shared by the machines of a thread.
 pub struct Libraries {
     /// The first one holds the globals.
     pub(crate) tables: Vec<Table>,
     pub(crate) functions: Vec<Function>,
-    /// How many tables each machine begins with that are its own.
+    /// Number of private tables that each machine starts with.
     pub(crate) own_tables: usize,
     /// The metatable of all strings.
     pub(crate) of_strings: TableId,
-    /// The names of events, as keys of metatables.
+    /// The metamethod names, as Lua strings.
     pub(crate) events: Vec<Value>,
     memory: Memory,
 }
@@ -76,7 +76,7 @@ impl Default for Libraries {
 }
 
 impl Libraries {
-    /// All that have nothing to do with a store.
+    /// Creates the standard libraries, without host functions.
     pub fn new() -> Libraries {
         let memory = Memory::default();
         let text = |text: &'static str| Str::new(Bytes::from_static(text.as_bytes()), &memory);
@@ -108,7 +108,7 @@ impl Libraries {
         libraries
     }
 
-    /// Adds functions that the host carries out, and numbers and texts.
+    /// Adds a library of host functions, with number and string constants.
     pub fn add_host(
         &mut self,
         name: &'static str,
@@ -122,7 +122,8 @@ impl Libraries {
         self.add_library(name, functions, numbers.chain(texts).collect());
     }
 
-    /// Names global tables that each machine has for itself, empty at first ([`Machine::fill`]). To be called last.
+    /// Declares global tables that are private to each machine and start empty ([`Machine::fill`]).
+    /// Call this last.
     pub fn add_own_tables(&mut self, names: &[&'static str]) {
         for (name, number) in names.iter().zip(self.tables.len() as u32..) {
             self.set_global(name, Value::Table(TableId(number)));
@@ -189,7 +190,7 @@ fn number(number: impl Into<f64>) -> Result<Vec<Value>, Stop> {
 }
 
 impl Machine<'_> {
-    /// One result, which is text.
+    /// Returns a single string result.
     fn one_text(&mut self, text: impl Into<Bytes>) -> Result<Vec<Value>, Stop> {
         let text = self.text(text)?;
         one(text)

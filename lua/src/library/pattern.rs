@@ -1,4 +1,4 @@
-//! Patterns: what `find`, `match`, `gmatch` and `gsub` look for.
+//! Pattern matching for `find`, `match`, `gmatch` and `gsub`.
 
 use crate::{
     Value,
@@ -6,16 +6,16 @@ use crate::{
 };
 
 const CAPTURES_MAX: usize = 32;
-/// How deep the items of a pattern may wait for each other.
+/// Maximum recursion depth of the matcher.
 const DEPTH_MAX: usize = 200;
 
-/// A part of a text that is to be remembered.
+/// A pattern capture.
 #[derive(Clone, Copy, Debug)]
 enum Capture {
-    /// Its end has not come.
+    /// A capture that is not closed yet.
     Open(usize),
     Part(usize, usize),
-    /// Not a part, but where it would be.
+    /// A position capture, `()`.
     Position(usize),
 }
 
@@ -25,7 +25,7 @@ pub(super) struct Matcher<'a> {
     pattern: &'a [u8],
     captures: Vec<Capture>,
     depth: usize,
-    /// Steps that are left for it.
+    /// The remaining step budget.
     left: u64,
 }
 
@@ -41,7 +41,7 @@ impl<'a> Matcher<'a> {
         (machine.steps_left() - self.left) as usize
     }
 
-    /// Where the text ends that fits the pattern from here on.
+    /// Matches at offset `at` and returns the end of the match.
     pub(super) fn fits_at(&mut self, at: usize) -> MatchResult {
         self.captures.clear();
         self.fits(at, 0)
@@ -120,7 +120,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// As many of one item as there are, and fewer until the rest fits.
+    /// Matches a greedy repetition, backtracking until the rest matches.
     fn most(&mut self, at: usize, item: usize, end: usize) -> MatchResult {
         let mut count = 0;
         while self.fits_one(at + count, item, end) {
@@ -136,7 +136,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// As few of one item as the rest allows.
+    /// Matches a lazy repetition.
     fn fewest(&mut self, mut at: usize, item: usize, end: usize) -> MatchResult {
         loop {
             if let Some(found) = self.fits(at, end + 1)? {
@@ -206,7 +206,7 @@ impl<'a> Matcher<'a> {
         None
     }
 
-    /// Where the item at a place of the pattern ends.
+    /// Returns the end of the pattern item that starts at `item`.
     fn class_end(&self, item: usize) -> Result<usize, Stop> {
         let pattern = self.pattern;
         match pattern[item] {
@@ -217,7 +217,7 @@ impl<'a> Matcher<'a> {
                 if pattern.get(at) == Some(&b'^') {
                     at += 1;
                 }
-                // A bracket that comes first is one of the set.
+                // A leading `]` is a member of the set.
                 loop {
                     let missing = || raised("malformed pattern (missing ']')");
                     let byte = pattern.get(at).ok_or_else(missing)?;
@@ -271,12 +271,12 @@ impl<'a> Matcher<'a> {
         &self.text[from..to]
     }
 
-    /// How many values the captures give.
+    /// Returns the number of captures.
     pub(super) fn count(&self) -> usize {
         self.captures.len()
     }
 
-    /// One of them; without any, the whole text that fits.
+    /// Returns one capture, or the whole match if there are no captures.
     pub(super) fn value(
         &self,
         machine: &mut Machine<'_>,
@@ -293,7 +293,7 @@ impl<'a> Matcher<'a> {
         machine.text(self.text[from..to].to_vec())
     }
 
-    /// All of them; the whole text that fits, if there is none.
+    /// Returns all captures, or the whole match if there are none.
     pub(super) fn values(
         &self,
         machine: &mut Machine<'_>,

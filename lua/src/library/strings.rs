@@ -31,12 +31,12 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("upper", |machine, args| machine.one_text(args.text(1)?.to_ascii_uppercase())),
 ];
 
-/// A place in a text, which may be counted from its end.
+/// Resolves a string position. A negative one counts from the end.
 fn place(place: i64, length: usize) -> i64 {
     if place < 0 { (length as i64 + place + 1).max(0) } else { place }
 }
 
-/// The part from one place to another one.
+/// Returns the substring from `from` through `to`.
 fn part(text: &[u8], from: i64, to: i64) -> &[u8] {
     let (from, to) = (place(from, text.len()).max(1), place(to, text.len()));
     text.get(from as usize - 1..(to as usize).min(text.len())).unwrap_or(&[])
@@ -116,7 +116,7 @@ fn find(machine: &mut Machine<'_>, args: Args, wants_places: bool) -> Result<Val
 
 fn gmatch(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
     let (text, pattern) = (args.text(1)?.into_owned(), args.text(2)?.into_owned());
-    // What it keeps between its calls.
+    // The iterator's state.
     let kept = [machine.text(text)?, machine.text(pattern)?, Value::Number(0.0)];
     let next = machine.heap.add_function(Function::Native(next_match, Rc::new(kept)));
     one(Value::Function(next))
@@ -147,7 +147,7 @@ fn next_match(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
     one(Value::Nil)
 }
 
-/// What takes the place of a text that fits, if anything does.
+/// Returns the replacement for a match, if any.
 fn replacement(
     machine: &mut Machine<'_>,
     matcher: &Matcher<'_>,

@@ -1,4 +1,4 @@
-//! `struct`: numbers and texts as the bytes of a C program.
+//! `struct`: packs numbers and strings in C's binary layout.
 
 use super::number;
 use crate::{
@@ -35,13 +35,13 @@ struct Item {
 }
 
 impl Item {
-    /// How many bytes come before it, at a place.
+    /// Returns the padding needed at offset `at`.
     fn padding(&self, at: usize) -> usize {
         if self.size == 0 || self.kind == b'c' {
             return 0;
         }
         let alignment = self.size.min(self.alignment);
-        // As the original has it, also where the alignment is no power of two.
+        // Matches the C library, even if the alignment is not a power of two.
         (alignment - (at & (alignment - 1))) & (alignment - 1)
     }
 }
@@ -116,7 +116,7 @@ impl<'a> Items<'a> {
 }
 
 fn pack(machine: &mut Machine<'_>, mut args: Args) -> Result<Values, Stop> {
-    // The original has a nil behind them, and says so.
+    // The C library pushes a nil after the arguments, which shows in its error messages.
     args.values.push(Value::Nil);
     let (format, mut made, mut arg): (_, Vec<u8>, _) = (args.text(1)?, vec![], 1);
     let mut items = Items::new(&format);

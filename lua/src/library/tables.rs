@@ -66,7 +66,7 @@ fn foreachi(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
     Ok(vec![])
 }
 
-/// Moves the value of one number to another one.
+/// Copies the element at index `from` to index `to`.
 fn carry(machine: &mut Machine<'_>, table: TableId, from: i64, to: i64) -> Result<(), Stop> {
     machine.work(1)?;
     let value = machine.get(table, &Value::Number(from as f64)).clone();
@@ -129,7 +129,7 @@ fn sort(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
     machine.work(length)?;
     let values = (1..=length).map(|at| machine.heap.table(table).at(at).clone()).collect();
     let mut sorting = Sorting { machine, less, values };
-    // What was put in order before an error stays so.
+    // Write back the partial result even after an error.
     let result = sorting.sort(0, length as isize - 1);
     let values = sorting.values;
     for (value, at) in values.into_iter().zip(1_u32..) {
@@ -138,8 +138,8 @@ fn sort(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
     result.map(|()| vec![])
 }
 
-/// Scripts see how the original sorts: which of two equal values comes first, and what becomes of an order that
-/// contradicts itself. So this takes the same steps.
+/// Sorts with exactly the steps of reference Lua. Scripts can observe the order of equal values and
+/// the effect of an inconsistent comparator.
 struct Sorting<'a, 'h> {
     machine: &'a mut Machine<'h>,
     less: Option<&'a Value>,
@@ -169,7 +169,7 @@ impl Sorting<'_, '_> {
         Ok(is_less)
     }
 
-    /// The value at a place. An order that contradicts itself leads beyond the ends.
+    /// Returns the value at an index. An inconsistent comparator can run out of bounds.
     fn at(&self, at: isize) -> Result<Value, Stop> {
         let value = usize::try_from(at).ok().and_then(|at| self.values.get(at)).cloned();
         value.ok_or_else(|| raised("invalid order function for sorting"))
@@ -181,7 +181,7 @@ impl Sorting<'_, '_> {
             if high - low == 1 {
                 break;
             }
-            // Places are counted from 1 there, which matters where they are halved.
+            // Compute the midpoint from 1-based indexes, as reference Lua does.
             let middle = (low + 1 + high + 1) / 2 - 1;
             if !self.order(low, middle)? {
                 self.order(middle, high)?;
@@ -213,7 +213,7 @@ impl Sorting<'_, '_> {
                 self.values.swap(up as usize, down as usize);
             }
             self.values.swap(high as usize - 1, up as usize);
-            // The shorter part first, so that few are under way.
+            // Recurse into the shorter part to bound the depth.
             let (from, to) = match up - low < high - up {
                 true => (std::mem::replace(&mut low, up + 1), up - 1),
                 false => (up + 1, std::mem::replace(&mut high, up - 1)),

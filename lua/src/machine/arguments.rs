@@ -1,4 +1,4 @@
-//! What a function of a library was given.
+//! The arguments of library functions.
 
 use std::borrow::Cow;
 
@@ -11,32 +11,32 @@ pub struct Args {
     pub(crate) values: Vec<Value>,
     /// The function that is called.
     pub(crate) function: FunctionId,
-    /// Whether the script itself has called it.
+    /// Whether Lua code made the call directly.
     pub(crate) by_script: bool,
 }
 
 impl Args {
-    /// How many there are.
+    /// Returns the number of arguments.
     pub fn len(&self) -> usize {
         self.values.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no arguments.
     pub fn is_empty(&self) -> bool {
         self.values.is_empty()
     }
 
-    /// All of them.
+    /// Returns all arguments.
     pub fn into_values(self) -> Vec<Value> {
         self.values
     }
 
-    /// One of them; nil if there are not so many.
+    /// Returns an argument, or nil if it is missing.
     pub fn get(&self, number: usize) -> &Value {
         self.values.get(number - 1).unwrap_or(&Value::Nil)
     }
 
-    /// It should have been something else.
+    /// Builds the error for an argument of the wrong type.
     pub fn wrong(&self, number: usize, expected: &str) -> Stop {
         let kind = self.values.get(number - 1).map_or("no value", Value::kind);
         Stop::Argument(number, format!("{expected} expected, got {kind}"))
@@ -47,7 +47,7 @@ impl Args {
         self.values.get(number - 1).ok_or_else(missing)
     }
 
-    /// One that is text, or a number.
+    /// Returns a string argument, converting a number if needed.
     pub fn text(&self, number: usize) -> Result<Cow<'_, [u8]>, Stop> {
         match self.get(number) {
             Value::String(text) => Ok(Cow::Borrowed(text)),
@@ -56,7 +56,7 @@ impl Args {
         }
     }
 
-    /// One that is a number, or text that reads as one.
+    /// Returns a number argument, parsing a string if needed.
     pub fn number(&self, number: usize) -> Result<f64, Stop> {
         as_number(self.get(number)).ok_or_else(|| self.wrong(number, "number"))
     }
@@ -65,7 +65,7 @@ impl Args {
         self.number(number).map(number::whole)
     }
 
-    /// A number that may be missing.
+    /// Returns an optional integer argument.
     pub(crate) fn integer_or(&self, number: usize, otherwise: i64) -> Result<i64, Stop> {
         match self.get(number) {
             Value::Nil => Ok(otherwise),
@@ -73,7 +73,7 @@ impl Args {
         }
     }
 
-    /// One that is a table.
+    /// Returns a table argument.
     pub fn table(&self, number: usize) -> Result<TableId, Stop> {
         match self.get(number) {
             Value::Table(table) => Ok(*table),
@@ -89,7 +89,7 @@ impl Args {
     }
 }
 
-/// A number, or text that reads as one.
+/// Coerces a value to a number.
 pub(crate) fn as_number(value: &Value) -> Option<f64> {
     match value {
         Value::Number(number) => Some(*number),

@@ -1,4 +1,4 @@
-//! Calls of functions, and their return.
+//! Function calls and returns.
 
 use std::{cell::RefCell, rc::Rc};
 
@@ -9,13 +9,13 @@ use super::{
 use crate::{Str, Value, code::ALL, compiler::CALLED};
 
 impl Machine<'_> {
-    /// Calls a function from outside of a script, and gives what it returns.
+    /// Calls a function from Rust and returns its results.
     pub fn call(&mut self, function: &Value, args: Vec<Value>) -> Result<Values, Stop> {
         let result = self.call_by(function, args, false);
         result.map_err(|stop| stop.elsewhere(|words| self.words(words)))
     }
 
-    /// The same. An error has no place yet if the script is said to have called.
+    /// Like `call`. With `by_script`, the caller adds the source position to errors.
     pub(super) fn call_by(
         &mut self,
         function: &Value,
@@ -46,12 +46,12 @@ impl Machine<'_> {
         }
     }
 
-    /// The text of an error.
+    /// Converts an error message to a Lua string.
     fn words(&self, words: String) -> Value {
         Value::String(Str::new(words.into(), &self.heap.memory))
     }
 
-    /// Goes on until no more functions than these have not returned.
+    /// Runs until at most `frames` call frames remain.
     pub(super) fn run_until(&mut self, frames: usize) -> Result<(), Stop> {
         while self.frames.len() > frames {
             let last = self.frames.len() - 1;
@@ -65,8 +65,8 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// Begins a call: the function stands on the stack below so many arguments. One that is not of a script returns
-    /// at once.
+    /// Starts a call to the function below the top `count` arguments. A native or host function
+    /// completes immediately.
     pub(super) fn enter(&mut self, count: usize, results: u8, by_script: bool) -> Result<(), Stop> {
         let place = self.stack.len() - count - 1;
         let Value::Function(id) = self.stack[place] else {
@@ -100,7 +100,7 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// Leaves the results of a call on the stack: as many as are wanted.
+    /// Pushes a call's results, padded or truncated to `results`.
     pub(super) fn give(&mut self, values: Values, results: u8) {
         let place = self.stack.len();
         self.open = values.len();
@@ -145,13 +145,13 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// Lets a local be used by inner functions as well.
+    /// Moves a local into a shared cell, so that closures can capture it.
     pub(super) fn share(&mut self, place: usize) {
         let value = std::mem::take(&mut self.stack[place]);
         self.stack[place] = Value::Shared(Rc::new(RefCell::new(value)));
     }
 
-    /// Ends the function that is being carried out. Its results are the last values on the stack.
+    /// Returns from the current function with the top `count` values.
     pub(super) fn leave(&mut self, count: usize) {
         let Some(frame) = self.frames.pop() else { return };
         let (first, place) = (self.stack.len() - count, frame.base - 1);
@@ -162,7 +162,8 @@ impl Machine<'_> {
         }
     }
 
-    /// Where the script was when it called a function, some levels up; empty if that was no function of a script.
+    /// Returns the source position `level` calls up the stack, or an empty string if that is not a
+    /// Lua function.
     pub(crate) fn position(&self, level: i64, by_script: bool) -> String {
         let mut left = if by_script { level } else { level - 1 };
         for frame in self.frames.iter().rev() {
@@ -179,7 +180,7 @@ impl Machine<'_> {
         String::new()
     }
 
-    /// The line of the script that is being carried out.
+    /// Returns the current source line.
     pub(crate) fn line(&self) -> Option<u32> {
         let frame = self.frames.last()?;
         frame.closure.body.prototype.lines.get(frame.at.saturating_sub(1)).copied()

@@ -1,4 +1,4 @@
-//! The instructions.
+//! The interpreter loop.
 
 use std::{cell::RefCell, rc::Rc};
 
@@ -19,8 +19,8 @@ impl Machine<'_> {
         shared(into).replace(value);
     }
 
-    /// Carries out instructions of a function, until it calls another one of the script or returns. `at` is the
-    /// next one.
+    /// Executes a function until it returns or calls another Lua function. `at` is the program
+    /// counter.
     pub(super) fn execute(
         &mut self,
         closure: &Closure,
@@ -261,7 +261,7 @@ impl Machine<'_> {
         }
     }
 
-    /// Lets a function that has just begun take the place of the one that called it.
+    /// Replaces the caller's frame with the new frame, for a tail call.
     fn replace_caller(&mut self) {
         let called = self.frames.pop();
         let caller = self.frames.pop();
@@ -275,7 +275,7 @@ impl Machine<'_> {
     }
 }
 
-/// A local that several functions use.
+/// Returns the cell of a captured local.
 fn shared(value: &Value) -> &RefCell<Value> {
     match value {
         Value::Shared(value) => value,

@@ -10,10 +10,10 @@ use crate::{
     value::Memory,
 };
 
-/// A function of the libraries.
+/// A library function implemented in Rust.
 pub(crate) type Native = fn(&mut Machine<'_>, Args) -> Result<Values, Stop>;
 
-/// What is called for a value that cannot do something by itself.
+/// A metamethod event.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Event {
     Index,
@@ -35,7 +35,7 @@ pub(crate) enum Event {
 }
 
 impl Event {
-    /// Their names, in the same order.
+    /// The metamethod names, in variant order.
     pub(crate) const NAMES: [&'static str; 16] = [
         "__index",
         "__newindex",
@@ -56,7 +56,7 @@ impl Event {
     ];
 }
 
-/// A function as it stands in a script, with its constants as values.
+/// A function prototype with its constants converted to values.
 #[derive(Debug)]
 pub(crate) struct Body {
     pub(crate) prototype: Arc<Prototype>,
@@ -77,29 +77,29 @@ impl Body {
         })
     }
 
-    /// A function that stands in this one.
+    /// Returns the body of a nested function.
     pub(crate) fn inner(&self, number: usize, memory: &Memory) -> Rc<Body> {
         let made = || Body::new(&self.prototype.functions[number], memory);
         Rc::clone(self.inner[number].get_or_init(made))
     }
 }
 
-/// A function of a script, with the locals of outer ones that it uses.
+/// A Lua function and its upvalues.
 #[derive(Debug)]
 pub(crate) struct Closure {
     pub(crate) body: Rc<Body>,
     pub(crate) upvalues: Vec<Value>,
 }
 
-/// What a function costs.
+/// Memory charged per function.
 const FUNCTION_BYTES: usize = 96;
 
 #[derive(Clone)]
 pub(crate) enum Function {
     Lua(Rc<Closure>),
-    /// With what it keeps between its calls.
+    /// A library function and the state that it keeps between calls.
     Native(Native, Rc<[Value]>),
-    /// A function of the program around the machine.
+    /// A function that the host implements.
     Host(&'static str),
 }
 
@@ -141,7 +141,7 @@ impl Heap {
         }
     }
 
-    /// A table that is to be changed.
+    /// Returns a mutable table. Fails for the read-only library tables.
     pub(crate) fn table_mut(&mut self, TableId(number): TableId) -> Result<&mut Table, Stop> {
         let own = (number as usize).checked_sub(self.libraries.tables.len());
         own.map(|own| &mut self.tables[own])
@@ -162,7 +162,7 @@ impl Heap {
         }
     }
 
-    /// What a function of the libraries keeps between its calls.
+    /// Returns the state that a library function keeps between calls.
     pub(crate) fn kept(&self, function: FunctionId) -> &[Value] {
         match self.function(function) {
             Function::Native(_, kept) => kept,
@@ -185,7 +185,7 @@ impl Heap {
         }
     }
 
-    /// What is called for a value on an event; nil: nothing.
+    /// Returns a value's metamethod for `event`, or nil.
     pub(crate) fn handler(&self, value: &Value, event: Event) -> Value {
         self.metatable(value).map_or(Value::Nil, |table| {
             self.table(table).get(&self.libraries.events[event as usize]).clone()

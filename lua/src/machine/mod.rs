@@ -28,28 +28,29 @@ use crate::{
     number,
 };
 
-/// What a function gives back.
+/// A function's return values.
 pub type Values = Vec<Value>;
 
-/// Most functions that can have been called and not have returned.
+/// Maximum call depth.
 const FRAMES_MAX: usize = 20_000;
-/// Most values on the stack.
+/// Maximum number of values on the stack.
 const STACK_MAX: usize = 1_000_000;
-/// Most functions outside the script that can have called back and not have returned.
+/// Maximum nesting of calls from Rust back into Lua.
 const NATIVES_MAX: usize = 200;
 
-/// What a script may use up.
+/// A script's resource limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Instructions, and what library functions do: about one for each 16 bytes or each value that they touch.
+    /// Maximum steps. An instruction costs one. Library functions cost about one per value or per
+    /// 16 bytes.
     pub steps: u64,
-    /// Bytes that are held at one time.
+    /// Maximum bytes in use at one time.
     pub memory: usize,
 }
 
-/// What the functions do that the program around the machine has added.
+/// Implements the functions that the embedding program adds.
 pub trait Host {
-    /// Carries out one of them.
+    /// Executes the named host function.
     fn call(
         &mut self,
         machine: &mut Machine<'_>,
@@ -58,21 +59,21 @@ pub trait Host {
     ) -> Result<Values, Stop>;
 }
 
-/// A function that is being carried out.
+/// A call frame.
 #[derive(Debug)]
 struct Frame {
     closure: Rc<Closure>,
     /// The next instruction.
     at: usize,
-    /// The place of its first local on the stack. The function stands below it.
+    /// Stack index of the first local. The function itself is just below it.
     base: usize,
-    /// How many results are wanted.
+    /// Number of results that the caller expects.
     results: u8,
-    /// What it was given beyond its parameters.
+    /// The arguments beyond the declared parameters.
     varargs: Vec<Value>,
-    /// Whether it has taken the place of the function that called it.
+    /// Whether this is a tail call.
     is_tail: bool,
-    /// Whether a function outside the script has called it.
+    /// Whether Rust code made the call.
     is_entry: bool,
 }
 
@@ -83,13 +84,13 @@ pub struct Machine<'h> {
     pub(crate) json: Settings,
     stack: Vec<Value>,
     frames: Vec<Frame>,
-    /// How many values the last instruction gave that may give any number.
+    /// Result count of the last multi-value instruction.
     open: usize,
-    /// How many functions outside the script have called back.
+    /// Current nesting of calls from Rust into Lua.
     natives: usize,
     threads: Vec<Thread>,
     running: Option<ThreadId>,
-    /// As many of them as had called back when the coroutine went on.
+    /// The value of `natives` when the current coroutine was resumed.
     natives_outside: usize,
     steps_left: u64,
     memory_max: usize,
@@ -117,20 +118,20 @@ impl<'h> Machine<'h> {
         }
     }
 
-    /// Runs a script to its end and gives what it returns.
+    /// Runs a script to completion and returns its results.
     pub fn run(&mut self, program: &Program) -> Result<Values, Failure> {
         let function = self.function_of(program);
         self.call(&function, vec![]).map_err(Failure::from)
     }
 
-    /// A script as a function.
+    /// Wraps a script in a function value.
     pub fn function_of(&mut self, program: &Program) -> Value {
         let body = Body::new(&program.0, &self.heap.memory);
         let closure = Function::Lua(Rc::new(Closure { body, upvalues: vec![] }));
         Value::Function(self.heap.add_function(closure))
     }
 
-    /// Where the numbers of `math.random` begin.
+    /// Seeds `math.random`.
     pub fn seed(&mut self, seed: u64) {
         self.random = Random::new(seed as u32);
     }
@@ -146,7 +147,7 @@ impl<'h> Machine<'h> {
         Ok(pairs)
     }
 
-    /// A value for a person.
+    /// Formats a value for display.
     pub fn shown(&mut self, value: &Value) -> String {
         let shown = self.show(value).ok().and_then(|shown| Machine::as_text(&shown));
         shown.map_or(String::new(), |shown| String::from_utf8_lossy(&shown).into_owned())
@@ -157,7 +158,7 @@ impl<'h> Machine<'h> {
         self.steps_left
     }
 
-    /// Counts work that somebody else does for the script.
+    /// Charges steps for work that a library or the host does for the script.
     pub fn work(&mut self, steps: usize) -> Result<(), Stop> {
         match self.steps_left.checked_sub(steps as u64) {
             Some(left) => {
@@ -171,7 +172,7 @@ impl<'h> Machine<'h> {
         }
     }
 
-    /// Whether so many bytes more may be held.
+    /// Fails if `bytes` more would exceed the memory limit.
     pub(crate) fn check_memory(&self, bytes: usize) -> Result<(), Stop> {
         match self.heap.memory.held().saturating_add(bytes) > self.memory_max {
             true => Err(Stop::TooMuchMemory),
@@ -179,7 +180,7 @@ impl<'h> Machine<'h> {
         }
     }
 
-    /// A string.
+    /// Creates a string.
     pub fn text(&mut self, bytes: impl Into<Bytes>) -> Result<Value, Stop> {
         let bytes = bytes.into();
         self.work(bytes.len() / 16)?;
@@ -187,23 +188,23 @@ impl<'h> Machine<'h> {
         Ok(Value::String(Str::new(bytes, &self.heap.memory)))
     }
 
-    /// An empty table.
+    /// Creates an empty table.
     pub fn new_table(&mut self) -> TableId {
         self.heap.add_table(0, 0)
     }
 
-    /// What a table holds under a key, whatever its metatable says.
+    /// Looks up a key, ignoring the metatable.
     pub fn get(&self, table: TableId, key: &Value) -> &Value {
         self.heap.table(table).get(key)
     }
 
-    /// The same for a key that is text.
+    /// Looks up a string key, ignoring the metatable.
     pub fn field(&self, table: TableId, key: &str) -> Value {
         let key = Str::new(Bytes::copy_from_slice(key.as_bytes()), &self.heap.memory);
         self.get(table, &Value::String(key)).clone()
     }
 
-    /// Stores a value in a table, whatever its metatable says.
+    /// Stores a value in a table, ignoring the metatable.
     pub fn set(&mut self, table: TableId, key: Value, value: Value) -> Result<(), Stop> {
         match &key {
             Value::Nil => return Err(Stop::Plain("table index is nil".into())),
@@ -216,7 +217,7 @@ impl<'h> Machine<'h> {
         Ok(())
     }
 
-    /// A table of these values, from 1 on.
+    /// Creates a table with these values at indexes from 1.
     pub fn list(&mut self, values: impl IntoIterator<Item = Value>) -> Result<TableId, Stop> {
         let table = self.new_table();
         for (value, number) in values.into_iter().zip(1_u32..) {
@@ -226,7 +227,8 @@ impl<'h> Machine<'h> {
         Ok(table)
     }
 
-    /// Fills one of the global tables that it began with, in the order of their names, from 1 on.
+    /// Fills a private global table with `texts`, from index 1. `own_table` is its position in
+    /// declaration order.
     pub fn fill(&mut self, own_table: usize, texts: &[Bytes]) -> Result<(), Stop> {
         let table = TableId((self.heap.libraries.tables.len() + own_table) as u32);
         if !texts.is_empty() {
@@ -241,7 +243,7 @@ impl<'h> Machine<'h> {
         Ok(())
     }
 
-    /// A value as a string, if it is one or a number.
+    /// Coerces a string or number to bytes.
     pub fn as_text(value: &Value) -> Option<Bytes> {
         match value {
             Value::String(text) => Some(text.bytes().clone()),

@@ -1,4 +1,4 @@
-//! What operators do, and what a value's metatable says of them.
+//! Operators and their metamethods.
 
 use std::cmp::Ordering;
 
@@ -7,16 +7,16 @@ use bytes::Bytes;
 use super::{Event, Machine, Stop, arguments::as_number, raised};
 use crate::{Value, number};
 
-/// So many metatables may send one question on.
+/// Maximum length of a metatable lookup chain.
 const HANDLERS_MAX: usize = 100;
 
 impl Machine<'_> {
-    /// What a handler returns first.
+    /// Calls a metamethod and returns its first result.
     fn ask(&mut self, handler: &Value, args: Vec<Value>) -> Result<Value, Stop> {
         Ok(self.call_by(handler, args, true)?.into_iter().next().unwrap_or_default())
     }
 
-    /// The value of a key. `operand` is the place of the table, for errors.
+    /// Evaluates `table[key]`. `operand` identifies the table in error messages.
     pub(crate) fn index(
         &mut self,
         table: &Value,
@@ -72,7 +72,7 @@ impl Machine<'_> {
         Err(raised("loop in settable"))
     }
 
-    /// Exchanges the last two values for what comes out of them.
+    /// Replaces the top two values with the result of an arithmetic operation.
     #[inline]
     pub(super) fn calculate(&mut self, event: Event, run: fn(f64, f64) -> f64) -> Result<(), Stop> {
         let other = self.stack.pop().unwrap_or_default();
@@ -95,7 +95,7 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// The handler of one value, or that of another one.
+    /// Returns the metamethod of `one`, or else that of `other`.
     fn either(&self, one: &Value, other: &Value, event: Event) -> Value {
         match self.heap.handler(one, event) {
             Value::Nil => self.heap.handler(other, event),
@@ -113,7 +113,7 @@ impl Machine<'_> {
         }
     }
 
-    /// Puts the last values together, from the right.
+    /// Concatenates the top `count` values, from right to left.
     pub(super) fn concat(&mut self, count: usize) -> Result<(), Stop> {
         let mut values = self.stack.split_off(self.stack.len() - count);
         let parts: Option<Vec<Bytes>> = values.iter().map(Machine::as_text).collect();
@@ -141,7 +141,7 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// One text out of several.
+    /// Concatenates `parts` into a string.
     pub(crate) fn join(&mut self, parts: &[Bytes]) -> Result<Value, Stop> {
         self.check_memory(parts.iter().map(Bytes::len).sum())?;
         self.text(parts.concat())
@@ -197,7 +197,7 @@ impl Machine<'_> {
         }
     }
 
-    /// A value for a person.
+    /// Converts a value as `tostring` does.
     pub(crate) fn show(&mut self, value: &Value) -> Result<Value, Stop> {
         let handler = self.heap.handler(value, Event::ToString);
         if !handler.is_nil() {
@@ -208,7 +208,7 @@ impl Machine<'_> {
             Value::Number(number) => number::show(*number),
             Value::Nil => "nil".into(),
             Value::Boolean(truth) => truth.to_string(),
-            // The original shows addresses, which differ between replicas.
+            // Reference Lua prints addresses, which would differ between replicas.
             Value::Table(table) => format!("table: 0x{:08x}", table.0),
             Value::Function(function) => format!("function: 0x{:08x}", function.0),
             Value::Thread(thread) => format!("thread: 0x{:08x}", thread.0),

@@ -1,45 +1,45 @@
-//! Why a function does not return.
+//! Errors and other non-local exits.
 
 use crate::{Value, code::Prototype, compiler::CALLED};
 
 /// An error that a script may catch.
 #[derive(Clone, Debug)]
 pub struct Thrown {
-    /// What was thrown, mostly text.
+    /// The thrown value, usually a string.
     pub value: Value,
-    /// The line of the script where that happened, as far as it is known.
+    /// The source line, if known.
     pub line: Option<u32>,
 }
 
-/// Why a function does not return.
+/// Why a function did not return normally.
 #[derive(Debug)]
 pub enum Stop {
-    /// An error, to be told with the line of the script that has called.
+    /// An error reported with the caller's source line.
     Raised(String),
-    /// An error, to be told without that.
+    /// An error reported without a source line.
     Plain(String),
-    /// An argument, counted from 1, is not what it should be.
+    /// The argument with this 1-based number is invalid.
     Argument(usize, String),
-    /// An operand cannot do this, since it is of this type.
+    /// A type error: the operation, the operand and its type.
     Operand(&'static str, u16, &'static str),
-    /// An error, as it is.
+    /// An error value that propagates unchanged.
     Thrown(Thrown),
-    /// The coroutine waits, and gives these values.
+    /// The coroutine yielded these values.
     Yielded(Vec<Value>),
-    /// The script has done too much.
+    /// The script exceeded its step limit.
     TooManySteps,
-    /// The script holds too much.
+    /// The script exceeded its memory limit.
     TooMuchMemory,
 }
 
-/// Why a script has not come to its end.
+/// Why a script failed.
 #[derive(Debug)]
 pub enum Failure {
-    /// An error that it has not caught.
+    /// An uncaught error.
     Thrown(Thrown),
-    /// It did more than it may.
+    /// The script exceeded its step limit.
     TooManySteps,
-    /// It held more than it may.
+    /// The script exceeded its memory limit.
     TooMuchMemory,
 }
 
@@ -59,8 +59,8 @@ pub(crate) fn raised(text: impl Into<String>) -> Stop {
     Stop::Raised(text.into())
 }
 
-/// An error in words, where there is one that has no place yet. `called` is what the script calls the function, and of
-/// what kind that name is.
+/// Formats an error that has no source position yet. `name` returns the kind and source name of an
+/// operand.
 fn words(stop: &Stop, name: impl Fn(u16) -> Option<(&'static str, String)>) -> Option<String> {
     match stop {
         Stop::Raised(text) | Stop::Plain(text) => Some(text.clone()),
@@ -83,7 +83,7 @@ fn words(stop: &Stop, name: impl Fn(u16) -> Option<(&'static str, String)>) -> O
 }
 
 impl Stop {
-    /// The same, but told with the line.
+    /// Makes a plain error report its source line.
     pub(crate) fn with_line(self) -> Stop {
         match self {
             Stop::Plain(text) => Stop::Raised(text),
@@ -91,8 +91,8 @@ impl Stop {
         }
     }
 
-    /// The same, as it is to be told when the instruction before a place in a function was the reason. The text that is
-    /// thrown is made by `text`.
+    /// Attributes the error to the instruction before `place` in `function`. `text` creates the
+    /// thrown string.
     pub(super) fn at(
         self,
         function: &Prototype,
@@ -118,7 +118,7 @@ impl Stop {
         }
     }
 
-    /// The same, when no line of a script was the reason.
+    /// Converts the error to a thrown value without a source line.
     pub(super) fn elsewhere(self, text: impl Fn(String) -> Value) -> Stop {
         match words(&self, |_| None) {
             Some(words) => Stop::Thrown(Thrown { value: text(words), line: None }),

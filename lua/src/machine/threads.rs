@@ -1,4 +1,4 @@
-//! Coroutines. Each has a stack of its own, which takes the place of the machine's while it runs.
+//! Coroutines. Each has its own stack, which is swapped in while it runs.
 
 use super::{Frame, Machine, NATIVES_MAX, Stop, Values, raised};
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     code::{ALL, Op},
 };
 
-/// What a coroutine is doing.
+/// A coroutine's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     Suspended,
@@ -30,13 +30,13 @@ impl State {
 #[derive(Debug)]
 pub(super) struct Thread {
     state: State,
-    /// What it begins with, until it has begun.
+    /// The entry function, until the first resume.
     function: Option<Value>,
     stack: Vec<Value>,
     frames: Vec<Frame>,
 }
 
-/// What a coroutine costs.
+/// Memory charged per coroutine.
 const THREAD_BYTES: usize = 1024;
 
 impl Machine<'_> {
@@ -55,7 +55,7 @@ impl Machine<'_> {
         self.threads[thread.0 as usize].state
     }
 
-    /// Lets a coroutine go on until it yields or ends. An error that ends it is given as what it has thrown.
+    /// Runs a coroutine until it yields or ends. The inner `Err` is the value that it threw.
     pub(crate) fn resume(
         &mut self,
         id: ThreadId,
@@ -119,7 +119,7 @@ impl Machine<'_> {
         result
     }
 
-    /// Exchanges the stack of the machine for that of a coroutine, or back.
+    /// Swaps the machine's stack with a coroutine's.
     fn exchange(&mut self, id: ThreadId, state: State) {
         let thread = &mut self.threads[id.0 as usize];
         thread.state = state;
@@ -127,7 +127,7 @@ impl Machine<'_> {
         std::mem::swap(&mut thread.frames, &mut self.frames);
     }
 
-    /// Whether the coroutine that runs may wait here.
+    /// Fails unless a running coroutine may yield here.
     pub(crate) fn check_yield(&self) -> Result<(), Stop> {
         match self.running.is_some() && self.natives == self.natives_outside {
             true => Ok(()),

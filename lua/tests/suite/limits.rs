@@ -1,4 +1,4 @@
-//! What no script can do: go on for ever, take all memory, or bring the process down.
+//! Scripts cannot run forever, exhaust memory or crash the process.
 
 use std::{
     rc::Rc,
@@ -18,7 +18,7 @@ impl Host for Alone {
     }
 }
 
-/// What becomes of a script on a thread with the least stack that Rust's threads have by default.
+/// Runs a script on a thread with Rust's default stack size.
 fn outcome(script: impl Into<String>) -> Result<String, String> {
     let script = script.into();
     let thread = thread::Builder::new().stack_size(2 << 20).spawn(move || {
@@ -40,7 +40,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// How long a script may take that comes to its limits: far more than it does, far less than for ever.
+/// A generous timeout for a script to reach its limits.
 const LONGEST: Duration = Duration::from_secs(20);
 
 #[test]
@@ -98,7 +98,7 @@ fn scripts_that_take_all_memory_are_stopped() {
     }
 }
 
-/// Whatever lies deep in itself, the process has a stack for it.
+/// Deep nesting must not overflow the native stack.
 #[test]
 fn what_lies_deep_in_itself_is_an_error() {
     let deep = |open: &str, middle: &str, close: &str| {

@@ -1,4 +1,4 @@
-//! The suites of this crate, in one program: what they call is compiled and linked once.
+//! All test suites of this crate, in one binary to save compile and link time.
 
 mod limits;
 mod numbers;

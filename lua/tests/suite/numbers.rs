@@ -1,4 +1,4 @@
-//! Numbers as text, as the original has them.
+//! Number parsing and formatting match reference Lua.
 
 #[expect(dead_code, reason = "the machine needs more of it")]
 #[path = "../../src/number.rs"]

@@ -1,4 +1,4 @@
-//! The state of one group at one moment, and its stream.
+//! A point-in-time capture of one group, and its encoding as a backup stream.
 
 use std::sync::Arc;
 
@@ -14,26 +14,26 @@ use crate::{
     store::Entry,
 };
 
-/// What a group held at one place in its log. It goes on being that, whatever is applied since: what is
-/// changed is copied first, so it costs memory for as long as it is kept, at most as much as the store.
+/// A group's state at one log index. Later writes copy the data first, so a capture never changes.
+/// It can use as much memory as the store until it is dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Capture {
-    /// What was applied through here is in it.
+    /// The last log index included.
     pub index: Index,
-    /// The configuration of the shards that was taken over last; 0 where the store is not divided.
+    /// The latest adopted shard configuration; 0 if the store is unsharded.
     pub configuration: u64,
-    /// Which group each shard belongs to by that; 0: none. Empty where the store is not divided.
+    /// The owning group of each shard; 0 means unassigned. Empty if the store is unsharded.
     pub owners: Vec<u32>,
-    /// The shards that are there, or to come.
+    /// The shards that the group stores or awaits.
     pub places: Vec<Held>,
     pub(crate) snapshot: Snapshot,
     pub(crate) functions: Arc<FunctionLibraries>,
-    /// Log time then.
+    /// Log time of the capture.
     pub(crate) time_ms: u64,
 }
 
 impl Capture {
-    /// What is known of the group, which is this one.
+    /// Returns the backup metadata of this capture, labelled with `group`.
     pub fn point(&self, group: u32) -> Point {
         Point {
             group,
@@ -45,8 +45,8 @@ impl Capture {
         }
     }
 
-    /// Everything that is there as a backup of its own, block by block: all shards that are whole.
-    /// `heading` says what is known besides; what the group knows is filled in here.
+    /// Streams all complete shards as a standalone backup, block by block. Adds the group's
+    /// metadata to `heading`.
     pub fn stream(self: Arc<Self>, group: u32, heading: Heading) -> Stream {
         let mut slots = self.snapshot.slots.iter().flatten();
         let mut encoder = Encoder::of_format(match is_plain(&self.snapshot.totals) {
@@ -72,7 +72,7 @@ impl Capture {
         }
     }
 
-    /// By hash slot, whether its pairs are all there.
+    /// Returns for each hash slot whether the capture has all its pairs.
     fn whole(&self) -> Vec<bool> {
         let shards = self.owners.len() as u16;
         let mut whole = vec![shards == 0; usize::from(HASH_SLOT_COUNT)];
@@ -85,18 +85,18 @@ impl Capture {
     }
 }
 
-/// The stream of a capture, in order.
+/// An iterator over the encoded blocks of a capture.
 #[derive(Debug)]
 pub struct Stream {
     group: u32,
-    /// `None` behind the end.
+    /// `None` after the end block.
     encoder: Option<Encoder>,
     first: Option<Bytes>,
     whole: Vec<bool>,
     entries: Entries,
-    /// An entry of whose collection so many items are written.
+    /// A partly written collection and the number of items written.
     open: Option<(Entry, usize)>,
-    /// Log time when they were captured.
+    /// Log time of the capture.
     time_ms: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The form of a backup in bytes: written block by block, read block by block.
+//! The backup file format, with a streaming encoder and decoder.
 
 use std::{
     fmt,
@@ -13,23 +13,23 @@ use crate::{
     CollectionPart, Database, Deadline, KEY_BYTES_MAX, Pair, PairExtras, VALUE_BYTES_MAX, Version,
 };
 
-/// The newest format that this version writes and reads. Format 2 is written where no deadline is a time of day, and
-/// format 1 where all keys are strings of database 0 without a deadline.
+/// The newest supported format. Backups use format 2 if no deadline is a Unix time, and format 1 if
+/// all keys are strings in database 0 without a deadline.
 pub const BACKUP_FORMAT: u32 = 3;
 
-/// A block of pairs is closed when it has so many bytes; one pair may be more.
+/// Target size of a block of pairs. The last pair may exceed it.
 pub const PAIRS_BYTES: usize = 256 * 1024;
 
 const MAGIC: [u8; 4] = *b"QRBK";
 const HEADER_BYTES: usize = 12;
 const FRAME_BYTES: usize = 9;
 const LENGTHS_BYTES: usize = 4 + 4 + 8;
-/// Of a full pair at most: its flags, its deadline, and which part of a collection it is.
+/// Maximum overhead of a full pair: flags, deadline and collection part.
 const FLAGS_BYTES: usize = 1 + 8 + 10;
 const END_BYTES: usize = 8 + 8 + 8 + 4;
-/// No heading is longer: 16384 shards, and as many owners, take less than a tenth of it.
+/// Maximum heading size. 16384 shards and their owners take less than a tenth of it.
 const HEADING_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// No block of pairs is longer: one that is almost full, and the largest pair.
+/// Maximum size of a block of pairs: an almost full block plus the largest pair.
 const PAIRS_BYTES_MAX: usize =
     4 + PAIRS_BYTES + LENGTHS_BYTES + FLAGS_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX;
 
@@ -38,9 +38,9 @@ const PAIRS: u8 = 2;
 const END: u8 = 3;
 const FULL_PAIRS: u8 = 4;
 
-/// In the flags of a full pair, above the number of its database: it has a deadline.
+/// Flag of a full pair: it has a deadline. The lower bits are the database number.
 const HAS_DEADLINE: u8 = 0x10;
-/// ... its value is a part of a collection.
+/// Flag of a full pair: its value is part of a collection.
 const IS_PART: u8 = 0x20;
 
 fn header(format: u32) -> [u8; HEADER_BYTES] {
@@ -61,10 +61,10 @@ fn block_crc(index: u64, kind: u8, payload: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// What stands at the end of a backup.
+/// The totals in a backup's trailer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct End {
-    /// How many pairs there are.
+    /// Number of keys.
     pub keys: u64,
     /// Bytes of all keys and values.
     pub bytes: u64,
@@ -72,7 +72,7 @@ pub struct End {
     pub blocks: u64,
 }
 
-/// Counts and sums up what was written, or read.
+/// Running totals and checksum of the blocks written or read.
 #[derive(Clone, Debug, Default)]
 struct Tally {
     /// Blocks so far.
@@ -101,7 +101,7 @@ impl Tally {
     }
 }
 
-/// Makes the bytes of a backup: [`Encoder::begin`], then blocks of pairs, then [`Encoder::end`].
+/// Encodes a backup. Call [`Encoder::begin`], add blocks of pairs, then call [`Encoder::end`].
 #[derive(Clone, Debug, Default)]
 pub struct Encoder {
     tally: Tally,
@@ -109,17 +109,17 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// Of a backup in this format, see [`BACKUP_FORMAT`].
+    /// Creates an encoder for `format`; see [`BACKUP_FORMAT`].
     pub fn of_format(format: u32) -> Encoder {
         Encoder { format, ..Encoder::default() }
     }
 
-    /// Of a backup that joins these.
+    /// Creates an encoder for a backup that merges `parts`.
     pub fn joining<'a, R: 'a>(parts: impl IntoIterator<Item = &'a Decoder<R>>) -> Encoder {
         Encoder::of_format(parts.into_iter().map(|part| part.format).max().unwrap_or(1))
     }
 
-    /// The header and the heading.
+    /// Encodes the file header and the heading block.
     pub fn begin(&mut self, heading: &Heading) -> Bytes {
         let payload = rmp_serde::to_vec_named(heading).expect("a heading is plain data");
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES + FRAME_BYTES + payload.len());
@@ -131,7 +131,7 @@ impl Encoder {
         bytes.freeze()
     }
 
-    /// A block of pairs of one group, which is counted once it is finished.
+    /// Starts a block of pairs for `group`. The totals include it once it is finished.
     pub fn pairs(&mut self, group: u32) -> PairsBlock<'_> {
         let mut bytes = BytesMut::new();
         bytes.put_bytes(0, FRAME_BYTES);
@@ -139,7 +139,7 @@ impl Encoder {
         PairsBlock { encoder: self, bytes, keys: 0, weight: 0 }
     }
 
-    /// The end.
+    /// Encodes the end block.
     pub fn end(mut self) -> Bytes {
         let payload = self.tally.end();
         let mut bytes = BytesMut::with_capacity(FRAME_BYTES + END_BYTES);
@@ -150,7 +150,7 @@ impl Encoder {
         bytes.freeze()
     }
 
-    /// What was written so far.
+    /// Returns the totals written so far.
     pub fn written(&self) -> End {
         self.tally.end
     }
@@ -166,12 +166,12 @@ pub struct PairsBlock<'a> {
 }
 
 impl PairsBlock<'_> {
-    /// Adds a pair, which the machine would store.
+    /// Adds a pair, which must be valid for the store.
     pub fn push(&mut self, key: &[u8], value: &[u8], version: Version) {
         self.push_full(key, value, version, PairExtras::default());
     }
 
-    /// The same, of a pair that may have more. In a backup that is not full that is left out.
+    /// Adds a pair with extras. Format 1 omits the extras.
     pub fn push_full(&mut self, key: &[u8], value: &[u8], version: Version, extras: PairExtras) {
         self.keys += u64::from(is_first(&extras));
         self.weight += (key.len() + value.len()) as u64;
@@ -204,7 +204,7 @@ impl PairsBlock<'_> {
         self.len() == 0
     }
 
-    /// Its bytes.
+    /// Returns the encoded block.
     pub fn finish(mut self) -> Bytes {
         let kind = if self.encoder.format > 1 { FULL_PAIRS } else { PAIRS };
         let tally = &mut self.encoder.tally;
@@ -219,28 +219,28 @@ impl PairsBlock<'_> {
     }
 }
 
-/// A collection in parts is one key.
+/// Only the first part of a collection counts as a key.
 fn is_first(extras: &PairExtras) -> bool {
     extras.part.is_none_or(|part| part.from == 0)
 }
 
-/// Why bytes are not a whole backup.
+/// An error reading a backup.
 #[derive(Debug)]
 pub enum BackupError {
-    /// They cannot be read.
+    /// Reading the input failed.
     Io(io::Error),
-    /// They do not begin like a backup.
+    /// The input does not start with the magic bytes.
     NotABackup,
-    /// They are one of a newer format.
+    /// The backup has a newer format.
     Newer {
-        /// The format that they announce.
+        /// The format in the header.
         found: u32,
     },
-    /// They are not what was written.
+    /// The backup is corrupt.
     Damaged {
-        /// Where the bad part begins, in bytes from the start.
+        /// Byte offset of the corrupt part.
         offset: u64,
-        /// What is wrong there.
+        /// Description of the problem.
         what: &'static str,
     },
 }
@@ -267,7 +267,7 @@ impl std::error::Error for BackupError {}
 /// Some pairs of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
-    /// Which group.
+    /// The source group.
     pub group: u32,
     /// Its pairs, at least one.
     pub pairs: Vec<Pair>,
@@ -283,7 +283,7 @@ pub struct Decoder<R> {
     ended: bool,
 }
 
-/// A block as it was read.
+/// An unparsed block.
 struct Raw {
     kind: u8,
     crc: u32,
@@ -294,7 +294,7 @@ impl<R: Read> Decoder<R> {
     /// Reads the header and the heading.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// Fails if either is unreadable, corrupt or of a newer format.
     pub fn begin(input: R) -> Result<(Decoder<R>, Heading), BackupError> {
         let mut decoder =
             Decoder { input, format: 1, offset: 0, tally: Tally::default(), ended: false };
@@ -329,16 +329,16 @@ impl<R: Read> Decoder<R> {
         Ok((decoder, heading))
     }
 
-    /// Whether deadlines may be times of day.
+    /// Whether deadlines may be Unix times.
     pub fn has_calendar(&self) -> bool {
         self.format > 2
     }
 
-    /// The next pairs; `None` at the end, behind which nothing may follow. That the backup is whole is
-    /// known only when `None` was answered.
+    /// Returns the next block, or `None` at the end. The backup is verified as complete only once
+    /// this returns `None`.
     ///
     /// # Errors
-    /// What is wrong with the next block, and where.
+    /// Fails if the block is unreadable or corrupt, or if data follows the end block.
     pub fn next_block(&mut self) -> Result<Option<Block>, BackupError> {
         if self.ended {
             return Ok(None);
@@ -373,17 +373,17 @@ impl<R: Read> Decoder<R> {
         }
     }
 
-    /// What was read so far; at the end, what the backup holds.
+    /// Returns the totals read so far.
     pub fn read(&self) -> End {
         self.tally.end
     }
 
-    /// How far it reads well: bytes from the start.
+    /// Returns the number of bytes verified so far.
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Reads the next block; its checksum is right.
+    /// Reads the next block and verifies its checksum.
     fn block(&mut self) -> Result<Raw, BackupError> {
         let frame = self.take(FRAME_BYTES)?;
         if frame.len() < FRAME_BYTES {
@@ -410,14 +410,15 @@ impl<R: Read> Decoder<R> {
         Ok(Raw { kind, crc, payload: payload.into() })
     }
 
-    /// A block was good.
+    /// Advances past a valid block.
     fn pass(&mut self, raw: &Raw) {
         self.offset += (FRAME_BYTES + raw.payload.len()) as u64;
         self.tally.index += 1;
         self.tally.sum.update(&raw.crc.to_le_bytes());
     }
 
-    /// So many bytes; fewer only at the end. Memory grows with what comes, not with what was announced.
+    /// Reads `len` bytes, or fewer at end of input. The buffer grows with the data read, not with
+    /// `len`.
     fn take(&mut self, len: usize) -> Result<Vec<u8>, BackupError> {
         let mut bytes = Vec::with_capacity(len.min(64 * 1024));
         let mut input = self.input.by_ref().take(len as u64);
@@ -430,7 +431,7 @@ impl<R: Read> Decoder<R> {
     }
 }
 
-/// The pairs of a block; `None` if it is not one that an [`Encoder`] makes.
+/// Parses a block of pairs. Returns `None` unless it is valid [`Encoder`] output.
 fn pairs(mut payload: Bytes, is_full: bool) -> Option<Block> {
     let group = payload.try_get_u32_le().ok()?;
     let mut pairs = vec![];

@@ -1,7 +1,8 @@
-//! Backups: what a store holds, key by key, with the versions; nothing of sessions, logs or members.
+//! Backups of a store's keys, values and versions. They exclude sessions, logs and membership.
 //!
-//! A node streams what one group holds ([`Capture::stream`]); `quorate backup` puts the streams of all groups into one
-//! file of the same form ([`mod@format`]), each shard from one group ([`plan`]).
+//! A node streams one group's data ([`Capture::stream`]). `quorate backup` merges the streams of
+//! all groups into one file of the same format ([`mod@format`]), taking each shard from one group
+//! ([`plan`]).
 //!
 //! ```text
 //! backup   "QRBK" | format u32 | crc of both u32 | heading | pairs ... | end
@@ -11,10 +12,9 @@
 //! full pairs (kind 4, from format 2 on)   the same with flags before the key: u8 | [deadline u64]
 //! end      keys u64 | bytes of keys and values u64 | pairs blocks u64 | sum u32
 //! ```
-//! All numbers are little-endian. The checksum of a block covers its place in the order of blocks, its
-//! kind, its length and its bytes; the sum at the end covers the checksums of all blocks. So a file
-//! that was cut, altered or put together of two is refused, and nothing may follow the end. A reader
-//! keeps one block in memory at a time.
+//! All numbers are little-endian. A block's checksum covers its index, kind, length and payload.
+//! The final checksum covers all block checksums. The reader thus rejects a truncated, modified or
+//! spliced file, and any trailing data. It keeps one block in memory at a time.
 
 mod capture;
 pub mod format;
@@ -27,78 +27,78 @@ use bytes::Bytes;
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
 
-/// What a backup says of itself before its pairs. Fields may be added; a reader leaves alone what it does
-/// not know.
+/// The metadata at the start of a backup. Readers ignore unknown fields, so new ones may be added.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heading {
-    /// The cluster that it was made of.
+    /// The source cluster.
     pub cluster_id: String,
     /// Its engine: "paxos" or "raft".
     pub engine: String,
-    /// The version of the program that has written it.
+    /// The version of the program that wrote the backup.
     pub program: String,
-    /// When it began, in milliseconds since 1970 by the writer's clock.
+    /// Start of the backup in Unix milliseconds, by the writer's clock.
     pub taken_ms: u64,
-    /// Whether it was made of the directory of one survivor, and not of a running group: some of it may
-    /// never have been acknowledged, and some that was may be missing.
+    /// Whether the source was one survivor's data directory instead of a running group. Such a
+    /// backup may contain unacknowledged writes and miss acknowledged ones.
     #[serde(default)]
     pub recovered: bool,
-    /// How many shards there are; 0 where the store is not divided.
+    /// Number of shards; 0 if the store is unsharded.
     pub shards: u16,
-    /// Which group each shard belongs to; 0: none. Empty where the store is not divided.
+    /// The owning group of each shard; 0 means unassigned. Empty if the store is unsharded.
     #[serde(default)]
     pub owners: Vec<u32>,
-    /// The groups, each as of its own place in its own log.
+    /// The groups, each captured at its own log index.
     pub groups: Vec<Point>,
-    /// The texts of the libraries that clients have loaded (FUNCTION LOAD).
+    /// Source code of the loaded function libraries (FUNCTION LOAD).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub libraries: Vec<Bytes>,
 }
 
-/// What is known of one group of a backup.
+/// Metadata of one group in a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Point {
-    /// Which group.
+    /// The group id.
     pub group: u32,
-    /// The place in its log: what was applied through it is in the backup, and nothing else.
+    /// The last log index included in the backup.
     pub index: u64,
-    /// The configuration of the shards that it had taken over there; 0 where the store is not divided.
+    /// The group's shard configuration at that index; 0 if the store is unsharded.
     pub configuration: u64,
     /// How many keys it held, of all its shards.
     pub keys: u64,
     /// Bytes of their keys and values.
     pub bytes: u64,
-    /// The shards that were there or on their way. Of a whole backup: those that were taken from it.
+    /// The shards that the group stored or awaited. A merged backup lists only the shards taken
+    /// from this group.
     #[serde(default)]
     pub held: Vec<Held>,
 }
 
-/// A shard, as a group has it.
+/// The status of a shard in one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
-    /// Which one.
+    /// The shard id.
     pub shard: ShardId,
-    /// In which way.
+    /// The migration state.
     pub state: HeldAs,
-    /// The configuration by which it is served, goes, or comes.
+    /// The configuration under which the group serves, sends or receives the shard.
     pub number: u64,
 }
 
-/// In which way a group has a shard.
+/// The migration state of a shard in one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HeldAs {
-    /// It is served there.
+    /// The group serves the shard.
     Served,
-    /// It is to go, and is served there until it is asked for.
+    /// The shard is outgoing. The group serves it until the new owner requests it.
     Leaving,
-    /// It is served there no more, whole, and does not change.
+    /// The group no longer serves the shard. Its copy is complete and frozen.
     GivenUp,
-    /// It is to come: what is there is a part of it.
+    /// The shard is incoming and still incomplete.
     Awaited,
 }
 
 impl HeldAs {
-    /// Whether all of the shard is there.
+    /// Whether the group has a complete copy.
     pub fn is_whole(self) -> bool {
         self != HeldAs::Awaited
     }

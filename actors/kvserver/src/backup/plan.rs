@@ -15,10 +15,11 @@ use quorate_shardmaster::ShardId;
 
 use super::{Heading, Held, HeldAs, Point};
 
-/// From which group each shard is taken.
+/// The source group of each shard in a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// By shard; `None`: it belongs to nobody, and holds nothing. Empty where the store is not divided.
+    /// Indexed by shard; `None` for an unassigned shard, which is empty. Has no elements if the
+    /// store is unsharded.
     pub sources: Vec<Option<u32>>,
 }
 
@@ -34,7 +35,7 @@ impl Plan {
         }
     }
 
-    /// The heading of a backup that is made by this plan of the streams with these headings.
+    /// Merges the headings of the groups' streams according to this plan.
     pub fn heading(&self, headings: &[Heading]) -> Heading {
         let newest = |heading: &&Heading| heading.groups.first().map(|point| point.configuration);
         let mut whole = headings.iter().max_by_key(newest).cloned().unwrap_or_default();
@@ -46,7 +47,7 @@ impl Plan {
                     && held.state.is_whole()
             });
         }
-        // A group without a shard may have none.
+        // A group without shards may lack the libraries.
         let libraries =
             headings.iter().map(|heading| &heading.libraries).max_by_key(|all| all.len());
         whole.libraries = libraries.cloned().unwrap_or_default();
@@ -55,30 +56,30 @@ impl Plan {
     }
 }
 
-/// Why the points do not make a backup.
+/// Why the captures do not form a consistent backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NoPlan {
-    /// There is none at all.
+    /// There are no captures.
     Nothing,
-    /// They are of different clusters, or do not divide the store into the same shards.
+    /// The captures differ in cluster or in shard count.
     Unlike,
-    /// The store is divided, and no group has taken over a configuration yet.
+    /// The store is sharded, but no group has adopted a configuration yet.
     Unformed,
-    /// Groups have taken over different configurations.
+    /// The groups are at different configurations.
     Apart {
-        /// One that is behind, and what it has taken over.
+        /// A lagging group and its configuration number.
         behind: (u32, u64),
-        /// One that is ahead.
+        /// A group that is ahead, and its configuration number.
         ahead: (u32, u64),
     },
-    /// A shard was on its way when the groups were looked at.
+    /// A shard was migrating during the captures.
     Moving {
-        /// Which one.
+        /// The shard id.
         shard: ShardId,
-        /// Whose it is by the configuration.
+        /// The shard's owner in the configuration.
         owner: u32,
     },
-    /// A group was not looked at.
+    /// A group was not captured.
     Missing {
         /// The group.
         owner: u32,
@@ -88,7 +89,7 @@ pub enum NoPlan {
 }
 
 impl NoPlan {
-    /// Whether it may be otherwise a moment later.
+    /// Whether the error is transient, so that a retry may succeed.
     pub fn passes(&self) -> bool {
         matches!(self, NoPlan::Unformed | NoPlan::Apart { .. } | NoPlan::Moving { .. })
     }
@@ -120,10 +121,10 @@ impl fmt::Display for NoPlan {
     }
 }
 
-/// From which group each shard is taken, by what the groups said when they were looked at.
+/// Chooses the source group of each shard from the headings of the captures.
 ///
 /// # Errors
-/// Why that does not make a backup.
+/// Fails if the captures do not form a consistent backup.
 pub fn plan(headings: &[Heading]) -> Result<Plan, NoPlan> {
     let points = points(headings);
     let Some(first) = headings.first() else { return Err(NoPlan::Nothing) };
@@ -179,8 +180,8 @@ pub fn plan(headings: &[Heading]) -> Result<Plan, NoPlan> {
     Ok(Plan { sources })
 }
 
-/// The same of what is left after a disaster: the newest whole copy of each shard, whatever it is. Also
-/// says which shards of somebody are not there at all, and which are older than what their owner had.
+/// Plans a disaster recovery from the newest complete copy of each shard. Also returns the assigned
+/// shards that are missing, and the shards whose copy is older than their owner's.
 pub fn rescue(headings: &[Heading]) -> (Plan, Vec<ShardId>, Vec<ShardId>) {
     let points = points(headings);
     let newest = headings
@@ -191,7 +192,8 @@ pub fn rescue(headings: &[Heading]) -> (Plan, Vec<ShardId>, Vec<ShardId>) {
     };
     let (mut sources, mut missing, mut old) = (vec![], vec![], vec![]);
     for shard in (0..newest.shards).map(ShardId) {
-        // By which configuration the copy was somebody's: one that goes by n was so by n - 1.
+        // Rank copies by the last configuration in which their group owned the shard. That is n - 1
+        // for a shard that leaves in n.
         let copies = points.iter().filter_map(|(group, seen)| {
             let held = seen.held.get(&shard).filter(|held| held.state.is_whole())?;
             let number = match held.state {

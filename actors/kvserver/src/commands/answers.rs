@@ -1,4 +1,4 @@
-//! What several commands answer alike.
+//! Helpers that build replies for several commands.
 
 use bytes::Bytes;
 
@@ -13,7 +13,8 @@ pub(super) fn bulk(bytes: &[u8]) -> Value {
     Value::Bulk(Bytes::copy_from_slice(bytes))
 }
 
-/// Values in order, which [`Value::Array`] and its like take together; an error if they are more than one message holds.
+/// Collects values with a constructor such as [`Value::Array`]. Fails if they do not fit one
+/// message.
 pub(super) fn many(
     values: impl Iterator<Item = Value>,
     together: fn(Vec<Value>) -> Value,
@@ -35,7 +36,7 @@ pub(super) fn many(
     Ok(together(found))
 }
 
-/// The same, of pairs.
+/// Like `many`, for pairs.
 pub(super) fn pairs(
     values: impl Iterator<Item = (Value, Value)>,
     together: fn(Vec<(Value, Value)>) -> Value,
@@ -50,13 +51,13 @@ pub(super) fn pairs(
     Ok(together(found))
 }
 
-/// A place, which counts from the end if it is negative.
+/// Resolves an index. A negative index counts from the end.
 pub(super) fn place(at: i64, len: usize) -> Option<usize> {
     let at = if at < 0 { at.checked_add(len as i64)? } else { at };
     usize::try_from(at).ok().filter(|at| *at < len)
 }
 
-/// The places from `start` through `end`, each of which counts from the end if it is negative.
+/// Resolves the inclusive range from `start` to `end`. Negative indexes count from the end.
 pub(super) fn places(start: i64, end: i64, len: usize) -> std::ops::Range<usize> {
     let place = |at: i64| if at < 0 { at.saturating_add(len as i64).max(-1) } else { at };
     let from = place(start).max(0).min(len as i64) as usize;
@@ -64,7 +65,7 @@ pub(super) fn places(start: i64, end: i64, len: usize) -> std::ops::Range<usize>
     from..to.max(from)
 }
 
-/// What SSCAN, HSCAN and ZSCAN are asked for.
+/// The arguments of SSCAN, HSCAN and ZSCAN.
 pub(super) struct Scan<'a> {
     pub(super) cursor: u64,
     pub(super) count: usize,
@@ -72,7 +73,8 @@ pub(super) struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    /// Reads the arguments from the cursor on; `None`: the key is absent, and nobody looks at the rest.
+    /// Parses the arguments, starting at the cursor. Returns `None` and ignores the options if the
+    /// key is absent.
     pub(super) fn read<C>(
         args: &'a [Bytes],
         found: impl FnOnce() -> Result<Option<C>, Value>,
@@ -99,14 +101,15 @@ impl<'a> Scan<'a> {
         self.pattern.is_none_or(|pattern| glob::fits(pattern, name, false))
     }
 
-    /// The answer: the next cursor, and what was found.
+    /// Builds the reply from the next cursor and the matches.
     pub(super) fn answer(next: u64, found: impl Iterator<Item = Value>) -> Answer {
         let found = many(found, Value::Array)?;
         Ok(Value::Array(vec![Value::bulk(next.to_string()), found]))
     }
 }
 
-/// Which of `len` things to give: each once if that is positive, with repetitions if it is negative.
+/// Picks random indexes below `len`. They are distinct if `count` is positive, and may repeat if it
+/// is negative.
 pub(super) fn chosen(count: i64, len: usize, mut chance: u64) -> Vec<usize> {
     let mut draw = |below: usize| {
         chance = super::mix(chance.wrapping_add(1));
@@ -114,13 +117,13 @@ pub(super) fn chosen(count: i64, len: usize, mut chance: u64) -> Vec<usize> {
     };
     match usize::try_from(count) {
         Err(_) => {
-            // More are refused: no answer holds them.
+            // A larger count does not fit a reply and is rejected anyway.
             let count = count.unsigned_abs().min(ANSWER_BYTES_MAX as u64 / 8 + 1);
             (0..count).take_while(|_| len > 0).map(|_| draw(len)).collect()
         }
         Ok(count) if count >= len => (0..len).collect(),
         Ok(count) => {
-            // Floyd's way: as many draws as there are to give.
+            // Floyd's sampling algorithm: one draw per result.
             let mut found = std::collections::BTreeSet::new();
             for last in len - count..len {
                 let place = draw(last + 1);
@@ -133,13 +136,13 @@ pub(super) fn chosen(count: i64, len: usize, mut chance: u64) -> Vec<usize> {
     }
 }
 
-/// Reads a number that says how many, from 0.
+/// Parses a non-negative count.
 pub(super) fn how_many(args: &[Bytes], at: usize) -> Result<usize, Value> {
     let number = integer(args, at).ok().and_then(|number| usize::try_from(number).ok());
     number.ok_or_else(|| Value::error("ERR value is out of range, must be positive"))
 }
 
-/// The keys behind their number, and the place behind them.
+/// Parses `numkeys key...`. Returns the keys and the index of the next argument.
 pub(super) fn counted<'a>(
     args: &'a [Bytes],
     at: usize,

@@ -1,4 +1,4 @@
-//! Strings as rows of bits. The first bit is the highest of the first byte.
+//! Bitmap commands. Bit 0 is the most significant bit of the first byte.
 
 use bytes::Bytes;
 
@@ -52,15 +52,15 @@ fn bad_offset() -> Value {
     Value::error("ERR bit offset is not an integer or out of range")
 }
 
-/// Bytes of the longest value of Redis: so far one may read, where nothing is.
+/// Redis' maximum value size. Reads past the end of a value are valid up to this offset.
 const READABLE_BYTES: usize = 512 * 1024 * 1024;
 
-/// Up to which byte bits may be read.
+/// Returns the byte limit for reading bits.
 fn readable(is_corrected: bool) -> usize {
     if is_corrected { READABLE_BYTES } else { VALUE_BYTES_MAX }
 }
 
-/// The place of a bit, within so many bytes; `#` before it: counted in fields of that width.
+/// Parses a bit offset within the first `bytes` bytes. A `#` prefix multiplies it by `width`.
 fn offset(arg: &[u8], width: Option<u64>, bytes: usize) -> Result<u64, Value> {
     let (text, unit) = match (arg, width) {
         ([b'#', text @ ..], Some(width)) => (text, width),
@@ -86,7 +86,7 @@ fn getbit(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::Integer(text.is_some_and(|text| bit(text.value(), at)).into()))
 }
 
-/// A copy of a value with room for so many bits, and its deadline.
+/// Returns a copy of a value, padded to at least `bits` bits, and its deadline.
 fn widened(
     writer: &Writer<'_>,
     key: &[u8],
@@ -116,8 +116,8 @@ fn setbit(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::Integer(former.into()))
 }
 
-/// The first and the last bit of a range; `None` if it is empty. `start` and `end` are places of bytes, or of
-/// bits; negative ones count from the end.
+/// Returns the first and last bit of a range, or `None` if it is empty. `start` and `end` are byte
+/// or bit indexes; negative ones count from the end.
 fn bits_of(value: &[u8], (start, end): (i64, i64), in_bits: bool) -> Option<(u64, u64)> {
     let unit = if in_bits { 1 } else { 8 };
     let len = value.len() as i64 * 8 / unit;
@@ -184,7 +184,7 @@ fn bitpos(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
             at += 1;
         }
     }
-    // Behind a value that has no given end there are zeros.
+    // Without an explicit end, the value counts as padded with zeros.
     let goes_on = !wanted && args.len() < 5;
     Ok(Value::Integer(if goes_on { value.len() as i64 * 8 } else { -1 }))
 }
@@ -259,7 +259,7 @@ impl Field {
         let bits = (self.at..self.at + self.width)
             .fold(0_u64, |bits, at| bits << 1 | u64::from(bit(value, at)));
         match self.is_signed {
-            // Shifted up and down again, its highest bit is the sign.
+            // The two shifts sign-extend the value.
             true => (bits << (64 - self.width)) as i64 >> (64 - self.width),
             false => bits as i64,
         }
@@ -271,7 +271,7 @@ impl Field {
         }
     }
 
-    /// What becomes of a number that may not fit; `None`: nothing is written.
+    /// Applies the overflow policy. `None` means that the write is skipped.
     fn fit(self, number: i128, overflow: Overflow) -> Option<i64> {
         let (least, most) = match self.is_signed {
             true => (-(1_i128 << (self.width - 1)), (1_i128 << (self.width - 1)) - 1),
@@ -336,7 +336,7 @@ fn bitfield(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         let (next, answers_next) = match step {
             Step::Get => (None, false),
             Step::Set(number, overflow) => {
-                // Redis takes a negative number for a large one where there is no sign.
+                // For unsigned fields, Redis reinterprets a negative number as a large one.
                 let number =
                     if field.is_signed { number.into() } else { i128::from(number as u64) };
                 (field.fit(number, overflow), false)
@@ -368,7 +368,7 @@ fn bitfield_ro(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::Array(steps.iter().map(|(field, _)| Value::Integer(field.get(value))).collect()))
 }
 
-/// A call that only reads needs no more than that. What it would not understand is taken for a write.
+/// A read-only call needs only read access. Unrecognized arguments count as a write.
 fn bitfield_use(args: &[Bytes]) -> &'static str {
     let mut rest = args.get(2..).unwrap_or_default();
     loop {

@@ -1,7 +1,8 @@
-//! Commands that wait until there is something to take.
+//! Blocking commands.
 //!
-//! Here none of them waits: it takes what is there, or answers that there is nothing. The gateway waits for its client:
-//! it sends the command as a read, which tells whether there would be something, and then the command again.
+//! These commands never block in the state machine: they take available data or reply with null.
+//! The gateway blocks the client instead. It sends the command as a read to check for data, and
+//! then retries the command.
 
 use bytes::Bytes;
 
@@ -110,7 +111,7 @@ const fn wait(
     StoreCommand::new(name, arity, group, Run::Write(run)).flags("write blocking").since("2.0.0")
 }
 
-/// Reads how many microseconds to wait; 0: for ever.
+/// Parses a timeout in seconds and returns microseconds; 0 means no timeout.
 fn timeout(text: &[u8]) -> Result<u64, Value> {
     let seconds = std::str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
     let seconds = seconds.filter(|seconds| !seconds.is_nan());
@@ -120,7 +121,7 @@ fn timeout(text: &[u8]) -> Result<u64, Value> {
         Some(seconds) if seconds > i64::MAX as f64 / 1e6 => {
             Err(Value::error("ERR timeout is out of range"))
         }
-        // What is shorter than a millisecond is one: 0 has a meaning of its own.
+        // Round up to a millisecond, because 0 means no timeout.
         Some(seconds) => Ok((seconds * 1000.0).ceil() as u64 * 1000),
     }
 }
@@ -130,7 +131,7 @@ fn without_timeout(args: &[Bytes]) -> Vec<Bytes> {
     args.iter().take(1).chain(args.iter().skip(2)).cloned().collect()
 }
 
-/// Takes from the first key that is there, and tells which.
+/// Pops from the first existing key and names that key in the reply.
 fn pop(
     writer: &mut Writer<'_>,
     args: &[Bytes],
@@ -148,7 +149,8 @@ fn pop(
     Ok(Value::Array(std::iter::once(Value::Bulk(key.clone())).chain(found).collect()))
 }
 
-/// How long the client of a call waits, in microseconds; 0: for ever. `None`: it waits for nothing.
+/// Returns a call's timeout in microseconds, where 0 means no timeout. Returns `None` if the call
+/// does not block.
 pub fn waits_us(args: &[Bytes]) -> Option<u64> {
     let command = args.first().and_then(|name| super::find(name))?;
     let at = match command.name {
@@ -163,7 +165,8 @@ pub fn waits_us(args: &[Bytes]) -> Option<u64> {
     args.get(at).and_then(|text| timeout(text).ok())
 }
 
-/// What a command takes, and from which keys. It is equal for commands that differ only in their client and time-out.
+/// Identifies the data and keys that a command waits for. The result is equal for commands that
+/// differ only in client and timeout.
 pub fn awaited(args: &[Bytes]) -> Vec<Bytes> {
     let (mut awaited, name) = (args.to_vec(), args[0].to_ascii_lowercase());
     match &name[..] {
@@ -182,7 +185,7 @@ pub fn awaited(args: &[Bytes]) -> Vec<Bytes> {
     awaited
 }
 
-/// Whether this answer is none yet. What its client waits for is written into the call.
+/// Whether the client stays blocked after this reply. Writes resolved stream ids back into `call`.
 pub fn goes_on_waiting(call: &mut RedisCall, answer: &Value) -> bool {
     if let Value::Push(ids) = answer {
         for (arg, id) in call.args.iter_mut().rev().zip(ids.iter().rev()) {
@@ -194,7 +197,7 @@ pub fn goes_on_waiting(call: &mut RedisCall, answer: &Value) -> bool {
     matches!(answer, Value::Null | Value::NullArray | Value::Push(_))
 }
 
-/// The keys at which a command would find something to take; `None`: it does not wait.
+/// Returns the keys that have data for a command, or `None` if it does not block.
 fn ready(reader: &Reader<'_>, args: &[Bytes]) -> Option<Vec<Bytes>> {
     let command = args.first().and_then(|name| super::find(name))?;
     if waits_us(args).is_some() && command.group == "stream" {
@@ -211,7 +214,8 @@ fn ready(reader: &Reader<'_>, args: &[Bytes]) -> Option<Vec<Bytes>> {
     })
 }
 
-/// What is told of a command whose client waits: `false`, or where there is something to take. `None`: it does not wait.
+/// Builds the reply to a blocked client's poll: `false`, or the ready keys. Returns `None` if the
+/// command does not block.
 pub(super) fn readiness(reader: &Reader<'_>, args: &[Bytes]) -> Option<Value> {
     let ready = ready(reader, args)?;
     Some(match reader.is_corrected() && !ready.is_empty() {
@@ -220,8 +224,8 @@ pub(super) fn readiness(reader: &Reader<'_>, args: &[Bytes]) -> Option<Value> {
     })
 }
 
-/// The same command about those of its keys where there is something. What has come to others meanwhile, of another
-/// type perhaps, is nothing to its client.
+/// Restricts a command to its ready keys. The other keys may have changed type meanwhile, which
+/// must not affect the client.
 pub fn narrowed(args: &[Bytes], ready: &[Bytes]) -> Vec<Bytes> {
     let name = args[0].to_ascii_lowercase();
     let is_ready = |key: &&Bytes| ready.contains(key);
@@ -249,5 +253,5 @@ pub fn narrowed(args: &[Bytes], ready: &[Bytes]) -> Vec<Bytes> {
     }
 }
 
-/// What is answered when nothing has come in time.
+/// The reply on timeout.
 pub const NOTHING: Value = Value::NullArray;

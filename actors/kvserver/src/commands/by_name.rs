@@ -1,24 +1,24 @@
-//! What has a name, by that name: each command is looked up several times on its way.
+//! Fast lookup by name. Each request looks up its command several times.
 
 use std::collections::BTreeMap;
 
 const ROWS: usize = 1024;
 
-/// Finds things by their names, in letters of any case, with a look at one or two.
+/// A case-insensitive hash table. A lookup compares one or two names.
 pub struct ByName<T: 'static> {
-    /// In the order of their names.
+    /// Sorted by name.
     all: Vec<&'static T>,
     rows: Vec<Vec<Row<T>>>,
 }
 
-/// Clients write names in one case, as a rule: to compare whole ones is quick.
+/// Stores the name in both cases. Clients rarely mix cases, and exact comparison is fast.
 struct Row<T: 'static> {
     lower: &'static str,
     upper: String,
     thing: &'static T,
 }
 
-/// The same for letters of any case. Four letters and the length tell most names apart.
+/// A case-insensitive hash. Four letters and the length distinguish most names.
 fn row_of(name: &[u8]) -> usize {
     let letter = |at: usize| name.get(at).map_or(0, |letter| usize::from(letter | 0x20));
     let (middle, last) = (name.len() / 2, name.len().saturating_sub(1));
@@ -27,7 +27,7 @@ fn row_of(name: &[u8]) -> usize {
 }
 
 impl<T> ByName<T> {
-    /// These. Of those that have one name, the last one counts.
+    /// Builds the table. For duplicate names, the last entry wins.
     pub fn new(things: impl Iterator<Item = (&'static str, &'static T)>) -> ByName<T> {
         let things: BTreeMap<&'static str, &'static T> = things.collect();
         let mut rows: Vec<Vec<Row<T>>> = (0..ROWS).map(|_| vec![]).collect();
@@ -38,12 +38,12 @@ impl<T> ByName<T> {
         ByName { all: things.into_values().collect(), rows }
     }
 
-    /// All of them, in the order of their names.
+    /// Returns all entries, sorted by name.
     pub fn all(&self) -> impl ExactSizeIterator<Item = &'static T> {
         self.all.iter().copied()
     }
 
-    /// The one of this name.
+    /// Looks up `name`, ignoring case.
     pub fn find(&self, name: &[u8]) -> Option<&'static T> {
         let mut row = self.rows[row_of(name)].iter();
         let is_it = |row: &&Row<T>| {

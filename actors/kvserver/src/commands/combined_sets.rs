@@ -1,4 +1,4 @@
-//! ZUNION, ZINTER, ZDIFF and their like: several sets at one moment.
+//! ZUNION, ZINTER, ZDIFF and related commands, which combine sets atomically.
 
 use bytes::Bytes;
 
@@ -22,7 +22,7 @@ pub(super) enum Of {
     Difference,
 }
 
-/// A set or a sorted set, whose members have the score 1 if they have none.
+/// A set or a sorted set. Members of a plain set have score 1.
 #[derive(Clone, Copy)]
 enum Either<'a> {
     Set(&'a crate::store::Set),
@@ -61,7 +61,7 @@ impl<'a> Either<'a> {
     }
 }
 
-/// What ZUNION and its like are asked for, from the number of the keys on.
+/// The arguments of ZUNION and related commands, starting at `numkeys`.
 struct Combine<'a> {
     sets: Vec<Either<'a>>,
     weights: Vec<f64>,
@@ -69,7 +69,7 @@ struct Combine<'a> {
     with_scores: bool,
 }
 
-/// A sum is a number: what is infinite both ways amounts to nothing.
+/// Adds two scores. Opposite infinities give 0 instead of NaN.
 fn sum(one: f64, other: f64) -> f64 {
     let sum = one + other;
     if sum.is_nan() { 0.0 } else { sum }

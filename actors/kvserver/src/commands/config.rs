@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{Answer, Reader, Run, StoreCommand, Writer, errors, glob};
 use crate::{EvictionPolicy, MemoryLimit, Value};
 
-/// The parameters, in Redis' words.
+/// The Redis names of the parameters.
 pub const PARAMETERS: [&str; 2] = ["maxmemory", "maxmemory-policy"];
 
 pub(super) const COMMANDS: &[StoreCommand] = &[StoreCommand::new(
@@ -66,14 +66,14 @@ fn no_policy() -> String {
     format!("argument(s) must be one of the following: {names}")
 }
 
-/// Why CONFIG SET has changed nothing.
+/// Builds the error for a failed CONFIG SET.
 pub fn failed(parameter: &str, why: &str) -> Value {
     Value::error(format!(
         "ERR CONFIG SET failed (possibly related to argument '{parameter}') - {why}"
     ))
 }
 
-/// Bytes as Redis reads them: a number, and perhaps a unit.
+/// Parses a size as Redis does: a number with an optional unit.
 fn memory(text: &[u8]) -> Option<u64> {
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let (number, unit) = text.split_at(digits);

@@ -1,15 +1,15 @@
-//! Decimal numbers, exactly: every replica gives the same digits.
+//! Exact decimal arithmetic, so that every replica produces the same digits.
 //!
-//! Redis adds with 80 bits and shows 17 digits behind the point. Those digits are the same where 80 bits hold
-//! both numbers.
+//! Redis adds 80-bit floats and prints 17 decimal places. The results match if both operands fit in
+//! 80 bits.
 
 use bigdecimal::{BigDecimal, RoundingMode, Signed, Zero};
 
 use crate::Value;
 
-/// Digits behind the point.
+/// Number of decimal places.
 const SCALE: i64 = 17;
-/// No number of Redis has more digits before the point.
+/// Maximum digits before the decimal point in Redis.
 const DIGITS_MAX: i64 = 4932;
 
 enum Number {
@@ -17,7 +17,7 @@ enum Number {
     Infinite,
 }
 
-/// Reads a number as C does, without space before it.
+/// Parses a number as C does, but rejects leading whitespace.
 fn read(text: &[u8]) -> Option<Number> {
     let text = std::str::from_utf8(text).ok()?;
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
@@ -30,7 +30,7 @@ fn read(text: &[u8]) -> Option<Number> {
     {
         return None;
     }
-    // The exponent is looked at first: to write a number out takes as many digits as it says.
+    // Check the exponent first, because it determines the size of the expanded number.
     let (digits, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
     let exponent: i64 = exponent.parse().ok()?;
     if !digits.bytes().any(|byte| byte.is_ascii_digit()) {

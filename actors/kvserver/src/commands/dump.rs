@@ -1,10 +1,10 @@
-//! DUMP and RESTORE: values in the form in which Redis gives them from server to server.
+//! DUMP and RESTORE, in Redis' serialization format.
 //!
 //! ```text
 //! type u8 | value | version u16 | CRC-64 of all before it u64        (little-endian)
 //! ```
-//! Type 0 is a string: a length and its bytes, an integer, or what LZF has made of it. The others are collections:
-//! see `packed`.
+//! Type 0 is a string: length-prefixed bytes, an integer, or LZF-compressed data. The other types
+//! are collections; see `packed`.
 
 use bytes::{Buf, BufMut, Bytes};
 use crc::{CRC_64_REDIS, Crc};
@@ -23,13 +23,13 @@ use crate::{
 };
 
 const CHECKSUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
-/// The version of the form that Redis 7.0 writes, and the first one with deadlines of fields.
+/// The format version of Redis 7.0, followed by the first version with field deadlines.
 pub(super) const WRITTEN_VERSION: u16 = 10;
 const DEADLINES_VERSION: u16 = 12;
-/// The versions that Valkey writes since its forms have gone another way than those of Redis.
+/// Valkey's format versions since it diverged from Redis.
 const VALKEY_VERSIONS: std::ops::RangeInclusive<u16> = 80..=82;
 
-/// How lengths and what takes their place begin.
+/// Prefix bytes and sizes of the integer encodings, which replace a length.
 const INTEGERS: [(u8, usize); 3] = [(0xc0, 1), (0xc1, 2), (0xc2, 4)];
 const COMPRESSED: u8 = 0xc3;
 
@@ -60,12 +60,12 @@ fn dumped(entry: &Entry, unix: Unix, is_corrected: bool) -> Bytes {
     };
     let mut bytes = vec![];
     put_collection(&mut bytes, collection, unix);
-    // Valkey has given the number of such hashes to something else, and refuses this version.
+    // Valkey uses this type number for something else, and rejects this version.
     let has_deadlines = bytes[0] == packed_hashes::WRITTEN && is_corrected;
     sealed(bytes, if has_deadlines { DEADLINES_VERSION } else { WRITTEN_VERSION })
 }
 
-/// What was dumped.
+/// A decoded DUMP payload.
 enum Restored {
     String(Vec<u8>),
     Collection(triomphe::Arc<Collection>),
@@ -76,7 +76,7 @@ impl Restored {
         let (mut value, version) = unsealed(bytes, is_corrected)?;
         let restored = match value.try_get_u8().map_err(|_| BAD)? {
             0 => Restored::String(take_text(&mut value)?),
-            // From this one on the numbers of Valkey mean something else than those of Redis.
+            // Valkey's type numbers differ from Redis' starting with this one.
             kind @ packed_hashes::OF_VALKEY.. if VALKEY_VERSIONS.contains(&version) => {
                 let hash = packed_hashes::take_hash_of_valkey(kind, &mut value, unix)?;
                 Restored::Collection(triomphe::Arc::new(hash.into_collection()))
@@ -136,7 +136,7 @@ fn restore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     live_until(writer, &args[1], restored.content(), until)
 }
 
-/// A string as DUMP gives it.
+/// Encodes a string as a DUMP payload.
 pub fn encode(value: &[u8]) -> Bytes {
     let mut bytes = vec![0];
     put_text(&mut bytes, value);
@@ -177,7 +177,7 @@ pub(super) fn put_length(bytes: &mut Vec<u8>, length: usize) {
     }
 }
 
-/// What is dumped, with its version and its checksum.
+/// Appends the version and the checksum to a payload.
 pub(super) fn sealed(mut bytes: Vec<u8>, version: u16) -> Bytes {
     bytes.put_u16_le(version);
     let checksum = CHECKSUM.checksum(&bytes);
@@ -188,10 +188,10 @@ pub(super) fn sealed(mut bytes: Vec<u8>, version: u16) -> Bytes {
 const DAMAGED: &str = "ERR DUMP payload version or checksum are wrong";
 pub(super) const BAD: &str = "ERR Bad data format";
 
-/// The string that was encoded so.
+/// Decodes the DUMP payload of a string.
 ///
 /// # Errors
-/// What is wrong with the bytes, in Redis' words.
+/// Returns Redis' error text if the payload is invalid.
 pub fn decode(bytes: &[u8]) -> Result<Vec<u8>, &'static str> {
     match Restored::decode(bytes, Unix::default(), true)? {
         Restored::String(value) => Ok(value),
@@ -199,7 +199,7 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<u8>, &'static str> {
     }
 }
 
-/// What was dumped, and its version, if that and the checksum are right.
+/// Verifies the version and the checksum. Returns the payload and the version.
 pub(super) fn unsealed(bytes: &[u8], is_corrected: bool) -> Result<(&[u8], u16), &'static str> {
     let (rest, mut checksum) =
         bytes.split_last_chunk::<8>().map(|(rest, sum)| (rest, &sum[..])).ok_or(DAMAGED)?;
@@ -207,7 +207,7 @@ pub(super) fn unsealed(bytes: &[u8], is_corrected: bool) -> Result<(&[u8], u16),
         .split_last_chunk::<2>()
         .map(|(value, version)| (value, &version[..]))
         .ok_or(DAMAGED)?;
-    // Redis writes 0 where it has not counted.
+    // Redis writes 0 if it computed no checksum.
     let (told, counted) = (checksum.get_u64_le(), CHECKSUM.checksum(rest));
     let version = version.get_u16_le();
     let is_known =
@@ -218,7 +218,7 @@ pub(super) fn unsealed(bytes: &[u8], is_corrected: bool) -> Result<(&[u8], u16),
     Ok((value, version))
 }
 
-/// Takes a string from the front.
+/// Consumes and decodes a string.
 pub(super) fn take_text(value: &mut &[u8]) -> Result<Vec<u8>, &'static str> {
     let head = *value.first().ok_or(BAD)?;
     if let Some((_, len)) = INTEGERS.iter().find(|(kind, _)| *kind == head) {
@@ -239,7 +239,7 @@ pub(super) fn take_text(value: &mut &[u8]) -> Result<Vec<u8>, &'static str> {
     }
 }
 
-/// Reads a number that is written as lengths are.
+/// Reads a length-encoded number.
 pub(super) fn take_number(bytes: &mut &[u8]) -> Result<u64, &'static str> {
     let head = bytes.try_get_u8().map_err(|_| BAD)?;
     let length = match head >> 6 {
@@ -252,7 +252,7 @@ pub(super) fn take_number(bytes: &mut &[u8]) -> Result<u64, &'static str> {
     length.map_err(|_| BAD)
 }
 
-/// Reads a length; none is longer than a value may be.
+/// Reads a length. Fails if it exceeds the maximum value size.
 pub(super) fn length(bytes: &mut &[u8]) -> Result<usize, &'static str> {
     let length = take_number(bytes)?;
     match usize::try_from(length).ok().filter(|length| *length <= VALUE_BYTES_MAX) {
@@ -261,7 +261,7 @@ pub(super) fn length(bytes: &mut &[u8]) -> Result<usize, &'static str> {
     }
 }
 
-/// Undoes LZF: runs of bytes as they are, and others that came before.
+/// Decompresses LZF, which consists of literal runs and back references.
 fn unpack(mut packed: &[u8], len: usize) -> Option<Vec<u8>> {
     let mut found = vec![];
     while let Ok(control) = packed.try_get_u8() {
@@ -272,7 +272,7 @@ fn unpack(mut packed: &[u8], len: usize) -> Option<Vec<u8>> {
             let more = if control >> 5 == 7 { usize::from(packed.try_get_u8().ok()?) } else { 0 };
             let back = (control & 31) << 8 | usize::from(packed.try_get_u8().ok()?);
             let from = found.len().checked_sub(back + 1)?;
-            // What is copied may reach into what has just been copied.
+            // A back reference may overlap its own output.
             for at in from..from + (control >> 5) + more + 2 {
                 found.push(found[at]);
             }
@@ -312,7 +312,7 @@ mod tests {
             };
             let dumped = encode(&value).to_vec();
             assert_eq!(decode(&dumped), Ok(value));
-            // The checksum would find it all: without one the rest has to.
+            // Zero the checksum, so that the corruption reaches the parser.
             let mut damaged = dumped[..dumped.len() - 8].to_vec();
             let at = rng.random_range(0..damaged.len());
             damaged[at] = rng.random();

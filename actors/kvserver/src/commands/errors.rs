@@ -1,4 +1,4 @@
-//! The texts of errors: Redis' own where Redis has one.
+//! Error messages. They match Redis wherever Redis has the same error.
 
 use bytes::Bytes;
 
@@ -9,15 +9,15 @@ use crate::{VALUE_BYTES_MAX, Value, Version};
 pub const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 /// A sum does not fit 64 bits.
 pub const OVERFLOW: &str = "ERR increment or decrement would overflow";
-/// A versioned write has met an absent key.
+/// A versioned write found no key.
 pub const NO_KEY: &str = "NOKEY the key is absent: version 0 creates it";
-/// How the error begins that says which version is stored.
+/// Prefix of the error that reports the stored version.
 pub const OTHER_VERSION: &[u8] = b"VERSION ";
-/// The arguments do not fit together.
+/// The combination of arguments is invalid.
 pub const SYNTAX: &str = "ERR syntax error";
-/// CONFIG GET proto-max-bulk-len tells the bound.
+/// A string is too long. CONFIG GET proto-max-bulk-len returns the limit.
 pub const STRING_TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
-/// The store holds more than it may, and nothing can go.
+/// The store exceeds its memory limit and cannot evict any key.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 /// The key holds something of another type.
@@ -26,10 +26,10 @@ pub(super) const FIELDS_MISSING: &str =
     "ERR Mandatory argument FIELDS is missing or not at the right position";
 pub(super) const NOT_A_FLOAT: &str = "ERR value is not a valid float";
 
-/// What an item of a collection has besides the bytes of a client.
+/// Bytes reserved for the header of a collection item.
 const ITEM_HEAD_BYTES: usize = 64;
 
-/// Whether items of a collection are as long as they may be.
+/// Fails if a collection item is too long.
 pub(super) fn check_items(mut lengths: impl Iterator<Item = usize>) -> Result<(), Value> {
     match lengths.any(|length| length > VALUE_BYTES_MAX - ITEM_HEAD_BYTES) {
         true => Err(Value::error(STRING_TOO_LONG)),
@@ -37,7 +37,7 @@ pub(super) fn check_items(mut lengths: impl Iterator<Item = usize>) -> Result<()
     }
 }
 
-/// Whether so many can be asked for, alone or with what belongs to them.
+/// Checks the range of a count. The range halves if the reply includes values or scores.
 pub(super) fn check_count(count: i64, with_more: bool) -> Result<(), Value> {
     let most = if with_more { i64::MAX / 2 } else { i64::MAX };
     match (-most..=most).contains(&count) {
@@ -46,7 +46,7 @@ pub(super) fn check_count(count: i64, with_more: bool) -> Result<(), Value> {
     }
 }
 
-/// Reads a number from 1.
+/// Parses a positive number.
 pub(super) fn positive(args: &[Bytes], at: usize, what: &str) -> Result<usize, Value> {
     let number = integer(args, at).ok().and_then(|number| usize::try_from(number).ok());
     number
@@ -54,13 +54,13 @@ pub(super) fn positive(args: &[Bytes], at: usize, what: &str) -> Result<usize, V
         .ok_or_else(|| Value::error(format!("ERR {what} should be greater than 0")))
 }
 
-/// Reads how many are enough; 0: all.
+/// Parses a LIMIT; 0 means unlimited.
 pub(super) fn limit(args: &[Bytes], at: usize) -> Result<usize, Value> {
     let number = integer(args, at).ok().and_then(|number| usize::try_from(number).ok());
     number.ok_or_else(|| Value::error("ERR LIMIT can't be negative"))
 }
 
-/// EVAL_RO and its like run only what says of itself that it changes nothing.
+/// EVAL_RO and related commands run only scripts that are declared read-only.
 pub(super) const READ_ONLY_SCRIPT: &str =
     "ERR Can not execute a script with write flag using *_ro command.";
 
@@ -69,7 +69,7 @@ pub fn wrong_arity(command: &str) -> Value {
     Value::error(format!("ERR wrong number of arguments for '{command}' command"))
 }
 
-/// Another version is stored than the one that was asked for.
+/// The stored version differs from the expected one.
 pub fn other_version(stored: Version) -> Value {
     Value::error(format!("VERSION stored version is {}", stored.0))
 }

@@ -1,6 +1,7 @@
-//! Redis' names for what commands do to keys. Clients that listen to keyspace events know them.
+//! Redis' keyspace event names for commands.
 
-/// What a command does where it stores something; empty: that has no name. What it removes is called `del`.
+/// Returns the event that a command emits when it stores a key, or an empty string if it has none.
+/// Removals emit `del`.
 pub(super) fn name(command: &'static str) -> &'static str {
     match command {
         "bitop" | "getset" | "mset" | "msetnx" | "psetex" | "setex" | "setnx" | "vput" => "set",

@@ -1,4 +1,4 @@
-//! How long keys live.
+//! Key expiry commands.
 
 use bytes::Bytes;
 
@@ -47,17 +47,17 @@ const fn read(name: &'static str, run: fn(&Reader<'_>, &[Bytes]) -> Answer) -> S
     StoreCommand::new(name, 2, "generic", Run::Read(run)).flags("readonly fast")
 }
 
-/// The moment at which a command wants something to expire.
+/// The expiry time that a command requests.
 #[derive(Clone, Copy)]
 pub(super) struct Until {
     /// In milliseconds since 1970.
     pub(super) unix_ms: i64,
-    /// Whether it was given as a time to live, and not as a time of day.
+    /// Whether the client gave a time to live rather than a Unix time.
     pub(super) is_relative: bool,
 }
 
 impl Until {
-    /// `None`: it has passed.
+    /// Returns `None` if the time has passed.
     pub(super) fn deadline(self, writer: &Writer<'_>) -> Option<Deadline> {
         let time_ms = writer.unix().to_log(self.unix_ms).filter(|at| *at > writer.time_ms())?;
         match self.is_relative || !writer.is_corrected() {
@@ -67,11 +67,11 @@ impl Until {
     }
 }
 
-/// How a command counts time.
+/// How a command interprets its time argument.
 #[derive(Clone, Copy)]
 pub(super) struct Time {
     command: &'static str,
-    /// From now on, or from 1970.
+    /// Whether the time is relative to now rather than to the Unix epoch.
     is_relative: bool,
     unit_ms: i64,
 }
@@ -85,7 +85,7 @@ impl Time {
         self.command
     }
 
-    /// The moment that a number means.
+    /// Converts `number` to an expiry time.
     pub(super) fn until(self, writer: &Writer<'_>, number: i64) -> Result<Until, Value> {
         let since = if self.is_relative { writer.unix().of_log(writer.time_ms()) } else { 0 };
         let at = number.checked_mul(self.unit_ms).and_then(|ms| ms.checked_add(since));
@@ -93,7 +93,7 @@ impl Time {
         Ok(Until { unix_ms, is_relative: self.is_relative })
     }
 
-    /// The same, where only a time above 0 will do.
+    /// Parses an expiry time, which must be positive.
     pub(super) fn until_of(self, writer: &Writer<'_>, arg: &Bytes) -> Result<Until, Value> {
         match integer(std::slice::from_ref(arg), 0)? {
             ..=0 => Err(errors::invalid_expiry(self.command)),
@@ -106,7 +106,7 @@ fn round(ms: i64) -> i64 {
     ms.saturating_add(500) / 1000
 }
 
-/// Which deadlines are replaced.
+/// The NX, XX, GT and LT conditions.
 #[derive(Default)]
 pub(super) struct Only {
     absent: bool,
@@ -125,7 +125,7 @@ impl Only {
                 arg if is(arg, "GT") => only.later = true,
                 arg if is(arg, "LT") => only.earlier = true,
                 arg => {
-                    // As C sees a string.
+                    // Truncate at the first NUL, like a C string.
                     let text = arg.split(|byte| *byte == 0).next().unwrap_or_default();
                     return Err(Value::error([b"ERR Unsupported option ", text].concat()));
                 }
@@ -142,7 +142,7 @@ impl Only {
         Ok(only)
     }
 
-    /// A key without a deadline lives longer than any other.
+    /// A missing deadline counts as infinite.
     pub(super) fn allows(&self, former: Option<i64>, next: i64) -> bool {
         !(self.absent && former.is_some()
             || self.present && former.is_none()
@@ -163,7 +163,7 @@ fn expire(writer: &mut Writer<'_>, args: &[Bytes], time: Time) -> Answer {
     Ok(Value::Integer(1))
 }
 
-/// Stores something until a time of day; if that has passed, the key is gone.
+/// Stores `content` with an expiry time. Removes the key if that time has passed.
 pub(super) fn live_until(
     writer: &mut Writer<'_>,
     key: &[u8],
@@ -186,7 +186,7 @@ fn persist(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     }
 }
 
-/// What `of` makes of the time of day until which a key lives, and of how long that is.
+/// Replies with `of(expiry time, remaining time)` for a key.
 fn told(reader: &Reader<'_>, args: &[Bytes], of: fn(i64, i64) -> i64) -> Value {
     Value::Integer(match reader.entry(&args[1]).map(|entry| entry.deadline()) {
         None => -2,

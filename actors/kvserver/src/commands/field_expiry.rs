@@ -1,4 +1,4 @@
-//! Deadlines of the fields of hashes.
+//! Expiry commands for hash fields.
 
 use bytes::Bytes;
 
@@ -11,18 +11,18 @@ use super::{
 };
 use crate::{Value, canonical_i64, store::Hash};
 
-/// No field lives longer, in milliseconds since 1970.
+/// The latest allowed field deadline, in Unix milliseconds.
 pub(super) const UNIX_MS_MAX: i64 = (1 << 48) - 2;
 
-/// What is answered for a field: it is not there, ..
+/// Reply code: the field does not exist.
 const ABSENT: i64 = -2;
-/// .. it has no deadline, ..
+/// Reply code: the field has no deadline.
 const FOREVER: i64 = -1;
-/// .. its deadline stays as it was, ..
+/// Reply code: the deadline is unchanged.
 const REFUSED: i64 = 0;
-/// .. it has another one, or none any more, ..
+/// Reply code: the deadline was set or removed.
 const CHANGED: i64 = 1;
-/// .. or it was due at once, and is removed.
+/// Reply code: the field expired immediately and was removed.
 const REMOVED: i64 = 2;
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
@@ -76,12 +76,12 @@ const fn telling(name: &'static str, run: fn(&Reader<'_>, &[Bytes]) -> Answer) -
     StoreCommand::new(name, -5, "hash", Run::Read(run)).flags("readonly fast").since("7.4.0")
 }
 
-/// A second that has begun counts.
+/// Converts to seconds, rounding up.
 fn seconds(ms: i64) -> i64 {
     ms.saturating_add(999) / 1000
 }
 
-/// The fields that a command names behind the word FIELDS, which stands at this place.
+/// Parses `FIELDS numfields field...`, starting at index `at`.
 fn fields(args: &[Bytes], at: usize) -> Result<&[Bytes], Value> {
     let [word, number, fields @ ..] = args.get(at..).unwrap_or_default() else {
         return Err(Value::error(errors::FIELDS_MISSING));
@@ -121,7 +121,7 @@ fn expire(writer: &mut Writer<'_>, args: &[Bytes], time: Time) -> Answer {
             (!only.allows(former, at.unix_ms)).then_some(REFUSED)
         }
     };
-    // What changes nothing leaves the version as it is.
+    // A no-op must not change the version.
     let refusals: Vec<Option<i64>> = fields.iter().map(|field| refusal(hash, field)).collect();
     if let Some(refusals) = refusals.into_iter().collect::<Option<Vec<i64>>>() {
         return many(refusals.into_iter().map(Value::Integer), Value::Array);
@@ -166,7 +166,7 @@ fn persist(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     many(answers.into_iter().map(Value::Integer), Value::Array)
 }
 
-/// What `of` makes of the time of day until which each field lives, and of how long that is.
+/// Replies with `of(expiry time, remaining time)` for each field.
 fn told(reader: &Reader<'_>, args: &[Bytes], of: fn(i64, i64) -> i64) -> Answer {
     let (hash, fields) = (reader.typed::<Hash>(&args[1])?, fields(args, 2)?);
     let answers = fields.iter().map(|field| match hash.deadline(field) {

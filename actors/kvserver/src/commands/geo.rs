@@ -1,4 +1,5 @@
-//! Places on the globe, in sorted sets: a member's score says where it is, see [`geohash`](super::geohash).
+//! Geospatial commands on sorted sets. A member's score encodes its position; see
+//! [`geohash`](super::geohash).
 
 use bytes::Bytes;
 
@@ -82,7 +83,7 @@ fn point(args: &[Bytes], float: ReadFloat) -> Result<Point, Value> {
     })
 }
 
-/// How many meters a unit has.
+/// Parses a unit and returns its length in meters.
 fn unit(arg: &[u8]) -> Result<f64, Value> {
     match arg {
         _ if is(arg, "M") => Ok(1.0),
@@ -93,7 +94,7 @@ fn unit(arg: &[u8]) -> Result<f64, Value> {
     }
 }
 
-/// A distance, in the form that Redis shows it in.
+/// Formats a distance as Redis does.
 fn distance(meters: f64, unit: f64) -> Value {
     Value::bulk(format!("{:.4}", meters / unit))
 }
@@ -137,14 +138,14 @@ fn geodist(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     })
 }
 
-/// What there is to say of each member.
+/// Maps the position of each requested member to a reply.
 fn each(reader: &Reader<'_>, args: &[Bytes], say: fn(Option<Point>) -> Value) -> Answer {
     let set: &SortedSet = reader.typed(&args[1])?;
     let points = args[2..].iter().map(|member| set.score(member).map(Point::of_score));
     many(points.map(say), Value::Array)
 }
 
-/// Where a command says around what it searches.
+/// How a command specifies the center of its search.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Center {
     /// A longitude and a latitude, and then a radius.
@@ -155,7 +156,7 @@ enum Center {
     Option,
 }
 
-/// What is searched for.
+/// A parsed search.
 struct Search<'a> {
     center: Option<Point>,
     area: Option<Area>,
@@ -163,15 +164,15 @@ struct Search<'a> {
     with_distance: bool,
     with_hash: bool,
     with_coordinates: bool,
-    /// The least distance first, or the greatest.
+    /// `true` sorts the nearest first, `false` the farthest.
     order: Option<bool>,
     count: Option<usize>,
     any: bool,
-    /// Where to store it, by distance or as a place.
+    /// The destination key, and whether to store distances instead of positions.
     stored: Option<(&'a Bytes, bool)>,
 }
 
-/// A place that was found.
+/// A search result.
 struct Match<'a> {
     member: &'a [u8],
     score: f64,
@@ -201,9 +202,9 @@ fn rectangle(args: &[Bytes], float: ReadFloat) -> Result<(Area, f64), Value> {
 }
 
 impl<'a> Search<'a> {
-    /// Reads the arguments behind the key that is searched. `set` is `None` if that is absent: then nothing is found,
-    /// and errors are told all the same. `may_store`: STORE and STOREDIST are options; `stored`: where the result goes
-    /// anyhow.
+    /// Parses the arguments after the source key. `set` is `None` if that key is absent; invalid
+    /// arguments still fail. `may_store` allows STORE and STOREDIST. `stored` is a destination that
+    /// the command itself names.
     fn read(
         set: Option<&SortedSet>,
         args: &'a [Bytes],
@@ -241,7 +242,7 @@ impl<'a> Search<'a> {
             at = 1;
         }
         if from != Center::Option {
-            // Without a key Redis does not look at the radius around a member.
+            // If the key is absent, Redis does not validate the radius around a member.
             if set.is_some() || from == Center::Coordinates {
                 let (area, unit) = circle(&args[at..], float)?;
                 (wanted.area, wanted.unit) = (Some(area), unit);
@@ -316,7 +317,7 @@ impl<'a> Search<'a> {
         if wanted.any && wanted.count.is_none() {
             return Err(Value::error("ERR the ANY argument requires COUNT argument"));
         }
-        // The first ones are of use only if they are the nearest.
+        // COUNT without ANY implies nearest first.
         if wanted.count.is_some() && !wanted.any && wanted.order.is_none() {
             wanted.order = Some(true);
         }
@@ -413,7 +414,7 @@ mod tests {
     use super::*;
     use crate::commands::find;
 
-    /// Shards and the rules of users go by the keys: none may be missed, whatever its name.
+    /// Sharding and ACLs depend on finding every key, even one named like an option.
     #[test]
     fn the_key_that_is_written_is_known() {
         for (line, keys) in [

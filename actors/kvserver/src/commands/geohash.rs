@@ -1,28 +1,29 @@
-//! Places on the globe as numbers of 52 bits, which are near each other where the places are (Niemeyer's geohash, with
-//! the ranges that Redis has).
+//! Encodes positions as 52-bit numbers that preserve locality (Niemeyer's geohash, with Redis'
+//! ranges).
 //!
-//! All replicas must find the same places within a radius, so sine and its like are of one library, not of the machine's.
+//! All replicas must get the same search results, so trigonometry uses `libm` instead of the
+//! platform's library.
 
 use std::f64::consts::PI;
 
 const LONGITUDES: (f64, f64) = (-180.0, 180.0);
-/// Of the Mercator projection.
+/// The latitude range of the Mercator projection.
 const LATITUDES: (f64, f64) = (-85.051_128_78, 85.051_128_78);
-/// Of the globe, in meters.
+/// The Earth's radius in meters.
 const RADIUS: f64 = 6_372_797.560_856;
 /// Half of the Mercator projection's width, in meters.
 const MERCATOR: f64 = 20_037_726.37;
-/// Bits of each number.
+/// Bits per coordinate.
 const BITS: u32 = 26;
 
-/// A place, in degrees.
+/// A position in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Point {
     pub(super) longitude: f64,
     pub(super) latitude: f64,
 }
 
-/// Bits of `x` at the even places, of `y` at the odd ones.
+/// Puts the bits of `x` at even positions and those of `y` at odd ones.
 fn interleave(x: u32, y: u32) -> u64 {
     let spread =
         |number: u32| (0..32).fold(0, |all, bit| all | u64::from(number >> bit & 1) << (2 * bit));
@@ -35,12 +36,12 @@ fn separate(bits: u64) -> (u32, u32) {
     (gather(bits), gather(bits >> 1))
 }
 
-/// In which of `2^bits` parts of a range something lies.
+/// Divides a range into `2^bits` intervals and returns the one that contains `at`.
 fn part(at: f64, (from, to): (f64, f64), bits: u32) -> u32 {
     ((at - from) / (to - from) * (1_u64 << bits) as f64) as u32
 }
 
-/// Where that part begins and ends.
+/// Returns the bounds of an interval.
 fn ends(part: u32, (from, to): (f64, f64), bits: u32) -> (f64, f64) {
     let end = |part: f64| from + part / (1_u64 << bits) as f64 * (to - from);
     (end(f64::from(part)), end(f64::from(part) + 1.0))
@@ -55,7 +56,7 @@ fn degrees(radians: f64) -> f64 {
 }
 
 impl Point {
-    /// One that can be stored.
+    /// Returns `None` if a coordinate is out of range.
     pub(super) fn new(longitude: f64, latitude: f64) -> Option<Point> {
         let is_within = |at: f64, (from, to): (f64, f64)| (from..=to).contains(&at);
         let is_one = is_within(longitude, LONGITUDES) && is_within(latitude, LATITUDES);
@@ -68,7 +69,7 @@ impl Point {
         interleave(latitude, part(self.longitude, LONGITUDES, BITS))
     }
 
-    /// The middle of what has this score.
+    /// Returns the center of the cell with this score.
     pub(super) fn of_score(score: f64) -> Point {
         let (latitude, longitude) = separate(score as u64);
         let middle = |part, range: (f64, f64)| {
@@ -78,12 +79,12 @@ impl Point {
         Point { longitude: middle(longitude, LONGITUDES), latitude: middle(latitude, LATITUDES) }
     }
 
-    /// The name that others know it by: latitudes there reach from pole to pole.
+    /// Returns the standard geohash string, whose latitudes range from pole to pole.
     pub(super) fn name(self) -> String {
         const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let latitude = part(self.latitude, (-90.0, 90.0), BITS);
         let bits = interleave(latitude, part(self.longitude, LONGITUDES, BITS));
-        // Eleven letters have 55 bits: what is missing is 0.
+        // Eleven letters need 55 bits, so the last letter is 0.
         let letters = (1..=11).map(|at| match at {
             11 => 0,
             at => bits >> (52 - at * 5) & 31,
@@ -91,7 +92,7 @@ impl Point {
         letters.map(|letter| char::from(LETTERS[letter as usize])).collect()
     }
 
-    /// Meters along the globe (the haversine formula).
+    /// Returns the great-circle distance in meters (haversine formula).
     pub(super) fn distance(self, other: Point) -> f64 {
         let v = libm::sin((radians(other.longitude) - radians(self.longitude)) / 2.0);
         if v == 0.0 {
@@ -108,12 +109,12 @@ impl Point {
     }
 }
 
-/// What lies around a place, in meters.
+/// A search area, in meters.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Area {
-    /// Within a radius.
+    /// A circle with this radius.
     Circle(f64),
-    /// Of this width and height.
+    /// A box with this width and height.
     Box(f64, f64),
 }
 
@@ -126,14 +127,15 @@ struct Cell {
 }
 
 impl Cell {
-    /// The cell so many further to the north and to the east; behind the last one comes the first.
+    /// Returns the cell at the given offset, wrapping around at the edges.
     fn beside(self, north: i64, east: i64) -> Cell {
         let step = |part: u32, by: i64| (i64::from(part) + by).rem_euclid(1 << self.bits) as u32;
         let (latitude, longitude) = (step(self.latitude, north), step(self.longitude, east));
         Cell { latitude, longitude, ..self }
     }
 
-    /// It, and what lies beyond it if it is the last one: the highest longitude and latitude have a part to themselves.
+    /// Returns this cell and, at an upper edge, the cells beyond it. The maximum longitude and
+    /// latitude each have their own interval.
     fn and_edges(self) -> impl Iterator<Item = Cell> {
         let and_edge = move |part: u32| {
             let end = 1 << self.bits;
@@ -144,7 +146,7 @@ impl Cell {
         })
     }
 
-    /// The lowest score in it, and the lowest one above all of its own.
+    /// Returns the cell's half-open score range.
     fn scores(self) -> (u64, u64) {
         let bits = interleave(self.latitude, self.longitude);
         let shift = 2 * (BITS - self.bits);
@@ -153,7 +155,7 @@ impl Cell {
 }
 
 impl Area {
-    /// How far another place is, if that is in the area around `center`.
+    /// Returns the distance to `other` if it lies in the area around `center`.
     pub(super) fn reaches(self, center: Point, other: Point) -> Option<f64> {
         if let Area::Box(width, height) = self {
             let beside = Point { latitude: other.latitude, ..center };
@@ -170,7 +172,7 @@ impl Area {
         }
     }
 
-    /// Scores from each of these up to below the other may be within reach: nine ranges, and a few more at the edges.
+    /// Returns half-open score ranges that cover the area: nine, plus a few at the edges.
     pub(super) fn scores(self, center: Point) -> Vec<(u64, u64)> {
         let (width, height, radius) = match self {
             Area::Circle(radius) => (radius, radius, radius),
@@ -197,7 +199,7 @@ impl Area {
             let lat = ends(cell.latitude, LATITUDES, bits);
             let long = ends(cell.longitude, LONGITUDES, bits);
             let (tall, wide) = (lat.1 - lat.0, long.1 - long.0);
-            // The cell and its neighbours have to hold all of it.
+            // The cell and its neighbours must cover the whole area.
             let holds = south >= lat.0 - tall
                 && north <= lat.1 + tall
                 && west >= long.0 - wide
@@ -224,7 +226,7 @@ impl Area {
     }
 }
 
-/// Bits of the finest grid of which nine cells may hold a circle.
+/// Returns the bits of the finest grid in which nine cells may cover the circle.
 fn bits_for(radius: f64, latitude: f64) -> u32 {
     let mut bits = BITS + 2;
     let mut size = MERCATOR / (1_u64 << bits) as f64;
@@ -240,7 +242,7 @@ fn bits_for(radius: f64, latitude: f64) -> u32 {
 mod tests {
     use super::*;
 
-    /// Of Wikipedia.
+    /// Coordinates from Wikipedia.
     const PALERMO: Point = Point { longitude: 13.361389, latitude: 38.115556 };
     const CATANIA: Point = Point { longitude: 15.087269, latitude: 37.502669 };
 
@@ -255,7 +257,7 @@ mod tests {
         assert_eq!(Point::new(f64::NAN, 0.0), None);
     }
 
-    /// Whatever is within reach has a score in one of the ranges.
+    /// Every point in the area has a score in one of the ranges.
     #[test]
     fn ranges_hold_all_that_is_near() {
         let mut state = 7_u64;

@@ -1,7 +1,7 @@
 //! Patterns as in KEYS: `*`, `?`, `[a-c]`, `[^a]`, and a backslash before any of them.
 
-/// Whether a text fits a pattern; with `any_case`, letters in any case. Takes time in proportion to the product of
-/// the two lengths at most, whatever the pattern.
+/// Whether `text` matches `pattern`, ignoring case if `any_case` is set. The worst-case time is
+/// proportional to the product of the two lengths.
 pub fn fits(pattern: &[u8], text: &[u8], any_case: bool) -> bool {
     match any_case {
         true => matches(&pattern.to_ascii_lowercase(), &text.to_ascii_lowercase()),
@@ -11,7 +11,7 @@ pub fn fits(pattern: &[u8], text: &[u8], any_case: bool) -> bool {
 
 fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut p, mut t) = (0, 0);
-    // After the last star: where the pattern goes on, and which byte the star has reached.
+    // Backtracking point: the pattern and text positions after the last star.
     let mut star: Option<(usize, usize)> = None;
     loop {
         if pattern.get(p) == Some(&b'*') {
@@ -35,7 +35,7 @@ fn matches(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
-/// Whether the front of a pattern fits one byte; gives the length of that front.
+/// Matches one byte against the first pattern element. Returns the element's length on success.
 fn one(pattern: &[u8], byte: u8) -> Option<usize> {
     let (fits, used) = match pattern {
         [] => return None,
@@ -50,8 +50,8 @@ fn one(pattern: &[u8], byte: u8) -> Option<usize> {
     fits.then_some(used)
 }
 
-/// Whether a byte is in the class that begins here, after its bracket; and the length of the class,
-/// its closing bracket included. A class that is not closed ends with the pattern.
+/// Matches a byte against a class, given without its opening bracket. Also returns the class
+/// length, including the closing bracket. An unclosed class ends with the pattern.
 fn in_class(class: &[u8], byte: u8) -> (bool, usize) {
     let inverted = class.first() == Some(&b'^');
     let (mut at, mut found) = (usize::from(inverted), false);

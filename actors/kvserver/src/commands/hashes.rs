@@ -147,7 +147,7 @@ fn hincrby(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 }
 
 fn hincrbyfloat(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    // Its own argument is looked at first.
+    // Validate the increment before the stored value.
     if let Err(error) = decimal::add(b"0", &args[3]) {
         let is_number = error != Value::error(errors::NOT_A_FLOAT);
         return Err(if is_number { Value::error("ERR value is NaN or Infinity") } else { error });

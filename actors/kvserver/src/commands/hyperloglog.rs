@@ -1,11 +1,12 @@
-//! How many different elements there are, about: HyperLogLog, in the form and with the estimates of Redis.
+//! HyperLogLog cardinality estimation, with the same encoding and estimates as Redis.
 //!
 //! ```text
 //! "HYLL" | 0 dense, 1 sparse | 0 0 0 | cardinality u64, of which the highest bit says that it is not known | registers
 //! dense    16,384 numbers of 6 bits, the lowest bits first
 //! sparse   00nnnnnn: n + 1 registers hold 0 | 01nnnnnn nnnnnnnn: the same | 1vvvvvnn: n + 1 registers hold v + 1
 //! ```
-//! Redis writes down what PFCOUNT has found; here each PFCOUNT counts, and changes nothing.
+//! Redis caches the result of PFCOUNT in the value. Here PFCOUNT is read-only and always recomputes
+//! it.
 
 use bytes::Bytes;
 
@@ -46,25 +47,25 @@ const MAGIC: &[u8] = b"HYLL";
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 const HEAD_BYTES: usize = 16;
-/// Of the last byte of the cardinality.
+/// Marks the cardinality as unknown, in its last byte.
 const UNKNOWN: u8 = 0x80;
 
-/// Bits of a hash that say which register it is for; of the others the zeros are counted.
+/// Hash bits that select the register. Trailing zeros are counted in the remaining bits.
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;
 const COUNTED_BITS: usize = 64 - INDEX_BITS as usize;
 const DENSE_BYTES: usize = HEAD_BYTES + REGISTERS * 6 / 8;
 
-/// Longest sparse form, as Redis has it unless it is told otherwise, and the highest number there.
+/// Maximum size of the sparse encoding (Redis' default), followed by its maximum register value.
 const SPARSE_BYTES_MAX: usize = HEAD_BYTES + 3000;
 const SPARSE_NUMBER_MAX: u8 = 32;
 
 /// The registers of a HyperLogLog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Registers {
-    /// Each is the place of the lowest bit that is set in a hash, at most.
+    /// Each register holds the maximum position of the lowest set bit over its hashes.
     numbers: Vec<u8>,
-    /// What is dense stays so.
+    /// A dense encoding never becomes sparse again.
     is_dense: bool,
 }
 
@@ -73,7 +74,7 @@ impl Registers {
         Registers { numbers: vec![0; REGISTERS], is_dense: false }
     }
 
-    /// Those of a key; `None`: it is absent.
+    /// Decodes a key's registers. Returns `None` if the key is absent.
     fn of(entry: Option<&Entry>) -> Result<Option<Registers>, Value> {
         let Some(entry) = super::string(entry)? else { return Ok(None) };
         let value = entry.value();
@@ -90,7 +91,7 @@ impl Registers {
         Ok(Some(Registers { numbers, is_dense }))
     }
 
-    /// Adds an element. Tells whether that changes anything.
+    /// Adds an element. Returns whether a register changed.
     fn add(&mut self, element: &[u8]) -> bool {
         let hash = murmur64a(element);
         let register = &mut self.numbers[hash as usize % REGISTERS];
@@ -108,7 +109,7 @@ impl Registers {
         }
     }
 
-    /// The value that stands for them.
+    /// Encodes the registers as a string value.
     fn value(&self) -> Vec<u8> {
         let shrunk = if self.is_dense { None } else { shrink(&self.numbers) };
         let shrunk = shrunk.filter(|packed| HEAD_BYTES + packed.len() <= SPARSE_BYTES_MAX);
@@ -117,7 +118,7 @@ impl Registers {
         [MAGIC, &[form, 0, 0, 0], &[0, 0, 0, 0, 0, 0, 0, UNKNOWN], &packed].concat()
     }
 
-    /// How many different elements were added, about (Ertl, *New cardinality estimation algorithms for HyperLogLog
+    /// Estimates the cardinality (Ertl, *New cardinality estimation algorithms for HyperLogLog
     /// sketches*, 2017, algorithm 6).
     fn estimate(&self) -> u64 {
         /// Half of 1 / ln 2.
@@ -186,7 +187,7 @@ fn pack(numbers: &[u8]) -> Vec<u8> {
     bytes.collect()
 }
 
-/// The numbers of a sparse form, if there are as many as there must be.
+/// Decodes the sparse encoding. Returns `None` if the register count is wrong.
 fn expand(mut packed: &[u8]) -> Option<Vec<u8>> {
     let mut numbers = Vec::with_capacity(REGISTERS);
     while let Some((byte, rest)) = packed.split_first() {
@@ -208,7 +209,7 @@ fn expand(mut packed: &[u8]) -> Option<Vec<u8>> {
     (numbers.len() == REGISTERS).then_some(numbers)
 }
 
-/// The sparse form; `None`: a number is too high for it.
+/// Returns the sparse encoding, or `None` if a register is too large for it.
 fn shrink(numbers: &[u8]) -> Option<Vec<u8>> {
     let mut packed = vec![];
     for run in numbers.chunk_by(|one, next| one == next) {

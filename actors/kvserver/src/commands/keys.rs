@@ -1,4 +1,4 @@
-//! Keys, whatever they hold.
+//! Commands for keys of any type.
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ use crate::{
     store::{Collection, ENTRY_BYTES, Entry, Fields, List, Now, Order, Set},
 };
 
-/// A subcommand of OBJECT, which says something of a key that is there.
+/// Defines an OBJECT subcommand that inspects an existing key.
 macro_rules! object {
     ($name:literal, $of:expr) => {
         read($name, 3, |reader, args| reader.entry(&args[2]).map_or(Ok(Value::Null), $of))
@@ -172,7 +172,7 @@ fn flush(writer: &mut Writer<'_>, args: &[Bytes], all: bool) -> Answer {
     Ok(Value::OK)
 }
 
-/// The database of a number.
+/// Parses a database number.
 pub(super) fn database(args: &[Bytes], at: usize) -> Result<Database, Value> {
     let number = integer(args, at)?;
     if i32::try_from(number).is_err() {
@@ -228,7 +228,7 @@ fn move_key(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::Integer(1))
 }
 
-/// Takes as long as there are keys in both.
+/// Runs in time linear in the keys of both databases.
 fn swapdb(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     for (at, wrong) in [(1, "ERR invalid first DB index"), (2, "ERR invalid second DB index")] {
         integer(args, at).map_err(|_| Value::error(wrong))?;
@@ -264,7 +264,7 @@ fn rename(writer: &mut Writer<'_>, args: &[Bytes], replaces: bool) -> Result<boo
     Ok(true)
 }
 
-/// Each node counts for itself how often keys are used, to choose which go.
+/// Each node counts key accesses locally, for eviction.
 fn frequency(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     if reader.entry(&args[2]).is_none() {
         return Ok(Value::Null);
@@ -282,7 +282,7 @@ fn frequency(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 const NO_FREQUENCY: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
      switching between policies at runtime LRU and LFU data will take some time to adjust.";
 
-/// A list is packed up to so many bytes.
+/// Maximum size of a list that is reported as packed.
 const PACKED_LIST_BYTES: u64 = 8192;
 
 fn encoding(entry: &Entry) -> Answer {
@@ -342,7 +342,7 @@ fn keys(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::Array(found))
 }
 
-/// Looks from any place on, and then from the beginning.
+/// Searches from a random position and wraps around.
 fn randomkey(reader: &Reader<'_>, _: &[Bytes]) -> Answer {
     let chance = reader.chance();
     let place = ((chance >> 32) as u16 % HASH_SLOT_COUNT, chance as u32);
@@ -350,8 +350,8 @@ fn randomkey(reader: &Reader<'_>, _: &[Bytes]) -> Answer {
     Ok(found.map_or(Value::Null, |(_, entry)| Value::bulk(Bytes::copy_from_slice(entry.key()))))
 }
 
-/// A cursor names the place from which SCAN goes on: the hash slot above the hash of the key. What was there all
-/// the time is met, whatever else has come and gone.
+/// The cursor holds the hash slot in its upper bits and the key hash in its lower bits. A full scan
+/// returns every key that existed throughout, despite concurrent changes.
 fn scan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let cursor = std::str::from_utf8(&args[1]).ok().and_then(|text| text.parse::<u64>().ok());
     let cursor = cursor.ok_or_else(|| Value::error("ERR invalid cursor"))?;
@@ -392,7 +392,7 @@ fn scan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::Array(vec![Value::bulk(next.to_string()), Value::Array(found)]))
 }
 
-/// Entries outside the database, and those that are due, are passed over.
+/// Whether an entry belongs to `database` and has not expired.
 pub(super) fn is_seen(entry: &Entry, database: Database, now: Now) -> bool {
     entry.address().database == database && !entry.has_expired(now)
 }

@@ -50,7 +50,7 @@ pub(super) fn lcs(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         stored.map(|stored| stored.map(Text::into_bytes).unwrap_or_default())
     };
     if reader.is_corrected() {
-        // As Redis does, it looks at the keys first.
+        // Check the keys before the options, as Redis does.
         value(1)?;
         value(2)?;
     }
@@ -63,7 +63,7 @@ pub(super) fn lcs(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
             "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
         ));
     }
-    // By the lengths of two beginnings: how long their longest common subsequence is.
+    // The LCS length for each pair of prefix lengths.
     let mut lengths = vec![0_u32; cells];
     for i in 1..=a.len() {
         for j in 1..=b.len() {
@@ -78,7 +78,7 @@ pub(super) fn lcs(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         return Ok(Value::Integer(total.into()));
     }
     let (mut i, mut j, mut common, mut matches) = (a.len(), b.len(), vec![], vec![]);
-    // Where the match that is being followed begins and ends, in both.
+    // The bounds of the current match in both strings.
     let mut open: Option<([usize; 2], [usize; 2])> = None;
     while i > 0 && j > 0 {
         let is_match = a[i - 1] == b[j - 1];

@@ -1,4 +1,4 @@
-//! Lists: elements in order, quick at both ends.
+//! List commands. Access is fast at both ends.
 
 use bytes::Bytes;
 
@@ -134,7 +134,7 @@ impl End {
         items.remove(if self == End::Left { 0 } else { items.len() - 1 })
     }
 
-    /// Redis' names for what is put there, and taken from there.
+    /// Returns the event names for a push and a pop at this end.
     fn events(self) -> (&'static str, &'static str) {
         match self {
             End::Left => ("lpush", "lpop"),
@@ -163,7 +163,7 @@ fn push(writer: &mut Writer<'_>, args: &[Bytes], end: End, only_there: bool) -> 
     Ok(Value::count(len as u64))
 }
 
-/// Takes elements, which were answered already.
+/// Removes elements that are already copied into the reply.
 fn take(writer: &mut Writer<'_>, key: &[u8], end: End, count: usize) -> Result<(), Value> {
     writer.change(key, |List(items): &mut List| {
         (0..count.min(items.len())).for_each(|_| drop(end.pop(items)));
@@ -200,7 +200,7 @@ pub(super) fn rpop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     pop(writer, args, End::Right, "rpop")
 }
 
-/// What LMPOP is asked for: the keys, from which end, and how many.
+/// Parses the arguments of LMPOP: keys, end and count.
 pub(super) fn read_lmpop(args: &[Bytes]) -> Result<(&[Bytes], End, usize), Value> {
     let (keys, at) = counted(args, 1, "ERR numkeys should be greater than 0")?;
     let end = End::read(args.get(at).map_or(&[], |word| word))?;
@@ -301,7 +301,7 @@ fn lrem(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if found.is_empty() {
         return Ok(Value::Integer(0));
     }
-    // The last ones first: so the places of the others stay.
+    // Remove from the back, so that the remaining indexes stay valid.
     found.sort_unstable();
     writer.change(&args[1], |List(items): &mut List| {
         found.iter().rev().for_each(|at| drop(items.remove(*at)));
@@ -324,7 +324,7 @@ fn ltrim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::OK)
 }
 
-/// From which match on LPOS looks; negative: from the end.
+/// Parses the RANK of LPOS. A negative rank counts from the end.
 fn rank_of(args: &[Bytes], at: usize) -> Result<i64, Value> {
     let rank = integer(args, at)?;
     if rank == 0 {

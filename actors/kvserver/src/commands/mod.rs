@@ -1,7 +1,7 @@
-//! Redis' commands on the store: one table, and a function for each.
+//! The Redis commands: one table, and one function per command.
 //!
-//! The functions run where an entry of the log is applied, or behind a read barrier. So they know no clock
-//! but log time, and no randomness: every replica gives the same answer.
+//! The functions run when a log entry is applied, or after a read barrier. Every replica must give
+//! the same reply, so they use no randomness and no clock except log time.
 
 mod answers;
 mod arguments;
@@ -57,52 +57,52 @@ use crate::{
     },
 };
 
-/// Reads a number that may have a point.
+/// A parser for floating-point numbers.
 type ReadFloat = fn(&[u8]) -> Option<f64>;
 
-/// The answer; an error is one that a person can read.
+/// A command's reply, or a human-readable error.
 pub(crate) type Answer = Result<Value, Value>;
 
-/// How a command is carried out.
+/// A command's handler.
 #[derive(Clone, Copy)]
 pub(crate) enum Run {
-    /// It leaves the store as it is.
+    /// Only reads the store.
     Read(fn(&Reader<'_>, &[Bytes]) -> Answer),
-    /// The same; where it finds nothing, its client may wait.
+    /// Only reads the store, but the client may block if there is no data.
     ReadOrWait(fn(&Reader<'_>, &[Bytes]) -> Answer),
-    /// It may change it.
+    /// May modify the store.
     Write(fn(&mut Writer<'_>, &[Bytes]) -> Answer),
 }
 
-/// What a command sees that leaves the store as it is.
+/// The execution context of a read-only command.
 pub(crate) struct Reader<'a> {
     store: &'a Store,
     database: Database,
-    /// When it is answered.
+    /// The time of execution.
     now: Now,
-    /// The time of day when it was asked.
+    /// Unix time of the request.
     unix_us: u64,
-    /// Which hash slots it is about, if it names no keys.
+    /// The hash slots that a keyless command covers.
     slots: &'a [(u16, u16)],
-    /// Whether it is carried out by one replica only, which may tell of itself.
+    /// Whether only one replica executes the command, so that the reply may expose local state.
     is_alone: bool,
 }
 
 /// All hash slots, from the first through the last.
 const ALL_SLOTS: &[(u16, u16)] = &[(0, HASH_SLOT_COUNT - 1)];
 
-/// Those that a command is about which names no keys.
+/// Returns the hash slots that a keyless command covers.
 fn slots_of(call: &RedisCall) -> &[(u16, u16)] {
     if call.slots.is_empty() { ALL_SLOTS } else { &call.slots }
 }
 
-/// What a key holds, if that is a string.
+/// Returns the entry's string. Fails for other types.
 fn string(entry: Option<&Entry>) -> Result<Option<Text>, Value> {
     let text = |entry: &Entry| entry.text().ok_or_else(|| Value::error(errors::WRONG_TYPE));
     entry.map(text).transpose()
 }
 
-/// What a key holds, if that is of this type; one that is absent holds nothing of it.
+/// Returns the entry's collection, or an empty one for an absent key. Fails for other types.
 fn typed<C: Typed>(entry: Option<&Entry>) -> Result<&C, Value> {
     let Some(entry) = entry else { return Ok(C::none()) };
     let collection = entry.collection().and_then(|collection| C::of(collection));
@@ -124,12 +124,12 @@ impl Reader<'_> {
         typed(self.entry(key))
     }
 
-    /// The same; `None`: the key is absent.
+    /// Like `typed`, but returns `None` for an absent key.
     fn present<C: Typed>(&self, key: &[u8]) -> Result<Option<&C>, Value> {
         self.entry(key).map(|entry| typed(Some(entry))).transpose()
     }
 
-    /// Entries of the database that come after a place, by hash slot and hash of the key.
+    /// Iterates over the database's entries from `place`, ordered by hash slot and key hash.
     fn entries_from(&self, place: (u16, u32)) -> impl Iterator<Item = (u16, &Entry)> {
         let slots = self.slots.iter();
         let entries =
@@ -148,7 +148,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The slot behind the last one that this is about; `None` if there is no other one.
+    /// Returns the slot after the last covered one, if any.
     fn slot_behind(&self) -> Option<u16> {
         self.slots.last().map(|(_, last)| last + 1).filter(|slot| *slot < HASH_SLOT_COUNT)
     }
@@ -157,33 +157,33 @@ impl Reader<'_> {
         self.store.functions()
     }
 
-    /// How much the store may hold.
     fn limit(&self) -> MemoryLimit {
         self.store.limit()
     }
 
-    /// Whether commands are right that the former version has wrong: see [`CORRECTIONS`].
+    /// Whether the bug fixes of [`CORRECTIONS`] are active.
     fn is_corrected(&self) -> bool {
         self.store.level() >= CORRECTIONS
     }
 
-    /// How scores and their like are read.
+    /// Returns the float parser for the current feature level.
     fn float(&self) -> ReadFloat {
         sorted_sets::read_float(self.is_corrected())
     }
 
-    /// How often a key was used here. `None`: all replicas answer, and would differ.
+    /// Returns a key's local access frequency. Returns `None` if all replicas execute the command,
+    /// because their values differ.
     fn frequency(&self, key: &[u8]) -> Option<u8> {
         let frequency = self.store.frequency(Address { database: self.database, key });
         frequency.filter(|_| self.is_alone)
     }
 
-    /// A number that clients cannot foresee, for answers that are anybody's guess.
+    /// Returns a seed for random replies that clients cannot predict.
     fn chance(&self) -> u64 {
         mix(self.unix_us)
     }
 
-    /// Whether no key is elsewhere.
+    /// Whether the command can access all hash slots.
     fn has_all_keys(&self) -> bool {
         self.store.served() == (0..=HASH_SLOT_COUNT - 1)
     }
@@ -197,24 +197,24 @@ impl Reader<'_> {
     }
 }
 
-/// Spreads what differs in few bits over all of them, by the steps of SplitMix64.
+/// Mixes the bits of a number with the steps of SplitMix64.
 pub(crate) fn mix(number: u64) -> u64 {
     let mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb)
 }
 
-/// What a command sees that may change the store.
+/// The execution context of a write command.
 pub(crate) struct Writer<'a> {
     store: &'a mut Store,
     database: Database,
-    /// The time of day when it was asked.
+    /// Unix time of the request.
     unix_us: u64,
-    /// Which hash slots it is about, if it names no keys.
+    /// The hash slots that a keyless command covers.
     slots: &'a [(u16, u16)],
-    /// Whose rules the commands of a script have to keep; empty: nobody's.
+    /// The user whose ACL rules apply to a script's commands. Empty means unrestricted.
     user: &'a Bytes,
-    /// Whether it was an operation before there were commands.
+    /// Whether the command arrived as a legacy operation.
     is_old: bool,
 }
 
@@ -228,7 +228,7 @@ impl Writer<'_> {
         string(self.entry(key))
     }
 
-    /// The same, for the commands that took a key of another type for an empty string below [`CORRECTIONS`].
+    /// Like `string`, but treats other types as an empty string below [`CORRECTIONS`].
     fn string_to_change(&self, key: &[u8]) -> Result<Option<Text>, Value> {
         match self.is_corrected() || self.is_old {
             true => self.string(key),
@@ -236,12 +236,12 @@ impl Writer<'_> {
         }
     }
 
-    /// Whether commands are right that the former version has wrong: see [`CORRECTIONS`].
+    /// Whether the bug fixes of [`CORRECTIONS`] are active.
     fn is_corrected(&self) -> bool {
         self.store.level() >= CORRECTIONS
     }
 
-    /// How scores and their like are read.
+    /// Returns the float parser for the current feature level.
     fn float(&self) -> ReadFloat {
         sorted_sets::read_float(self.is_corrected())
     }
@@ -251,12 +251,12 @@ impl Writer<'_> {
         typed(self.entry(key))
     }
 
-    /// The same; `None`: the key is absent.
+    /// Like `typed`, but returns `None` for an absent key.
     fn present<C: Typed>(&self, key: &[u8]) -> Result<Option<&C>, Value> {
         self.entry(key).map(|entry| typed(Some(entry))).transpose()
     }
 
-    /// Changes what a key holds of this type, or makes it. What is empty then is gone.
+    /// Modifies a key's collection, creating it if needed. Removes the key if the result is empty.
     fn change<C: Typed, T>(
         &mut self,
         key: &[u8],
@@ -265,7 +265,7 @@ impl Writer<'_> {
         self.change_to(key, Version::next, change)
     }
 
-    /// The same for a stream's metadata. In Redis such a change does not affect WATCH.
+    /// Modifies a stream's metadata. As in Redis, this does not affect WATCH.
     fn change_unwatched<T>(
         &mut self,
         key: &[u8],
@@ -287,7 +287,7 @@ impl Writer<'_> {
         changed.ok_or_else(|| Value::error(errors::WRONG_TYPE))
     }
 
-    /// Stores a collection in the place of whatever a key holds; if it is empty, the key is gone.
+    /// Overwrites a key with a collection. An empty collection removes the key.
     fn put_collection(&mut self, key: &[u8], collection: Collection) -> Answer {
         if collection.is_empty() {
             self.remove(key);
@@ -296,12 +296,12 @@ impl Writer<'_> {
         self.keep(key, Content::Collection(&triomphe::Arc::new(collection)), None)
     }
 
-    /// Whether no key is elsewhere.
+    /// Whether the command can access all hash slots.
     fn has_all_keys(&self) -> bool {
         self.store.served() == (0..=HASH_SLOT_COUNT - 1)
     }
 
-    /// Whether there can be such a key.
+    /// Fails if the key is too long.
     fn check_key(&self, key: &[u8]) -> Result<(), Value> {
         match key.len() > KEY_BYTES_MAX {
             true => Err(Value::error(errors::STRING_TOO_LONG)),
@@ -314,12 +314,12 @@ impl Writer<'_> {
         self.store.notes_changes()
     }
 
-    /// What follows has these names for clients that listen: where a key is stored, and where it is removed.
+    /// Sets the keyspace event names for subsequent writes and removals.
     fn name_changes(&mut self, stored: &'static str, removed: &'static str) {
         self.store.name_changes(stored, removed);
     }
 
-    /// Something more has happened to a key, for clients that listen.
+    /// Records an additional keyspace event.
     fn note(&mut self, key: &[u8], name: &'static str) {
         self.store.note(Address { database: self.database, key }, name);
     }
@@ -333,12 +333,12 @@ impl Writer<'_> {
         self.database
     }
 
-    /// The same store, with the keys of another database.
+    /// Returns a writer for another database.
     fn among(&mut self, database: Database) -> Writer<'_> {
         Writer { store: self.store, database, ..*self }
     }
 
-    /// Whether it is about all hash slots there are.
+    /// Whether the command covers all hash slots.
     fn is_about_all(&self) -> bool {
         self.slots == ALL_SLOTS
     }
@@ -351,12 +351,11 @@ impl Writer<'_> {
         self.store.functions_mut()
     }
 
-    /// How much the store may hold, to be changed.
     fn limit(&mut self) -> &mut MemoryLimit {
         self.store.limit_mut()
     }
 
-    /// All entries of the database that are not due.
+    /// Returns all unexpired entries of the database.
     fn all(&self) -> Vec<Entry> {
         let slots = self.slots.iter();
         let entries =
@@ -365,24 +364,24 @@ impl Writer<'_> {
         entries.map(|(_, entry)| entry).filter(is_seen).cloned().collect()
     }
 
-    /// Removes all keys of the database, or of all.
+    /// Removes all keys of this database, or of all databases.
     fn flush(&mut self, all: bool) {
         for (first, last) in self.slots {
             self.store.flush((!all).then_some(self.database), *first..=*last);
         }
     }
 
-    /// Stores a value that is not too long. Without a deadline it stays for ever.
+    /// Stores a string with an optional deadline. Fails if it is too long.
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8], deadline: Option<Deadline>) -> Answer {
         self.keep(key, Content::String(value), deadline)
     }
 
-    /// The same, of a value that is given in parts.
+    /// Like `put`, for a value given in parts.
     fn put_parts(&mut self, key: &[u8], value: &[&[u8]], deadline: Option<Deadline>) -> Answer {
         self.keep(key, Content::Parts(value), deadline)
     }
 
-    /// The same, of anything.
+    /// Like `put`, for content of any type.
     fn keep(&mut self, key: &[u8], content: Content<'_>, deadline: Option<Deadline>) -> Answer {
         let address = Address { database: self.database, key };
         match self.store.put_checked(address, content, deadline) {
@@ -391,7 +390,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Stores an entry of a backup, or a part of its collection. Gives its version.
+    /// Restores a backup entry, or part of its collection. Returns its version.
     fn put_back(
         &mut self,
         key: &[u8],
@@ -427,14 +426,14 @@ impl Writer<'_> {
     }
 }
 
-/// Carries out a command.
+/// Executes a command.
 pub(crate) fn apply(store: &mut Store, call: &RedisCall) -> Value {
     let (time_ms, is_old) = (store.time_ms(), call.form == Form::Old);
     if !is_old || call.unix_us > 0 {
         store.expire_for(call);
     }
     let command = match command_of(call) {
-        // Replicas of a version that does not know it say so.
+        // Reply like the older replicas, which do not know the command.
         Ok(command) if call.form == Form::Named && !command.is_known_at(store.level()) => {
             return unknown();
         }
@@ -457,16 +456,16 @@ pub(crate) fn apply(store: &mut Store, call: &RedisCall) -> Value {
     }
 }
 
-/// Executes a command without blocking, as one of several.
+/// Executes a command of a transaction or script, without blocking.
 pub(crate) fn apply_at_once(store: &mut Store, call: &RedisCall) -> Value {
     match apply(store, call) {
-        // What it would wait for.
+        // A push holds the stream ids that the command would block on.
         Value::Push(_) => NOTHING,
         answer => answer,
     }
 }
 
-/// Answers a command that leaves the store as it is, at this log time.
+/// Executes a read-only command at log time `time_ms`.
 pub(crate) fn query(store: &Store, call: &RedisCall, time_ms: u64) -> Value {
     read(store, call, time_ms, true)
 }
@@ -480,7 +479,7 @@ fn read(store: &Store, call: &RedisCall, time_ms: u64, is_alone: bool) -> Value 
         Ok(run) => {
             let readiness = blocking::readiness(&reader, &call.args).filter(|_| call.is_read);
             match (readiness, run) {
-                // Its client waits for this.
+                // A blocked client is polling for data.
                 (Some(readiness), _) => readiness,
                 (None, Run::ReadOrWait(run)) => {
                     run(&reader, &call.args).unwrap_or_else(|error| error)

@@ -1,10 +1,10 @@
-//! The numbers by which logs name commands.
+//! The numbers that identify commands in the log.
 
 use std::sync::LazyLock;
 
 use super::{StoreCommand, find};
 
-/// The place of a name is its number, for ever: logs have it. New ones come at the end.
+/// A name's index is its number in the log and must never change. Append new commands.
 #[rustfmt::skip]
 const NAMES: &[&str] = &[
     "acl", "append", "bitcount", "bitfield", "bitfield_ro", "bitop", "bitpos", "blmove", "blmpop",
@@ -60,7 +60,7 @@ mod tests {
             assert_eq!(found, Some(command.name), "each name stands there once");
         }
     }
-    /// Another order would make other commands of those in logs.
+    /// Reordering the names would change the meaning of existing logs.
     #[test]
     fn a_number_means_the_same_for_ever() {
         let sum = sum_of(NAMES[..199].join(" ").as_bytes());

@@ -1,4 +1,4 @@
-//! Collections in the form in which Redis dumps them, see [`dump`](super::dump).
+//! Redis' DUMP encodings of collections; see [`dump`](super::dump).
 //!
 //! ```text
 //! 1 list, 2 set, 4 hash, 5 sorted set   number of elements | elements one by one
@@ -9,8 +9,8 @@
 //! 24, 25 hash with deadlines            see `packed_hashes`
 //! listpack                              bytes u32 | number u16 | elements | 0xff
 //! ```
-//! The first four are written, since every version of Redis reads them. Of what Redis before 7.0 writes for small
-//! collections (ziplists) nothing is read.
+//! DUMP writes the first four types, because every Redis version reads them. RESTORE does not
+//! support ziplists, which Redis used for small collections before 7.0.
 
 use bytes::{Buf, BufMut};
 
@@ -60,7 +60,7 @@ pub(super) fn put_collection(bytes: &mut Vec<u8>, collection: &Collection, unix:
     }
 }
 
-/// Puts elements together as they come.
+/// Builds a collection element by element.
 enum Maker {
     List(List),
     Set(Set),
@@ -73,7 +73,7 @@ impl Maker {
         matches!(self, Maker::Hash(_) | Maker::SortedSet(_))
     }
 
-    /// Takes an element, with what belongs to it. `None`: it is there already, or its score is none.
+    /// Adds an element with its value or score. Returns `None` for a duplicate or an invalid score.
     fn take(&mut self, element: &[u8], other: &[u8]) -> Option<()> {
         let is_new = match self {
             Maker::List(List(items)) => {
@@ -104,7 +104,7 @@ impl Maker {
     }
 }
 
-/// Takes a collection from the front, whose type was this number.
+/// Consumes and decodes a collection with type number `kind`.
 pub(super) fn take_collection(
     kind: u8,
     value: &mut &[u8],
@@ -163,7 +163,7 @@ pub(super) fn take_collection(
     if collection.is_empty() { Err(BAD) } else { Ok(collection) }
 }
 
-/// An integer with a sign, little-endian, of up to eight bytes.
+/// Decodes a signed little-endian integer of up to eight bytes.
 fn signed(bytes: &[u8]) -> i64 {
     let sign = if bytes.last().is_some_and(|byte| byte >> 7 == 1) { 0xff } else { 0 };
     let mut wide = [sign; 8];
@@ -171,7 +171,7 @@ fn signed(bytes: &[u8]) -> i64 {
     i64::from_le_bytes(wide)
 }
 
-/// What is in a listpack.
+/// Decodes the elements of a listpack.
 pub(super) fn elements(mut pack: &[u8]) -> Option<Vec<Vec<u8>>> {
     let whole = pack.len();
     if pack.try_get_u32_le().ok()? as usize != whole {
@@ -182,7 +182,7 @@ pub(super) fn elements(mut pack: &[u8]) -> Option<Vec<Vec<u8>>> {
     while *pack.first()? != 0xff {
         let (element, used) = element(pack)?;
         elements.push(element);
-        // Behind each stands how long it is, in steps of seven bits.
+        // Each element is followed by its length, at seven bits per byte.
         let back = (1..5).take_while(|steps| used >> (7 * steps) > 0).count() + 1;
         pack = pack.get(used + back..)?;
     }

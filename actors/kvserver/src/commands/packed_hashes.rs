@@ -1,4 +1,4 @@
-//! Hashes of which fields have deadlines, in the forms in which Redis dumps them since 7.4 and Valkey since 9.0. See
+//! DUMP encodings of hashes with field deadlines, from Redis 7.4 and Valkey 9.0. See
 //! [`packed`](super::packed).
 //!
 //! ```text
@@ -6,8 +6,8 @@
 //! 24    earliest u64 | number of fields | deadline, field and value one by one
 //! 25    earliest u64 | a listpack of fields, values and deadlines, in a string
 //! ```
-//! Deadlines are milliseconds since 1970; those of 24 count from one before the earliest on. 0: it has none; -1 with
-//! Valkey.
+//! Deadlines are Unix milliseconds. In type 24 they are relative to `earliest - 1`. A field without
+//! a deadline has 0, or -1 in Valkey.
 
 use bytes::{Buf, BufMut};
 
@@ -27,7 +27,7 @@ pub(super) const READ: [u8; 2] = [WRITTEN, PACKED];
 /// The first type that only Valkey has.
 pub(super) const OF_VALKEY: u8 = 22;
 
-/// Adds a hash of which a field has a deadline.
+/// Encodes a hash that has field deadlines.
 pub(super) fn put_hash(bytes: &mut Vec<u8>, hash: &Hash, unix: Unix) {
     let earliest = unix.of_log(hash.due().time_ms(unix).unwrap_or_default());
     bytes.put_i64_le(earliest);
@@ -42,7 +42,7 @@ pub(super) fn put_hash(bytes: &mut Vec<u8>, hash: &Hash, unix: Unix) {
     }
 }
 
-/// Adds a field to a hash that is read, with its deadline.
+/// Adds a decoded field and its deadline to `hash`.
 fn add(hash: &mut Hash, field: &[u8], value: &[u8], at: Option<i64>, unix: Unix) -> Option<()> {
     let is_new = hash.put(field, value);
     if let Some(at) = at {
@@ -52,7 +52,7 @@ fn add(hash: &mut Hash, field: &[u8], value: &[u8], at: Option<i64>, unix: Unix)
     is_new.then_some(())
 }
 
-/// Takes a hash from the front that Valkey has dumped, whose type was this number.
+/// Consumes and decodes a hash with Valkey's type number `kind`.
 pub(super) fn take_hash_of_valkey(
     kind: u8,
     value: &mut &[u8],
@@ -70,7 +70,7 @@ pub(super) fn take_hash_of_valkey(
     if hash.fields().len() == 0 { Err(BAD) } else { Ok(hash) }
 }
 
-/// Takes a hash from the front, whose type was this number.
+/// Consumes and decodes a hash with type number `kind`.
 pub(super) fn take_hash(kind: u8, value: &mut &[u8], unix: Unix) -> Result<Hash, &'static str> {
     let mut hash = Hash::default();
     let mut take = |field: &[u8], value: &[u8], at: i64| {

@@ -1,4 +1,4 @@
-//! Streams in the form in which Redis dumps them, see [`dump`](super::dump).
+//! Redis' DUMP encodings of streams; see [`dump`](super::dump).
 //!
 //! ```text
 //! 15 stream     number of nodes, then each: its first id | a listpack       in strings
@@ -12,7 +12,7 @@
 //!                 flags | milliseconds and number above the first id | number of fields and fields, or as above |
 //!                 values | elements of this entry
 //! ```
-//! 19 is written, which Redis 7.0 and all later ones read.
+//! DUMP writes type 19, which Redis 7.0 and later can read.
 
 use bytes::{Buf, BufMut};
 
@@ -22,16 +22,17 @@ use super::{
 };
 use crate::store::{Consumer, Group, Head, Id, Pending, Stream, fields};
 
-/// What is written.
+/// The type number that DUMP writes.
 pub(super) const WRITTEN: u8 = 19;
-/// What is read: without and with what is known of all entries, and with the time when consumers were active.
+/// The type numbers that RESTORE accepts. 19 adds stream metadata, and 21 adds consumers' active
+/// times.
 pub(super) const READ: [u8; 3] = [15, WRITTEN, 21];
 
 /// An entry has the same fields as the node.
 const HAS_FIELDS_OF_NODE: i64 = 2;
 const IS_REMOVED: i64 = 1;
 
-/// A node holds so many entries and bytes, as in Redis.
+/// Maximum entries and bytes per node, as in Redis.
 const NODE_ENTRIES: usize = 100;
 const NODE_BYTES: usize = 4096;
 
@@ -42,7 +43,7 @@ struct Listpack {
 }
 
 impl Listpack {
-    /// Ends an element that began at a place: behind it stands how long it is.
+    /// Finishes the element that starts at `from` by appending its length.
     fn end(&mut self, from: usize) {
         let length = self.bytes.len() - from;
         let steps = (1..5).take_while(|steps| length >> (7 * steps) > 0).count();
@@ -95,7 +96,7 @@ fn put_id(bytes: &mut Vec<u8>, id: Id) {
     put_length(bytes, id.number() as usize);
 }
 
-/// Adds bytes as a string, also if they look like a number.
+/// Appends bytes as a string, even if they look like a number.
 fn put_raw(bytes: &mut Vec<u8>, text: &[u8]) {
     put_length(bytes, text.len());
     bytes.extend_from_slice(text);
@@ -163,7 +164,7 @@ fn take_id(value: &mut &[u8]) -> Result<Id, &'static str> {
     Ok(Id::new(take_number(value)?, take_number(value)?))
 }
 
-/// Takes the entries of a node. `None`: it is none.
+/// Decodes a node's entries into `stream`. Returns `None` if the node is invalid.
 fn take_node(first: Id, pack: &[u8], stream: &mut Stream) -> Option<()> {
     let elements = elements(pack)?;
     let mut rest = &elements[..];
@@ -207,7 +208,7 @@ fn take_node(first: Id, pack: &[u8], stream: &mut Stream) -> Option<()> {
     Some(())
 }
 
-/// Takes a stream from the front, whose type was this number.
+/// Consumes and decodes a stream with type number `kind`.
 pub(super) fn take_stream(kind: u8, value: &mut &[u8]) -> Result<Stream, &'static str> {
     let mut stream = Stream::new();
     stream.set_head(Head::default());
@@ -261,7 +262,7 @@ fn take_group(kind: u8, value: &mut &[u8], stream: &mut Stream) -> Result<(), &'
             stream.give(&name, id, &Pending { consumer, given, times });
         }
     }
-    // Each is with somebody.
+    // Every pending entry must belong to a consumer.
     if pending.is_empty() { Ok(()) } else { Err(BAD) }
 }
 

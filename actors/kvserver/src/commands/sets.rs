@@ -1,4 +1,4 @@
-//! Sets: members, each once.
+//! Set commands.
 
 use bytes::Bytes;
 
@@ -148,7 +148,7 @@ fn spop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     }
     let count = if args.len() > 2 { Some(how_many(args, 2)?) } else { None };
     let set: &Set = writer.typed(&args[1])?;
-    // The same on all replicas: it stands in the log when the client has asked.
+    // The seed is the same on all replicas, because the request's timestamp is in the log.
     let chance = mix(writer.unix_us ^ set.0.len() as u64);
     let wanted = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
     let places = chosen(wanted, set.0.len(), chance);
@@ -189,12 +189,11 @@ fn sscan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     Scan::answer(next, found.map(bulk))
 }
 
-/// Some sets at one moment.
 fn sets<'a>(reader: &'a Reader<'_>, keys: &[Bytes]) -> Result<Vec<&'a Set>, Value> {
     keys.iter().map(|key| reader.typed(key)).collect()
 }
 
-/// What some sets amount to.
+/// A set operation, such as union.
 type Of = for<'a> fn(&[&'a Set]) -> Vec<&'a [u8]>;
 
 fn members(set: &Set) -> impl Iterator<Item = &[u8]> {
@@ -203,7 +202,7 @@ fn members(set: &Set) -> impl Iterator<Item = &[u8]> {
 
 fn union<'a>(sets: &[&'a Set]) -> Vec<&'a [u8]> {
     let mut found = Set::default();
-    // Each where it stands first.
+    // Keep the first occurrence of each member.
     sets.iter().flat_map(|set| members(set)).filter(|member| found.0.put(member, b"")).collect()
 }
 

@@ -1,4 +1,4 @@
-//! SORT: the elements of a list, a set or a sorted set in order, or what other keys hold for each.
+//! SORT for lists, sets and sorted sets, with lookups in other keys.
 
 use bytes::Bytes;
 
@@ -31,25 +31,26 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         ),
 ];
 
-/// What SORT is asked for.
+/// The arguments of SORT.
 #[derive(Default)]
 struct Sort<'a> {
-    /// An element is as much as the key of this pattern holds; `None`: as itself.
+    /// The BY pattern. `None` sorts by the elements themselves.
     by: Option<&'a [u8]>,
-    /// Elements stay as they stand.
+    /// Keep the existing order.
     is_unsorted: bool,
     is_text: bool,
     is_descending: bool,
     skipped: usize,
-    /// At most so many; `None`: all.
+    /// Maximum number of results; `None` means all.
     count: Option<usize>,
-    /// What is given for each element; nothing: the element.
+    /// The GET patterns. Without any, SORT returns the elements themselves.
     get: Vec<&'a [u8]>,
     destination: Option<&'a Bytes>,
 }
 
 impl<'a> Sort<'a> {
-    /// Reads the arguments behind the key. Patterns lead to any key: where not all are here, they are refused.
+    /// Parses the arguments after the key. Patterns can refer to any key, so they require
+    /// `has_all`.
     fn read(args: &'a [Bytes], may_store: bool, has_all: bool) -> Result<Sort<'a>, Value> {
         let refused =
             |word: &str| Value::error(format!("ERR {word} option of SORT denied in cluster mode."));
@@ -89,7 +90,7 @@ impl<'a> Sort<'a> {
         Ok(sort)
     }
 
-    /// What is to be given, in order. `find` gives what a key holds.
+    /// Returns the sorted results. `find` looks up a key.
     fn run<'e>(
         &self,
         key: &[u8],
@@ -97,7 +98,7 @@ impl<'a> Sort<'a> {
         float: ReadFloat,
     ) -> Result<Vec<Option<&'e [u8]>>, Value> {
         let (mut elements, is_set) = elements(find(key))?;
-        // A set has no order of its own, and what is stored must have one.
+        // A set is unordered, but a stored result needs a defined order.
         let by = self.by.filter(|_| !self.is_unsorted);
         if self.is_unsorted && !is_set {
             if self.is_descending {
@@ -138,7 +139,7 @@ impl<'a> Sort<'a> {
     }
 }
 
-/// The elements of a collection, and whether they stand in no order.
+/// Returns a collection's elements, and whether they are unordered.
 fn elements(entry: Option<&Entry>) -> Result<(Vec<&[u8]>, bool), Value> {
     let Some(entry) = entry else { return Ok((vec![], false)) };
     match entry.collection().map(|collection| &**collection) {
@@ -153,7 +154,7 @@ fn elements(entry: Option<&Entry>) -> Result<(Vec<&[u8]>, bool), Value> {
     }
 }
 
-/// A number as C reads one, which takes nothing for 0.
+/// Parses a number as C does: an empty string is 0.
 fn number(text: &[u8], float: ReadFloat) -> Option<f64> {
     if text.is_empty() {
         return Some(0.0);
@@ -163,7 +164,7 @@ fn number(text: &[u8], float: ReadFloat) -> Option<f64> {
     (!is_too_large).then_some(number)
 }
 
-/// What a pattern leads to: the element stands for its `*`, and behind `->` stands a field of a hash.
+/// Looks up a pattern. `element` replaces the `*`, and `->` selects a hash field.
 fn follow<'e>(
     pattern: &[u8],
     element: &'e [u8],

@@ -228,19 +228,19 @@ const fn read(
     StoreCommand::new(name, arity, "sorted-set", Run::Read(run)).flags("readonly").since("1.2.0")
 }
 
-/// Reads a number as C does, but for hexadecimal ones. What is too large for 64 bits is infinite.
+/// Parses a number as C does, except for hexadecimal. Overflow gives infinity.
 fn float(text: &[u8]) -> Option<f64> {
     let number: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
     (!number.is_nan()).then_some(number)
 }
 
-/// The same for all but the ends of ranges: what is too large or too small for 64 bits is refused.
+/// Like `float`, but rejects overflow and underflow. Used for everything except range bounds.
 fn float_in_range(text: &[u8]) -> Option<f64> {
     let number = float(text)?;
     let mut digits = text.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
     let is_in_range = match number {
         0.0 => !digits.any(|byte| (b'1'..=b'9').contains(byte)),
-        // Written as a word.
+        // Accept infinity only if it is spelled out.
         number if number.is_infinite() => !digits.any(u8::is_ascii_digit),
         _ => true,
     };
@@ -323,9 +323,9 @@ pub(super) fn zadd(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         if adds {
             writer.name_changes("zincr", "del");
         }
-        // One member may be named several times: each sees what those before have done.
+        // A member may repeat. Each occurrence sees the earlier updates.
         writer.change(&args[1], |set: &mut SortedSet| {
-            // To look for the first one again would take time.
+            // Reuse the lookup of the first member.
             let mut known = Some(former);
             for (member, given) in members {
                 let former = known.take().unwrap_or_else(|| set.score(member));
@@ -368,7 +368,7 @@ fn zrem(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::count(writer.change(&args[1], remove)? as u64))
 }
 
-/// Removes the members at some places.
+/// Removes the members in a range of ranks.
 fn remove(
     writer: &mut Writer<'_>,
     key: &[u8],
@@ -428,7 +428,7 @@ pub(super) fn zpopmin(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     pop(writer, args, false, "zpopmin")
 }
 
-/// What ZMPOP is asked for: the keys, whether the highest scores, and how many.
+/// Parses the arguments of ZMPOP: keys, whether MAX is given, and count.
 pub(super) fn read_zmpop(args: &[Bytes]) -> Result<(&[Bytes], bool, usize), Value> {
     let (keys, at) = counted(args, 1, "ERR numkeys should be greater than 0")?;
     let highest = match args.get(at) {
@@ -478,7 +478,7 @@ fn rank(reader: &Reader<'_>, args: &[Bytes], from_end: bool, command: &str) -> A
     })
 }
 
-/// Between two scores.
+/// A score range.
 struct Scores(Bound<f64>, Bound<f64>);
 
 impl Scores {
@@ -493,7 +493,7 @@ impl Scores {
 
     fn places(&self, set: &SortedSet) -> Range<usize> {
         let from = set.below(self.0);
-        // Those above the upper end begin where it ends.
+        // The range ends at the first member above the upper bound.
         let to = match self.1 {
             Bound::Included(score) => set.below(Bound::Excluded(score)),
             Bound::Excluded(score) => set.below(Bound::Included(score)),
@@ -503,7 +503,7 @@ impl Scores {
     }
 }
 
-/// Between two members, of which `None` is before all others or behind them.
+/// A lexicographic range of members.
 struct Members<'a>(End<'a>, End<'a>);
 
 enum End<'a> {
@@ -525,7 +525,7 @@ impl<'a> Members<'a> {
         members.ok_or_else(|| Value::error("ERR min or max not valid string range item"))
     }
 
-    /// Where they stand. `from_end`: they are looked for from the last member on.
+    /// Returns the ranks in the range. `from_end` searches backwards from the last member.
     fn places(&self, set: &SortedSet, from_end: bool, is_corrected: bool) -> Range<usize> {
         let scores = [set.iter().next(), set.iter().next_back()].map(|end| end.map(|(_, s)| s));
         if is_corrected && scores[0] != scores[1] {
@@ -547,8 +547,9 @@ impl<'a> Members<'a> {
 }
 
 impl Members<'_> {
-    /// Members of several scores are in no order that could be searched. As in Redis those are given that follow the
-    /// first one which is behind one end, up to the first which is not before the other end.
+    /// Scans linearly, because members with different scores are not in lexicographic order. As in
+    /// Redis, the result starts at the first member within one bound and stops at the first member
+    /// outside the other.
     fn run(&self, set: &SortedSet, from_end: bool) -> Range<usize> {
         let is_behind = |(member, _): &(&[u8], f64)| match self.0 {
             End::First => true,
@@ -584,17 +585,17 @@ impl Members<'_> {
     }
 }
 
-/// By what a command gives a range. `true`: the last one comes first, and so does the upper end.
+/// The kind of range. `true` reverses the results and puts the upper bound first.
 #[derive(Clone, Copy)]
 enum By {
-    /// Its arguments say so.
+    /// The options select the kind.
     Any,
     Places(bool),
     Scores(bool),
     Members(bool),
 }
 
-/// What ZRANGE and its like are asked for.
+/// The arguments of ZRANGE and related commands.
 struct RangeQuery {
     places: Range<usize>,
     from_end: bool,
@@ -602,7 +603,7 @@ struct RangeQuery {
 }
 
 impl RangeQuery {
-    /// Reads the arguments from the lower end on.
+    /// Parses the arguments, starting at the first bound.
     fn read<'a>(
         found: impl FnOnce() -> Result<&'a SortedSet, Value>,
         args: &[Bytes],
@@ -644,7 +645,7 @@ impl RangeQuery {
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
-        // The bounds are looked at first, then the type.
+        // Validate the bounds before the key's type.
         let (from, to) = match by {
             By::Scores(true) | By::Members(true) => (&args[1], &args[0]),
             _ => (&args[0], &args[1]),
@@ -737,11 +738,11 @@ fn zscan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     };
     let (next, found) = found.scan(scan.cursor, scan.count);
     let found = found.into_iter().filter(|(member, _)| scan.fits(member));
-    // Text in any protocol, as Redis has it.
+    // Scores are strings in both RESP2 and RESP3, as in Redis.
     Scan::answer(next, found.flat_map(|(member, score)| [bulk(member), Value::bulk(digits(score))]))
 }
 
-/// A score as text: the shortest one that stands for it.
+/// Formats a score as the shortest string that round-trips.
 pub fn digits(number: f64) -> String {
     const WHOLE: f64 = (i64::MAX / 2) as f64;
     if number.is_nan() {
@@ -756,7 +757,7 @@ pub fn digits(number: f64) -> String {
     let text = format!("{number:e}");
     let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
     let exponent: i32 = exponent.parse().unwrap_or(0);
-    // Written out, unless that takes many zeros.
+    // Use plain notation unless it needs many zeros.
     if (-7..21).contains(&exponent) {
         return number.to_string();
     }

@@ -1,4 +1,4 @@
-//! Groups of consumers: each entry of a stream goes to one of them, and is pending until that acknowledges it.
+//! Consumer groups. Each stream entry goes to one consumer and is pending until it is acknowledged.
 
 use std::collections::BTreeSet;
 
@@ -82,7 +82,7 @@ const fn info(
     read(name, arity, run).keys(2, 2, 1)
 }
 
-/// An error that quotes what a client has written.
+/// Builds an error that quotes client input.
 fn quoting<const N: usize>(parts: [&[u8]; N]) -> Value {
     Value::error(parts.concat())
 }
@@ -105,7 +105,7 @@ fn wrong_subcommand(args: &[Bytes]) -> Value {
     ])
 }
 
-/// The options of XGROUP CREATE and XGROUP SETID: how many entries were read, and whether a stream may be made.
+/// Parses ENTRIESREAD and MKSTREAM for XGROUP CREATE and XGROUP SETID.
 fn options(args: &[Bytes], creates: bool) -> Result<(Option<u64>, bool), Value> {
     let (mut read, mut makes, mut at) = (None, false, 5);
     while at < args.len() {
@@ -126,7 +126,7 @@ fn options(args: &[Bytes], creates: bool) -> Result<(Option<u64>, bool), Value> 
     Ok((read, makes))
 }
 
-/// The stream that XGROUP is about.
+/// Returns the stream for XGROUP. Fails if the key is absent.
 fn stream_of<'a>(writer: &'a Writer<'_>, key: &[u8]) -> Result<&'a Stream, Value> {
     let stream = writer.typed(key)?;
     match writer.entry(key) {
@@ -221,15 +221,15 @@ fn xack(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::count(writer.change_unwatched(&args[1], settle)? as u64))
 }
 
-/// What a consumer of a group is given of one stream.
+/// The entries delivered to a consumer from one stream.
 enum Given {
-    /// Entries that no other one had, by their ids.
+    /// Entries delivered for the first time.
     New(Vec<Id>),
-    /// What it has already, from its pending entries.
+    /// Redelivered entries from the consumer's pending list.
     Again(Vec<Id>),
 }
 
-/// Changes a stream for a consumer of a group. Clients that listen are told if it was not known before.
+/// Modifies a stream for a consumer. Emits a keyspace event if the consumer is new.
 fn change_for(
     writer: &mut Writer<'_>,
     key: &[u8],
@@ -274,7 +274,8 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     for (key, behind_id) in wanted.keys.iter().zip(places) {
         let given = match give(writer.typed(key)?, key, behind_id, &wanted, &mut found) {
             Ok(given) => given,
-            // What was given before is with the consumer: it is told of that, and asks again for the rest.
+            // Earlier entries are already assigned to the consumer. Return them; it can request the
+            // rest.
             Err(_) if !found.is_empty() => break,
             Err(error) => return Err(error),
         };
@@ -287,7 +288,7 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     Ok(if found.is_empty() { Value::NullArray } else { Value::Named(found) })
 }
 
-/// What a consumer is given of one stream: what is new to its group, or what it has already from an id on.
+/// Selects entries for a consumer: new ones, or its pending ones after `behind_id`.
 fn give(
     stream: &Stream,
     key: &Bytes,
@@ -317,7 +318,7 @@ fn give(
     Ok(Some(Given::Again(ids)))
 }
 
-/// A consumer is given entries.
+/// Records a delivery to a consumer.
 fn take(
     stream: &mut Stream,
     (name, consumer): (&[u8], &[u8]),
@@ -357,7 +358,7 @@ fn take(
     }
 }
 
-/// What XCLAIM is asked for behind the ids.
+/// The options of XCLAIM.
 struct Claim {
     given: u64,
     times: Option<u64>,
@@ -376,7 +377,7 @@ impl Claim {
                 let wrong = format!("ERR Invalid {name} option argument for XCLAIM");
                 integer(args, at + 1).map_err(|_| Value::error(wrong))
             };
-            // What makes no sense is now.
+            // Negative and future times default to now.
             let sane = |ms: i64| u64::try_from(ms).ok().filter(|ms| *ms <= now).unwrap_or(now);
             let mut used = 2;
             match value {
@@ -405,7 +406,7 @@ impl Claim {
     }
 }
 
-/// Reads for how long an entry has to be pending before it is taken over.
+/// Parses the minimum idle time for claiming an entry.
 fn min_idle(args: &[Bytes], command: &str) -> Result<u64, Value> {
     let number = integer(args, 4);
     let number = number
@@ -413,7 +414,7 @@ fn min_idle(args: &[Bytes], command: &str) -> Result<u64, Value> {
     Ok(u64::try_from(number).unwrap_or(0))
 }
 
-/// The group that XCLAIM, XAUTOCLAIM and XPENDING are about.
+/// Looks up the group for XCLAIM, XAUTOCLAIM and XPENDING.
 fn group_of(stream: &Stream, args: &[Bytes]) -> Result<Group, Value> {
     stream.group(&args[2]).ok_or_else(|| no_group(&args[1], &args[2]))
 }
@@ -426,7 +427,7 @@ fn xclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let claim = Claim::read(args, 5 + ids.len(), now)?;
     errors::check_items(std::iter::once((args[2].len() + args[3].len()) * 2))?;
     let (mut claimed, mut lost, mut done) = (vec![], vec![], BTreeSet::new());
-    // One that is named twice is too young the second time, or is given once more.
+    // A repeated id either fails the idle check the second time or is delivered again.
     for id in ids {
         let former = stream.pending(&args[2], id);
         if stream.entry(id).is_none() {
@@ -463,7 +464,7 @@ fn xclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     Ok(answer)
 }
 
-/// Gives pending entries to a consumer. `given` says when they were given, and how often.
+/// Assigns pending entries to a consumer. `given` supplies the delivery time and count.
 fn take_over(
     stream: &mut Stream,
     group: &[u8],
@@ -486,9 +487,9 @@ fn take_over(
     }
 }
 
-/// So many entries are looked at for each that is wanted.
+/// Maximum entries scanned per requested entry.
 const ATTEMPTS: usize = 10;
-/// More cannot be asked for, as in Redis.
+/// Maximum COUNT, as in Redis.
 const COUNT_MAX: usize = i64::MAX as usize / 16;
 
 fn xautoclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
@@ -613,7 +614,7 @@ fn map<const N: usize>(pairs: [(&'static str, Value); N]) -> Value {
     Value::Map(pairs.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
 }
 
-/// The stream that XINFO is about.
+/// Returns the stream for XINFO. Fails if the key is absent.
 fn known<'a>(reader: &'a Reader<'_>, key: &[u8]) -> Result<&'a Stream, Value> {
     reader.present(key)?.ok_or_else(|| Value::error("ERR no such key"))
 }
@@ -637,7 +638,7 @@ fn consumers(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     many(consumers, Value::Array)
 }
 
-/// How many entries a group has still to read, if that can be told.
+/// Returns the number of entries that a group has not read yet, if known.
 fn lag(stream: &Stream, group: Group) -> Value {
     let added = stream.head().added;
     let read = match group.read {
@@ -663,7 +664,7 @@ fn groups(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     many(groups, Value::Array)
 }
 
-/// Entries that Redis keeps in one node of its tree: clients expect to be told of that.
+/// Entries per tree node in Redis. Clients expect node counts in XINFO.
 const NODE_ENTRIES: usize = 100;
 
 fn whole(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
@@ -701,7 +702,7 @@ fn whole(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::Map(told.collect()))
 }
 
-/// What XINFO STREAM FULL tells more: of each thing so many.
+/// Returns the extra fields of XINFO STREAM FULL, with at most `most` items per list.
 fn in_full(stream: &Stream, most: usize) -> Result<[(&'static str, Value); 2], Value> {
     let groups = stream.groups().map(|(name, group)| {
         let pending = stream.pending_from(&name, Id::MIN).take(most);

@@ -69,7 +69,7 @@ fn invalid_id() -> Value {
     Value::error("ERR Invalid stream ID specified as stream command argument")
 }
 
-/// Reads `milliseconds-number`; without the number it is this one. `None` for the number: it is a `*`.
+/// Parses `milliseconds-sequence`. The sequence defaults to `number`, and is `None` for `*`.
 fn parts_of_id(text: &[u8], number: u64) -> Result<(u64, Option<u64>), Value> {
     let read = |text: &str| text.parse::<u64>().map_err(|_| invalid_id());
     let text = std::str::from_utf8(text).map_err(|_| invalid_id())?;
@@ -80,13 +80,13 @@ fn parts_of_id(text: &[u8], number: u64) -> Result<(u64, Option<u64>), Value> {
     })
 }
 
-/// Reads an id; one without its second number has this one.
+/// Parses an id. The sequence defaults to `number`.
 pub(super) fn id(text: &[u8], number: u64) -> Result<Id, Value> {
     let (ms, number) = parts_of_id(text, number)?;
     Ok(Id::new(ms, number.ok_or_else(invalid_id)?))
 }
 
-/// The same, or `-` and `+` for the least and the highest one.
+/// Like `id`, but also accepts `-` and `+` for the minimum and maximum.
 pub(super) fn id_or_end(text: &[u8], number: u64) -> Result<Id, Value> {
     match text {
         b"-" => Ok(Id::MIN),
@@ -95,7 +95,7 @@ pub(super) fn id_or_end(text: &[u8], number: u64) -> Result<Id, Value> {
     }
 }
 
-/// Where an interval begins; `(` before it: behind it.
+/// Parses the start of an interval. A `(` prefix makes it exclusive.
 pub(super) fn interval_start(text: &[u8]) -> Result<Id, Value> {
     match text {
         [b'(', id_of @ ..] if !id_of.is_empty() => {
@@ -106,7 +106,7 @@ pub(super) fn interval_start(text: &[u8]) -> Result<Id, Value> {
     }
 }
 
-/// Where an interval ends; `(` before it: before it.
+/// Parses the end of an interval. A `(` prefix makes it exclusive.
 pub(super) fn interval_end(text: &[u8]) -> Result<Id, Value> {
     match text {
         [b'(', id_of @ ..] if !id_of.is_empty() => {
@@ -120,36 +120,36 @@ pub(super) fn interval_end(text: &[u8]) -> Result<Id, Value> {
 pub(super) fn shown_id(id: Id) -> Value {
     // Two numbers of up to 20 digits.
     let mut text = String::with_capacity(41);
-    // Text takes whatever is written to it.
+    // Writing to a `String` cannot fail.
     let _ = write!(text, "{id}");
     Value::bulk(text)
 }
 
-/// An entry, as clients are given it.
+/// Converts an entry to a reply.
 pub(super) fn shown((id, packed): (Id, &[u8])) -> Value {
     let parts = fields(packed).map(|part| Value::Bulk(Bytes::copy_from_slice(part)));
     Value::Array(vec![shown_id(id), Value::Array(parts.collect())])
 }
 
-/// Which entries go when others come.
+/// A trimming strategy.
 enum Trim {
-    /// All but so many.
+    /// MAXLEN: keep this many entries.
     Len(usize),
-    /// Those before an id.
+    /// MINID: remove entries before this id.
     Before(Id),
 }
 
-/// What XADD and XTRIM are asked for besides what they add.
+/// The options of XADD and XTRIM.
 #[derive(Default)]
 struct Options {
     trim: Option<Trim>,
-    /// At most so many are removed.
+    /// Maximum number of entries to remove.
     most: Option<usize>,
     if_present: bool,
 }
 
 impl Options {
-    /// Reads them, and gives the place behind them.
+    /// Parses the options. Also returns the index of the next argument.
     fn read(args: &[Bytes], adds: bool) -> Result<(Options, usize), Value> {
         let (mut options, mut at, mut is_about, mut limit) = (Options::default(), 2, false, None);
         while at < args.len() {
@@ -207,7 +207,7 @@ impl Options {
         Ok((options, at))
     }
 
-    /// How many entries of a stream are to go.
+    /// Returns the number of entries to trim.
     fn count(&self, stream: &Stream) -> usize {
         let count = match self.trim {
             None => 0,
@@ -218,7 +218,7 @@ impl Options {
     }
 }
 
-/// Unix time in milliseconds, as the log has it.
+/// Returns Unix milliseconds, derived from log time.
 pub(super) fn now(writer: &Writer<'_>) -> u64 {
     u64::try_from(writer.unix().of_log(writer.time_ms())).unwrap_or(0)
 }
@@ -278,7 +278,7 @@ fn xtrim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::count(count as u64))
 }
 
-/// Reads ids, all of them before anything is done.
+/// Parses all ids up front, so that an invalid one causes no partial change.
 pub(super) fn ids(args: &[Bytes]) -> Result<Vec<Id>, Value> {
     args.iter().map(|text| id(text, 0)).collect()
 }
@@ -359,22 +359,22 @@ fn xsetid(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::OK)
 }
 
-/// What XREAD and XREADGROUP are asked for.
+/// The arguments of XREAD and XREADGROUP.
 pub(super) struct Reading<'a> {
-    /// So many entries of each stream.
+    /// Maximum entries per stream.
     pub(super) count: usize,
-    /// How long the client waits; 0: for ever.
+    /// The BLOCK timeout; 0 means no timeout.
     pub(super) block_ms: Option<u64>,
-    /// A group, and the consumer of it that reads.
+    /// The group and consumer names.
     pub(super) group: Option<(&'a Bytes, &'a Bytes)>,
-    /// Nothing has to be acknowledged.
+    /// NOACK: entries need no acknowledgement.
     pub(super) is_settled: bool,
     pub(super) keys: &'a [Bytes],
-    /// For each key the id behind which to read.
+    /// For each key, the id after which to read.
     pub(super) ids: &'a [Bytes],
 }
 
-/// Reads how many milliseconds to wait.
+/// Parses a timeout in milliseconds.
 fn block_ms(args: &[Bytes], at: usize) -> Result<u64, Value> {
     let number = integer(args, at);
     let number =
@@ -438,7 +438,7 @@ impl<'a> Reading<'a> {
         Ok(found)
     }
 
-    /// The ids behind which XREAD looks; `$` is the last one there is.
+    /// Resolves the ids after which XREAD reads. `$` is the stream's last id.
     fn behind(&self, reader: &Reader<'_>) -> Result<Vec<Id>, Value> {
         let behind = |(key, text): (&Bytes, &Bytes)| {
             let stream: &Stream = reader.typed(key)?;
@@ -455,13 +455,13 @@ impl<'a> Reading<'a> {
     }
 }
 
-/// What there is behind an id.
+/// Iterates over the entries after `id`.
 pub(super) fn behind(stream: &Stream, id: Id) -> impl Iterator<Item = (Id, &[u8])> + Clone {
     let first = id.next();
     stream.entries(first.unwrap_or(Id::MAX), Id::MAX).filter(move |_| first.is_some())
 }
 
-/// Adds the entries of a stream to those of others; an error if they are more than one message holds.
+/// Adds one stream's entries to the reply. Fails if the reply does not fit one message.
 pub(super) fn add(
     found: &mut Vec<(Value, Value)>,
     key: &Bytes,
@@ -497,13 +497,14 @@ fn xread(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     }
 }
 
-/// The streams of which XREAD or XREADGROUP would give anything, if only an error.
+/// Returns the streams for which XREAD or XREADGROUP would return entries or an error.
 pub(super) fn ready(reader: &Reader<'_>, args: &[Bytes]) -> Vec<Bytes> {
-    // One that is wrong does not wait.
+    // An invalid command does not block.
     let Ok(wanted) = Reading::read(args) else { return vec![] };
     let places = wanted.keys.iter().zip(wanted.ids).filter(|(key, text)| {
         let Ok(stream) = reader.typed::<Stream>(key) else {
-            // A group is gone with its stream. Without one, the key may be a stream again.
+            // A group is deleted with its stream. Plain XREAD keeps waiting, because the key may
+            // become a stream again.
             return wanted.group.is_some() || !reader.is_corrected();
         };
         let last = match wanted.group {

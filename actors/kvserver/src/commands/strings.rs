@@ -157,8 +157,8 @@ pub(crate) fn part_of(
     Ok(Value::Bulk(range(&value()?.unwrap_or_default(), start, end)))
 }
 
-/// The bytes from `start` through `end`; a negative place counts from the end, and places beyond
-/// the value are moved to its ends.
+/// Returns the bytes from `start` through `end`. Negative indexes count from the end, and
+/// out-of-range indexes are clamped.
 fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
     let len = value.len() as i64;
     if start < 0 && end < 0 && start > end {
@@ -276,28 +276,28 @@ fn put_for(writer: &mut Writer<'_>, args: &[Bytes], time: Time) -> Answer {
     Ok(stored)
 }
 
-/// Clients that listen are told of the value, and of its deadline.
+/// Emits an `expire` event in addition to the event for the value.
 fn note_deadline(writer: &mut Writer<'_>, key: &[u8]) {
     if writer.notes_changes() && writer.entry(key).is_some() {
         writer.note(key, "expire");
     }
 }
 
-/// What becomes of the deadline of a key.
+/// The expiry option of a command.
 #[derive(Clone, Copy, Default)]
 enum Life {
-    /// What the command does without a word about it.
+    /// No option: the command's default applies.
     #[default]
     Usual,
     /// KEEPTTL, PERSIST.
     Said,
-    /// The argument at this place is the new one, and this word stood before it.
+    /// A new deadline: the index of its argument, and the option name.
     Until(usize, &'static str),
 }
 
 impl Life {
-    /// Reads a word about it at a place; what follows it stands at the place that is given back. `said` is
-    /// the word that needs no time.
+    /// Parses the option at `at`, and also returns the index of the next argument. `said` is the
+    /// option that takes no time.
     fn read(self, args: &[Bytes], at: usize, said: &str) -> Result<(Life, usize), Value> {
         let time = ["EX", "PX", "EXAT", "PXAT"].into_iter().find(|word| is(&args[at], word));
         match (self, time) {
@@ -311,7 +311,7 @@ impl Life {
         }
     }
 
-    /// The time of day that is named, if there is one.
+    /// Returns the requested expiry time, if any.
     fn until(
         self,
         writer: &Writer<'_>,
@@ -381,7 +381,7 @@ fn getex(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::Bulk(text.into_bytes()))
 }
 
-/// With GET the client is told the former value.
+/// The GET option returns the old value, so it needs read access.
 fn set_use(args: &[Bytes]) -> &'static str {
     match args.iter().skip(3).any(|arg| is(arg, "GET")) {
         true => "RW access update",

@@ -16,54 +16,54 @@ use super::{
     streams, strings, users, versions,
 };
 
-/// A command of Redis on the store.
+/// A Redis command that the store executes.
 #[derive(Clone, Copy)]
 pub struct StoreCommand {
-    /// What logs call it; it has one as soon as it is in the table.
+    /// The command's number in the log. Set when the table is built.
     pub(crate) number: u16,
-    /// Whether its client may wait; known as soon as it is in the table.
+    /// Whether the command may block. Set when the table is built.
     pub may_wait: bool,
-    /// In lower case.
+    /// The lowercase name.
     pub name: &'static str,
-    /// How many arguments it takes, its name included; negative: at least as many.
+    /// Number of arguments, including the name. A negative value is a minimum.
     pub arity: i32,
-    /// Redis' words for what it does, with a space between them.
+    /// Redis command flags, separated by spaces.
     pub flags: &'static str,
-    /// Where its keys stand; the first one at 0: it has none.
+    /// Key positions. A first position of 0 means no keys.
     pub keys: Keys,
-    /// Its family.
+    /// The command group, such as `bitmap`.
     pub group: &'static str,
-    /// The version of Redis that has it first.
+    /// The Redis version that introduced the command.
     pub since: &'static str,
-    /// One line for a person.
+    /// A one-line description.
     pub summary: &'static str,
-    /// Its arguments, optional ones in brackets, several that belong together in `<>`, with `...` after what may be
-    /// repeated.
+    /// Argument syntax: `[]` marks optional arguments, `<>` groups arguments, and `...` marks
+    /// repetition.
     pub syntax: &'static str,
-    /// What it is divided into, each named as `object|freq`.
+    /// Subcommands, named like `object|freq`.
     pub subcommands: &'static [StoreCommand],
-    /// The feature level from which on groups know it.
+    /// The minimum feature level.
     pub level: FeatureLevel,
-    /// Whether each of its keys is asked for, or changed, by itself: they may lie in several shards.
+    /// Whether the command handles each key independently, so that its keys may span shards.
     pub is_by_key: bool,
     pub(super) run: Run,
 }
 
-/// Where the keys of a command stand among its arguments.
+/// The positions of a command's keys among its arguments.
 #[derive(Clone, Copy, Debug)]
 pub struct Keys {
-    /// The first one.
+    /// Index of the first key.
     pub first: usize,
-    /// The last one; negative: counted from the end. [`Keys::COUNTED`]: the argument before the first one says how
-    /// many there are.
+    /// Index of the last key; negative counts from the end. With [`Keys::COUNTED`], the argument
+    /// before the first key holds the key count.
     pub last: i64,
-    /// From one to the next.
+    /// Distance between keys.
     pub step: usize,
-    /// One more stands here, before the others; 0: there is none. Or see [`Keys::STORED`].
+    /// Index of an extra key before the others, or 0 for none. See also [`Keys::STORED`].
     pub also: usize,
-    /// What the command does to the first one, and to those behind it, in the words of Redis' key specifications.
+    /// Redis key specification flags for the first key and for the following keys.
     pub uses: &'static [&'static str],
-    /// The same, where the other arguments decide it.
+    /// Computes the flags if they depend on the arguments.
     pub varies: Option<fn(&[Bytes]) -> &'static str>,
 }
 
@@ -71,22 +71,22 @@ impl Keys {
     /// See [`Keys::last`].
     pub const COUNTED: i64 = i64::MAX;
 
-    /// See [`Keys::last`]: they stand behind the word STREAMS, and as many other arguments behind them. The first one at
-    /// which that word may stand is [`Keys::first`].
+    /// Value of [`Keys::last`]: the keys are the first half of the arguments after STREAMS.
+    /// [`Keys::first`] is the earliest index of that word.
     pub const STREAMS: i64 = i64::MAX - 1;
 
-    /// See [`Keys::also`]: one more stands behind the last word STORE or STOREDIST, if there is any.
+    /// Value of [`Keys::also`]: the extra key follows the last STORE or STOREDIST, if any.
     pub const STORED: usize = usize::MAX;
 
-    /// See [`Keys::also`]: one more stands behind the last word STORE of SORT, if there is any.
+    /// Value of [`Keys::also`]: the extra key follows the last STORE option of SORT, if any.
     pub const SORTED: usize = usize::MAX - 1;
 
-    /// With the same positions as `first last step` of COMMAND. They are read and changed.
+    /// Takes `first last step` as COMMAND reports them. The keys default to read-write access.
     pub const fn new(first: usize, last: i64, step: usize) -> Keys {
         Keys { first, last, step, also: 0, uses: &["RW access update"], varies: None }
     }
 
-    /// What a request does to its keys, in their order.
+    /// Returns how a request accesses each key, in order.
     pub fn uses_in(self, args: &[Bytes]) -> Vec<KeyUse<'_>> {
         let (keys, step) = self.row(args);
         let last = self.uses.len() - 1;
@@ -106,17 +106,17 @@ impl Keys {
         uses.into_iter().map(use_of).collect()
     }
 
-    /// Whether the first argument is the only one, always.
+    /// Whether the first argument is always the only key.
     pub(crate) fn is_only_first(self) -> bool {
         (self.first, self.last, self.also) == (1, 1, 0)
     }
 
-    /// Whether one has to read the arguments to find them.
+    /// Whether finding the keys requires parsing the arguments.
     pub fn is_movable(self) -> bool {
         self.last >= Keys::STREAMS
     }
 
-    /// These arguments.
+    /// Returns the keys in `args`.
     pub fn of(self, args: &[Bytes]) -> impl Iterator<Item = &Bytes> + Clone {
         let (keys, step) = self.row(args);
         self.also_of(args).into_iter().chain(keys.iter().step_by(step))
@@ -131,7 +131,7 @@ impl Keys {
         }
     }
 
-    /// The arguments from the first key to the last one, and how far it is from one to the next.
+    /// Returns the arguments from the first key through the last, and the step.
     fn row(self, args: &[Bytes]) -> (&[Bytes], usize) {
         let Keys { first, last, step, .. } = self;
         if first == 0 {
@@ -155,9 +155,9 @@ impl Keys {
     }
 }
 
-/// See [`Keys::STORED`]. A key may be called like the word before it.
+/// See [`Keys::STORED`]. A key may have the same name as an option.
 fn stored(args: &[Bytes]) -> Option<&Bytes> {
-    // Before these words stand the key and around what to search.
+    // Skip the source key and the search area.
     let (mut rest, mut found) = (args.get(5..)?, None);
     while let [word, next, ..] = rest {
         let is_word = is(word, "STORE") || is(word, "STOREDIST");
@@ -170,7 +170,7 @@ fn stored(args: &[Bytes]) -> Option<&Bytes> {
 }
 
 impl StoreCommand {
-    /// The feature level from which on there are commands.
+    /// The first feature level that supports commands.
     pub(crate) const FIRST: FeatureLevel = FeatureLevel(1);
 
     /// A command with one key, which is its first argument.
@@ -214,12 +214,12 @@ impl StoreCommand {
         StoreCommand { flags, ..self }
     }
 
-    /// With the same key positions as `first last step` of COMMAND.
+    /// Sets the key positions, like `first last step` of COMMAND.
     pub(super) const fn keys(self, first: usize, last: i64, step: usize) -> Self {
         StoreCommand { keys: Keys { first, last, step, also: 0, ..self.keys }, ..self }
     }
 
-    /// See [`Keys::uses`]. What is not said of a command follows from whether it may change the store.
+    /// See [`Keys::uses`]. The default depends on whether the command writes.
     pub(super) const fn uses(self, uses: &'static [&'static str]) -> Self {
         StoreCommand { keys: Keys { uses, ..self.keys }, ..self }
     }
@@ -230,7 +230,7 @@ impl StoreCommand {
         StoreCommand { keys: Keys { uses, varies: Some(varies), ..self.keys }, ..self }
     }
 
-    /// With one more key, which stands before the others.
+    /// Adds an extra key before the others.
     pub(super) const fn also(self, also: usize) -> Self {
         StoreCommand { keys: Keys { also, ..self.keys }, ..self }
     }
@@ -252,38 +252,38 @@ impl StoreCommand {
         StoreCommand { since, ..self }
     }
 
-    /// With its arguments, and what it does.
+    /// Sets the syntax and the summary.
     pub(super) const fn says(self, syntax: &'static str, summary: &'static str) -> Self {
         StoreCommand { syntax, summary, ..self }
     }
 
-    /// Whether groups at this feature level know it.
+    /// Whether the command is available at `level`.
     pub(crate) fn is_known_at(&self, level: FeatureLevel) -> bool {
         self.level <= level.max(StoreCommand::FIRST)
     }
 
-    /// Whether it takes so many arguments, its name included.
+    /// Whether the command accepts `args` arguments, including its name.
     pub fn takes(&self, args: usize) -> bool {
         let wanted = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { args >= wanted } else { args == wanted }
     }
 
-    /// Whether it leaves the store as it is.
+    /// Whether the command is read-only.
     pub fn is_read(&self) -> bool {
         matches!(self.run, Run::Read(_) | Run::ReadOrWait(_))
     }
 
-    /// Whether this call of it is answered at once, and leaves the store as it is.
+    /// Whether this call is read-only and does not block.
     pub fn only_reads(&self, args: &[Bytes]) -> bool {
         match self.run {
-            // The log decides what is due of keys that are not named.
+            // Reads of unnamed keys go through the log, which decides whether they have expired.
             Run::Read(_) => !sort::reads_others(self.name, args),
             Run::ReadOrWait(_) => blocking::waits_us(args).is_none(),
             Run::Write(_) => false,
         }
     }
 
-    /// What rules about users ask for.
+    /// Returns the properties that ACL rules match on.
     pub(super) fn traits(&self) -> CommandTraits<'static> {
         let StoreCommand { name, flags, group, .. } = *self;
         CommandTraits { name, flags, group, is_container: false }
@@ -294,7 +294,7 @@ impl StoreCommand {
         self.flags.split(' ').any(|flag| flag == "denyoom")
     }
 
-    /// Which arguments are keys.
+    /// Returns the key arguments.
     pub(crate) fn keys_of<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + Clone {
         self.keys.of(args)
     }
@@ -338,7 +338,7 @@ pub fn all() -> impl ExactSizeIterator<Item = &'static StoreCommand> {
     TABLE.all()
 }
 
-/// The command of this name, in letters of any case.
+/// Looks up a command by name, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static StoreCommand> {
     TABLE.find(name)
 }

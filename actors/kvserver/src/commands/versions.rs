@@ -83,7 +83,7 @@ fn vrestore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         } else if is(&args[at], "PXAT") && at + 1 < args.len() {
             deadline = Until { unix_ms: integer(args, at + 1)?, is_relative }.deadline(writer);
             if deadline.is_none() {
-                // It would be gone at once.
+                // The key has already expired.
                 return Ok(Value::count(version.0));
             }
         } else if is(&args[at], "SINCE") && at + 1 < args.len() {

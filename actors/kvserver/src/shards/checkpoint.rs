@@ -1,16 +1,16 @@
-//! What a machine writes into a checkpoint before its store, and how it is restored.
+//! Encodes and restores the machine state that precedes the store in a checkpoint.
 //!
 //! ```text
 //! length u32 | [extras] | table | store
 //! ```
-//! Numbers are little-endian. The length is that of the table; 0: there is none. Its highest bits say which extras
-//! there are, in this order:
+//! Numbers are little-endian. The length is the table's size, or 0 without a table. Its highest
+//! bits flag the extras, which appear in this order:
 //!
-//! - 31: the time of day when log time began (i64, milliseconds since 1970);
-//! - 30: the bytes that the store may hold (u64), and what goes beyond (u8, the place of the policy in
+//! - 31: the Unix time of log time 0 (i64, milliseconds);
+//! - 30: the memory limit in bytes (u64) and the eviction policy (u8, its index in
 //!   [`EvictionPolicy::ALL`](crate::EvictionPolicy::ALL));
-//! - 29: the functions that clients have loaded (their length as u32, and as many bytes);
-//! - 28: the users (the same), a line for each as ACL LIST gives it.
+//! - 29: the function libraries (a u32 length, then the bytes);
+//! - 28: the users (a u32 length, then one ACL LIST line per user).
 
 use bytes::Bytes;
 use quorate_protocol::log::Index;
@@ -39,7 +39,7 @@ impl Machine {
         let (table, unix) = (self.table.clone(), self.store.unix().of_log(0));
         let (limit, functions) = (self.store.limit(), self.store.functions().clone());
         let users = self.store.users().clone();
-        // Encoded on the thread of the files.
+        // Encoded lazily, on the file I/O thread.
         let head = std::iter::once_with(move || {
             let table = table.map(|table| rmp_serde::to_vec(&table));
             let table = table.map(|encoded| encoded.expect("a table is plain data"));
@@ -73,20 +73,20 @@ impl Machine {
 
 /// A machine that is being restored.
 pub(super) struct MachineRestore {
-    /// Bytes of the table, as far as they have come.
+    /// The table bytes received so far.
     head: Vec<u8>,
-    /// The time of day when log time began.
+    /// Unix time at log time 0.
     unix: i64,
     limit: MemoryLimit,
     functions: FunctionLibraries,
     users: Users,
-    /// It is read: what follows is the store's.
+    /// `Some` once the table is decoded. Later bytes belong to the store.
     table: Option<Option<Table>>,
     store: StoreRestore,
-    /// When the units were changed last.
+    /// The index of the last change, for units without an entry in `marks`.
     otherwise: Index,
     marks: Vec<(u32, Index)>,
-    /// Which units have come in parts.
+    /// The units restored from parts so far.
     here: [bool; UNITS],
 }
 

@@ -1,4 +1,4 @@
-//! What the machine of a group can be told about its shards, and what it says of them. Plain data.
+//! Commands and replies for shard migration.
 
 use std::{fmt, sync::Arc};
 
@@ -19,48 +19,49 @@ use crate::{
 pub enum Command {
     /// From a client.
     Op(Op),
-    /// From a migrator: the next configuration. Answer: [`Reply::Count`], the number that holds now.
+    /// From a migrator: adopt the next configuration. Returns the current configuration number as
+    /// [`Reply::Count`].
     Configure(Arc<Configuration>),
-    /// From a migrator, on behalf of the group that a shard goes to: do not serve it any more. Answer:
-    /// [`Reply::Count`] 1 if it is given up by now, otherwise 0.
+    /// From a migrator, on behalf of the new owner: stop serving a shard. Returns [`Reply::Count`]
+    /// 1 if the shard is now given up, otherwise 0.
     GiveUp {
-        /// Which shard.
+        /// The shard id.
         shard: ShardId,
-        /// The configuration by which it goes.
+        /// The configuration that moves the shard.
         number: u64,
     },
-    /// From a migrator: the next piece of a shard that comes here. Answer: [`Reply::Count`] 1 if it was
-    /// taken in, otherwise 0.
+    /// From a migrator: the next piece of an incoming shard. Returns [`Reply::Count`] 1 if it was
+    /// accepted, otherwise 0.
     Receive {
-        /// Which shard.
+        /// The shard id.
         shard: ShardId,
-        /// The configuration by which it comes.
+        /// The configuration that moves the shard.
         number: u64,
         /// A [`Piece`], encoded.
         piece: Bytes,
     },
-    /// From a migrator: the group that a shard went to has it, durably; delete it here. Answer:
+    /// From a migrator: delete a shard that its new owner has stored durably. Returns
     /// [`Reply::Count`] 1 if it was deleted, otherwise 0.
     Delete {
-        /// Which shard.
+        /// The shard id.
         shard: ShardId,
-        /// The configuration by which it went.
+        /// The configuration that moved the shard.
         number: u64,
     },
-    /// From the rsm of the leader's node: remove these to make room, unless they have changed. Needs feature level 1.
-    /// Answer: [`Reply::Count`], how many were removed.
+    /// From the leader's rsm: evict these keys unless they have changed. Requires feature level 1.
+    /// Returns the number evicted as [`Reply::Count`].
     Evict(Vec<Watched>),
-    /// A query: which shards are here, and which on their way? Answer: [`Reply::View`].
+    /// Queries the served and migrating shards. Returns [`Reply::View`].
     View,
-    /// From a migrator: a part of a shard that has been given up. Answer: [`Reply::Piece`].
+    /// From a migrator: read a piece of a shard that was given up. Returns [`Reply::Piece`].
     Piece {
-        /// Which shard.
+        /// The shard id.
         shard: ShardId,
-        /// The configuration by which it goes.
+        /// The configuration that moves the shard.
         number: u64,
-        /// What is there already.
+        /// The receiver's progress.
         after: Cursor,
-        /// Bytes of the piece, about; one session or pair is always there.
+        /// Approximate size of the piece. It always includes at least one session or pair.
         bytes_max: u32,
     },
     /// For a backup: the current state, unaffected by later entries. Answer: [`Reply::Captured`].
@@ -73,11 +74,11 @@ impl From<Op> for Command {
     }
 }
 
-/// How far a shard has been carried: first its sessions, by client, then its pairs, by hash slot and key; from
-/// feature level 1 on by hash slot and hash of the key.
+/// The progress of a shard transfer. Sessions come first, ordered by client. Pairs follow, ordered
+/// by hash slot and key, or by hash slot and key hash from feature level 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cursor {
-    /// Nothing.
+    /// Nothing is transferred yet.
     #[default]
     Start,
     /// The sessions through this client's.
@@ -86,18 +87,18 @@ pub enum Cursor {
     Key(Key),
     /// All sessions, and the pairs through this hash of their keys, in this hash slot.
     Hash(u16, u32),
-    /// All sessions, the pairs before this key, and so many items of the collection that it holds.
+    /// All sessions, the pairs before this key, and the first items of its collection.
     Items {
         /// The hash slot, and the hash of the key.
         place: (u16, u32),
         /// The key.
         key: (Database, Key),
-        /// How many items.
+        /// Number of items transferred.
         from: u64,
     },
 }
 
-/// How much a shard holds.
+/// The size of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Load {
     /// Keys.
@@ -106,7 +107,7 @@ pub struct Load {
     pub bytes: u64,
 }
 
-/// A pair that is carried.
+/// A key/value pair in a shard transfer or backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pair {
     /// Its key.
@@ -115,19 +116,20 @@ pub struct Pair {
     pub value: Bytes,
     /// Its version.
     pub version: Version,
-    /// What few pairs have. Needs feature level 1.
+    /// Optional attributes. Requires feature level 1.
     #[serde(default, skip_serializing_if = "PairExtras::is_none")]
     pub extras: PairExtras,
 }
 
-/// What few pairs have.
+/// The optional attributes of a pair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PairExtras {
     /// The database that the key is in.
     pub database: Database,
-    /// When it expires. Log time counts from the moment at which the pair was taken: two logs do not share a time.
+    /// The expiry time. Log time is relative to when the pair was read, because each log has its
+    /// own clock.
     pub deadline: Option<Deadline>,
-    /// It holds a collection, and the value is this part of it.
+    /// For a collection, the part that the value holds.
     #[serde(default)]
     pub part: Option<CollectionPart>,
 }
@@ -138,42 +140,43 @@ impl PairExtras {
     }
 }
 
-/// A part of a shard. It begins where another one ends, and names both places, so that it can be asked
-/// of any replica and taken in once.
+/// A part of a shard. It carries its start and end cursors, so any replica can supply it and the
+/// receiver applies it only once.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Piece {
-    /// Of which shard.
+    /// The shard id.
     pub shard: ShardId,
-    /// The configuration by which it goes.
+    /// The configuration that moves the shard.
     pub number: u64,
-    /// What was there before.
+    /// The cursor before this piece.
     pub after: Cursor,
     /// Sessions, in order.
     pub sessions: Vec<(u64, SessionImage<Reply>)>,
     /// Pairs, in order.
     pub pairs: Vec<Pair>,
-    /// What is there with it; `None`: everything.
+    /// The cursor after this piece; `None` for the last piece.
     pub next: Option<Cursor>,
-    /// What the whole shard holds.
+    /// The size of the whole shard.
     pub total: Load,
-    /// With the first piece.
+    /// Set only in the first piece.
     #[serde(default, skip_serializing_if = "PieceExtras::is_none")]
     pub extras: PieceExtras,
 }
 
-/// What a group knows besides the pairs of a shard, for the group that it goes to. Needs feature level 1.
+/// Group state that is sent along with a shard. Requires feature level 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PieceExtras {
-    /// The highest version that each hash slot has lost.
+    /// The highest deleted version in each hash slot.
     pub lost: Vec<(u16, Version)>,
-    /// How much a node may hold.
+    /// The per-node memory limit.
     pub limit: MemoryLimit,
     /// The functions that clients have loaded.
     pub functions: FunctionLibraries,
     /// The users and their rights.
     #[serde(default)]
     pub users: Users,
-    /// The shard has deadlines that are times of day. Needs feature level 2: an older version cannot read the piece.
+    /// Whether the shard has Unix-time deadlines. Requires feature level 2, because older versions
+    /// cannot read such a piece.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_calendar: bool,
 }
@@ -185,10 +188,10 @@ impl PieceExtras {
 }
 
 impl Piece {
-    /// A piece from its bytes.
+    /// Decodes a piece.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// Fails if the bytes are not a valid piece.
     pub fn decode(bytes: &[u8]) -> Result<Piece, String> {
         let piece: Piece = quorate_protocol::decode(bytes).map_err(|error| error.to_string())?;
         let grows = piece.next.as_ref().is_none_or(|next| *next != piece.after);
@@ -203,27 +206,27 @@ impl Piece {
         }
     }
 
-    /// Its bytes.
+    /// Encodes the piece.
     pub fn encode(&self) -> Bytes {
         quorate_protocol::encode(self)
     }
 }
 
-/// Which shards are with a group, as one replica has applied it.
+/// The state of a group's shards on one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct View {
-    /// Which group.
+    /// The group id.
     pub group: GroupId,
-    /// The configuration that was taken over last.
+    /// The latest adopted configuration.
     pub number: u64,
     /// How many shards are served here.
     pub serving: u16,
-    /// Those that are on their way, from here or to here.
+    /// Incoming and outgoing shards.
     pub moving: Vec<Moving>,
 }
 
 impl View {
-    /// Whether a shard that came by a configuration is here, or has been.
+    /// Whether the group has fully received a shard that configuration `number` assigned to it.
     pub fn has_received(&self, shard: ShardId, number: u64) -> bool {
         let awaited = |moving: &Moving| {
             let comes = matches!(moving.phase, Phase::Awaited { .. });
@@ -233,35 +236,35 @@ impl View {
     }
 }
 
-/// A shard that is on its way.
+/// A migrating shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moving {
-    /// Which shard.
+    /// The shard id.
     pub shard: ShardId,
-    /// The configuration by which it goes or comes.
+    /// The configuration that moves the shard.
     pub number: u64,
-    /// The other group, and the nodes that it has replicas on.
+    /// The other group in the migration.
     pub other: GroupId,
-    /// Those nodes.
+    /// The other group's nodes.
     pub nodes: Vec<NodeId>,
-    /// How far it is.
+    /// The migration's progress.
     pub phase: Phase,
 }
 
-/// How far a shard is on its way.
+/// The phase of a shard migration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// It is to go, and is served here until the other group asks for it.
+    /// Outgoing, and still served until the new owner requests it.
     Leaving,
-    /// It is served here no more, and kept until the other group has it.
+    /// No longer served, but kept until the new owner has it.
     GivenUp(Load),
-    /// It is to come.
+    /// Incoming.
     Awaited {
-        /// What is here.
+        /// The transfer's progress.
         cursor: Cursor,
-        /// How much that is.
+        /// The amount received.
         here: Load,
-        /// How much there is; unknown until the first piece has come.
+        /// The shard's size; unknown until the first piece arrives.
         total: Option<Load>,
     },
 }

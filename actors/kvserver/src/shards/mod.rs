@@ -34,49 +34,49 @@ use crate::{
     users::Users,
 };
 
-/// The scope of what belongs to no shard.
+/// The session scope for commands that belong to no shard.
 const NO_SHARD: u16 = u16::MAX;
 
-/// Most keys that an entry of the log removes because they are due: others wait for it.
+/// Maximum expired keys removed per log entry, which bounds the delay for other commands.
 const DUE_KEYS_MAX: usize = 1000;
 
 /// The store of a group.
 #[derive(Clone, Debug, Default)]
 pub struct Machine {
     store: Store,
-    /// `None`: the group serves everything, for ever.
+    /// `None` if the store is unsharded: the group always serves all keys.
     table: Option<Table>,
-    /// What is to be freed, and how many bytes of keys and values that are.
+    /// Slots waiting to be freed, and the size of their keys and values.
     garbage: Option<(Slots, u64)>,
 }
 
 impl Machine {
-    /// The machine of the only group there is, which serves every key.
+    /// Creates an unsharded machine, which serves every key.
     pub fn whole() -> Self {
         Machine::default()
     }
 
-    /// The machine of one group of several, which serves what a configuration gives it.
+    /// Creates a sharded machine, which serves the shards that configurations assign to `group`.
     pub fn of_group(group: GroupId) -> Self {
         Machine { table: Some(Table::new(group)), ..Machine::default() }
     }
 
-    /// What is stored.
+    /// Returns the store.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Which shards are here, and which on their way. Of a machine that serves everything: none.
+    /// Returns the served and migrating shards. The view of an unsharded machine is empty.
     pub fn view(&self) -> View {
         self.table.as_ref().map(Table::view).unwrap_or_default()
     }
 
-    /// The configuration that was taken over last; `None` where there are no shards.
+    /// Returns the latest adopted configuration, or `None` if the store is unsharded.
     pub fn configuration(&self) -> Option<&Arc<Configuration>> {
         self.table.as_ref().map(|table| &table.configuration)
     }
 
-    /// The shards whose operations are carried out here.
+    /// Returns the shards that this group serves.
     pub fn served(&self) -> impl Iterator<Item = ShardId> {
         let table = self.table.as_ref();
         let shards = table.map_or(0, Table::shards);
@@ -100,7 +100,7 @@ impl Machine {
         Capture { index, configuration, owners, places, snapshot, functions, time_ms }
     }
 
-    /// The shard that an operation is about, where there are so many.
+    /// Returns an operation's shard, given the shard count.
     fn shard(op: &Op, shards: u16) -> Option<ShardId> {
         Some(ShardId::of_slot(op.hash_slots().next()?.number(), shards))
     }
@@ -160,7 +160,7 @@ impl Machine {
                     false => scopes.take(shard.0),
                 };
                 table.set(shard, ShardState::GivenUp((way, Load { keys, bytes }, sessions).into()));
-                // Others change them from now on.
+                // Another group modifies these keys from now on, so invalidate client caches.
                 self.store.note_many();
                 table.changes += 1;
                 Reply::Count(1)
@@ -178,7 +178,7 @@ impl Machine {
     ) -> Reply {
         let slots = self.slots(shard);
         let Some(table) = &mut self.table else { return Reply::Count(0) };
-        // What is said to all groups is said to those that serve something.
+        // Cluster-wide changes reach only groups that serve a shard.
         let serves =
             |state: &ShardState| matches!(state, ShardState::Serving | ShardState::Leaving(_));
         let knows_nothing = !table.states.iter().any(serves);
@@ -236,7 +236,7 @@ impl Machine {
         arrival.here.bytes += self.store.bytes() - bytes;
         if let Some(next) = piece.next.filter(|_| is_whole) {
             arrival.cursor = next;
-            // The rest of a collection finds the beginning.
+            // Suspend expiry, because later parts of a collection need its first part.
             self.store.keep_due(slots);
         } else if is_whole && arrival.here == piece.total {
             scopes.put(shard.0, std::mem::take(&mut arrival.sessions));
@@ -244,7 +244,7 @@ impl Machine {
             self.store.let_due_go(slots);
             self.store.note_many();
         } else {
-            // Something is missing or too much, and nobody has seen it: from the start.
+            // The totals do not match. No client has seen the data, so restart the transfer.
             (arrival.cursor, arrival.here, arrival.total) = (Cursor::Start, Load::default(), None);
             arrival.sessions = Sessions::default();
             self.discard(shard);
@@ -333,11 +333,11 @@ impl Machine {
             let extras = PairExtras { database, deadline, part: None };
             Pair { key, value, version: entry.version(), extras }
         };
-        // Another replica may have begun, at another feature level.
+        // Another replica may have started the transfer at a different feature level.
         let by_key = match after {
             Cursor::Key(key) => Some(Some(key)),
             Cursor::Hash(..) | Cursor::Items { .. } => None,
-            // A group that was just formed may have been given what it knows only from the next level on.
+            // A new group may have received collections while still at the first feature level.
             _ => (self.store.level().is_first() && !self.has_collections(shard)).then_some(None),
         };
         let slots = self.slots(shard);
@@ -362,7 +362,7 @@ impl Machine {
             let mut last = None;
             for (slot, entry) in self.store.entries_from(slots, from) {
                 let place = (slot, hash(entry.key()));
-                // What has one hash goes together.
+                // Keys with the same hash go in the same piece.
                 if bytes >= bytes_max && bytes > 0 && last != Some(place) {
                     return Some(piece);
                 }
@@ -528,14 +528,15 @@ impl StateMachine for Machine {
             Command::Op(Op::Once { client_id, serial, op }) => {
                 self.apply_once(at, (client_id, serial), (*op).into(), scopes)
             }
-            // Here, and no refusal: what has filled the store may be asked for again, and was carried out.
+            // Check here rather than in `refusal`: a retry of the write that filled the store must
+            // get its original reply.
             Command::Op(op) if self.store.is_full() && op.may_grow() => {
                 Reply::Error(KvError::OutOfMemory)
             }
             Command::Op(op) => {
                 if let Some(table) = &self.table {
                     let shard = Machine::shard(&op, table.shards());
-                    // A script without keys reaches none, whatever was applied before it.
+                    // A script without keys may access no slot, regardless of the previous command.
                     #[expect(clippy::reversed_empty_ranges, reason = "it is empty")]
                     let slots = shard.map_or(1..=0, |shard| shard.slots(table.shards()));
                     self.store.serve(slots);
@@ -549,7 +550,7 @@ impl StateMachine for Machine {
             }
             Command::Delete { shard, number } => self.delete(shard, number),
             Command::Evict(mut chosen) => {
-                // What has gone to another group meanwhile is counted there.
+                // Skip keys that have migrated. They count towards their new group's limit.
                 chosen.retain(|watched| self.serves(&watched.key));
                 Reply::Count(self.store.evict(&chosen))
             }
@@ -571,7 +572,7 @@ impl StateMachine for Machine {
             }
             Command::View => Reply::View(self.view()),
             Command::Capture => self.query_at(Index(0), command),
-            // KV-1. A change is no question.
+            // KV-1. A query must not execute a write.
             _ => Reply::Count(0),
         }
     }
@@ -617,7 +618,7 @@ impl StateMachine for Machine {
         self.written_with(self.store.snapshot())
     }
 
-    /// The same, with an empty store: its pairs are in the parts.
+    /// Writes a snapshot with an empty store. The pairs are in the parts.
     fn head(&self) -> Writer {
         self.written_with(self.store.part(0..0))
     }

@@ -1,4 +1,4 @@
-//! Which shards are with a group, and what becomes of them.
+//! The state of each shard in a group, and its transitions.
 //!
 //! ```text
 //!              Configure: comes                          Configure: goes
@@ -7,7 +7,8 @@
 //!     │ Delete                     └────────────────┘                        ▼
 //!     └─────────────────────────────────────────────────────────────────  given up
 //! ```
-//! A shard without a former group is served at once. One without a next group is dropped at once.
+//! A shard without a previous owner is served immediately. A shard without a next owner is dropped
+//! immediately.
 
 use std::sync::Arc;
 
@@ -35,11 +36,11 @@ pub(crate) struct Way {
     pub(crate) nodes: Vec<NodeId>,
 }
 
-/// A shard that comes.
+/// An incoming shard.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Arrival {
     pub(crate) way: Way,
-    /// What has come. The pairs lie in the store, where nobody reads them yet.
+    /// The transfer's progress. Received pairs are in the store, but not served yet.
     pub(crate) cursor: Cursor,
     pub(crate) here: Load,
     pub(crate) total: Option<Load>,
@@ -53,7 +54,7 @@ pub(crate) enum ShardState {
     Absent,
     Serving,
     Leaving(Box<Way>),
-    /// With what its clients were answered: the sessions go with it.
+    /// Includes the client sessions, which migrate with the shard.
     GivenUp(Box<(Way, Load, Sessions<Reply>)>),
     Awaited(Box<Arrival>),
 }
@@ -62,31 +63,31 @@ pub(crate) enum ShardState {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Table {
     pub(crate) group: GroupId,
-    /// The one that was taken over last.
+    /// The latest adopted configuration.
     pub(crate) configuration: Arc<Configuration>,
-    /// By shard.
+    /// Indexed by shard.
     pub(crate) states: Vec<ShardState>,
-    /// Counts what has changed here.
+    /// Number of changes to this table.
     pub(crate) changes: u64,
 }
 
-/// What a group must do when it takes over a configuration.
+/// The work that follows from adopting a configuration.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Turn {
-    /// Shards that nobody gets: what is in them is gone.
+    /// Shards without a new owner. Their data is deleted.
     pub(crate) dropped: Vec<ShardId>,
 }
 
 impl Table {
-    /// Of a group that has heard of no configuration.
+    /// Creates a table without a configuration.
     pub(crate) fn new(group: GroupId) -> Self {
         Table { group, configuration: Arc::default(), states: vec![], changes: 0 }
     }
 
-    /// A table that was read.
+    /// Validates a decoded table.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails if the shard count is inconsistent or too large.
     pub(crate) fn checked(self) -> Result<Table, String> {
         let shards = self.configuration.owners.len();
         match self.states.len() == shards && shards <= usize::from(SHARDS_MAX) {
@@ -95,12 +96,12 @@ impl Table {
         }
     }
 
-    /// How many shards there are; 0 while nothing is known.
+    /// Returns the shard count; 0 before the first configuration.
     pub(crate) fn shards(&self) -> u16 {
         self.states.len() as u16
     }
 
-    /// How many groups share a node with this one, itself included; of the fullest node that it is on.
+    /// Returns the largest number of groups on any of this group's nodes, including this group.
     pub(crate) fn neighbours(&self) -> usize {
         let groups = &self.configuration.groups;
         let nodes = groups.get(&self.group).into_iter().flatten();
@@ -124,7 +125,7 @@ impl Table {
             ShardState::Serving | ShardState::Leaving(_) => Ok(()),
             ShardState::GivenUp(_) if is_planted(Bug::GivenUpShardServed) => Ok(()),
             ShardState::GivenUp(given) => Err(given.0.other),
-            // Until we ask for it, it is served there.
+            // The old owner serves the shard until this group requests it.
             ShardState::Awaited(_) if is_planted(Bug::AwaitedShardServed) => Ok(()),
             ShardState::Awaited(arrival) => Err(arrival.way.other),
             ShardState::Absent => {
@@ -134,10 +135,10 @@ impl Table {
         }
     }
 
-    /// Whether a configuration can be taken over now: it is the next one, everything that the last one
-    /// brought is here, and nothing comes back that has not been handed over yet. Two groups that
-    /// exchange shards do not wait for each other: what is given up is fetched whatever else its giver
-    /// waits for.
+    /// Whether the group can adopt `next`. It must be the next configuration, all incoming shards
+    /// must have arrived, and it must not return a shard whose handover is incomplete. Two groups
+    /// that swap shards cannot deadlock, because a waiting group still sends the shards that it
+    /// gave up.
     pub(crate) fn may_take_over(&self, next: &Configuration) -> bool {
         let due = next.number == self.configuration.number + 1;
         let same = self.states.is_empty() || self.shards() == next.shards();
@@ -152,7 +153,7 @@ impl Table {
         due && same && !many && next.shards() > 0 && self.states.iter().enumerate().all(free)
     }
 
-    /// Takes over the next configuration, which [`Table::may_take_over`] allows.
+    /// Adopts the next configuration. [`Table::may_take_over`] must allow it.
     pub(crate) fn take_over(&mut self, next: Arc<Configuration>) -> Turn {
         let former = std::mem::replace(&mut self.configuration, next);
         let next = self.configuration.clone();
@@ -192,7 +193,7 @@ impl Table {
         turn
     }
 
-    /// The shards that are here, or to come, as a backup notes them.
+    /// Lists the stored and awaited shards for a backup.
     pub(crate) fn held(&self) -> Vec<Held> {
         let held = |(state, shard): (&ShardState, u16)| {
             let (state, number) = match state {

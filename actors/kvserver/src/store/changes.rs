@@ -1,45 +1,46 @@
-//! Changes for clients that listen: keyspace events, and keys that their caches must drop.
+//! Change tracking for keyspace events and client cache invalidation.
 //!
-//! They are noted while entries are applied, if any client listens. They are no part of the state.
+//! The store records changes while it applies entries, but only if a client listens. They are not
+//! replicated state.
 
 use super::{Address, Store};
 use crate::{Database, Key};
 
-/// Events that wait to be taken. Of more only is told that there were more.
+/// Maximum buffered events. Further events only set `has_more`.
 const EVENTS_MAX: usize = 64 * 1024;
 
-/// Something that has happened to a key.
+/// A keyspace event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyEvent {
-    /// The database that it is in.
+    /// The key's database.
     pub database: Database,
-    /// Which key.
+    /// The key.
     pub key: Key,
-    /// Redis' name for it; empty: it has none, but the key has changed.
+    /// The Redis event name. Empty for a change that has no named event.
     pub name: &'static str,
 }
 
-/// What entries of the log have changed.
+/// The changes made by applied log entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// In the order in which it happened.
+    /// The events, in order.
     pub events: Vec<KeyEvent>,
     /// Any other key may have changed too.
     pub has_more: bool,
 }
 
-/// What is noted, and how the changes are called that are being made.
+/// The recorded changes and the current event names.
 #[derive(Clone, Debug)]
 pub(super) struct Notes {
     changes: Changes,
-    /// Of a key that is stored, and of one that is removed.
+    /// The event names for a write and for a removal.
     names: [&'static str; 2],
     /// How many events there were before the script that is running.
     before_script: usize,
 }
 
 impl Store {
-    /// Notes changes from now on, or no longer.
+    /// Enables or disables change tracking.
     pub(crate) fn note_changes(&mut self, wanted: bool) {
         match wanted {
             false => self.notes = None,
@@ -55,20 +56,20 @@ impl Store {
         self.notes.is_some()
     }
 
-    /// Takes what was noted, if there is anything.
+    /// Takes the recorded changes, if any.
     pub(crate) fn take_changes(&mut self) -> Option<Changes> {
         let changes = std::mem::take(&mut self.notes.as_mut()?.changes);
         (changes != Changes::default()).then_some(changes)
     }
 
-    /// The changes that follow have these names: where a key is stored, and where it is removed.
+    /// Sets the event names for subsequent writes and removals.
     pub(crate) fn name_changes(&mut self, stored: &'static str, removed: &'static str) {
         if let Some(notes) = &mut self.notes {
             notes.names = [stored, removed];
         }
     }
 
-    /// Something has happened to a key.
+    /// Records an event for a key.
     pub(crate) fn note(&mut self, Address { database, key }: Address<'_>, name: &'static str) {
         let Some(Notes { changes, .. }) = &mut self.notes else { return };
         if changes.events.len() < EVENTS_MAX {
@@ -90,21 +91,21 @@ impl Store {
         }
     }
 
-    /// Keys have changed that nobody counts.
+    /// Records that unspecified keys have changed.
     pub(crate) fn note_many(&mut self) {
         if let Some(notes) = &mut self.notes {
             notes.changes.has_more = true;
         }
     }
 
-    /// A script begins, which may be undone.
+    /// Marks the start of a script, for rollback.
     pub(super) fn note_script(&mut self) {
         if let Some(notes) = &mut self.notes {
             notes.before_script = notes.changes.events.len();
         }
     }
 
-    /// It is undone: nothing of it has happened.
+    /// Discards the events of a script that was rolled back.
     pub(super) fn forget_script(&mut self) {
         if let Some(notes) = &mut self.notes {
             notes.changes.events.truncate(notes.before_script);

@@ -1,4 +1,4 @@
-//! What a key holds that is no string.
+//! The value types other than strings.
 
 use super::{
     Earliest,
@@ -23,7 +23,7 @@ impl Default for Set {
     }
 }
 
-/// What a key holds that is no string. It is never empty.
+/// A value other than a string. It is never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Collection {
     Hash(Hash),
@@ -33,7 +33,7 @@ pub(crate) enum Collection {
     Stream(Stream),
 }
 
-/// Its type, in the words of Redis.
+/// The Redis type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Bytes.
@@ -51,11 +51,11 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All of them; the place of each is its number on disks and wires.
+    /// All types. A type's index is its number on disk and on the wire.
     pub(crate) const ALL: [Kind; 6] =
         [Kind::String, Kind::List, Kind::Set, Kind::SortedSet, Kind::Hash, Kind::Stream];
 
-    /// What keys of this type are called where they are counted.
+    /// Returns the type's name in statistics.
     pub(crate) fn plural(self) -> &'static str {
         match self {
             Kind::String => "strings",
@@ -67,7 +67,7 @@ impl Kind {
         }
     }
 
-    /// As the command TYPE has it.
+    /// Returns the name that TYPE reports.
     pub fn name(self) -> &'static str {
         match self {
             Kind::String => "string",
@@ -82,7 +82,7 @@ impl Kind {
 
 /// One of the types of a [`Collection`].
 pub(crate) trait Typed: Default + 'static {
-    /// One that holds nothing.
+    /// Returns a shared empty value.
     fn none() -> &'static Self;
     fn of(collection: &Collection) -> Option<&Self>;
     fn of_mut(collection: &mut Collection) -> Option<&mut Self>;
@@ -124,7 +124,7 @@ typed!(Set, Set(Fields::new(Order::Integers)));
 typed!(SortedSet, SortedSet::new());
 typed!(Stream, Stream::new());
 
-/// In the form of a collection, above its kind: how its fields are ordered.
+/// The field orders, indexed by the upper bits of a collection's form byte.
 const ORDERS: [Order; 3] = [Order::Arrival, Order::Integers, Order::Hashes];
 const ORDER_SHIFT: u32 = 4;
 
@@ -139,7 +139,6 @@ impl Collection {
         }
     }
 
-    /// All that it holds.
     pub(crate) fn items(&self) -> &Items {
         match self {
             Collection::Hash(hash) => hash.fields().items(),
@@ -154,7 +153,7 @@ impl Collection {
         self.items().is_empty()
     }
 
-    /// When a field is due, if it has one with a deadline.
+    /// Returns the earliest field deadline.
     pub(crate) fn due(&self) -> Earliest {
         match self {
             Collection::Hash(hash) => hash.due(),
@@ -162,7 +161,7 @@ impl Collection {
         }
     }
 
-    /// Bytes of what it keeps.
+    /// Returns the size of the stored data.
     pub(crate) fn bytes(&self) -> u64 {
         match self {
             Collection::SortedSet(set) => set.bytes(),
@@ -171,7 +170,8 @@ impl Collection {
         }
     }
 
-    /// A number from which, with its items, the same collection is made again: see [`Collection::of_form`].
+    /// Encodes the type and field order, which rebuild the collection together with its items. See
+    /// [`Collection::of_form`].
     pub(crate) fn form(&self) -> u8 {
         let order = match self {
             Collection::Hash(hash) => hash.fields().order(),
@@ -184,7 +184,7 @@ impl Collection {
         kind | place(&|at| ORDERS.get(at) == Some(&order)) << ORDER_SHIFT
     }
 
-    /// One without items; `None`: no collection has this form.
+    /// Creates an empty collection. Returns `None` if `form` is invalid.
     pub(crate) fn of_form(form: u8) -> Option<Collection> {
         let order = *ORDERS.get(usize::from(form >> ORDER_SHIFT))?;
         let collection = match *Kind::ALL.get(usize::from(form & 0x0f))? {
@@ -199,7 +199,7 @@ impl Collection {
         (collection.form() == form).then_some(collection)
     }
 
-    /// Adds an item of another one's behind those that are here. `false`: it cannot stand there.
+    /// Appends an encoded item. Returns `false` if it is invalid or out of order.
     pub(crate) fn push_item(&mut self, item: &[u8]) -> bool {
         match self {
             Collection::Hash(hash) => hash.push_item(item),
@@ -215,7 +215,7 @@ impl Collection {
         }
     }
 
-    /// All items have come. `false`: they are no such collection.
+    /// Finishes a restore. Returns `false` if the items do not form a valid collection.
     pub(crate) fn complete(&mut self) -> bool {
         let is_whole = match self {
             Collection::SortedSet(set) => set.complete(),

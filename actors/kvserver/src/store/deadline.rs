@@ -1,13 +1,14 @@
-//! When keys and fields expire.
+//! Deadlines of keys and fields.
 //!
-//! There are two clocks. A time to live (`EX`) counts in log time, which stands still while a group has no leader: so a
-//! lock never ends early. A time of day (`EXAT`) counts by the calendar, which goes on while all nodes are off.
+//! There are two clocks. A time to live (`EX`) uses log time, which pauses while a group has no
+//! leader, so a lock never expires early. An absolute time (`EXAT`) uses the calendar (Unix time),
+//! which advances even while all nodes are down.
 
 use serde::{Deserialize, Serialize};
 
 use super::Unix;
 
-/// The bit that marks a time of day.
+/// The bit that marks a Unix time.
 const CALENDAR: u64 = 1 << 63;
 /// The time of something that never expires.
 const NEVER: u64 = u64::MAX;
@@ -20,14 +21,14 @@ pub(crate) struct Now {
 }
 
 impl Now {
-    /// The time of day, in milliseconds since 1970.
+    /// Returns the Unix time in milliseconds.
     pub(crate) fn unix_ms(self) -> u64 {
         self.unix.of_log(self.time_ms).max(0).unsigned_abs()
     }
 }
 
-/// The moment from which on a key or a field is gone. It is written as one number of milliseconds, whose highest bit
-/// marks a time of day.
+/// The expiry time of a key or field, in milliseconds. The highest bit marks Unix time as opposed
+/// to log time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Deadline(pub(crate) u64);
@@ -42,7 +43,7 @@ impl Deadline {
         Deadline(unix_ms | CALENDAR)
     }
 
-    /// Whether it is a time of day.
+    /// Whether the deadline is a Unix time.
     pub fn is_calendar(self) -> bool {
         self.0 & CALENDAR != 0
     }
@@ -52,7 +53,7 @@ impl Deadline {
         self.0 & !CALENDAR
     }
 
-    /// Milliseconds until it has passed.
+    /// Returns the remaining milliseconds.
     pub(crate) fn left_ms(self, now: Now) -> u64 {
         self.ms().saturating_sub(if self.is_calendar() { now.unix_ms() } else { now.time_ms })
     }
@@ -61,12 +62,12 @@ impl Deadline {
         self.left_ms(now) == 0
     }
 
-    /// Its time of day, if log time does not stand still until then.
+    /// Converts to Unix time, assuming that log time does not pause.
     pub(crate) fn unix_ms(self, unix: Unix) -> i64 {
         if self.is_calendar() { self.ms() as i64 } else { unix.of_log(self.ms()) }
     }
 
-    /// The same deadline in a log whose time is so far ahead. All logs share the calendar.
+    /// Converts to a log whose time is `by_ms` ahead. Unix-time deadlines do not change.
     pub fn shifted(self, by_ms: i64) -> Deadline {
         match self.is_calendar() {
             true => self,
@@ -74,13 +75,13 @@ impl Deadline {
         }
     }
 
-    /// The same deadline, counted from this log time on: two logs do not share a time.
+    /// Makes the deadline relative to `time_ms`, for transfer to a log with a different clock.
     pub(crate) fn since(self, time_ms: u64) -> Deadline {
         self.shifted(0_i64.saturating_sub_unsigned(time_ms))
     }
 }
 
-/// The earliest of some deadlines, on each clock: which of the two comes first is not known beforehand.
+/// The earliest deadline on each clock. Both are needed, because either may pass first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Earliest {
     time_ms: u64,
@@ -88,7 +89,7 @@ pub(crate) struct Earliest {
 }
 
 impl Earliest {
-    /// Of no deadline at all.
+    /// No deadline on either clock.
     pub(crate) const NEVER: Earliest = Earliest { time_ms: NEVER, unix_ms: NEVER };
 
     pub(crate) fn of(deadline: Option<Deadline>) -> Earliest {
@@ -112,12 +113,12 @@ impl Earliest {
             || self.unix_ms == other.unix_ms && self.has_calendar()
     }
 
-    /// Whether one of the deadlines is a time of day.
+    /// Whether there is a Unix-time deadline.
     pub(crate) fn has_calendar(self) -> bool {
         self.unix_ms != NEVER
     }
 
-    /// The log time of the first one, if log time does not stand still until then.
+    /// Returns the earlier deadline in log time, assuming that log time does not pause.
     pub(crate) fn time_ms(self, unix: Unix) -> Option<u64> {
         let calendar = match self.has_calendar() {
             true => unix.to_log(self.unix_ms as i64).unwrap_or(0),

@@ -5,13 +5,13 @@ use crate::HASH_SLOT_COUNT;
 
 const SLOTS: usize = HASH_SLOT_COUNT as usize;
 
-/// A tree of minima in one row: node `n` has the lesser of `2n` and `2n + 1`, and the slots are its leaves. Empty until
-/// there is a deadline.
+/// An array-backed tree of minima: node `n` holds the minimum of `2n` and `2n + 1`, and the slots
+/// are the leaves. Empty until the first deadline is set.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Due(Vec<Earliest>);
 
 impl Due {
-    /// Of all slots.
+    /// Returns the earliest deadline over all slots.
     pub(super) fn earliest(&self) -> Earliest {
         self.0.get(1).copied().unwrap_or(Earliest::NEVER)
     }
@@ -27,7 +27,7 @@ impl Due {
         Some((earliest, node - SLOTS))
     }
 
-    /// The earliest deadline of a slot is this one from now on.
+    /// Updates a slot's earliest deadline.
     pub(super) fn set(&mut self, slot: usize, due: Earliest) {
         if self.0.is_empty() {
             if due == Earliest::NEVER {

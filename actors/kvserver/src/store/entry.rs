@@ -1,10 +1,10 @@
-//! One key and what is stored under it, in one piece of memory.
+//! A key and its value in a single allocation.
 //!
 //! ```text
 //! flags u8 | version u64 | [deadline u64] | key length u24 | key | value
 //! ```
-//! A look-up touches it once, and it takes 36 bytes more than key and value, those of its reference
-//! count included. A [`Collection`] stands beside it, in memory of its own.
+//! A lookup touches only that allocation. The overhead is 36 bytes, including the reference count.
+//! A [`Collection`] has a separate allocation.
 
 use std::{fmt, iter::repeat_n};
 
@@ -21,7 +21,7 @@ use crate::{Database, Version};
 const DATABASE: u8 = 0x0f;
 const HAS_DEADLINE: u8 = 0x10;
 
-/// A value of so many bytes or fewer is copied for an answer; of a longer one the entry is shared.
+/// Replies copy values up to this size, and share the entry for longer ones.
 const COPIED_BYTES_MAX: usize = 512;
 
 /// A key of one of the databases. They are ordered by database, then by key.
@@ -31,22 +31,22 @@ pub(crate) struct Address<'a> {
     pub(crate) key: &'a [u8],
 }
 
-/// What is stored, shared with the snapshots that hold it. One word names it.
+/// A stored key and value. It is a one-word pointer, shared with snapshots.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Entry(ThinArc<Option<Arc<Collection>>, u8>);
 
-/// What a key is to hold.
+/// A value to store.
 #[derive(Clone, Copy)]
 pub(crate) enum Content<'a> {
     String(&'a [u8]),
-    /// The same, in parts.
+    /// A string, given in parts.
     Parts(&'a [&'a [u8]]),
-    /// It is shared, and copied on write.
+    /// A shared, copy-on-write collection.
     Collection(&'a Arc<Collection>),
 }
 
 impl Content<'_> {
-    /// The parts of a string; of a collection none.
+    /// Calls `take` with the parts of a string. A collection has no parts.
     fn with_parts<T>(self, take: impl FnOnce(&[&[u8]]) -> T) -> T {
         match self {
             Content::String(value) => take(&[value]),
@@ -61,7 +61,7 @@ impl Content<'_> {
     }
 }
 
-/// Copies parts one behind the other.
+/// Concatenates `parts` into `block`.
 fn fill<'a>(mut block: &mut [u8], parts: impl IntoIterator<Item = &'a &'a [u8]>) {
     for part in parts {
         let (here, later) = block.split_at_mut(part.len());
@@ -111,8 +111,8 @@ impl Entry {
         &self.0.slice
     }
 
-    /// Takes another string in the place of its own, which needs no memory: if that is as long, both have a deadline or
-    /// neither has, and nobody else has the entry. Tells whether it has.
+    /// Overwrites the string in place, without allocating, and returns whether that succeeded. The
+    /// entry must be unshared, the lengths must match, and both or neither must have a deadline.
     pub(crate) fn renew(
         &mut self,
         content: Content<'_>,
@@ -137,7 +137,7 @@ impl Entry {
         })
     }
 
-    /// The collection that it holds; `None`: it is a string.
+    /// Returns the collection, or `None` for a string.
     pub(crate) fn collection(&self) -> Option<&Arc<Collection>> {
         self.0.header.header.as_ref()
     }
@@ -146,7 +146,7 @@ impl Entry {
         self.collection().map_or(Kind::String, |collection| collection.kind())
     }
 
-    /// Whether it holds the same.
+    /// Whether the value equals `content`.
     pub(crate) fn holds(&self, content: Content<'_>) -> bool {
         match content {
             Content::Collection(other) => self.collection() == Some(other),
@@ -157,12 +157,11 @@ impl Entry {
         }
     }
 
-    /// What it holds.
     pub(crate) fn content(&self) -> Content<'_> {
         self.collection().map_or(Content::String(self.value()), Content::Collection)
     }
 
-    /// Changes the collection that it holds, which gives it this version. What others have of it is copied.
+    /// Modifies the collection and sets the version. Copies shared data first.
     pub(crate) fn change<T>(
         &mut self,
         version: Version,
@@ -219,13 +218,14 @@ impl Entry {
         self.has_deadline().then(|| Deadline(self.number(9)))
     }
 
-    /// When something of it is due first: itself, or a field of its hash.
+    /// Returns the earliest deadline of the key and its hash fields.
     pub(crate) fn due(&self) -> Earliest {
         let field = self.collection().map_or(Earliest::NEVER, |collection| collection.due());
         Earliest::of(self.deadline()).min(field)
     }
 
-    /// Whether its deadline has passed: then it is gone, though it may not be removed yet.
+    /// Whether the deadline has passed. An expired entry counts as absent even before it is
+    /// removed.
     pub(crate) fn has_expired(&self, now: Now) -> bool {
         self.deadline().is_some_and(|deadline| deadline.has_passed(now))
     }
@@ -234,17 +234,17 @@ impl Entry {
         &self.bytes()[self.key_range().1..]
     }
 
-    /// The string that it holds; `None`: it holds something else.
+    /// Returns the string, or `None` for other types.
     pub(crate) fn string(&self) -> Option<&[u8]> {
         (self.kind() == Kind::String).then(|| self.value())
     }
 
-    /// The same, to be kept.
+    /// Like `string`, but returns an owned handle.
     pub(crate) fn text(&self) -> Option<Text> {
         (self.kind() == Kind::String).then(|| self.taken_for_text())
     }
 
-    /// The same, and an empty string in the place of anything else: as some commands had it below
+    /// Like `text`, but treats other types as an empty string, as some commands do below
     /// [`CORRECTIONS`](super::CORRECTIONS).
     pub(crate) fn taken_for_text(&self) -> Text {
         Text(self.clone())

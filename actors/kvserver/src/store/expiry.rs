@@ -1,4 +1,4 @@
-//! How a store keeps its clocks, and removes what has expired.
+//! The store's clocks, and removal of expired keys and fields.
 
 use std::ops::RangeInclusive;
 
@@ -11,7 +11,8 @@ impl Store {
         Now { time_ms: self.time_ms, unix: self.unix }
     }
 
-    /// The time for a read at this log time. Its client's clock is ahead of the store's after all nodes were off.
+    /// Returns the time for a read at `time_ms`. The request's clock is ahead of the store's after
+    /// all nodes were down.
     pub(crate) fn now_of(&self, read: &RedisCall, time_ms: u64) -> Now {
         match self.due.earliest().has_calendar() {
             true => Now { time_ms, unix: self.unix.advanced(read.unix_us / 1000, time_ms) },
@@ -19,21 +20,21 @@ impl Store {
         }
     }
 
-    /// Sets the calendar by the clock of the node that has taken a write.
+    /// Updates the calendar from the clock of the node that accepted a write.
     pub(crate) fn set_clock(&mut self, write: &RedisCall) {
         if write.unix_us == 0 && self.level >= CORRECTIONS {
             return;
         }
         let unix = self.unix.told(write.unix_us / 1000, self.time_ms);
         if unix.0 < self.unix.0 && self.due.earliest().has_calendar() {
-            // What has expired must not come back with the clock.
+            // Expired keys must not reappear when the clock moves back.
             self.remove_due(usize::MAX);
         }
         self.unix = unix;
     }
 
-    /// Before a command of the log: the calendar is not behind its clock, and the hashes that it names have no expired
-    /// field, however many there were.
+    /// Prepares for a logged command. Advances the calendar to its timestamp and removes all
+    /// expired fields from the hashes that it names.
     pub(crate) fn expire_for(&mut self, call: &RedisCall) {
         self.unix = self.now_of(call, self.time_ms).unix;
         if self.due.earliest().has_passed(self.now()) {
@@ -41,30 +42,31 @@ impl Store {
         }
     }
 
-    /// Whether something that a read is about seems to be due at this time, and the log has not said so yet.
+    /// Whether a read touches data that appears expired at `time_ms` but has not expired in the log
+    /// yet.
     pub(crate) fn may_be_due(&self, read: &RedisCall, time_ms: u64) -> bool {
         let now = self.now_of(read, time_ms);
         let seems_due = |key: &Key| {
             let entry = self.entry(Address { database: read.database, key });
             entry.is_some_and(|entry| entry.due().has_passed(now))
         };
-        // SCAN and its like name no key, and would list all that has expired while the nodes were off.
+        // Keyless reads such as SCAN would list keys that expired while the nodes were down.
         let is_behind = || now.unix != self.unix && read.keys().next().is_none();
         self.due.earliest().has_passed(now) && (is_behind() || read.keys().any(seems_due))
     }
 
-    /// Whether a key or a field of these hash slots expires at a time of day.
+    /// Whether a key or field in these hash slots has a Unix-time deadline.
     pub(crate) fn has_calendar(&self, slots: RangeInclusive<u16>) -> bool {
         let mut slots = slots.filter_map(|slot| self.slots[usize::from(slot)].as_ref());
         slots.any(|slot| slot.due().has_calendar())
     }
 
-    /// The log time at which a key is due, or a field of a hash, if there is one that nobody has removed.
+    /// Returns the earliest deadline of any stored key or field, in log time.
     pub(crate) fn due(&self) -> Option<u64> {
         self.due.earliest().time_ms(self.unix)
     }
 
-    /// Removes keys and fields of hashes that are due, but no more than so many.
+    /// Removes up to `most` expired keys and hash fields.
     pub(crate) fn remove_due(&mut self, mut most: usize) {
         while self.due.earliest().has_passed(self.now())
             && let Some((_, at)) = self.due.first(self.unix)
@@ -87,7 +89,7 @@ impl Store {
         }
     }
 
-    /// Removes fields of a hash that are due, but no more than so many. Tells how many.
+    /// Removes up to `most` expired fields from a hash. Returns the number removed.
     fn remove_due_fields(&mut self, address: Address<'_>, most: usize) -> usize {
         let now = self.now();
         let removed = self.change(HashSlot::of(address.key).index(), |slot| {
@@ -115,12 +117,13 @@ impl Store {
         }
     }
 
-    /// Keys of these hash slots stay though they are due: others count on finding them.
+    /// Suspends removal of expired keys in these hash slots, because a shard transfer still needs
+    /// them.
     pub(crate) fn keep_due(&mut self, slots: RangeInclusive<u16>) {
         slots.for_each(|slot| self.due.set(slot.into(), Earliest::NEVER));
     }
 
-    /// They go again when they are due.
+    /// Resumes removal of expired keys in these hash slots.
     pub(crate) fn let_due_go(&mut self, slots: RangeInclusive<u16>) {
         for slot in slots.map(usize::from) {
             self.due

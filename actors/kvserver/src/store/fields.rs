@@ -1,10 +1,10 @@
-//! Fields and their values, each field once: what a hash holds, and without values what a set does.
+//! A map from unique fields to values. It backs hashes and, with empty values, sets.
 //!
 //! ```text
 //! item     CRC-32 of the field u32 | length of the field u32 | field | value        (big-endian)
 //! ```
-//! As in Redis, few short fields keep the order in which they came, and few integers theirs. Many are ordered by their
-//! hashes: a scan goes on behind a hash, whatever has come and gone meanwhile.
+//! As in Redis, small maps keep insertion order, and small integer sets keep numeric order. Large
+//! maps are ordered by hash, so a scan can resume despite concurrent changes.
 
 use super::{
     items::{Items, Key},
@@ -12,23 +12,23 @@ use super::{
 };
 use crate::canonical_i64;
 
-/// So many fields, or members, are few (`hash-max-listpack-entries` and its like).
+/// Maximum entries of a small collection (`hash-max-listpack-entries` and similar).
 pub(crate) const FEW: usize = 128;
-/// So many bytes are short (`hash-max-listpack-value` and its like).
+/// Maximum element size in a small collection (`hash-max-listpack-value` and similar).
 pub(crate) const SHORT_BYTES: usize = 64;
-/// So many integers are few (`set-max-intset-entries`).
+/// Maximum entries of an integer set (`set-max-intset-entries`).
 const FEW_INTEGERS: usize = 512;
 
-/// What stands before the field.
+/// Size of the hash and length that precede the field.
 const HEAD_BYTES: usize = 8;
 
 /// How fields are ordered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// As they came.
+    /// Insertion order.
     #[default]
     Arrival,
-    /// By the integers that all of them are.
+    /// Numeric order. All fields are integers.
     Integers,
     /// By their hashes.
     Hashes,
@@ -41,7 +41,7 @@ pub(crate) struct Fields {
     order: Order,
 }
 
-/// What an item begins with, up to the end of its field: no other field's item begins so.
+/// Returns the item prefix that uniquely identifies `field`.
 fn head(field: &[u8]) -> Vec<u8> {
     let mut head = Vec::with_capacity(HEAD_BYTES + field.len());
     head.extend_from_slice(&hash(field).to_be_bytes());
@@ -57,7 +57,7 @@ fn hash_of(item: &[u8]) -> u32 {
 /// A field and its value.
 pub(crate) type Pair<'a> = (&'a [u8], &'a [u8]);
 
-/// The field and the value of an item; `None` if it is none.
+/// Splits an item into field and value. Returns `None` if it is malformed.
 fn split(item: &[u8]) -> Option<Pair<'_>> {
     let (head, rest) = item.split_at_checked(HEAD_BYTES)?;
     let length = u32::from_be_bytes(*head.last_chunk()?) as usize;
@@ -69,12 +69,12 @@ fn parts(item: &[u8]) -> Pair<'_> {
 }
 
 impl Fields {
-    /// None yet, in this order as long as they are few.
+    /// Creates an empty map that uses `order` while it is small.
     pub(crate) const fn new(order: Order) -> Fields {
         Fields { items: Items::new(), order }
     }
 
-    /// These, which are many.
+    /// Builds a map in hash order.
     pub(crate) fn hashed<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Fields {
         let mut items: Vec<Vec<u8>> =
             fields.map(|(field, value)| [&head(field), value].concat()).collect();
@@ -96,7 +96,7 @@ impl Fields {
         self.items.len()
     }
 
-    /// Where a field stands; an error: where it would.
+    /// Returns a field's index, or its insertion point as `Err`.
     fn place(&self, head: &[u8]) -> Result<usize, usize> {
         let place = match self.order {
             Order::Hashes => self.items.search(head),
@@ -127,7 +127,7 @@ impl Fields {
         low
     }
 
-    /// The order of so many fields, when this is one of them.
+    /// Returns the order to use for `len` fields that include `field`.
     fn order_with(&self, field: &[u8], value: &[u8], len: usize) -> Order {
         let is_short = field.len() <= SHORT_BYTES && value.len() <= SHORT_BYTES;
         match self.order {
@@ -156,12 +156,12 @@ impl Fields {
         self.item(&head(field)).is_some()
     }
 
-    /// The field at a place, and its value.
+    /// Returns the field and value at an index.
     pub(crate) fn at(&self, place: usize) -> Pair<'_> {
         parts(self.items.get(place).expect("KV-11: there is no such field"))
     }
 
-    /// Gives a field a value. Tells whether the field is new.
+    /// Sets a field. Returns whether it is new.
     pub(crate) fn put(&mut self, field: &[u8], value: &[u8]) -> bool {
         let head = head(field);
         if self.order == Order::Hashes {
@@ -183,7 +183,7 @@ impl Fields {
         place.is_err()
     }
 
-    /// Removes a field. Tells whether it was there.
+    /// Removes a field. Returns whether it existed.
     pub(crate) fn remove(&mut self, field: &[u8]) -> bool {
         let head = head(field);
         match self.order {
@@ -195,7 +195,7 @@ impl Fields {
         }
     }
 
-    /// Removes the field at a place, and gives it.
+    /// Removes and returns the field at an index.
     pub(crate) fn remove_at(&mut self, place: usize) -> Vec<u8> {
         parts(&self.items.remove(place)).0.to_vec()
     }
@@ -205,20 +205,20 @@ impl Fields {
         self.items.iter().map(parts)
     }
 
-    /// The fields behind a cursor, at least so many if there are, and the cursor behind those; 0 at the end. What is
-    /// few comes at once.
+    /// Returns the next cursor (0 at the end) and at least `count` fields, if available. A small
+    /// map returns all its fields at once.
     pub(crate) fn scan(&self, cursor: u64, count: usize) -> (u64, Vec<Pair<'_>>) {
         if self.order != Order::Hashes {
             return (0, self.iter().collect());
         }
-        // Beyond a hash there is nothing.
+        // A cursor above the hash range is past the end.
         let first =
             u32::try_from(cursor).map_or(self.len(), |c| self.items.search(&c.to_be_bytes()));
         let mut items = self.items.range(first..);
         let mut found: Vec<&[u8]> = items.by_ref().take(count.max(1)).collect();
         let last = found.last().map_or(0, |item| hash_of(item));
         for item in items {
-            // Those of one hash stay together.
+            // Fields with the same hash stay in one batch.
             if hash_of(item) != last {
                 return (hash_of(item).into(), found.into_iter().map(parts).collect());
             }
@@ -227,7 +227,8 @@ impl Fields {
         (0, found.into_iter().map(parts).collect())
     }
 
-    /// Adds an item of other [`Fields::items`] behind those that are here. `false`: it cannot stand there.
+    /// Appends an item from another map's [`Fields::items`]. Returns `false` if it is invalid or
+    /// out of order.
     pub(crate) fn push_item(&mut self, item: &[u8]) -> bool {
         let Some((field, _)) = split(item).filter(|(field, _)| hash(field) == hash_of(item)) else {
             return false;
@@ -301,7 +302,7 @@ mod tests {
             let (next, found) = fields.scan(cursor, 7);
             assert!(found.len() >= 7 || next == 0);
             seen.extend(found.into_iter().map(|(field, _)| field.to_vec()));
-            // Those above 500 come and go.
+            // Add and remove fields above 500 during the scan.
             fields.remove(&name(500 + round * 31 % 500));
             fields.put(&name(1000 + round), b"");
             cursor = next;

@@ -10,19 +10,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::Value;
 
-/// Bytes of all libraries together, with what they have registered: they travel with the first piece of a shard.
+/// Maximum total size of all libraries and their functions. They must fit the first piece of a
+/// shard.
 pub const LIBRARIES_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// How many changes are told apart.
+/// Number of recent changes kept for deduplication.
 const CHANGES_MAX: usize = 16;
 
 /// Libraries of functions, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FunctionLibraries {
-    /// Their texts.
+    /// Source code by library name.
     texts: BTreeMap<String, Bytes>,
     /// All functions, by their names in lower case.
     functions: BTreeMap<String, Function>,
-    /// The last changes in a divided store, and how they were answered: one comes once for each shard.
+    /// Recent changes and their replies. A sharded store receives each change once per shard.
     changes: VecDeque<(u64, Value)>,
 }
 
@@ -33,9 +34,9 @@ pub struct Function {
     pub name: String,
     /// Its library's name.
     pub library: String,
-    /// What it says of itself.
+    /// Its optional description.
     pub description: Option<Bytes>,
-    /// What it may do, in Redis' words.
+    /// Its Redis function flags.
     pub flags: Vec<String>,
 }
 
@@ -45,35 +46,35 @@ impl Function {
         100 + 2 * self.name.len() + self.library.len() + description
     }
 
-    /// Whether it says so of itself.
+    /// Whether the function declares `flag`.
     pub fn has(&self, flag: &str) -> bool {
         self.flags.iter().any(|own| own == flag)
     }
 }
 
-/// What a library is counted for. Its name may also stand in each of the last changes.
+/// Returns the size charged for a library. Its name may also appear in each recent change.
 fn weight(name: &str, text: &Bytes) -> usize {
     2 * CHANGES_MAX * name.len() + text.len()
 }
 
-/// Why libraries cannot be put in.
+/// Why a library cannot be added.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Collision {
     /// There is a library of this name.
     Library(String),
     /// Another library has a function of this name.
     Function(String),
-    /// All together would be too long.
+    /// The libraries would exceed the size limit.
     TooLong,
 }
 
 impl FunctionLibraries {
-    /// Whether there is nothing to be known of them.
+    /// Whether there are no libraries and no recorded changes.
     pub(crate) fn is_none(&self) -> bool {
         *self == FunctionLibraries::default()
     }
 
-    /// A function, whose name may be in letters of any case, and the text of its library.
+    /// Looks up a function, ignoring case. Also returns its library's source.
     pub(crate) fn find(&self, name: &[u8]) -> Option<(&Function, &Bytes)> {
         let name = std::str::from_utf8(name).ok()?.to_lowercase();
         let function = self.functions.get(&name)?;
@@ -94,7 +95,7 @@ impl FunctionLibraries {
         self.texts.contains_key(library)
     }
 
-    /// Puts a library in, in the place of one of its name if there may be one.
+    /// Adds a library. It may overwrite one of the same name if `replaces` is set.
     pub(crate) fn put(
         &mut self,
         library: &str,
@@ -126,7 +127,7 @@ impl FunctionLibraries {
         Ok(())
     }
 
-    /// Removes a library. Tells whether there was one.
+    /// Removes a library. Returns whether it existed.
     pub(crate) fn remove(&mut self, library: &str) -> bool {
         self.functions.retain(|_, function| function.library != library);
         self.texts.remove(library).is_some()
@@ -136,7 +137,7 @@ impl FunctionLibraries {
         (self.texts, self.functions) = Default::default();
     }
 
-    /// How a change was answered that has come before.
+    /// Returns the cached reply to a repeated change.
     pub(crate) fn answer_to(&self, change: u64) -> Option<&Value> {
         let mut known = self.changes.iter();
         known.find(|(known, _)| *known == change).map(|(_, answer)| answer)

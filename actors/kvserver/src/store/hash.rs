@@ -14,18 +14,20 @@ use super::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Hash {
     fields: Fields,
-    /// The fields that expire, by the [`score`] of their deadlines. There is none without a member.
+    /// The fields that expire, ordered by the [`score`] of their deadlines. `None` instead of an
+    /// empty set.
     deadlines: Option<Box<SortedSet>>,
 }
 
-/// What an item begins with that is the deadline of a field, where it is carried. No field is so long.
+/// The prefix that marks a field deadline in a transfer. It is unambiguous, because no field has
+/// this length.
 ///
 /// ```text
 /// item     ff ff ff ff ff ff ff ff | deadline u64 | field        (big-endian)
 /// ```
 const DEADLINE: [u8; 8] = [0xff; 8];
 
-/// The score of the year 1970: all times of day stand below 0, and log times from there on.
+/// The score of the Unix epoch. Unix times get negative scores, and log times non-negative ones.
 const CALENDAR_SCORE: f64 = -((1_u64 << 52) as f64);
 
 /// Orders the deadlines of each clock.
@@ -41,35 +43,35 @@ fn of_score(score: f64) -> Deadline {
     }
 }
 
-/// The deadline and the field of an item that is one.
+/// Decodes a deadline item. Returns `None` for other items.
 fn deadline_of(item: &[u8]) -> Option<(Deadline, &[u8])> {
     let (at, field) = item.strip_prefix(&DEADLINE)?.split_first_chunk()?;
     Some((Deadline(u64::from_be_bytes(*at)), field))
 }
 
 impl Hash {
-    /// One without fields, in this order as long as they are few.
+    /// Creates an empty hash that uses `order` while it is small.
     pub(crate) const fn new(order: Order) -> Hash {
         Hash { fields: Fields::new(order), deadlines: None }
     }
 
-    /// All that are there: also those that are due and wait to be removed.
+    /// Returns all fields, including expired ones that are not removed yet.
     pub(crate) fn fields(&self) -> &Fields {
         &self.fields
     }
 
-    /// Gives a field a value, and no deadline. Tells whether the field is new.
+    /// Sets a field and clears its deadline. Returns whether the field is new.
     pub(crate) fn put(&mut self, field: &[u8], value: &[u8]) -> bool {
         self.set_deadline(field, None);
         self.fields.put(field, value)
     }
 
-    /// Gives a field another value. Its deadline stays.
+    /// Sets a field and keeps its deadline.
     pub(crate) fn change(&mut self, field: &[u8], value: &[u8]) {
         self.fields.put(field, value);
     }
 
-    /// Removes a field. Tells whether it was there.
+    /// Removes a field. Returns whether it existed.
     pub(crate) fn remove(&mut self, field: &[u8]) -> bool {
         self.set_deadline(field, None);
         self.fields.remove(field)
@@ -102,7 +104,7 @@ impl Hash {
         at(0).min(at(deadlines.below(Bound::Included(0.0))))
     }
 
-    /// Removes fields that are due at this time, but no more than so many. Tells how many.
+    /// Removes up to `most` expired fields. Returns the number removed.
     pub(crate) fn remove_due(&mut self, now: Now, most: usize) -> usize {
         let Some(deadlines) = &self.deadlines else { return 0 };
         let through = |deadline| deadlines.below(Bound::Excluded(score(deadline)));
@@ -119,7 +121,7 @@ impl Hash {
         due
     }
 
-    /// Bytes of what it keeps.
+    /// Returns the size of the fields and deadlines.
     pub(crate) fn bytes(&self) -> u64 {
         let deadlines = self.deadlines.as_ref().map_or(0, |deadlines| deadlines.bytes());
         self.fields.items().bytes() + deadlines
@@ -130,7 +132,8 @@ impl Hash {
         self.deadlines.as_ref().map_or(0, |deadlines| deadlines.len())
     }
 
-    /// Deadlines as items, from a place on. They are told from this log time on: another group has another one.
+    /// Encodes the deadlines as items, starting at index `from`. They are relative to log time
+    /// `since`, because each group has its own clock.
     pub(crate) fn deadline_items(&self, from: usize, since: u64) -> impl Iterator<Item = Vec<u8>> {
         let deadlines = self.deadlines.iter().flat_map(move |set| set.range(from..set.len()));
         deadlines.map(move |(field, at)| {
@@ -139,7 +142,7 @@ impl Hash {
         })
     }
 
-    /// Adds an item behind those that are here. `false`: it cannot stand there.
+    /// Appends an encoded item. Returns `false` if it is invalid or out of order.
     pub(crate) fn push_item(&mut self, item: &[u8]) -> bool {
         let Some((at, field)) = deadline_of(item) else { return self.fields.push_item(item) };
         let is_one = self.fields.has(field) && self.deadline(field).is_none();
@@ -149,8 +152,8 @@ impl Hash {
         is_one
     }
 
-    /// Takes a deadline that comes after all fields, counted from this log time on. A field that is gone meanwhile needs
-    /// none. `false`: the item is none.
+    /// Applies a deadline item, relative to log time `since`. Ignores it if the field no longer
+    /// exists. Returns `false` if the item is not a deadline.
     pub(crate) fn take_deadline(&mut self, item: &[u8], since: i64) -> bool {
         let deadline = deadline_of(item);
         if let Some((left, field)) = deadline.filter(|(_, field)| self.fields.has(field)) {
@@ -160,7 +163,7 @@ impl Hash {
     }
 }
 
-/// Whether items are deadlines of fields.
+/// Whether an item encodes a field deadline.
 pub(crate) fn is_deadline(item: &[u8]) -> bool {
     deadline_of(item).is_some()
 }

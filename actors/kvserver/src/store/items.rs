@@ -1,8 +1,8 @@
-//! Byte strings in order, each found by its place.
+//! An indexable sequence of byte strings.
 //!
-//! Items are packed into the leaves of a tree, and each branch counts the items below its children. So finding,
-//! inserting or removing one of a million reads a few hundred bytes, at any position. A clone is a few pointers. A
-//! change to a clone copies only the path to the item.
+//! Items are packed into the leaves of a tree, and each branch counts the items below its children.
+//! So finding, inserting or removing one of a million reads a few hundred bytes, at any position. A
+//! clone is a few pointers. A change to a clone copies only the path to the item.
 
 mod leaf;
 
@@ -16,9 +16,9 @@ use std::{
 pub(crate) use leaf::Key;
 use leaf::{LEAF_BYTES_MAX, LEAF_ITEMS_MAX, Leaf, prefix, search};
 
-/// Children of a branch.
+/// Maximum children per branch.
 const CHILDREN_MAX: usize = 64;
-/// What an item counts besides its bytes: where it ends.
+/// Overhead per item: its end offset.
 const ITEM_BYTES: u64 = 4;
 
 /// Byte strings in order.
@@ -49,33 +49,33 @@ impl Default for Items {
 
 #[derive(Clone, Debug)]
 struct Child {
-    /// How many items lie below.
+    /// Number of items in the subtree.
     len: usize,
-    /// How the first of them begins: most comparisons need no more.
+    /// Prefix of the subtree's first item, which decides most comparisons.
     prefix: u64,
     node: Arc<Node>,
 }
 
-/// Where an item is put or taken out.
+/// The position of an insertion, replacement or removal.
 #[derive(Clone, Copy, Debug)]
 enum Place<'a> {
-    /// Before the item that is there.
+    /// Before the item at this index.
     Before(usize),
-    /// Instead of it.
+    /// The item at this index.
     At(usize),
-    /// Instead of the last one, or behind it.
+    /// The last item for a removal; after it for an insertion.
     End,
     /// Where the item of this key is, or would be.
     Of(Key<'a>),
 }
 
-/// What [`Node::put`] has done.
+/// The result of [`Node::put`].
 struct Put {
-    /// How long the item was that was there.
+    /// Length of the replaced item.
     former: Option<usize>,
     /// Whether the first item has changed.
     is_first: bool,
-    /// What had no room.
+    /// The new right sibling, if the node split.
     upper: Option<Node>,
 }
 
@@ -101,12 +101,12 @@ impl Node {
         match self {
             Node::Leaf(leaf) if leaf.len() == 0 => &[],
             Node::Leaf(leaf) => leaf.get(0),
-            // One whose last child is gone is taken out next.
+            // The parent is about to remove an empty branch.
             Node::Branch(children) => children.first().map_or(&[], |child| child.node.first()),
         }
     }
 
-    /// The leaf that has the item at a place, and the place of its first one.
+    /// Returns the leaf that contains index `at`, and the index of its first item.
     fn leaf(&self, at: usize) -> (&Leaf, usize) {
         let (mut node, mut first) = (self, 0);
         loop {
@@ -120,7 +120,8 @@ impl Node {
         }
     }
 
-    /// Puts an item in. `None`: it cannot stand where another one is, see [`Leaf::replace`].
+    /// Inserts or replaces an item. Returns `None` if in-place replacement fails; see
+    /// [`Leaf::replace`].
     fn put(&mut self, place: Place<'_>, item: &[&[u8]]) -> Option<Put> {
         let children = match self {
             Node::Leaf(leaf) => return leaf.put(place, item),
@@ -147,7 +148,7 @@ impl Node {
         Some(Put { former, is_first: is_first && child == 0, upper })
     }
 
-    /// Takes out the item at a place. Tells whether it was the first.
+    /// Removes an item. Returns it and whether it was the first.
     fn remove(&mut self, place: Place<'_>) -> (Vec<u8>, bool) {
         let children = match self {
             Node::Leaf(leaf) => return leaf.take(place),
@@ -159,7 +160,7 @@ impl Node {
         if children[child].len == 0 {
             children.remove(child);
         } else if children[child].node.is_small() {
-            // With the one behind it, or the one before.
+            // Try the right neighbour, then the left.
             let _ = join(children, child) || child > 0 && join(children, child - 1);
         }
         (removed, is_first && child == 0)
@@ -167,7 +168,7 @@ impl Node {
 }
 
 impl<'a> Place<'a> {
-    /// The child below which it lies, and where it is there.
+    /// Returns the child that contains this position, and the position within it.
     fn below(self, children: &[Child]) -> (usize, Place<'a>) {
         match self {
             Place::Before(0) => (0, self),
@@ -186,7 +187,7 @@ impl<'a> Place<'a> {
     }
 }
 
-/// The child below which the item at a place lies, and its place there.
+/// Returns the child that contains index `at`, and the index within it.
 fn child_at(children: &[Child], at: usize) -> (usize, usize) {
     let mut within = at;
     for (place, child) in children.iter().enumerate() {
@@ -198,7 +199,7 @@ fn child_at(children: &[Child], at: usize) -> (usize, usize) {
     panic!("KV-11: there is no item {at}");
 }
 
-/// The child below which the item of a key is, or would be.
+/// Returns the child that contains or would contain `key`.
 fn child_of(children: &[Child], key: Key<'_>) -> usize {
     let wanted = prefix(key.bytes());
     let first = |at: usize| key.of(children[at].node.first());
@@ -213,7 +214,7 @@ fn child_of(children: &[Child], key: Key<'_>) -> usize {
     search(children.len(), wanted, prefix, is_before).max(1) - 1
 }
 
-/// Makes one of two neighbours that are small together. Tells whether it has.
+/// Merges two neighbours if their combined size is small. Returns whether they merged.
 fn join(children: &mut Vec<Child>, at: usize) -> bool {
     let [one, two] = match children.get(at..at + 2) {
         Some([one, two]) => [&*one.node, &*two.node],
@@ -221,7 +222,7 @@ fn join(children: &mut Vec<Child>, at: usize) -> bool {
     };
     let is_small = match (one, two) {
         (Node::Leaf(one), Node::Leaf(two)) => {
-            // Some room is left, or the next item would divide them again.
+            // Leave spare room, so that the next insertion does not split them again.
             let bytes = one.bytes.len() + two.bytes.len();
             one.len() + two.len() <= LEAF_ITEMS_MAX / 2 && bytes <= LEAF_BYTES_MAX / 2
         }
@@ -245,7 +246,7 @@ impl Child {
         Child { len: node.len(), prefix: prefix(node.first()), node: Arc::new(node) }
     }
 
-    /// So many items have come below, where the first one has changed or not.
+    /// Adjusts the item count by `more`, and updates the prefix if the first item changed.
     fn count(&mut self, is_first: bool, more: isize) {
         let len = self.len.checked_add_signed(more);
         self.len = len.expect("KV-11: there are fewer items");
@@ -254,19 +255,17 @@ impl Child {
         }
     }
 
-    /// What lies below has changed.
+    /// Recomputes the count and the prefix.
     fn refresh(&mut self) {
         (self.len, self.prefix) = (self.node.len(), prefix(self.node.first()));
     }
 }
 
 impl Items {
-    /// None.
     pub(crate) const fn new() -> Items {
         Items { root: Node::Leaf(Leaf::new()), len: 0, bytes: 0 }
     }
 
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -275,7 +274,7 @@ impl Items {
         self.len == 0
     }
 
-    /// Bytes of all of them, and a little for each.
+    /// Returns the total size, including per-item overhead.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -287,7 +286,7 @@ impl Items {
         })
     }
 
-    /// How many come before these bytes, where they are ordered.
+    /// Returns the number of items less than `bytes`. The items must be sorted.
     pub(crate) fn search(&self, bytes: &[u8]) -> usize {
         let (mut node, mut before, wanted) = (&self.root, 0, prefix(bytes));
         loop {
@@ -318,19 +317,19 @@ impl Items {
         }
     }
 
-    /// Puts an item in, which is given in parts; those from this place on come behind it.
+    /// Inserts an item, given in parts, at index `at`.
     pub(crate) fn insert(&mut self, at: usize, item: &[&[u8]]) {
         assert!(at <= self.len, "KV-11: there is no place {at}");
         self.put_at(if at == self.len { Place::End } else { Place::Before(at) }, item);
     }
 
-    /// Puts another item in the place of one.
+    /// Replaces the item at index `at`.
     pub(crate) fn replace(&mut self, at: usize, item: &[&[u8]]) {
         assert!(at < self.len, "KV-11: there is no item {at}");
         self.put_at(Place::At(at), item);
     }
 
-    /// Puts an item, which is given in parts, where its key belongs. Tells whether it is new.
+    /// Inserts or replaces the item for `key`, given in parts. Returns whether it is new.
     pub(crate) fn put(&mut self, key: Key<'_>, item: &[&[u8]]) -> bool {
         let len = self.len;
         self.put_at(Place::Of(key), item);
@@ -358,13 +357,13 @@ impl Items {
         self.put_at(Place::End, item);
     }
 
-    /// Takes the item at a place out.
+    /// Removes and returns the item at index `at`.
     pub(crate) fn remove(&mut self, at: usize) -> Vec<u8> {
         assert!(at < self.len, "KV-11: there is no item {at}");
         self.remove_at(if at + 1 == self.len { Place::End } else { Place::At(at) })
     }
 
-    /// Takes out the item of a key, if it is there.
+    /// Removes and returns the item for `key`, if any.
     pub(crate) fn take(&mut self, key: Key<'_>) -> Option<Vec<u8>> {
         self.of(key)?;
         Some(self.remove_at(Place::Of(key)))
@@ -383,7 +382,7 @@ impl Items {
         removed
     }
 
-    /// Those at some places, from either end.
+    /// Returns a double-ended iterator over a range of indexes.
     pub(crate) fn range(&self, places: impl RangeBounds<usize>) -> Iter<'_> {
         let from = match places.start_bound() {
             Bound::Included(from) => *from,
@@ -405,7 +404,7 @@ impl Items {
 }
 
 impl PartialEq for Items {
-    /// Whether they are the same, however they are divided.
+    /// Compares the items, ignoring the tree's shape.
     fn eq(&self, other: &Items) -> bool {
         (self.len, self.bytes) == (other.len, other.bytes) && self.iter().eq(other.iter())
     }
@@ -413,13 +412,13 @@ impl PartialEq for Items {
 
 impl Eq for Items {}
 
-/// Items one after the other.
+/// An iterator over items.
 #[derive(Clone, Debug)]
 pub(crate) struct Iter<'a> {
     items: &'a Items,
     from: usize,
     to: usize,
-    /// The leaf that was read last, and the place of its first item.
+    /// The last leaf read, and the index of its first item.
     leaf: Option<(&'a Leaf, usize)>,
 }
 
@@ -475,7 +474,7 @@ mod tests {
 
     use super::*;
 
-    /// Looks at every leaf and branch. Gives how deep it is.
+    /// Checks the invariants of every node. Returns the depth.
     fn check(node: &Node) -> usize {
         match node {
             Node::Leaf(leaf) => {
@@ -551,7 +550,7 @@ mod tests {
         }
     }
 
-    /// As a stream does it: what is first is replaced each time, and what is old is taken out behind it.
+    /// Mimics a stream: each step replaces the first item and trims old items after it.
     #[test]
     fn a_long_row_that_is_changed_at_its_ends_stays_one() {
         let item = |number: u32| [&number.to_be_bytes()[..], &[b' '; 40]].concat();
@@ -561,7 +560,7 @@ mod tests {
             items.replace(0, &[b"head ", &number.to_string().into_bytes()]);
             items.push(&[&item(number)]);
             model.push_back(item(number));
-            // It is long, short, empty, and long again.
+            // Cycle through long, short and empty.
             let longest = if number % 20_000 < 12_000 { 10_000 } else { number as usize % 3 };
             while model.len() > longest {
                 assert_eq!(Some(items.remove(1)), model.pop_front());
@@ -578,7 +577,7 @@ mod tests {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let (mut items, mut model) = (Items::default(), Vec::<Vec<u8>>::new());
         for _ in 0..20_000 {
-            // Many begin alike, and some are the beginning of others.
+            // Many items share a prefix, and some are prefixes of others.
             let item: Vec<u8> =
                 (0..rng.random_range(0..14)).map(|_| rng.random_range(0..3)).collect();
             let place = model.partition_point(|other| *other < item);
@@ -597,7 +596,7 @@ mod tests {
         assert!(model.len() > 1000 && items.iter().eq(model.iter()));
     }
 
-    /// Keys may be short, long, alike for a while, and the beginnings of others.
+    /// Generates keys of varying length that share prefixes or are prefixes of each other.
     fn random_key(rng: &mut ChaCha8Rng) -> Vec<u8> {
         let alike = *[0, 3, 8, 20].choose(rng).unwrap();
         let own = (0..rng.random_range(0..12)).map(|_| rng.random_range(b'0'..=b'2'));
@@ -610,7 +609,7 @@ mod tests {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
             let (mut items, mut model) = (Items::default(), BTreeMap::<Vec<u8>, Vec<u8>>::new());
             for step in 0..12_000 {
-                // With its end, none is the beginning of another.
+                // The terminator makes the keys prefix-free.
                 let key = [random_key(&mut rng), vec![b'=']].concat();
                 let found = items.of(Key::Beginning(&key)).map(|item| &item[key.len()..]);
                 assert_eq!(found, model.get(&key).map(Vec::as_slice));
@@ -659,7 +658,7 @@ mod tests {
         for number in 0..1_000_000_u32 {
             items.push(&[&number.to_be_bytes(), b"twenty bytes of text"]);
         }
-        // Packed: in memory they take little more than they have.
+        // Packing keeps the memory overhead small.
         fn memory(node: &Node) -> usize {
             match node {
                 Node::Leaf(leaf) => leaf.bytes.capacity() + 4 * leaf.ends.capacity() + 64,
@@ -672,7 +671,7 @@ mod tests {
         let before = items.clone();
         items.remove(500_000);
         items.insert(0, &[b"first"]);
-        // All but a few nodes are still those of the clone.
+        // Almost all nodes are still shared with the clone.
         fn nodes(node: &Node, found: &mut BTreeSet<*const Node>) {
             if let Node::Branch(children) = node {
                 for child in children {

@@ -1,7 +1,8 @@
-//! How much a store may hold, and what goes when it holds more.
+//! The memory limit and eviction.
 //!
-//! The limit is in the log, so all replicas agree on it. They do not agree on recent use, since one replica answers
-//! each read, mostly the leader. So the leader chooses the keys to evict, and an entry removes them.
+//! The limit is in the log, so all replicas agree on it. Their access statistics differ, because
+//! only one replica, usually the leader, serves each read. So the leader chooses the keys to evict,
+//! and a log entry removes them.
 
 use std::{
     collections::BTreeSet,
@@ -16,40 +17,40 @@ use serde::{Deserialize, Serialize};
 use super::{Address, Entry, Slot, Store};
 use crate::{HashSlot, Key, Watched, commands::mix};
 
-/// What an entry takes besides its key and its value: its head, what the allocator keeps, and a row of its hash slot with
-/// its part of the free ones.
+/// Overhead per entry: its header, allocator overhead, and its row in the hash slot including spare
+/// capacity.
 pub(crate) const ENTRY_BYTES: u64 = 28 + 8 + 24;
 
-/// Most keys that an entry of the log evicts: others wait for it.
+/// Maximum keys evicted per log entry, which bounds the delay for other commands.
 const EVICTED_KEYS_MAX: usize = 1000;
-/// Of so many keys the one goes that is needed least.
+/// Number of keys sampled to choose each victim.
 const SAMPLES: usize = 8;
 
-/// What goes when a store holds more than it may. Redis' names.
+/// Selects the keys to evict above the memory limit. The names match Redis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EvictionPolicy {
-    /// Nothing: what would take more memory is refused.
+    /// Evict nothing, and reject commands that need more memory.
     #[default]
     Noeviction,
-    /// What was not used for longest.
+    /// Evict the least recently used keys.
     AllkeysLru,
-    /// What is used least.
+    /// Evict the least frequently used keys.
     AllkeysLfu,
-    /// Anything.
+    /// Evict random keys.
     AllkeysRandom,
-    /// Of the keys with a deadline: what was not used for longest.
+    /// Evict the least recently used keys that have a deadline.
     VolatileLru,
-    /// Of the keys with a deadline: what is used least.
+    /// Evict the least frequently used keys that have a deadline.
     VolatileLfu,
-    /// Of the keys with a deadline: any.
+    /// Evict random keys that have a deadline.
     VolatileRandom,
-    /// Of the keys with a deadline: the one that is due first.
+    /// Evict the keys that expire first.
     VolatileTtl,
 }
 
 impl EvictionPolicy {
-    /// All of them, by name, in the order in which Redis lists them.
+    /// All policies with their names, in Redis' order.
     pub const ALL: [(&str, EvictionPolicy); 8] = [
         ("volatile-lru", EvictionPolicy::VolatileLru),
         ("volatile-lfu", EvictionPolicy::VolatileLfu),
@@ -61,7 +62,7 @@ impl EvictionPolicy {
         ("noeviction", EvictionPolicy::Noeviction),
     ];
 
-    /// Its place among all.
+    /// Returns the index in `ALL`.
     pub(crate) fn place(self) -> usize {
         let place = EvictionPolicy::ALL.iter().position(|(_, policy)| *policy == self);
         place.expect("they are all there")
@@ -72,35 +73,35 @@ impl EvictionPolicy {
         EvictionPolicy::ALL[self.place()].0
     }
 
-    /// Whether it goes by how often keys are used.
+    /// Whether the policy uses access frequency.
     pub(crate) fn is_lfu(self) -> bool {
         matches!(self, EvictionPolicy::AllkeysLfu | EvictionPolicy::VolatileLfu)
     }
 
-    /// Whether only keys with a deadline may go.
+    /// Whether the policy evicts only keys with a deadline.
     fn is_volatile(self) -> bool {
         self.name().starts_with("volatile")
     }
 }
 
-/// How much a node may hold, and what goes when it holds more.
+/// A node's memory limit and eviction policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryLimit {
-    /// Bytes; 0: as much as there is.
+    /// The limit in bytes; 0 means unlimited.
     pub bytes: u64,
-    /// What goes.
+    /// The eviction policy.
     pub policy: EvictionPolicy,
 }
 
 impl MemoryLimit {
-    /// As a snapshot has it.
+    /// Encodes the limit for a snapshot.
     pub(crate) fn to_bytes(self) -> [u8; 9] {
         let mut bytes = [self.policy.place() as u8; 9];
         bytes[..8].copy_from_slice(&self.bytes.to_le_bytes());
         bytes
     }
 
-    /// `None`: there is no such policy.
+    /// Returns `None` if the policy number is invalid.
     pub(crate) fn from_bytes(bytes: &[u8; 9]) -> Option<MemoryLimit> {
         let (_, policy) = *EvictionPolicy::ALL.get(usize::from(bytes[8]))?;
         let limit = bytes.first_chunk().map(|limit| u64::from_le_bytes(*limit))?;
@@ -108,7 +109,7 @@ impl MemoryLimit {
     }
 }
 
-/// Counts what is read and written on this replica: the time by which it is told what was used lately.
+/// Counts reads and writes on this replica. It is the logical clock for recency.
 #[derive(Debug, Default)]
 pub(super) struct Uses(AtomicU32);
 
@@ -123,21 +124,22 @@ impl Uses {
         self.0.load(Relaxed)
     }
 
-    /// An entry is used, one of so many.
+    /// Records an access to an entry in a store of `keys` keys.
     pub(super) fn note(&self, used: &Used, keys: u64) {
         let now = self.0.fetch_add(1, Relaxed);
         let often = used.often(now, keys).max(OFTEN_AT_FIRST);
-        // The more often it was used, the more uses make a step.
+        // The higher the counter, the more accesses an increment takes.
         let is_step = now.wrapping_mul(0x9e37_79b9).is_multiple_of(1 + 10 * u32::from(often));
         let often = often.saturating_add(is_step.into());
         used.0.store(now & !0xff | u32::from(often), Relaxed);
     }
 }
 
-/// So new keys do not go before those that were never used again.
+/// The initial frequency. It keeps new keys from being evicted before idle ones.
 const OFTEN_AT_FIRST: u8 = 5;
 
-/// When an entry was used last, in steps of 256 uses of any entry; in the lowest byte a measure of how often.
+/// An entry's last access time, in steps of 256 store accesses. The lowest byte is its frequency
+/// counter.
 #[derive(Debug, Default)]
 pub(super) struct Used(AtomicU32);
 
@@ -148,12 +150,13 @@ impl Clone for Used {
 }
 
 impl Used {
-    /// How many steps ago it was.
+    /// Returns the steps since the last access.
     fn steps_ago(&self, now: u32) -> u32 {
         now.wrapping_sub(self.0.load(Relaxed) & !0xff) >> 8
     }
 
-    /// How often, less one for each time in which every key could have been used since.
+    /// Returns the frequency, decayed by one for each period in which every key could have been
+    /// accessed.
     fn often(&self, now: u32, keys: u64) -> u8 {
         let forgotten = u64::from(self.steps_ago(now)) * 256 / keys.max(1024);
         let often = self.0.load(Relaxed) as u8;
@@ -162,19 +165,19 @@ impl Used {
 }
 
 impl Store {
-    /// The group shares each node with others: so many, itself included.
+    /// Sets how many groups share a node's limit, including this one.
     pub(crate) fn share(&mut self, groups: usize) {
         self.sharers = groups.max(1) as u64;
     }
 
-    /// How often a key was used on this replica, by the measure that an LFU policy goes by.
+    /// Returns a key's LFU counter on this replica.
     pub(crate) fn frequency(&self, address: Address<'_>) -> Option<u8> {
         let slot = self.slots[HashSlot::of(address.key).index()].as_ref()?;
         let (_, used) = slot.find(address)?;
         Some(used.often(self.uses.now(), self.totals.keys))
     }
 
-    /// Whether it is counted how often keys are used.
+    /// Whether access tracking is enabled.
     pub(super) fn counts_uses(&self) -> bool {
         self.limit.bytes > 0 || self.limit.policy.is_lfu()
     }
@@ -192,7 +195,7 @@ impl Store {
         }
     }
 
-    /// Whether it holds more than it may, and nothing can go.
+    /// Whether the store exceeds its limit and cannot evict any key.
     pub(crate) fn is_full(&self) -> bool {
         let may_go = match self.limit.policy {
             EvictionPolicy::Noeviction => 0,
@@ -202,8 +205,8 @@ impl Store {
         may_go == 0 && self.surplus_bytes() > 0
     }
 
-    /// What is to go, so that the rest is within the limit; at most so much as one entry of the log removes. `chance`
-    /// is any number, another one each time.
+    /// Chooses keys to evict to get within the limit, up to the maximum for one log entry. The seed
+    /// `chance` should differ between calls.
     pub(crate) fn surplus(&self, mut chance: u64) -> Vec<Watched> {
         let (policy, mut surplus) = (self.limit.policy, self.surplus_bytes());
         if surplus == 0 || self.is_full() {
@@ -238,21 +241,21 @@ impl Store {
         found
     }
 
-    /// Entries from any place on, and then from the beginning.
+    /// Iterates over entries from a random position, wrapping around.
     fn sample(&self, chance: u64, is_volatile: bool) -> impl Iterator<Item = (&Entry, &Used)> {
         let first = (chance >> 32) as usize % self.slots.len();
         let has_any = move |slot: &&Arc<Slot>| !is_volatile || slot.totals().deadlines > 0;
         let (before, behind) = self.slots.split_at(first);
         let slots = behind.iter().chain(before).chain(&behind[..1]).enumerate();
         let entries = slots.flat_map(move |(nth, slot)| {
-            // Of the first slot those from any hash on, and at last all; the others are whole.
+            // Start the first slot at a random hash, and visit it again in full at the end.
             let from = if nth == 0 { chance as u32 } else { 0 };
             slot.iter().filter(has_any).flat_map(move |slot| slot.used_since(from))
         });
         entries.filter(move |(entry, _)| !is_volatile || entry.deadline().is_some())
     }
 
-    /// Removes what has not changed since it was chosen.
+    /// Removes the chosen keys whose versions are unchanged.
     pub(crate) fn evict(&mut self, chosen: &[Watched]) -> u64 {
         let mut evicted = 0;
         self.name_changes("", "evicted");

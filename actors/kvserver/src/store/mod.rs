@@ -1,9 +1,9 @@
-//! The key/value store: 16384 hash slots, and the rules of every operation.
+//! The key/value store: 16384 hash slots and the operations on them.
 //!
-//! Each key is one [`Entry`], and each hash slot an ordered set of them ([`Slot`]) behind an `Arc`. A snapshot
-//! copies only the row of pointers; the first write to a slot after that copies references to its entries,
-//! and nothing else (copy-on-write). Entries own their memory: what arrives is a slice of a whole batch,
-//! which must not live as long as its smallest value.
+//! Each key is one [`Entry`]. Each hash slot is an ordered set of entries ([`Slot`]) behind an
+//! `Arc`. A snapshot copies only the slot pointers. The next write to a slot copies only references
+//! to its entries (copy-on-write). Entries own their memory, because an incoming value is a slice
+//! that would keep its whole batch alive.
 
 mod changes;
 mod collection;
@@ -68,35 +68,35 @@ use crate::{
     users::Users,
 };
 
-/// Most bytes that the values of one answer may have together, and 8 for each: almost 64 MiB, so that they fit into a
-/// message. A short request that names one big key many times is refused.
+/// Maximum total size of a reply's values, counting 8 extra bytes for each. It is just under 64
+/// MiB, to fit one message. This rejects a short request that names a large key many times.
 pub const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024 - 64 * 1024;
 
-/// From this feature level on a version never comes back, and keys may have deadlines.
+/// The first feature level at which versions are never reused and keys may have deadlines.
 pub(crate) const LASTING_VERSIONS: FeatureLevel = FeatureLevel(1);
 
-/// From this feature level on commands are right that commit `008dd5c` has wrong. Below it they stay wrong: nodes of that
-/// version may be in the group, and every replica must do the same.
+/// The feature level that fixes the command bugs of commit `008dd5c`. Lower levels keep the bugs,
+/// because nodes of that version may be in the group and all replicas must behave identically.
 pub(crate) const CORRECTIONS: FeatureLevel = FeatureLevel(2);
 
-/// What [`Store::figures`] calls the keys of each database, and those of them with a deadline.
+/// The names in [`Store::figures`] for each database's key count and expiring key count.
 static DATABASES: LazyLock<Vec<String>> = LazyLock::new(|| {
     let names = |number| [format!("db{number}_keys"), format!("db{number}_expires")];
     (0..Database::COUNT).flat_map(names).collect()
 });
 
-/// One row per hash slot; a slot of which nothing is known has no map.
+/// One element per hash slot; `None` for a slot without state.
 pub(crate) type Slots = Vec<Option<Arc<Slot>>>;
 
 /// The deterministic key/value store.
 #[derive(Clone, Debug)]
 pub struct Store {
     slots: Slots,
-    /// Of all slots.
+    /// Totals over all slots.
     totals: Totals,
     /// The earliest deadline of each slot that has one.
     due: Due,
-    /// The entry of the log that is being applied, and by unit the one that has changed it last.
+    /// The log index being applied. `changed` holds the index of each unit's last change.
     index: Index,
     changed: Vec<Index>,
     /// Log time, in milliseconds, as of the last entry.
@@ -105,28 +105,28 @@ pub struct Store {
     garbage: Vec<Arc<Slot>>,
     /// The feature level of the group.
     level: FeatureLevel,
-    /// The hash slots that the operation may be about which is being applied.
+    /// The hash slots that the current operation may access.
     served: RangeInclusive<u16>,
-    /// What the hash slots held that a script has changed, while it runs.
+    /// The original contents of the hash slots that the running script has changed.
     undo: Option<BTreeMap<usize, Option<Arc<Slot>>>>,
-    /// How much it may hold.
+    /// The memory limit and eviction policy.
     limit: MemoryLimit,
-    /// A clone shares them.
+    /// Shared between clones.
     functions: Arc<FunctionLibraries>,
     users: Arc<Users>,
-    /// How many groups share that on a node.
+    /// Number of groups that share the node's memory limit.
     sharers: u64,
     uses: Uses,
-    /// Keys that were removed because they were due, or to make room, since this replica has begun.
+    /// Numbers of keys expired and evicted since this replica started.
     expired: u64,
     evicted: u64,
-    /// Collections that keys have got since then: somebody may wait for one.
+    /// Counts changes that may unblock a client, such as a new collection.
     filled: u64,
-    /// What has changed; `None`: nobody listens.
+    /// Recorded changes; `None` if no client listens.
     notes: Option<Notes>,
 }
 
-/// Whether they hold the same: not, whether by the same entries.
+/// Compares the data, ignoring which log entries wrote it.
 impl PartialEq for Store {
     fn eq(&self, other: &Store) -> bool {
         self.totals == other.totals && self.slots == other.slots
@@ -168,7 +168,7 @@ impl Store {
         }
     }
 
-    /// What is applied from now on stands in this entry of the log, of this log time.
+    /// Sets the index and log time of the entry being applied.
     pub(crate) fn at(&mut self, index: Index, time_ms: u64) {
         (self.index, self.time_ms) = (index, time_ms);
     }
@@ -182,12 +182,12 @@ impl Store {
         self.unix
     }
 
-    /// For a store that was restored.
+    /// Sets the Unix time of log time 0 after a restore.
     pub(crate) fn set_unix(&mut self, began: i64) {
         self.unix = Unix(began);
     }
 
-    /// What is applied next may be about these hash slots.
+    /// Sets the hash slots that the next operation may access.
     pub(crate) fn serve(&mut self, slots: RangeInclusive<u16>) {
         self.served = slots;
     }
@@ -196,13 +196,13 @@ impl Store {
         self.served.clone()
     }
 
-    /// Remembers what is changed from now on.
+    /// Starts recording changes for rollback.
     pub(crate) fn keep_undo(&mut self) {
         self.undo = Some(BTreeMap::new());
         self.note_script();
     }
 
-    /// Forgets it, and brings it back if it is to be undone.
+    /// Stops recording, and rolls back if `is_undone` is set.
     pub(crate) fn end_undo(&mut self, is_undone: bool) {
         if is_undone {
             self.forget_script();
@@ -217,7 +217,7 @@ impl Store {
         self.level
     }
 
-    /// The group is at this feature level.
+    /// Sets the group's feature level.
     pub fn set_level(&mut self, level: FeatureLevel) {
         self.level = level;
     }
@@ -264,7 +264,7 @@ impl Store {
         kinds.chain(others).chain(databases.filter(|(_, count)| *count > 0)).collect()
     }
 
-    /// Counts the collections that keys have got.
+    /// Returns the number of changes that may have unblocked a client.
     pub(crate) fn filled(&self) -> u64 {
         self.filled
     }
@@ -274,12 +274,12 @@ impl Store {
         self.filled += 1;
     }
 
-    /// The entry that has changed each unit last.
+    /// Returns the log index of each unit's last change.
     pub(crate) fn changed(&self) -> &[Index] {
         &self.changed
     }
 
-    /// For a store that was restored: those of the one that was written.
+    /// Sets each unit's last-change index after a restore.
     pub(crate) fn set_changed(&mut self, changed: Vec<Index>) {
         self.changed = changed;
     }
@@ -290,7 +290,7 @@ impl Store {
         totals
     }
 
-    /// What each unit holds.
+    /// Returns the totals and last change of each unit.
     pub(crate) fn units(&self) -> Vec<Unit> {
         let unit = |(unit, changed): (usize, &Index)| Unit {
             totals: self.totals(slots_of(unit..unit + 1)),
@@ -299,14 +299,14 @@ impl Store {
         self.changed.iter().enumerate().map(unit).collect()
     }
 
-    /// The entries of some units as they are now. Copies one pointer per hash slot.
+    /// Takes a snapshot of some units. Copies one pointer per hash slot.
     pub(crate) fn part(&self, units: Range<usize>) -> Snapshot {
         let slots = slots_of(units);
         let totals = self.totals(slots.clone());
         Snapshot { first: slots.start, slots: self.slots[slots].to_vec(), totals }
     }
 
-    /// The state as it is now. Copies one pointer per hash slot.
+    /// Takes a snapshot. Copies one pointer per hash slot.
     pub fn snapshot(&self) -> Snapshot {
         self.part(0..UNITS)
     }
@@ -318,7 +318,7 @@ impl Store {
         Some(Versioned { version: text.version(), value: text.into_bytes() })
     }
 
-    /// What is stored under a key, unless it is due.
+    /// Returns a key's entry unless it has expired.
     pub(crate) fn entry(&self, address: Address<'_>) -> Option<&Entry> {
         let slot = self.slots[HashSlot::of(address.key).index()].as_ref()?;
         let (entry, used) = slot.find(address)?;
@@ -354,12 +354,12 @@ impl Store {
         self.len() == 0
     }
 
-    /// Bytes of all keys and values together, without what it costs to keep them.
+    /// Returns the total size of keys and values, excluding overhead.
     pub fn bytes(&self) -> u64 {
         self.totals.bytes
     }
 
-    /// Stores something unless key or value are too long.
+    /// Stores a value. Returns `false` if the key or value is too long.
     pub(crate) fn put_checked(
         &mut self,
         address: Address<'_>,
@@ -373,8 +373,9 @@ impl Store {
         fits
     }
 
-    /// Changes the collection of a type that a key holds, or a new one. What is empty then is removed. `None`: the key
-    /// holds something else, which stays. `next` says which version comes after the former one.
+    /// Modifies a key's collection, creating it if needed and removing it if it becomes empty.
+    /// `next` computes the new version. Returns `None` and changes nothing if the key has another
+    /// type.
     pub(crate) fn change_collection<C: Typed, T>(
         &mut self,
         address: Address<'_>,
@@ -382,7 +383,7 @@ impl Store {
         change: impl FnOnce(&mut C) -> T,
     ) -> Option<T> {
         if self.counts_uses() {
-            // It counts as used.
+            // Record the access.
             let _ = self.entry(address);
         }
         let at = HashSlot::of(address.key).index();
@@ -417,7 +418,7 @@ impl Store {
         answer
     }
 
-    /// Changes a hash slot, and keeps what is known of all of them.
+    /// Modifies a hash slot and updates the store-wide bookkeeping.
     fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Slot) -> T) -> T {
         self.changed[unit_of(at)] = self.index;
         if let Some(undo) = &mut self.undo {
@@ -437,7 +438,7 @@ impl Store {
         answer
     }
 
-    /// Stores something, and gives the key's new version.
+    /// Stores a value and returns the key's new version.
     fn store(
         &mut self,
         address: Address<'_>,
@@ -450,7 +451,7 @@ impl Store {
             let lost = slot.lost;
             slot.put(address, content, deadline, |former| match former {
                 Some(former) if !former.has_expired(now) => former.version().next(),
-                // What is due is gone, though nobody has removed it yet.
+                // An expired entry counts as deleted even before it is removed.
                 Some(former) => former.version().max(lost).next(),
                 None => lost.next(),
             })
@@ -463,7 +464,7 @@ impl Store {
         version
     }
 
-    /// Removes a key and gives what it held. An absent key costs no copy of its slot.
+    /// Removes and returns a key's entry. Does not copy the slot if the key is absent.
     pub(crate) fn remove(&mut self, address: Address<'_>) -> Option<Entry> {
         let at = HashSlot::of(address.key).index();
         self.slots[at].as_ref()?.get(address)?;
@@ -484,37 +485,38 @@ impl Store {
         removed
     }
 
-    /// Whether an entry is there, due or not.
+    /// Whether an entry exists, even an expired one.
     pub(crate) fn has(&self, address: Address<'_>) -> bool {
         let slot = self.slots[HashSlot::of(address.key).index()].as_ref();
         slot.is_some_and(|slot| slot.get(address).is_some())
     }
 
-    /// Puts back an entry of a snapshot or of another group, which must not be present.
+    /// Inserts an entry from a snapshot or another group. The key must be absent.
     pub(crate) fn restore(&mut self, entry: Entry) {
         let at = HashSlot::of(entry.key()).index();
         let former = self.change(at, |slot| slot.insert(entry));
         assert!(former.is_none(), "a snapshot names each key once");
     }
 
-    /// Keys of these hash slots begin above this version.
+    /// Makes new keys in this hash slot start above version `lost`.
     pub(crate) fn raise_lost(&mut self, slot: HashSlot, lost: Version) {
         self.change(slot.index(), |slot| slot.lost = slot.lost.max(lost));
     }
 
-    /// The highest versions that these hash slots have lost, where there are any.
+    /// Returns the highest deleted version of each of these hash slots that has one.
     pub(crate) fn lost(&self, slots: RangeInclusive<u16>) -> impl Iterator<Item = (u16, Version)> {
         let of = |number: u16| Some((number, self.slots[usize::from(number)].as_ref()?.lost));
         slots.filter_map(of).filter(|(_, lost)| *lost > Version(0))
     }
 
-    /// Keys in these hash slots, and the bytes of these pairs.
+    /// Returns the key count and byte size of these hash slots.
     pub(crate) fn load(&self, slots: RangeInclusive<u16>) -> (u64, u64) {
         let totals = self.totals(usize::from(*slots.start())..usize::from(*slots.end()) + 1);
         (totals.keys, totals.bytes)
     }
 
-    /// Entries of these hash slots that come after a place, by slot and hash: those of one hash stay together.
+    /// Iterates over these hash slots from a position, ordered by slot and hash. Entries with the
+    /// same hash are adjacent.
     pub(crate) fn entries_from(
         &self,
         slots: RangeInclusive<u16>,
@@ -528,7 +530,7 @@ impl Store {
         })
     }
 
-    /// Entries of these hash slots that come after a key, by slot and key. Each slot is put in order first.
+    /// Iterates over the entries after `last`, ordered by slot and key. Sorts each slot first.
     pub(crate) fn entries_by_key<'a>(
         &'a self,
         slots: RangeInclusive<u16>,
@@ -542,8 +544,8 @@ impl Store {
         entries.skip_while(move |entry| is_before(entry) && is_first(entry))
     }
 
-    /// Removes all keys of a database, or of all, in these hash slots. What takes long to free is kept until somebody
-    /// takes it.
+    /// Removes the keys of one or all databases in these hash slots. Data that is slow to free is
+    /// kept for `take_garbage`.
     pub(crate) fn flush(&mut self, database: Option<Database>, slots: RangeInclusive<u16>) {
         let slots = usize::from(*slots.start())..=usize::from(*slots.end());
         let is_only = database == Some(Database::FIRST) && self.totals.elsewhere == 0;
@@ -564,7 +566,7 @@ impl Store {
         }
     }
 
-    /// What was removed and takes long to free.
+    /// Takes the removed data that is slow to free.
     pub(crate) fn take_garbage(&mut self) -> Vec<Arc<Slot>> {
         std::mem::take(&mut self.garbage)
     }
@@ -574,7 +576,7 @@ impl Store {
         self.totals.databases()[usize::from(database.number())][0]
     }
 
-    /// Removes all that is in these hash slots. It is given back, since to free it may take long.
+    /// Removes these hash slots and returns them, because freeing them may be slow.
     pub(crate) fn cut(&mut self, slots: RangeInclusive<u16>) -> Slots {
         self.note_many();
         let cut = |at: usize| {

@@ -1,4 +1,4 @@
-//! What each operation does to a store, and answers.
+//! Executes operations on the store.
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
@@ -6,11 +6,11 @@ use super::{Address, Store};
 use crate::{Form, Op, RedisCall, Reply, Value, Version, Watched, commands, legacy};
 
 impl Store {
-    /// Applies one operation, of any kind, and gives its answer.
+    /// Applies an operation and returns its reply.
     pub fn apply(&mut self, op: &Op) -> Reply {
         match op {
             Op::Redis(call) => self.apply_call(call, commands::apply),
-            // The machine knows what the client was answered.
+            // The machine handles deduplication.
             Op::Once { op, .. } => self.apply(op),
             Op::Atomic { conditions, ops } => {
                 let holds = |watched: &Watched| {
@@ -29,7 +29,7 @@ impl Store {
         }
     }
 
-    /// Applies an operation of a transaction: there nobody waits.
+    /// Applies an operation of a transaction, which never blocks.
     fn apply_at_once(&mut self, op: &Op) -> Reply {
         match op {
             Op::Redis(call) => self.apply_call(call, commands::apply_at_once),
@@ -49,18 +49,19 @@ impl Store {
             let key = call.keys().last();
             key.map_or(Version(0), |key| store.version(Address { database: call.database, key }))
         };
-        // Only a condition asks what was there, and GETDEL.
+        // Only conditional writes and GETDEL need the previous version.
         let before = if call.args.len() == 3 { Version(0) } else { version(self) };
         let answer = apply(self, call);
         legacy::reply(call, answer, (before, version(self)))
     }
 
-    /// Answers a read.
+    /// Executes a read.
     pub fn query(&self, op: &Op) -> Reply {
         self.query_at(op, self.time_ms)
     }
 
-    /// Answers a read at this log time: nothing that it names is due between that and the last entry.
+    /// Executes a read at log time `time_ms`. Its keys must not expire between the last entry and
+    /// that time.
     pub(crate) fn query_at(&self, op: &Op, time_ms: u64) -> Reply {
         let Some(call) = op.call() else {
             return Reply::Redis(Value::error("ERR only a command can be a read"));

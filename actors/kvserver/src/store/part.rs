@@ -1,9 +1,9 @@
-//! Collections in parts: so they are carried, whatever their size.
+//! Splits collections of any size into parts for transfer.
 //!
 //! ```text
 //! items    that many times: length u32 (little-endian) | item
 //! ```
-//! The deadlines of a hash's fields come behind its fields, in parts of their own.
+//! A hash's field deadlines follow its fields, in separate parts.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -13,19 +13,19 @@ use super::{
     hash::is_deadline,
 };
 
-/// Which part of a collection some items are.
+/// Identifies a part of a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CollectionPart {
-    /// Of which type it is, and how it is ordered.
+    /// The collection's type and field order.
     pub form: u8,
-    /// How many items come before.
+    /// Index of the part's first item.
     pub from: u64,
-    /// Whether none comes behind.
+    /// Whether this is the last part.
     pub is_last: bool,
 }
 
 impl Collection {
-    /// In how many items it is carried.
+    /// Returns the number of items to transfer, including field deadlines.
     pub(crate) fn carried_len(&self) -> usize {
         let deadlines = match self {
             Collection::Hash(hash) => hash.deadlines_len(),
@@ -34,8 +34,8 @@ impl Collection {
         self.items().len() + deadlines
     }
 
-    /// The items from a place on, so many bytes or a little more, and the place behind them. Deadlines of fields are
-    /// told from this log time on.
+    /// Encodes items from index `from` until they reach `bytes_max`, and also returns the next
+    /// index. Field deadlines are relative to log time `since`.
     pub(crate) fn part(
         &self,
         from: usize,
@@ -62,8 +62,8 @@ impl Collection {
         (CollectionPart { form, from, is_last }, items.freeze(), to)
     }
 
-    /// Adds a part behind those that are here. Deadlines of fields count from this log time on. `false`: it does not
-    /// come next, or is none.
+    /// Appends a part. Field deadlines are relative to log time `since`. Returns `false` if the
+    /// part is invalid or out of order.
     pub(crate) fn extend(&mut self, part: CollectionPart, mut items: &[u8], since: i64) -> bool {
         let is_next = part.from == self.items().len() as u64 || are_deadlines(part, items);
         if part.form != self.form() || !is_next {
@@ -85,15 +85,15 @@ impl Collection {
         !part.is_last || self.complete()
     }
 
-    /// A collection out of its first part.
+    /// Creates a collection from its first part.
     pub(crate) fn begin(part: CollectionPart, items: &[u8], since: i64) -> Option<Collection> {
         let mut collection = Collection::of_form(part.form)?;
         (part.from == 0 && collection.extend(part, items, since)).then_some(collection)
     }
 }
 
-/// Whether a part has deadlines of fields, and so no fields. Those that are due may have gone before it comes.
-/// An element of a list may look like one.
+/// Whether a part holds field deadlines instead of fields. Some fields may expire before such a
+/// part arrives. The type matters, because a list element can look like a deadline.
 pub(super) fn are_deadlines(part: CollectionPart, items: &[u8]) -> bool {
     let is_hash = Collection::of_form(part.form).is_some_and(|found| found.kind() == Kind::Hash);
     is_hash && items.get(4..).is_some_and(is_deadline)

@@ -1,4 +1,4 @@
-//! Entries that come back: from a backup, and from another group.
+//! Restores entries from a backup or from another group.
 
 use super::{
     Address, Collection, CollectionPart, Content, Deadline, Entry, Store, fits, part::are_deadlines,
@@ -28,7 +28,7 @@ impl Store {
                 self.note_stored(address);
                 Ok(version)
             }
-            // It has come back at a higher version if its own was lost.
+            // An earlier attempt used a higher version if the slot had already deleted this one.
             Some(stored)
                 if stored.holds(content)
                     && (stored.version() == version
@@ -40,8 +40,9 @@ impl Store {
         }
     }
 
-    /// Stores a part of a collection, which comes from another group or from a backup: the first one at this version,
-    /// and the others behind it. Deadlines of fields count from the log time `since` on. `false`: it does not come next.
+    /// Stores a collection part from another group or a backup. The first part creates the key at
+    /// `version`, and later parts append. Field deadlines are relative to log time `since`. Returns
+    /// `false` if the part is out of order.
     pub(crate) fn restore_part(
         &mut self,
         address: Address<'_>,
@@ -64,7 +65,7 @@ impl Store {
         true
     }
 
-    /// Stores a part of a collection of a backup, as [`Store::put_back`] does a string.
+    /// Like [`Store::put_back`], for part of a collection.
     pub(crate) fn put_back_part(
         &mut self,
         address: Address<'_>,
@@ -77,7 +78,7 @@ impl Store {
         let lost = slot.map(|slot| slot.lost).unwrap_or_default();
         let refused = |stored: Version| Err(KvError::Version { stored });
         match self.entry(address).cloned() {
-            // All its fields were due.
+            // All fields have expired.
             None if are_deadlines(part, items) => Ok(version),
             None if part.from > 0 => Err(KvError::NoKey),
             None if version == Version(0) => refused(Version(0)),

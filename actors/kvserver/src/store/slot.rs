@@ -1,11 +1,11 @@
-//! The entries of one hash slot, in the order of their keys' hashes.
+//! The entries of one hash slot, ordered by key hash.
 //!
-//! They lie in leaves of up to [`LEAF_MAX`] references. Most slots have one leaf, which is part of the slot
-//! itself; a slot in which the keys of a hash tag gather has many. Beside each reference stands the hash, so
-//! a look-up reads a few lines of those and, as a rule, no entry but the right one. The same order lets SCAN
-//! go on behind a hash, whatever has come and gone meanwhile.
+//! Leaves hold up to [`LEAF_MAX`] entry references. Most slots have a single inline leaf; a slot
+//! with a popular hash tag has many. Each reference is stored with its hash, so a lookup usually
+//! reads a few cache lines and only the matching entry. Hash order also lets SCAN resume despite
+//! concurrent changes.
 //!
-//! A clone of a slot is a pointer. A change to a shared slot copies one leaf of references, and the list of leaves.
+//! Cloning a slot copies a pointer. Changing a shared slot copies one leaf and the list of leaves.
 
 use std::{cmp::Ordering, iter, sync::Arc};
 
@@ -19,10 +19,9 @@ use crate::{Database, Version};
 
 const LEAF_MAX: usize = 64;
 
-/// The deadline of what has none.
 const NEVER: Earliest = Earliest::NEVER;
 
-/// What entries are ordered by: the same on all replicas, and for ever.
+/// The hash that orders entries. It must be the same on all replicas and must never change.
 pub(crate) fn hash(key: &[u8]) -> u32 {
     crc32fast::hash(key)
 }
@@ -48,7 +47,7 @@ impl Row {
 #[derive(Debug)]
 struct Leaf {
     rows: Vec<Row>,
-    /// When each row is due, or none if no row ever is: to look into the entries would cost a cache miss for each.
+    /// Each row's deadline, or empty if no row has one. This avoids a cache miss per entry.
     deadlines: Vec<Earliest>,
     /// The earliest of them, or [`NEVER`].
     due: Earliest,
@@ -60,7 +59,7 @@ impl Default for Leaf {
     }
 }
 
-/// The room of a row of so many. There are few sizes, so that what one leaf has outgrown serves others.
+/// Rounds a length up to one of a few size classes, so that freed buffers can be reused.
 fn room(length: usize) -> usize {
     length.next_power_of_two().max(4)
 }
@@ -73,7 +72,7 @@ fn grow<T>(row: &mut Vec<T>) {
     }
 }
 
-/// The same row with such a room.
+/// Copies a slice into a vector whose capacity is a size class.
 fn copy<T: Clone>(row: &[T]) -> Vec<T> {
     let mut copy = Vec::with_capacity(if row.is_empty() { 0 } else { room(row.len()) });
     copy.extend_from_slice(row);
@@ -94,7 +93,7 @@ impl Leaf {
         leaf
     }
 
-    /// The place of a key, or the one that it would have.
+    /// Returns a key's index, or its insertion point as `Err`.
     fn find(&self, hash: u32, address: Address<'_>) -> Result<usize, usize> {
         self.rows.binary_search_by(|row| row.cmp(hash, address))
     }
@@ -106,7 +105,7 @@ impl Leaf {
         }
     }
 
-    /// To be called before a row with this deadline is put in.
+    /// Must be called before inserting a row with this deadline.
     fn expect(&mut self, deadline: Earliest) {
         if deadline != NEVER && self.deadlines.is_empty() {
             self.deadlines = vec![NEVER; self.rows.len()];
@@ -114,7 +113,6 @@ impl Leaf {
         self.due = self.due.min(deadline);
     }
 
-    /// The row at a place has this deadline from now on.
     fn set_deadline(&mut self, place: usize, deadline: Earliest) {
         self.expect(deadline);
         let former = self.deadlines.get_mut(place).map(|at| std::mem::replace(at, deadline));
@@ -161,11 +159,11 @@ impl Leaf {
         self.rows.remove(place).entry
     }
 
-    /// Removes what is due at this time, but no more than so many: the first ones.
+    /// Removes the first expired entries, up to `most`.
     fn take_due(&mut self, now: Now, most: usize) -> Vec<Entry> {
         let mut room = most;
         let goes = self.deadlines.iter().zip(&self.rows).map(|(due, row)| {
-            // Of others a field is due.
+            // Keep a row if only one of its fields has expired.
             let goes = due.has_passed(now) && room > 0 && row.entry.has_expired(now);
             room -= usize::from(goes);
             goes
@@ -194,16 +192,16 @@ impl Leaf {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Slot {
     first: Leaf,
-    /// Those behind it. None is empty.
+    /// The remaining leaves, all non-empty.
     rest: Vec<Next>,
     held: Totals,
     /// The highest version that a key of this slot had when it was removed: new keys begin above it.
     pub(crate) lost: Version,
-    /// The highest version of all that are there, or were.
+    /// The highest version of any current or past key.
     highest: Version,
 }
 
-/// A leaf behind the first one, with what a search needs of it.
+/// A leaf after the first, with its cached first hash and earliest deadline.
 #[derive(Clone, Debug)]
 struct Next {
     first: u32,
@@ -217,7 +215,7 @@ impl Next {
     }
 }
 
-/// Where a key stands: in which leaf, and in which row of it; an error: it would stand there.
+/// A key's leaf and row. An `Err` row is the insertion point of an absent key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     hash: u32,
@@ -225,24 +223,25 @@ pub(super) struct Place {
     row: Result<usize, usize>,
 }
 
-/// The entries of each database, and those of them with a deadline.
+/// Per database: the number of keys, and the number with a deadline.
 pub(crate) type Databases = [[u64; 2]; Database::COUNT as usize];
 
-/// What some hash slots amount to.
+/// Aggregate counts for a set of hash slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) keys: u64,
-    /// Of keys and values.
+    /// Total size of keys and values.
     pub(crate) bytes: u64,
     /// Entries with a deadline.
     pub(crate) deadlines: u64,
     /// Entries outside database 0.
     pub(crate) elsewhere: u64,
-    /// Those of each database but the first, if there are any: most stores have none, and each write counts.
+    /// Counts for databases other than 0. Optional, because most stores have none and every write
+    /// updates the totals.
     pub(crate) others: Option<Arc<Databases>>,
     /// Entries of each type, in the order of [`Kind::ALL`].
     pub(crate) kinds: [u64; Kind::ALL.len()],
-    /// Slots that have lost a version.
+    /// Number of slots that record a deleted version.
     pub(crate) lost: u64,
 }
 
@@ -261,7 +260,7 @@ impl Totals {
         Totals { keys: 1, bytes, deadlines, elsewhere, others, kinds, lost: 0 }
     }
 
-    /// What each database has.
+    /// Returns the counts per database.
     pub(crate) fn databases(&self) -> Databases {
         let mut databases = self.others.as_deref().copied().unwrap_or_default();
         let deadlines: u64 = databases.iter().map(|[_, deadlines]| deadlines).sum();
@@ -269,7 +268,7 @@ impl Totals {
         databases
     }
 
-    /// Changes what the databases have which another one counts too.
+    /// Combines the per-database counts with those of `other`.
     fn change_others(&mut self, other: &Totals, change: fn(&mut u64, &u64)) {
         if let Some(other) = &other.others {
             let others = Arc::make_mut(self.others.get_or_insert_default());
@@ -286,7 +285,7 @@ impl Totals {
         self.keys - self.kinds[Kind::String as usize]
     }
 
-    /// A part of these has changed. Most writes change nothing but its bytes.
+    /// Replaces the contribution `before` with `after`. Most writes change only the byte count.
     pub(crate) fn replace(&mut self, before: &Totals, after: &Totals) {
         let counts = |totals: &Totals| (totals.deadlines, totals.lost, totals.elsewhere);
         if before.elsewhere == 0 && counts(before) == counts(after) && before.kinds == after.kinds {
@@ -319,7 +318,7 @@ impl Totals {
 }
 
 impl Slot {
-    /// The leaf in which a key stands, if it is there: 0 is the first one.
+    /// Returns the index of the leaf that would contain a key.
     fn leaf_of(&self, hash: u32, address: Address<'_>) -> usize {
         let is_before = |next: &Next| match next.first.cmp(&hash) {
             Ordering::Equal => next.leaf.rows[0].cmp(hash, address).is_le(),
@@ -358,14 +357,13 @@ impl Slot {
         self.find(address).map(|(entry, _)| entry)
     }
 
-    /// Puts an entry in the place of the one with its key, which is given back.
+    /// Inserts an entry and returns the one it replaces.
     pub(crate) fn insert(&mut self, entry: Entry) -> Option<Entry> {
         let place = self.place(entry.address());
         self.insert_at(place, entry)
     }
 
-    /// Stores something under a key, and gives its version: `next` says which one comes after the entry that is
-    /// there.
+    /// Stores a value and returns its version, which `next` computes from the existing entry.
     pub(crate) fn put(
         &mut self,
         address: Address<'_>,
@@ -387,7 +385,8 @@ impl Slot {
         version
     }
 
-    /// Changes the collection at a place, which has another version then. `None`: there is none.
+    /// Modifies the collection at `place` and updates its version. Returns `None` if there is no
+    /// collection.
     pub(super) fn change_collection<T>(
         &mut self,
         place: Place,
@@ -409,7 +408,7 @@ impl Slot {
         Some(answer)
     }
 
-    /// Where a key stands, or would stand.
+    /// Returns a key's position or insertion point.
     pub(super) fn place(&self, address: Address<'_>) -> Place {
         let hash = hash(address.key);
         let at = self.leaf_of(hash, address);
@@ -417,7 +416,7 @@ impl Slot {
         Place { hash, leaf: at, row }
     }
 
-    /// What stands at a place; `None`: nothing does yet.
+    /// Returns the entry at `place`, if any.
     pub(super) fn entry_at(&self, place: Place) -> Option<&Entry> {
         Some(&self.leaf(place.leaf)?.rows[place.row.ok()?].entry)
     }
@@ -453,7 +452,7 @@ impl Slot {
         None
     }
 
-    /// Removes an entry. One that is not there costs no copy.
+    /// Removes an entry. Copies nothing if it is absent.
     pub(crate) fn remove(&mut self, address: Address<'_>) -> Option<Entry> {
         let hash = hash(address.key);
         let at = self.leaf_of(hash, address);
@@ -480,7 +479,7 @@ impl Slot {
         }
     }
 
-    /// A slot that has lost all entries of this one.
+    /// Returns an empty slot that records all versions of this one as deleted.
     pub(crate) fn flushed(&self) -> Slot {
         Slot { lost: self.lost.max(self.highest), highest: self.highest, ..Slot::default() }
     }
@@ -490,7 +489,7 @@ impl Slot {
         self.rest.iter().map(|next| next.due).fold(self.first.due, Earliest::min)
     }
 
-    /// The first entry of which something is due at this time.
+    /// Returns the first entry that has expired or has an expired field.
     pub(crate) fn first_due(&self, now: Now) -> Option<&Entry> {
         let mut leaves = (0..=self.rest.len()).filter_map(|at| self.leaf(at));
         let leaf = leaves.find(|leaf| leaf.due.has_passed(now))?;
@@ -498,7 +497,7 @@ impl Slot {
         Some(&leaf.rows[place].entry)
     }
 
-    /// Removes entries that are due at this time, but no more than so many: the first ones.
+    /// Removes the first expired entries, up to `most`.
     pub(crate) fn take_due(&mut self, now: Now, most: usize) -> Vec<Entry> {
         let (mut taken, mut changed) = (vec![], vec![]);
         for at in 0..=self.rest.len() {
@@ -510,7 +509,7 @@ impl Slot {
             }
         }
         taken.iter().for_each(|entry| self.held.subtract(&Totals::of(entry)));
-        // The last ones first: to join leaves moves those behind them.
+        // Merge from the back, because a merge shifts the later leaves.
         changed.into_iter().rev().for_each(|at| self.join(at));
         taken
     }
@@ -519,7 +518,7 @@ impl Slot {
         Totals { lost: u64::from(self.lost > Version(0)), ..self.held.clone() }
     }
 
-    /// Whether nothing is left to be known of it.
+    /// Whether the slot has no state left and can be dropped.
     pub(crate) fn is_forgotten(&self) -> bool {
         self.held.keys == 0 && self.lost == Version(0)
     }
@@ -534,7 +533,7 @@ impl Slot {
         self.rows().map(|row| &row.entry)
     }
 
-    /// Those from a hash on, in order, and when they were used.
+    /// Iterates over entries and their access statistics, starting at `hash`.
     pub(super) fn used_since(&self, hash: u32) -> impl Iterator<Item = (&Entry, &Used)> {
         self.rows_since(hash).map(|row| (&row.entry, &row.used))
     }
@@ -546,7 +545,7 @@ impl Slot {
         entries
     }
 
-    /// Those from a hash on, in order.
+    /// Iterates over entries, starting at `hash`.
     pub(crate) fn since_hash(&self, hash: u32) -> impl Iterator<Item = &Entry> {
         self.rows_since(hash).map(|row| &row.entry)
     }
@@ -558,14 +557,14 @@ impl Slot {
         leaves.flat_map(|leaf| &leaf.rows).skip_while(move |row| row.hash < hash)
     }
 
-    /// The entry at a place of a leaf; an error if there is no such leaf.
+    /// Returns the entry at an index in a leaf. Fails if the leaf does not exist.
     pub(crate) fn entry(&self, leaf: usize, place: usize) -> Result<Option<&Entry>, ()> {
         let leaf = self.leaf(leaf).ok_or(())?;
         Ok(leaf.rows.get(place).map(|row| &row.entry))
     }
 }
 
-/// Whether they hold the same, however it is divided into leaves.
+/// Compares the contents, ignoring leaf boundaries.
 impl PartialEq for Slot {
     fn eq(&self, other: &Slot) -> bool {
         (&self.held, self.lost) == (&other.held, other.lost) && self.iter().eq(other.iter())

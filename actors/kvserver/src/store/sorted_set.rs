@@ -1,9 +1,10 @@
-//! Members in the order of their scores.
+//! Sorted sets: members ordered by score.
 //!
 //! ```text
 //! item     score u64 | member        (big-endian; the numbers are in the order of the scores)
 //! ```
-//! So members of one score are ordered by their bytes, as in Redis. Many have an index besides, by member.
+//! Members with equal scores are thus ordered by their bytes, as in Redis. Large sets also have an
+//! index by member.
 
 use std::ops::Bound;
 
@@ -21,7 +22,7 @@ const SIGN: u64 = 1 << 63;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SortedSet {
     items: Items,
-    /// The score of each member, where they are not few and short.
+    /// Index from member to score. Absent while the members are few and short.
     scores: Option<Fields>,
 }
 
@@ -29,9 +30,9 @@ fn item(member: &[u8], score: f64) -> Vec<u8> {
     [&key(score), member].concat()
 }
 
-/// Of a score: bytes that are ordered as scores are.
+/// Encodes a score so that byte order matches numeric order.
 fn key(score: f64) -> [u8; SCORE_BYTES] {
-    // There is one 0.
+    // Normalize -0 to 0.
     let bits = (score + 0.0).to_bits();
     let key = if bits & SIGN == 0 { bits | SIGN } else { !bits };
     key.to_be_bytes()
@@ -42,7 +43,7 @@ fn score_of(key: [u8; SCORE_BYTES]) -> f64 {
     f64::from_bits(if key & SIGN == 0 { !key } else { key & !SIGN })
 }
 
-/// The member and the score of an item; `None` if it is none.
+/// Splits an item into member and score. Returns `None` if it is malformed.
 fn split(item: &[u8]) -> Option<(&[u8], f64)> {
     let (key, member) = item.split_first_chunk()?;
     Some((member, score_of(*key)))
@@ -65,12 +66,12 @@ impl SortedSet {
         self.items.len()
     }
 
-    /// Bytes of all that is kept, about: a function of the members alone.
+    /// Returns the approximate size. It depends only on the members.
     pub(crate) fn bytes(&self) -> u64 {
         self.items.bytes() * if self.len() > FEW { 2 } else { 1 }
     }
 
-    /// Whether they are few and short.
+    /// Whether the members are few and short.
     pub(crate) fn is_small(&self) -> bool {
         self.scores.is_none()
     }
@@ -82,7 +83,7 @@ impl SortedSet {
         }
     }
 
-    /// How many come before a member.
+    /// Returns a member's rank and score.
     pub(crate) fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
         let score = self.score(member)?;
         Some((self.place(score, member), score))
@@ -92,12 +93,12 @@ impl SortedSet {
         self.items.search(&item(member, score))
     }
 
-    /// Gives a member a score.
+    /// Sets a member's score.
     pub(crate) fn put(&mut self, member: &[u8], score: f64) {
         self.change(member, self.score(member), score);
     }
 
-    /// Gives a member a score instead of the one that it has now, if it is there.
+    /// Sets a member's score, given its current score `former`.
     pub(crate) fn change(&mut self, member: &[u8], former: Option<f64>, score: f64) {
         if former == Some(score) {
             return;
@@ -119,13 +120,13 @@ impl SortedSet {
         self.scores = Some(Fields::hashed(scores));
     }
 
-    /// Removes a member. Tells whether it was there.
+    /// Removes a member. Returns whether it existed.
     pub(crate) fn remove(&mut self, member: &[u8]) -> bool {
         let place = self.rank(member);
         place.map(|(place, _)| self.remove_at(place)).is_some()
     }
 
-    /// Removes the member at a place, and gives it with its score.
+    /// Removes and returns the member and score at a rank.
     pub(crate) fn remove_at(&mut self, place: usize) -> (Vec<u8>, f64) {
         let item = self.items.remove(place);
         let (member, score) = parts(&item);
@@ -135,7 +136,7 @@ impl SortedSet {
         (member.to_vec(), score)
     }
 
-    /// How many members have a lower score than one that is bounded so from below.
+    /// Returns the number of members below a lower score bound.
     pub(crate) fn below(&self, from: Bound<f64>) -> usize {
         match from {
             Bound::Unbounded => 0,
@@ -147,18 +148,18 @@ impl SortedSet {
         }
     }
 
-    /// How many members come before one that is bounded so from below, where all have one score.
+    /// Returns the number of members before a lexicographic lower bound. All scores must be equal.
     pub(crate) fn before(&self, from: Bound<&[u8]>) -> usize {
         let Some((_, score)) = self.items.get(0).map(parts) else { return 0 };
         match from {
             Bound::Unbounded => 0,
             Bound::Included(member) => self.place(score, member),
-            // Nothing comes between a member and the one that has a zero more.
+            // Appending a zero byte gives the member's immediate successor.
             Bound::Excluded(member) => self.place(score, &[member, &[0]].concat()),
         }
     }
 
-    /// The member at a place, with its score.
+    /// Returns the member and score at a rank.
     pub(crate) fn at(&self, place: usize) -> (&[u8], f64) {
         parts(self.items.get(place).expect("KV-11: there is no such member"))
     }
@@ -170,7 +171,7 @@ impl SortedSet {
         self.items.iter().map(parts)
     }
 
-    /// Those at some places.
+    /// Iterates over a range of ranks.
     pub(crate) fn range(
         &self,
         places: std::ops::Range<usize>,
@@ -178,7 +179,7 @@ impl SortedSet {
         self.items.range(places).map(parts)
     }
 
-    /// Members behind a cursor: see [`Fields::scan`].
+    /// Scans the members from a cursor; see [`Fields::scan`].
     pub(crate) fn scan(&self, cursor: u64, count: usize) -> (u64, Vec<(&[u8], f64)>) {
         let Some(scores) = &self.scores else { return (0, self.iter().collect()) };
         let (next, found) = scores.scan(cursor, count);
@@ -186,8 +187,8 @@ impl SortedSet {
         (next, found.into_iter().map(|(member, key)| (member, score(key))).collect())
     }
 
-    /// Adds an item of other [`SortedSet::items`] behind those that are here. `false`: it cannot stand there. Of what is
-    /// there once [`SortedSet::complete`] is called, each member must be there once.
+    /// Appends an item from another set's [`SortedSet::items`]. Returns `false` if it is invalid or
+    /// out of order. [`SortedSet::complete`] checks that the members are unique.
     pub(crate) fn push_item(&mut self, item: &[u8]) -> bool {
         let is_one =
             split(item).is_some_and(|(_, score)| !score.is_nan() && key(score) == item[..8]);
@@ -201,7 +202,7 @@ impl SortedSet {
         is_last
     }
 
-    /// All items have come.
+    /// Finishes a restore. Returns `false` if a member is duplicated.
     pub(crate) fn complete(&mut self) -> bool {
         let is_short = |(member, _): (&[u8], f64)| member.len() <= SHORT_BYTES;
         if self.len() > FEW || !self.iter().all(is_short) {

@@ -1,6 +1,8 @@
-//! Entries in the order of their ids, and the groups of consumers that share them.
+//! Streams: entries ordered by id, and their consumer groups.
 //!
-//! All of it is one row of items, so that it is carried as any other collection. What each begins with is its name:
+//! A stream is a single sequence of items, so it is transferred like any other collection. Each
+//! item starts with its key:
+//!
 //! ```text
 //! 0                            last id | highest removed id | entries ever added u64     once, and always
 //! 1 | group                    last id that was given | entries read u64                 u64::MAX: unknown
@@ -12,7 +14,7 @@
 //! id       milliseconds u64 | number u64
 //! group, consumer              bytes | 0 0, with 0 255 for a 0 among them: so they are in the order of the bytes
 //! ```
-//! Numbers are big-endian, and times are milliseconds since 1970.
+//! Numbers are big-endian, and times are Unix milliseconds.
 
 use std::{fmt, ops::Range};
 
@@ -27,10 +29,10 @@ const PENDING: u8 = 3;
 const OWNED: u8 = 4;
 const ENTRY: u8 = 5;
 
-/// What a number is that nobody knows.
+/// Encodes an unknown number.
 const UNKNOWN: u64 = u64::MAX;
 
-/// The id of an entry: milliseconds since 1970, and below them a number among those of that time.
+/// An entry id: Unix milliseconds in the upper half, a sequence number in the lower half.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Id(pub(crate) u128);
 
@@ -65,44 +67,44 @@ impl fmt::Display for Id {
     }
 }
 
-/// What is known of all entries, also of those that are gone.
+/// Stream metadata, which also covers removed entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) last: Id,
-    /// The highest id that was removed by itself.
+    /// The highest id deleted individually rather than by trimming.
     pub(crate) removed: Id,
     pub(crate) added: u64,
 }
 
-/// Consumers that share the entries: each goes to one of them.
+/// A consumer group. Each entry goes to one of its consumers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Group {
-    /// The last entry that was given to any of them.
+    /// The last delivered id.
     pub(crate) last: Id,
-    /// How many were given or passed over, if that is known.
+    /// Number of entries delivered or skipped, if known.
     pub(crate) read: Option<u64>,
 }
 
-/// One of a group.
+/// A member of a consumer group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Consumer {
-    /// When it asked last.
+    /// Time of the last request.
     pub(crate) seen: u64,
-    /// When it was last given anything.
+    /// Time of the last delivery.
     pub(crate) active: Option<u64>,
 }
 
-/// An entry that a consumer has and has not acknowledged.
+/// A delivered but unacknowledged entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pending {
     pub(crate) consumer: Vec<u8>,
-    /// When it was given last.
+    /// Time of the last delivery.
     pub(crate) given: u64,
-    /// How often.
+    /// Number of deliveries.
     pub(crate) times: u64,
 }
 
-/// See the top of this file.
+/// A stream. The module documentation describes its layout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stream(Items);
 
@@ -138,9 +140,9 @@ fn take_known(rest: &mut &[u8]) -> Option<Option<u64>> {
     rest.try_get_u64().ok().map(|number| Some(number).filter(|number| *number != UNKNOWN))
 }
 
-/// What an item begins with.
+/// Builds an item's key prefix.
 fn key(tag: u8, names: &[&[u8]], id: Option<Id>) -> Vec<u8> {
-    // The tag, the ends of the names, and an id.
+    // The tag, the terminated names, and an id.
     let length = 1 + names.iter().map(|name| name.len() + 2).sum::<usize>() + 16;
     let mut key = Vec::with_capacity(length);
     key.push(tag);
@@ -151,7 +153,7 @@ fn key(tag: u8, names: &[&[u8]], id: Option<Id>) -> Vec<u8> {
     key
 }
 
-/// The least bytes that come behind all that begin so.
+/// Returns the smallest byte string above all strings with this prefix.
 fn behind(mut start: Vec<u8>) -> Vec<u8> {
     while start.pop_if(|last| *last == u8::MAX).is_some() {}
     if let Some(last) = start.last_mut() {
@@ -190,7 +192,7 @@ impl Pending {
     }
 }
 
-/// The fields and the values of an entry, in turn.
+/// Iterates over an entry's alternating fields and values.
 pub(crate) fn fields(mut packed: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let length = packed.try_get_u32().ok()?;
@@ -198,13 +200,13 @@ pub(crate) fn fields(mut packed: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// An entry out of its item.
+/// Decodes an entry item.
 fn entry(item: &[u8]) -> Option<(Id, &[u8])> {
     let (_, mut rest) = item.split_first()?;
     Some((take_id(&mut rest)?, rest))
 }
 
-/// Whether it is an item of a stream.
+/// Whether `item` is a valid stream item.
 fn is_item(item: &[u8]) -> bool {
     let check = || {
         let (tag, mut rest) = item.split_first()?;
@@ -249,7 +251,7 @@ impl Stream {
         &self.0
     }
 
-    /// Adds an item of another one behind those that are here. `false`: it cannot stand there.
+    /// Appends an encoded item. Returns `false` if it is invalid or out of order.
     pub(crate) fn push_item(&mut self, item: &[u8]) -> bool {
         let is_next = is_item(item) && self.0.search(item) == self.0.len();
         if is_next {
@@ -258,17 +260,17 @@ impl Stream {
         is_next
     }
 
-    /// All items have come. `false`: they are no stream.
+    /// Whether the restored items form a valid stream.
     pub(crate) fn complete(&self) -> bool {
         self.value(&[HEAD]).is_some()
     }
 
-    /// The places of all items that begin so.
+    /// Returns the index range of the items with this prefix.
     fn row(&self, start: Vec<u8>) -> Range<usize> {
         self.0.search(&start)..self.0.search(&behind(start))
     }
 
-    /// What stands behind these bytes in the item that begins with them.
+    /// Returns the rest of the item that starts with `key`.
     fn value(&self, key: &[u8]) -> Option<&[u8]> {
         self.0.of(Key::Beginning(key))?.strip_prefix(key)
     }
@@ -287,7 +289,7 @@ impl Stream {
     }
 
     pub(crate) fn head(&self) -> Head {
-        // It is the first item of all.
+        // The head is always the first item.
         let head = self.0.get(0).and_then(|item| item.strip_prefix(&[HEAD]));
         head.and_then(Head::read).unwrap_or_default()
     }
@@ -311,7 +313,7 @@ impl Stream {
         self.0.search(&key(ENTRY, &[], Some(id))) - self.0.search(&[ENTRY])
     }
 
-    /// The places of the entries from one id through another.
+    /// Returns the index range of the entries from `from` through `to`.
     fn places(&self, from: Id, to: Id) -> Range<usize> {
         let from = self.0.search(&key(ENTRY, &[], Some(from)));
         let to = to.next().map(|next| self.0.search(&key(ENTRY, &[], Some(next))));
@@ -335,12 +337,12 @@ impl Stream {
         self.value(&key(ENTRY, &[], Some(id)))
     }
 
-    /// The id of the first entry; of an empty stream the least one.
+    /// Returns the first id, or the minimum id if the stream is empty.
     pub(crate) fn first(&self) -> Id {
         self.all().next().map_or(Id::MIN, |(id, _)| id)
     }
 
-    /// Adds an entry, which has the highest id there was.
+    /// Appends an entry. Its id must be the highest so far.
     pub(crate) fn add<'a>(&mut self, id: Id, parts: impl Iterator<Item = &'a [u8]> + Clone) {
         let length: usize = parts.clone().map(|part| 4 + part.len()).sum();
         let mut packed = Vec::with_capacity(length);
@@ -350,14 +352,14 @@ impl Stream {
         }
         let (key, head) = (key(ENTRY, &[], Some(id)), self.head());
         match id > head.last {
-            // Behind all others.
+            // The entry sorts last.
             true => self.0.push(&[&key, &packed]),
             false => self.set(&key, &[&packed]),
         }
         self.set_head(Head { last: id, added: head.added.saturating_add(1), ..head });
     }
 
-    /// Removes an entry by itself.
+    /// Deletes a single entry. Returns whether it existed.
     pub(crate) fn remove(&mut self, id: Id) -> bool {
         let was_there = self.unset(&key(ENTRY, &[], Some(id)));
         let head = self.head();
@@ -367,7 +369,7 @@ impl Stream {
         was_there
     }
 
-    /// Removes so many of the first entries.
+    /// Removes the first `count` entries.
     pub(crate) fn trim(&mut self, count: usize) {
         if count == 0 {
             return;
@@ -376,14 +378,14 @@ impl Stream {
         self.clear(first..first + count);
     }
 
-    /// Whether an entry was removed by itself from this id on, so that there may be a gap.
+    /// Whether a deletion may have left a gap at or after `id`.
     pub(crate) fn has_gap_from(&self, id: Id) -> bool {
         let Head { removed, .. } = self.head();
         let is_none = self.len() == 0 || removed == Id::MIN || self.first() > removed;
         !is_none && id <= removed
     }
 
-    /// How many entries there ever were up to this id, if that can be told.
+    /// Returns the number of entries ever added through `id`, if known.
     pub(crate) fn count_through(&self, id: Id) -> Option<u64> {
         let (head, len) = (self.head(), self.len() as u64);
         if head.added == 0 {
@@ -411,7 +413,7 @@ impl Stream {
         self.set(&key(GROUP, &[name], None), &[&group.last.0.to_be_bytes(), &read]);
     }
 
-    /// Removes a group with all that is known of it.
+    /// Removes a group with its consumers and pending entries.
     pub(crate) fn remove_group(&mut self, name: &[u8]) -> bool {
         let was_there = self.group(name).is_some();
         for tag in [GROUP, CONSUMER, PENDING, OWNED] {
@@ -449,7 +451,7 @@ impl Stream {
         })
     }
 
-    /// Removes a consumer with what it has. Gives how many entries that were.
+    /// Removes a consumer and its pending entries. Returns the number of those entries.
     pub(crate) fn remove_consumer(&mut self, group: &[u8], name: &[u8]) -> usize {
         let owned: Vec<Id> = self.owned(group, name, Id::MIN).collect();
         owned.iter().for_each(|id| _ = self.settle(group, *id));
@@ -457,7 +459,7 @@ impl Stream {
         owned.len()
     }
 
-    /// How many entries a group has that are not acknowledged, or one of its consumers.
+    /// Returns the number of pending entries of a group or of one consumer.
     pub(crate) fn pending_count(&self, group: &[u8], consumer: Option<&[u8]>) -> usize {
         self.row(match consumer {
             None => key(PENDING, &[group], None),
@@ -470,7 +472,7 @@ impl Stream {
         self.value(&key(PENDING, &[group], Some(id))).and_then(Pending::read)
     }
 
-    /// What a group has from an id on, and has not acknowledged.
+    /// Iterates over a group's pending entries, starting at `from`.
     pub(crate) fn pending_from<'a>(
         &'a self,
         group: &[u8],
@@ -485,7 +487,7 @@ impl Stream {
         })
     }
 
-    /// The ids of what a consumer has from an id on.
+    /// Iterates over a consumer's pending ids, starting at `from`.
     pub(crate) fn owned<'a>(
         &'a self,
         group: &[u8],
@@ -513,7 +515,7 @@ impl Stream {
         self.set(&key(PENDING, &[group], Some(id)), &[&given, &times, &pending.consumer]);
     }
 
-    /// An entry is pending no longer. Tells whether it was.
+    /// Removes an entry from the pending list. Returns whether it was pending.
     pub(crate) fn settle(&mut self, group: &[u8], id: Id) -> bool {
         let Some(Pending { consumer, .. }) = self.pending(group, id) else { return false };
         self.unset(&key(OWNED, &[group, &consumer], Some(id)));

@@ -1,37 +1,37 @@
-//! What log time is by the clocks of the machines.
+//! Conversion between log time and Unix time.
 
-/// So much too early the time of day may be before it is set forward: what a client's command takes to be
-/// applied counts as lateness, and EXPIRETIME is to give the same answer twice.
+/// How far the calendar may lag before it is advanced. The tolerance absorbs command latency, so
+/// that EXPIRETIME returns stable results.
 const LATE_MS: i64 = 100;
-/// A clock that is so far behind what is known was set back.
+/// A timestamp this far behind the calendar means that the clock was set back.
 const SET_BACK_MS: i64 = 60_000;
 
-/// The time of day when log time began, in milliseconds since 1970; 0 while nobody has told it.
+/// The Unix time of log time 0, in milliseconds; 0 until a command supplies a timestamp.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Unix(pub(super) i64);
 
 impl Unix {
-    /// The time of day at this log time.
+    /// Converts log time to Unix time.
     pub(crate) fn of_log(self, time_ms: u64) -> i64 {
         self.0.saturating_add(i64::try_from(time_ms).unwrap_or(i64::MAX))
     }
 
-    /// The log time at this time of day; `None` if that was before it began.
+    /// Converts Unix time to log time. Returns `None` before log time 0.
     pub(crate) fn to_log(self, unix_ms: i64) -> Option<u64> {
         u64::try_from(self.since(unix_ms)).ok()
     }
 
-    /// The same; negative: so long before it began.
+    /// Like `to_log`, but returns a negative value before log time 0.
     pub(crate) fn since(self, unix_ms: i64) -> i64 {
         unix_ms.saturating_sub(self.0)
     }
 
-    /// The same as [`Unix::told`], but never earlier than before: a read does not set the clock back.
+    /// Like [`Unix::told`], but only moves forward. A read must not set the clock back.
     pub(super) fn advanced(self, unix_ms: u64, time_ms: u64) -> Unix {
         Unix(self.0.max(self.told(unix_ms, time_ms).0))
     }
 
-    /// It was this time of day, at this log time or before.
+    /// Adjusts the offset for a timestamp taken at or before log time `time_ms`.
     pub(super) fn told(self, unix_ms: u64, time_ms: u64) -> Unix {
         let began = i64::try_from(unix_ms).unwrap_or(i64::MAX);
         let began = began.saturating_sub(i64::try_from(time_ms).unwrap_or(i64::MAX));

@@ -1,6 +1,6 @@
-//! The families of commands that rules name with an `@`.
+//! ACL command categories, which rules name with `@`.
 
-/// All of them, in Redis' order.
+/// All categories, in Redis' order.
 pub const CATEGORIES: [&str; 21] = [
     "keyspace",
     "read",
@@ -25,20 +25,20 @@ pub const CATEGORIES: [&str; 21] = [
     "scripting",
 ];
 
-/// Commands that harm others, or tell much, though they are no operator's.
+/// Non-admin commands that can disrupt other clients or expose much information.
 const DANGEROUS: [&str; 9] =
     ["flushall", "flushdb", "info", "keys", "restore", "role", "sort", "sort_ro", "swapdb"];
 
-/// A command, as far as rules ask for it.
+/// The properties of a command that ACL rules match on.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandTraits<'a> {
     /// In lower case; a subcommand as `config|get`.
     pub name: &'a str,
-    /// Redis' words for what it does, with a space between them.
+    /// Redis command flags, separated by spaces.
     pub flags: &'a str,
-    /// Its family in the table.
+    /// The command group.
     pub group: &'a str,
-    /// Whether it is nothing but its subcommands.
+    /// Whether the command only groups subcommands.
     pub is_container: bool,
 }
 
@@ -52,7 +52,7 @@ impl CommandTraits<'_> {
             ("asking" | "command" | "readonly" | "readwrite" | "wait" | "waitaof", _) => {
                 "connection"
             }
-            // They are about several kinds of collections.
+            // These commands apply to several collection types.
             ("sort" | "sort_ro", _) => "",
             ("dbsize", _) | (_, "generic") => "keyspace",
             (_, "transactions") => "transaction",

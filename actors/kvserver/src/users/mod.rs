@@ -1,8 +1,8 @@
-//! Users, their passwords, and what each may do, as Redis has them (ACL).
+//! Redis ACL users, their passwords and their permissions.
 //!
-//! They are in the log, so all nodes have the same. Their only form is the lines of `ACL LIST`, each of which recreates
-//! a user. As in Redis, a password is kept only as its SHA-256 sum. The client's node computes it before anything is
-//! written.
+//! Users are replicated through the log. They are serialized only as `ACL LIST` lines, each of
+//! which recreates a user. As in Redis, only a password's SHA-256 digest is stored. The client's
+//! node computes it before anything is written.
 
 mod categories;
 mod selector;
@@ -23,7 +23,7 @@ use crate::Value;
 /// The user of a connection that has not logged in.
 pub const DEFAULT: &[u8] = b"default";
 
-/// Bytes of all users together: they travel with the first piece of a shard.
+/// Maximum total size of all users. They must fit the first piece of a shard.
 const USERS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// A key that a request names.
@@ -31,28 +31,28 @@ const USERS_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub struct KeyUse<'a> {
     /// The key.
     pub key: &'a Bytes,
-    /// What becomes of it, in the words of Redis' key specifications.
+    /// The Redis key specification flags.
     pub uses: &'static str,
-    /// Whether the client learns something of what is stored.
+    /// Whether the request reveals stored data.
     pub reads: bool,
-    /// Whether that may change.
+    /// Whether the request may modify the key.
     pub writes: bool,
 }
 
-/// What is wrong with a rule.
+/// Why an ACL rule is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Problem {
-    /// Nothing is named so.
+    /// The command or category is unknown.
     NoCommand,
-    /// It is no rule.
+    /// The rule is malformed.
     Syntax,
-    /// Keys, after all keys.
+    /// A key pattern follows `allkeys`.
     AfterAllKeys,
-    /// Channels, after all channels.
+    /// A channel pattern follows `allchannels`.
     AfterAllChannels,
     /// A password that the user does not have.
     NoPassword,
-    /// It is no sum of a password.
+    /// The password digest is malformed.
     NoSum,
 }
 
@@ -79,7 +79,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The sum of a password, in hexadecimal digits.
+/// Returns a password's SHA-256 digest in hexadecimal.
 pub fn sum_of(password: &[u8]) -> String {
     Sha256::digest(password).iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -88,9 +88,9 @@ pub fn sum_of(password: &[u8]) -> String {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
     is_on: bool,
-    /// Any password will do.
+    /// Whether any password is accepted.
     needs_none: bool,
-    /// What was said of payloads, which are always checked here.
+    /// The `sanitize-payload` setting. Payloads are always validated regardless.
     sanitizes: Option<bool>,
     passwords: Vec<String>,
     root: Selector,
@@ -103,25 +103,25 @@ impl User {
         User { is_on: true, needs_none: true, root, ..User::default() }
     }
 
-    /// Whether it may come without a password.
+    /// Whether the user can log in without a password.
     pub fn is_open(&self) -> bool {
         self.is_on && self.needs_none
     }
 
-    /// Whether nothing is forbidden to it.
+    /// Whether the user may run all commands on all keys.
     pub fn is_free(&self) -> bool {
         self.root.is_free()
     }
 
-    /// Whether this password is one of its own.
+    /// Whether the user can log in with `password`.
     pub fn knows(&self, password: &[u8]) -> bool {
         self.is_on && (self.needs_none || self.passwords.contains(&sum_of(password)))
     }
 
-    /// Whether it may do what a request asks for.
+    /// Checks the user's permissions for a request.
     ///
     /// # Errors
-    /// What it may not.
+    /// Returns the reason for the denial.
     pub fn check(
         &self,
         command: CommandTraits<'_>,
@@ -139,7 +139,7 @@ impl User {
         Err(why)
     }
 
-    /// Whether it may use a channel, or all whose names fit a pattern.
+    /// Whether the user may access a channel or a channel pattern.
     pub fn may_use_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let mut selectors = std::iter::once(&self.root).chain(&self.others);
         selectors.any(|selector| selector.allows_channel(name, is_pattern))
@@ -203,7 +203,7 @@ impl User {
         flags.into_iter().chain([sanitizes]).flatten()
     }
 
-    /// The rules that make it again.
+    /// Returns the rules that recreate the user.
     fn text(&self) -> Vec<u8> {
         let mut text = vec![];
         for flag in self.flags() {
@@ -220,7 +220,7 @@ impl User {
         text
     }
 
-    /// What ACL GETUSER tells.
+    /// Returns the reply to ACL GETUSER.
     pub fn description(&self) -> Value {
         let rules = |selector: &Selector| {
             [
@@ -242,7 +242,7 @@ impl User {
     }
 }
 
-/// The rules in a line, each with what stands in its brackets.
+/// Splits a line into rules. A parenthesized selector counts as one rule.
 fn words(line: &Bytes) -> Vec<Bytes> {
     let (mut words, mut from, mut depth) = (vec![], 0, 0_usize);
     for (at, byte) in line.iter().chain(b" ").enumerate() {
@@ -261,10 +261,10 @@ fn words(line: &Bytes) -> Vec<Bytes> {
     words
 }
 
-/// Puts rules together that stand in brackets and were divided by spaces.
+/// Rejoins parenthesized selectors that were split at spaces.
 ///
 /// # Errors
-/// The bracket that does not end.
+/// Returns the selector that lacks a closing parenthesis.
 pub fn joined(rules: &[Bytes]) -> Result<Vec<Bytes>, Bytes> {
     let mut joined: Vec<Bytes> = vec![];
     let mut open = false;
@@ -292,14 +292,14 @@ impl Default for Users {
     }
 }
 
-/// Why users are not changed.
+/// Why a change to a user failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UserError {
-    /// The name cannot stand in a line.
+    /// The name contains a space or a null character.
     Name,
     /// A rule, and what is wrong with it.
     Rule(Bytes, Problem),
-    /// All together would be too long.
+    /// The users would exceed the size limit.
     TooLong,
 }
 
@@ -317,7 +317,7 @@ impl fmt::Display for UserError {
 }
 
 impl Users {
-    /// Whether there is nothing to be known of them: anybody may do anything.
+    /// Whether only the unrestricted default user exists.
     pub fn is_none(&self) -> bool {
         *self == Users::default()
     }
@@ -327,15 +327,15 @@ impl Users {
         self.0.get(name)
     }
 
-    /// Their names.
+    /// Returns all user names.
     pub fn names(&self) -> impl ExactSizeIterator<Item = &Bytes> {
         self.0.keys()
     }
 
-    /// Changes a user, or makes one.
+    /// Creates or modifies a user.
     ///
     /// # Errors
-    /// Why nothing is changed.
+    /// Fails without effect if the name or a rule is invalid, or the size limit is exceeded.
     pub fn set(&mut self, name: &Bytes, rules: &[Bytes]) -> Result<(), UserError> {
         if has_space(name) {
             return Err(UserError::Name);
@@ -351,25 +351,25 @@ impl Users {
         {
             return Err(UserError::TooLong);
         }
-        // What arrives is a slice of a whole batch, which must not live as long.
+        // Copy the name, because a slice would keep its whole batch alive.
         self.0.insert(Bytes::copy_from_slice(name), Arc::new(user));
         Ok(())
     }
 
-    /// Removes a user. Tells whether there was one.
+    /// Removes a user other than `default`. Returns whether one was removed.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         name != DEFAULT && self.0.remove(name).is_some()
     }
 
-    /// A line for each, which makes it again.
+    /// Returns one `ACL LIST` line per user.
     pub fn lines(&self) -> impl Iterator<Item = Bytes> {
         self.0.iter().map(|(name, user)| [b"user ", &**name, b" ", &*user.text()].concat().into())
     }
 
-    /// Reads such lines. Of a user that is not among them nothing is known, but for `default`.
+    /// Parses `ACL LIST` lines. The `default` user exists even if no line names it.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// Fails if a line is invalid.
     pub fn of_lines(lines: impl IntoIterator<Item = Bytes>) -> Result<Users, String> {
         let mut users = Users::default();
         for line in lines.into_iter().filter(|line| !line.is_empty()) {
@@ -382,7 +382,7 @@ impl Users {
         Ok(users)
     }
 
-    /// A number that differs where they do; 0: there is nothing to be known of them.
+    /// Returns a checksum of all users, or 0 for the default state.
     pub fn fingerprint(&self) -> u64 {
         if self.is_none() {
             return 0;

@@ -32,23 +32,23 @@ impl KeyPattern {
     }
 }
 
-/// What a user may do, as one row of rules says it.
+/// One set of ACL rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Selector {
-    /// Whether commands may be called that no rule names.
+    /// Whether commands that match no rule are allowed.
     allows_others: bool,
-    /// What later ones say counts more. Categories begin with `@`.
+    /// Later rules take precedence. Categories begin with `@`.
     commands: Vec<(bool, String)>,
     keys: Vec<KeyPattern>,
     channels: Vec<Bytes>,
 }
 
-/// Why a selector does not let a request through.
+/// Why a selector denies a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Denied {
     /// The command may not be called.
     Command,
-    /// This key may not be used so.
+    /// The requested access to this key is not allowed.
     Key(Bytes),
     /// This channel may not be used.
     Channel(Bytes),
@@ -63,7 +63,7 @@ impl Selector {
         Selector { allows_others: true, commands: vec![], keys, channels }
     }
 
-    /// Whether nothing is forbidden.
+    /// Whether all commands and keys are allowed.
     pub(super) fn is_free(&self) -> bool {
         self.allows_others && self.commands.is_empty() && self.has_all_keys()
     }
@@ -72,7 +72,7 @@ impl Selector {
         self.keys.iter().any(KeyPattern::is_all)
     }
 
-    /// Adds a rule. `None`: it is not one of these.
+    /// Adds a rule. Returns `None` if it is not a selector rule.
     pub(super) fn apply(&mut self, rule: &Bytes) -> Option<Result<(), Problem>> {
         let word = String::from_utf8_lossy(rule).to_lowercase();
         match (&*word, rule.first()?) {
@@ -130,7 +130,7 @@ impl Selector {
         Ok(())
     }
 
-    /// What was said of the command, or of a part of it, counts no more.
+    /// Adds a rule that replaces earlier rules for the command and its subcommands.
     fn add_command(&mut self, allows: bool, name: &str) {
         let is_meant = |known: &str| {
             known.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
@@ -155,7 +155,7 @@ impl Selector {
         named.map_or(self.allows_others, |(allows, _)| *allows)
     }
 
-    /// Whether a request may be carried out.
+    /// Checks whether a request is allowed.
     pub(super) fn check(
         &self,
         command: CommandTraits<'_>,
@@ -183,7 +183,7 @@ impl Selector {
         }
     }
 
-    /// Whether a channel may be used, or all that fit a pattern.
+    /// Whether a channel or a channel pattern is allowed.
     pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let fits = |known: &Bytes| match is_pattern {
             true => known == ALL || known == name,
@@ -192,7 +192,7 @@ impl Selector {
         self.channels.iter().any(fits)
     }
 
-    /// Its rules about commands.
+    /// Formats the command rules.
     pub(super) fn commands_text(&self) -> String {
         let mut text = String::from(if self.allows_others { "+@all" } else { "-@all" });
         for (allows, name) in &self.commands {
@@ -202,7 +202,7 @@ impl Selector {
         text
     }
 
-    /// Its rules about keys.
+    /// Formats the key rules.
     pub(super) fn keys_text(&self) -> Vec<u8> {
         let mut text = vec![];
         for (place, pattern) in self.keys.iter().enumerate() {
@@ -214,14 +214,14 @@ impl Selector {
         text
     }
 
-    /// Its rules about channels.
+    /// Formats the channel rules.
     pub(super) fn channels_text(&self) -> Vec<u8> {
         let patterns: Vec<Vec<u8>> =
             self.channels.iter().map(|pattern| [b"&", &**pattern].concat()).collect();
         patterns.join(&b' ')
     }
 
-    /// All of it, as rules that make it again.
+    /// Returns the rules that recreate the selector.
     pub(super) fn text(&self) -> Vec<u8> {
         let mut text = self.keys_text();
         if !text.is_empty() {

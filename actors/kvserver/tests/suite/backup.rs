@@ -1,5 +1,5 @@
-//! Backups: what is streamed is what was, a reader sees every change of a byte, and of a shard that moves
-//! exactly one copy is taken, a good one.
+//! Backups match the captured state, detect any corrupt byte, and contain exactly one valid copy of
+//! a migrating shard.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ fn read(bytes: &[u8]) -> Result<(Heading, Vec<Pair>), BackupError> {
 fn a_capture_goes_on_being_what_was() {
     let mut machine = Machine::whole();
     for number in 0..300_u64 {
-        // Blocks end within hash slots too: all of these are in one.
+        // Use a single hash slot, so that blocks end within a slot.
         put(&mut machine, &format!("{{x}}{number}"), vec![1; 5000].into(), number + 1);
     }
     let capture = machine.capture(Index(9));
@@ -87,8 +87,8 @@ fn every_changed_byte_and_every_cut_is_found_at_or_before_its_place() {
     assert!(matches!(read(&more), Err(BackupError::Damaged { .. })));
 }
 
-/// What a group says of four shards: `s` served, `l` leaving, `g` given up, `a` awaited, each by the
-/// configuration that stands behind it; `-` nothing.
+/// Builds a heading for four shards: `s` served, `l` leaving, `g` given up, `a` awaited, `-`
+/// absent. A trailing digit is the configuration number.
 fn group(group: u32, configuration: u64, owners: [u32; 4], shards: &str) -> Heading {
     let held = |(place, what): (usize, &str)| {
         let (state, number) = what.split_at(1);
@@ -115,13 +115,14 @@ fn of_each_shard_the_copy_is_taken_that_has_all_that_was_acknowledged() {
         |plan: Result<quorate_kvserver::backup::plan::Plan, NoPlan>| plan.unwrap().sources;
     let all = [Some(1), Some(1), Some(2), None];
     assert_eq!(sources(two("s s - -", "- - s -")), all);
-    // Deleted late where it was: only who serves it has what was written since.
+    // The old owner still has a copy, but only the new owner has the later writes.
     assert_eq!(sources(two("s s g5 -", "g4 - s -")), all);
-    // Not there yet: who gives it by this configuration has everything.
+    // The shard has not arrived, so its sender has the complete copy.
     assert_eq!(sources(two("s s l5 -", "- - a5 -")), [Some(1), Some(1), Some(1), None]);
     assert_eq!(sources(two("s s g5 -", "- - a5 -")), [Some(1), Some(1), Some(1), None]);
     let moving = |shard: u16, owner: u32| Err(NoPlan::Moving { shard: ShardId(shard), owner });
-    // Deleted there after we had looked here; or what is there was given up by an older one.
+    // The sender deleted the shard between the captures, or its copy is from an older
+    // configuration.
     assert_eq!(two("s s - -", "- - a5 -"), moving(2, 2));
     assert_eq!(two("s s g4 -", "- - a5 -"), moving(2, 2));
     assert_eq!(two("s - - -", "- - s -"), moving(1, 1));
@@ -133,7 +134,7 @@ fn of_each_shard_the_copy_is_taken_that_has_all_that_was_acknowledged() {
     assert_eq!(plan(&[]), Err(NoPlan::Nothing));
     let whole = Heading { groups: vec![Point::default()], ..Heading::default() };
     assert!(plan(std::slice::from_ref(&whole)).unwrap().takes(0, 77));
-    // Of a group that has not heard of any configuration it is not known whether the store is divided.
+    // A group without a configuration looks like an unsharded store.
     let fresh = plan(&[whole.clone(), group(1, 5, owners, "s s - -")]);
     assert_eq!(fresh, Err(NoPlan::Apart { behind: (0, 0), ahead: (1, 5) }));
     let second = Point { group: 1, ..Point::default() };
@@ -178,7 +179,7 @@ fn a_shard_that_is_on_its_way_here_is_not_streamed_and_one_that_was_given_up_is(
     assert_eq!(capture.places[0].state, HeldAs::GivenUp);
     let (_, pairs) = read(&streamed(capture)).unwrap();
     let own = keys.iter().filter(|key| shard(key) == ShardId(0)).count();
-    // What another group serves was refused, so that is what there is.
+    // Writes to another group's shards were rejected, so only some keys exist.
     assert!(own > 5 && own < 35);
     assert_eq!(pairs.iter().filter(|pair| pair.version == Version(3)).count(), pairs.len());
 }

@@ -1,4 +1,4 @@
-//! A deadline that was given as a time of day passes also while log time stands still.
+//! Unix-time deadlines expire even while log time is paused.
 
 use quorate_kvserver::{Machine, Value};
 use quorate_protocol::FeatureLevel;
@@ -15,7 +15,7 @@ fn log() -> Log {
     log
 }
 
-/// All nodes are off for so long, and start from a snapshot.
+/// Simulates a full outage of `ms`, followed by a restart from a snapshot.
 fn switch_off(log: &mut Log, ms: u64) {
     let mut restore = Machine::restore();
     log.machine.snapshot().for_each(|bytes| restore.feed(&bytes).unwrap());

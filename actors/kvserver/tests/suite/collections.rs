@@ -1,4 +1,4 @@
-//! Collections are kept as they are: by snapshots, whatever comes after them, and by backups.
+//! Snapshots and backups preserve collections, regardless of later writes.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ fn ask<W: AsRef<[u8]>>(machine: &mut Machine, words: &[W]) -> Value {
     }
 }
 
-/// Changes any of some collections.
+/// Modifies a random collection.
 fn change(machine: &mut Machine, rng: &mut ChaCha8Rng) {
     let name = rng.random_range(0..4).to_string();
     let member = rng.random_range(0..600).to_string();
@@ -84,7 +84,7 @@ fn damaged_collections_are_refused_or_are_collections() {
     assert!(refused > 1000, "{refused}");
 }
 
-/// Each pair as `quorate restore` sends it.
+/// Sends a pair as `quorate restore` does.
 fn restore(machine: &mut Machine, pair: &Pair) -> Value {
     let version = pair.version.0.to_string();
     let mut words: Vec<&[u8]> = vec![b"vrestore", &pair.key, &pair.value, version.as_bytes()];
@@ -98,7 +98,7 @@ fn restore(machine: &mut Machine, pair: &Pair) -> Value {
     ask(machine, &words)
 }
 
-/// So begin the deadlines of fields where they are carried.
+/// The element has the prefix that marks field deadlines in transfers.
 #[test]
 fn an_element_that_looks_like_a_deadline_comes_back_out_of_a_backup() {
     let (mut from, mut to) = (machine(), machine());
@@ -115,7 +115,7 @@ fn an_element_that_looks_like_a_deadline_comes_back_out_of_a_backup() {
 fn a_backup_has_them_in_parts_which_may_be_sent_again() {
     let (mut from, mut rng) = (machine(), ChaCha8Rng::seed_from_u64(3));
     (0..20_000).for_each(|_| change(&mut from, &mut rng));
-    // More than a block of a backup holds.
+    // Exceed one backup block.
     for number in 0..20_000 {
         ask(&mut from, &["hset", "large", &number.to_string(), &"v".repeat(40)]);
         if number % 2 == 0 {
@@ -150,7 +150,7 @@ fn a_backup_has_them_in_parts_which_may_be_sent_again() {
     }
 }
 
-/// Below level 2 a list is replaced, as the former version does it: all replicas of a log must do the same.
+/// Below level 2 the list is overwritten, because replicas must match the previous version.
 #[test]
 fn commands_on_strings_keep_lists_from_feature_level_2_on() {
     let commands = [

@@ -1,4 +1,5 @@
-//! Commands that the first releases had wrong: wrong they stay until no node of those can be in the group.
+//! Command bugs of the first releases stay in place until no node of those releases can be in the
+//! group.
 
 use bytes::Bytes;
 use quorate_kvserver::{Op, RedisCall, Reply, Value};
@@ -7,7 +8,7 @@ use quorate_rsm::StateMachine;
 
 use super::log::{BEGAN, Log};
 
-/// An answer in one line.
+/// Formats a reply on one line.
 fn text(value: &Value) -> String {
     match value {
         Value::Simple(text) | Value::Error(text) | Value::Bulk(text) => {
@@ -28,7 +29,7 @@ fn commands_are_right_from_the_second_feature_level_on() {
     let refused = "ERR This Redis command is not allowed from script";
     let script = |call: &str| format!("eval return(redis.pcall({call})) 0");
     for (line, before, after) in [
-        // Numbers beyond those of 64 bits are none, but as the ends of ranges.
+        // Numbers outside the `f64` range are valid only as range bounds.
         ("zadd z 1e400 m", "1", not_a_float),
         ("zadd z 1e-400 m", "1", not_a_float),
         ("zadd z -inf m", "1", "1"),
@@ -39,7 +40,7 @@ fn commands_are_right_from_the_second_feature_level_on() {
         ("geoadd g 1e-400 1 m", "1", not_a_float),
         ("geosearch g frommember m byradius 1e400 m", "", "ERR need numeric radius"),
         ("sort tiny", "1e-400", "ERR One or more scores can't be converted into double"),
-        // The members are a 1, c 2, b 3: by their bytes they are in no order.
+        // The members are a 1, c 2, b 3, which is not lexicographic order.
         ("zrangebylex board [b [c", "", "c b"),
         ("zrange board [c [a bylex rev", "a", "b c a"),
         ("zlexcount board [a [c", "1", "3"),
@@ -105,7 +106,7 @@ fn what_valkey_9_has_dumped_is_restored() {
     for cut in 1..hash.len() {
         assert!(restore(&mut log, "cut", &sealed(&hash[..cut], 80)).starts_with("ERR"), "{cut}");
     }
-    // Its other types are not those of Redis that have the same numbers.
+    // Valkey's other types differ from the Redis types with the same numbers.
     let other = [&[24][..], &hash[1..]].concat();
     assert!(restore(&mut log, "cut", &sealed(&other, 82)).starts_with("ERR Bad data format"));
     assert_eq!(restore(&mut log, "cut", &sealed(&string[..6], 79)), damaged);

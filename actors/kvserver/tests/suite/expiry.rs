@@ -1,4 +1,4 @@
-//! Keys live for their time, by the time of the log, and no version comes back.
+//! Keys expire by log time, and versions are never reused.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ fn a_key_is_there_until_its_deadline_and_not_after_it() {
     assert_eq!(log.machine.size(), (0, 0), "nothing is left of it");
 }
 
-/// One replica may take a key for due while another does not: the log decides, once for all.
+/// Replicas may disagree on whether a key has expired, so the log decides.
 #[test]
 fn what_seems_due_is_left_to_the_log() {
     let mut log = Log::new();
@@ -58,7 +58,7 @@ fn a_version_never_comes_back() {
     assert_eq!(log.version("elsewhere"), 1);
 }
 
-/// The tests above and the model of the store see these errors.
+/// The tests above and the store model detect these planted bugs.
 #[test]
 fn planted_errors_of_the_store_are_found() {
     let versions = || {
@@ -102,7 +102,7 @@ fn many_keys_that_are_due_at_once_go_in_portions_and_are_seen_by_nobody() {
     assert_eq!(log.machine.size(), (0, 0));
 }
 
-/// Redis' rules for deadlines, as directly as can be: by key, its value and the time of day when it ends.
+/// A naive model of Redis' expiry rules. Maps each key to its value and Unix expiry time.
 #[derive(Default)]
 struct Model(BTreeMap<String, (String, Option<i64>)>);
 

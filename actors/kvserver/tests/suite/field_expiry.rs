@@ -1,4 +1,4 @@
-//! Fields of hashes live for their time, by the time of the log.
+//! Hash fields expire by log time.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,7 @@ fn what_gives_a_field_a_value_ends_its_deadline_and_what_changes_it_does_not() {
     assert_eq!(log.entry(100_001, "hmget other a b c"), left);
 }
 
-/// What DUMP gives, and what Redis 7.4 gives for a small hash.
+/// Covers this store's DUMP payload and that of Redis 7.4 for a small hash.
 #[test]
 fn deadlines_go_to_redis_and_come_from_there() {
     let mut log = Log::new();
@@ -149,7 +149,7 @@ fn many_fields_that_are_due_at_once_go_in_portions_and_are_seen_by_nobody() {
     assert_eq!(log.machine.due(), None);
 }
 
-/// Redis' rules, as directly as can be: by field, its value and the time when it ends.
+/// A naive model of Redis' rules. Maps each field to its value and expiry time.
 #[derive(Default)]
 struct Model(BTreeMap<String, (i64, Option<i64>)>);
 
@@ -198,7 +198,7 @@ fn random_commands_and_times_agree_with_the_model_also_after_a_restart() {
     for seed in 0..60 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (mut log, mut model, mut now) = (Log::new(), Model::default(), 1);
-        // Few fields are kept in another way than many.
+        // Small and large hashes use different layouts.
         let fields = [5, 300][seed as usize % 2];
         for step in 0..1500 {
             now += [0, 0, 1, 7, 30][rng.random_range(0..5)];

@@ -1,5 +1,5 @@
-//! What logs of former releases hold: each operation case by case, and against a naive model; and that a command does
-//! the same in every form in which it is written.
+//! Tests legacy log operations case by case and against a naive model. Also checks that a command
+//! behaves the same in every encoding.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ enum Condition {
     IfVersion(Version),
 }
 
-/// An operation as the releases have written it.
+/// An operation in the encoding of earlier releases.
 #[derive(Clone, Debug, Serialize)]
 enum Old {
     Get { key: Bytes },
@@ -42,7 +42,7 @@ enum Old {
 }
 
 impl Old {
-    /// As it is read now. It is written again as it was.
+    /// Decodes with the current code and checks that the bytes round-trip.
     fn op(&self) -> Op {
         let written = encode(self);
         let op: Op = decode(&written).expect("it was written by a release");
@@ -240,7 +240,7 @@ fn nothing_stored_keeps_the_batch_it_came_in() {
     assert!(batch.is_unique(), "somebody still holds a part of the batch");
 }
 
-/// The same rules, written as directly as can be: one map, values as vectors.
+/// A naive model of the same rules: one map with vector values.
 #[derive(Default)]
 struct Model(BTreeMap<Vec<u8>, (Vec<u8>, u64)>);
 
@@ -447,7 +447,7 @@ fn the_machine_agrees_with_the_model() {
                 model.0.iter().map(|(key, (value, _))| key.len() + value.len()).sum();
             assert_eq!(store.bytes(), bytes as u64, "seed {seed} step {step} {op:?}");
             if rng.random_bool(0.02) {
-                // KV-4: what is encoded later is the state of now.
+                // KV-4: encoding the snapshot later must give the same bytes.
                 kept.push((store.snapshot(), store.snapshot().encode_chunks().collect::<Vec<_>>()));
             }
         }
@@ -459,7 +459,7 @@ fn the_machine_agrees_with_the_model() {
     }
 }
 
-/// A command that a client may send, on strings: some are wrong.
+/// Generates a string command, which may be invalid.
 fn random_command(rng: &mut ChaCha8Rng) -> Op {
     let commands = [
         "get K",

@@ -1,4 +1,4 @@
-//! How much a store may hold: what is refused beyond, and what goes.
+//! The memory limit: rejected writes and eviction.
 
 use quorate_kvserver::{Command, EvictionPolicy, KvError, Machine, Op, Reply, Value};
 use quorate_protocol::FeatureLevel;
@@ -6,7 +6,7 @@ use quorate_rsm::StateMachine;
 
 use super::log::Log;
 
-/// What the tests' pairs take: keys of 5 bytes, values of 10, and what each costs besides.
+/// Size of a test pair: a 5-byte key, a 10-byte value and the overhead.
 const PAIR_BYTES: u64 = 5 + 10 + 60;
 
 fn limited(pairs: u64, policy: &str) -> Log {
@@ -21,7 +21,8 @@ fn set(log: &mut Log, key: u64, seconds: Option<u64>) {
     assert_eq!(log.entry(log.at.time_ms, &format!("set {key:05} 0123456789{ending}")), Value::OK);
 }
 
-/// Has the machine do what it wants, as the leader's replica does; gives how many keys went.
+/// Applies the machine's eviction proposals, as the leader does. Returns the number of evicted
+/// keys.
 fn make_room(log: &mut Log) -> u64 {
     let mut gone = 0;
     while let Some(command) = log.machine.initiative(log.at.index.0 + gone) {
@@ -33,7 +34,7 @@ fn make_room(log: &mut Log) -> u64 {
     gone
 }
 
-/// Of these keys, those that are there.
+/// Counts the keys in the range that exist.
 fn there(log: &Log, keys: std::ops::Range<u64>) -> usize {
     let is_there = |key: &u64| {
         let found = log.read(log.at.time_ms, &format!("exists {key:05}"));
@@ -49,7 +50,7 @@ fn without_eviction_writes_are_refused_that_take_memory_until_there_is_some() {
     assert_eq!(make_room(&mut log), 0);
     let refused = |log: &Log, line: &str| {
         let command = log.call(line).into();
-        // Whoever has lost the answer to what filled the store gets that answer, by the sessions.
+        // No early refusal: a retry of the write that filled the store must get its cached reply.
         assert_eq!(log.machine.refusal(&command), None, "{line}");
         log.machine.clone().apply(log.at, command) == Reply::Error(KvError::OutOfMemory)
     };
@@ -69,7 +70,7 @@ fn without_eviction_writes_are_refused_that_take_memory_until_there_is_some() {
         ("#!lua\nreturn 1", Value::error(oom)),
         ("#!lua flags=no-writes\nreturn 1", Value::Integer(1)),
         ("#!lua flags=allow-oom\nreturn redis.call('append', KEYS[1], 1)", Value::Integer(11)),
-        // It has made room itself.
+        // The script frees memory first.
         ("redis.call('del', KEYS[1]) return redis.call('set', KEYS[1], 1)", Value::OK),
     ] {
         assert_eq!(eval(script), Reply::Redis(answer), "{script}");
@@ -87,7 +88,7 @@ fn what_goes_is_what_the_policy_says() {
         }
         let mut log = limited(PAIRS, policy.name());
         let is_volatile = policy.name().starts_with("volatile");
-        // The first tenth is read all the time, and due last. The second has no deadline.
+        // The first tenth is read constantly and expires last. The second tenth has no deadline.
         for key in 0..2 * PAIRS {
             let seconds = (!(PAIRS / 10..PAIRS / 5).contains(&key)).then_some(100_000 - key);
             set(&mut log, key, seconds);

@@ -1,18 +1,18 @@
-//! A machine with a log of its own.
+//! A test harness: a machine with a simulated log.
 
 use bytes::Bytes;
 use quorate_kvserver::{Machine, Op, RedisCall, Reply, Value, commands};
 use quorate_protocol::{FeatureLevel, log::Index};
 use quorate_rsm::{At, StateMachine};
 
-/// The time of day when the log of these tests begins.
+/// Unix time at the start of the test log.
 pub(crate) const BEGAN: u64 = 1_700_000_000_000;
 
-/// A machine, the log that it has applied, and a clock that is right.
+/// A machine, its log position, and an accurate clock.
 pub(crate) struct Log {
     pub(crate) machine: Machine,
     pub(crate) at: At,
-    /// The time of day at log time 0, by the clients' clocks.
+    /// Unix time at log time 0, by the clients' clocks.
     pub(crate) began: u64,
 }
 
@@ -35,7 +35,7 @@ impl Log {
         Op::Redis(RedisCall { args, is_read, unix_us, ..RedisCall::default() })
     }
 
-    /// An entry at this log time, with a command if there is one.
+    /// Applies an entry at `time_ms`. An empty `line` only advances the time.
     pub(crate) fn entry(&mut self, time_ms: u64, line: &str) -> Value {
         self.at = At { index: self.at.index.next(), time_ms };
         self.machine.on_time(self.at);
@@ -57,7 +57,7 @@ impl Log {
         }
     }
 
-    /// What a replica answers without an entry, when it takes this for the time.
+    /// Executes a local read at `time_ms`, without a log entry.
     pub(crate) fn read(&self, time_ms: u64, line: &str) -> Option<Value> {
         let at = At { time_ms, ..self.at };
         match self.machine.read(at, &self.call(line).into())? {

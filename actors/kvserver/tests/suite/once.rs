@@ -1,4 +1,4 @@
-//! What clients send again with a session of their own.
+//! Retries by clients that have their own session.
 
 use quorate_kvserver::{
     KEPT_ANSWER_BYTES_MAX, KvError, Machine, Op, Reply, Value, client_id,

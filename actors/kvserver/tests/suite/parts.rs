@@ -1,5 +1,5 @@
-//! The parts of a store: what an image is called says what is in it (KV-9), on every replica, whether it
-//! has applied everything or was restored somewhere on the way.
+//! An image's name determines its content (KV-9), whether the replica applied the whole log or
+//! restored a checkpoint.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,7 +15,7 @@ fn bytes_of(writer: quorate_rsm::Writer) -> Vec<u8> {
     writer.flatten().collect()
 }
 
-/// A machine that is restored from the images of another one, or from all of it in one.
+/// Restores a copy of `machine` from its images, or from one snapshot if `inline` is set.
 fn restored(machine: &Machine, bytes_max: u64, inline: bool) -> Machine {
     let mut restore = Machine::restore();
     restore.marked(Index(0), &machine.marks());
@@ -25,7 +25,7 @@ fn restored(machine: &Machine, bytes_max: u64, inline: bool) -> Machine {
     }
     restore.feed(&bytes_of(machine.head())).unwrap();
     let mut parts = machine.parts(bytes_max);
-    // As a manifest names them.
+    // Use the order of a manifest.
     parts.sort_by_key(|part| part.number);
     for part in parts {
         restore.image(part.number).unwrap();
@@ -36,7 +36,7 @@ fn restored(machine: &Machine, bytes_max: u64, inline: bool) -> Machine {
     restore.finish().unwrap()
 }
 
-/// Configurations that give the group all shards, take some away for nobody, and give them back.
+/// Builds configurations that assign all shards to the group, unassign some, and assign them again.
 fn configure(number: u64) -> Command {
     let owner = |shard: u64| match (number + shard) % 3 {
         0 if number > 1 => GroupId(0),
@@ -113,8 +113,8 @@ fn an_image_of_one_name_is_the_same_on_every_replica() {
     assert!(names > 1000 && shared > 2 * names, "{names} images, seen {shared} times");
 }
 
-/// A checkpoint of format 4 has no marks. What is read from it calls its images otherwise than others do,
-/// until they have changed; but no name stands for two things.
+/// A format 4 checkpoint has no marks. A replica restored from it names its images differently
+/// until they change, but equal names still imply equal content.
 #[test]
 fn a_replica_that_was_read_without_marks_gives_no_name_to_something_else() {
     let (mut same, mut others) = (0, 0);
@@ -133,7 +133,7 @@ fn a_replica_that_was_read_without_marks_gives_no_name_to_something_else() {
                 restore.feed(&bytes_of(machine.snapshot())).unwrap();
                 late = Some(restore.finish().unwrap());
             }
-            // Each may be asked after any entry.
+            // A checkpoint may follow any entry.
             for machine in [Some(&machine), late.as_ref()].into_iter().flatten() {
                 for Part { number, changed, .. } in machine.parts(1000) {
                     let image = bytes_of(machine.image(number));
@@ -165,7 +165,7 @@ fn only_the_part_of_what_has_changed_has_changed() {
     assert!(before.len() > 40, "{} parts", before.len());
     let at = |index| At { index: Index(index), time_ms: 0 };
     machine.apply(at(4001), put("key7".into()));
-    // Neither what is not there nor what is refused changes anything.
+    // Deleting an absent key changes nothing, and neither does a failed command.
     machine.apply(at(4002), Command::Op(Op::command(["del", "nothing"])));
     machine.apply(at(4003), Command::Op(Op::command(["incr", "key9"])));
     let after = machine.parts(10_000);

@@ -1,4 +1,5 @@
-//! What scripts leave behind: all of it, or nothing beyond their limits, and the same on every replica.
+//! Scripts keep their writes unless they exceed their limits, and give the same result on every
+//! replica.
 
 use quorate_kvserver::{Machine, Op, RedisCall, Reply, Value};
 use quorate_protocol::{
@@ -9,7 +10,7 @@ use quorate_rsm::StateMachine;
 
 use super::log::Log;
 
-/// Applies operations at one moment.
+/// Applies operations atomically.
 fn atomic(log: &mut Log, ops: Vec<Op>) -> Vec<Value> {
     match log.machine.apply(log.at, Op::Atomic { conditions: vec![], ops }.into()) {
         Reply::Each(replies) => replies
@@ -73,7 +74,7 @@ fn a_script_that_throws_keeps_what_it_has_written() {
     assert_eq!(log.entry(1, "get a"), Value::bulk("1"));
 }
 
-/// A replica that has just restored a snapshot has applied nothing before, and must answer the same.
+/// The reply must not depend on earlier commands, which a freshly restored replica has not applied.
 #[test]
 fn a_script_without_keys_reaches_none_in_a_divided_store() {
     let mut log = Log::new();
@@ -108,7 +109,7 @@ fn the_rights_of_scripts_are_judged_by_the_feature_level() {
     }
 }
 
-/// Whatever a script can see that is not in the log would drive replicas apart.
+/// Replicas would diverge if a script could observe anything outside the log.
 #[test]
 fn every_replica_comes_to_the_same_result() {
     const SCRIPT: &str = "local t = {} for i = 1, 50 do t[tostring(math.random()) .. tostring({})] = i end \
@@ -118,7 +119,7 @@ fn every_replica_comes_to_the_same_result() {
     let replica = |scripts_before: usize| {
         let mut log = Log::new();
         for number in 0..scripts_before {
-            // What a process has done before must make no difference.
+            // Earlier scripts in the same process must not affect the result.
             let mut other = Log::new();
             let ops =
                 vec![other.call_of(["eval", &*format!("return math.random({})", number + 1), "0"])];

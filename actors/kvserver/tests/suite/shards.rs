@@ -1,5 +1,5 @@
-//! The machine of a group of several: what becomes of its shards, by which commands, and that it is the
-//! same machine whoever carries a shard, in whichever pieces, and after any restart.
+//! Shard migration. The resulting state must not depend on the sending replica, the piece size or
+//! restarts.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ fn configuration(number: u64, owners: [GroupId; 4]) -> Arc<Configuration> {
     Arc::new(Configuration { number, owners: owners.into(), groups: groups.into() })
 }
 
-/// A replica of a group: the machine, and what its rsm keeps for clients.
+/// A replica: the machine and its rsm's client sessions.
 #[derive(Clone)]
 struct Replica {
     machine: Machine,
@@ -71,7 +71,7 @@ impl Replica {
         self.machine.apply_among(at, command, &mut self.scopes)
     }
 
-    /// The same for a client, whose answer is kept.
+    /// Applies a client's command and caches the reply.
     fn serve(&mut self, client_id: u64, serial: u64, command: Command) -> Reply {
         if let Some(refusal) = self.machine.refusal(&command) {
             return refusal;
@@ -160,7 +160,7 @@ impl Replica {
         self.machine.snapshot().flatten().collect()
     }
 
-    /// What is kept for the clients of a shard.
+    /// Returns a shard's encoded client sessions.
     fn sessions(&self, shard: ShardId) -> Vec<u8> {
         let sessions = self.scopes.get(shard.0);
         let images: Vec<(u64, SessionImage<Reply>)> =
@@ -168,7 +168,7 @@ impl Replica {
         rmp_serde::to_vec(&images).expect("plain data")
     }
 
-    /// The same replica after a restart: its machine is made again of a snapshot, cut anywhere.
+    /// Simulates a restart from a snapshot, fed in chunks of `cut` bytes.
     fn restarted(&self, cut: usize) -> Replica {
         let mut restore = Machine::restore();
         for bytes in self.bytes().chunks(cut) {
@@ -178,7 +178,7 @@ impl Replica {
         Replica { machine, scopes: self.scopes.clone(), index: self.index }
     }
 
-    /// Takes a shard over from a giver, in pieces of so many bytes.
+    /// Fetches a shard from `giver` in pieces of `bytes_max` bytes.
     fn fetch(&mut self, giver: &Replica, shard: ShardId, number: u64, bytes_max: u32) {
         while let Some(cursor) = self.cursor(shard) {
             let piece = giver.piece(shard, number, &cursor, bytes_max).expect("it is given up");
@@ -292,7 +292,7 @@ fn no_configuration_is_taken_over_before_the_last_one_is_carried_out() {
     assert_eq!(a.configure(3, [A, A, A, B]), 2, "A still has what would come back");
     assert_eq!(a.give_up(S2, 2), 1);
     assert_eq!(a.configure(3, [A, A, A, B]), 2, "and it still has");
-    // What goes somewhere else, or nowhere, or on from there, A need not wait for.
+    // A need not wait for an outgoing shard unless the shard returns to A.
     for owners in [[A, A, B, B], [A, A, C, B], [A, A, NOBODY, B]] {
         assert_eq!(a.clone().configure(3, owners), 3, "{owners:?}");
     }
@@ -319,7 +319,7 @@ fn groups_that_exchange_shards_do_not_wait_for_each_other() {
         group.configure(2, [B, A, A, B]);
     }
     assert_eq!((a.phase(S0), b.phase(S2)), (Some(Phase::Leaving), Some(Phase::Leaving)));
-    // Each gives up while it waits itself.
+    // Each group gives up one shard while it waits for another.
     assert_eq!((a.give_up(S0, 2), b.give_up(S2, 2)), (1, 1));
     a.fetch(&b, S2, 2, WHOLE);
     b.fetch(&a, S0, 2, WHOLE);
@@ -342,7 +342,7 @@ fn what_nobody_gets_is_dropped() {
     assert_eq!(a.value(&key(S0, ":5")), None, "it begins empty");
 }
 
-/// Whoever proposes it: a shard that there is not must not end every replica.
+/// A command for a nonexistent shard must not crash the replicas.
 #[test]
 fn commands_about_shards_that_there_are_not_have_no_effect() {
     let (mut a, _) = pair();
@@ -354,7 +354,7 @@ fn commands_about_shards_that_there_are_not_have_no_effect() {
         assert!(a.piece(shard, 2, &Cursor::Start, WHOLE).is_none());
     }
     assert_eq!(a.bytes(), before);
-    // Nor those of a group of several, where there is one.
+    // An unsharded machine also ignores shard commands.
     let mut whole = Replica { machine: Machine::whole(), ..Replica::new(A) };
     assert_eq!(whole.configure(1, [A; 4]), 0);
     assert_eq!((whole.give_up(S0, 0), whole.delete(S0, 0)), (0, 0));
@@ -391,7 +391,7 @@ fn a_piece_that_is_not_the_next_one_has_no_effect() {
     nothing(&mut b, first.encode(), S3, 2, "a piece of another shard");
     nothing(&mut b, first.encode(), S2, 1, "by another configuration");
     nothing(&mut b, first.encode(), S0, 2, "a shard that does not come");
-    // Empty pieces are alike but for what they say they are.
+    // Empty pieces differ only in their shard and configuration number.
     let empty = Piece { sessions: vec![], pairs: vec![], next: None, ..first.clone() };
     let empty = Piece { total: Load::default(), ..empty };
     nothing(&mut b, empty.encode(), S3, 2, "an empty piece of another shard");
@@ -415,8 +415,8 @@ fn a_piece_that_is_not_the_next_one_has_no_effect() {
     assert_eq!(b.machine.store().len(), 20);
 }
 
-/// Its giver says that there is more than what came: then nothing of it counts, and the giver is not told that it may
-/// delete it.
+/// If the received data falls short of the sender's total, the receiver discards it and does not
+/// confirm the transfer.
 #[test]
 fn a_shard_of_which_something_is_missing_is_fetched_anew() {
     let (mut a, mut b) = pair();
@@ -432,8 +432,8 @@ fn a_shard_of_which_something_is_missing_is_fetched_anew() {
     assert_eq!(b.machine.store().len(), 20);
 }
 
-/// Pieces of any size, from any replica, resumed wherever a restart has left off, some of them twice or
-/// late: the same store, the same sessions.
+/// The store and sessions are the same for any piece size, sending replica and restart, and with
+/// duplicate or late pieces.
 #[test]
 fn whoever_carries_a_shard_and_however_it_is_the_same_shard() {
     let (mut a, b) = pair();
@@ -468,7 +468,7 @@ fn whoever_carries_a_shard_and_however_it_is_the_same_shard() {
     }
 }
 
-/// What was applied at the old owner is not applied again at the new one, and is answered as it was.
+/// The new owner returns the original reply for an operation that the old owner applied.
 #[test]
 fn what_was_answered_goes_with_the_shard() {
     let (mut a, mut b) = pair();
@@ -486,7 +486,7 @@ fn what_was_answered_goes_with_the_shard() {
     assert_eq!(b.value(&k), Some("xx".into()));
 }
 
-/// What a client names itself (KV-10) is known wherever the shard is.
+/// Client sessions (KV-10) migrate with the shard.
 #[test]
 fn what_a_client_sends_again_to_the_new_group_counts_once() {
     let (mut a, mut b) = pair();
@@ -502,12 +502,11 @@ fn what_a_client_sends_again_to_the_new_group_counts_once() {
     assert_eq!((b.apply(once(2)), b.apply(once(3))), (number(2), number(3)));
 }
 
-/// In every phase a replica that starts from its snapshot is the replica that it was, and goes on as one
-/// that never stopped.
+/// In every phase, a replica restored from its snapshot behaves like one that never stopped.
 #[test]
 fn snapshots_of_every_phase_are_restored_to_the_byte() {
     let (a, b) = pair();
-    // One step after the other; each says what it does to the two groups.
+    // The migration steps, each applied to the two groups.
     type Step = fn(&mut Replica, &mut Replica);
     let steps: [Step; 9] = [
         |_, _| {},
@@ -587,7 +586,7 @@ fn damaged_pieces_are_refused_or_are_pieces() {
         }
         damaged.truncate(rng.random_range(1..=damaged.len() * 4).min(damaged.len()));
         refused += usize::from(Piece::decode(&damaged).is_err());
-        // Checksums keep such bytes from the log; if one came there it would end nobody.
+        // Checksums keep corrupt pieces out of the log. Even so, they must not crash a replica.
         let mut to = b.clone();
         to.apply(Command::Receive { shard: S2, number: 2, piece: damaged.into() });
         assert_eq!(to.restarted(1000).bytes(), to.bytes(), "seed {seed}");
@@ -595,7 +594,7 @@ fn damaged_pieces_are_refused_or_are_pieces() {
     assert!(refused > 500, "{refused}");
 }
 
-/// What is the same in all groups is said once for each shard, and counts once.
+/// A cluster-wide change is sent once per shard, but applied only once.
 #[test]
 fn functions_and_limits_come_with_the_first_shard() {
     let (mut a, mut b) = pair();
@@ -644,7 +643,7 @@ fn functions_and_limits_come_with_the_first_shard() {
     assert!(b.machine.figures().contains(&("maxmemory", 1 << 30)));
 }
 
-/// A collection is larger than a piece: it comes in parts, from any replica, over restarts.
+/// A collection larger than a piece arrives in parts, from any replica and across restarts.
 #[test]
 fn collections_come_with_their_shard_in_parts() {
     let (mut a, mut b) = (Replica::new(A), Replica::new(B));
@@ -694,7 +693,8 @@ fn collections_come_with_their_shard_in_parts() {
     }
 }
 
-/// What is due while its shard comes stays until all of it is there: the next part of a collection needs the beginning.
+/// Expired keys stay until the transfer ends, because later parts of a collection need its first
+/// part.
 #[test]
 fn a_collection_that_is_due_on_its_way_stops_no_shard() {
     let (mut a, mut b) = (Replica::new(A), Replica::new(B));
@@ -736,7 +736,7 @@ fn a_collection_that_is_due_on_its_way_stops_no_shard() {
     assert_eq!((b.machine.store().len(), b.machine.due()), (1, None), "one field stays");
 }
 
-/// It has the first feature level for a moment, of which collections are no part.
+/// A new group is briefly at the first feature level, which has no collections.
 #[test]
 fn a_group_that_was_just_formed_passes_collections_on() {
     let (mut a, mut b, mut c) = (Replica::new(A), Replica::new(B), Replica::new(C));

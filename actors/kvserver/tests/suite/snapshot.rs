@@ -1,4 +1,4 @@
-//! A snapshot is a moment: it can be encoded later and elsewhere, and is read back with care.
+//! Snapshots are immutable, can be encoded later on another thread, and are validated on decoding.
 
 use bytes::Bytes;
 use quorate_kvserver::{

@@ -1,4 +1,5 @@
-//! What scripts did to keys, as the former version has it: nodes of both judge alike below feature level 2.
+//! The previous version's key access rules for scripts. Below feature level 2, old and new nodes
+//! must make the same ACL decisions.
 
 use bytes::Bytes;
 
@@ -7,7 +8,7 @@ use crate::{
     users::{CommandTraits, KeyUse},
 };
 
-/// Writes that tell what was stored.
+/// Writes that also return stored data.
 const BOTH: [&str; 27] = [
     "blmpop",
     "blpop",
@@ -60,13 +61,13 @@ pub(super) fn keys_used<'a>(
         ("bitop", _) => (true, false),
         ("bitfield", _) => (true, has(&["SET", "INCRBY"])),
         ("set", _) => (has(&["GET"]), true),
-        // Where they store something, its key comes first.
+        // The destination key comes first, if there is one.
         ("georadius" | "georadiusbymember" | "sort", 0) if has(&["STORE", "STOREDIST"]) => {
             (false, true)
         }
         ("georadius" | "georadiusbymember" | "sort", _) => (true, false),
         (name, _) if BOTH.contains(&name) => (true, true),
-        // They store at the first key what they read at the others.
+        // These commands write the first key and read the others.
         (name, 0) if name.ends_with("store") => (false, true),
         (name, _) if name.ends_with("store") => (true, false),
         _ if command.has_flag("write") => (false, true),

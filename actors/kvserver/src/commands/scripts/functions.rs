@@ -1,4 +1,4 @@
-//! FUNCTION and FCALL: libraries of functions, which every replica has.
+//! FUNCTION and FCALL: replicated function libraries.
 
 use std::{
     cell::{Cell, RefCell},
@@ -17,14 +17,14 @@ use crate::{
     store::{Collision, Function, FunctionLibraries, LIBRARIES_BYTES_MAX},
 };
 
-/// How errors call the text of a library.
+/// The chunk name of a library in error messages.
 const NAME: &str = "user_function";
 
-/// What a function may say of itself, in the order in which Redis lists it.
+/// The flags that a function may declare, in Redis' order.
 const FLAGS: [&str; 5] =
     ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
-/// Begins a library in what FUNCTION DUMP gives.
+/// Marks the start of a library in a FUNCTION DUMP payload.
 const DUMPED: u8 = 0xf5;
 
 const CALL_FLAGS: &str = "noscript stale skip_monitor no_mandatory_keys movablekeys";
@@ -81,17 +81,17 @@ const fn part(name: &'static str, arity: i32, run: Run) -> StoreCommand {
     StoreCommand::new(name, arity, "scripting", run).since("7.0.0").keys(0, 0, 0)
 }
 
-/// What a library has registered, and whether it still may.
+/// The functions that a library has registered, and whether registration is closed.
 #[derive(Debug, Default)]
 pub(super) struct Registry {
-    /// By their names in lower case.
+    /// Keyed by lowercase name.
     functions: RefCell<BTreeMap<String, (Function, Lua)>>,
     is_closed: Cell<bool>,
 }
 
 impl Registry {
-    /// Carries out a function of `redis` that only a library may call while it is loaded, or refuses others meanwhile.
-    /// `None`: it is not for the registry to say.
+    /// Executes the `redis` functions that are valid only while a library loads, and rejects others
+    /// during loading. Returns `None` if the caller should handle the call.
     pub(super) fn call(
         &self,
         machine: &mut Machine<'_>,
@@ -100,7 +100,7 @@ impl Registry {
     ) -> Option<Result<Values, Stop>> {
         match (function, self.is_closed.get()) {
             ("register_function", false) => {
-                // It holds memory that the machine does not count.
+                // Charge steps, because the machine does not count a registration's memory.
                 if let Err(stop) = machine.work(100) {
                     return Some(Err(stop));
                 }
@@ -206,7 +206,8 @@ fn flags(machine: &mut Machine<'_>, value: &Lua) -> Result<Vec<String>, &'static
     Ok(all.map(str::to_owned).collect())
 }
 
-/// The name of a library, as its first line says it, and the rest of it. Lines are counted with the first one.
+/// Splits a library into the name on its first line and its code. Line numbers include the first
+/// line.
 fn split_metadata(text: &[u8]) -> Result<(String, &[u8]), Value> {
     if !text.starts_with(b"#!") {
         return Err(Value::error("ERR Missing library metadata"));
@@ -237,7 +238,7 @@ fn split_metadata(text: &[u8]) -> Result<(String, &[u8]), Value> {
     Ok((name, &text[end..]))
 }
 
-/// A library, compiled, and its name.
+/// Compiles a library. Returns its name and program.
 fn compiled(text: &Bytes) -> Result<(String, Program), Value> {
     let (name, code) = split_metadata(text)?;
     match script_of(text, code, NAME) {
@@ -246,7 +247,7 @@ fn compiled(text: &Bytes) -> Result<(String, Program), Value> {
     }
 }
 
-/// Has a library register its functions.
+/// Runs a library and returns the functions that it registers.
 fn registered(
     writer: &mut Writer<'_>,
     library: &str,
@@ -274,7 +275,8 @@ fn registered(
     }
 }
 
-/// Carries out a change of what all groups have alike. In a divided store it comes once for each shard, and counts once.
+/// Applies a change to state that all groups share. A sharded store receives the change once per
+/// shard, but applies it only once.
 pub(in crate::commands) fn change(
     writer: &mut Writer<'_>,
     args: &[Bytes],
@@ -283,12 +285,12 @@ pub(in crate::commands) fn change(
     if writer.is_about_all() {
         return change(writer);
     }
-    // Two clients may ask in one microsecond.
+    // Hash the arguments too, because two requests may have the same timestamp.
     let id = args.iter().fold(writer.unix_us, |id, arg| mix(id ^ u64::from(crc32fast::hash(arg))));
     if let Some(answer) = writer.functions().answer_to(id) {
         return Ok(answer.clone());
     }
-    // What was refused has changed nothing, and may be refused again.
+    // A rejected change has no effect, so it needs no deduplication.
     let answer = change(writer)?;
     writer.functions_mut().note(id, answer.clone());
     Ok(answer)
@@ -333,7 +335,7 @@ fn delete(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     })
 }
 
-/// A subcommand has more arguments than it can have.
+/// Builds the error for a subcommand with too many arguments.
 fn too_many(subcommand: &str) -> Value {
     Value::error(format!(
         "ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try FUNCTION HELP."
@@ -449,7 +451,7 @@ fn restore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         ));
     }
     change(writer, args, |writer| {
-        // All of them, or none.
+        // Work on a copy, so that the restore is atomic.
         let mut all =
             if flushes { FunctionLibraries::default() } else { writer.functions().clone() };
         for text in texts {

@@ -1,4 +1,4 @@
-//! `redis`: what scripts reach the store with.
+//! The `redis` library, through which scripts access the store.
 
 use std::{
     cell::Cell,
@@ -17,10 +17,10 @@ use crate::{
     users::{CommandTraits, Denied, User},
 };
 
-/// The version of Redis that scripts are told.
+/// The Redis version reported to scripts.
 const VERSION: [u8; 3] = [7, 0, 15];
 
-/// Commands that wait, which Redis has let scripts call since 7.2: there they find nothing at once.
+/// Blocking commands that scripts may call since Redis 7.2. In a script they return immediately.
 const WAITING: [&str; 6] = ["blmove", "blpop", "brpop", "brpoplpush", "bzpopmax", "bzpopmin"];
 
 /// Commands that the store does not have, with their flags and families. Scripts must not call those with `noscript`.
@@ -62,13 +62,13 @@ const ELSEWHERE: &[(&str, &str, &[&str])] = &[
     ("pubsub", "pubsub", &["pubsub"]),
 ];
 
-/// What there is to know of such a command.
+/// Returns the traits of a command that the store does not implement.
 fn elsewhere(name: &str) -> Option<CommandTraits<'_>> {
     let row = ELSEWHERE.iter().find(|(.., names)| names.contains(&name));
     row.map(|(flags, group, _)| CommandTraits { name, flags, group, is_container: false })
 }
 
-/// What scripts are given, or functions that are loaded.
+/// Builds the Lua libraries for scripts, or for function libraries if `may_register` is set.
 pub(super) fn libraries(may_register: bool) -> Libraries {
     let mut libraries = Libraries::new();
     let functions = &[
@@ -107,21 +107,22 @@ pub(super) fn libraries(may_register: bool) -> Libraries {
     libraries
 }
 
-/// Carries out what a script asks of the store.
+/// Executes a script's calls to the store.
 pub(super) struct Redis<'a, 'w> {
     writer: &'a mut Writer<'w>,
     /// The database that the script has selected.
     database: Database,
     only_reads: bool,
-    /// Whether it may take more memory: it began when there was some, or has changed something already.
+    /// Whether the script may use more memory. It may if it started below the limit or has already
+    /// written.
     may_grow: bool,
-    /// Whether it wants answers as RESP3 has them.
+    /// Whether the script selected RESP3 replies.
     has_resp3: &'a Cell<bool>,
     /// Where a library registers its functions.
     registry: Option<&'a Registry>,
-    /// Whose rules its commands have to keep.
+    /// The user whose ACL rules apply.
     user: Option<Arc<User>>,
-    /// What it has published.
+    /// The messages that the script has published.
     pub(super) published: Vec<Publication>,
     published_bytes: usize,
 }
@@ -134,7 +135,7 @@ impl<'a, 'w> Redis<'a, 'w> {
         registry: Option<&'a Registry>,
     ) -> Redis<'a, 'w> {
         let database = writer.database;
-        // One that is gone by now may do nothing.
+        // A deleted user has no permissions.
         let user = || writer.store.users().get(writer.user).cloned().unwrap_or_default();
         let user = (!writer.user.is_empty()).then(user);
         Redis {
@@ -200,7 +201,8 @@ impl<'a, 'w> Redis<'a, 'w> {
         commands::apply_at_once(self.writer.store, &call)
     }
 
-    /// Whether the user of the script may call a command, here or elsewhere.
+    /// Whether the script's user may call a command, including one that the store does not
+    /// implement.
     fn may_run(&self, args: &[Bytes]) -> Result<bool, Value> {
         let name = String::from_utf8_lossy(&args[0]).to_lowercase();
         let command = commands::find(&args[0]).map(|command| command.part(args));
@@ -218,7 +220,7 @@ impl<'a, 'w> Redis<'a, 'w> {
             && channels.unwrap_or_default().iter().all(|channel| may_use(channel)))
     }
 
-    /// What the user of the script may not do.
+    /// Returns an error if the ACL denies the command to the script's user.
     fn refused(
         &self,
         command: CommandTraits<'_>,
@@ -238,7 +240,8 @@ impl<'a, 'w> Redis<'a, 'w> {
         }))
     }
 
-    /// Has the client's node publish a message after the script. The subscribers are not known yet.
+    /// Queues a message, which the client's node publishes after the script. The subscribers are
+    /// not known yet.
     fn publish(&mut self, channel: &Bytes, message: &Bytes, is_of_shard: bool) -> Value {
         let user = self.user.as_ref();
         if user.is_some_and(|user| !user.may_use_channel(channel, false)) {
@@ -258,7 +261,7 @@ impl<'a, 'w> Redis<'a, 'w> {
         Value::Integer(0)
     }
 
-    /// Commands that are about no key.
+    /// Executes a command that accesses no key.
     fn run_by_itself(&mut self, args: &[Bytes]) -> Value {
         let name = String::from_utf8_lossy(&args[0]).to_lowercase();
         let (flags, group) = match &*name {
@@ -307,7 +310,7 @@ impl<'a, 'w> Redis<'a, 'w> {
     ) -> Result<Values, Stop> {
         let answer = match replies::arguments(args) {
             Ok(args) => {
-                // What the store does for it, at least.
+                // Charge the minimum cost of the store's work.
                 let weight = args.iter().map(Bytes::len).sum::<usize>();
                 machine.work(50 + weight / 16)?;
                 self.run(args)
@@ -324,7 +327,7 @@ impl<'a, 'w> Redis<'a, 'w> {
     }
 }
 
-/// The text that a function of `redis` is given, as its only argument.
+/// Returns the argument if there is exactly one and it is a string.
 fn only_text(args: &Args) -> Option<Bytes> {
     match args.get(1) {
         Lua::String(text) if args.len() == 1 => Some(text.bytes().clone()),
@@ -390,7 +393,7 @@ impl Host for Redis<'_, '_> {
                 let name = args.text(1)?;
                 Lua::Boolean(commands::find(&name).is_some())
             }
-            // Whatever a script wants of replicas, they all run it.
+            // All replicas run the script, whatever replication mode it requests.
             "replicate_commands" => Lua::Boolean(true),
             "breakpoint" => Lua::Boolean(false),
             "log" => match args.len() {

@@ -1,8 +1,8 @@
-//! Scripts, which run where the entry of the log is applied that carries them.
+//! Lua scripts, which run when their log entry is applied.
 //!
-//! So a script has no rival, and its text comes with each call: no replica needs to have met it before. The crate
-//! `quorate-lua` sees to it that all replicas come to the same result. A script that throws an error keeps what it
-//! wrote before, as in Redis. One that exceeds its limits is undone.
+//! A script therefore runs in isolation. Each call carries the source, so replicas need no prior
+//! copy. The crate `quorate-lua` guarantees the same result on all replicas. A script that throws
+//! an error keeps its earlier writes, as in Redis. A script that exceeds its limits is rolled back.
 
 mod former_rights;
 pub(super) mod functions;
@@ -23,18 +23,19 @@ use self::{functions::Registry, host::Redis};
 use super::{Answer, Keys, Run, StoreCommand, Writer, arguments::integer, errors};
 use crate::{ANSWER_BYTES_MAX, Value};
 
-/// What a script may use up. Others wait for it on every replica, so this is about half a second.
+/// A script's resource limits. They allow about half a second, because a script blocks other
+/// commands on every replica.
 pub const SCRIPT_LIMITS: Limits = Limits { steps: 20_000_000, memory: 128 * 1024 * 1024 };
 
-/// The longest script. All clients of a node wait while it is compiled.
+/// Maximum script size. Compilation blocks all clients of a node.
 const TEXT_BYTES_MAX: usize = 1024 * 1024;
 
-/// Bytes of text whose compiled scripts a thread keeps.
+/// Capacity of each thread's script cache, in bytes of source.
 const PROGRAMS_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// What is counted for a script besides its text.
+/// Fixed overhead charged per cached script.
 const PROGRAM_BYTES: usize = 1024;
 
-/// How errors call a script.
+/// The chunk name of a script in error messages.
 const NAME: &str = "user_script";
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
@@ -58,11 +59,11 @@ const fn script(name: &'static str, run: fn(&mut Writer<'_>, &[Bytes]) -> Answer
 }
 
 thread_local! {
-    /// Those of Lua, and the functions that scripts reach the store with.
+    /// The standard Lua libraries plus `redis`.
     static LIBRARIES: Rc<Libraries> = Rc::new(host::libraries(false));
-    /// The same for functions that are loaded, which register themselves.
+    /// The variant for function libraries, which may register functions.
     static LIBRARIES_OF_FUNCTIONS: Rc<Libraries> = Rc::new(host::libraries(true));
-    /// What was compiled lately. What a script does never depends on it.
+    /// Cache of compiled scripts. It never affects a script's behaviour.
     static PROGRAMS: RefCell<Programs> = RefCell::default();
 }
 
@@ -76,7 +77,7 @@ struct Compiled {
 #[derive(Default)]
 struct Programs {
     by_text: BTreeMap<Bytes, Compiled>,
-    /// What they are counted for.
+    /// Total size charged for the cached scripts.
     bytes: usize,
 }
 
@@ -85,18 +86,19 @@ fn name_of(text: &[u8]) -> String {
     Sha1::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// What a script says of itself in its first line.
+/// The flags in a script's shebang line.
 #[derive(Clone, Copy, Debug, Default)]
 struct Header {
-    /// There is one.
+    /// Whether the script has a shebang line.
     is_there: bool,
-    /// It changes nothing.
+    /// The script is read-only.
     only_reads: bool,
-    /// It may take memory though the store holds more than it may.
+    /// The script may write even above the memory limit.
     allows_growth: bool,
 }
 
-/// Reads the first line, if it is one about the script, and gives the rest. Lines are counted with it.
+/// Parses the optional shebang line and returns it with the remaining code. Line numbers include
+/// the shebang.
 fn split_header(text: &[u8]) -> Result<(Header, &[u8]), Value> {
     let mut header = Header::default();
     if !text.starts_with(b"#!") {
@@ -130,7 +132,7 @@ fn split_header(text: &[u8]) -> Result<(Header, &[u8]), Value> {
     Ok((header, &text[end..]))
 }
 
-/// Gives the name of a script: the SHA-1 sum of its text. What is wrong with the text is an answer for the client.
+/// Compiles a script and returns its SHA-1 digest. The error is a reply for the client.
 pub fn check(text: &Bytes) -> Result<Rc<str>, Value> {
     compiled(text).map(|(_, script)| script.name)
 }
@@ -146,7 +148,7 @@ fn compiled(text: &Bytes) -> Result<(Header, Compiled), Value> {
     Ok((header, script))
 }
 
-/// A text whose code was compiled, now or lately.
+/// Returns the cached program for `text`, or compiles `code`.
 fn script_of(text: &Bytes, code: &[u8], chunk: &str) -> Result<Compiled, String> {
     PROGRAMS.with_borrow_mut(|programs| {
         if let Some(script) = programs.by_text.get(text) {
@@ -158,13 +160,13 @@ fn script_of(text: &Bytes, code: &[u8], chunk: &str) -> Result<Compiled, String>
             *programs = Programs::default();
         }
         programs.bytes += PROGRAM_BYTES + text.len();
-        // The text is a part of a whole batch, which must not stay for it.
+        // Copy the text, because a slice would keep its whole batch alive.
         programs.by_text.insert(Bytes::copy_from_slice(text), script.clone());
         Ok(script)
     })
 }
 
-/// The keys and the other arguments of a command that says how many keys there are.
+/// Splits the arguments after `numkeys` into keys and other arguments.
 fn counted_keys(
     args: &[Bytes],
     no_number: impl FnOnce(Value) -> Value,
@@ -194,7 +196,7 @@ fn eval(writer: &mut Writer<'_>, args: &[Bytes], only_reads: bool) -> Answer {
     })
 }
 
-/// What a script may do, and where it registers functions, if it may.
+/// A script's permissions, and its function registry if it has one.
 struct Job<'a> {
     only_reads: bool,
     may_grow: bool,
@@ -202,7 +204,7 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
-    /// Does work on the store within the limits of scripts, or undoes it.
+    /// Runs `work` under the script limits, and rolls it back if it exceeds them.
     fn run(
         self,
         writer: &mut Writer<'_>,
@@ -256,14 +258,14 @@ fn run(
     machine.run(program)
 }
 
-/// How errors call a script: its text, and itself.
+/// The chunk name and script name for error messages.
 struct ScriptNames<'a> {
     chunk: &'a str,
     name: &'a str,
 }
 
 impl ScriptNames<'_> {
-    /// What a script has given, as an answer.
+    /// Converts a script's result to a reply.
     fn answer(
         &self,
         machine: &mut Machine<'_>,
@@ -280,7 +282,7 @@ impl ScriptNames<'_> {
         }
     }
 
-    /// An error that a script has not caught, as Redis tells it.
+    /// Formats an uncaught error as Redis does.
     fn error(&self, machine: &mut Machine<'_>, thrown: Thrown) -> Value {
         let text = ScriptNames::text(machine, &thrown);
         let line = thrown.line.map(|line| format!(", on @{}:{line}.", self.chunk));
@@ -288,7 +290,7 @@ impl ScriptNames<'_> {
         Value::error(format!("{text} script: {}{line}", self.name).replace(['\r', '\n'], " "))
     }
 
-    /// The error itself.
+    /// Returns the error text without the script name.
     fn text(machine: &mut Machine<'_>, thrown: &Thrown) -> String {
         match &thrown.value {
             Lua::Table(table) => match Machine::as_text(&machine.field(*table, "err")) {

@@ -1,14 +1,14 @@
-//! Between the answers of the store and the values of scripts.
+//! Conversions between Redis replies and Lua values.
 
 use bytes::Bytes;
 use quorate_lua::{Args, Machine, Stop, TableId, Value as Lua};
 
 use crate::Value;
 
-/// Tables that stand deeper in each other are no answer.
+/// Maximum table nesting in a reply.
 const DEPTH_MAX: usize = 128;
 
-/// What a script gives to a command.
+/// Converts Lua values to command arguments.
 pub(super) fn arguments(args: Args) -> Result<Vec<Bytes>, Value> {
     if args.is_empty() {
         return Err(Value::error(
@@ -23,7 +23,7 @@ pub(super) fn arguments(args: Args) -> Result<Vec<Bytes>, Value> {
     args.into_values().into_iter().map(text).collect()
 }
 
-/// An error begins with its kind, which may stand behind a minus sign.
+/// Strips the optional minus sign before an error code.
 pub(super) fn code_first(text: &Bytes) -> Bytes {
     match text.strip_prefix(b"-") {
         Some(rest) => text.slice_ref(rest),
@@ -38,7 +38,7 @@ fn field(machine: &mut Machine<'_>, name: &'static str, value: Lua) -> Result<Ta
     Ok(table)
 }
 
-/// An answer as a script sees it.
+/// Converts a reply to a Lua value.
 pub(super) fn to_lua(
     machine: &mut Machine<'_>,
     answer: Value,
@@ -127,7 +127,7 @@ fn text_of(value: &Lua) -> Option<Bytes> {
     }
 }
 
-/// One line: a status and an error end with it.
+/// Replaces line breaks, which would terminate a status or an error.
 fn line(text: Bytes) -> Bytes {
     match text.iter().any(|byte| matches!(byte, b'\r' | b'\n')) {
         true => {
@@ -137,7 +137,7 @@ fn line(text: Bytes) -> Bytes {
     }
 }
 
-/// What a script returns, as an answer.
+/// Converts a script's return value to a reply.
 pub(super) fn from_lua(
     machine: &mut Machine<'_>,
     value: &Lua,
@@ -194,7 +194,7 @@ pub(super) fn from_lua(
     }
 }
 
-/// As C has it on most machines: what is too large for 64 bits is the least number.
+/// Casts like C on most platforms: out-of-range numbers become `i64::MIN`.
 fn whole(number: f64) -> i64 {
     let limit = 2_f64.powi(63);
     if (-limit..limit).contains(&number) { number as i64 } else { i64::MIN }

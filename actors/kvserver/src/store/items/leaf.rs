@@ -1,4 +1,4 @@
-//! A leaf of the tree of items: a few neighbours, one behind the other in one piece of memory.
+//! A leaf of the item tree: adjacent items packed into one buffer.
 
 use std::{cmp::Ordering, mem};
 
@@ -6,30 +6,30 @@ use smallvec::SmallVec;
 
 use super::{Node, Place, Put};
 
-/// A leaf holds no more bytes than this, its longest item aside.
+/// Maximum bytes per leaf, excluding its longest item.
 pub(super) const LEAF_BYTES_MAX: usize = 2048;
-/// ... and no more items.
+/// Maximum items per leaf.
 pub(super) const LEAF_ITEMS_MAX: usize = 128;
-/// So many neighbours are looked at all together: the processor waits once for their bytes, where a binary search would
-/// wait for one after the other.
+/// Ranges up to this length are scanned linearly. Their cache misses overlap, unlike those of a
+/// binary search.
 const NEAR: usize = 16;
-/// A leaf with so few items keeps their ends beside it.
+/// Number of end offsets stored inline.
 const FEW_ENDS: usize = 8;
 
 /// Items, packed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leaf {
-    /// Where each ends.
+    /// The end offset of each item.
     pub(super) ends: SmallVec<[u32; FEW_ENDS]>,
     pub(super) bytes: Vec<u8>,
 }
 
-/// What an item is found by, where they are ordered.
+/// A search key for sorted items.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Key<'a> {
-    /// All of it.
+    /// The whole item.
     Whole(&'a [u8]),
-    /// How it begins, and no other does.
+    /// A prefix that only one item has.
     Beginning(&'a [u8]),
 }
 
@@ -39,7 +39,7 @@ impl<'a> Key<'a> {
         bytes
     }
 
-    /// As much of an item as is compared with the key.
+    /// Returns the part of `item` to compare with the key.
     pub(super) fn of(self, item: &[u8]) -> &[u8] {
         match self {
             Key::Whole(_) => item,
@@ -48,7 +48,7 @@ impl<'a> Key<'a> {
     }
 }
 
-/// The first eight bytes as a number, in the order of the items.
+/// Returns the first eight bytes as a number that preserves the item order.
 pub(super) fn prefix(item: &[u8]) -> u64 {
     if let Some(first) = item.first_chunk() {
         return u64::from_be_bytes(*first);
@@ -58,8 +58,8 @@ pub(super) fn prefix(item: &[u8]) -> u64 {
     u64::from_be_bytes(first)
 }
 
-/// How many of so many neighbours in order come before what is wanted. `is_before` says it of each, and is asked where the
-/// beginnings are the same.
+/// Returns how many of `len` sorted items precede the target. `is_before` breaks ties between equal
+/// prefixes.
 pub(super) fn search(
     len: usize,
     wanted: u64,
@@ -87,12 +87,11 @@ pub(super) fn search(
 }
 
 impl Leaf {
-    /// One without items.
     pub(super) const fn new() -> Leaf {
         Leaf { ends: SmallVec::new_const(), bytes: Vec::new() }
     }
 
-    /// One that has an item of this length, and room for others like it.
+    /// Creates a leaf with one item and capacity for more of the same length.
     fn with_room(item: &[&[u8]], length: usize) -> Leaf {
         let items = (LEAF_BYTES_MAX / length.max(1)).clamp(1, LEAF_ITEMS_MAX);
         let (ends, bytes) = (SmallVec::with_capacity(items), Vec::with_capacity(items * length));
@@ -113,19 +112,19 @@ impl Leaf {
         &self.bytes[self.start(at)..self.ends[at] as usize]
     }
 
-    /// How many come before these bytes, where they are ordered.
+    /// Returns the number of items less than `bytes`. The items must be sorted.
     pub(super) fn search(&self, bytes: &[u8]) -> usize {
         search(self.len(), prefix(bytes), |at| prefix(self.get(at)), |at| self.get(at) < bytes)
     }
 
-    /// Where the item of a key stands; an error: where it would.
+    /// Returns the index for `key`, or its insertion point as `Err`.
     pub(super) fn find(&self, key: Key<'_>) -> Result<usize, usize> {
         let at = self.search(key.bytes());
         let is_there = at < self.len() && key.of(self.get(at)) == key.bytes();
         if is_there { Ok(at) } else { Err(at) }
     }
 
-    /// Whether so many items and bytes are one leaf.
+    /// Whether the given items and bytes fit one leaf.
     fn fits(items: usize, bytes: usize) -> bool {
         items <= 1 || (items <= LEAF_ITEMS_MAX && bytes <= LEAF_BYTES_MAX)
     }
@@ -184,8 +183,8 @@ impl Leaf {
         removed
     }
 
-    /// Puts another item in the place of one, and gives how long that was. `None`: there is no room, or so much is left
-    /// that neighbours might be joined.
+    /// Replaces an item in place and returns its old length. Returns `None` if the leaf would
+    /// overflow, or shrink enough to allow a merge.
     fn replace(&mut self, at: usize, item: &[&[u8]]) -> Option<usize> {
         let (start, end, all) = (self.start(at), self.ends[at] as usize, self.bytes.len());
         let (former, length) = (end - start, item.iter().map(|part| part.len()).sum::<usize>());
@@ -224,20 +223,20 @@ impl Leaf {
         self.ends.extend(upper.ends.iter().map(|end| end + start as u32));
     }
 
-    /// Where its halves meet, by bytes.
+    /// Returns the index that splits the bytes in half.
     fn middle(&self) -> usize {
         let half = self.bytes.len() / 2;
         self.ends.partition_point(|end| (*end as usize) < half).clamp(1, self.len() - 1)
     }
 
-    /// Puts an item in. What has no room makes a leaf behind this one.
+    /// Inserts an item. Returns a new right sibling if the leaf splits.
     fn insert_or_split(&mut self, at: usize, item: &[&[u8]]) -> Option<Leaf> {
         let length = item.iter().map(|part| part.len()).sum::<usize>();
         if Leaf::fits(self.len() + 1, self.bytes.len() + length) {
             self.insert(at, item);
             return None;
         }
-        // At an end others will follow: the leaf stays full, and the next one has room for them.
+        // More insertions at this end are likely, so keep the full leaf and start a new one.
         if at == self.len() {
             return Some(Leaf::with_room(item, length));
         }
@@ -249,7 +248,7 @@ impl Leaf {
         let mut upper = self.split_off(cut);
         match at.cmp(&cut) {
             Ordering::Greater => upper.insert(at - cut, item),
-            // Alone between the two, it would need a leaf more: so it is put to the shorter one.
+            // The item falls on the split point. Add it to the shorter half to avoid a third leaf.
             Ordering::Equal if upper.bytes.len() < self.bytes.len() => upper.insert(0, item),
             _ => self.insert(at, item),
         }
@@ -257,7 +256,7 @@ impl Leaf {
     }
 }
 
-/// The memory of a row of so many bytes: there are few sizes, so that what one has outgrown serves others.
+/// Rounds a length up to one of a few size classes, so that freed buffers can be reused.
 fn room(length: usize) -> usize {
     match length {
         0..=64 => length.next_multiple_of(16),
