@@ -271,7 +271,7 @@ impl fmt::Display for DecodeError {
             DecodeError::ValueTooLong { len } => {
                 write!(f, "a value of {len} bytes, longer than {VALUE_BYTES_MAX}")
             }
-            DecodeError::Items => write!(f, "a collection with items that it cannot have"),
+            DecodeError::Items => write!(f, "a collection with invalid items"),
             DecodeError::Flags { found } => write!(f, "a key with unknown flags {found:#04x}"),
             DecodeError::ZeroVersion => write!(f, "a present key with version 0"),
             DecodeError::OutOfOrder => write!(f, "keys out of order"),

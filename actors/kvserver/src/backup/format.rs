@@ -249,7 +249,7 @@ impl fmt::Display for BackupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             BackupError::Io(error) => write!(f, "it cannot be read: {error}"),
-            BackupError::NotABackup => f.write_str("it is no backup of Quorate"),
+            BackupError::NotABackup => f.write_str("it is not a Quorate backup"),
             BackupError::Newer { found } => write!(
                 f,
                 "it has backup format {found}, and this version knows formats up to {BACKUP_FORMAT}: use \
@@ -323,7 +323,7 @@ impl<R: Read> Decoder<R> {
             .map_err(|_| decoder.damaged("the heading cannot be read"))?;
         let owners = heading.owners.len();
         if owners != 0 && owners != usize::from(heading.shards) {
-            return Err(decoder.damaged("the heading contradicts itself"));
+            return Err(decoder.damaged("the heading is inconsistent"));
         }
         decoder.pass(&raw);
         Ok((decoder, heading))
@@ -346,7 +346,7 @@ impl<R: Read> Decoder<R> {
         let raw = self.block()?;
         match raw.kind {
             kind @ (PAIRS | FULL_PAIRS) => {
-                let what = "a block of pairs that no version writes";
+                let what = "a block of pairs is malformed";
                 let block = pairs(raw.payload.clone(), kind == FULL_PAIRS)
                     .ok_or_else(|| self.damaged(what))?;
                 self.pass(&raw);
@@ -360,16 +360,16 @@ impl<R: Read> Decoder<R> {
             }
             END => {
                 if raw.payload[..] != self.tally.end() {
-                    return Err(self.damaged("the end counts something else than what is there"));
+                    return Err(self.damaged("the end block does not match the contents"));
                 }
                 self.pass(&raw);
                 if !self.take(1)?.is_empty() {
-                    return Err(self.damaged("something follows the end"));
+                    return Err(self.damaged("data follows the end block"));
                 }
                 self.ended = true;
                 Ok(None)
             }
-            _ => Err(self.damaged("a block of a kind that is not known")),
+            _ => Err(self.damaged("a block has an unknown kind")),
         }
     }
 
@@ -395,10 +395,10 @@ impl<R: Read> Decoder<R> {
             HEADING => HEADING_BYTES_MAX,
             PAIRS | FULL_PAIRS => PAIRS_BYTES_MAX,
             END => END_BYTES,
-            _ => return Err(self.damaged("a block of a kind that is not known")),
+            _ => return Err(self.damaged("a block has an unknown kind")),
         };
         if len as usize > len_max {
-            return Err(self.damaged("a block longer than blocks are"));
+            return Err(self.damaged("a block exceeds the maximum length"));
         }
         let payload = self.take(len as usize)?;
         if payload.len() < len as usize {

@@ -100,21 +100,21 @@ impl fmt::Display for NoPlan {
         match self {
             NoPlan::Nothing => f.write_str("there is no group"),
             NoPlan::Unlike => f.write_str(
-                "the groups are of different clusters, or do not divide the store into the same shards: name \
+                "the groups belong to different clusters or have different shard counts: name \
                  the debug addresses of one cluster",
             ),
-            NoPlan::Unformed => f.write_str("no group has heard yet which shards it has"),
+            NoPlan::Unformed => f.write_str("no group has received a shard configuration yet"),
             NoPlan::Apart { behind, ahead } => write!(
                 f,
-                "g{} has taken over configuration {} and g{} only {}",
+                "g{} is at configuration {}, but g{} is still at {}",
                 ahead.0, ahead.1, behind.0, behind.1
             ),
             NoPlan::Moving { shard, owner } => {
-                write!(f, "shard {shard} was on its way to g{owner}")
+                write!(f, "shard {shard} was migrating to g{owner}")
             }
             NoPlan::Missing { owner, shard } => write!(
                 f,
-                "shard {shard} belongs to g{owner}, and none of the nodes that were asked has a replica of \
+                "shard {shard} belongs to g{owner}, and none of the contacted nodes has a replica of \
                  that group: name the debug addresses of all nodes"
             ),
         }

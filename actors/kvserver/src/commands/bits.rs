@@ -36,16 +36,16 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     StoreCommand::new("bitpos", -3, "bitmap", Run::Read(bitpos))
         .flags("readonly")
         .since("2.8.7")
-        .says("key bit [start [end [BYTE|BIT]]]", "Finds the first bit that is set, or is not"),
+        .says("key bit [start [end [BYTE|BIT]]]", "Finds the first 1 bit or 0 bit"),
     StoreCommand::new("getbit", 3, "bitmap", Run::Read(getbit))
         .flags("readonly fast")
         .since("2.2.0")
-        .says("key offset", "Gives a bit"),
+        .says("key offset", "Returns a bit"),
     StoreCommand::new("setbit", 4, "bitmap", Run::Write(setbit))
         .uses(&["RW access update"])
         .flags("write denyoom")
         .since("2.2.0")
-        .says("key offset 0|1", "Sets a bit, and gives the former one"),
+        .says("key offset 0|1", "Sets a bit, and returns the previous one"),
 ];
 
 fn bad_offset() -> Value {

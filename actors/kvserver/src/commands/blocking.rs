@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .since("6.2.0")
     .says(
         "source destination LEFT|RIGHT LEFT|RIGHT timeout",
-        "Moves an element to another list, and waits for one",
+        "Like LMOVE, but waits while the source is empty",
     ),
     wait("blmpop", -5, "list", |w, args| {
         let rest = without_timeout(args);
@@ -43,16 +43,16 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .since("7.0.0")
     .says(
         "timeout numkeys key... LEFT|RIGHT [COUNT count]",
-        "Takes elements from the first list that has any, and waits for one",
+        "Like LMPOP, but waits while all lists are empty",
     ),
     wait("blpop", -3, "list", |w, args| pop(w, args, lists::lpop))
         .uses(&["RW access delete"])
         .keys(1, -2, 1)
-        .says("key... timeout", "Takes the first element of a list, and waits for one"),
+        .says("key... timeout", "Like LPOP, but waits while all lists are empty"),
     wait("brpop", -3, "list", |w, args| pop(w, args, lists::rpop))
         .uses(&["RW access delete"])
         .keys(1, -2, 1)
-        .says("key... timeout", "Takes the last element of a list, and waits for one"),
+        .says("key... timeout", "Like RPOP, but waits while all lists are empty"),
     wait("brpoplpush", 4, "list", |w, args| {
         timeout(&args[3])?;
         lists::rpoplpush(w, &args[..3])
@@ -63,7 +63,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .since("2.2.0")
     .says(
         "source destination timeout",
-        "Moves the last element to the beginning of another list, and waits for one",
+        "Like RPOPLPUSH, but waits while the source is empty",
     ),
     wait("bzmpop", -5, "sorted-set", |w, args| {
         let rest = without_timeout(args);
@@ -77,20 +77,20 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .since("7.0.0")
     .says(
         "timeout numkeys key... MIN|MAX [COUNT count]",
-        "Takes members from the first set that has any, and waits for one",
+        "Like ZMPOP, but waits while all sets are empty",
     ),
     wait("bzpopmax", -3, "sorted-set", |w, args| pop(w, args, sorted_sets::zpopmax))
         .uses(&["RW access delete"])
         .keys(1, -2, 1)
         .flags("write blocking fast")
         .since("5.0.0")
-        .says("key... timeout", "Takes the member with the highest score, and waits for one"),
+        .says("key... timeout", "Like ZPOPMAX, but waits while all sets are empty"),
     wait("bzpopmin", -3, "sorted-set", |w, args| pop(w, args, sorted_sets::zpopmin))
         .uses(&["RW access delete"])
         .keys(1, -2, 1)
         .flags("write blocking fast")
         .since("5.0.0")
-        .says("key... timeout", "Takes the member with the lowest score, and waits for one"),
+        .says("key... timeout", "Like ZPOPMIN, but waits while all sets are empty"),
     wait("xreadgroup", -7, "stream", stream_groups::xreadgroup)
         .uses(&["RO access"])
         .keys(4, Keys::STREAMS, 1)
@@ -98,7 +98,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("5.0.0")
         .says(
             "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id...",
-            "Gives a consumer entries that no other one of its group has, and waits for one",
+            "Delivers entries to one consumer of a group, optionally waiting for them",
         ),
 ];
 

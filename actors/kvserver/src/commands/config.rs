@@ -21,14 +21,14 @@ pub(super) const COMMANDS: &[StoreCommand] = &[StoreCommand::new(
         .keys(0, 0, 0)
         .flags("admin noscript loading stale")
         .since("2.0.0")
-        .says("pattern...", "Gives the parameters whose names fit a pattern"),
+        .says("pattern...", "Returns the parameters whose names match a pattern"),
     StoreCommand::new("config|set", -4, "server", Run::Write(set))
         .keys(0, 0, 0)
         .flags("admin noscript loading stale")
         .since("2.0.0")
         .says("parameter value...", "Changes parameters"),
 ])
-.says("", "The parameters of the nodes")];
+.says("", "Reads and changes node parameters")];
 
 fn get(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let MemoryLimit { bytes, policy } = reader.limit();

@@ -37,14 +37,14 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     StoreCommand::new("dump", 2, "generic", Run::Read(dump))
         .flags("readonly")
         .since("2.6.0")
-        .says("key", "Gives a value in the form that RESTORE takes"),
+        .says("key", "Serializes a value for RESTORE"),
     StoreCommand::new("restore", -4, "generic", Run::Write(restore))
         .uses(&["OW update"])
         .flags("write denyoom")
         .since("2.6.0")
         .says(
             "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
-            "Stores a value that DUMP has given, here or in Redis",
+            "Stores a DUMP payload from Quorate or Redis",
         ),
 ];
 

@@ -11,28 +11,28 @@ use crate::{Deadline, Value, store::Content};
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
     write("expire", -3, |w, args| expire(w, args, Time::new("expire", true, 1000)))
-        .says("key seconds [NX|XX|GT|LT]", "Lets a key live for so many seconds"),
+        .says("key seconds [NX|XX|GT|LT]", "Expires a key after a number of seconds"),
     write("expireat", -3, |w, args| expire(w, args, Time::new("expireat", false, 1000)))
         .since("1.2.0")
-        .says("key unix-time-seconds [NX|XX|GT|LT]", "Lets a key live until a time of day"),
-    write("persist", 2, persist).since("2.2.0").says("key", "Lets a key live for ever"),
+        .says("key unix-time-seconds [NX|XX|GT|LT]", "Expires a key at a Unix time in seconds"),
+    write("persist", 2, persist).since("2.2.0").says("key", "Cancels a key's expiry"),
     write("pexpire", -3, |w, args| expire(w, args, Time::new("pexpire", true, 1)))
         .since("2.6.0")
-        .says("key milliseconds [NX|XX|GT|LT]", "Lets a key live for so many milliseconds"),
+        .says("key milliseconds [NX|XX|GT|LT]", "Expires a key after a number of milliseconds"),
     write("pexpireat", -3, |w, args| expire(w, args, Time::new("pexpireat", false, 1)))
         .since("2.6.0")
-        .says("key unix-time-milliseconds [NX|XX|GT|LT]", "Lets a key live until a time of day"),
+        .says("key unix-time-milliseconds [NX|XX|GT|LT]", "Expires a key at a Unix time in milliseconds"),
     read("expiretime", |r, args| Ok(told(r, args, |unix, _| round(unix))))
         .since("7.0.0")
-        .says("key", "Gives the time of day until which a key lives, in seconds"),
+        .says("key", "Returns when a key expires, in Unix seconds"),
     read("pexpiretime", |r, args| Ok(told(r, args, |unix, _| unix)))
         .since("7.0.0")
-        .says("key", "Gives the time of day until which a key lives, in milliseconds"),
+        .says("key", "Returns when a key expires, in Unix milliseconds"),
     read("pttl", |r, args| Ok(told(r, args, |_, left| left)))
         .since("2.6.0")
-        .says("key", "Gives how many milliseconds a key has still to live"),
+        .says("key", "Returns the milliseconds until a key expires"),
     read("ttl", |r, args| Ok(told(r, args, |_, left| round(left))))
-        .says("key", "Gives how many seconds a key has still to live"),
+        .says("key", "Returns the seconds until a key expires"),
 ];
 
 const fn write(

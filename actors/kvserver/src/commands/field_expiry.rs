@@ -28,39 +28,39 @@ const REMOVED: i64 = 2;
 pub(super) const COMMANDS: &[StoreCommand] = &[
     expiring("hexpire", |w, args| expire(w, args, Time::new("hexpire", true, 1000))).says(
         "key seconds [NX|XX|GT|LT] FIELDS numfields field...",
-        "Lets fields of a hash live for so many seconds",
+        "Expires hash fields after a number of seconds",
     ),
     expiring("hexpireat", |w, args| expire(w, args, Time::new("hexpireat", false, 1000))).says(
         "key unix-time-seconds [NX|XX|GT|LT] FIELDS numfields field...",
-        "Lets fields of a hash live until a time of day",
+        "Expires hash fields at a Unix time in seconds",
     ),
     expiring("hpexpire", |w, args| expire(w, args, Time::new("hpexpire", true, 1))).says(
         "key milliseconds [NX|XX|GT|LT] FIELDS numfields field...",
-        "Lets fields of a hash live for so many milliseconds",
+        "Expires hash fields after a number of milliseconds",
     ),
     expiring("hpexpireat", |w, args| expire(w, args, Time::new("hpexpireat", false, 1))).says(
         "key unix-time-milliseconds [NX|XX|GT|LT] FIELDS numfields field...",
-        "Lets fields of a hash live until a time of day",
+        "Expires hash fields at a Unix time in milliseconds",
     ),
     StoreCommand::new("hpersist", -5, "hash", Run::Write(persist))
         .flags("write fast")
         .since("7.4.0")
-        .says("key FIELDS numfields field...", "Lets fields of a hash live for ever"),
+        .says("key FIELDS numfields field...", "Cancels the expiry of hash fields"),
     telling("hexpiretime", |r, args| told(r, args, |unix, _| seconds(unix))).says(
         "key FIELDS numfields field...",
-        "Gives the times of day until which fields of a hash live, in seconds",
+        "Returns when hash fields expire, in Unix seconds",
     ),
     telling("hpexpiretime", |r, args| told(r, args, |unix, _| unix)).says(
         "key FIELDS numfields field...",
-        "Gives the times of day until which fields of a hash live, in milliseconds",
+        "Returns when hash fields expire, in Unix milliseconds",
     ),
     telling("httl", |r, args| told(r, args, |_, left| seconds(left))).says(
         "key FIELDS numfields field...",
-        "Gives how many seconds fields of a hash have still to live",
+        "Returns the seconds until hash fields expire",
     ),
     telling("hpttl", |r, args| told(r, args, |_, left| left)).says(
         "key FIELDS numfields field...",
-        "Gives how many milliseconds fields of a hash have still to live",
+        "Returns the milliseconds until hash fields expire",
     ),
 ];
 

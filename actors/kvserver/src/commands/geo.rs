@@ -20,41 +20,41 @@ use crate::{
 pub(super) const COMMANDS: &[StoreCommand] = &[
     write("geoadd", -5, geoadd).says(
         "key [NX|XX] [CH] longitude latitude member [longitude latitude member...]",
-        "Adds places to a sorted set",
+        "Adds locations to a sorted set",
     ),
     read("geodist", -4, geodist)
-        .says("key member1 member2 [M|KM|FT|MI]", "Gives the distance between two places"),
+        .says("key member1 member2 [M|KM|FT|MI]", "Returns the distance between two locations"),
     read("geohash", -2, |r, args| {
         each(r, args, |point| point.map_or(Value::Null, |point| Value::bulk(point.name())))
     })
-    .says("key [member...]", "Gives places as geohashes of eleven letters"),
+    .says("key [member...]", "Returns locations as geohashes of eleven letters"),
     read("geopos", -2, |r, args| {
         each(r, args, |point| point.map_or(Value::NullArray, coordinates))
     })
-    .says("key [member...]", "Gives the longitudes and latitudes of places"),
+    .says("key [member...]", "Returns the longitudes and latitudes of locations"),
     write("georadius", -6, |w, args| search_or_store(w, args, Center::Coordinates)).uses(&["OW update", "RO access"]).flags("write denyoom movablekeys").also(Keys::STORED).says(
         "key longitude latitude radius M|KM|FT|MI [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC|DESC] [STORE key|STOREDIST key]",
-        "Gives or stores the places within a radius",
+        "Returns or stores the locations within a radius",
     ),
     read("georadius_ro", -6, |r, args| search(r, args, Center::Coordinates)).since("3.2.10").says(
         "key longitude latitude radius M|KM|FT|MI [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC|DESC]",
-        "Gives the places within a radius",
+        "Returns the locations within a radius",
     ),
     write("georadiusbymember", -5, |w, args| search_or_store(w, args, Center::Member)).uses(&["OW update", "RO access"]).flags("write denyoom movablekeys").also(Keys::STORED).says(
         "key member radius M|KM|FT|MI [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC|DESC] [STORE key|STOREDIST key]",
-        "Gives or stores the places within a radius around a member",
+        "Returns or stores the locations within a radius around a member",
     ),
     read("georadiusbymember_ro", -5, |r, args| search(r, args, Center::Member)).since("3.2.10").says(
         "key member radius M|KM|FT|MI [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC|DESC]",
-        "Gives the places within a radius around a member",
+        "Returns the locations within a radius around a member",
     ),
     read("geosearch", -7, |r, args| search(r, args, Center::Option)).since("6.2.0").says(
         "key <FROMMEMBER member|FROMLONLAT longitude latitude> <BYRADIUS radius <M|KM|FT|MI>|BYBOX width height <M|KM|FT|MI>> [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
-        "Gives the places within a radius or a box",
+        "Returns the locations within a radius or a box",
     ),
     write("geosearchstore", -8, geosearchstore).uses(&["OW update", "RO access"]).keys(1, 2, 1).since("6.2.0").says(
         "destination source <FROMMEMBER member|FROMLONLAT longitude latitude> <BYRADIUS radius <M|KM|FT|MI>|BYBOX width height <M|KM|FT|MI>> [ASC|DESC] [COUNT count [ANY]] [STOREDIST]",
-        "Stores the places within a radius or a box",
+        "Stores the locations within a radius or a box",
     ),
 ];
 

@@ -20,15 +20,15 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     })
     .uses(&["RO"])
     .flags("readonly fast")
-    .says("key field", "Tells whether a hash has a field"),
+    .says("key field", "Checks whether a hash has a field"),
     read("hget", 3, |r, args| Ok(value(r.typed(&args[1])?, &args[2])))
         .flags("readonly fast")
-        .says("key field", "Gives the value of a field"),
+        .says("key field", "Returns the value of a field"),
     read("hgetall", 2, |r, args| {
         let fields = r.typed::<Hash>(&args[1])?.fields().iter();
         pairs(fields.map(|(field, value)| (bulk(field), bulk(value))), Value::Map)
     })
-    .says("key", "Gives all fields of a hash with their values"),
+    .says("key", "Returns all fields of a hash with their values"),
     write("hincrby", 4, hincrby)
         .uses(&["RW access update"])
         .flags("write denyoom fast")
@@ -41,7 +41,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     read("hkeys", 2, |r, args| {
         many(r.typed::<Hash>(&args[1])?.fields().iter().map(|(field, _)| bulk(field)), Value::Array)
     })
-    .says("key", "Gives all fields of a hash"),
+    .says("key", "Returns all fields of a hash"),
     read("hlen", 2, |r, args| Ok(Value::count(r.typed::<Hash>(&args[1])?.fields().len() as u64)))
         .uses(&["RO"])
         .flags("readonly fast")
@@ -51,27 +51,27 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         many(args[2..].iter().map(|field| value(hash, field)), Value::Array)
     })
     .flags("readonly fast")
-    .says("key field...", "Gives the values of several fields"),
+    .says("key field...", "Returns the values of several fields"),
     write("hmset", -4, |w, args| hset(w, args, "hmset").map(|_| Value::OK))
         .flags("write denyoom fast")
         .says(
             "key field value [field value...]",
-            "Gives fields their values (an older name of HSET)",
+            "Sets hash fields (an older name of HSET)",
         ),
     read("hrandfield", -2, hrandfield)
         .since("6.2.0")
-        .says("key [count [WITHVALUES]]", "Gives any fields of a hash"),
+        .says("key [count [WITHVALUES]]", "Picks random fields from a hash"),
     read("hscan", -3, hscan).since("2.8.0").says(
         "key cursor [MATCH pattern] [COUNT count]",
-        "Gives the fields of a hash with their values, part by part",
+        "Returns the fields of a hash with their values, in batches",
     ),
     write("hset", -4, |w, args| hset(w, args, "hset"))
         .flags("write denyoom fast")
-        .says("key field value [field value...]", "Gives fields of a hash their values"),
+        .says("key field value [field value...]", "Sets hash fields"),
     write("hsetnx", 4, hsetnx)
         .uses(&["RW insert"])
         .flags("write denyoom fast")
-        .says("key field value", "Gives a field a value if it is absent"),
+        .says("key field value", "Sets a hash field if it is absent"),
     read("hstrlen", 3, |r, args| {
         let value = r.typed::<Hash>(&args[1])?.fields().get(&args[2]);
         Ok(Value::count(value.map_or(0, |value| value.len() as u64)))
@@ -79,11 +79,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .uses(&["RO"])
     .flags("readonly fast")
     .since("3.2.0")
-    .says("key field", "Gives the length of the value of a field"),
+    .says("key field", "Returns the length of the value of a field"),
     read("hvals", 2, |r, args| {
         many(r.typed::<Hash>(&args[1])?.fields().iter().map(|(_, value)| bulk(value)), Value::Array)
     })
-    .says("key", "Gives all values of a hash"),
+    .says("key", "Returns all values of a hash"),
 ];
 
 const fn write(

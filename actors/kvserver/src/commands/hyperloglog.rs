@@ -23,7 +23,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .keys(1, -1, 1)
         .flags("readonly")
         .since("2.8.9")
-        .says("key...", "Estimates how many different elements HyperLogLogs have together"),
+        .says("key...", "Estimates the distinct elements across HyperLogLogs"),
     write("pfmerge", -2, pfmerge)
         .uses(&["RW access insert", "RO access"])
         .keys(1, -1, 1)

@@ -31,7 +31,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("6.2.0")
         .says(
             "source destination [DB destination-db] [REPLACE]",
-            "Copies what a key holds to another one",
+            "Copies a value to another key",
         ),
     read("dbsize", 1, |r, _| Ok(Value::count(r.len())))
         .keys(0, 0, 0)
@@ -47,7 +47,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .keys(1, -1, 1)
         .by_key()
         .flags("readonly fast")
-        .says("key...", "Counts those of these keys that are present"),
+        .says("key...", "Counts how many of the given keys exist"),
     write("flushall", -1, |w, args| flush(w, args, true))
         .keys(0, 0, 0)
         .says("[ASYNC|SYNC]", "Removes all keys of all databases"),
@@ -57,7 +57,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     read("keys", 2, keys)
         .keys(0, 0, 0)
         .flags("readonly")
-        .says("pattern", "Gives all keys that fit a pattern"),
+        .says("pattern", "Returns all keys that match a pattern"),
     StoreCommand::new("memory", -2, "server", Run::Read(|_, _| Err(errors::wrong_arity("memory"))))
         .keys(2, 2, 1)
         .flags("readonly")
@@ -67,8 +67,8 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
             .keys(2, 2, 1)
             .flags("readonly")
             .since("4.0.0")
-            .says("key [SAMPLES count]", "Gives the bytes that a key and its value take")])
-        .says("", "What memory is used for"),
+            .says("key [SAMPLES count]", "Returns the bytes used by a key and its value")])
+        .says("", "Reports memory use"),
     write("move", 3, move_key)
         .uses(&["RW access update"])
         .flags("write fast")
@@ -79,56 +79,56 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("2.2.3")
         .subcommands(&[
             object!("object|encoding", encoding)
-                .says("key", "Gives Redis' word for how a value is kept"),
+                .says("key", "Returns Redis' name for a value's encoding"),
             read("object|freq", 3, frequency)
                 .keys(2, 2, 1)
                 .uses(&["RO"])
                 .flags("readonly")
                 .since("4.0.0")
-                .says("key", "Gives how often a key was used on the node that answers, where an LFU policy is set"),
+                .says("key", "Returns a key's access frequency on the replying node; needs an LFU policy"),
             object!("object|idletime", |_| Ok(Value::Integer(0)))
-                .says("key", "Gives 0: nobody notes when keys are used"),
+                .says("key", "Returns 0, because idle time is not tracked"),
             object!("object|refcount", refcount)
-                .says("key", "Gives 1, or what Redis says of small integers"),
+                .says("key", "Returns 1, or Redis' constant for small integers"),
         ])
-        .says("", "How a value is kept, in Redis' words"),
+        .says("", "Inspects how a value is stored"),
     read("randomkey", 1, randomkey)
         .keys(0, 0, 0)
         .flags("readonly")
-        .says("", "Gives any key of the database"),
+        .says("", "Picks a random key from the database"),
     write("rename", 3, |w, args| rename(w, args, true).map(|_| Value::OK))
         .uses(&["RW access delete", "OW update"])
         .keys(1, 2, 1)
-        .says("key newkey", "Gives a key another name"),
+        .says("key newkey", "Changes a key's name"),
     write("renamenx", 3, |w, args| {
         rename(w, args, false).map(|renamed| Value::Integer(renamed.into()))
     })
     .uses(&["RW access delete", "OW insert"])
     .keys(1, 2, 1)
     .flags("write fast")
-    .says("key newkey", "Gives a key another name, if no key has it"),
+    .says("key newkey", "Changes a key's name unless the new name is taken"),
     read("scan", -2, scan).keys(0, 0, 0).flags("readonly").since("2.8.0").says(
         "cursor [MATCH pattern] [COUNT count] [TYPE type]",
-        "Gives the keys of the database, part by part",
+        "Returns the keys of the database, in batches",
     ),
     write("swapdb", 3, swapdb)
         .keys(0, 0, 0)
         .flags("write fast")
         .since("4.0.0")
-        .says("index1 index2", "Gives each of two databases the keys of the other"),
+        .says("index1 index2", "Exchanges the keys of two databases"),
     read("touch", -2, exists)
         .uses(&["RO"])
         .keys(1, -1, 1)
         .by_key()
         .flags("readonly fast")
         .since("3.2.1")
-        .says("key...", "Counts those of these keys that are present"),
+        .says("key...", "Counts how many of the given keys exist"),
     read("type", 2, |r, args| {
         Ok(Value::simple(r.entry(&args[1]).map_or("none", |entry| entry.kind().name())))
     })
     .uses(&["RO"])
     .flags("readonly fast")
-    .says("key", "Gives the kind of what a key holds"),
+    .says("key", "Returns the type of a key's value"),
     write("unlink", -2, del)
         .uses(&["RM delete"])
         .keys(1, -1, 1)

@@ -20,15 +20,15 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         let at = place(integer(args, 2)?, items.len());
         Ok(at.and_then(|at| items.get(at)).map_or(Value::Null, bulk))
     })
-    .says("key index", "Gives the element at a place; -1 is the last one"),
+    .says("key index", "Returns the element at an index; -1 is the last one"),
     write("linsert", 5, linsert)
         .uses(&["RW insert"])
         .since("2.2.0")
-        .says("key BEFORE|AFTER pivot element", "Puts an element beside another one"),
+        .says("key BEFORE|AFTER pivot element", "Inserts an element next to another one"),
     read("llen", 2, |r, args| Ok(Value::count(r.typed::<List>(&args[1])?.0.len() as u64)))
         .uses(&["RO"])
         .flags("readonly fast")
-        .says("key", "Gives the length of a list"),
+        .says("key", "Returns the length of a list"),
     write("lmove", 5, lmove)
         .uses(&["RW access delete", "RW insert"])
         .keys(1, 2, 1)
@@ -41,44 +41,44 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("7.0.0")
         .says(
             "numkeys key... LEFT|RIGHT [COUNT count]",
-            "Takes elements from the first list that has any",
+            "Pops elements from the first non-empty list",
         ),
     write("lpop", -2, lpop)
         .uses(&["RW access delete"])
         .flags("write fast")
-        .says("key [count]", "Takes the first elements"),
+        .says("key [count]", "Pops the first elements"),
     read("lpos", -3, lpos).since("6.0.6").says(
         "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
-        "Gives the places of an element",
+        "Returns the indexes of an element",
     ),
     write("lpush", -3, |w, args| push(w, args, End::Left, false))
         .uses(&["RW insert"])
         .flags("write denyoom fast")
-        .says("key element...", "Puts elements before the others"),
+        .says("key element...", "Adds elements at the head of a list"),
     write("lpushx", -3, |w, args| push(w, args, End::Left, true))
         .uses(&["RW insert"])
         .flags("write denyoom fast")
         .since("2.2.0")
-        .says("key element...", "Puts elements before the others of a list that is there"),
+        .says("key element...", "Adds elements at the head of an existing list"),
     read("lrange", 4, |r, args| {
         let (start, end) = (integer(args, 2)?, integer(args, 3)?);
         let items = &r.typed::<List>(&args[1])?.0;
         many(items.range(places(start, end, items.len())).map(bulk), Value::Array)
     })
-    .says("key start stop", "Gives the elements at some places"),
+    .says("key start stop", "Returns the elements in an index range"),
     write("lrem", 4, lrem)
         .uses(&["RW delete"])
         .flags("write")
-        .says("key count element", "Removes an element, so many times; 0: always"),
-    write("lset", 4, lset).says("key index element", "Puts another element to a place"),
+        .says("key count element", "Removes up to count occurrences of an element; 0 removes all"),
+    write("lset", 4, lset).says("key index element", "Replaces the element at an index"),
     write("ltrim", 4, ltrim)
         .uses(&["RW delete"])
         .flags("write")
-        .says("key start stop", "Removes all elements but those at some places"),
+        .says("key start stop", "Keeps only the elements in an index range"),
     write("rpop", -2, rpop)
         .uses(&["RW access delete"])
         .flags("write fast")
-        .says("key [count]", "Takes the last elements"),
+        .says("key [count]", "Pops the last elements"),
     write("rpoplpush", 3, rpoplpush)
         .uses(&["RW access delete", "RW insert"])
         .keys(1, 2, 1)
@@ -87,12 +87,12 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     write("rpush", -3, |w, args| push(w, args, End::Right, false))
         .uses(&["RW insert"])
         .flags("write denyoom fast")
-        .says("key element...", "Puts elements behind the others"),
+        .says("key element...", "Adds elements at the tail of a list"),
     write("rpushx", -3, |w, args| push(w, args, End::Right, true))
         .uses(&["RW insert"])
         .flags("write denyoom fast")
         .since("2.2.0")
-        .says("key element...", "Puts elements behind the others of a list that is there"),
+        .says("key element...", "Adds elements at the tail of an existing list"),
 ];
 
 const fn write(

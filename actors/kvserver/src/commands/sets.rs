@@ -25,38 +25,38 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .says("key", "Counts the members of a set"),
     read("sdiff", -2, |r, args| answer(&sets(r, &args[1..])?, difference))
         .keys(1, -1, 1)
-        .says("key...", "Gives the members of the first set that no other one has"),
+        .says("key...", "Returns the members found only in the first set"),
     write("sdiffstore", -3, |w, args| store(w, args, difference))
         .uses(&["OW update", "RO access"])
         .keys(1, -1, 1)
-        .says("destination key...", "Stores the members of the first set that no other one has"),
+        .says("destination key...", "Stores the members found only in the first set"),
     read("sinter", -2, |r, args| answer(&sets(r, &args[1..])?, intersection))
         .keys(1, -1, 1)
-        .says("key...", "Gives the members that all sets have"),
+        .says("key...", "Returns the members common to all sets"),
     read("sintercard", -3, sintercard)
         .keys(2, Keys::COUNTED, 1)
         .flags("readonly movablekeys")
         .since("7.0.0")
-        .says("numkeys key... [LIMIT limit]", "Counts the members that all sets have"),
+        .says("numkeys key... [LIMIT limit]", "Counts the members common to all sets"),
     write("sinterstore", -3, |w, args| store(w, args, intersection))
         .uses(&["RW update", "RO access"])
         .keys(1, -1, 1)
-        .says("destination key...", "Stores the members that all sets have"),
+        .says("destination key...", "Stores the members common to all sets"),
     read("sismember", 3, |r, args| Ok(is_member(r.typed(&args[1])?, &args[2])))
         .uses(&["RO"])
         .flags("readonly fast")
-        .says("key member", "Tells whether a set has a member"),
+        .says("key member", "Checks whether a set has a member"),
     read("smembers", 2, |r, args| {
         many(r.typed::<Set>(&args[1])?.0.iter().map(|(member, _)| bulk(member)), Value::Set)
     })
-    .says("key", "Gives all members of a set"),
+    .says("key", "Returns all members of a set"),
     read("smismember", -3, |r, args| {
         let set: &Set = r.typed(&args[1])?;
         Ok(Value::Array(args[2..].iter().map(|member| is_member(set, member)).collect()))
     })
     .flags("readonly fast")
     .since("6.2.0")
-    .says("key member...", "Tells of several members whether a set has them"),
+    .says("key member...", "Checks which of the given members are in a set"),
     write("smove", 4, smove)
         .uses(&["RW access delete", "RW insert"])
         .keys(1, 2, 1)
@@ -65,23 +65,23 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     write("spop", -2, spop)
         .uses(&["RW access delete"])
         .flags("write fast")
-        .says("key [count]", "Takes any members out of a set"),
-    read("srandmember", -2, srandmember).says("key [count]", "Gives any members of a set"),
+        .says("key [count]", "Pops random members from a set"),
+    read("srandmember", -2, srandmember).says("key [count]", "Picks random members from a set"),
     write("srem", -3, srem)
         .uses(&["RW delete"])
         .flags("write fast")
         .says("key member...", "Removes members of a set"),
     read("sscan", -3, sscan).since("2.8.0").says(
         "key cursor [MATCH pattern] [COUNT count]",
-        "Gives the members of a set, part by part",
+        "Returns the members of a set, in batches",
     ),
     read("sunion", -2, |r, args| answer(&sets(r, &args[1..])?, union))
         .keys(1, -1, 1)
-        .says("key...", "Gives the members of all sets"),
+        .says("key...", "Returns the members found in any of the sets"),
     write("sunionstore", -3, |w, args| store(w, args, union))
         .uses(&["OW update", "RO access"])
         .keys(1, -1, 1)
-        .says("destination key...", "Stores the members of all sets"),
+        .says("destination key...", "Stores the members found in any of the sets"),
 ];
 
 const fn write(

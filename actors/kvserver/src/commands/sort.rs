@@ -20,14 +20,14 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .also(Keys::SORTED)
         .says(
             "key [BY pattern] [LIMIT offset count] [GET pattern...] [ASC|DESC] [ALPHA] [STORE destination]",
-            "Gives or stores the elements of a collection in order",
+            "Returns or stores the elements of a collection in order",
         ),
     StoreCommand::new("sort_ro", -2, "generic", Run::Read(sort_ro))
         .flags("readonly movablekeys")
         .since("7.0.0")
         .says(
             "key [BY pattern] [LIMIT offset count] [GET pattern...] [ASC|DESC] [ALPHA]",
-            "Gives the elements of a collection in order",
+            "Returns the elements of a collection in order",
         ),
 ];
 

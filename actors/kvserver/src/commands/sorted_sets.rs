@@ -20,7 +20,7 @@ use crate::{
 pub(super) const COMMANDS: &[StoreCommand] = &[
     write("zadd", -4, zadd).flags("write denyoom fast").says(
         "key [NX|XX] [GT|LT] [CH] [INCR] score member [score member...]",
-        "Gives members their scores",
+        "Adds members or updates their scores",
     ),
     read("zcard", 2, |r, args| Ok(Value::count(r.typed::<SortedSet>(&args[1])?.len() as u64)))
         .uses(&["RO"])
@@ -32,14 +32,14 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     })
     .flags("readonly fast")
     .since("2.0.0")
-    .says("key min max", "Counts the members with scores between two"),
+    .says("key min max", "Counts the members in a score range"),
     read("zdiff", -3, |r, args| combined(r, args, Of::Difference))
         .keys(2, Keys::COUNTED, 1)
         .flags("readonly movablekeys")
         .since("6.2.0")
         .says(
             "numkeys key... [WITHSCORES]",
-            "Gives the members of the first set that no other one has",
+            "Returns the members found only in the first set",
         ),
     write("zdiffstore", -4, |w, args| store(w, args, Of::Difference))
         .uses(&["OW update", "RO access"])
@@ -49,7 +49,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("6.2.0")
         .says(
             "destination numkeys key...",
-            "Stores the members of the first set that no other one has",
+            "Stores the members found only in the first set",
         ),
     write("zincrby", 4, zincrby)
         .uses(&["RW access update"])
@@ -61,13 +61,13 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("6.2.0")
         .says(
             "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
-            "Gives the members that all sets have",
+            "Returns the members common to all sets",
         ),
     read("zintercard", -3, zintercard)
         .keys(2, Keys::COUNTED, 1)
         .flags("readonly movablekeys")
         .since("7.0.0")
-        .says("numkeys key... [LIMIT limit]", "Counts the members that all sets have"),
+        .says("numkeys key... [LIMIT limit]", "Counts the members common to all sets"),
     write("zinterstore", -4, |w, args| store(w, args, Of::Intersection))
         .uses(&["OW update", "RO access"])
         .keys(3, Keys::COUNTED, 1)
@@ -76,7 +76,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("2.0.0")
         .says(
             "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
-            "Stores the members that all sets have",
+            "Stores the members common to all sets",
         ),
     read("zlexcount", 4, |r, args| {
         let members = Members::read(&args[2], &args[3])?;
@@ -85,7 +85,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     })
     .flags("readonly fast")
     .since("2.8.9")
-    .says("key min max", "Counts the members between two, where all have one score"),
+    .says("key min max", "Counts the members in a lexicographic range; scores must be equal"),
     write("zmpop", -4, zmpop)
         .uses(&["RW access delete"])
         .keys(2, Keys::COUNTED, 1)
@@ -93,7 +93,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("7.0.0")
         .says(
             "numkeys key... MIN|MAX [COUNT count]",
-            "Takes members from the first set that has any",
+            "Pops members from the first non-empty set",
         ),
     read("zmscore", -3, |r, args| {
         let set: &SortedSet = r.typed(&args[1])?;
@@ -101,31 +101,31 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     })
     .flags("readonly fast")
     .since("6.2.0")
-    .says("key member...", "Gives the scores of several members"),
+    .says("key member...", "Returns the scores of several members"),
     write("zpopmax", -2, zpopmax)
         .uses(&["RW access delete"])
         .flags("write fast")
         .since("5.0.0")
-        .says("key [count]", "Takes the members with the highest scores"),
+        .says("key [count]", "Pops the members with the highest scores"),
     write("zpopmin", -2, zpopmin)
         .uses(&["RW access delete"])
         .flags("write fast")
         .since("5.0.0")
-        .says("key [count]", "Takes the members with the lowest scores"),
+        .says("key [count]", "Pops the members with the lowest scores"),
     read("zrandmember", -2, zrandmember)
         .since("6.2.0")
-        .says("key [count [WITHSCORES]]", "Gives any members of a sorted set"),
+        .says("key [count [WITHSCORES]]", "Picks random members from a sorted set"),
     read("zrange", -4, |r, args| range(r, args, By::Any)).says(
         "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
-        "Gives the members at some places, or between two scores or members",
+        "Returns the members in a rank, score or lexicographic range",
     ),
     read("zrangebylex", -4, |r, args| range(r, args, By::Members(false))).since("2.8.9").says(
         "key min max [LIMIT offset count]",
-        "Gives the members between two, where all have one score",
+        "Returns the members in a lexicographic range; scores must be equal",
     ),
     read("zrangebyscore", -4, |r, args| range(r, args, By::Scores(false))).since("1.0.5").says(
         "key min max [WITHSCORES] [LIMIT offset count]",
-        "Gives the members with scores between two",
+        "Returns the members in a score range",
     ),
     write("zrangestore", -5, zrangestore)
         .uses(&["OW update", "RO access"])
@@ -133,12 +133,12 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("6.2.0")
         .says(
             "dst src min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
-            "Stores what ZRANGE would give",
+            "Stores the result of a ZRANGE",
         ),
     read("zrank", -3, |r, args| rank(r, args, false, "zrank"))
         .flags("readonly fast")
         .since("2.0.0")
-        .says("key member [WITHSCORE]", "Counts the members with lower scores"),
+        .says("key member [WITHSCORE]", "Returns a member's rank, counted from the lowest score"),
     write("zrem", -3, zrem)
         .uses(&["RW delete"])
         .flags("write fast")
@@ -151,7 +151,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .uses(&["RW delete"])
     .flags("write")
     .since("2.8.9")
-    .says("key min max", "Removes the members between two, where all have one score"),
+    .says("key min max", "Removes the members in a lexicographic range; scores must be equal"),
     write("zremrangebyrank", 4, |w, args| {
         let (start, end) = (integer(args, 2)?, integer(args, 3)?);
         remove(w, &args[1], |set| places(start, end, set.len()))
@@ -159,44 +159,44 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .uses(&["RW delete"])
     .flags("write")
     .since("2.0.0")
-    .says("key start stop", "Removes the members at some places"),
+    .says("key start stop", "Removes the members in a rank range"),
     write("zremrangebyscore", 4, |w, args| {
         let scores = Scores::read(&args[2], &args[3])?;
         remove(w, &args[1], |set| scores.places(set))
     })
     .uses(&["RW delete"])
     .flags("write")
-    .says("key min max", "Removes the members with scores between two"),
+    .says("key min max", "Removes the members in a score range"),
     read("zrevrange", -4, |r, args| range(r, args, By::Places(true))).says(
         "key start stop [WITHSCORES]",
-        "Gives the members at some places, the highest score first",
+        "Returns the members in a rank range, the highest score first",
     ),
     read("zrevrangebylex", -4, |r, args| range(r, args, By::Members(true))).since("2.8.9").says(
         "key max min [LIMIT offset count]",
-        "Gives the members between two, the last one first",
+        "Returns the members in a lexicographic range, last one first",
     ),
     read("zrevrangebyscore", -4, |r, args| range(r, args, By::Scores(true))).since("2.2.0").says(
         "key max min [WITHSCORES] [LIMIT offset count]",
-        "Gives the members with scores between two, the highest first",
+        "Returns the members in a score range, the highest first",
     ),
     read("zrevrank", -3, |r, args| rank(r, args, true, "zrevrank"))
         .flags("readonly fast")
         .since("2.0.0")
-        .says("key member [WITHSCORE]", "Counts the members with higher scores"),
+        .says("key member [WITHSCORE]", "Returns a member's rank, counted from the highest score"),
     read("zscan", -3, zscan).since("2.8.0").says(
         "key cursor [MATCH pattern] [COUNT count]",
-        "Gives the members of a sorted set with their scores, part by part",
+        "Returns the members of a sorted set with their scores, in batches",
     ),
     read("zscore", 3, |r, args| Ok(score(r.typed::<SortedSet>(&args[1])?.score(&args[2]))))
         .flags("readonly fast")
-        .says("key member", "Gives the score of a member"),
+        .says("key member", "Returns the score of a member"),
     read("zunion", -3, |r, args| combined(r, args, Of::Union))
         .keys(2, Keys::COUNTED, 1)
         .flags("readonly movablekeys")
         .since("6.2.0")
         .says(
             "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
-            "Gives the members of all sets",
+            "Returns the members found in any of the sets",
         ),
     write("zunionstore", -4, |w, args| store(w, args, Of::Union))
         .uses(&["OW update", "RO access"])
@@ -206,7 +206,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("2.0.0")
         .says(
             "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
-            "Stores the members of all sets",
+            "Stores the members found in any of the sets",
         ),
 ];
 

@@ -20,15 +20,15 @@ use crate::{
 pub(super) const COMMANDS: &[StoreCommand] = &[
     write("xack", -4, xack)
         .flags("write fast")
-        .says("key group id...", "Acknowledges entries: they are pending no longer"),
+        .says("key group id...", "Acknowledges pending entries"),
     write("xautoclaim", -6, xautoclaim).uses(&["RW delete"]).flags("write fast").since("6.2.0").says(
         "key group consumer min-idle-time start [COUNT count] [JUSTID]",
-        "Takes over entries that have been pending for long, wherever they are",
+        "Finds idle pending entries and reassigns them to a consumer",
     ),
     write("xclaim", -6, xclaim).flags("write fast").says(
         "key group consumer min-idle-time id... [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] \
          [JUSTID] [LASTID lastid]",
-        "Takes over entries that have been pending for long",
+        "Reassigns the given idle pending entries to a consumer",
     ),
     write("xgroup", -2, |_, _| Err(errors::wrong_arity("xgroup")))
         .keys(2, 2, 1)
@@ -36,33 +36,33 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .subcommands(&[
             part("xgroup|create", -5, create).uses(&["RW insert"]).flags("write denyoom").says(
                 "key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]",
-                "Makes a group, which begins behind an entry",
+                "Creates a group that reads after the given id",
             ),
             part("xgroup|createconsumer", 5, create_consumer).uses(&["RW insert"])
                 .flags("write denyoom")
                 .since("6.2.0")
                 .says("key group consumer", "Adds a consumer to a group"),
             part("xgroup|delconsumer", 5, remove_consumer).uses(&["RW delete"])
-                .says("key group consumer", "Removes a consumer, and forgets what it has"),
+                .says("key group consumer", "Removes a consumer and its pending entries"),
             part("xgroup|destroy", 4, destroy).uses(&["RW delete"]).says("key group", "Removes a group"),
             part("xgroup|setid", -5, set_id).says(
                 "key group id|$ [ENTRIESREAD entries-read]",
-                "Has a group go on behind an entry",
+                "Makes a group continue after the given id",
             ),
         ])
-        .says("", "The groups of a stream"),
+        .says("", "Manages the consumer groups of a stream"),
     read("xinfo", -2, |_, _| Err(errors::wrong_arity("xinfo")))
         .keys(2, 2, 1)
         .subcommands(&[
             info("xinfo|consumers", 4, consumers)
-                .says("key group", "Tells of the consumers of a group"),
-            info("xinfo|groups", 3, groups).says("key", "Tells of the groups of a stream"),
-            info("xinfo|stream", -3, whole).says("key [FULL [COUNT count]]", "Tells of a stream"),
+                .says("key group", "Describes the consumers of a group"),
+            info("xinfo|groups", 3, groups).says("key", "Describes the groups of a stream"),
+            info("xinfo|stream", -3, whole).says("key [FULL [COUNT count]]", "Describes a stream"),
         ])
-        .says("", "What is known of a stream"),
+        .says("", "Inspects a stream"),
     read("xpending", -3, xpending).says(
             "key group [[IDLE min-idle-time] start end count [consumer]]",
-            "Tells which entries are pending",
+            "Lists a group's unacknowledged entries",
         ),
 ];
 

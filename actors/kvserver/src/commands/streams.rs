@@ -26,22 +26,22 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("readonly fast")
         .says("key", "Counts the entries of a stream"),
     read("xrange", -4, |r, args| range(r, args, false))
-        .says("key start end [COUNT count]", "Gives the entries between two ids"),
+        .says("key start end [COUNT count]", "Returns the entries between two ids"),
     StoreCommand::new("xread", -4, "stream", Run::ReadOrWait(xread))
         .keys(1, Keys::STREAMS, 1)
         .flags("readonly blocking movablekeys")
         .since("5.0.0")
         .says(
             "[COUNT count] [BLOCK milliseconds] STREAMS key... id...",
-            "Gives the entries behind an id, and waits for one",
+            "Returns the entries after an id, optionally waiting for them",
         ),
     read("xrevrange", -4, |r, args| range(r, args, true)).says(
         "key end start [COUNT count]",
-        "Gives the entries between two ids, the last one first",
+        "Returns the entries between two ids, the last one first",
     ),
     write("xsetid", -3, xsetid).flags("write denyoom fast").says(
         "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
-        "Sets the id that the next one is higher than",
+        "Sets a stream's last id",
     ),
     write("xtrim", -4, xtrim).uses(&["RW delete"]).flags("write").says(
         "key MAXLEN|MINID [=|~] threshold [LIMIT count]",

@@ -17,7 +17,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     write("append", 3, append).uses(&["RW insert"])
         .flags("write denyoom fast")
         .since("2.0.0")
-        .says("key value", "Appends to a value, which is made when absent"),
+        .says("key value", "Appends to a value, creating it if absent"),
     write("decr", 2, |w, args| add(w, args, -1)).uses(&["RW access update"])
         .flags("write denyoom fast")
         .says("key", "Subtracts 1 from an integer"),
@@ -28,22 +28,22 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("write fast")
         .since("9.0.0")
         .says("key value", "Removes a key if it holds this value"),
-    read("get", 2, get).flags("readonly fast").says("key", "Gives the value of a key"),
+    read("get", 2, get).flags("readonly fast").says("key", "Returns the value of a key"),
     write("getdel", 2, getdel).uses(&["RW access delete"])
         .flags("write fast")
         .since("6.2.0")
-        .says("key", "Removes a key and gives what it held"),
+        .says("key", "Removes a key and returns its value"),
     write("getex", -2, getex).uses(&["RW access update"]).flags("write fast").since("6.2.0").says(
         "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]",
-        "Gives the value of a key, and changes how long it lives",
+        "Returns a key's value and changes its expiry",
     ),
     read("getrange", 4, getrange)
         .flags("readonly")
         .since("2.4.0")
-        .says("key start end", "Gives a part of a value"),
+        .says("key start end", "Returns a part of a value"),
     write("getset", 3, getset).uses(&["RW access update"])
         .flags("write denyoom fast")
-        .says("key value", "Stores a value and gives the former one"),
+        .says("key value", "Stores a value and returns the previous one"),
     write("incr", 2, |w, args| add(w, args, 1)).uses(&["RW access update"])
         .flags("write denyoom fast")
         .says("key", "Adds 1 to an integer"),
@@ -61,7 +61,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     read("mget", -2, mget)
         .keys(1, -1, 1).by_key()
         .flags("readonly fast")
-        .says("key...", "Gives the values of several keys"),
+        .says("key...", "Returns the values of several keys"),
     write("mset", -3, |w, args| put_many(w, args, "mset").map(|()| Value::OK)).uses(&["OW update"])
         .keys(1, -1, 2).by_key()
         .flags("write denyoom")
@@ -75,7 +75,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     write("psetex", 4, |w, args| put_for(w, args, Time::new("psetex", true, 1))).uses(&["OW update"])
         .flags("write denyoom")
         .since("2.6.0")
-        .says("key milliseconds value", "Stores a value for so many milliseconds"),
+        .says("key milliseconds value", "Stores a value with a time to live in milliseconds"),
     write("set", -3, set).varies(set_use).flags("write denyoom").says(
         "key value [NX|XX] [GET] \
          [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
@@ -84,21 +84,21 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     write("setex", 4, |w, args| put_for(w, args, Time::new("setex", true, 1000))).uses(&["OW update"])
         .flags("write denyoom")
         .since("2.0.0")
-        .says("key seconds value", "Stores a value for so many seconds"),
+        .says("key seconds value", "Stores a value with a time to live in seconds"),
     write("setnx", 3, setnx).uses(&["OW insert"])
         .flags("write denyoom fast")
         .says("key value", "Stores a value when the key is absent"),
     write("setrange", 4, setrange)
         .flags("write denyoom")
         .since("2.2.0")
-        .says("key offset value", "Writes over a part of a value"),
+        .says("key offset value", "Overwrites part of a value"),
     read("strlen", 2, strlen).uses(&["RO"])
         .flags("readonly fast")
         .since("2.2.0")
-        .says("key", "Gives the length of a value"),
+        .says("key", "Returns the length of a value"),
     read("substr", 4, getrange)
         .flags("readonly")
-        .says("key start end", "Gives a part of a value (an older name of GETRANGE)"),
+        .says("key start end", "Returns a part of a value (an older name of GETRANGE)"),
 ];
 
 const fn write(

@@ -12,11 +12,11 @@ pub(super) const COMMANDS: &[StoreCommand] =
         .subcommands(&[
             part("acl|deluser", -3, Run::Write(remove)).says("username...", "Removes users"),
             part("acl|list", 2, Run::Read(list))
-                .says("", "Gives a line for each user, which makes it again"),
+                .says("", "Lists each user as the rules that recreate it"),
             part("acl|setuser", -3, Run::Write(set))
-                .says("username [rule...]", "Changes what a user may do, or makes a user"),
+                .says("username [rule...]", "Creates a user or changes its permissions"),
         ])
-        .says("", "The users, and what each may do")];
+        .says("", "Manages users and their permissions")];
 
 const fn part(name: &'static str, arity: i32, run: Run) -> StoreCommand {
     StoreCommand::new(name, arity, "server", run)

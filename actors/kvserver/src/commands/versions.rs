@@ -20,7 +20,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .uses(&["RO"])
         .flags("readonly fast")
         .since("0.2.0")
-        .says("key...", "Gives the versions of keys; 0: the key is absent"),
+        .says("key...", "Returns the versions of keys; 0 for an absent key"),
     StoreCommand::new("vget", 2, "string", Run::Read(vget))
         .flags("readonly fast")
         .since("0.1.0")
@@ -31,13 +31,13 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("write denyoom fast")
         .since("0.1.0")
         .level(2)
-        .says("key value version", "Stores a value when the version is this one; 0: when absent"),
+        .says("key value version", "Stores a value if the key has this version; 0 requires an absent key"),
     StoreCommand::new("vrestore", -4, "string", Run::Write(vrestore))
         .flags("write denyoom fast")
         .since("0.1.0")
         .says(
             "key value version [CALENDAR 0|1] [PXAT unix-time-milliseconds] [DB db] [PART form from last]",
-            "Stores a value, or a part of a collection, at this version when the key is absent, or when it is there already",
+            "Restores a value or collection part at this version, if the key is absent or already holds it",
         ),
 ];
 

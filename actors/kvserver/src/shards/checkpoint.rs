@@ -117,10 +117,10 @@ impl Restoring<Machine> for MachineRestore {
             return Err("it is cut short".into());
         }
         let units =
-            snapshot_parts::units_of(part).ok_or_else(|| format!("no store has a part {part}"))?;
+            snapshot_parts::units_of(part).ok_or_else(|| format!("invalid part number {part}"))?;
         let here = &mut self.here[units.clone()];
         if here.contains(&true) {
-            return Err(format!("what part {part} holds comes twice"));
+            return Err(format!("part {part} overlaps an earlier part"));
         }
         here.fill(true);
         self.store.next_part(snapshot_parts::slots_of(units)).map_err(|error| error.to_string())
@@ -139,7 +139,7 @@ impl Restoring<Machine> for MachineRestore {
         }
         if len & HAS_LIMIT != 0 {
             let Some((limit, behind)) = rest.split_first_chunk::<9>() else { return Ok(()) };
-            self.limit = MemoryLimit::from_bytes(limit).ok_or("no store has such a limit")?;
+            self.limit = MemoryLimit::from_bytes(limit).ok_or("unknown eviction policy")?;
             rest = behind;
         }
         if len & HAS_FUNCTIONS != 0 {
@@ -181,7 +181,7 @@ impl Restoring<Machine> for MachineRestore {
         let mut changed: Vec<Index> = store.units().into_iter().map(changed).collect();
         for (unit, index) in marks {
             let mark = changed.get_mut(unit as usize);
-            *mark.ok_or_else(|| format!("a mark of unit {unit}, of {UNITS}"))? = index;
+            *mark.ok_or_else(|| format!("a mark names unit {unit}, but only {UNITS} exist"))? = index;
         }
         store.set_changed(changed);
         store.set_unix(unix);

@@ -202,7 +202,7 @@ impl Piece {
         };
         match grows && piece.pairs.iter().all(fits) {
             true => Ok(piece),
-            false => Err("a piece of a shard that no machine makes".into()),
+            false => Err("invalid shard piece".into()),
         }
     }
 

@@ -92,7 +92,7 @@ impl Table {
         let shards = self.configuration.owners.len();
         match self.states.len() == shards && shards <= usize::from(SHARDS_MAX) {
             true => Ok(self),
-            false => Err("a table of shards that no group has".into()),
+            false => Err("the shard table has an invalid shard count".into()),
         }
     }
 

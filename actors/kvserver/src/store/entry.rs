@@ -101,7 +101,7 @@ impl Entry {
         let length = head.len() + key.len() + value.iter().map(|part| part.len()).sum::<usize>();
         let mut block = ThinArc::from_header_and_iter(collection, repeat_n(0, length));
         block.with_arc_mut(|block| {
-            let block = Arc::get_mut(block).expect("nobody else has it yet").slice_mut();
+            let block = Arc::get_mut(block).expect("a new entry is not shared").slice_mut();
             fill(block, [head, key].iter().chain(value));
         });
         Entry(block)
@@ -171,7 +171,7 @@ impl Entry {
             *self = Entry::new(self.address(), self.content(), version, self.deadline());
         }
         self.0.with_arc_mut(|block| {
-            let block = Arc::get_mut(block).expect("nobody else has it");
+            let block = Arc::get_mut(block).expect("the entry is not shared");
             block.slice_mut()[1..9].copy_from_slice(&version.0.to_le_bytes());
             let collection = block.header_mut().as_mut().expect("KV-12: it is a string");
             change(Arc::make_mut(collection))

@@ -65,7 +65,7 @@ fn split(item: &[u8]) -> Option<Pair<'_>> {
 }
 
 fn parts(item: &[u8]) -> Pair<'_> {
-    split(item).expect("it was put together here")
+    split(item).expect("stored items are well-formed")
 }
 
 impl Fields {

@@ -65,7 +65,7 @@ impl EvictionPolicy {
     /// Returns the index in `ALL`.
     pub(crate) fn place(self) -> usize {
         let place = EvictionPolicy::ALL.iter().position(|(_, policy)| *policy == self);
-        place.expect("they are all there")
+        place.expect("ALL lists every policy")
     }
 
     /// Its name.

@@ -50,7 +50,7 @@ fn split(item: &[u8]) -> Option<(&[u8], f64)> {
 }
 
 fn parts(item: &[u8]) -> (&[u8], f64) {
-    split(item).expect("it was put together here")
+    split(item).expect("stored items are well-formed")
 }
 
 impl SortedSet {

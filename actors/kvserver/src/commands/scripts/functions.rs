@@ -33,13 +33,13 @@ pub(in crate::commands) const COMMANDS: &[StoreCommand] = &[
     called("fcall", |writer, args| call(writer, args, false))
         .uses(&["RW access update"])
         .flags(CALL_FLAGS)
-        .says("function numkeys [key...] [arg...]", "Calls a function that was loaded"),
+        .says("function numkeys [key...] [arg...]", "Calls a loaded function"),
     called("fcall_ro", |writer, args| call(writer, args, true))
         .uses(&["RO access"])
         .flags(CALL_FLAGS)
         .says(
             "function numkeys [key...] [arg...]",
-            "Calls a function that was loaded, and that changes nothing",
+            "Calls a loaded read-only function",
         ),
     part("function", -2, Run::Read(|_, _| Err(errors::wrong_arity("function"))))
         .subcommands(&[
@@ -48,28 +48,28 @@ pub(in crate::commands) const COMMANDS: &[StoreCommand] = &[
                 .says("library-name", "Removes a library"),
             part("function|dump", 2, Run::Read(dumped))
                 .flags("noscript")
-                .says("", "Gives all libraries in the form that FUNCTION RESTORE takes"),
+                .says("", "Serializes all libraries for FUNCTION RESTORE"),
             part("function|flush", -2, Run::Write(flush))
                 .flags("write noscript")
                 .says("[ASYNC|SYNC]", "Removes all libraries"),
             part("function|kill", 2, Run::Read(kill))
                 .flags("noscript allow_busy")
-                .says("", "Finds nothing to stop: long functions end by themselves"),
+                .says("", "Has no effect, because a step limit stops long functions"),
             part("function|list", -2, Run::Read(list))
                 .flags("noscript")
                 .says("[LIBRARYNAME library-name-pattern] [WITHCODE]", "Lists the libraries"),
             part("function|load", -3, Run::Write(load))
                 .flags("write denyoom noscript")
-                .says("[REPLACE] function-code", "Lets all nodes know a library"),
+                .says("[REPLACE] function-code", "Loads a library on all nodes"),
             part("function|restore", -3, Run::Write(restore)).flags("write denyoom noscript").says(
                 "serialized-value [FLUSH|APPEND|REPLACE]",
-                "Loads the libraries that FUNCTION DUMP has given, here or in Redis",
+                "Loads a FUNCTION DUMP payload from Quorate or Redis",
             ),
             part("function|stats", 2, Run::Read(stats))
                 .flags("noscript allow_busy")
                 .says("", "Counts libraries and functions"),
         ])
-        .says("", "The functions that were loaded"),
+        .says("", "Manages function libraries"),
 ];
 
 const fn called(name: &'static str, run: fn(&mut Writer<'_>, &[Bytes]) -> Answer) -> StoreCommand {

@@ -47,7 +47,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .uses(&["RO access"])
         .flags("noscript stale skip_monitor no_mandatory_keys movablekeys")
         .since("7.0.0")
-        .says("script numkeys [key...] [arg...]", "Runs a script that changes nothing"),
+        .says("script numkeys [key...] [arg...]", "Runs a read-only script"),
 ];
 
 const fn script(name: &'static str, run: fn(&mut Writer<'_>, &[Bytes]) -> Answer) -> StoreCommand {
