@@ -147,7 +147,7 @@ pub(crate) enum Capture {
 
 /// The source name of an instruction's operand, for error messages.
 #[derive(Clone, Debug)]
-pub(crate) struct Named {
+pub(crate) struct OperandName {
     pub(crate) at: u32,
     /// Counted from the top of the stack.
     pub(crate) operand: u16,
@@ -170,7 +170,7 @@ pub(crate) struct Prototype {
     pub(crate) constants: Vec<Constant>,
     pub(crate) functions: Vec<Arc<Prototype>>,
     pub(crate) captures: Vec<Capture>,
-    pub(crate) names: Vec<Named>,
+    pub(crate) names: Vec<OperandName>,
     pub(crate) parameters: u16,
     /// The parameters that closures capture.
     pub(crate) shared: Vec<u16>,
@@ -185,7 +185,8 @@ pub(crate) struct Prototype {
 impl Prototype {
     /// Returns the source name of an operand of instruction `at`.
     pub(crate) fn name_of(&self, at: usize, operand: usize) -> Option<&Name> {
-        let is_it = |named: &&Named| (named.at as usize, named.operand as usize) == (at, operand);
+        let is_it =
+            |named: &&OperandName| (named.at as usize, named.operand as usize) == (at, operand);
         self.names.iter().find(is_it).map(|named| &named.name)
     }
 }

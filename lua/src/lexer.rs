@@ -33,7 +33,7 @@ pub(crate) type Syntax<T> = Result<T, String>;
 
 /// A token and its position.
 #[derive(Clone, Debug)]
-pub(crate) struct Lexed {
+pub(crate) struct SpannedToken {
     pub(crate) token: Token,
     pub(crate) line: u32,
     from: usize,
@@ -63,7 +63,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// An error at a token.
-    pub(crate) fn error(&self, what: impl fmt::Display, near: &Lexed) -> String {
+    pub(crate) fn error(&self, what: impl fmt::Display, near: &SpannedToken) -> String {
         let text = match &near.token {
             Token::End => "<eof>".into(),
             Token::Unknown(byte) if byte.is_ascii_control() => format!("char({byte})"),
@@ -75,11 +75,11 @@ impl<'a> Lexer<'a> {
     /// Builds an error that quotes the source from offset `from`.
     fn error_since(&self, what: &str, from: usize) -> String {
         let token = if self.here().is_empty() { Token::End } else { Token::Unknown(b' ') };
-        self.error(what, &Lexed { token, line: self.line, from, to: self.at })
+        self.error(what, &SpannedToken { token, line: self.line, from, to: self.at })
     }
 
     /// Reads the next token.
-    pub(crate) fn next(&mut self) -> Syntax<Lexed> {
+    pub(crate) fn next(&mut self) -> Syntax<SpannedToken> {
         self.skip_space()?;
         let from = self.at;
         let token = match self.here() {
@@ -100,7 +100,7 @@ impl<'a> Lexer<'a> {
                 sign.map_or(Token::Unknown(*first), |sign| Token::Fixed(sign))
             }
         };
-        Ok(Lexed { token, line: self.line, from, to: self.at })
+        Ok(SpannedToken { token, line: self.line, from, to: self.at })
     }
 
     fn take_while(&mut self, fits: impl Fn(u8) -> bool) -> &'a [u8] {
@@ -145,7 +145,7 @@ impl<'a> Lexer<'a> {
         let number = number::parse(&self.source[from..self.at]);
         let malformed = || {
             let (token, line, to) = (Token::Number(0.0), self.line, self.at);
-            self.error("malformed number", &Lexed { token, line, from, to })
+            self.error("malformed number", &SpannedToken { token, line, from, to })
         };
         number.map(Token::Number).ok_or_else(malformed)
     }

@@ -51,7 +51,7 @@ pub struct KvServer {
     rsm: Mailbox<ToRsm<Machine>>,
     clerks: PeerSender<Served>,
     /// Clerks by node and client id.
-    known: BTreeMap<(NodeId, u64), Clerk>,
+    clerk_states: BTreeMap<(NodeId, u64), Clerk>,
     /// Pending sessionless operations. The rsm sends their replies to `own`.
     sessionless: SessionlessOps,
     own: Sender<Answers<Reply>>,
@@ -75,7 +75,7 @@ impl KvServer {
         KvServer {
             rsm,
             clerks,
-            known: BTreeMap::new(),
+            clerk_states: BTreeMap::new(),
             sessionless: SessionlessOps::new(session),
             own,
         }
@@ -122,9 +122,9 @@ impl KvServer {
         (clerk, client_id, number): (NodeId, u64, u64),
         ctx: &Context<Self>,
     ) -> Option<Sender<Answers<Reply>>> {
-        if self.known.len() >= CLERKS_MAX {
+        if self.clerk_states.len() >= CLERKS_MAX {
             // A retry gets a new entry. A duplicate from the network counts as new at this moment.
-            self.known.clear();
+            self.clerk_states.clear();
         }
         let new = || {
             let mailbox = ctx.mailbox().clone();
@@ -133,8 +133,8 @@ impl KvServer {
             });
             Clerk { reply, window: Window::default() }
         };
-        let known = self.known.entry((clerk, client_id)).or_insert_with(new);
-        known.window.admits(number).then(|| known.reply.clone())
+        let clerk_state = self.clerk_states.entry((clerk, client_id)).or_insert_with(new);
+        clerk_state.window.admits(number).then(|| clerk_state.reply.clone())
     }
 }
 

@@ -149,7 +149,7 @@ impl RedisCall {
     }
 
     /// Whether the command is a read, or a script, which may read its keys.
-    pub(crate) fn tells_of_keys(&self) -> bool {
+    pub(crate) fn reads_keys(&self) -> bool {
         self.command().is_some_and(|command| command.is_read() || command.group == "scripting")
     }
 

@@ -221,7 +221,7 @@ impl Op {
 
     /// Returns the keys of read-only commands and of scripts, which may read them.
     pub fn keys_read(&self) -> impl Iterator<Item = &Key> {
-        self.calls().filter(|call| call.tells_of_keys()).flat_map(RedisCall::keys)
+        self.calls().filter(|call| call.reads_keys()).flat_map(RedisCall::keys)
     }
 
     /// Returns the key of a single-key operation.

@@ -6,7 +6,7 @@
 pub(crate) struct Window {
     highest: u64,
     /// Bit i is set if message `highest - i` was received.
-    come: u64,
+    received: u64,
 }
 
 impl Window {
@@ -14,13 +14,13 @@ impl Window {
     pub(crate) fn admits(&mut self, number: u64) -> bool {
         if number > self.highest {
             let further = u32::try_from(number - self.highest).unwrap_or(u32::MAX);
-            self.come = self.come.checked_shl(further).unwrap_or(0) | 1;
+            self.received = self.received.checked_shl(further).unwrap_or(0) | 1;
             self.highest = number;
             return true;
         }
         let bit = u32::try_from(self.highest - number).ok().and_then(|i| 1_u64.checked_shl(i));
-        let is_new = bit.is_some_and(|bit| self.come & bit == 0);
-        self.come |= bit.unwrap_or(0);
+        let is_new = bit.is_some_and(|bit| self.received & bit == 0);
+        self.received |= bit.unwrap_or(0);
         is_new && number > 0
     }
 }
@@ -32,12 +32,12 @@ mod tests {
     #[test]
     fn each_message_counts_once_in_whatever_order_they_come() {
         let mut window = Window::default();
-        let mut come = |number| window.admits(number);
-        assert!([1, 2, 5, 3].into_iter().all(&mut come));
-        assert!(![5, 1, 3, 2, 0].into_iter().any(&mut come));
-        assert!(come(4) && !come(4));
-        assert!(come(68) && !come(68) && !come(4), "64 are remembered");
-        assert!(come(6) && !come(5), "what is older counts as lost");
-        assert!(come(u64::MAX) && !come(u64::MAX) && !come(68));
+        let mut received = |number| window.admits(number);
+        assert!([1, 2, 5, 3].into_iter().all(&mut received));
+        assert!(![5, 1, 3, 2, 0].into_iter().any(&mut received));
+        assert!(received(4) && !received(4));
+        assert!(received(68) && !received(68) && !received(4), "64 are remembered");
+        assert!(received(6) && !received(5), "what is older counts as lost");
+        assert!(received(u64::MAX) && !received(u64::MAX) && !received(68));
     }
 }

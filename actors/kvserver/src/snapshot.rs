@@ -298,7 +298,7 @@ enum Section {
 
 /// A partly decoded collection entry.
 #[derive(Debug)]
-struct Open {
+struct PartialCollection {
     database: Database,
     key: Vec<u8>,
     version: Version,
@@ -315,7 +315,7 @@ pub struct Restore {
     partial: BytesMut,
     section: Section,
     /// A partly decoded collection and the number of items remaining.
-    open: Option<(Open, u32)>,
+    open: Option<(PartialCollection, u32)>,
     /// Sort key of the previous entry: hash slot, key hash (if the format sorts by it), database
     /// and key.
     last: Option<(HashSlot, u32, Database, Vec<u8>)>,
@@ -488,7 +488,7 @@ impl Restore {
                         collection.filter(|found| found.kind() as u8 == flags >> TYPE_SHIFT);
                     let collection = collection.ok_or(DecodeError::Flags { found: flags })?;
                     let (database, key) = (address.database, key.to_vec());
-                    let open = Open { database, key, version, deadline, collection };
+                    let open = PartialCollection { database, key, version, deadline, collection };
                     self.open = Some((open, length)).filter(|_| length > 0);
                     self.open.as_ref().ok_or(DecodeError::Items)?;
                 }
@@ -509,8 +509,8 @@ impl Restore {
     }
 
     /// Stores a collection after its last item.
-    fn close(&mut self, open: Open) -> Result<(), DecodeError> {
-        let Open { database, key, version, deadline, mut collection } = open;
+    fn close(&mut self, open: PartialCollection) -> Result<(), DecodeError> {
+        let PartialCollection { database, key, version, deadline, mut collection } = open;
         if !collection.complete() {
             return Err(DecodeError::Items);
         }

@@ -97,9 +97,9 @@ impl Value {
                 Value::Map(pairs) | Value::Pairs(pairs) | Value::Named(pairs) => {
                     pairs.iter().map(|(key, value)| key.weight() + value.weight()).sum()
                 }
-                Value::Telling(answer, told) => {
+                Value::Telling(answer, publications) => {
                     let of = |one: &Publication| 8 + one.channel.len() + one.message.len();
-                    answer.weight() + told.iter().map(of).sum::<usize>()
+                    answer.weight() + publications.iter().map(of).sum::<usize>()
                 }
                 _ => 0,
             }

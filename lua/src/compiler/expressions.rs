@@ -18,7 +18,7 @@ const UNARY: u8 = 8;
 
 /// Compile-time information about an expression's result.
 #[derive(Default)]
-pub(super) struct Pushed {
+pub(super) struct ExpressionInfo {
     /// The name in the source.
     name: Option<Name>,
     /// The instruction that can produce multiple values.
@@ -39,7 +39,7 @@ pub(super) enum Place {
     /// Table and key are on the stack.
     Element(Option<Name>),
     /// The value itself is on the stack.
-    Value(Pushed),
+    Value(ExpressionInfo),
 }
 
 fn name(kind: &'static str, text: &[u8]) -> Option<Name> {
@@ -61,12 +61,12 @@ fn binds(sign: &str) -> Option<(u8, u8)> {
 }
 
 impl Compiler<'_> {
-    pub(super) fn expression(&mut self) -> Syntax<Pushed> {
+    pub(super) fn expression(&mut self) -> Syntax<ExpressionInfo> {
         self.binary(0)
     }
 
     /// Compiles an expression whose operators bind tighter than `limit`.
-    fn binary(&mut self, limit: u8) -> Syntax<Pushed> {
+    fn binary(&mut self, limit: u8) -> Syntax<ExpressionInfo> {
         self.enter()?;
         let unary = [("not", Op::Not), ("-", Op::Negate), ("#", Op::Length)];
         let unary = unary.into_iter().find(|(sign, _)| self.is_at(sign));
@@ -88,7 +88,7 @@ impl Compiler<'_> {
                     let jump = self.emit(if sign == "and" { Op::And(0) } else { Op::Or(0) });
                     self.binary(binds_right)?;
                     self.land(jump);
-                    Pushed::default()
+                    ExpressionInfo::default()
                 }
                 _ => {
                     let right = self.binary(binds_right)?;
@@ -100,7 +100,7 @@ impl Compiler<'_> {
         Ok(left)
     }
 
-    fn unary(&mut self, op: Op, operand: Pushed) -> Pushed {
+    fn unary(&mut self, op: Op, operand: ExpressionInfo) -> ExpressionInfo {
         if let (Op::Negate, Some(constant)) = (op, operand.constant)
             && let Constant::Number(number) = self.function().made.constants[constant as usize]
         {
@@ -109,10 +109,15 @@ impl Compiler<'_> {
         }
         let at = self.emit(op);
         self.call_it(at, 0, operand.name);
-        Pushed::default()
+        ExpressionInfo::default()
     }
 
-    fn combine(&mut self, sign: &str, left: Pushed, right: Pushed) -> Pushed {
+    fn combine(
+        &mut self,
+        sign: &str,
+        left: ExpressionInfo,
+        right: ExpressionInfo,
+    ) -> ExpressionInfo {
         let op = match sign {
             "+" => Op::Add,
             "-" => Op::Subtract,
@@ -139,13 +144,13 @@ impl Compiler<'_> {
                     self.call_it(at, 0, right.name);
                 }
                 self.call_it(at, joined - 1, left.name);
-                return Pushed { joined, ..Pushed::default() };
+                return ExpressionInfo { joined, ..ExpressionInfo::default() };
             }
         };
         let at = self.emit(op);
         self.call_it(at, 1, left.name);
         self.call_it(at, 0, right.name);
-        Pushed::default()
+        ExpressionInfo::default()
     }
 
     /// Removes the last instruction, which must push one value.
@@ -156,13 +161,13 @@ impl Compiler<'_> {
         function.height -= 1;
     }
 
-    fn constant_number(&mut self, number: f64) -> Pushed {
+    fn constant_number(&mut self, number: f64) -> ExpressionInfo {
         let constant = self.number(number);
         self.emit(Op::Constant(constant));
-        Pushed { constant: Some(constant), ..Pushed::default() }
+        ExpressionInfo { constant: Some(constant), ..ExpressionInfo::default() }
     }
 
-    fn simple(&mut self) -> Syntax<Pushed> {
+    fn simple(&mut self) -> Syntax<ExpressionInfo> {
         let pushed = match &self.current.token {
             Token::Number(number) => {
                 let number = *number;
@@ -174,7 +179,10 @@ impl Compiler<'_> {
                 self.advance()?;
                 let constant = self.text(&text);
                 self.emit(Op::Constant(constant));
-                return Ok(Pushed { constant: Some(constant), ..Pushed::default() });
+                return Ok(ExpressionInfo {
+                    constant: Some(constant),
+                    ..ExpressionInfo::default()
+                });
             }
             Token::Fixed(word @ ("nil" | "true" | "false")) => {
                 let op = match *word {
@@ -184,7 +192,7 @@ impl Compiler<'_> {
                 };
                 self.advance()?;
                 self.emit(op);
-                Pushed::default()
+                ExpressionInfo::default()
             }
             Token::Fixed("...") => {
                 if !self.function().made.is_variadic {
@@ -194,17 +202,17 @@ impl Compiler<'_> {
                 *arg = arg.map(|_| false);
                 self.advance()?;
                 let open = self.emit(Op::Varargs { results: 1 });
-                Pushed { open: Some(open), ..Pushed::default() }
+                ExpressionInfo { open: Some(open), ..ExpressionInfo::default() }
             }
             Token::Fixed("{") => {
                 self.table()?;
-                Pushed::default()
+                ExpressionInfo::default()
             }
             Token::Fixed("function") => {
                 self.advance()?;
                 let line = self.last_line;
                 self.body(false, line)?;
-                Pushed::default()
+                ExpressionInfo::default()
             }
             _ => {
                 let place = self.place()?;
@@ -234,7 +242,7 @@ impl Compiler<'_> {
     }
 
     /// Puts the value of a place on the stack.
-    pub(super) fn load(&mut self, place: Place) -> Pushed {
+    pub(super) fn load(&mut self, place: Place) -> ExpressionInfo {
         let name = match place {
             Place::Value(pushed) => return pushed,
             Place::Local(local) => {
@@ -261,7 +269,7 @@ impl Compiler<'_> {
                 name("field", b"?")
             }
         };
-        Pushed { name, ..Pushed::default() }
+        ExpressionInfo { name, ..ExpressionInfo::default() }
     }
 
     /// Compiles a name or parenthesized expression with its suffixes: fields, indexes and calls.
@@ -276,7 +284,7 @@ impl Compiler<'_> {
                 self.advance()?;
                 let pushed = self.expression()?;
                 self.expect_end(")", "(", line)?;
-                Place::Value(Pushed { open: None, constant: None, ..pushed })
+                Place::Value(ExpressionInfo { open: None, constant: None, ..pushed })
             }
             _ => return Err(self.error("unexpected symbol")),
         };
@@ -327,7 +335,7 @@ impl Compiler<'_> {
     }
 
     /// Compiles a call. The function and `given` arguments are already on the stack.
-    fn call(&mut self, function: Option<Name>, given: usize) -> Syntax<Pushed> {
+    fn call(&mut self, function: Option<Name>, given: usize) -> Syntax<ExpressionInfo> {
         let line = self.current.line;
         let (mut count, mut open) = (1, None);
         match &self.current.token {
@@ -352,7 +360,7 @@ impl Compiler<'_> {
         let at = self.emit(Op::Call { args, is_open, results: 1 });
         self.function().made.lines[at] = line;
         self.call_it(at, CALLED, function);
-        Ok(Pushed { open: Some(at), ..Pushed::default() })
+        Ok(ExpressionInfo { open: Some(at), ..ExpressionInfo::default() })
     }
 
     /// Compiles an expression list. Returns its length and the instruction that may produce more

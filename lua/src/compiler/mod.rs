@@ -13,8 +13,8 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use bytes::Bytes;
 
 use crate::{
-    code::{ALL, Capture, Constant, Name, Named, Op, Prototype},
-    lexer::{Lexed, Lexer, Syntax, Token},
+    code::{ALL, Capture, Constant, Name, Op, OperandName, Prototype},
+    lexer::{Lexer, SpannedToken, Syntax, Token},
 };
 
 /// The limits of reference Lua.
@@ -80,8 +80,8 @@ struct Function {
 
 pub(super) struct Compiler<'a> {
     lexer: Lexer<'a>,
-    current: Lexed,
-    ahead: Option<Lexed>,
+    current: SpannedToken,
+    ahead: Option<SpannedToken>,
     /// The line of the previous token.
     last_line: u32,
     /// The functions being compiled, innermost last.
@@ -109,7 +109,7 @@ impl Compiler<'_> {
 
     // Tokens.
 
-    fn advance(&mut self) -> Syntax<Lexed> {
+    fn advance(&mut self) -> Syntax<SpannedToken> {
         self.last_line = self.current.line;
         let next = match self.ahead.take() {
             Some(ahead) => ahead,
@@ -241,7 +241,7 @@ impl Compiler<'_> {
 
     /// Records an operand's name for error messages.
     fn call_it(&mut self, at: usize, operand: u16, name: Option<Name>) {
-        let named = name.map(|name| Named { at: at as u32, operand, name });
+        let named = name.map(|name| OperandName { at: at as u32, operand, name });
         self.function().made.names.extend(named);
     }
 

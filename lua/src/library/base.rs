@@ -211,11 +211,11 @@ fn xpcall(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
             Ok(values)
         }
         Err(Stop::Thrown(thrown)) => {
-            let told = match machine.call(args.get(2), vec![thrown.value]) {
+            let handler_result = match machine.call(args.get(2), vec![thrown.value]) {
                 Err(Stop::Thrown(_)) => machine.text("error in error handling")?,
-                told => told?.into_iter().next().unwrap_or_default(),
+                handler_result => handler_result?.into_iter().next().unwrap_or_default(),
             };
-            Ok(vec![Value::Boolean(false), told])
+            Ok(vec![Value::Boolean(false), handler_result])
         }
         Err(stop) => Err(stop),
     }

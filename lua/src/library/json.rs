@@ -116,7 +116,7 @@ fn encode_sparse_array(machine: &mut Machine<'_>, args: Args) -> Result<Values, 
 }
 
 /// A table that is being written.
-enum Open {
+enum EncodeFrame {
     Array { table: TableId, next: usize, length: usize },
     Object { table: TableId, last: Value, is_first: bool },
 }
@@ -131,19 +131,19 @@ fn encode(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
         machine.work(1)?;
         machine.check_memory(text.len())?;
         let value = match innermost {
-            Open::Array { next, length, .. } if next == length => {
+            EncodeFrame::Array { next, length, .. } if next == length => {
                 text.push(b']');
                 open.pop();
                 continue;
             }
-            Open::Array { table, next, .. } => {
+            EncodeFrame::Array { table, next, .. } => {
                 *next += 1;
                 if *next > 1 {
                     text.push(b',');
                 }
                 machine.heap.table(*table).at(*next).clone()
             }
-            Open::Object { table, last, is_first } => {
+            EncodeFrame::Object { table, last, is_first } => {
                 let Some(Some((key, value))) = machine.heap.table(*table).next(last) else {
                     text.push(b'}');
                     open.pop();
@@ -182,7 +182,7 @@ fn write(
     machine: &mut Machine<'_>,
     value: &Value,
     text: &mut Vec<u8>,
-    open: &mut Vec<Open>,
+    open: &mut Vec<EncodeFrame>,
 ) -> Result<(), Stop> {
     match value {
         Value::Nil | Value::Null => text.extend(b"null"),
@@ -201,11 +201,11 @@ fn write(
             match array_length(machine, table)? {
                 Some(length @ 1..) => {
                     text.push(b'[');
-                    open.push(Open::Array { table, next: 0, length });
+                    open.push(EncodeFrame::Array { table, next: 0, length });
                 }
                 _ => {
                     text.push(b'{');
-                    open.push(Open::Object { table, last: Value::Nil, is_first: true });
+                    open.push(EncodeFrame::Object { table, last: Value::Nil, is_first: true });
                 }
             }
         }
@@ -293,7 +293,7 @@ impl Token {
 }
 
 /// A table being decoded, and the key of its next value.
-struct Reading {
+struct DecodeFrame {
     table: TableId,
     key: Value,
     end: u8,
@@ -315,7 +315,7 @@ fn decode(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
         return Err(raised("JSON parser does not support UTF-16 or UTF-32"));
     }
     let mut reader = Reader { text: &text, at: 0, from: 0 };
-    let mut open: Vec<Reading> = vec![];
+    let mut open: Vec<DecodeFrame> = vec![];
     let mut token = reader.next(machine)?;
     loop {
         // Expect a value, or the end of an empty array.
@@ -333,7 +333,7 @@ fn decode(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
                 if matches!(token, Token::Sign(sign) if sign == end) {
                     Value::Table(table)
                 } else {
-                    let mut reading = Reading { table, key: Value::Number(1.0), end };
+                    let mut reading = DecodeFrame { table, key: Value::Number(1.0), end };
                     if end == b'}' {
                         (reading.key, token) = reader.key(machine, token)?;
                     }

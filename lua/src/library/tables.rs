@@ -128,7 +128,7 @@ fn sort(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
     let length = machine.heap.table(table).len();
     machine.work(length)?;
     let values = (1..=length).map(|at| machine.heap.table(table).at(at).clone()).collect();
-    let mut sorting = Sorting { machine, less, values };
+    let mut sorting = Sorter { machine, less, values };
     // Write back the partial result even after an error.
     let result = sorting.sort(0, length as isize - 1);
     let values = sorting.values;
@@ -140,13 +140,13 @@ fn sort(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {
 
 /// Sorts with exactly the steps of reference Lua. Scripts can observe the order of equal values and
 /// the effect of an inconsistent comparator.
-struct Sorting<'a, 'h> {
+struct Sorter<'a, 'h> {
     machine: &'a mut Machine<'h>,
     less: Option<&'a Value>,
     values: Vec<Value>,
 }
 
-impl Sorting<'_, '_> {
+impl Sorter<'_, '_> {
     fn is_less(&mut self, one: &Value, other: &Value) -> Result<bool, Stop> {
         self.machine.work(1)?;
         match self.less {

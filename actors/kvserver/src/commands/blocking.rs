@@ -10,7 +10,7 @@ use super::{
     Answer, Reader, Run, StoreCommand, Writer,
     answers::counted,
     lists, sorted_sets, stream_groups,
-    streams::{self, Reading},
+    streams::{self, ReadOptions},
     table::Keys,
 };
 use crate::{
@@ -61,10 +61,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .keys(1, 2, 1)
     .flags("write denyoom blocking")
     .since("2.2.0")
-    .says(
-        "source destination timeout",
-        "Like RPOPLPUSH, but waits while the source is empty",
-    ),
+    .says("source destination timeout", "Like RPOPLPUSH, but waits while the source is empty"),
     wait("bzmpop", -5, "sorted-set", |w, args| {
         let rest = without_timeout(args);
         sorted_sets::read_zmpop(&rest)?;
@@ -155,7 +152,7 @@ pub fn waits_us(args: &[Bytes]) -> Option<u64> {
     let command = args.first().and_then(|name| super::find(name))?;
     let at = match command.name {
         "xread" | "xreadgroup" => {
-            let block_ms = Reading::read(args).ok()?.block_ms?;
+            let block_ms = ReadOptions::read(args).ok()?.block_ms?;
             return Some(block_ms.saturating_mul(1000));
         }
         "blmpop" | "bzmpop" => 1,
@@ -171,7 +168,7 @@ pub fn awaited(args: &[Bytes]) -> Vec<Bytes> {
     let (mut awaited, name) = (args.to_vec(), args[0].to_ascii_lowercase());
     match &name[..] {
         b"xread" | b"xreadgroup" => {
-            if let Ok(Reading { group, keys, ids, .. }) = Reading::read(args) {
+            if let Ok(ReadOptions { group, keys, ids, .. }) = ReadOptions::read(args) {
                 awaited.truncate(1);
                 awaited.extend(
                     group.map(|(group, _)| group).into_iter().chain(keys).chain(ids).cloned(),
@@ -233,7 +230,9 @@ pub fn narrowed(args: &[Bytes], ready: &[Bytes]) -> Vec<Bytes> {
         _ if ready.is_empty() => args.to_vec(),
         b"blmove" | b"brpoplpush" => args.to_vec(),
         b"xread" | b"xreadgroup" => {
-            let Ok(Reading { keys, ids, .. }) = Reading::read(args) else { return args.to_vec() };
+            let Ok(ReadOptions { keys, ids, .. }) = ReadOptions::read(args) else {
+                return args.to_vec();
+            };
             let options = &args[..args.len() - 2 * keys.len()];
             let pairs = keys.iter().zip(ids).filter(|(key, _)| is_ready(key));
             let (keys, ids): (Vec<Bytes>, Vec<Bytes>) =

@@ -16,7 +16,7 @@ use crate::{
 
 /// How sets are combined.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Of {
+pub(super) enum SetOperation {
     Union,
     Intersection,
     Difference,
@@ -79,7 +79,7 @@ impl<'a> Combine<'a> {
     fn read(
         args: &[Bytes],
         first: usize,
-        (of, stores): (Of, bool),
+        (of, stores): (SetOperation, bool),
         entry: impl Fn(&[u8]) -> Option<&'a crate::store::Entry>,
         float: ReadFloat,
     ) -> Result<Combine<'a>, Value> {
@@ -93,13 +93,15 @@ impl<'a> Combine<'a> {
         let mut wanted = Combine { sets, weights, together: sum, with_scores: false };
         while at < args.len() {
             let word = &args[at];
-            if of != Of::Difference && is(word, "WEIGHTS") && at + keys.len() < args.len() {
+            if of != SetOperation::Difference && is(word, "WEIGHTS") && at + keys.len() < args.len()
+            {
                 let weights = args[at + 1..=at + keys.len()].iter().map(|weight| float(weight));
                 let weights: Option<Vec<f64>> = weights.collect();
                 wanted.weights =
                     weights.ok_or_else(|| Value::error("ERR weight value is not a float"))?;
                 at += 1 + keys.len();
-            } else if of != Of::Difference && is(word, "AGGREGATE") && at + 1 < args.len() {
+            } else if of != SetOperation::Difference && is(word, "AGGREGATE") && at + 1 < args.len()
+            {
                 wanted.together = match &args[at + 1] {
                     how if is(how, "SUM") => sum,
                     how if is(how, "MIN") => f64::min,
@@ -117,21 +119,21 @@ impl<'a> Combine<'a> {
         Ok(wanted)
     }
 
-    fn run(&self, of: Of) -> SortedSet {
+    fn run(&self, of: SetOperation) -> SortedSet {
         let (sets, mut found) = (&self.sets, SortedSet::new());
         let weigh = |score: f64, weight: f64| {
             let weighed = score * weight;
             if weighed.is_nan() { 0.0 } else { weighed }
         };
         match of {
-            Of::Difference => {
+            SetOperation::Difference => {
                 let Some((first, others)) = sets.split_first() else { return found };
                 let members = first.members();
                 let left = members
                     .filter(|(member, _)| !others.iter().any(|set| set.score(member).is_some()));
                 left.for_each(|(member, score)| found.put(member, score));
             }
-            Of::Intersection => {
+            SetOperation::Intersection => {
                 let Some(least) = sets.iter().min_by_key(|set| set.len()) else { return found };
                 for (member, _) in least.members() {
                     let scores = sets.iter().zip(&self.weights);
@@ -143,7 +145,7 @@ impl<'a> Combine<'a> {
                     }
                 }
             }
-            Of::Union => {
+            SetOperation::Union => {
                 for (set, weight) in sets.iter().zip(&self.weights) {
                     for (member, score) in set.members() {
                         let score = weigh(score, *weight);
@@ -160,7 +162,7 @@ impl<'a> Combine<'a> {
     }
 }
 
-pub(super) fn combined(reader: &Reader<'_>, args: &[Bytes], of: Of) -> Answer {
+pub(super) fn combined(reader: &Reader<'_>, args: &[Bytes], of: SetOperation) -> Answer {
     let wanted = Combine::read(args, 1, (of, false), |key| reader.entry(key), reader.float())?;
     let found = wanted.run(of);
     match wanted.with_scores {
@@ -169,7 +171,7 @@ pub(super) fn combined(reader: &Reader<'_>, args: &[Bytes], of: Of) -> Answer {
     }
 }
 
-pub(super) fn store(writer: &mut Writer<'_>, args: &[Bytes], of: Of) -> Answer {
+pub(super) fn store(writer: &mut Writer<'_>, args: &[Bytes], of: SetOperation) -> Answer {
     let entry = |key: &[u8]| writer.entry(key);
     let found = Combine::read(args, 2, (of, true), entry, writer.float())?.run(of);
     let count = found.len();

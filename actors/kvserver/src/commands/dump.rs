@@ -13,7 +13,7 @@ use super::{
     Answer, Reader, Run, StoreCommand, Writer,
     arguments::{integer, is},
     errors,
-    expiry::{Until, live_until},
+    expiry::{ExpiryTime, live_until},
     packed::{put_collection, take_collection},
     packed_hashes,
 };
@@ -66,24 +66,24 @@ fn dumped(entry: &Entry, unix: Unix, is_corrected: bool) -> Bytes {
 }
 
 /// A decoded DUMP payload.
-enum Restored {
+enum DumpValue {
     String(Vec<u8>),
     Collection(triomphe::Arc<Collection>),
 }
 
-impl Restored {
-    fn decode(bytes: &[u8], unix: Unix, is_corrected: bool) -> Result<Restored, &'static str> {
+impl DumpValue {
+    fn decode(bytes: &[u8], unix: Unix, is_corrected: bool) -> Result<DumpValue, &'static str> {
         let (mut value, version) = unsealed(bytes, is_corrected)?;
         let restored = match value.try_get_u8().map_err(|_| BAD)? {
-            0 => Restored::String(take_text(&mut value)?),
+            0 => DumpValue::String(take_text(&mut value)?),
             // Valkey's type numbers differ from Redis' starting with this one.
             kind @ packed_hashes::OF_VALKEY.. if VALKEY_VERSIONS.contains(&version) => {
                 let hash = packed_hashes::take_hash_of_valkey(kind, &mut value, unix)?;
-                Restored::Collection(triomphe::Arc::new(hash.into_collection()))
+                DumpValue::Collection(triomphe::Arc::new(hash.into_collection()))
             }
             kind => {
                 let collection = take_collection(kind, &mut value, unix)?;
-                Restored::Collection(triomphe::Arc::new(collection))
+                DumpValue::Collection(triomphe::Arc::new(collection))
             }
         };
         if value.is_empty() { Ok(restored) } else { Err(BAD) }
@@ -91,8 +91,8 @@ impl Restored {
 
     fn content(&self) -> Content<'_> {
         match self {
-            Restored::String(value) => Content::String(value),
-            Restored::Collection(collection) => Content::Collection(collection),
+            DumpValue::String(value) => Content::String(value),
+            DumpValue::Collection(collection) => Content::Collection(collection),
         }
     }
 }
@@ -126,13 +126,13 @@ fn restore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if ttl < 0 {
         return Err(Value::error("ERR Invalid TTL value, must be >= 0"));
     }
-    let restored = Restored::decode(&args[3], writer.unix(), writer.is_corrected());
+    let restored = DumpValue::decode(&args[3], writer.unix(), writer.is_corrected());
     let restored = restored.map_err(Value::error)?;
     if ttl == 0 {
         return writer.keep(&args[1], restored.content(), None);
     }
     let since = if is_absolute { 0 } else { writer.unix().of_log(writer.time_ms()) };
-    let until = Until { unix_ms: ttl.saturating_add(since), is_relative: !is_absolute };
+    let until = ExpiryTime { unix_ms: ttl.saturating_add(since), is_relative: !is_absolute };
     live_until(writer, &args[1], restored.content(), until)
 }
 
@@ -193,9 +193,9 @@ pub(super) const BAD: &str = "ERR Bad data format";
 /// # Errors
 /// Returns Redis' error text if the payload is invalid.
 pub fn decode(bytes: &[u8]) -> Result<Vec<u8>, &'static str> {
-    match Restored::decode(bytes, Unix::default(), true)? {
-        Restored::String(value) => Ok(value),
-        Restored::Collection(_) => Err("ERR Bad data format: it is no string"),
+    match DumpValue::decode(bytes, Unix::default(), true)? {
+        DumpValue::String(value) => Ok(value),
+        DumpValue::Collection(_) => Err("ERR Bad data format: it is no string"),
     }
 }
 
@@ -208,11 +208,11 @@ pub(super) fn unsealed(bytes: &[u8], is_corrected: bool) -> Result<(&[u8], u16),
         .map(|(value, version)| (value, &version[..]))
         .ok_or(DAMAGED)?;
     // Redis writes 0 if it computed no checksum.
-    let (told, counted) = (checksum.get_u64_le(), CHECKSUM.checksum(rest));
+    let (declared, counted) = (checksum.get_u64_le(), CHECKSUM.checksum(rest));
     let version = version.get_u16_le();
     let is_known =
         version <= DEADLINES_VERSION || is_corrected && VALKEY_VERSIONS.contains(&version);
-    if !is_known || told != 0 && told != counted {
+    if !is_known || declared != 0 && declared != counted {
         return Err(DAMAGED);
     }
     Ok((value, version))

@@ -21,17 +21,20 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .says("key milliseconds [NX|XX|GT|LT]", "Expires a key after a number of milliseconds"),
     write("pexpireat", -3, |w, args| expire(w, args, Time::new("pexpireat", false, 1)))
         .since("2.6.0")
-        .says("key unix-time-milliseconds [NX|XX|GT|LT]", "Expires a key at a Unix time in milliseconds"),
-    read("expiretime", |r, args| Ok(told(r, args, |unix, _| round(unix))))
+        .says(
+            "key unix-time-milliseconds [NX|XX|GT|LT]",
+            "Expires a key at a Unix time in milliseconds",
+        ),
+    read("expiretime", |r, args| Ok(expiry_reply(r, args, |unix, _| round(unix))))
         .since("7.0.0")
         .says("key", "Returns when a key expires, in Unix seconds"),
-    read("pexpiretime", |r, args| Ok(told(r, args, |unix, _| unix)))
+    read("pexpiretime", |r, args| Ok(expiry_reply(r, args, |unix, _| unix)))
         .since("7.0.0")
         .says("key", "Returns when a key expires, in Unix milliseconds"),
-    read("pttl", |r, args| Ok(told(r, args, |_, left| left)))
+    read("pttl", |r, args| Ok(expiry_reply(r, args, |_, left| left)))
         .since("2.6.0")
         .says("key", "Returns the milliseconds until a key expires"),
-    read("ttl", |r, args| Ok(told(r, args, |_, left| round(left))))
+    read("ttl", |r, args| Ok(expiry_reply(r, args, |_, left| round(left))))
         .says("key", "Returns the seconds until a key expires"),
 ];
 
@@ -49,14 +52,14 @@ const fn read(name: &'static str, run: fn(&Reader<'_>, &[Bytes]) -> Answer) -> S
 
 /// The expiry time that a command requests.
 #[derive(Clone, Copy)]
-pub(super) struct Until {
+pub(super) struct ExpiryTime {
     /// In milliseconds since 1970.
     pub(super) unix_ms: i64,
     /// Whether the client gave a time to live rather than a Unix time.
     pub(super) is_relative: bool,
 }
 
-impl Until {
+impl ExpiryTime {
     /// Returns `None` if the time has passed.
     pub(super) fn deadline(self, writer: &Writer<'_>) -> Option<Deadline> {
         let time_ms = writer.unix().to_log(self.unix_ms).filter(|at| *at > writer.time_ms())?;
@@ -86,15 +89,15 @@ impl Time {
     }
 
     /// Converts `number` to an expiry time.
-    pub(super) fn until(self, writer: &Writer<'_>, number: i64) -> Result<Until, Value> {
+    pub(super) fn until(self, writer: &Writer<'_>, number: i64) -> Result<ExpiryTime, Value> {
         let since = if self.is_relative { writer.unix().of_log(writer.time_ms()) } else { 0 };
         let at = number.checked_mul(self.unit_ms).and_then(|ms| ms.checked_add(since));
         let unix_ms = at.ok_or_else(|| errors::invalid_expiry(self.command))?;
-        Ok(Until { unix_ms, is_relative: self.is_relative })
+        Ok(ExpiryTime { unix_ms, is_relative: self.is_relative })
     }
 
     /// Parses an expiry time, which must be positive.
-    pub(super) fn until_of(self, writer: &Writer<'_>, arg: &Bytes) -> Result<Until, Value> {
+    pub(super) fn until_of(self, writer: &Writer<'_>, arg: &Bytes) -> Result<ExpiryTime, Value> {
         match integer(std::slice::from_ref(arg), 0)? {
             ..=0 => Err(errors::invalid_expiry(self.command)),
             number => self.until(writer, number),
@@ -108,16 +111,16 @@ fn round(ms: i64) -> i64 {
 
 /// The NX, XX, GT and LT conditions.
 #[derive(Default)]
-pub(super) struct Only {
+pub(super) struct ExpiryConditions {
     absent: bool,
     present: bool,
     later: bool,
     earlier: bool,
 }
 
-impl Only {
-    pub(super) fn read(args: &[Bytes]) -> Result<Only, Value> {
-        let mut only = Only::default();
+impl ExpiryConditions {
+    pub(super) fn read(args: &[Bytes]) -> Result<ExpiryConditions, Value> {
+        let mut only = ExpiryConditions::default();
         for arg in args {
             match arg {
                 arg if is(arg, "NX") => only.absent = true,
@@ -152,7 +155,7 @@ impl Only {
 }
 
 fn expire(writer: &mut Writer<'_>, args: &[Bytes], time: Time) -> Answer {
-    let only = Only::read(&args[3..])?;
+    let only = ExpiryConditions::read(&args[3..])?;
     let at = time.until(writer, integer(args, 2)?)?;
     let (key, unix) = (&args[1], writer.unix());
     let Some(entry) = writer.entry(key).cloned() else { return Ok(Value::Integer(0)) };
@@ -168,7 +171,7 @@ pub(super) fn live_until(
     writer: &mut Writer<'_>,
     key: &[u8],
     content: Content<'_>,
-    at: Until,
+    at: ExpiryTime,
 ) -> Answer {
     match at.deadline(writer) {
         Some(deadline) => writer.keep(key, content, Some(deadline)),
@@ -187,7 +190,7 @@ fn persist(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 }
 
 /// Replies with `of(expiry time, remaining time)` for a key.
-fn told(reader: &Reader<'_>, args: &[Bytes], of: fn(i64, i64) -> i64) -> Value {
+fn expiry_reply(reader: &Reader<'_>, args: &[Bytes], of: fn(i64, i64) -> i64) -> Value {
     Value::Integer(match reader.entry(&args[1]).map(|entry| entry.deadline()) {
         None => -2,
         Some(None) => -1,

@@ -7,7 +7,7 @@ use super::{
     answers::many,
     arguments::{integer, is},
     errors,
-    expiry::{Only, Time},
+    expiry::{ExpiryConditions, Time},
 };
 use crate::{Value, canonical_i64, store::Hash};
 
@@ -46,22 +46,16 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("write fast")
         .since("7.4.0")
         .says("key FIELDS numfields field...", "Cancels the expiry of hash fields"),
-    telling("hexpiretime", |r, args| told(r, args, |unix, _| seconds(unix))).says(
-        "key FIELDS numfields field...",
-        "Returns when hash fields expire, in Unix seconds",
-    ),
-    telling("hpexpiretime", |r, args| told(r, args, |unix, _| unix)).says(
+    expiry_query("hexpiretime", |r, args| expiry_reply(r, args, |unix, _| seconds(unix)))
+        .says("key FIELDS numfields field...", "Returns when hash fields expire, in Unix seconds"),
+    expiry_query("hpexpiretime", |r, args| expiry_reply(r, args, |unix, _| unix)).says(
         "key FIELDS numfields field...",
         "Returns when hash fields expire, in Unix milliseconds",
     ),
-    telling("httl", |r, args| told(r, args, |_, left| seconds(left))).says(
-        "key FIELDS numfields field...",
-        "Returns the seconds until hash fields expire",
-    ),
-    telling("hpttl", |r, args| told(r, args, |_, left| left)).says(
-        "key FIELDS numfields field...",
-        "Returns the milliseconds until hash fields expire",
-    ),
+    expiry_query("httl", |r, args| expiry_reply(r, args, |_, left| seconds(left)))
+        .says("key FIELDS numfields field...", "Returns the seconds until hash fields expire"),
+    expiry_query("hpttl", |r, args| expiry_reply(r, args, |_, left| left))
+        .says("key FIELDS numfields field...", "Returns the milliseconds until hash fields expire"),
 ];
 
 const fn expiring(
@@ -72,7 +66,10 @@ const fn expiring(
     command.flags("write denyoom fast").since("7.4.0")
 }
 
-const fn telling(name: &'static str, run: fn(&Reader<'_>, &[Bytes]) -> Answer) -> StoreCommand {
+const fn expiry_query(
+    name: &'static str,
+    run: fn(&Reader<'_>, &[Bytes]) -> Answer,
+) -> StoreCommand {
     StoreCommand::new(name, -5, "hash", Run::Read(run)).flags("readonly fast").since("7.4.0")
 }
 
@@ -109,7 +106,7 @@ fn expire(writer: &mut Writer<'_>, args: &[Bytes], time: Time) -> Answer {
         return Err(errors::invalid_expiry(time.command()));
     }
     let conditions = usize::from(["NX", "XX", "GT", "LT"].iter().any(|word| is(&args[3], word)));
-    let only = Only::read(&args[3..3 + conditions])?;
+    let only = ExpiryConditions::read(&args[3..3 + conditions])?;
     let fields = fields(args, 3 + conditions)?;
 
     let unix = writer.unix();
@@ -167,7 +164,7 @@ fn persist(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 }
 
 /// Replies with `of(expiry time, remaining time)` for each field.
-fn told(reader: &Reader<'_>, args: &[Bytes], of: fn(i64, i64) -> i64) -> Answer {
+fn expiry_reply(reader: &Reader<'_>, args: &[Bytes], of: fn(i64, i64) -> i64) -> Answer {
     let (hash, fields) = (reader.typed::<Hash>(&args[1])?, fields(args, 2)?);
     let answers = fields.iter().map(|field| match hash.deadline(field) {
         Some(deadline) => {

@@ -54,10 +54,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .says("key field...", "Returns the values of several fields"),
     write("hmset", -4, |w, args| hset(w, args, "hmset").map(|_| Value::OK))
         .flags("write denyoom fast")
-        .says(
-            "key field value [field value...]",
-            "Sets hash fields (an older name of HSET)",
-        ),
+        .says("key field value [field value...]", "Sets hash fields (an older name of HSET)"),
     read("hrandfield", -2, hrandfield)
         .since("6.2.0")
         .says("key [count [WITHVALUES]]", "Picks random fields from a hash"),

@@ -29,10 +29,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .keys(1, 2, 1)
         .flags("write denyoom")
         .since("6.2.0")
-        .says(
-            "source destination [DB destination-db] [REPLACE]",
-            "Copies a value to another key",
-        ),
+        .says("source destination [DB destination-db] [REPLACE]", "Copies a value to another key"),
     read("dbsize", 1, |r, _| Ok(Value::count(r.len())))
         .keys(0, 0, 0)
         .flags("readonly fast")
@@ -85,7 +82,10 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
                 .uses(&["RO"])
                 .flags("readonly")
                 .since("4.0.0")
-                .says("key", "Returns a key's access frequency on the replying node; needs an LFU policy"),
+                .says(
+                    "key",
+                    "Returns a key's access frequency on the replying node; needs an LFU policy",
+                ),
             object!("object|idletime", |_| Ok(Value::Integer(0)))
                 .says("key", "Returns 0, because idle time is not tracked"),
             object!("object|refcount", refcount)
@@ -393,6 +393,6 @@ fn scan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 }
 
 /// Whether an entry belongs to `database` and has not expired.
-pub(super) fn is_seen(entry: &Entry, database: Database, now: Now) -> bool {
+pub(super) fn is_visible(entry: &Entry, database: Database, now: Now) -> bool {
     entry.address().database == database && !entry.has_expired(now)
 }

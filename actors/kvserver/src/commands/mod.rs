@@ -134,7 +134,7 @@ impl Reader<'_> {
         let slots = self.slots.iter();
         let entries =
             slots.flat_map(move |(first, last)| self.store.entries_from(*first..=*last, place));
-        entries.filter(|(_, entry)| keys::is_seen(entry, self.database, self.store.now()))
+        entries.filter(|(_, entry)| keys::is_visible(entry, self.database, self.store.now()))
     }
 
     /// How many keys the database has.
@@ -325,8 +325,8 @@ impl Writer<'_> {
     }
 
     /// Notes that blocked clients may find something now.
-    fn tell_waiting(&mut self) {
-        self.store.more_came();
+    fn wake_blocked_clients(&mut self) {
+        self.store.note_data_ready();
     }
 
     fn database(&self) -> Database {
@@ -360,8 +360,8 @@ impl Writer<'_> {
         let slots = self.slots.iter();
         let entries =
             slots.flat_map(|(first, last)| self.store.entries_from(*first..=*last, (0, 0)));
-        let is_seen = |entry: &&Entry| keys::is_seen(entry, self.database, self.store.now());
-        entries.map(|(_, entry)| entry).filter(is_seen).cloned().collect()
+        let is_visible = |entry: &&Entry| keys::is_visible(entry, self.database, self.store.now());
+        entries.map(|(_, entry)| entry).filter(is_visible).cloned().collect()
     }
 
     /// Removes all keys of this database, or of all databases.

@@ -61,28 +61,28 @@ pub(super) fn put_collection(bytes: &mut Vec<u8>, collection: &Collection, unix:
 }
 
 /// Builds a collection element by element.
-enum Maker {
+enum CollectionBuilder {
     List(List),
     Set(Set),
     Hash(Hash),
     SortedSet(SortedSet),
 }
 
-impl Maker {
+impl CollectionBuilder {
     fn takes_pairs(&self) -> bool {
-        matches!(self, Maker::Hash(_) | Maker::SortedSet(_))
+        matches!(self, CollectionBuilder::Hash(_) | CollectionBuilder::SortedSet(_))
     }
 
     /// Adds an element with its value or score. Returns `None` for a duplicate or an invalid score.
     fn take(&mut self, element: &[u8], other: &[u8]) -> Option<()> {
         let is_new = match self {
-            Maker::List(List(items)) => {
+            CollectionBuilder::List(List(items)) => {
                 items.push(&[element]);
                 true
             }
-            Maker::Set(Set(members)) => members.put(element, b""),
-            Maker::Hash(hash) => hash.put(element, other),
-            Maker::SortedSet(set) => {
+            CollectionBuilder::Set(Set(members)) => members.put(element, b""),
+            CollectionBuilder::Hash(hash) => hash.put(element, other),
+            CollectionBuilder::SortedSet(set) => {
                 let score: f64 = std::str::from_utf8(other).ok()?.parse().ok()?;
                 let is_new = !score.is_nan() && set.score(element).is_none();
                 if is_new {
@@ -96,10 +96,10 @@ impl Maker {
 
     fn finish(self) -> Collection {
         match self {
-            Maker::List(list) => list.into_collection(),
-            Maker::Set(set) => set.into_collection(),
-            Maker::Hash(hash) => hash.into_collection(),
-            Maker::SortedSet(set) => set.into_collection(),
+            CollectionBuilder::List(list) => list.into_collection(),
+            CollectionBuilder::Set(set) => set.into_collection(),
+            CollectionBuilder::Hash(hash) => hash.into_collection(),
+            CollectionBuilder::SortedSet(set) => set.into_collection(),
         }
     }
 }
@@ -117,10 +117,10 @@ pub(super) fn take_collection(
         return packed_streams::take_stream(kind, value).map(Stream::into_collection);
     }
     let mut maker = match kind {
-        1 | 18 => Maker::List(List::default()),
-        2 | 11 | 20 => Maker::Set(Set::default()),
-        4 | 16 => Maker::Hash(Hash::default()),
-        5 | 17 => Maker::SortedSet(SortedSet::new()),
+        1 | 18 => CollectionBuilder::List(List::default()),
+        2 | 11 | 20 => CollectionBuilder::Set(Set::default()),
+        4 | 16 => CollectionBuilder::Hash(Hash::default()),
+        5 | 17 => CollectionBuilder::SortedSet(SortedSet::new()),
         _ => return Err(UNKNOWN_TYPE),
     };
     match kind {
@@ -189,7 +189,7 @@ pub(super) fn elements(mut pack: &[u8]) -> Option<Vec<Vec<u8>>> {
     (pack.len() == 1).then_some(elements)
 }
 
-fn take_listpack(pack: &[u8], maker: &mut Maker) -> Option<()> {
+fn take_listpack(pack: &[u8], maker: &mut CollectionBuilder) -> Option<()> {
     let elements = elements(pack)?;
     let step = if maker.takes_pairs() { 2 } else { 1 };
     let elements = elements.chunks(step);

@@ -194,7 +194,7 @@ fn sets<'a>(reader: &'a Reader<'_>, keys: &[Bytes]) -> Result<Vec<&'a Set>, Valu
 }
 
 /// A set operation, such as union.
-type Of = for<'a> fn(&[&'a Set]) -> Vec<&'a [u8]>;
+type SetOperation = for<'a> fn(&[&'a Set]) -> Vec<&'a [u8]>;
 
 fn members(set: &Set) -> impl Iterator<Item = &[u8]> {
     set.0.iter().map(|(member, _)| member)
@@ -216,11 +216,11 @@ fn difference<'a>(sets: &[&'a Set]) -> Vec<&'a [u8]> {
     members(first).filter(|member| !others.iter().any(|set| set.0.has(member))).collect()
 }
 
-fn answer(sets: &[&Set], of: Of) -> Answer {
+fn answer(sets: &[&Set], of: SetOperation) -> Answer {
     many(of(sets).into_iter().map(bulk), Value::Set)
 }
 
-fn store(writer: &mut Writer<'_>, args: &[Bytes], of: Of) -> Answer {
+fn store(writer: &mut Writer<'_>, args: &[Bytes], of: SetOperation) -> Answer {
     let sets = args[2..].iter().map(|key| writer.typed(key)).collect::<Result<Vec<_>, _>>()?;
     let mut found = Set::default();
     of(&sets).into_iter().for_each(|member| _ = found.0.put(member, b""));

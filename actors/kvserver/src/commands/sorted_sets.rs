@@ -8,7 +8,7 @@ use super::{
     Answer, ReadFloat, Reader, Run, StoreCommand, Writer,
     answers::{Scan, bulk, chosen, counted, many, pairs, places},
     arguments::{integer, is},
-    combined_sets::{Of, combined, store, zintercard},
+    combined_sets::{SetOperation, combined, store, zintercard},
     errors,
     table::Keys,
 };
@@ -33,29 +33,23 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .flags("readonly fast")
     .since("2.0.0")
     .says("key min max", "Counts the members in a score range"),
-    read("zdiff", -3, |r, args| combined(r, args, Of::Difference))
+    read("zdiff", -3, |r, args| combined(r, args, SetOperation::Difference))
         .keys(2, Keys::COUNTED, 1)
         .flags("readonly movablekeys")
         .since("6.2.0")
-        .says(
-            "numkeys key... [WITHSCORES]",
-            "Returns the members found only in the first set",
-        ),
-    write("zdiffstore", -4, |w, args| store(w, args, Of::Difference))
+        .says("numkeys key... [WITHSCORES]", "Returns the members found only in the first set"),
+    write("zdiffstore", -4, |w, args| store(w, args, SetOperation::Difference))
         .uses(&["OW update", "RO access"])
         .keys(3, Keys::COUNTED, 1)
         .also(1)
         .flags("write denyoom movablekeys")
         .since("6.2.0")
-        .says(
-            "destination numkeys key...",
-            "Stores the members found only in the first set",
-        ),
+        .says("destination numkeys key...", "Stores the members found only in the first set"),
     write("zincrby", 4, zincrby)
         .uses(&["RW access update"])
         .flags("write denyoom fast")
         .says("key increment member", "Adds to the score of a member"),
-    read("zinter", -3, |r, args| combined(r, args, Of::Intersection))
+    read("zinter", -3, |r, args| combined(r, args, SetOperation::Intersection))
         .keys(2, Keys::COUNTED, 1)
         .flags("readonly movablekeys")
         .since("6.2.0")
@@ -68,7 +62,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("readonly movablekeys")
         .since("7.0.0")
         .says("numkeys key... [LIMIT limit]", "Counts the members common to all sets"),
-    write("zinterstore", -4, |w, args| store(w, args, Of::Intersection))
+    write("zinterstore", -4, |w, args| store(w, args, SetOperation::Intersection))
         .uses(&["OW update", "RO access"])
         .keys(3, Keys::COUNTED, 1)
         .also(1)
@@ -91,10 +85,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .keys(2, Keys::COUNTED, 1)
         .flags("write movablekeys")
         .since("7.0.0")
-        .says(
-            "numkeys key... MIN|MAX [COUNT count]",
-            "Pops members from the first non-empty set",
-        ),
+        .says("numkeys key... MIN|MAX [COUNT count]", "Pops members from the first non-empty set"),
     read("zmscore", -3, |r, args| {
         let set: &SortedSet = r.typed(&args[1])?;
         Ok(Value::Array(args[2..].iter().map(|member| score(set.score(member))).collect()))
@@ -190,7 +181,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     read("zscore", 3, |r, args| Ok(score(r.typed::<SortedSet>(&args[1])?.score(&args[2]))))
         .flags("readonly fast")
         .says("key member", "Returns the score of a member"),
-    read("zunion", -3, |r, args| combined(r, args, Of::Union))
+    read("zunion", -3, |r, args| combined(r, args, SetOperation::Union))
         .keys(2, Keys::COUNTED, 1)
         .flags("readonly movablekeys")
         .since("6.2.0")
@@ -198,7 +189,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
             "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
             "Returns the members found in any of the sets",
         ),
-    write("zunionstore", -4, |w, args| store(w, args, Of::Union))
+    write("zunionstore", -4, |w, args| store(w, args, SetOperation::Union))
         .uses(&["OW update", "RO access"])
         .keys(3, Keys::COUNTED, 1)
         .also(1)

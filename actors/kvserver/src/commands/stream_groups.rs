@@ -9,7 +9,7 @@ use super::{
     answers::many,
     arguments::{integer, is},
     errors,
-    streams::{self, Reading, behind, id, id_or_end, ids, interval_end, interval_start, now},
+    streams::{self, ReadOptions, behind, id, id_or_end, ids, interval_end, interval_start, now},
     streams::{read, shown, shown_id, write},
 };
 use crate::{
@@ -171,7 +171,7 @@ fn set_id(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     writer.change_unwatched(&args[2], |stream: &mut Stream| {
         stream.set_group(&args[3], Group { last, read });
     })?;
-    writer.tell_waiting();
+    writer.wake_blocked_clients();
     Ok(Value::OK)
 }
 
@@ -181,7 +181,7 @@ fn destroy(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     }
     writer.change_unwatched(&args[2], |stream: &mut Stream| stream.remove_group(&args[3]))?;
     // Clients that are blocked on the group learn that it is gone.
-    writer.tell_waiting();
+    writer.wake_blocked_clients();
     Ok(Value::Integer(1))
 }
 
@@ -222,7 +222,7 @@ fn xack(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 }
 
 /// The entries delivered to a consumer from one stream.
-enum Given {
+enum Delivery {
     /// Entries delivered for the first time.
     New(Vec<Id>),
     /// Redelivered entries from the consumer's pending list.
@@ -248,7 +248,7 @@ fn change_for(
 }
 
 pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let wanted = Reading::read(args)?;
+    let wanted = ReadOptions::read(args)?;
     let Some((name, consumer)) = wanted.group else { return Err(Value::error(errors::SYNTAX)) };
     errors::check_items(std::iter::once((name.len() + consumer.len()) * 2))?;
     let mut places = vec![];
@@ -281,7 +281,7 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         };
         if let Some(given) = given {
             change_for(writer, key, (name, consumer), |stream| {
-                take(stream, (name, consumer), seen, &given, wanted.is_settled);
+                take(stream, (name, consumer), seen, &given, wanted.no_ack);
             })?;
         }
     }
@@ -293,9 +293,9 @@ fn give(
     stream: &Stream,
     key: &Bytes,
     behind_id: Option<Id>,
-    wanted: &Reading<'_>,
+    wanted: &ReadOptions<'_>,
     found: &mut Vec<(Value, Value)>,
-) -> Result<Option<Given>, Value> {
+) -> Result<Option<Delivery>, Value> {
     let Some((name, consumer)) = wanted.group else { return Ok(None) };
     let Some(last) = behind_id else {
         let last = stream.group(name).map_or(Id::MAX, |group| group.last);
@@ -305,7 +305,7 @@ fn give(
             return Ok(None);
         }
         streams::add(found, key, entries.map(shown))?;
-        return Ok(Some(Given::New(ids)));
+        return Ok(Some(Delivery::New(ids)));
     };
     let from = last.next();
     let owned = stream.owned(name, consumer, from.unwrap_or(Id::MAX));
@@ -315,7 +315,7 @@ fn give(
         None => Value::Array(vec![shown_id(*id), Value::NullArray]),
     });
     streams::add(found, key, entries)?;
-    Ok(Some(Given::Again(ids)))
+    Ok(Some(Delivery::Again(ids)))
 }
 
 /// Records a delivery to a consumer.
@@ -323,16 +323,16 @@ fn take(
     stream: &mut Stream,
     (name, consumer): (&[u8], &[u8]),
     now: u64,
-    given: &Given,
-    is_settled: bool,
+    given: &Delivery,
+    no_ack: bool,
 ) {
     let former = stream.consumer(name, consumer);
     let active = former.and_then(|former| former.active);
-    let is_active = matches!(given, Given::New(ids) if !ids.is_empty());
+    let is_active = matches!(given, Delivery::New(ids) if !ids.is_empty());
     let active = if is_active { Some(now) } else { active };
     stream.set_consumer(name, consumer, Consumer { seen: now, active });
     match given {
-        Given::New(ids) => {
+        Delivery::New(ids) => {
             let Some(mut group) = stream.group(name) else { return };
             for id in ids {
                 group.read = match group.read {
@@ -340,14 +340,14 @@ fn take(
                     _ => stream.count_through(*id),
                 };
                 group.last = *id;
-                if !is_settled {
+                if !no_ack {
                     let consumer = consumer.to_vec();
                     stream.give(name, *id, &Pending { consumer, given: now, times: 1 });
                 }
             }
             stream.set_group(name, group);
         }
-        Given::Again(ids) => {
+        Delivery::Again(ids) => {
             for id in ids.iter().filter(|id| stream.entry(**id).is_some()).collect::<Vec<_>>() {
                 if let Some(pending) = stream.pending(name, *id) {
                     let times = pending.times.saturating_add(1);
@@ -671,7 +671,7 @@ fn whole(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let stream = known(reader, &args[2])?;
     let (head, len) = (stream.head(), stream.len());
     let nodes = len.div_ceil(NODE_ENTRIES) as u64;
-    let mut told = vec![
+    let mut info_fields = vec![
         ("length", Value::count(len as u64)),
         ("radix-tree-keys", Value::count(nodes)),
         ("radix-tree-nodes", Value::count(nodes + 1)),
@@ -685,21 +685,21 @@ fn whole(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
             let mut all = stream.all();
             let first = all.next();
             let last = all.next_back().or(first);
-            told.extend([
+            info_fields.extend([
                 ("groups", Value::count(stream.groups().count() as u64)),
                 ("first-entry", first.map_or(Value::Null, shown)),
                 ("last-entry", last.map_or(Value::Null, shown)),
             ]);
         }
-        [full] if is(full, "FULL") => told.extend(in_full(stream, 10)?),
+        [full] if is(full, "FULL") => info_fields.extend(in_full(stream, 10)?),
         [full, word, _] if is(full, "FULL") && is(word, "COUNT") => {
             let count = usize::try_from(integer(args, 5)?).unwrap_or(10);
-            told.extend(in_full(stream, if count == 0 { usize::MAX } else { count })?);
+            info_fields.extend(in_full(stream, if count == 0 { usize::MAX } else { count })?);
         }
         _ => return Err(wrong_subcommand(args)),
     }
-    let told = told.into_iter().map(|(name, value)| (Value::bulk(name), value));
-    Ok(Value::Map(told.collect()))
+    let info_fields = info_fields.into_iter().map(|(name, value)| (Value::bulk(name), value));
+    Ok(Value::Map(info_fields.collect()))
 }
 
 /// Returns the extra fields of XINFO STREAM FULL, with at most `most` items per list.

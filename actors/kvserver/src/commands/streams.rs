@@ -265,7 +265,7 @@ fn xadd(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if trimmed > 0 {
         writer.note(&args[1], "xtrim");
     }
-    writer.tell_waiting();
+    writer.wake_blocked_clients();
     Ok(shown_id(id))
 }
 
@@ -360,7 +360,7 @@ fn xsetid(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 }
 
 /// The arguments of XREAD and XREADGROUP.
-pub(super) struct Reading<'a> {
+pub(super) struct ReadOptions<'a> {
     /// Maximum entries per stream.
     pub(super) count: usize,
     /// The BLOCK timeout; 0 means no timeout.
@@ -368,7 +368,7 @@ pub(super) struct Reading<'a> {
     /// The group and consumer names.
     pub(super) group: Option<(&'a Bytes, &'a Bytes)>,
     /// NOACK: entries need no acknowledgement.
-    pub(super) is_settled: bool,
+    pub(super) no_ack: bool,
     pub(super) keys: &'a [Bytes],
     /// For each key, the id after which to read.
     pub(super) ids: &'a [Bytes],
@@ -382,13 +382,13 @@ fn block_ms(args: &[Bytes], at: usize) -> Result<u64, Value> {
     u64::try_from(number).map_err(|_| Value::error("ERR timeout is negative"))
 }
 
-impl<'a> Reading<'a> {
-    pub(super) fn read(args: &'a [Bytes]) -> Result<Reading<'a>, Value> {
+impl<'a> ReadOptions<'a> {
+    pub(super) fn read(args: &'a [Bytes]) -> Result<ReadOptions<'a>, Value> {
         let of_group = is(&args[0], "XREADGROUP");
         let (count, block_ms_of, group) = (usize::MAX, None, None);
         let (keys, ids) = (&args[..0], &args[..0]);
         let mut found =
-            Reading { count, block_ms: block_ms_of, group, is_settled: false, keys, ids };
+            ReadOptions { count, block_ms: block_ms_of, group, no_ack: false, keys, ids };
         let only_groups = |option: &str| {
             Err(Value::error(format!(
                 "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
@@ -423,7 +423,7 @@ impl<'a> Reading<'a> {
                 if !of_group {
                     return only_groups("NOACK");
                 }
-                found.is_settled = true;
+                found.no_ack = true;
             } else {
                 return Err(Value::error(errors::SYNTAX));
             }
@@ -479,7 +479,7 @@ pub(super) fn add(
 }
 
 fn xread(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    let wanted = Reading::read(args)?;
+    let wanted = ReadOptions::read(args)?;
     let (ids, mut found) = (wanted.behind(reader)?, vec![]);
     for (key, id) in wanted.keys.iter().zip(&ids) {
         let mut entries = behind(reader.typed(key)?, *id).peekable();
@@ -500,7 +500,7 @@ fn xread(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 /// Returns the streams for which XREAD or XREADGROUP would return entries or an error.
 pub(super) fn ready(reader: &Reader<'_>, args: &[Bytes]) -> Vec<Bytes> {
     // An invalid command does not block.
-    let Ok(wanted) = Reading::read(args) else { return vec![] };
+    let Ok(wanted) = ReadOptions::read(args) else { return vec![] };
     let places = wanted.keys.iter().zip(wanted.ids).filter(|(key, text)| {
         let Ok(stream) = reader.typed::<Stream>(key) else {
             // A group is deleted with its stream. Plain XREAD keeps waiting, because the key may

@@ -6,7 +6,7 @@ use super::{
     Answer, Reader, Run, StoreCommand, Writer,
     arguments::{integer, is},
     decimal, errors,
-    expiry::{Time, Until, live_until},
+    expiry::{ExpiryTime, Time, live_until},
 };
 use crate::{
     ANSWER_BYTES_MAX, VALUE_BYTES_MAX, Value, canonical_i64,
@@ -285,29 +285,36 @@ fn note_deadline(writer: &mut Writer<'_>, key: &[u8]) {
 
 /// The expiry option of a command.
 #[derive(Clone, Copy, Default)]
-enum Life {
+enum ExpiryOption {
     /// No option: the command's default applies.
     #[default]
-    Usual,
+    Unspecified,
     /// KEEPTTL, PERSIST.
-    Said,
+    Keyword,
     /// A new deadline: the index of its argument, and the option name.
-    Until(usize, &'static str),
+    ExpiryTime(usize, &'static str),
 }
 
-impl Life {
-    /// Parses the option at `at`, and also returns the index of the next argument. `said` is the
+impl ExpiryOption {
+    /// Parses the option at `at`, and also returns the index of the next argument. `keyword` is the
     /// option that takes no time.
-    fn read(self, args: &[Bytes], at: usize, said: &str) -> Result<(Life, usize), Value> {
+    fn read(
+        self,
+        args: &[Bytes],
+        at: usize,
+        keyword: &str,
+    ) -> Result<(ExpiryOption, usize), Value> {
         let time = ["EX", "PX", "EXAT", "PXAT"].into_iter().find(|word| is(&args[at], word));
         match (self, time) {
-            (Life::Usual | Life::Said, None) if is(&args[at], said) => Ok((Life::Said, at + 1)),
-            (Life::Said, _) | (_, None) => Err(Value::error(errors::SYNTAX)),
-            (Life::Until(_, former), Some(word)) if word != former => {
+            (ExpiryOption::Unspecified | ExpiryOption::Keyword, None) if is(&args[at], keyword) => {
+                Ok((ExpiryOption::Keyword, at + 1))
+            }
+            (ExpiryOption::Keyword, _) | (_, None) => Err(Value::error(errors::SYNTAX)),
+            (ExpiryOption::ExpiryTime(_, former), Some(word)) if word != former => {
                 Err(Value::error(errors::SYNTAX))
             }
             (_, Some(_)) if at + 1 == args.len() => Err(Value::error(errors::SYNTAX)),
-            (_, Some(word)) => Ok((Life::Until(at + 1, word), at + 2)),
+            (_, Some(word)) => Ok((ExpiryOption::ExpiryTime(at + 1, word), at + 2)),
         }
     }
 
@@ -317,8 +324,8 @@ impl Life {
         writer: &Writer<'_>,
         args: &[Bytes],
         command: &'static str,
-    ) -> Result<Option<Until>, Value> {
-        let Life::Until(at, word) = self else { return Ok(None) };
+    ) -> Result<Option<ExpiryTime>, Value> {
+        let ExpiryOption::ExpiryTime(at, word) = self else { return Ok(None) };
         let unit_ms = if word.starts_with('E') { 1000 } else { 1 };
         let time = Time::new(command, !word.ends_with("AT"), unit_ms);
         time.until_of(writer, &args[at]).map(Some)
@@ -330,7 +337,7 @@ fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         return writer.put(key, value, None);
     }
     let (mut if_absent, mut if_present, mut wants_old) = (false, false, false);
-    let (mut life, mut at) = (Life::Usual, 3);
+    let (mut expiry_option, mut at) = (ExpiryOption::Unspecified, 3);
     while at < args.len() {
         let next = at + 1;
         if is(&args[at], "NX") && !if_present {
@@ -340,12 +347,13 @@ fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         } else if is(&args[at], "GET") {
             (wants_old, at) = (true, next);
         } else {
-            (life, at) = life.read(args, at, "KEEPTTL")?;
+            (expiry_option, at) = expiry_option.read(args, at, "KEEPTTL")?;
         }
     }
-    let until = life.until(writer, args, "set")?;
+    let until = expiry_option.until(writer, args, "set")?;
     let (key, value) = (&args[1], &args[2]);
-    let is_plain = !if_absent && !if_present && !wants_old && !matches!(life, Life::Said);
+    let is_plain =
+        !if_absent && !if_present && !wants_old && !matches!(expiry_option, ExpiryOption::Keyword);
     let stored = if is_plain { None } else { writer.entry(key).cloned() };
     let old = match wants_old {
         true => value_or_null(super::string(stored.as_ref())?),
@@ -354,7 +362,9 @@ fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if if_absent && stored.is_some() || if_present && stored.is_none() {
         return Ok(if wants_old { old } else { Value::Null });
     }
-    let kept = stored.filter(|_| matches!(life, Life::Said)).and_then(|entry| entry.deadline());
+    let kept = stored
+        .filter(|_| matches!(expiry_option, ExpiryOption::Keyword))
+        .and_then(|entry| entry.deadline());
     let stored = match until {
         Some(at) => {
             let stored = live_until(writer, key, Content::String(value), at)?;
@@ -367,14 +377,14 @@ fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 }
 
 fn getex(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let (mut life, mut at) = (Life::Usual, 2);
+    let (mut expiry_option, mut at) = (ExpiryOption::Unspecified, 2);
     while at < args.len() {
-        (life, at) = life.read(args, at, "PERSIST")?;
+        (expiry_option, at) = expiry_option.read(args, at, "PERSIST")?;
     }
     let Some(text) = writer.string(&args[1])? else { return Ok(Value::Null) };
-    if let Some(at) = life.until(writer, args, "getex")? {
+    if let Some(at) = expiry_option.until(writer, args, "getex")? {
         live_until(writer, &args[1], Content::String(text.value()), at)?;
-    } else if matches!(life, Life::Said) && text.deadline().is_some() {
+    } else if matches!(expiry_option, ExpiryOption::Keyword) && text.deadline().is_some() {
         writer.name_changes("persist", "del");
         writer.put(&args[1], text.value(), None)?;
     }

@@ -7,7 +7,7 @@ use super::{
     Answer, Reader, Run, StoreCommand, Writer,
     arguments::{integer, is},
     errors,
-    expiry::Until,
+    expiry::ExpiryTime,
 };
 use crate::{
     CollectionPart, Value, Version,
@@ -81,7 +81,7 @@ fn vrestore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         if is(&args[at], "CALENDAR") && at + 1 < args.len() && writer.is_corrected() {
             is_relative = integer(args, at + 1)? == 0;
         } else if is(&args[at], "PXAT") && at + 1 < args.len() {
-            deadline = Until { unix_ms: integer(args, at + 1)?, is_relative }.deadline(writer);
+            deadline = ExpiryTime { unix_ms: integer(args, at + 1)?, is_relative }.deadline(writer);
             if deadline.is_none() {
                 // The key has already expired.
                 return Ok(Value::count(version.0));

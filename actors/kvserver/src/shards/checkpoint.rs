@@ -181,7 +181,8 @@ impl Restoring<Machine> for MachineRestore {
         let mut changed: Vec<Index> = store.units().into_iter().map(changed).collect();
         for (unit, index) in marks {
             let mark = changed.get_mut(unit as usize);
-            *mark.ok_or_else(|| format!("a mark names unit {unit}, but only {UNITS} exist"))? = index;
+            *mark.ok_or_else(|| format!("a mark names unit {unit}, but only {UNITS} exist"))? =
+                index;
         }
         store.set_changed(changed);
         store.set_unix(unix);
@@ -192,7 +193,7 @@ impl Restoring<Machine> for MachineRestore {
         for (shard, state) in (0..).zip(table.iter().flat_map(|table| &table.states)) {
             if let ShardState::GivenUp(_) | ShardState::Awaited(_) = state {
                 let shards = table.as_ref().map_or(1, Table::shards);
-                store.keep_due(ShardId(shard).slots(shards));
+                store.suspend_expiry(ShardId(shard).slots(shards));
             }
         }
         Ok(Machine { store, table, garbage: None })

@@ -38,7 +38,7 @@ use crate::{
 const NO_SHARD: u16 = u16::MAX;
 
 /// Maximum expired keys removed per log entry, which bounds the delay for other commands.
-const DUE_KEYS_MAX: usize = 1000;
+const EXPIRED_KEYS_MAX: usize = 1000;
 
 /// The store of a group.
 #[derive(Clone, Debug, Default)]
@@ -135,7 +135,7 @@ impl Machine {
 
     fn configure(&mut self, next: Arc<Configuration>, scopes: &mut Scopes<Reply>) -> Reply {
         let Some(table) = &mut self.table else { return Reply::Count(0) };
-        if table.may_take_over(&next) {
+        if table.may_adopt(&next) {
             let turn = table.take_over(next);
             self.store.share(table.neighbours());
             for shard in turn.dropped {
@@ -154,7 +154,7 @@ impl Machine {
             ShardState::Leaving(way) if way.number == number => {
                 let way = (**way).clone();
                 let (keys, bytes) = self.store.load(slots.clone());
-                self.store.keep_due(slots);
+                self.store.suspend_expiry(slots);
                 let sessions = match is_planted(Bug::SessionsStayBehind) {
                     true => Sessions::default(),
                     false => scopes.take(shard.0),
@@ -237,11 +237,11 @@ impl Machine {
         if let Some(next) = piece.next.filter(|_| is_whole) {
             arrival.cursor = next;
             // Suspend expiry, because later parts of a collection need its first part.
-            self.store.keep_due(slots);
+            self.store.suspend_expiry(slots);
         } else if is_whole && arrival.here == piece.total {
             scopes.put(shard.0, std::mem::take(&mut arrival.sessions));
             table.set(shard, ShardState::Serving);
-            self.store.let_due_go(slots);
+            self.store.resume_expiry(slots);
             self.store.note_many();
         } else {
             // The totals do not match. No client has seen the data, so restart the transfer.
@@ -463,7 +463,7 @@ impl StateMachine for Machine {
 
     fn on_time(&mut self, at: At) {
         self.store.at(at.index, at.time_ms);
-        self.store.remove_due(DUE_KEYS_MAX);
+        self.store.remove_expired(EXPIRED_KEYS_MAX);
     }
 
     fn due(&self) -> Option<u64> {
@@ -474,7 +474,7 @@ impl StateMachine for Machine {
         let Command::Op(op) = command else { return Some(self.query_at(at.index, command)) };
         match self.refuse(op) {
             Some(error) => Some(Reply::Error(error)),
-            None if op.call().is_some_and(|call| self.store.may_be_due(call, at.time_ms)) => {
+            None if op.call().is_some_and(|call| self.store.may_have_expired(call, at.time_ms)) => {
                 is_planted(Bug::ReplicaDecidesWhatIsDue).then_some(Reply::Redis(Value::NullArray))
             }
             None => Some(self.store.query_at(op, at.time_ms)),
@@ -489,7 +489,7 @@ impl StateMachine for Machine {
             let unix = self.store.unix();
             self.store.expire_for(call);
             if self.store.unix() != unix {
-                self.store.remove_due(DUE_KEYS_MAX);
+                self.store.remove_expired(EXPIRED_KEYS_MAX);
             }
         }
     }

@@ -73,7 +73,7 @@ pub(crate) struct Table {
 
 /// The work that follows from adopting a configuration.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Turn {
+pub(crate) struct ConfigurationChange {
     /// Shards without a new owner. Their data is deleted.
     pub(crate) dropped: Vec<ShardId>,
 }
@@ -139,7 +139,7 @@ impl Table {
     /// must have arrived, and it must not return a shard whose handover is incomplete. Two groups
     /// that swap shards cannot deadlock, because a waiting group still sends the shards that it
     /// gave up.
-    pub(crate) fn may_take_over(&self, next: &Configuration) -> bool {
+    pub(crate) fn may_adopt(&self, next: &Configuration) -> bool {
         let due = next.number == self.configuration.number + 1;
         let same = self.states.is_empty() || self.shards() == next.shards();
         let free = |(shard, state): (usize, &ShardState)| match state {
@@ -153,13 +153,13 @@ impl Table {
         due && same && !many && next.shards() > 0 && self.states.iter().enumerate().all(free)
     }
 
-    /// Adopts the next configuration. [`Table::may_take_over`] must allow it.
-    pub(crate) fn take_over(&mut self, next: Arc<Configuration>) -> Turn {
+    /// Adopts the next configuration. [`Table::may_adopt`] must allow it.
+    pub(crate) fn take_over(&mut self, next: Arc<Configuration>) -> ConfigurationChange {
         let former = std::mem::replace(&mut self.configuration, next);
         let next = self.configuration.clone();
         self.states.resize(usize::from(next.shards()), ShardState::Absent);
         self.changes += 1;
-        let mut turn = Turn::default();
+        let mut turn = ConfigurationChange::default();
         for shard in (0..next.shards()).map(ShardId) {
             let (old, new) = (former.owner(shard), next.owner(shard));
             let way = |other: GroupId, groups: &Configuration| {

@@ -31,7 +31,7 @@ pub struct Changes {
 
 /// The recorded changes and the current event names.
 #[derive(Clone, Debug)]
-pub(super) struct Notes {
+pub(super) struct ChangeTracker {
     changes: Changes,
     /// The event names for a write and for a removal.
     names: [&'static str; 2],
@@ -46,7 +46,7 @@ impl Store {
             false => self.notes = None,
             true if self.notes.is_none() => {
                 let (changes, names) = (Changes::default(), ["", "del"]);
-                self.notes = Some(Notes { changes, names, before_script: 0 });
+                self.notes = Some(ChangeTracker { changes, names, before_script: 0 });
             }
             true => {}
         }
@@ -71,7 +71,7 @@ impl Store {
 
     /// Records an event for a key.
     pub(crate) fn note(&mut self, Address { database, key }: Address<'_>, name: &'static str) {
-        let Some(Notes { changes, .. }) = &mut self.notes else { return };
+        let Some(ChangeTracker { changes, .. }) = &mut self.notes else { return };
         if changes.events.len() < EVENTS_MAX {
             changes.events.push(KeyEvent { database, key: Key::copy_from_slice(key), name });
         } else {

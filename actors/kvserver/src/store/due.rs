@@ -8,9 +8,9 @@ const SLOTS: usize = HASH_SLOT_COUNT as usize;
 /// An array-backed tree of minima: node `n` holds the minimum of `2n` and `2n + 1`, and the slots
 /// are the leaves. Empty until the first deadline is set.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Due(Vec<Earliest>);
+pub(super) struct DeadlineTree(Vec<Earliest>);
 
-impl Due {
+impl DeadlineTree {
     /// Returns the earliest deadline over all slots.
     pub(super) fn earliest(&self) -> Earliest {
         self.0.get(1).copied().unwrap_or(Earliest::NEVER)
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn the_earliest_comes_first() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
-        let (mut due, mut model) = (Due::default(), BTreeSet::new());
+        let (mut due, mut model) = (DeadlineTree::default(), BTreeSet::new());
         for _ in 0..20_000 {
             let slot = match rng.random_bool(0.5) {
                 true => rng.random_range(0..SLOTS),

@@ -25,10 +25,10 @@ impl Store {
         if write.unix_us == 0 && self.level >= CORRECTIONS {
             return;
         }
-        let unix = self.unix.told(write.unix_us / 1000, self.time_ms);
+        let unix = self.unix.adjusted(write.unix_us / 1000, self.time_ms);
         if unix.0 < self.unix.0 && self.due.earliest().has_calendar() {
             // Expired keys must not reappear when the clock moves back.
-            self.remove_due(usize::MAX);
+            self.remove_expired(usize::MAX);
         }
         self.unix = unix;
     }
@@ -38,13 +38,13 @@ impl Store {
     pub(crate) fn expire_for(&mut self, call: &RedisCall) {
         self.unix = self.now_of(call, self.time_ms).unix;
         if self.due.earliest().has_passed(self.now()) {
-            self.remove_due_of(call.database, call.keys());
+            self.remove_expired_of(call.database, call.keys());
         }
     }
 
     /// Whether a read touches data that appears expired at `time_ms` but has not expired in the log
     /// yet.
-    pub(crate) fn may_be_due(&self, read: &RedisCall, time_ms: u64) -> bool {
+    pub(crate) fn may_have_expired(&self, read: &RedisCall, time_ms: u64) -> bool {
         let now = self.now_of(read, time_ms);
         let seems_due = |key: &Key| {
             let entry = self.entry(Address { database: read.database, key });
@@ -67,14 +67,14 @@ impl Store {
     }
 
     /// Removes up to `most` expired keys and hash fields.
-    pub(crate) fn remove_due(&mut self, mut most: usize) {
+    pub(crate) fn remove_expired(&mut self, mut most: usize) {
         while self.due.earliest().has_passed(self.now())
             && let Some((_, at)) = self.due.first(self.unix)
             && most > 0
         {
             let now = self.now();
             let removed = self.change(at, |slot| {
-                let removed = slot.take_due(now, most);
+                let removed = slot.take_expired(now, most);
                 let versions = removed.iter().map(Entry::version);
                 slot.lost = versions.max().unwrap_or_default().max(slot.lost);
                 removed
@@ -83,19 +83,19 @@ impl Store {
             most -= removed.len();
             self.expired += removed.len() as u64;
             let slot = self.slots[at].as_ref().filter(|_| most > 0);
-            if let Some(entry) = slot.and_then(|slot| slot.first_due(now)).cloned() {
-                most -= self.remove_due_fields(entry.address(), most);
+            if let Some(entry) = slot.and_then(|slot| slot.first_expired(now)).cloned() {
+                most -= self.remove_expired_fields(entry.address(), most);
             }
         }
     }
 
     /// Removes up to `most` expired fields from a hash. Returns the number removed.
-    fn remove_due_fields(&mut self, address: Address<'_>, most: usize) -> usize {
+    fn remove_expired_fields(&mut self, address: Address<'_>, most: usize) -> usize {
         let now = self.now();
         let removed = self.change(HashSlot::of(address.key).index(), |slot| {
             slot.change_collection(slot.place(address), Version::next, |collection| {
                 let hash = Hash::of_mut(collection);
-                let removed = hash.map_or(0, |hash| hash.remove_due(now, most));
+                let removed = hash.map_or(0, |hash| hash.remove_expired(now, most));
                 (removed, collection.is_empty())
             })
         });
@@ -108,23 +108,23 @@ impl Store {
         removed
     }
 
-    fn remove_due_of<'a>(&mut self, database: Database, keys: impl Iterator<Item = &'a Key>) {
+    fn remove_expired_of<'a>(&mut self, database: Database, keys: impl Iterator<Item = &'a Key>) {
         for key in keys {
             let address = Address { database, key };
             if self.entry(address).is_some_and(|entry| entry.due().has_passed(self.now())) {
-                self.remove_due_fields(address, usize::MAX);
+                self.remove_expired_fields(address, usize::MAX);
             }
         }
     }
 
     /// Suspends removal of expired keys in these hash slots, because a shard transfer still needs
     /// them.
-    pub(crate) fn keep_due(&mut self, slots: RangeInclusive<u16>) {
+    pub(crate) fn suspend_expiry(&mut self, slots: RangeInclusive<u16>) {
         slots.for_each(|slot| self.due.set(slot.into(), Earliest::NEVER));
     }
 
     /// Resumes removal of expired keys in these hash slots.
-    pub(crate) fn let_due_go(&mut self, slots: RangeInclusive<u16>) {
+    pub(crate) fn resume_expiry(&mut self, slots: RangeInclusive<u16>) {
         for slot in slots.map(usize::from) {
             self.due
                 .set(slot, self.slots[slot].as_ref().map_or(Earliest::NEVER, |slot| slot.due()));

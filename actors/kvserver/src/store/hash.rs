@@ -105,7 +105,7 @@ impl Hash {
     }
 
     /// Removes up to `most` expired fields. Returns the number removed.
-    pub(crate) fn remove_due(&mut self, now: Now, most: usize) -> usize {
+    pub(crate) fn remove_expired(&mut self, now: Now, most: usize) -> usize {
         let Some(deadlines) = &self.deadlines else { return 0 };
         let through = |deadline| deadlines.below(Bound::Excluded(score(deadline)));
         let by_calendar = 0..through(Deadline::by_calendar(now.unix_ms()));

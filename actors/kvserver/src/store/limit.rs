@@ -111,21 +111,21 @@ impl MemoryLimit {
 
 /// Counts reads and writes on this replica. It is the logical clock for recency.
 #[derive(Debug, Default)]
-pub(super) struct Uses(AtomicU32);
+pub(super) struct AccessClock(AtomicU32);
 
-impl Clone for Uses {
-    fn clone(&self) -> Uses {
-        Uses(AtomicU32::new(self.0.load(Relaxed)))
+impl Clone for AccessClock {
+    fn clone(&self) -> AccessClock {
+        AccessClock(AtomicU32::new(self.0.load(Relaxed)))
     }
 }
 
-impl Uses {
+impl AccessClock {
     fn now(&self) -> u32 {
         self.0.load(Relaxed)
     }
 
     /// Records an access to an entry in a store of `keys` keys.
-    pub(super) fn note(&self, used: &Used, keys: u64) {
+    pub(super) fn note(&self, used: &AccessStats, keys: u64) {
         let now = self.0.fetch_add(1, Relaxed);
         let often = used.often(now, keys).max(OFTEN_AT_FIRST);
         // The higher the counter, the more accesses an increment takes.
@@ -141,15 +141,15 @@ const OFTEN_AT_FIRST: u8 = 5;
 /// An entry's last access time, in steps of 256 store accesses. The lowest byte is its frequency
 /// counter.
 #[derive(Debug, Default)]
-pub(super) struct Used(AtomicU32);
+pub(super) struct AccessStats(AtomicU32);
 
-impl Clone for Used {
-    fn clone(&self) -> Used {
-        Used(AtomicU32::new(self.0.load(Relaxed)))
+impl Clone for AccessStats {
+    fn clone(&self) -> AccessStats {
+        AccessStats(AtomicU32::new(self.0.load(Relaxed)))
     }
 }
 
-impl Used {
+impl AccessStats {
     /// Returns the steps since the last access.
     fn steps_ago(&self, now: u32) -> u32 {
         now.wrapping_sub(self.0.load(Relaxed) & !0xff) >> 8
@@ -213,7 +213,7 @@ impl Store {
             return vec![];
         }
         let now = self.uses.now();
-        let need = |(entry, used): &(&Entry, &Used)| match policy {
+        let need = |(entry, used): &(&Entry, &AccessStats)| match policy {
             EvictionPolicy::AllkeysLru | EvictionPolicy::VolatileLru => {
                 u64::from(u32::MAX - used.steps_ago(now))
             }
@@ -242,7 +242,11 @@ impl Store {
     }
 
     /// Iterates over entries from a random position, wrapping around.
-    fn sample(&self, chance: u64, is_volatile: bool) -> impl Iterator<Item = (&Entry, &Used)> {
+    fn sample(
+        &self,
+        chance: u64,
+        is_volatile: bool,
+    ) -> impl Iterator<Item = (&Entry, &AccessStats)> {
         let first = (chance >> 32) as usize % self.slots.len();
         let has_any = move |slot: &&Arc<Slot>| !is_volatile || slot.totals().deadlines > 0;
         let (before, behind) = self.slots.split_at(first);

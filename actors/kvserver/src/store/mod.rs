@@ -37,7 +37,7 @@ use quorate_protocol::{
 };
 
 pub(crate) use self::functions::Collision;
-use self::{changes::Notes, due::Due, limit::Uses};
+use self::{changes::ChangeTracker, due::DeadlineTree, limit::AccessClock};
 pub use self::{
     changes::{Changes, KeyEvent},
     collection::Kind,
@@ -95,7 +95,7 @@ pub struct Store {
     /// Totals over all slots.
     totals: Totals,
     /// The earliest deadline of each slot that has one.
-    due: Due,
+    due: DeadlineTree,
     /// The log index being applied. `changed` holds the index of each unit's last change.
     index: Index,
     changed: Vec<Index>,
@@ -116,14 +116,14 @@ pub struct Store {
     users: Arc<Users>,
     /// Number of groups that share the node's memory limit.
     sharers: u64,
-    uses: Uses,
+    uses: AccessClock,
     /// Numbers of keys expired and evicted since this replica started.
     expired: u64,
     evicted: u64,
     /// Counts changes that may unblock a client, such as a new collection.
     filled: u64,
     /// Recorded changes; `None` if no client listens.
-    notes: Option<Notes>,
+    notes: Option<ChangeTracker>,
 }
 
 /// Compares the data, ignoring which log entries wrote it.
@@ -147,7 +147,7 @@ impl Store {
         Store {
             slots: vec![None; usize::from(HASH_SLOT_COUNT)],
             totals: Totals::default(),
-            due: Due::default(),
+            due: DeadlineTree::default(),
             index: Index(0),
             changed: vec![Index(0); UNITS],
             time_ms: 0,
@@ -160,7 +160,7 @@ impl Store {
             functions: Arc::default(),
             users: Arc::default(),
             sharers: 1,
-            uses: Uses::default(),
+            uses: AccessClock::default(),
             expired: 0,
             evicted: 0,
             filled: 0,
@@ -270,7 +270,7 @@ impl Store {
     }
 
     /// Notes that blocked clients may find more in a key.
-    pub(crate) fn more_came(&mut self) {
+    pub(crate) fn note_data_ready(&mut self) {
         self.filled += 1;
     }
 

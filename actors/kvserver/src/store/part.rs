@@ -140,7 +140,7 @@ mod tests {
         hash.set_deadline(b"other", Some(Deadline::in_log(90)));
         let mut copy = hash.clone();
         let (part, items, _) = hash.into_collection().part(2, 1000, 60);
-        assert_eq!(copy.remove_due(Now { time_ms: 80, ..Now::default() }, 10), 1);
+        assert_eq!(copy.remove_expired(Now { time_ms: 80, ..Now::default() }, 10), 1);
         let mut copy = copy.into_collection();
         assert!(copy.extend(part, &items, 1000) && part.is_last);
         assert_eq!(

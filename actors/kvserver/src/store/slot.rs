@@ -13,7 +13,7 @@ use super::{
     Deadline, Earliest, Now,
     collection::{Collection, Kind},
     entry::{Address, Content, Entry},
-    limit::Used,
+    limit::AccessStats,
 };
 use crate::{Database, Version};
 
@@ -29,7 +29,7 @@ pub(crate) fn hash(key: &[u8]) -> u32 {
 #[derive(Clone, Debug)]
 struct Row {
     hash: u32,
-    used: Used,
+    used: AccessStats,
     entry: Entry,
 }
 
@@ -160,7 +160,7 @@ impl Leaf {
     }
 
     /// Removes the first expired entries, up to `most`.
-    fn take_due(&mut self, now: Now, most: usize) -> Vec<Entry> {
+    fn take_expired(&mut self, now: Now, most: usize) -> Vec<Entry> {
         let mut room = most;
         let goes = self.deadlines.iter().zip(&self.rows).map(|(due, row)| {
             // Keep a row if only one of its fields has expired.
@@ -346,7 +346,7 @@ impl Slot {
     }
 
     /// An entry, and when it was used.
-    pub(super) fn find(&self, address: Address<'_>) -> Option<(&Entry, &Used)> {
+    pub(super) fn find(&self, address: Address<'_>) -> Option<(&Entry, &AccessStats)> {
         let hash = hash(address.key);
         let leaf = self.leaf(self.leaf_of(hash, address))?;
         let row = &leaf.rows[leaf.find(hash, address).ok()?];
@@ -490,7 +490,7 @@ impl Slot {
     }
 
     /// Returns the first entry that has expired or has an expired field.
-    pub(crate) fn first_due(&self, now: Now) -> Option<&Entry> {
+    pub(crate) fn first_expired(&self, now: Now) -> Option<&Entry> {
         let mut leaves = (0..=self.rest.len()).filter_map(|at| self.leaf(at));
         let leaf = leaves.find(|leaf| leaf.due.has_passed(now))?;
         let place = leaf.deadlines.iter().position(|due| due.has_passed(now))?;
@@ -498,13 +498,13 @@ impl Slot {
     }
 
     /// Removes the first expired entries, up to `most`.
-    pub(crate) fn take_due(&mut self, now: Now, most: usize) -> Vec<Entry> {
+    pub(crate) fn take_expired(&mut self, now: Now, most: usize) -> Vec<Entry> {
         let (mut taken, mut changed) = (vec![], vec![]);
         for at in 0..=self.rest.len() {
-            let is_due = self.leaf(at).is_some_and(|leaf| leaf.due.has_passed(now));
-            if is_due && taken.len() < most {
+            let needs_expiry = self.leaf(at).is_some_and(|leaf| leaf.due.has_passed(now));
+            if needs_expiry && taken.len() < most {
                 let room = most - taken.len();
-                taken.extend(self.change(at, |leaf| leaf.take_due(now, room)));
+                taken.extend(self.change(at, |leaf| leaf.take_expired(now, room)));
                 changed.push(at);
             }
         }
@@ -534,7 +534,7 @@ impl Slot {
     }
 
     /// Iterates over entries and their access statistics, starting at `hash`.
-    pub(super) fn used_since(&self, hash: u32) -> impl Iterator<Item = (&Entry, &Used)> {
+    pub(super) fn used_since(&self, hash: u32) -> impl Iterator<Item = (&Entry, &AccessStats)> {
         self.rows_since(hash).map(|row| (&row.entry, &row.used))
     }
 
@@ -619,12 +619,12 @@ mod tests {
                 }
                 if rng.random_range(0..50) == 0 {
                     let (time, most) = (rng.random_range(0..50), rng.random_range(0..200));
-                    let is_due = |at: &Option<Deadline>| at.is_some_and(|at| at.ms() <= time);
-                    let due = model.iter().filter(|(_, (_, at))| is_due(at));
+                    let needs_expiry = |at: &Option<Deadline>| at.is_some_and(|at| at.ms() <= time);
+                    let due = model.iter().filter(|(_, (_, at))| needs_expiry(at));
                     let mut due: Vec<String> = due.map(|(text, _)| text.clone()).collect();
                     due.sort_by_key(|text| (hash(address(text).key), text.clone()));
                     due.truncate(most);
-                    let taken = slot.take_due(Now { time_ms: time, ..Now::default() }, most);
+                    let taken = slot.take_expired(Now { time_ms: time, ..Now::default() }, most);
                     assert!(taken.iter().map(Entry::address).eq(due.iter().map(|t| address(t))));
                     due.iter().for_each(|text| _ = model.remove(text));
                 }

@@ -26,13 +26,13 @@ impl Unix {
         unix_ms.saturating_sub(self.0)
     }
 
-    /// Like [`Unix::told`], but only moves forward. A read must not set the clock back.
+    /// Like [`Unix::adjusted`], but only moves forward. A read must not set the clock back.
     pub(super) fn advanced(self, unix_ms: u64, time_ms: u64) -> Unix {
-        Unix(self.0.max(self.told(unix_ms, time_ms).0))
+        Unix(self.0.max(self.adjusted(unix_ms, time_ms).0))
     }
 
     /// Adjusts the offset for a timestamp taken at or before log time `time_ms`.
-    pub(super) fn told(self, unix_ms: u64, time_ms: u64) -> Unix {
+    pub(super) fn adjusted(self, unix_ms: u64, time_ms: u64) -> Unix {
         let began = i64::try_from(unix_ms).unwrap_or(i64::MAX);
         let began = began.saturating_sub(i64::try_from(time_ms).unwrap_or(i64::MAX));
         let is_new = began > self.0 + LATE_MS || began < self.0 - SET_BACK_MS;
@@ -46,12 +46,12 @@ mod tests {
 
     #[test]
     fn the_time_of_day_follows_clocks_that_are_set_and_not_what_commands_take() {
-        let unix = Unix::default().told(1_000_000, 400);
+        let unix = Unix::default().adjusted(1_000_000, 400);
         assert_eq!((unix.of_log(400), unix.to_log(1_000_050)), (1_000_000, Some(450)));
         assert_eq!(unix.to_log(0), None);
-        assert_eq!(unix.told(1_000_100, 5_400), unix, "a command that took five seconds");
-        assert_eq!(unix.told(1_009_000, 400).of_log(400), 1_009_000);
-        assert_eq!(unix.told(900_000, 400).of_log(400), 900_000);
-        assert_eq!(unix.told(u64::MAX, 0).of_log(1), i64::MAX);
+        assert_eq!(unix.adjusted(1_000_100, 5_400), unix, "a command that took five seconds");
+        assert_eq!(unix.adjusted(1_009_000, 400).of_log(400), 1_009_000);
+        assert_eq!(unix.adjusted(900_000, 400).of_log(400), 900_000);
+        assert_eq!(unix.adjusted(u64::MAX, 0).of_log(1), i64::MAX);
     }
 }

@@ -37,10 +37,7 @@ pub(in crate::commands) const COMMANDS: &[StoreCommand] = &[
     called("fcall_ro", |writer, args| call(writer, args, true))
         .uses(&["RO access"])
         .flags(CALL_FLAGS)
-        .says(
-            "function numkeys [key...] [arg...]",
-            "Calls a loaded read-only function",
-        ),
+        .says("function numkeys [key...] [arg...]", "Calls a loaded read-only function"),
     part("function", -2, Run::Read(|_, _| Err(errors::wrong_arity("function"))))
         .subcommands(&[
             part("function|delete", 3, Run::Write(delete))
@@ -309,11 +306,11 @@ fn load(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         let (_, program) = compiled(text)?;
         let functions = registered(writer, &library, &program)?;
         let put = writer.functions_mut().put(&library, text, functions, !options.is_empty());
-        put.map(|()| Value::bulk(library)).map_err(told)
+        put.map(|()| Value::bulk(library)).map_err(collision_error)
     })
 }
 
-fn told(collision: Collision) -> Value {
+fn collision_error(collision: Collision) -> Value {
     Value::error(match collision {
         Collision::Library(name) => format!("ERR Library {name} already exists"),
         Collision::Function(name) => format!("ERR Function {name} already exists"),
@@ -457,7 +454,7 @@ fn restore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         for text in texts {
             let (library, program) = compiled(&text)?;
             let functions = registered(writer, &library, &program)?;
-            all.put(&library, &text, functions, replaces).map_err(told)?;
+            all.put(&library, &text, functions, replaces).map_err(collision_error)?;
         }
         *writer.functions_mut() = all;
         Ok(Value::OK)

@@ -69,14 +69,14 @@ thread_local! {
 
 /// A script that was compiled, and its name.
 #[derive(Clone)]
-struct Compiled {
+struct CompiledScript {
     program: Program,
     name: Rc<str>,
 }
 
 #[derive(Default)]
 struct Programs {
-    by_text: BTreeMap<Bytes, Compiled>,
+    by_text: BTreeMap<Bytes, CompiledScript>,
     /// Total size charged for the cached scripts.
     bytes: usize,
 }
@@ -137,7 +137,7 @@ pub fn check(text: &Bytes) -> Result<Rc<str>, Value> {
     compiled(text).map(|(_, script)| script.name)
 }
 
-fn compiled(text: &Bytes) -> Result<(Header, Compiled), Value> {
+fn compiled(text: &Bytes) -> Result<(Header, CompiledScript), Value> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(Value::error("ERR a script may have 1048576 bytes: send data as arguments"));
     }
@@ -149,13 +149,13 @@ fn compiled(text: &Bytes) -> Result<(Header, Compiled), Value> {
 }
 
 /// Returns the cached program for `text`, or compiles `code`.
-fn script_of(text: &Bytes, code: &[u8], chunk: &str) -> Result<Compiled, String> {
+fn script_of(text: &Bytes, code: &[u8], chunk: &str) -> Result<CompiledScript, String> {
     PROGRAMS.with_borrow_mut(|programs| {
         if let Some(script) = programs.by_text.get(text) {
             return Ok(script.clone());
         }
         let program = Program::compile(code, chunk)?;
-        let script = Compiled { program, name: name_of(text).into() };
+        let script = CompiledScript { program, name: name_of(text).into() };
         if programs.bytes > PROGRAMS_BYTES_MAX {
             *programs = Programs::default();
         }
@@ -181,7 +181,7 @@ fn counted_keys(
 
 fn eval(writer: &mut Writer<'_>, args: &[Bytes], only_reads: bool) -> Answer {
     let (keys, values) = counted_keys(args, |error| error)?;
-    let (header, Compiled { program, name }) = compiled(&args[1])?;
+    let (header, CompiledScript { program, name }) = compiled(&args[1])?;
     if header.is_there && only_reads && !header.only_reads {
         return Err(Value::error(errors::READ_ONLY_SCRIPT));
     }
