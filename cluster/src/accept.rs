@@ -1,4 +1,4 @@
-//! The listener: strangers are greeted, and the envelopes of peers are taken.
+//! The listener: runs handshakes on incoming connections and receives envelopes from peers.
 
 use std::{io::ErrorKind, net::SocketAddr, rc::Rc, time::Duration};
 
@@ -21,10 +21,10 @@ use crate::{
     stream::{self, Stream},
 };
 
-/// The wait after a connection could not be accepted: out of file descriptors, most likely.
+/// Delay after a failed accept, most likely caused by a lack of file descriptors.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 
-/// Accepts connections, for ever.
+/// Accepts connections forever.
 pub(crate) async fn listen(hub: Rc<Hub>, listener: TcpListener) {
     let mut tasks = JoinSet::new();
     loop {
@@ -51,7 +51,7 @@ pub(crate) async fn listen(hub: Rc<Hub>, listener: TcpListener) {
     }
 }
 
-/// An accepted connection, for as long as it lasts.
+/// A guard that lives as long as an accepted connection.
 struct Guest {
     hub: Rc<Hub>,
     connection: u64,
@@ -81,7 +81,7 @@ async fn serve(mut guest: Guest, stream: TcpStream, address: SocketAddr) {
         let mut stream = accepted.map_err(|error| Rejection {
             peer: NOBODY,
             text: error.to_string(),
-            // That is what a certificate or a record is called that is not in order.
+            // An invalid certificate or TLS record is reported as `InvalidData`.
             refusal: error.kind() == ErrorKind::InvalidData,
         })?;
         let peer = greet(&hub, &mut stream, &mut decoder).await?;
@@ -114,7 +114,7 @@ async fn serve(mut guest: Guest, stream: TcpStream, address: SocketAddr) {
     }
 }
 
-/// Why a stranger is not let in.
+/// The reason why an incoming connection is rejected.
 struct Rejection {
     peer: NodeId,
     text: String,
@@ -128,7 +128,7 @@ struct Peer {
     founder: bool,
 }
 
-/// Whether a connection may be that of the node that says Hello on it.
+/// Checks the connection's encryption and certificate against the node named in the Hello.
 fn judge_stream(hub: &Hub, stream: &Stream, hello: &Hello) -> Result<(), Refusal> {
     let (at, from) = (hub.identity.me.node, hello.from);
     match &stream.certificate {
@@ -142,7 +142,8 @@ fn judge_stream(hub: &Hub, stream: &Stream, hello: &Hello) -> Result<(), Refusal
     }
 }
 
-/// Whether the caller is known to be no copy. False: this node has yet to reach it at its address.
+/// Checks that the caller is not a copy. Returns false if this node must first reach the caller at
+/// its address.
 fn judge_copy(hub: &Hub, hello: &Hello) -> Result<bool, Refusal> {
     let Err(mismatch) = hub.kept.copies.on_called(hello.from, hello.history.as_ref()) else {
         return Ok(true);
@@ -215,13 +216,13 @@ async fn greet(hub: &Hub, stream: &mut Stream, decoder: &mut Decoder) -> Result<
         }
         _ => frame::encode_refuse(&text, &mut out),
     }
-    // Whether the other side hears it is its own affair.
+    // Sending the refusal is best effort.
     let _ = stream.io.write_all(&out).await;
     let _ = stream.io.shutdown().await;
     Err(Rejection { peer, text, refusal: true })
 }
 
-/// Takes what a peer sends until the connection ends or the peer breaks the rules.
+/// Receives envelopes until the connection ends or the peer violates the protocol.
 async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &mut Decoder) {
     let (peer, mut unreadable_told) = (guest.member.node, false);
     loop {
@@ -229,7 +230,7 @@ async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &m
             match decoder.next_frame() {
                 Ok(None) => break,
                 Ok(Some(Frame::Envelope { from, to, class, body })) => {
-                    // HANDSHAKE-1. Only a founder is a member under the plain number of its node.
+                    // HANDSHAKE-1. Only a founder may use its plain node number as a member id.
                     let nobodys = !guest.founder && from.role.is_of_engine() && from.node == peer;
                     if from.node.home() != peer || nobodys {
                         hub.counters.of(peer).drop_one(Dropped::ForeignSender);

@@ -1,4 +1,4 @@
-//! The cluster actor: envelopes and events in, its tasks do the rest.
+//! The cluster actor. It handles envelopes and events, and its tasks do the I/O.
 
 use std::{
     cell::{Cell, RefCell},
@@ -37,40 +37,40 @@ impl FromIterator<(Name, Arc<dyn Inbox>)> for Inboxes {
     }
 }
 
-/// What a cluster actor is made from.
+/// The cluster actor's configuration.
 pub struct Config {
-    /// Which cluster: the same on all nodes.
+    /// The cluster id, identical on all nodes.
     pub cluster_id: String,
-    /// This node, in its life.
+    /// This node and its incarnation.
     pub me: Member,
-    /// Whether its directory was made when the cluster was formed.
+    /// Whether this node's directory was created when the cluster was formed.
     pub founder: bool,
-    /// The newest protocol that it speaks: [`Protocol::NEWEST`], or an older one in a test.
+    /// The newest supported protocol: [`Protocol::NEWEST`], or an older one in a test.
     pub protocol: Protocol,
-    /// How links are encrypted; `None`: they are not.
+    /// Link encryption, or `None` for plaintext.
     pub encryption: Option<Encryption>,
-    /// Where the others dial, bound already. It stays bound while the actor restarts.
+    /// The bound listener for peer connections. It stays bound while the actor restarts.
     pub listen: TcpListener,
-    /// The other nodes, as far as they are known at the start. An entry for this node is left out.
+    /// The peers known at startup. An entry for this node is ignored.
     pub peers: Vec<Peer>,
-    /// The life that is known of each node, from the disk.
+    /// The pinned incarnation of each node, loaded from disk.
     pub pins: BTreeMap<NodeId, Incarnation>,
-    /// Makes pins durable: all of them, each time. To be answered by [`Message::PinsSaved`] with
-    /// the same members.
+    /// Persists the full set of pins. The receiver must reply with [`Message::PinsSaved`] and the
+    /// same members.
     pub save_pins: Sender<Vec<Member>>,
-    /// Tells directories from their copies; `None` where nodes have no directories.
+    /// Detects copied data directories. `None` if nodes have no directories.
     pub copy_check: Option<CopyCheck>,
-    /// The actors of this node that others may send to.
+    /// The local actors that other nodes may send to.
     pub inboxes: Inboxes,
     /// The subscribers to events about peers.
     pub peer_events: Vec<Sender<PeerEvent>>,
-    /// What holds at the start.
+    /// The initial injected faults.
     pub faults: Faults,
-    /// What is bounded.
+    /// Size limits and timeouts.
     pub bounds: Bounds,
 }
 
-/// Where envelopes for other nodes go.
+/// A handle for sending envelopes to other nodes.
 #[derive(Clone)]
 pub struct ClusterHandle {
     mailbox: Mailbox<Message>,
@@ -84,17 +84,17 @@ impl ClusterHandle {
         self.mailbox.clone()
     }
 
-    /// What has been sent, received and lost.
+    /// Returns the counters of sent, received and dropped envelopes.
     pub fn counters(&self) -> &Arc<Counters> {
         &self.counters
     }
 
-    /// Sets the faults, in place of those that were.
+    /// Replaces the injected faults.
     pub fn set_faults(&self, faults: Faults) {
         self.mailbox.send(self.mailbox.name(), Message::SetFaults(faults));
     }
 
-    /// Ends the actor, its links and its listener, as a kill would.
+    /// Aborts the actor, its links and its listener, as if the process were killed.
     pub fn kill(&self) {
         self.task.abort();
     }
@@ -152,7 +152,7 @@ pub fn spawn(node: &Node, config: Config) -> ClusterHandle {
     ClusterHandle { mailbox, counters, task }
 }
 
-/// How it stands with a peer.
+/// The connections to and from a peer.
 #[derive(Clone, Copy, Debug, Default)]
 struct PeerLinks {
     /// The outgoing connection.
@@ -161,13 +161,13 @@ struct PeerLinks {
     into: Option<u64>,
 }
 
-/// The role. Made by [`spawn`].
+/// The actor's state, created by [`spawn`].
 struct Cluster {
     hub: Rc<Hub>,
     listen: std::io::Result<TcpListener>,
     peers: BTreeMap<NodeId, PeerLinks>,
     peer_events: Vec<Sender<PeerEvent>>,
-    /// All tasks of this life: they end with it.
+    /// The tasks of this run of the actor. They are aborted when it ends.
     tasks: JoinSet<()>,
 }
 
@@ -237,7 +237,7 @@ impl Cluster {
     fn set_peer(&mut self, peer: &Peer) {
         if self.hub.set_peer(peer) {
             self.peers.insert(peer.node, PeerLinks::default());
-            // What the life before has told of it is over.
+            // Withdraw any `Up` event sent before the actor restarted.
             self.judge(peer.node);
             let task = link::keep(self.hub.clone(), peer.node);
             self.hub.launch(&mut self.tasks, task);
@@ -256,13 +256,13 @@ impl Cluster {
             Way::Out => links.out = Some(event.connection),
             Way::In => {
                 if links.into.take().is_some() {
-                    // What was under way on the former connection may be lost.
+                    // Envelopes in flight on the previous connection may be lost.
                     self.judge(event.peer);
                 }
                 if let Some(links) = self.links(&event) {
                     links.into = Some(event.connection);
                 }
-                // It is back: no need to wait for the back-off.
+                // The peer is back, so skip the backoff.
                 if let Some(queue) = self.hub.queue(event.peer) {
                     queue.kick.notify_one();
                 }
@@ -283,13 +283,13 @@ impl Cluster {
         self.judge(event.peer);
     }
 
-    /// Where an event of this life belongs.
+    /// Returns the links of the event's peer, unless the event predates a restart.
     fn links(&mut self, event: &LinkEvent) -> Option<&mut PeerLinks> {
         let current = event.life == self.hub.life;
         self.peers.get_mut(&event.peer).filter(|_| current)
     }
 
-    /// Tells whether a peer is up, if that has changed.
+    /// Notifies subscribers if a peer has gone up or down.
     fn judge(&mut self, peer: NodeId) {
         let links = self.peers[&peer];
         let cut = {
@@ -307,7 +307,7 @@ impl Cluster {
         }
     }
 
-    /// Has the counters tell whether a peer is linked. Of one that was removed there is nothing to tell.
+    /// Records a peer's link state in the counters. A removed peer has no link state.
     fn count_link(&self, peer: NodeId) {
         let peers = self.hub.kept.peers.borrow();
         let is_wanted = peers.get(&peer).is_some_and(|peer| !peer.removed);

@@ -1,28 +1,28 @@
-//! What is bounded on the way between nodes, and by what.
+//! Size limits and timeouts for links between nodes.
 
 use std::time::Duration;
 
 use crate::frame::{ENVELOPE_OVERHEAD, FRAME_BYTES_MAX};
 
-/// A handshake that takes longer is given up, by either side.
+/// The handshake timeout, enforced by both sides.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// So many envelopes wait for one link.
+/// Maximum number of envelopes queued for one link.
 pub const LINK_ENVELOPES_MAX: usize = 65_536;
 
-/// So many bytes wait for one link.
+/// Maximum number of bytes queued for one link.
 pub const LINK_BYTES_MAX: usize = FRAME_BYTES_MAX + ENVELOPE_OVERHEAD;
 
-/// So many envelopes wait for a link that is down: the newest.
+/// Maximum number of envelopes queued for a link that is down. The newest are kept.
 pub const UNLINKED_ENVELOPES_MAX: usize = 64;
 
-/// So many bytes wait for a link that is down.
+/// Maximum number of bytes queued for a link that is down.
 pub const UNLINKED_BYTES_MAX: usize = 1 << 20;
 
-/// The most connections that may wait for their handshakes. One more closes the oldest.
+/// Maximum number of connections with a pending handshake. One more closes the oldest.
 pub const STRANGERS_MAX: usize = 64;
 
-/// What is bounded, and by what.
+/// Size limits and timeouts for links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
     /// See [`FRAME_BYTES_MAX`].

@@ -1,15 +1,15 @@
-//! Keeps warnings about links from filling the log: a link that fails is tried again every second.
+//! Rate-limits link warnings. A failing link is retried every second and would flood the log.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use quorate_protocol::NodeId;
 use tokio::time::Instant;
 
-/// The same warning is logged again after so long.
+/// Minimum interval between identical warnings.
 const REPEAT_AFTER: Duration = Duration::from_secs(600);
-/// Different warnings that are remembered; the oldest one goes.
+/// Maximum number of distinct warnings tracked. The oldest is evicted.
 const REMEMBERED_MAX: usize = 256;
-/// In an error about the dates of a certificate, the present time follows these words.
+/// The text that precedes the current time in a certificate validity error.
 const PRESENT_TIME: &str = "verification time";
 
 /// When each warning about each node was logged.
@@ -17,7 +17,7 @@ const PRESENT_TIME: &str = "verification time";
 pub(crate) struct Complaints(BTreeMap<(NodeId, String), Instant>);
 
 impl Complaints {
-    /// Whether a warning is to be logged now.
+    /// Returns whether a warning should be logged now.
     pub(crate) fn is_new(&mut self, about: NodeId, text: &str, now: Instant) -> bool {
         let key = (about, text.split(PRESENT_TIME).next().unwrap_or(text).to_string());
         if self.0.get(&key).is_some_and(|logged| now - *logged < REPEAT_AFTER) {
@@ -31,7 +31,7 @@ impl Complaints {
         true
     }
 
-    /// A node is linked: what goes wrong with it next is news.
+    /// Clears a node's warnings once it is connected, so that its next failure is logged.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.0.retain(|(about, _), _| *about != node);
     }

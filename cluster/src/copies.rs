@@ -1,4 +1,4 @@
-//! Applies the rules of [`lineage`](crate::lineage) to the links, and has what they remember saved.
+//! Applies the [`lineage`](crate::lineage) rules to the links and persists their state.
 
 use std::{cell::RefCell, sync::Arc, time::Duration};
 
@@ -8,22 +8,22 @@ use tokio::sync::Notify;
 
 use crate::lineage::{History, Lineage, Mismatch};
 
-/// How often commits are told over quiet links, and how often those of others are saved.
+/// Interval for reporting the commit count on idle links and for saving the peers' counts.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the links need to tell directories from their copies.
+/// The inputs for detecting copied data directories.
 pub struct CopyCheck {
-    /// As it is on the disk, with this run.
+    /// The lineage as stored on disk, including the current run.
     pub lineage: Lineage,
     /// Counts the durable commits of this node's journals.
     pub commits: Arc<dyn Fn() -> u64 + Send + Sync>,
-    /// Begins to save the file of the lineage. False: not now.
+    /// Starts saving the lineage file. Returns false if it cannot start now.
     pub save: Arc<dyn Fn(Vec<u8>) -> bool + Send + Sync>,
-    /// Gets the reason when a majority refuses this node's directory for good.
+    /// Receives the reason when a majority permanently rejects this node's directory.
     pub expelled: Sender<String>,
 }
 
-/// The state of that check. Without one the node behaves like a version that has none.
+/// The state of copy detection. Without a check, the node behaves like a version that predates it.
 pub(crate) struct Copies {
     check: Option<RefCell<CopyCheck>>,
     saved: RefCell<Vec<u8>>,
@@ -84,7 +84,7 @@ impl Copies {
         self.with(|check| check.expelled.send(me, reason));
     }
 
-    /// Has the lineage saved if it has changed.
+    /// Saves the lineage if it has changed.
     pub(crate) fn save(&self) {
         self.with(|check| {
             let bytes = check.lineage.encode();

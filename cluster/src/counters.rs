@@ -1,4 +1,4 @@
-//! What has crossed the links and what has not. Shared with the metrics page, so atomics.
+//! Counters of link traffic and drops. They are atomic because the metrics page shares them.
 
 use std::{
     collections::BTreeMap,
@@ -14,30 +14,30 @@ use serde::Serialize;
 
 use crate::faults::Loss;
 
-/// Why an envelope did not get through.
+/// The reason why an envelope was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Dropped {
-    /// Too much waits for the link.
+    /// The link's queue is full.
     Full,
-    /// The link is down, and more came than is kept for it.
+    /// The link is down and its backlog is full.
     Unlinked,
-    /// It is longer than a frame may be.
+    /// The envelope exceeds the maximum frame size.
     TooLong,
-    /// It is for a node that is not in the list of peers.
+    /// The destination node is not a peer.
     UnknownNode,
-    /// It is for an actor that does not live here.
+    /// The destination actor does not exist on this node.
     UnknownActor,
-    /// Its message could not be read.
+    /// The message could not be decoded.
     Unreadable,
-    /// It claims to come from another node than it does.
+    /// The sender's name does not belong to the sending node.
     ForeignSender,
     /// Fault: the link is cut.
     Cut,
     /// Fault: the receiver is deaf.
     Deaf,
-    /// Fault: drawn at random.
+    /// Fault: the envelope was dropped at random.
     Random,
-    /// Fault: chance took an answer.
+    /// Fault: a reply was dropped at random.
     ReplyLost,
     /// Fault: too many envelopes are being delayed.
     Delayed,
@@ -108,12 +108,12 @@ impl Tally {
         self.bytes.fetch_add(bytes as u64, Relaxed);
     }
 
-    /// How many envelopes.
+    /// Returns the number of envelopes.
     pub fn envelopes(&self) -> u64 {
         self.envelopes.load(Relaxed)
     }
 
-    /// How many bytes, headers included.
+    /// Returns the number of bytes, including headers.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
     }
@@ -123,19 +123,19 @@ impl Tally {
     }
 }
 
-/// A [`Tally`] and what it counts.
+/// A labelled snapshot of a [`Tally`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TallyView {
     /// A kind of message, or the name of an actor.
     pub what: String,
-    /// How many.
+    /// Number of envelopes.
     #[serde(rename = "parcels")]
     pub envelopes: u64,
     /// Bytes, headers included.
     pub bytes: u64,
 }
 
-/// Counts of one peer.
+/// The counters of one peer.
 #[derive(Debug)]
 pub struct PeerCounters {
     sent: Mutex<BTreeMap<&'static str, Arc<Tally>>>,
@@ -171,7 +171,8 @@ impl PeerCounters {
         }
     }
 
-    /// The tally of what is sent of one kind. Takes a lock: the link keeps what it answers.
+    /// Returns the send counter for a message kind. This takes a lock, so the link caches the
+    /// result.
     pub(crate) fn sent_of(&self, kind: &'static str) -> Arc<Tally> {
         let mut sent = self.sent.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         sent.entry(kind).or_default().clone()
@@ -215,7 +216,7 @@ impl PeerCounters {
         *self.is_linked.lock().unwrap_or_else(PoisonError::into_inner) = is_linked;
     }
 
-    /// Whether it is linked in both directions; `None`: no link to it is wanted.
+    /// Returns whether the peer is connected in both directions, or `None` if no link is wanted.
     pub fn is_linked(&self) -> Option<bool> {
         *self.is_linked.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -224,13 +225,13 @@ impl PeerCounters {
         self.protocol.store(protocol.map_or(0, |protocol| protocol.0), Relaxed);
     }
 
-    /// The protocol that is spoken on the outgoing link, while there is one.
+    /// Returns the protocol of the outgoing link, if it is connected.
     pub fn protocol(&self) -> Option<Protocol> {
         let number = self.protocol.load(Relaxed);
         (number > 0).then_some(Protocol(number))
     }
 
-    /// Envelopes lost for a reason.
+    /// Returns the number of envelopes dropped for the given reason.
     pub fn dropped(&self, why: Dropped) -> u64 {
         self.dropped[why as usize].load(Relaxed)
     }
@@ -240,33 +241,33 @@ impl PeerCounters {
         self.refused.load(Relaxed)
     }
 
-    /// Handshakes of this node that were refused there.
+    /// Handshakes that the peer refused.
     pub fn refusals_by_it(&self) -> u64 {
         self.refused_by_it.load(Relaxed)
     }
 
-    /// How often the outgoing link was made.
+    /// Returns how often the outgoing link was established.
     pub fn connects(&self) -> u64 {
         self.connects.load(Relaxed)
     }
 
-    /// How often it broke the rules.
+    /// Returns the number of protocol violations by the peer.
     pub fn alarms(&self) -> u64 {
         self.alarms.load(Relaxed)
     }
 
-    /// Bytes that wait for the link.
+    /// Returns the number of bytes queued for the link.
     pub fn queued_bytes(&self) -> u64 {
         self.queued_bytes.load(Relaxed)
     }
 
-    /// All envelopes sent.
+    /// Returns the total number of envelopes sent.
     pub fn envelopes_sent(&self) -> u64 {
         let sent = self.sent.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         sent.values().map(|tally| tally.envelopes()).sum()
     }
 
-    /// All envelopes received and taken.
+    /// Returns the total number of envelopes received and accepted.
     pub fn envelopes_received(&self) -> u64 {
         self.received.values().map(Tally::envelopes).sum()
     }
@@ -290,41 +291,42 @@ impl PeerCounters {
     }
 }
 
-/// What can be seen of one peer.
+/// A snapshot of one peer's counters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PeerView {
-    /// The peer; node 0 gathers what cannot be laid to any.
+    /// The peer. Node 0 collects counts that cannot be attributed to a peer.
     pub node: NodeId,
-    /// Sent, per kind of message.
+    /// Sent envelopes, by message kind.
     pub sent: Vec<TallyView>,
-    /// Received, per receiving actor: a kind is not known before the message is read.
+    /// Received envelopes, by receiving actor. The kind is unknown until a message is decoded.
     pub received: Vec<TallyView>,
-    /// Lost, per reason; reasons that never occurred are left out.
+    /// Dropped envelopes, by reason. Zero counts are omitted.
     pub dropped: BTreeMap<String, u64>,
-    /// How often the outgoing link was made: reconnects and one.
+    /// How often the outgoing link was established, including the first time.
     pub connects: u64,
     /// Handshakes that this node refused.
     pub refusals: u64,
-    /// Handshakes of this node that were refused there.
+    /// Handshakes that the peer refused.
     pub refusals_by_it: u64,
-    /// How often it broke the rules.
+    /// Number of protocol violations by the peer.
     pub alarms: u64,
-    /// Bytes that wait for the link.
+    /// Bytes queued for the link.
     pub queued_bytes: u64,
-    /// Whether it is linked in both directions; `None` of a removed node, of this one, and of node 0.
+    /// Whether the peer is connected in both directions. `None` for a removed node, this node and
+    /// node 0.
     pub is_linked: Option<bool>,
 }
 
-/// Counts of all peers.
+/// The counters of all peers.
 #[derive(Debug)]
 pub struct Counters {
     peers: RwLock<BTreeMap<NodeId, Arc<PeerCounters>>>,
-    /// The counts of all nodes that are no peers.
+    /// Shared counters for all nodes that are not peers.
     nobody: Arc<PeerCounters>,
     inboxes: Vec<Name>,
 }
 
-/// Stands for any node that is no peer.
+/// The placeholder id for any node that is not a peer.
 pub const NOBODY: NodeId = NodeId(0);
 
 impl Counters {
@@ -335,19 +337,19 @@ impl Counters {
         counters
     }
 
-    /// Counts for one more peer, if it is new.
+    /// Adds counters for a peer, unless they exist.
     pub(crate) fn add(&self, peer: NodeId) {
         let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
         peers.entry(peer).or_insert_with(|| Arc::new(PeerCounters::new(&self.inboxes)));
     }
 
-    /// The counts of a peer, or those of [`NOBODY`] for any other node.
+    /// Returns a peer's counters, or the counters of [`NOBODY`] for any other node.
     pub fn of(&self, node: NodeId) -> Arc<PeerCounters> {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
         peers.get(&node).unwrap_or(&self.nobody).clone()
     }
 
-    /// Everything, in the order of the nodes.
+    /// Returns a snapshot of all counters, ordered by node.
     pub fn view(&self) -> Vec<PeerView> {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
         let nobody = std::iter::once((&NOBODY, &self.nobody));

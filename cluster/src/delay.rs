@@ -1,4 +1,4 @@
-//! Envelopes that a fault holds back.
+//! Envelopes delayed by fault injection.
 
 use std::{
     cell::{Cell, RefCell},
@@ -11,10 +11,10 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// How much may be held back at once; what comes beyond is lost.
+/// Maximum number of delayed items. Further items are dropped.
 const DELAYED_MAX: usize = 100_000;
 
-/// Things that come out later, in the order of their times.
+/// A queue that releases items in deadline order.
 pub(crate) struct DelayLine<T> {
     waiting: RefCell<BTreeMap<(Instant, u64), T>>,
     next: Cell<u64>,
@@ -26,7 +26,7 @@ impl<T> DelayLine<T> {
         DelayLine { waiting: RefCell::default(), next: Cell::new(0), sooner: Notify::new() }
     }
 
-    /// Holds `thing` back. Gives it back if there is no room.
+    /// Delays `thing`, or returns it if the queue is full.
     pub(crate) fn push(&self, after: Duration, thing: T) -> Result<(), T> {
         let mut waiting = self.waiting.borrow_mut();
         if waiting.len() >= DELAYED_MAX {
@@ -41,7 +41,7 @@ impl<T> DelayLine<T> {
         Ok(())
     }
 
-    /// Lets things out when their time has come, for ever.
+    /// Releases each item at its deadline. Never returns.
     pub(crate) async fn run(&self, release: impl Fn(T)) {
         loop {
             let first = self.waiting.borrow().first_key_value().map(|(key, _)| key.0);

@@ -1,8 +1,8 @@
-//! Faults on purpose: what a network may do to an envelope, per link and direction.
+//! Network fault injection, per link and direction.
 //!
-//! The rules are pure, and serve both the cluster actor and the simulator. Any code that handles an envelope from a to
-//! b looks up the switches of a → b. In a real cluster both ends do, so set a switch at one end only, or it strikes
-//! twice.
+//! The rules are pure, and both the cluster actor and the simulator use them. Any code that handles
+//! an envelope from a to b looks up the switches of a → b. In a real cluster both ends do, so a
+//! switch set at both ends applies twice.
 
 use std::{fmt, time::Duration};
 
@@ -13,30 +13,30 @@ use serde::{Deserialize, Serialize};
 /// A probability of 1.
 pub const PERMILLE_MAX: u64 = 1000;
 
-/// What happens to the envelopes of one direction of one link. The default does nothing.
+/// The faults for one direction of one link. The default injects none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Switches {
-    /// Nothing passes.
+    /// Drops all envelopes.
     pub cut: bool,
-    /// Requests do not pass, answers do: the receiver is deaf, as the labs call it.
+    /// Drops requests but delivers replies. The labs call such a receiver deaf.
     pub deaf: bool,
-    /// So many of a thousand envelopes are lost.
+    /// Probability of dropping an envelope, per mille.
     pub drop_permille: u64,
-    /// So many of a thousand answers are lost: what was asked for has happened.
+    /// Probability of dropping a reply, per mille. The request still takes effect.
     pub reply_loss_permille: u64,
-    /// So many of a thousand envelopes come twice.
+    /// Probability of duplicating an envelope, per mille.
     pub duplicate_permille: u64,
-    /// An envelope takes at least so long, in microseconds. Unequal delays reorder.
+    /// Minimum delay in microseconds. Varying delays reorder envelopes.
     pub delay_us_min: u64,
-    /// And at most so long, in microseconds.
+    /// Maximum delay in microseconds.
     pub delay_us_max: u64,
 }
 
 impl Switches {
-    /// Nothing passes.
+    /// Drops all envelopes.
     pub const CUT: Switches = Switches { cut: true, ..Switches::NONE };
-    /// All passes, once and at once.
+    /// Delivers every envelope once, without delay.
     pub const NONE: Switches = Switches {
         cut: false,
         deaf: false,
@@ -78,21 +78,21 @@ pub struct LinkFaults {
     pub from: NodeId,
     /// The receiver's node.
     pub to: NodeId,
-    /// What happens between them, instead of what holds everywhere.
+    /// The faults for this direction. They override the network-wide ones.
     pub switches: Switches,
 }
 
-/// Why faults make no sense.
+/// An invalid fault configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FaultsError {
-    /// More than all.
+    /// A probability exceeds 1000 per mille.
     Permille {
         /// The switch.
         what: &'static str,
         /// Its value.
         permille: u64,
     },
-    /// The shortest delay is longer than the longest.
+    /// The minimum delay exceeds the maximum.
     Delay {
         /// `delay_us_min`.
         min: u64,
@@ -131,20 +131,20 @@ pub enum Loss {
     Cut,
     /// The receiver is deaf to requests.
     Deaf,
-    /// Rng took it.
+    /// The envelope was dropped at random.
     Dropped,
-    /// Rng took it, and it was an answer.
+    /// A reply was dropped at random.
     ReplyLost,
 }
 
-/// What becomes of an envelope: none, one or two deliveries, each with its delay.
+/// The outcome for an envelope: zero, one or two deliveries, each with a delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is lost.
+    /// The envelope is dropped.
     Lost(Loss),
-    /// It comes after this time.
+    /// The envelope is delivered after this delay.
     Once(Duration),
-    /// It comes twice, after these times.
+    /// The envelope is delivered twice, after these delays.
     Twice(Duration, Duration),
 }
 
@@ -198,7 +198,7 @@ impl Faults {
         Faults::default()
     }
 
-    /// `everywhere` on all links but those named in `links`.
+    /// Applies `everywhere` to all links that `links` does not override.
     pub fn new(everywhere: Switches, mut links: Vec<LinkFaults>) -> Result<Self, FaultsError> {
         everywhere.check()?;
         links.sort_by_key(|link| (link.from, link.to));
@@ -232,29 +232,29 @@ impl Faults {
         }
     }
 
-    /// The direction `from` → `to` is as all others again.
+    /// Removes the override for the direction `from` → `to`.
     pub fn heal(&mut self, from: NodeId, to: NodeId) {
         if let Ok(at) = self.find(from, to) {
             self.links.remove(at);
         }
     }
 
-    /// What holds from `from` to `to`.
+    /// Returns the switches in effect from `from` to `to`.
     pub fn switches(&self, from: NodeId, to: NodeId) -> &Switches {
         self.find(from, to).map_or(&self.everywhere, |at| &self.links[at].switches)
     }
 
-    /// Whether nothing passes from `from` to `to`.
+    /// Returns whether the direction `from` → `to` is cut.
     pub fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
         self.switches(from, to).cut
     }
 
-    /// Whether there are none at all.
+    /// Returns whether no faults are set.
     pub fn is_none(&self) -> bool {
         self.links.is_empty() && self.everywhere == Switches::NONE
     }
 
-    /// Decides on one envelope. A link without faults draws no chance.
+    /// Decides the outcome for one envelope. A link without faults consumes no random numbers.
     pub fn decide(&self, from: NodeId, to: NodeId, class: Class, rng: &mut Rng) -> Verdict {
         let switches = self.switches(from, to);
         let mut strikes = |permille: u64| permille > 0 && rng.permille(permille);

@@ -1,4 +1,4 @@
-//! What crosses a connection: frames, as bytes. Pure: no socket is read or written here.
+//! Encodes and decodes the frames of a connection. This module does no I/O.
 //!
 //! ```text
 //!   frame    length: u32    body: `length` bytes                       (all little endian)
@@ -10,15 +10,15 @@
 //!   Commits  6  count: u64
 //! ```
 //!
-//! The version in the header is the oldest protocol that the sender understands. The newest one is a field
-//! of its Hello or Welcome, and the link speaks the lower one of the two. Protocol 6 has no such field: it
-//! skips names that it does not know.
+//! The version in the header is the oldest protocol that the sender supports. The newest is a field
+//! of its Hello or Welcome, and the link uses the lower of the two nodes' newest protocols.
+//! Protocol 6 lacks this field and ignores unknown fields.
 //!
-//! # What always holds
-//! FRAME-1. A length above the reader's bound is refused before anything is allocated for it.
-//! FRAME-2. The first byte, the magic and the version of a handshake frame, and the whole of `Refuse`,
-//!     stay where they are in every version, so that two versions can tell each other apart.
-//! FRAME-3. Memory grows with what has arrived, never with what was announced.
+//! # Invariants
+//! FRAME-1. A length above the reader's limit is rejected before any allocation.
+//! FRAME-2. The first byte, the magic and the version of a handshake frame, and all of `Refuse`,
+//!     have the same layout in every version, so nodes can detect a version mismatch.
+//! FRAME-3. Memory use grows with the bytes received, never with the announced length.
 
 use std::fmt;
 
@@ -29,22 +29,22 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::lineage::History;
 
-/// What a connection of ours begins with, after the length and the kind.
+/// The magic bytes of a connection's first frame, after the length and the kind.
 pub const MAGIC: [u8; 4] = *b"QRT1";
-/// The longest body of a frame, unless a node is told otherwise.
+/// Default maximum size of a frame body.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
-/// The longest body of a frame before the handshake.
+/// Maximum size of a frame body before the handshake.
 pub const HELLO_BYTES_MAX: usize = 4 << 10;
-/// What an envelope's frame holds besides its message, its length included.
+/// Bytes that a frame adds to an envelope's message, including the length prefix.
 pub const ENVELOPE_OVERHEAD: usize = LENGTH_BYTES + ENVELOPE_HEADER_BYTES;
 
 const LENGTH_BYTES: usize = 4;
 const NAME_BYTES: usize = 9;
 const ENVELOPE_HEADER_BYTES: usize = 2 + 2 * NAME_BYTES;
 const OPENING_HEADER_BYTES: usize = 1 + MAGIC.len() + 2;
-/// How much is read at once, and how much room an idle connection keeps.
+/// Maximum size of one read, and the buffer space that an idle connection keeps.
 const READ_BYTES_MAX: usize = 256 << 10;
-/// A reason longer than this is cut.
+/// Maximum length of a refusal reason. Longer reasons are truncated.
 const REASON_BYTES_MAX: usize = 2 << 10;
 
 const HELLO: u8 = 1;
@@ -57,68 +57,70 @@ const COMMITS: u8 = 6;
 /// The first frame of a connection, from the node that opened it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The cluster that it belongs to.
+    /// The caller's cluster.
     pub cluster_id: String,
     /// The caller.
     pub from: Member,
-    /// Whether its directory was made when the cluster was formed: see [`crate::handshake`].
+    /// Whether the caller's directory was created when the cluster was formed. See
+    /// [`crate::handshake`].
     pub founder: bool,
-    /// The node that it wants to reach.
+    /// The node that the caller wants to reach.
     pub to: NodeId,
-    /// The newest protocol that it speaks.
+    /// The newest protocol that the caller supports.
     #[serde(default = "oldest")]
     pub protocol: Protocol,
-    /// Its process and the past of its directory, from protocol 11 on.
+    /// The caller's process id and directory history, since protocol 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<History>,
 }
 
-/// What a node speaks that does not say what.
+/// Returns the protocol assumed for a node that announces none.
 fn oldest() -> Protocol {
     Protocol::OLDEST
 }
 
-/// The answer to a [`Hello`] that is taken: envelopes may come.
+/// The reply that accepts a [`Hello`]. The caller may then send envelopes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
     /// The cluster that the answering node belongs to.
     pub cluster_id: String,
     /// The node that answers.
     pub from: Member,
-    /// Whether its directory was made when the cluster was formed.
+    /// Whether the responder's directory was created when the cluster was formed.
     pub founder: bool,
-    /// The newest protocol that it speaks.
+    /// The newest protocol that the responder supports.
     #[serde(default = "oldest")]
     pub protocol: Protocol,
-    /// Its process and the past of its directory, from protocol 11 on.
+    /// The responder's process id and directory history, since protocol 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<History>,
 }
 
-/// The answer to a Hello from a directory that lacks what it has confirmed.
+/// The reply to a Hello from a directory that lacks commits it once confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outdated {
-    /// The node that answers. The caller checks it too: directories that have run apart refuse each other.
+    /// The responder. The caller checks it too, because diverged directories refuse each other.
     pub by: Welcome,
-    /// A majority goes on without the caller's directory.
+    /// Whether a majority continues without the caller's directory.
     pub is_expelled: bool,
 }
 
-/// A frame that has come. Borrowed from the bytes it came in.
+/// A decoded frame that borrows from the receive buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
-    /// Somebody wants to send envelopes.
+    /// Opens a handshake.
     Hello(Hello),
-    /// It may.
+    /// Accepts a handshake.
     Welcome(Welcome),
-    /// It may not.
+    /// Refuses a handshake.
     Refuse {
-        /// Both values that do not fit, and what to do.
+        /// The two mismatched values and the remedy.
         reason: String,
     },
-    /// It may not: its directory lacks what it has confirmed.
+    /// Refuses a caller whose directory lacks commits it once confirmed.
     Outdated(Outdated),
-    /// The sender's journals have so many durable commits. It comes before the envelopes that rest on them.
+    /// The number of durable commits in the sender's journals. It precedes the envelopes that
+    /// depend on those commits.
     Commits(u64),
     /// A message for an actor.
     Envelope {
@@ -134,7 +136,7 @@ pub enum Frame<'a> {
 }
 
 impl Frame<'_> {
-    /// What kind it is, for a log.
+    /// Returns the name of the frame's kind, for logging.
     pub fn kind(&self) -> &'static str {
         match self {
             Frame::Hello(_) => "Hello",
@@ -147,29 +149,29 @@ impl Frame<'_> {
     }
 }
 
-/// Why bytes are not a frame. None of them can be read past: the connection is to be closed.
+/// A frame decoding error. All are unrecoverable, so the caller must close the connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FrameError {
-    /// More is announced than is allowed.
+    /// The announced length exceeds the maximum.
     TooLong {
-        /// The length that is announced.
+        /// The announced length.
         announced: usize,
-        /// The length that is allowed.
+        /// The maximum length.
         max: usize,
     },
-    /// The body ends before the frame does.
+    /// The body is too short for the frame.
     Truncated,
-    /// No frame begins with this byte.
+    /// The frame kind is unknown.
     UnknownKind(u8),
-    /// No role has this number.
+    /// The role number is unknown.
     UnknownRole(u8),
-    /// No class has this number.
+    /// The class number is unknown.
     UnknownClass(u8),
-    /// A handshake without the magic.
+    /// The handshake has the wrong magic bytes.
     Magic([u8; 4]),
-    /// A handshake of a node that understands only newer or only older protocols.
+    /// The peer supports only newer or only older protocols.
     Version(u16),
-    /// A handshake that is not what its version says it is.
+    /// The handshake does not match the format of its version.
     Unreadable(String),
 }
 
@@ -207,7 +209,7 @@ pub fn encode_welcome(welcome: &Welcome, out: &mut Vec<u8>) {
     encode_opening(WELCOME, welcome, out);
 }
 
-/// Appends the frame of a refusal. A very long reason is cut.
+/// Appends a refusal frame. A very long reason is truncated.
 pub fn encode_refuse(reason: &str, out: &mut Vec<u8>) {
     encode_opening(REFUSE, &cut(reason, REASON_BYTES_MAX), out);
 }
@@ -224,7 +226,7 @@ pub fn encode_commits(commits: u64, out: &mut Vec<u8>) {
     out.put_u64_le(commits);
 }
 
-/// The beginning of a text, at most `bytes_max` long.
+/// Truncates `text` to at most `bytes_max` bytes, at a character boundary.
 pub(crate) fn cut(text: &str, bytes_max: usize) -> &str {
     let mut end = bytes_max.min(text.len());
     while !text.is_char_boundary(end) {
@@ -319,7 +321,7 @@ fn role_of(number: u8) -> Result<Role, FrameError> {
     })
 }
 
-/// The length announced by the first bytes of a frame, once they are there and if it is allowed.
+/// Parses and validates a frame's length prefix. Returns `None` if the prefix is incomplete.
 fn announced(bytes: &[u8], max: usize) -> Result<Option<usize>, FrameError> {
     let Some(length) = bytes.first_chunk() else { return Ok(None) };
     let announced = u32::from_le_bytes(*length) as usize;
@@ -330,7 +332,7 @@ fn announced(bytes: &[u8], max: usize) -> Result<Option<usize>, FrameError> {
     }
 }
 
-/// Reads the body of a frame.
+/// Decodes a frame body.
 pub fn decode_body(body: &[u8]) -> Result<Frame<'_>, FrameError> {
     match body.first() {
         None => Err(FrameError::Truncated),
@@ -390,10 +392,10 @@ fn get_name(header: &mut &[u8]) -> Result<Name, FrameError> {
     Ok(Name::new(NodeId(header.get_u32_le()), group, role))
 }
 
-/// Bytes of a connection, as they come, and the frames in them.
+/// Buffers a connection's incoming bytes and splits them into frames.
 pub struct Decoder {
     bytes: BytesMut,
-    /// How many bytes at the front belong to the frame that was given out last.
+    /// Length of the last returned frame, which is still at the front of the buffer.
     taken: usize,
     body_bytes_max: usize,
 }
@@ -404,26 +406,26 @@ impl Decoder {
         Decoder { bytes: BytesMut::new(), taken: 0, body_bytes_max }
     }
 
-    /// From now on, bodies of up to `body_bytes_max` are taken.
+    /// Sets the maximum body size.
     pub fn allow(&mut self, body_bytes_max: usize) {
         self.body_bytes_max = body_bytes_max;
     }
 
-    /// Room for the next read, never empty. Bounded, whatever is announced (FRAME-3). To be called when
-    /// [`Decoder::next_frame`] has answered `None`.
+    /// Returns non-empty buffer space for the next read, bounded regardless of the announced length
+    /// (FRAME-3). Call it after [`Decoder::next_frame`] has returned `None`.
     pub fn room(&mut self) -> Limit<&mut BytesMut> {
         self.drop_taken();
         if self.bytes.is_empty() && self.bytes.capacity() > 4 * READ_BYTES_MAX {
             self.bytes = BytesMut::new();
         }
-        // What is held is less than one whole frame.
+        // The buffer holds less than one complete frame.
         let missing = (LENGTH_BYTES + self.body_bytes_max).saturating_sub(self.bytes.len());
         let room = missing.clamp(1, READ_BYTES_MAX);
         self.bytes.reserve(room);
         (&mut self.bytes).limit(room)
     }
 
-    /// The next whole frame, if it is there.
+    /// Returns the next frame, if it is complete.
     pub fn next_frame(&mut self) -> Result<Option<Frame<'_>>, FrameError> {
         self.drop_taken();
         let Some(length) = announced(&self.bytes, self.body_bytes_max)? else { return Ok(None) };
@@ -435,7 +437,7 @@ impl Decoder {
         decode_body(&self.bytes[LENGTH_BYTES..end]).map(Some)
     }
 
-    /// How many bytes wait for the rest of their frame.
+    /// Returns the number of buffered bytes not yet returned as a frame.
     pub fn held(&self) -> usize {
         self.bytes.len() - self.taken
     }

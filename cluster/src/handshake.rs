@@ -1,24 +1,25 @@
-//! The rules of the handshake: which nodes may exchange envelopes. They use no sockets.
+//! The handshake rules, which decide whether two nodes may exchange envelopes. They do no I/O.
 //!
 //! ```text
-//!   dialler                    listener
-//!      | -- Hello {cluster, from, to} --> |   my cluster? me? a node I know? in the life I know?
-//!      |                                  |   a life not known yet is pinned: waits for the disk
-//!      | <- Welcome {cluster, from} ----- |   or Refuse {reason}, and the connection is closed
-//!      |   the same questions             |
-//!      | -- Envelope, Envelope ... ---------> |
+//!   dialler                            listener
+//!      | -- Hello {cluster, from, to} --> |   checks cluster, target, peer list and incarnation
+//!      |                                  |   pins a new incarnation and waits for the disk
+//!      | <- Welcome {cluster, from} ----- |   or sends Refuse {reason} and closes the connection
+//!      |   runs the same checks           |
+//!      | -- Envelope, Envelope ... -----> |
 //! ```
 //!
-//! A founder's directory was made when the cluster was formed. Its node promises and votes under its plain number
-//! (`NodeId::life` 0), so each number may have only one such directory. Pins ensure that. A later directory starts
-//! empty, and gets a unique name from its group. It needs no pin.
+//! A founder's directory was created when the cluster was formed. Its node promises and votes under
+//! its plain number (`NodeId::life` 0), so each number may have only one such directory. Pins
+//! enforce this. A later directory starts empty and gets a unique name from its group, so it needs
+//! no pin.
 //!
-//! # What always holds
-//! HANDSHAKE-1. A founder is heard only in its pinned incarnation. No other directory's engine is heard under the
-//!     node's plain number.
-//! HANDSHAKE-2. A pin is durable before the first handshake that rests on it is complete; a node has one
-//!     pin, and a pin that has been asked to be saved is never taken back.
-//! HANDSHAKE-3. A refusal names both values that do not fit, and what to do about it.
+//! # Invariants
+//! HANDSHAKE-1. A founder is accepted only with its pinned incarnation. No other directory's engine
+//!     may send under the node's plain number.
+//! HANDSHAKE-2. A pin is durable before any handshake that depends on it completes. A node has one
+//!     pin, which is never withdrawn once its save has been requested.
+//! HANDSHAKE-3. A refusal names both mismatched values and the remedy.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -29,19 +30,19 @@ use crate::{
     lineage::Mismatch,
 };
 
-/// Longer names of clusters are cut in texts.
+/// Maximum length of a cluster id in messages. Longer ids are truncated.
 const CLUSTER_ID_SHOWN_MAX: usize = 100;
 
 /// This node's identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Its cluster.
+    /// The cluster id.
     pub cluster_id: String,
-    /// Itself.
+    /// This node and its incarnation.
     pub me: Member,
-    /// Whether its directory was made when the cluster was formed.
+    /// Whether this node's directory was created when the cluster was formed.
     pub founder: bool,
-    /// The newest protocol that it speaks.
+    /// The newest supported protocol.
     pub protocol: Protocol,
 }
 
@@ -49,14 +50,14 @@ pub struct Identity {
 /// says "you" or "I".
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// No protocol that both know.
+    /// The nodes have no protocol in common.
     Version {
         /// The refusing node.
         at: NodeId,
-        /// The oldest that the other side speaks.
+        /// The oldest protocol that the other side supports.
         theirs: u16,
     },
-    /// Another cluster.
+    /// The cluster ids differ.
     Cluster {
         /// The refusing node.
         at: NodeId,
@@ -67,7 +68,7 @@ pub enum Refusal {
         /// Its cluster.
         theirs: String,
     },
-    /// The node at this address is not the one that was meant.
+    /// The node at this address is not the intended one.
     OtherNode {
         /// The node at the address.
         found: NodeId,
@@ -81,13 +82,13 @@ pub enum Refusal {
         /// The refused member.
         from: Member,
     },
-    /// A node in another life than the one that is pinned for it.
+    /// The node's incarnation differs from the pinned one.
     OtherLife {
         /// The refusing node.
         at: NodeId,
         /// The refused member.
         from: Member,
-        /// The life that is pinned.
+        /// The pinned incarnation.
         pinned: Incarnation,
     },
     /// A copy of a member's directory.
@@ -96,28 +97,28 @@ pub enum Refusal {
         at: NodeId,
         /// The node that is refused.
         from: NodeId,
-        /// What gives it away.
+        /// The evidence that the directory is a copy.
         mismatch: Mismatch,
     },
-    /// A connection that is not encrypted, where it has to be.
+    /// Encryption is required, but the connection is plaintext.
     NotEncrypted {
         /// The refusing node.
         at: NodeId,
         /// The refused member.
         from: Member,
     },
-    /// The certificate of another node.
+    /// The certificate belongs to another node.
     OtherCertificate {
         /// The refusing node.
         at: NodeId,
         /// The refused member.
         from: Member,
     },
-    /// Not a handshake.
+    /// The received data is not a handshake.
     Garbled {
         /// The refusing node.
         at: NodeId,
-        /// What came.
+        /// A description of the received data.
         what: String,
     },
 }
@@ -185,7 +186,7 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// What is wrong with a directory that has another past than a node remembers.
+/// Returns the error text for a directory whose history differs from the one that `at` recorded.
 pub(crate) fn outdated(at: NodeId, from: NodeId) -> String {
     format!(
         "the directory of {from} is an older copy, or has run in another cluster: it lacks what {from} has confirmed to {at}"
@@ -195,7 +196,7 @@ pub(crate) fn outdated(at: NodeId, from: NodeId) -> String {
 impl std::error::Error for Refusal {}
 
 impl Refusal {
-    /// The refusal of something that is not a frame of a handshake.
+    /// Converts an error in a handshake frame into a refusal.
     pub fn of_frame(at: NodeId, error: FrameError) -> Refusal {
         match error {
             FrameError::Version(theirs) => Refusal::Version { at, theirs },
@@ -204,31 +205,31 @@ impl Refusal {
     }
 }
 
-/// How a node that may come in stands with the disk.
+/// Whether an accepted node's pin is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pinned {
-    /// Its life is pinned and durable: the handshake may complete.
+    /// The pin is durable, so the handshake may complete.
     Saved,
-    /// Its life has to be saved first.
+    /// The pin must be saved first.
     Unsaved,
 }
 
-/// Which life of each node is heard.
+/// The accepted incarnation of each node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pins {
     saved: BTreeMap<NodeId, Incarnation>,
-    /// Met, and perhaps on their way to the disk.
+    /// Pins that are not yet known to be durable.
     asked: BTreeMap<NodeId, Incarnation>,
 }
 
 impl Pins {
-    /// The pins that are durable.
+    /// Creates the set from the durable pins.
     pub fn new(saved: BTreeMap<NodeId, Incarnation>) -> Self {
         Pins { saved, asked: BTreeMap::new() }
     }
 
-    /// Compares a member with the pin of its node, which is made if there is none. `Err` has the
-    /// life that is pinned.
+    /// Compares a member with its node's pin, and creates the pin if it is missing. `Err` holds the
+    /// pinned incarnation.
     pub fn check(&mut self, member: Member) -> Result<Pinned, Incarnation> {
         if let Some(&saved) = self.saved.get(&member.node) {
             return if saved == member.incarnation { Ok(Pinned::Saved) } else { Err(saved) };
@@ -237,13 +238,14 @@ impl Pins {
         if asked == member.incarnation { Ok(Pinned::Unsaved) } else { Err(asked) }
     }
 
-    /// Everything that has to be on the disk, the durable pins included.
+    /// Returns all pins to write to disk, including the durable ones.
     pub fn to_save(&self) -> Vec<Member> {
         let all = self.saved.iter().chain(&self.asked);
         all.map(|(&node, &incarnation)| Member { node, incarnation }).collect()
     }
 
-    /// These are durable. Answers those that contradict what was asked for: nobody here did.
+    /// Marks these pins as durable. Returns any that conflict with existing pins; this node never
+    /// requested them.
     pub fn on_saved(&mut self, members: Vec<Member>) -> Vec<Member> {
         let strange = |pins: &mut Pins, member: &Member| match pins.check(*member) {
             Ok(_) => {
@@ -257,7 +259,7 @@ impl Pins {
     }
 }
 
-/// The listener's judgement. `known` says whether a node is in the list of peers.
+/// Validates a Hello on the listening side. `known` returns whether a node is a peer.
 pub fn judge_hello(
     identity: &Identity,
     known: impl Fn(NodeId) -> bool,
@@ -275,7 +277,7 @@ pub fn judge_hello(
     right_life(at, pins, hello.from, hello.founder)
 }
 
-/// The dialler's judgement; it meant to reach `wanted`.
+/// Validates a Welcome on the dialling side. `wanted` is the node that was dialled.
 pub fn judge_welcome(
     identity: &Identity,
     wanted: NodeId,

@@ -1,4 +1,4 @@
-//! What the actor and its tasks share, on their one thread.
+//! State shared by the actor and its tasks, which all run on one thread.
 
 use std::{
     cell::{Cell, RefCell},
@@ -32,8 +32,8 @@ use crate::{
     queue::Queue,
 };
 
-/// What outlives a crash of the actor: what is durable elsewhere (pins, and which have been asked
-/// for), what an operator has set (faults), and what others have been told and believe.
+/// State that survives an actor crash: durable and pending pins, the operator's faults, and the
+/// peer states reported to subscribers.
 pub(crate) struct LastingState {
     pub(crate) pins: RefCell<Pins>,
     pub(crate) copies: Copies,
@@ -44,7 +44,7 @@ pub(crate) struct LastingState {
     pub(crate) life: Cell<u64>,
 }
 
-/// An envelope that a fault holds back.
+/// An envelope delayed by fault injection.
 pub(crate) enum Delayed {
     Out(Envelope),
     In { from: Name, to: Name, body: Bytes },
@@ -55,11 +55,11 @@ pub(crate) enum Delayed {
 struct Guests {
     /// Connections before their handshakes, oldest first.
     strangers: BTreeMap<u64, AbortHandle>,
-    /// The one connection of each peer that may bring envelopes.
+    /// The one connection per peer that may deliver envelopes.
     admitted: BTreeMap<NodeId, (u64, AbortHandle)>,
 }
 
-/// One life of the actor: all that ends when it crashes.
+/// The state of one run of the actor. A crash discards it.
 pub(crate) struct Hub {
     pub(crate) life: u64,
     pub(crate) name: Name,
@@ -119,14 +119,14 @@ impl Hub {
         self.identity.me.node
     }
 
-    /// A chance of its own for a task.
+    /// Returns a separate random number generator for a task.
     pub(crate) fn rng(&self) -> Rng {
         Rng::new(self.rng.borrow_mut().number())
     }
 
     // Peers.
 
-    /// The queue of a link; `None` if the node is no peer.
+    /// Returns a link's queue, or `None` if the node is not a peer.
     pub(crate) fn queue(&self, peer: NodeId) -> Option<Rc<Queue>> {
         self.queues.borrow().get(&peer).cloned()
     }
@@ -136,7 +136,7 @@ impl Hub {
         self.queues.borrow().contains_key(&peer)
     }
 
-    /// Where a peer is. True if it was none before: its link has to be kept from now on.
+    /// Adds or updates a peer. Returns true if it is new; the caller must then start its link task.
     pub(crate) fn set_peer(&self, peer: &Peer) -> bool {
         if let Some(queue) = self.queue(peer.node) {
             queue.set(peer);
@@ -148,9 +148,9 @@ impl Hub {
         true
     }
 
-    // Out.
+    // Sending.
 
-    /// Takes an envelope of this node.
+    /// Sends an envelope from a local actor.
     pub(crate) fn post(&self, envelope: Envelope) {
         let (from, to) = (envelope.from.node.home(), envelope.to.node.home());
         let counters = self.counters.of(to);
@@ -195,7 +195,7 @@ impl Hub {
         faults.decide(from, to, class, &mut self.rng.borrow_mut())
     }
 
-    /// An envelope has been held back long enough.
+    /// Forwards an envelope whose delay has expired.
     pub(crate) fn release(&self, delayed: Delayed) {
         match delayed {
             Delayed::Out(envelope) => {
@@ -209,9 +209,9 @@ impl Hub {
         }
     }
 
-    // In.
+    // Receiving.
 
-    /// Takes an envelope that came over a connection of `peer`. False if it could not be read.
+    /// Handles an envelope received from `peer`. Returns false if it cannot be decoded.
     pub(crate) fn receive(
         &self,
         peer: NodeId,
@@ -239,7 +239,7 @@ impl Hub {
         readable
     }
 
-    /// Puts a message into its mailbox. False if it could not be read.
+    /// Delivers a message to its mailbox. Returns false if it cannot be decoded.
     fn deliver(&self, peer: NodeId, from: Name, to: Name, body: &[u8]) -> bool {
         let counters = self.counters.of(peer);
         let Some(inbox) = self.inboxes.get(&to) else {
@@ -261,21 +261,21 @@ impl Hub {
 
     // Handshakes.
 
-    /// Waits until a handshake may complete, having its pin saved if need be.
+    /// Waits until a handshake may complete, and saves its pin if necessary.
     pub(crate) async fn pinned(
         &self,
         judge: impl Fn(&mut Pins) -> Result<Pinned, Refusal>,
     ) -> Result<(), Refusal> {
         let mut asked = false;
         loop {
-            // Made before the look, so that no change is missed.
+            // Subscribe before checking, so that no change is missed.
             let changed = self.pins_changed.notified();
             let verdict = judge(&mut self.kept.pins.borrow_mut())?;
             if verdict == Pinned::Saved {
                 return Ok(());
             }
             if !asked {
-                // Each handshake asks for itself: the answer to an earlier one may be lost.
+                // Each handshake requests its own save, because an earlier reply may be lost.
                 asked = true;
                 let wanted = self.kept.pins.borrow().to_save();
                 self.save_pins.send(self.name, wanted);
@@ -284,7 +284,7 @@ impl Hub {
         }
     }
 
-    /// Whether this node is linked with a majority without that one.
+    /// Returns whether this node is connected to a majority that excludes `node`.
     pub(crate) fn may_expel(&self, node: NodeId) -> bool {
         let (peers, up) = (self.kept.peers.borrow(), self.kept.told_up.borrow());
         let members = peers.values().filter(|peer| !peer.removed);
@@ -292,7 +292,7 @@ impl Hub {
         lineage::may_expel(linked.count(), members.count() + 1)
     }
 
-    /// Tells new commits over links that carry nothing else, and saves those of the others.
+    /// Periodically reports new commits on idle links and saves the peers' commit counts.
     pub(crate) async fn report_commits(self: Rc<Self>) {
         loop {
             tokio::time::sleep(REPORT_INTERVAL).await;
@@ -308,7 +308,8 @@ impl Hub {
         self.connections.get()
     }
 
-    /// Lets a stranger in. If there are too many, the one that has been idling for longest goes.
+    /// Registers a connection with a pending handshake. Closes the oldest one if there are too
+    /// many.
     pub(crate) fn admit(&self, connection: u64, task: AbortHandle) {
         let mut guests = self.guests.borrow_mut();
         guests.strangers.insert(connection, task);
@@ -322,7 +323,8 @@ impl Hub {
         }
     }
 
-    /// A connection has completed its handshake, and replaces the peer's former one. False if it was just closed.
+    /// Replaces a peer's connection with one that completed its handshake. Returns false if the new
+    /// one was just closed.
     pub(crate) fn accept_peer(&self, connection: u64, peer: NodeId) -> bool {
         let mut guests = self.guests.borrow_mut();
         let Some(task) = guests.strangers.remove(&connection) else { return false };
@@ -335,7 +337,7 @@ impl Hub {
         true
     }
 
-    /// An accepted connection is gone.
+    /// Unregisters a closed incoming connection.
     pub(crate) fn leave(&self, connection: u64, peer: Option<NodeId>) {
         let mut guests = self.guests.borrow_mut();
         guests.strangers.remove(&connection);
@@ -347,7 +349,7 @@ impl Hub {
         }
     }
 
-    // What is said.
+    // Events and logging.
 
     pub(crate) fn tell(
         &self,
@@ -367,13 +369,13 @@ impl Hub {
         }
     }
 
-    /// A peer did what no correct peer does.
+    /// Counts and logs a protocol violation by a peer.
     pub(crate) fn alarm(&self, peer: NodeId, text: String) {
         self.counters.of(peer).alarm();
         self.complain(peer, text);
     }
 
-    /// Runs a task of this life; a panic of it becomes one of the actor.
+    /// Spawns a task for this run of the actor. A panic in the task propagates to the actor.
     pub(crate) fn launch(
         self: &Rc<Self>,
         tasks: &mut JoinSet<()>,

@@ -1,4 +1,4 @@
-//! The actors of a node that others may send to.
+//! The registry of local actors that other nodes may send to.
 
 use std::{
     collections::BTreeMap,
@@ -8,12 +8,12 @@ use std::{
 use quorate_protocol::Name;
 use quorate_runtime::Inbox;
 
-/// The actors of a node that others may send to. More may come, when a group takes the node in.
+/// The local actors that other nodes may send to. The set grows when the node joins a group.
 #[derive(Clone, Default)]
 pub struct Inboxes(Arc<Mutex<BTreeMap<Name, Arc<dyn Inbox>>>>);
 
 impl Inboxes {
-    /// Lets others send to these too.
+    /// Registers more inboxes.
     pub fn open(&self, inboxes: impl IntoIterator<Item = (Name, Arc<dyn Inbox>)>) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(inboxes);
     }

@@ -1,35 +1,34 @@
-//! The cluster actor: turns names into mailboxes on other nodes, over TCP.
+//! The cluster actor: delivers messages to named actors on other nodes over TCP.
 //!
 //! ```text
 //!   actor --Envelope--> cluster (n1) ==== TCP: n1's link to n2 ====> cluster (n2) --> actor's Inbox
 //!   actor <---------- cluster (n1) <=== TCP: n2's link to n1 ===== cluster (n2)
 //! ```
 //!
-//! It hears [`Message::Send`] from every actor of its node, through [`ClusterHandle`], and puts what comes from other
-//! nodes straight into the mailboxes of their receivers. It sends [`PeerEvent`]s to its subscribers, and has pins
-//! saved.
+//! Local actors send it [`Message::Send`] through [`ClusterHandle`]. It puts messages from other
+//! nodes directly into their receivers' mailboxes. It also sends [`PeerEvent`]s to subscribers and
+//! requests saves of the pins.
 //!
-//! Each node keeps one connection to each other node, and only sends on it; what is answered
-//! comes over the other's own. Sending never waits: what does not fit is dropped and counted, and
-//! the protocols above ask again. Nodes may be added, move and be removed at any time
-//! ([`Message::Peers`]).
+//! Each node keeps one send-only connection to each peer. Replies arrive over the peer's own
+//! connection. Sending never blocks: excess envelopes are dropped and counted, and the higher-level
+//! protocols retry. Nodes may be added, moved and removed at any time ([`Message::Peers`]).
 //!
-//! # What always holds
-//! CLUSTER-1. Envelopes from one actor to another over one connection arrive in the order in which they
-//!     were sent; a peer has one connection at a time that is heard, and a new one ends the old.
-//! CLUSTER-2. An envelope from a node comes from its pinned incarnation, and the pin was durable before
-//!     ([`handshake`]). It does not come from a copy of that directory ([`lineage`]).
-//! CLUSTER-3. An envelope's sender lives on the node whose connection it came over.
-//! CLUSTER-4. Every queue is bounded, in bytes and in number ([`Bounds`]); what is beyond is dropped and counted
-//!     ([`Counters`]). A connection before its handshake holds a few KiB for a few seconds.
-//! CLUSTER-5. A crash of the actor costs its connections and what they held, never its port: the others are told
-//!     `Down`, and then `Up` after the next handshake.
-//! CLUSTER-6. Without faults set, faults draw no chance and take no time.
+//! # Invariants
+//! CLUSTER-1. Envelopes from one actor to another over one connection arrive in the order sent. A
+//!     peer has one active incoming connection, and a new one closes the old.
+//! CLUSTER-2. An envelope from a node comes from its pinned incarnation, whose pin is already
+//!     durable ([`handshake`]). It does not come from a copy of that directory ([`lineage`]).
+//! CLUSTER-3. An envelope's sender runs on the node whose connection delivered it.
+//! CLUSTER-4. Every queue is bounded in bytes and in length ([`Bounds`]). The excess is dropped and
+//!     counted ([`Counters`]). A connection before its handshake holds a few KiB for a few seconds.
+//! CLUSTER-5. An actor crash loses the connections and their queued data, but never the port.
+//!     Subscribers receive `Down`, and then `Up` after the next handshake.
+//! CLUSTER-6. With no faults set, fault injection consumes no random numbers and adds no delay.
 //!
-//! # Deliberately missing
-//! - Delivery is not promised, and nothing is sent again: that is the protocols' business.
-//! - A pin proves nothing about a forger. Certificates do, where links have to be encrypted
-//!   ([`Config::encryption`]); elsewhere the node port belongs in a network of its own.
+//! # Non-goals
+//! - Reliable delivery. The higher-level protocols handle retransmission.
+//! - Authentication by pins. Only certificates authenticate peers, when encryption is required
+//!   ([`Config::encryption`]). Otherwise the node port belongs on a private network.
 
 mod accept;
 mod actor;

@@ -1,19 +1,25 @@
-//! Tells a member's directory from copies of it. Pure: no socket or file is touched here.
+//! Distinguishes a member's directory from copies of it. This module does no I/O.
 //!
-//! A copy has the cluster id and the incarnation of its original, so pins cannot tell the two apart. Two other things can:
+//! A copy has the cluster id and the incarnation of its original, so pins cannot detect it. Two
+//! other properties can:
 //!
-//! - **Its place.** Each process draws an id. A node hears only the process that it reaches itself at the member's address.
-//!   A copy that runs elsewhere may call the original's nodes, but they never call it.
-//! - **Its past.** A directory lists its runs, each with the number of journal commits that it had at its start. A node
-//!   remembers in which run it has last heard each member, and after how many commits. A directory whose history does
-//!   not pass through that point has forgotten votes: it is an older copy, or it has gone on in another cluster.
+//! - **Location.** Each process picks a random id. A node accepts only the process that it reaches
+//!   at the member's address. A copy that runs elsewhere may dial the original cluster's nodes, but
+//!   they never dial it.
+//! - **History.** A directory lists its runs, each with the journal commit count at its start. A
+//!   node records the last run and commit count that each member reported. A directory whose
+//!   history does not include that point has lost votes: it is an older copy, or it has run in
+//!   another cluster.
 //!
 //! # Invariants
-//! LINEAGE-1. A node hears only the process that has last answered at a member's address.
-//! LINEAGE-2. A node neither hears nor speaks to a directory that lacks a commit which the node remembers of it.
-//! LINEAGE-3. Runs and commits are durable before they are told, so a directory that was never copied is never refused.
-//! LINEAGE-4. Only a node that is linked with a majority tells another one to give up its directory. So a stray copy
-//!     cannot drive out the members of the original.
+//! LINEAGE-1. A node accepts messages only from the process that last answered at a member's
+//!     address.
+//! LINEAGE-2. A node exchanges no messages with a directory that lacks a commit which the node
+//!     recorded for it.
+//! LINEAGE-3. Runs and commits are durable before they are reported, so a directory that was never
+//!     copied is never refused.
+//! LINEAGE-4. Only a node connected to a majority tells another node to give up its directory. A
+//!     stray copy therefore cannot expel members of the original cluster.
 
 use std::collections::BTreeMap;
 
@@ -25,25 +31,25 @@ use serde::{Deserialize, Serialize};
 
 /// The format of the file that this version writes, and the newest that it reads.
 pub const LINEAGE_FORMAT: u32 = 1;
-/// A directory lists so many of its last runs.
+/// Maximum number of recent runs that a directory lists.
 const RUNS_MAX: usize = 32;
 
 /// A point in the history of a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Point {
-    /// Which run, from 1.
+    /// The run number, starting at 1.
     run: u64,
-    /// The id of the process that began it.
+    /// The id of the process that started the run.
     process: u64,
     /// Durable commits of all journals together.
     commits: u64,
 }
 
-/// What a process tells of itself in a handshake.
+/// The process id and directory history that a node sends in a handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     process: u64,
-    /// Where the last runs of its directory began, the newest last.
+    /// The start points of the directory's recent runs, oldest first.
     starts: Vec<Point>,
 }
 
@@ -57,22 +63,23 @@ impl History {
     }
 }
 
-/// Why a process is not heard.
+/// The reason why a process is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mismatch {
-    /// It is not the one that has answered at the member's address.
+    /// The process is not the one that answered at the member's address.
     Place,
-    /// Its directory lacks something that the member has confirmed.
+    /// The process's directory lacks data that the member has confirmed.
     Past,
 }
 
-/// The history of this directory, and what it remembers of the others.
+/// The history of this directory and the last known position of each peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
     history: History,
-    /// The last point at which each directory was heard.
+    /// The last point that each peer's directory reported.
     peers: BTreeMap<Member, Point>,
-    /// The process that has last answered at each node's address, and whether it has been heard since.
+    /// The process that last answered at each node's address, and whether it has connected back
+    /// since.
     reached: BTreeMap<NodeId, (u64, bool)>,
 }
 
@@ -84,14 +91,15 @@ struct File {
 }
 
 impl Lineage {
-    /// A process with this random id opens the directory. It goes on in the last run until [`Lineage::with_run`].
+    /// Sets the random id of the process that opens the directory. The last run continues until
+    /// [`Lineage::with_run`].
     pub fn opened_by(mut self, process: u64) -> Lineage {
         self.history.process = process;
         self.reached.clear();
         self
     }
 
-    /// The same in a new run, which begins after so many commits. Save it before it is used (LINEAGE-3).
+    /// Starts a new run at the given commit count. Save the result before using it (LINEAGE-3).
     pub fn with_run(mut self, commits: u64) -> Lineage {
         let History { process, starts } = &mut self.history;
         let run = starts.last().map_or(1, |last| last.run.saturating_add(1));
@@ -100,15 +108,15 @@ impl Lineage {
         self
     }
 
-    /// What this process tells of itself.
+    /// Returns the history that this process sends in handshakes.
     pub fn history(&self) -> &History {
         &self.history
     }
 
-    /// A process has answered at a member's address. An older version tells no history.
+    /// Records the process that answered at a member's address. Older versions send no history.
     ///
     /// # Errors
-    /// Why nothing may be sent to it.
+    /// Returns the mismatch that forbids sending to the process.
     pub fn on_reached(
         &mut self,
         member: Member,
@@ -124,10 +132,10 @@ impl Lineage {
         self.check_past(member, history)
     }
 
-    /// A process calls in a member's name. If it is heard, its run is remembered.
+    /// Checks a process that connects as `member`, and records its run if it is accepted.
     ///
     /// # Errors
-    /// Why it is not heard.
+    /// Returns the reason for rejecting the process.
     pub fn on_called(&mut self, member: Member, history: Option<&History>) -> Result<(), Mismatch> {
         let reached = self.reached.get(&member.node).map(|(process, _)| *process);
         if reached != history.map(|history| history.process) {
@@ -137,21 +145,22 @@ impl Lineage {
         self.check_past(member, history)?;
         self.reached.insert(member.node, (history.process, true));
         if let Some(start) = history.starts.last() {
-            // What a process has read at its start need not be durable yet.
+            // The commits that a process read at startup may not be durable yet.
             let commits = self.peers.get(&member).map_or(0, |point| point.commits);
             self.peers.insert(member, Point { commits, ..*start });
         }
         Ok(())
     }
 
-    /// A member that is heard has so many durable commits.
+    /// Records the durable commit count of an accepted member.
     pub fn on_commits(&mut self, member: Member, commits: u64) {
         if let Some(point) = self.peers.get_mut(&member) {
             point.commits = point.commits.max(commits);
         }
     }
 
-    /// Whether the process at a node's address has never called back: it may belong to another cluster.
+    /// Returns whether the process at a node's address has never connected back. It may belong to
+    /// another cluster.
     pub fn is_one_sided(&self, node: NodeId) -> bool {
         self.reached.get(&node).is_some_and(|(_, is_heard)| !is_heard)
     }
@@ -161,19 +170,19 @@ impl Lineage {
         if is_whole || is_planted(Bug::OlderCopyHeard) { Ok(()) } else { Err(Mismatch::Past) }
     }
 
-    /// The content of its file.
+    /// Encodes the lineage file.
     pub fn encode(&self) -> Vec<u8> {
         let peers = self.peers.iter().map(|(member, point)| (*member, *point)).collect();
         let file = File { format: LINEAGE_FORMAT, starts: self.history.starts.clone(), peers };
         rmp_serde::to_vec_named(&file).expect("numbers can be encoded")
     }
 
-    /// From the content of its file.
+    /// Decodes the lineage file.
     ///
     /// # Errors
-    /// What is wrong with it, and what to do.
+    /// Returns a message with the problem and the remedy.
     pub fn decode(bytes: &[u8]) -> Result<Lineage, String> {
-        /// What every format begins with.
+        /// The prefix common to all formats.
         #[derive(Deserialize)]
         struct Format {
             format: u32,
@@ -191,7 +200,8 @@ impl Lineage {
     }
 }
 
-/// LINEAGE-4: whether a node that is linked with so many others, of so many nodes in all, may expel a directory.
+/// LINEAGE-4: returns whether a node with `linked` connected peers, in a cluster of `nodes`, may
+/// expel a directory.
 pub fn may_expel(linked: usize, nodes: usize) -> bool {
     2 * (linked + 1) > nodes
 }

@@ -4,7 +4,8 @@
 //!   push --> [ urgent envelopes ] --all--------------> one buffer --one write--> socket
 //!        `-> [ other envelopes  ] --in their order--'
 //! ```
-//! So heartbeats and votes do not wait behind the values of clients, nor these for ever.
+//! Heartbeats and votes therefore do not wait behind client values, and client values do not
+//! starve.
 
 use std::{fmt, io, net::SocketAddr, rc::Rc, time::Duration};
 
@@ -29,21 +30,21 @@ use crate::{
     stream::{self, Stream},
 };
 
-/// The first wait before a link is made again, and the shortest ever.
+/// Initial and minimum reconnect delay.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// The longest wait before a link is made again.
+/// Maximum reconnect delay.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// A link that held for so long was a good one: the back-off begins anew.
+/// The backoff resets once a link has stayed up this long.
 const STEADY: Duration = Duration::from_secs(1);
-/// A silent connection is probed after this time, and then as often.
+/// Idle time before the first TCP keepalive probe.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(3);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_PROBES: u32 = 3;
-/// What was sent and is not acknowledged by the other machine for so long resets the connection.
+/// The connection resets if sent data stays unacknowledged this long.
 #[cfg(target_os = "linux")]
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(6);
 
-/// How long to wait before the next attempt: random, growing.
+/// A growing, randomized reconnect delay.
 struct BackOff {
     rng: Rng,
     ceiling: Duration,
@@ -65,13 +66,13 @@ impl BackOff {
     }
 }
 
-/// Why there is no link.
+/// The reason why dialling failed.
 enum DialError {
     Unreachable(io::Error),
     TimedOut(Duration),
-    /// They refuse us.
+    /// The peer refused this node.
     Refused(String),
-    /// We refuse them.
+    /// This node refused the peer.
     Refusal(Refusal),
 }
 
@@ -92,7 +93,7 @@ impl fmt::Display for DialError {
     }
 }
 
-/// Makes the link to a peer again and again, and writes what is in its queue.
+/// Maintains the link to a peer: reconnects as needed and writes the queued envelopes.
 pub(crate) async fn keep(hub: Rc<Hub>, peer: NodeId) {
     let Some(queue) = hub.queue(peer) else { return };
     let queue = &*queue;
@@ -140,17 +141,17 @@ pub(crate) async fn keep(hub: Rc<Hub>, peer: NodeId) {
     }
 }
 
-/// Makes the link, and answers the protocol that both ends know.
+/// Connects to the peer. Returns the stream and the negotiated protocol.
 async fn connect(hub: &Hub, queue: &Queue) -> Result<(Stream, Protocol), DialError> {
-    // A name server that is down costs the resolver seconds before it asks the next one. That is no time of the
-    // handshake's, and it ends by itself.
+    // Resolve outside the handshake timeout. The resolver takes seconds to skip a dead name server,
+    // and has its own timeout.
     let addresses: Vec<SocketAddr> = lookup_host(queue.dial()).await?.collect();
     let limit = hub.bounds.handshake_timeout;
     let dialled = timeout(limit, dial_as_agreed(hub, queue, &addresses)).await;
     dialled.unwrap_or(Err(DialError::TimedOut(limit)))
 }
 
-/// Encrypts if the other side does, or if it has to be.
+/// Dials with encryption if the peer supports it or this node requires it.
 async fn dial_as_agreed(
     hub: &Hub,
     queue: &Queue,
@@ -218,17 +219,17 @@ async fn dial(
     Ok((stream, identity.protocol.min(welcome.protocol)))
 }
 
-/// What is wrong with a peer that sends on a connection of ours, after its Welcome.
+/// Returns the error text for a peer that sends data on an outgoing connection after its Welcome.
 fn answers(peer: NodeId) -> String {
     format!("{peer} answers on a connection made for sending")
 }
 
-/// A text of others that is safe in a log.
+/// Sanitizes remote text for logging.
 fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// A frame of a handshake.
+/// A handshake frame.
 pub(crate) enum Opening {
     Hello(Hello),
     Welcome(Welcome),
@@ -236,14 +237,14 @@ pub(crate) enum Opening {
     Outdated(Outdated),
 }
 
-/// Why there is none.
+/// An error reading a handshake frame.
 pub(crate) enum OpeningError {
     Io(io::Error),
     Frame(FrameError),
     NoOpening,
 }
 
-/// Reads the one frame with which each side opens.
+/// Reads the other side's handshake frame.
 pub(crate) async fn read_opening(
     stream: &mut (impl AsyncRead + Unpin),
     decoder: &mut Decoder,
@@ -266,7 +267,7 @@ pub(crate) async fn read_opening(
     }
 }
 
-/// Writes until the connection ends; answers why it did.
+/// Writes until the connection ends, and returns the reason.
 async fn write_all(hub: &Hub, queue: &Queue, stream: Stream, protocol: Protocol) -> String {
     let (mut reader, mut writer) = split(stream.io);
     let mut out = Vec::new();
@@ -316,7 +317,7 @@ async fn write_all(hub: &Hub, queue: &Queue, stream: Stream, protocol: Protocol)
     }
 }
 
-/// Small delays, and an early word when the other machine is gone.
+/// Sets socket options for low latency and fast detection of a dead peer.
 pub(crate) fn tune(stream: &TcpStream) {
     let socket = SockRef::from(stream);
     let keepalive = TcpKeepalive::new()

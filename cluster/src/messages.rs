@@ -1,4 +1,4 @@
-//! What the cluster actor hears and says.
+//! Messages that the cluster actor receives and sends.
 
 use std::fmt;
 
@@ -7,18 +7,18 @@ use quorate_runtime::{Envelope, Message as RuntimeMessage};
 
 use crate::faults::Faults;
 
-/// What the cluster actor can be told.
+/// A message to the cluster actor.
 #[derive(Debug)]
 pub enum Message {
-    /// Any actor of this node: carry this. It may get lost.
+    /// From any local actor: sends an envelope. Delivery is not guaranteed.
     Send(Envelope),
-    /// The files actor: these pins, as asked for by `save_pins`, are durable.
+    /// From the files actor: the pins passed to `save_pins` are durable.
     PinsSaved(Vec<Member>),
-    /// From the node: these are other nodes, and where they are. Those that are not named stay as they are.
+    /// From the node: adds or updates these peers. Other peers are unchanged.
     Peers(Vec<Peer>),
-    /// An operator or a test: from now on these faults, and no others.
+    /// From an operator or a test: replaces the injected faults.
     SetFaults(Faults),
-    /// A task of this actor: a handshake is complete.
+    /// From a task of this actor: a handshake is complete.
     Connected(LinkEvent),
     /// From a task of this actor: an established connection is gone.
     Disconnected(LinkEvent),
@@ -29,35 +29,34 @@ pub enum Message {
 /// Another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Its number.
+    /// The node id.
     pub node: NodeId,
-    /// Where it may be: `host:port`, tried by turns, each resolved anew when it is dialled.
+    /// Candidate `host:port` addresses, tried in turn and resolved on every dial.
     pub addresses: Vec<String>,
-    /// It is no member of anything any more: it is not looked for, but when it comes it is heard, so
-    /// that it can be told.
+    /// Whether the node has left all groups. It is not dialled unprompted, but it may connect to
+    /// learn of its removal.
     pub removed: bool,
 }
 
-/// Which way the envelopes of a connection go.
+/// The direction of a connection's envelopes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
     Out,
     In,
 }
 
-/// Something happened to a connection.
+/// Identifies a connection that was established or closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkEvent {
-    /// Which life of the actor made the task that says so. An earlier life's tasks are dead, and
-    /// what they have said is void.
+    /// The run of the actor that spawned the reporting task. Events from earlier runs are ignored.
     pub(crate) life: u64,
     pub(crate) peer: NodeId,
     pub(crate) way: Way,
-    /// Which connection of that life.
+    /// The connection number within that run.
     pub(crate) connection: u64,
 }
 
-/// A task ended as it must not.
+/// A panic in one of the actor's tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskPanic {
     pub(crate) life: u64,
@@ -133,13 +132,13 @@ impl From<Faults> for Message {
     }
 }
 
-/// What the cluster actor tells about its peers. It says nothing twice in a row.
+/// A change in a peer's connectivity. The same event is never sent twice in a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerEvent {
     /// Both directions are connected, and no fault cuts either. Until `Down`, messages are likely to arrive.
     Up(NodeId),
-    /// A connection, in either direction, was reset or replaced, or a fault cuts it, or this
-    /// node's cluster actor restarted: what was under way may be lost.
+    /// A connection in either direction was reset, replaced or cut by a fault, or the local cluster
+    /// actor restarted. In-flight messages may be lost.
     Down(NodeId),
 }
 

@@ -1,4 +1,4 @@
-//! What waits for one link.
+//! The send queue of a link.
 
 use std::{
     cell::{Cell, RefCell},
@@ -17,24 +17,24 @@ use crate::{
     messages::Peer,
 };
 
-/// A write takes at most so much, or one envelope.
+/// Size limit of one write. A single envelope may exceed it.
 pub(crate) const WRITE_BYTES_MAX: usize = 1 << 20;
 
-/// What waits for one link.
+/// The send queue and dial state of one link.
 pub(crate) struct Queue {
     pub(crate) peer: NodeId,
-    /// Hosts and ports, tried by turns, each resolved when it is dialled.
+    /// Hosts and ports, tried in turn and resolved on every dial.
     addresses: RefCell<Vec<String>>,
-    /// How often the next one was taken.
+    /// Number of switches to the next address.
     turns: Cell<usize>,
-    /// It is not looked for: it has to come by itself.
+    /// Whether the peer was removed. A removed peer must connect first.
     pub(crate) removed: Cell<bool>,
     /// Dial now: the peer has just connected, or has a new address.
     pub(crate) kick: Notify,
     pub(crate) filled: Notify,
-    /// The address that the link was made to.
+    /// The address that was last dialled.
     dialled: RefCell<String>,
-    /// The link is to end, and to be made again.
+    /// Whether the link must close and reconnect.
     pub(crate) hang_up: Cell<bool>,
     counters: Arc<PeerCounters>,
     bounds: Bounds,
@@ -43,13 +43,13 @@ pub(crate) struct Queue {
 
 #[derive(Default)]
 pub(crate) struct State {
-    /// The protocol that is spoken, while there is a link.
+    /// The negotiated protocol, while the link is up.
     linked: Option<Protocol>,
     urgent: VecDeque<Envelope>,
     others: VecDeque<Envelope>,
-    /// What they will take on the wire.
+    /// Encoded size of the queued envelopes.
     bytes: usize,
-    /// The counters of the kinds seen so far: a handful.
+    /// Cached counters for the few message kinds sent so far.
     tallies: Vec<(&'static str, Arc<Tally>)>,
 }
 
@@ -64,7 +64,7 @@ impl State {
         queue.push_back(envelope);
     }
 
-    /// The next envelope: an urgent one, if there is any and it is their turn.
+    /// Pops the next envelope. `urgent` selects the preferred queue.
     pub(crate) fn pop(&mut self, urgent: bool) -> Option<Envelope> {
         let envelope = match urgent {
             true => self.urgent.pop_front().or_else(|| self.others.pop_front())?,
@@ -83,7 +83,7 @@ impl State {
         &self.tallies[at].1
     }
 
-    /// While there is no link, only the newest few are kept.
+    /// Drops all but the newest few envelopes while the link is down.
     pub(crate) fn trim(&mut self, bounds: &Bounds, counters: &PeerCounters) {
         while self.len() > bounds.unlinked_envelopes_max || self.bytes > bounds.unlinked_bytes_max {
             self.pop(false);
@@ -115,7 +115,7 @@ impl Queue {
         }
     }
 
-    /// Where the peer is from now on, for the next dial.
+    /// Updates the peer's addresses for the next dial.
     pub(crate) fn set(&self, peer: &Peer) {
         let moved = *self.addresses.borrow() != peer.addresses;
         if moved {
@@ -127,13 +127,13 @@ impl Queue {
         }
     }
 
-    /// Where the peer is looked for next.
+    /// Returns the address to try next.
     pub(crate) fn address(&self) -> String {
         let addresses = self.addresses.borrow();
         addresses.get(self.turns.get() % addresses.len().max(1)).cloned().unwrap_or_default()
     }
 
-    /// The address to dial now.
+    /// Records and returns the address to dial now.
     pub(crate) fn dial(&self) -> String {
         self.hang_up.set(false);
         self.dialled.replace(self.address());
@@ -144,7 +144,8 @@ impl Queue {
         self.state.borrow().linked.is_some()
     }
 
-    /// Another process calls in the peer's name. If the link leads to a former address, the newest one is tried.
+    /// Reconnects to the newest address if the link uses an older one. Called when a different
+    /// process connects as the peer.
     pub(crate) fn try_newest_address(&self) {
         if self.addresses.borrow().first().is_some_and(|newest| *newest != *self.dialled.borrow()) {
             self.turns.set(0);
@@ -153,12 +154,12 @@ impl Queue {
         }
     }
 
-    /// It was not found there.
+    /// Switches to the next address after a failed dial.
     pub(crate) fn turn(&self) {
         self.turns.set(self.turns.get().wrapping_add(1));
     }
 
-    /// Puts an envelope in, if there is room.
+    /// Enqueues an envelope if there is room.
     pub(crate) fn push(&self, envelope: Envelope) {
         let length = frame::envelope_length(&envelope);
         if length > self.bounds.frame_bytes_max {
@@ -193,11 +194,11 @@ impl Queue {
         }
     }
 
-    /// Moves what waits into `out`, as far as one write goes.
+    /// Encodes queued envelopes into `out`, up to the size of one write.
     pub(crate) fn drain(&self, out: &mut Vec<u8>) {
         let state = &mut *self.state.borrow_mut();
         out.reserve(state.bytes.min(WRITE_BYTES_MAX));
-        // Where there are so many urgent ones, the others have their turn in each write.
+        // Urgent envelopes have priority in only half of each write, so the others cannot starve.
         while out.len() < WRITE_BYTES_MAX
             && let Some(envelope) = state.pop(out.len() < WRITE_BYTES_MAX / 2)
         {

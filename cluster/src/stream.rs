@@ -1,4 +1,4 @@
-//! A connection between two nodes, which is encrypted if both are able to.
+//! A connection between two nodes, encrypted if both support it.
 
 use std::{io, net::SocketAddr, time::Duration};
 
@@ -14,14 +14,15 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::link::tune;
 
-/// Bytes asked of a socket at one time. rustls would ask for 4 KiB.
+/// Size of one socket read. rustls would read only 4 KiB.
 const READ_BYTES: usize = 64 * 1024;
 
-/// How the record of a TLS handshake begins: its kind, and the major version. Then comes the minor version, which is
-/// not 0. A frame may begin like this, but has a 0 there, since no Hello is that long.
+/// The first bytes of a TLS handshake record: content type and major version. A non-zero minor
+/// version follows. A frame may start with the same two bytes, but its third byte is 0 because a
+/// Hello is short.
 const TLS: [u8; 2] = [0x16, 0x03];
 
-/// The wait for the third byte of a connection, which comes with the first one as a rule.
+/// Poll interval for a connection's third byte, which usually arrives with the first.
 const BYTE_PAUSE: Duration = Duration::from_millis(1);
 
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Unpin {}
@@ -31,7 +32,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Duplex for T {}
 /// A connection.
 pub(crate) struct Stream {
     pub(crate) io: Box<dyn Duplex>,
-    /// What the other side has shown, if the connection is encrypted.
+    /// The peer's certificate, if the connection is encrypted.
     pub(crate) certificate: Option<CertificateDer<'static>>,
 }
 
@@ -60,7 +61,7 @@ async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
     }
 }
 
-/// Takes a connection as the other side has begun it.
+/// Accepts a TLS or plaintext connection, depending on its first bytes.
 pub(crate) async fn accept(
     encryption: Option<&Encryption>,
     stream: TcpStream,
@@ -76,7 +77,7 @@ pub(crate) async fn accept(
     Ok(Stream { io: Box::new(stream), certificate })
 }
 
-/// Connects to a node, and encrypts if that is given.
+/// Connects to a node, with TLS if `encryption` is set.
 pub(crate) async fn connect(
     encryption: Option<&Encryption>,
     peer: NodeId,

@@ -1,4 +1,4 @@
-//! The mailbox of the journal: group commit.
+//! The journal actor, which implements group commit.
 
 use std::{
     collections::BTreeMap,
@@ -31,25 +31,25 @@ pub struct JournalSubscribers {
     senders: Arc<Mutex<BTreeMap<GroupId, Sender<JournalEvent>>>>,
     watchers: Arc<Mutex<BTreeMap<GroupId, Sender<Room>>>>,
     syncs: Arc<AtomicU64>,
-    /// The durable commits of each journal since it was made.
+    /// The number of durable commits of each journal since its creation.
     commits: Arc<Mutex<BTreeMap<GroupId, u64>>>,
     bytes: Arc<AtomicU64>,
     records: Arc<AtomicU64>,
     sync_timings: Arc<Timings>,
-    /// How long the last syncs took, in microseconds.
+    /// Durations of recent syncs, in microseconds.
     sync_times: Arc<[AtomicU32; SYNC_TIMES]>,
     free_bytes: Arc<Mutex<Option<u64>>>,
 }
 
-/// So many of the last syncs are remembered.
+/// Number of recent sync durations to keep.
 const SYNC_TIMES: usize = 32;
 
-/// How long the last syncs took.
+/// Statistics of recent sync durations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyncTimes {
-    /// Half of them took no longer.
+    /// The median duration.
     pub median: Duration,
-    /// The longest one.
+    /// The maximum duration.
     pub longest: Duration,
 }
 
@@ -79,7 +79,8 @@ impl JournalSubscribers {
         watchers.get(&group).cloned()
     }
 
-    /// The durable commits of all open journals since they were made. It counts a commit before its owner hears of it.
+    /// Returns the total durable commits of all open journals since their creation. A commit is
+    /// counted before its owner is notified.
     pub fn commits(&self) -> u64 {
         self.commits.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).values().sum()
     }
@@ -94,22 +95,22 @@ impl JournalSubscribers {
         self.syncs.load(Relaxed)
     }
 
-    /// Bytes of those commits.
+    /// Returns the total bytes in group commits.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
     }
 
-    /// Records in those commits.
+    /// Returns the total records in group commits.
     pub fn records(&self) -> u64 {
         self.records.load(Relaxed)
     }
 
-    /// How long their syncs took.
+    /// Returns the distribution of sync durations.
     pub fn sync_timings(&self) -> TimingsView {
         self.sync_timings.view()
     }
 
-    /// How long the last syncs took; `None` before the first one.
+    /// Returns statistics of recent syncs, or `None` before the first sync.
     pub fn sync_times(&self) -> Option<SyncTimes> {
         let known = self.syncs().min(SYNC_TIMES as u64) as usize;
         let times = self.sync_times.iter().take(known).map(|us| us.load(Relaxed));
@@ -122,7 +123,7 @@ impl JournalSubscribers {
         })
     }
 
-    /// Bytes that were free on the disk when that was looked at last: see [`JournalMessage::Look`].
+    /// Returns the free disk space at the last check, in bytes. See [`JournalMessage::Look`].
     pub fn free_bytes(&self) -> Option<u64> {
         *self.free_bytes.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
@@ -131,7 +132,7 @@ impl JournalSubscribers {
         *self.free_bytes.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = Some(bytes);
     }
 
-    /// A sync has ended.
+    /// Records a completed sync.
     fn synced(&self, took: Duration) {
         self.sync_timings.observe(took);
         let place = self.syncs.load(Relaxed) as usize % SYNC_TIMES;
@@ -141,36 +142,36 @@ impl JournalSubscribers {
     }
 }
 
-/// How much of the next segment is made ready after a commit: a whole segment at once would let
-/// the commits behind it wait for milliseconds.
+/// Bytes of the next segment to preallocate after a commit. A whole segment would delay later
+/// commits by milliseconds.
 const PREPARE_BYTES: usize = 128 * 1024;
 
-/// Each part that is made ready takes a sync. On a disk that takes longer for one a whole segment at once lets fewer
-/// commits wait.
+/// Each preallocation step costs a sync. If syncs take longer than this, preallocating the whole
+/// segment at once delays fewer commits.
 const PREPARE_SYNC_MAX: Duration = Duration::from_millis(10);
 
-/// How long a full disk is left alone before what waits is written again.
+/// Delay before retrying a write on a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(500);
-/// Bytes that may wait for room in one journal: 64 MiB. What its owner says meanwhile goes unheard, so
-/// more than that comes only of a node that others still send everything to; its owner starts anew from
-/// what is durable, and gets what it lacks when there is room again.
+/// Maximum bytes that one journal buffers while the disk is full: 64 MiB. The owner's messages are
+/// held back meanwhile, so only traffic from other nodes can exceed this. The owner then restarts
+/// from its durable state and catches up once there is space.
 pub const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// What the journals' actor asks to be woken for.
+/// The journal actor's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Due {
-    /// The sync of what a group has written.
+    /// Syncs a group's written block.
     Sync(GroupId),
-    /// There may be room for what a group waits to write.
+    /// Retries a group's write that failed on a full disk.
     Again(GroupId),
-    /// There may be more room than is reserved.
+    /// Checks whether the free space exceeds the reserve again.
     Look,
 }
 
-/// New commands are taken only while this many segments fit. A write that is stuck on a majority would stop reads too:
-/// the leader would be doubted, and no promise could be written.
+/// New commands are accepted only while this many segments fit on the disk. A write stuck on a
+/// majority would block reads too: the leader would be suspected, and no promise could be written.
 pub const RESERVE_SEGMENTS: u64 = 8;
-/// How often the room is looked at, at most, unless much is written.
+/// Minimum interval between free space checks, except under heavy writes.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
 /// One group's journal.
@@ -184,18 +185,18 @@ struct Stream {
     reported: u64,
     hard_state: Bytes,
     records: u64,
-    /// Written, and not yet synced: under this number.
+    /// The append number that is written but not yet synced.
     written: Option<u64>,
-    /// The disk had no room for what was appended, which waits in the journal.
+    /// Whether appended records are still buffered because the disk was full.
     full: bool,
-    /// What its watcher has heard last: whether room is short.
+    /// Whether the last report to the watcher was that space is low.
     told: bool,
-    /// Records below are not needed any more, once what waits has been written.
+    /// A trim that is deferred until the buffered records are written.
     trim_below: Option<u64>,
 }
 
-/// Keeps the journals of a node. While it writes and syncs, what arrives waits in its mailbox and
-/// forms the next commit: no timer, and no added latency when idle.
+/// Owns a node's journals. Appends that arrive during a write and sync queue in the mailbox and
+/// form the next commit. This needs no timer and adds no latency when idle.
 pub struct JournalActor {
     disk: Arc<dyn Disk>,
     home: PathBuf,
@@ -204,15 +205,14 @@ pub struct JournalActor {
     streams: BTreeMap<GroupId, Stream>,
     subscribers: JournalSubscribers,
     restarted: bool,
-    /// When the room was looked at last, and bytes committed before that.
+    /// Time of the last free space check. The next field holds the bytes committed by then.
     looked: Option<Duration>,
     looked_bytes: u64,
 }
 
 impl JournalActor {
-    /// `home` is the node's data directory, and `dir` tells where in it a group's journal lies.
-    /// `restarted`: this is not the first life of the actor, so what former owners have appended may be
-    /// lost.
+    /// Creates the actor. `home` is the node's data directory, and `dir` returns a group's journal
+    /// directory. `restarted` means that the actor has run before, so earlier appends may be lost.
     pub fn new(
         disk: Arc<dyn Disk>,
         home: PathBuf,
@@ -243,8 +243,8 @@ impl JournalActor {
         ctx: &mut Context<Self>,
     ) -> Result<(), String> {
         if let Some(stream) = self.streams.get_mut(&group) {
-            // Its owner has started anew. What the former life appended counts.
-            // But for what waits for room: of that nobody was told.
+            // The owner has restarted. Keep its earlier appends, except records blocked by a full
+            // disk, which were never acknowledged.
             Self::settle(stream, &self.subscribers, ctx)?;
             self.streams.remove(&group);
             ctx.cancel_timer(&Due::Again(group));
@@ -283,7 +283,7 @@ impl JournalActor {
         hard_state: Bytes,
         ctx: &mut Context<Self>,
     ) -> Result<(), String> {
-        // Without a stream the owner has not heard yet that we started anew.
+        // A missing stream means that the owner has not yet learned of this actor's restart.
         let Some(stream) = self.streams.get_mut(&group) else { return Ok(()) };
         for (record, mark) in &records {
             stream.journal.append(record, *mark).map_err(|error| error.to_string())?;
@@ -319,7 +319,7 @@ impl JournalActor {
         Ok(())
     }
 
-    /// Writes what was appended; false if there is no room for it.
+    /// Writes the appended records. Returns false if the disk is full.
     fn write_one(
         stream: &mut Stream,
         subscribers: &JournalSubscribers,
@@ -328,7 +328,7 @@ impl JournalActor {
         let was_full = stream.full;
         let begun = stream.extent.begin().map_err(JournalError::from);
         let committed = match begun.and_then(|()| stream.journal.write(&stream.hard_state)) {
-            // Nothing has changed on the disk, and nobody was told anything.
+            // The disk is unchanged, and nothing was acknowledged.
             Err(error) if error.is_full() => {
                 if !was_full {
                     tracing::warn!(actor = %ctx.name(), group = %stream.group, "{error}");
@@ -351,7 +351,7 @@ impl JournalActor {
         Ok(true)
     }
 
-    /// Checks the free space when that is due, and tells the watchers.
+    /// Checks the free space if a check is due, and notifies the watchers.
     fn look(&mut self, ctx: &mut Context<Self>) -> Result<(), String> {
         let (now, bytes) = (ctx.node().uptime(), self.subscribers.bytes());
         let reserve = RESERVE_SEGMENTS * self.options.segment_bytes;
@@ -359,7 +359,7 @@ impl JournalActor {
         let is_time = self.looked.is_none_or(|looked| now - looked >= LOOK_PAUSE);
         let told = self.streams.values().any(|stream| stream.told);
         if !(is_time && (written > 0 || told) || written >= reserve / 8) {
-            // A watcher that heard of a full disk must hear when there is room again.
+            // A watcher notified of a full disk must also be notified when space is available.
             if told && !ctx.timer_is_set(&Due::Look) {
                 ctx.set_timer(Due::Look, LOOK_PAUSE);
             }
@@ -368,7 +368,7 @@ impl JournalActor {
         (self.looked, self.looked_bytes) = (Some(now), bytes);
         let mut short = false;
         for (group, stream) in &mut self.streams {
-            // Its directory is made by the first commit.
+            // The journal's directory exists only after the first commit.
             if stream.reported > 0 || stream.told {
                 let free = self.disk.available_bytes(&(self.dir)(*group));
                 let is_short = free.map_err(|error| error.to_string())? < reserve;
@@ -427,7 +427,7 @@ impl JournalActor {
         Ok(())
     }
 
-    /// Makes everything appended so far durable, at once; false if there is no room for it.
+    /// Makes all appended records durable immediately. Returns false if the disk is full.
     fn settle(
         stream: &mut Stream,
         subscribers: &JournalSubscribers,
@@ -445,7 +445,7 @@ impl JournalActor {
 
     fn trim(&mut self, group: GroupId, below: u64, ctx: &mut Context<Self>) -> Result<(), String> {
         let Some(stream) = self.streams.get_mut(&group) else { return Ok(()) };
-        // What says that they are not needed must be durable before they go.
+        // The records that justify the trim must be durable before segments are deleted.
         if !Self::settle(stream, &self.subscribers, ctx)? {
             stream.trim_below = stream.trim_below.max(Some(below));
             return Ok(());
@@ -465,8 +465,8 @@ impl JournalActor {
     }
 }
 
-/// Why a node ends whose journal could not be synced. A disk that is full when it is written to is waited for; one
-/// that says so only now may have lost what it had taken.
+/// Returns the fatal error text for a failed sync. A full disk at write time is retried, but a disk
+/// that reports it only at sync time may have lost written data.
 fn unsynced(error: &JournalError) -> String {
     match error.is_full() {
         true => format!(
@@ -491,7 +491,8 @@ impl Actor for JournalActor {
             for owner in self.subscribers.all() {
                 owner.send(ctx.name(), JournalEvent::Lost);
             }
-            // What waited for room is lost with the former life; whether there is room will show.
+            // The restart dropped the records that waited for space. A full disk will be detected
+            // again.
             for watcher in self.subscribers.watchers() {
                 watcher.send(ctx.name(), Room::Free);
             }
@@ -510,7 +511,7 @@ impl Actor for JournalActor {
                 Ok(())
             }
             JournalMessage::Look { reply } => {
-                // A disk that does not say so is not in the way of commits: they find out.
+                // A failed query must not block commits, which detect a full disk themselves.
                 if let Ok(bytes) = self.disk.available_bytes(&self.home) {
                     self.subscribers.set_free_bytes(bytes);
                 }
@@ -542,7 +543,7 @@ impl Actor for JournalActor {
             Due::Look => Ok(()),
         };
         or_fatal(done, ctx);
-        // What came during the sync is the next commit.
+        // Appends that arrived during the sync form the next commit.
         let written = self.write(ctx);
         or_fatal(written, ctx);
         let looked = self.look(ctx);

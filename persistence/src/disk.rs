@@ -1,87 +1,86 @@
-//! The only access to files: a trait for disks, and what can go wrong with one.
+//! The disk abstraction and its errors.
 //!
-//! Everything in this crate reaches files through [`Disk`], so that the same code runs on
-//! [`RealDisk`](crate::RealDisk) and on [`SimDisk`](crate::SimDisk), which loses, tears, fails,
-//! fills up and flips bits.
+//! All file access in this crate goes through [`Disk`], so the same code runs on
+//! [`RealDisk`](crate::RealDisk) and on [`SimDisk`](crate::SimDisk). The latter simulates lost and
+//! torn writes, failures, full disks and bit flips.
 //!
-//! # What a disk promises
-//! DISK-1. Bytes written are durable once `sync_data` of their file has returned `Ok`, not before.
+//! # Disk guarantees
+//! DISK-1. Written bytes are durable once `sync_data` of their file has returned `Ok`, not before.
 //! DISK-2. A created, renamed or removed name is durable once `sync_dir` of its directory has
 //!     returned `Ok`. Until then a crash may keep the old or the new entry, never a mixture.
-//! DISK-3. A sector of 512 bytes is written whole or not at all. What was never written reads as
-//!     zeros (inside the file) or is not there (beyond its end).
-//! DISK-4. After a failed sync nothing is known about the bytes it covered; a later `Ok` does not cover them. The
-//!     caller must stop using the file.
-//! DISK-5. After a failed `sync_dir` a crash may keep the old or the new entries that it covered, and the
-//!     file system takes no further change, of names or of bytes, until it is mounted anew: so it is
-//!     with those that keep a journal of their metadata (ext4 aborts it, XFS shuts down, btrfs turns
-//!     read-only). Out of reach is one that forgets a name and goes on as if nothing had happened.
-//! DISK-6. Where there is no file descriptor or memory to open a file, the disk waits for some seconds before it says
-//!     so ([`DiskError::Exhausted`]).
+//! DISK-3. A 512-byte sector is written atomically. Unwritten bytes read as zeros inside the file
+//!     and do not exist beyond its end.
+//! DISK-4. After a failed sync, the state of the bytes it covered is unknown, even after a later
+//!     `Ok`. The caller must stop using the file.
+//! DISK-5. After a failed `sync_dir`, a crash may keep the old or the new entries, and the file
+//!     system rejects all changes until it is remounted. File systems that journal their metadata
+//!     behave this way (ext4 aborts the journal, XFS shuts down, btrfs turns read-only). A file
+//!     system that loses a name and continues is unsupported.
+//! DISK-6. If opening a file fails for lack of file descriptors or memory, the disk retries for a
+//!     few seconds before it returns [`DiskError::Exhausted`].
 
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Bytes that a disk writes whole or not at all (DISK-3).
+/// The unit of atomic writes, in bytes (DISK-3).
 pub const SECTOR_BYTES: u64 = 512;
 
-/// How the names of temporary files begin. Nothing that lasts may be named so.
+/// The name prefix of temporary files. Permanent files must not use it.
 pub const TEMP_PREFIX: &str = ".tmp-";
 
 /// A disk: directories, names and whole-file reads. Paths are absolute or relative to the
 /// process; every error names the path it is about.
 pub trait Disk: Send + Sync + 'static {
-    /// Makes `dir` and whatever is missing above it; durable when it returns.
+    /// Durably creates `dir` and any missing parents.
     fn create_dir_all(&self, dir: &Path) -> Result<(), DiskError>;
 
     /// The names in `dir`, files and directories, sorted by bytes, without `.` and `..`.
     fn list(&self, dir: &Path) -> Result<Vec<String>, DiskError>;
 
-    /// What `path` is, `None` when nothing has that name.
+    /// Returns the kind of `path`, or `None` if it does not exist.
     fn kind(&self, path: &Path) -> Result<Option<Kind>, DiskError>;
 
-    /// Whether anything has the name `path`.
+    /// Returns whether `path` exists.
     fn exists(&self, path: &Path) -> Result<bool, DiskError> {
         Ok(self.kind(path)?.is_some())
     }
 
-    /// The whole content of the file `path`.
+    /// Reads the whole file `path`.
     fn read(&self, path: &Path) -> Result<Vec<u8>, DiskError>;
 
-    /// At most `bytes_max` bytes of the file `path` from `offset` on; fewer only at its end.
+    /// Reads `bytes_max` bytes of `path` at `offset`. Returns fewer only at the end of the file.
     fn read_at(&self, path: &Path, offset: u64, bytes_max: usize) -> Result<Vec<u8>, DiskError>;
 
-    /// A new empty file in `dir` whose name begins with [`TEMP_PREFIX`]. It is removed again,
-    /// if that is possible, when it is dropped without [`DiskFile::persist`].
+    /// Creates an empty file in `dir` whose name starts with [`TEMP_PREFIX`]. Dropping it without
+    /// [`DiskFile::persist`] removes it, if possible.
     fn create_temp(&self, dir: &Path) -> Result<Box<dyn DiskFile>, DiskError>;
 
-    /// The file `path`, which must exist, opened for writing and truncating.
+    /// Opens the existing file `path` for writing and truncating.
     fn open_existing(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError>;
 
-    /// Gives the file `from` the name `to` in the same directory, replacing what had that name;
-    /// durable after `sync_dir`. The content must have been synced before.
+    /// Renames `from` to `to` in the same directory, replacing any existing file. The rename is
+    /// durable after `sync_dir`. The content must already be synced.
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError>;
 
-    /// Removes the name of the file `path`; durable after `sync_dir`.
+    /// Unlinks the file `path`. The removal is durable after `sync_dir`.
     fn remove(&self, path: &Path) -> Result<(), DiskError>;
 
-    /// Makes every change of names in `dir` durable (DISK-2).
+    /// Makes all changes to the entries of `dir` durable (DISK-2).
     fn sync_dir(&self, dir: &Path) -> Result<(), DiskError>;
 
     /// Bytes that this process may still store on the device that holds `dir`.
     fn available_bytes(&self, dir: &Path) -> Result<u64, DiskError>;
 
-    /// Takes `dir` for this process until the guard is dropped or the process ends.
+    /// Locks `dir` until the guard is dropped or the process exits.
     ///
     /// # Errors
-    /// [`DiskError::InUse`] when it is taken already, also by this very process.
+    /// [`DiskError::InUse`] if it is already locked, even by this process.
     fn lock(&self, dir: &Path) -> Result<DirLock, DiskError>;
 
-    /// How long the next sync takes, beyond what the call itself takes: zero on a real disk, a
-    /// draw from the seed on a simulated one. The owner waits that long between a write and
-    /// its sync.
+    /// Returns the extra latency of the next sync: zero on a real disk, a seeded random value on a
+    /// simulated one. The owner waits that long between a write and its sync.
     fn sync_delay(&self) -> Duration {
         Duration::ZERO
     }
@@ -93,39 +92,40 @@ pub trait DiskFile: Send {
     /// durable after `sync_data`. When it fails, any part of `bytes` may have been written.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
 
-    /// These bytes will be synced soon: the disk may begin with them, and `sync_data` waits less then.
+    /// Hints that this range will be synced soon. The disk may start writeback, which shortens
+    /// `sync_data`.
     fn begin_sync(&self, _offset: u64, _len: usize) {}
 
     /// Makes content and length durable (DISK-1).
     fn sync_data(&mut self) -> Result<(), DiskError>;
 
-    /// Cuts the file, or extends it with zeros, to `len` bytes; durable after `sync_data`.
+    /// Truncates or zero-extends the file to `len` bytes. The change is durable after `sync_data`.
     fn truncate(&mut self, len: u64) -> Result<(), DiskError>;
 
     /// Length in bytes, as readers see it.
     fn len(&self) -> Result<u64, DiskError>;
 
-    /// Whether the file holds no byte.
+    /// Returns whether the file is empty.
     fn is_empty(&self) -> Result<bool, DiskError> {
         Ok(self.len()? == 0)
     }
 
-    /// Gives a temporary file the name `target` in the same directory, replacing what had that
-    /// name; durable after `sync_dir`. The content must have been synced before. Answers with a
-    /// handle for further writes. On failure the temporary file is gone and `target` unchanged.
+    /// Renames a temporary file to `target` in the same directory, replacing any existing file. The
+    /// rename is durable after `sync_dir`. The content must already be synced. Returns a handle for
+    /// further writes. On failure the temporary file is removed and `target` is unchanged.
     fn persist(self: Box<Self>, target: &Path) -> Result<Box<dyn DiskFile>, DiskError>;
 }
 
-/// What a name stands for.
+/// The type of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// A file with content.
+    /// A regular file.
     File,
     /// A directory.
     Dir,
 }
 
-/// Holds a directory for one process; dropping it lets go.
+/// An exclusive lock on a directory, released on drop.
 pub struct DirLock {
     _held: Box<dyn Send + Sync>,
 }
@@ -143,7 +143,7 @@ impl fmt::Debug for DirLock {
     }
 }
 
-/// Why a disk did not do what it was asked.
+/// An error from a disk operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DiskError {
     /// Another process (or another owner in this one) holds the directory.
@@ -151,31 +151,32 @@ pub enum DiskError {
         /// The directory.
         path: PathBuf,
     },
-    /// There is no room, or the quota is used up.
+    /// The disk is full, or the quota is exceeded.
     Full {
-        /// The file that was to grow.
+        /// The file that could not grow.
         path: PathBuf,
     },
-    /// The process or the machine has no file descriptor or memory left, for now.
+    /// The process or the machine is temporarily out of file descriptors or memory.
     Exhausted {
-        /// What was tried, as a verb.
+        /// The failed operation, as a verb.
         doing: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The words of the operating system.
+        /// The operating system's error message.
         text: String,
     },
-    /// The simulated machine is down: nothing was done. Never from a real disk.
+    /// The simulated machine is down, and the operation had no effect. A real disk never returns
+    /// this.
     Crashed,
     /// Anything else that the operating system reports.
     Failed {
-        /// What was tried, as a verb: `write`, `sync` ...
+        /// The failed operation, as a verb such as `write` or `sync`.
         doing: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The kind of failure.
         kind: io::ErrorKind,
-        /// The words of the operating system.
+        /// The operating system's error message.
         text: String,
     },
 }
@@ -186,7 +187,7 @@ fn has_no_descriptor(error: &io::Error) -> bool {
 }
 
 impl DiskError {
-    /// What `error`, met while `doing` something to `path`, is called here.
+    /// Converts an I/O error from the operation `doing` on `path`.
     pub fn of(doing: &'static str, path: &Path, error: &io::Error) -> DiskError {
         let path = path.to_path_buf();
         match error.kind() {
@@ -198,23 +199,23 @@ impl DiskError {
         }
     }
 
-    /// Whether the error says that nothing has the name.
+    /// Returns whether the path does not exist.
     pub fn is_not_found(&self) -> bool {
         self.kind() == Some(io::ErrorKind::NotFound)
     }
 
-    /// Whether the error says that there is no room, or nothing else that it takes to write, for now: what was
-    /// tried is to be tried again.
+    /// Returns whether disk space or another resource is temporarily exhausted, so the caller
+    /// should retry.
     pub fn is_full(&self) -> bool {
         matches!(self, DiskError::Full { .. } | DiskError::Exhausted { .. })
     }
 
-    /// Whether the error is over sooner or later, and says nothing of what is on the disk.
+    /// Returns whether the error is transient and implies nothing about the stored data.
     pub fn is_passing(&self) -> bool {
         matches!(self, DiskError::Exhausted { .. })
     }
 
-    /// The operating system's kind of failure, where it is one of those.
+    /// Returns the I/O error kind of a `Failed` error.
     pub fn kind(&self) -> Option<io::ErrorKind> {
         match self {
             DiskError::Failed { kind, .. } => Some(*kind),
@@ -245,8 +246,8 @@ impl fmt::Display for DiskError {
 
 impl std::error::Error for DiskError {}
 
-/// Removes the temporary files that a crash left in `dir`, and answers how many there were.
-/// For the start, before anyone writes there. A directory that is not there has none.
+/// Removes the temporary files that a crash left in `dir` and returns their count, or 0 if `dir` is
+/// missing. Call it at startup, before any write to `dir`.
 pub fn remove_leftovers(disk: &dyn Disk, dir: &Path) -> Result<usize, DiskError> {
     let names = match disk.list(dir) {
         Err(error) if error.is_not_found() => return Ok(0),

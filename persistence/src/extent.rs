@@ -1,17 +1,18 @@
-//! Which segments of a journal must be there, said outside of it.
+//! Records, outside a journal, which of its segments must exist.
 //!
-//! Checksums reveal changed bytes in a journal, and sequence numbers reveal gaps. Neither reveals a missing end or a
-//! missing journal. A file name in the data directory does.
+//! Checksums detect changed bytes in a journal, and sequence numbers detect gaps. Neither detects a
+//! missing end or a missing journal. A file name in the data directory does.
 //!
 //! ```text
-//! journal-g<group>-<first>-<last>    an empty file; the segments of that name, and all between, are there
+//! journal-g<group>-<first>-<last>    an empty file; segments first through last must exist
 //! ```
-//! It changes by renaming: at once, and also when the disk is full.
+//! An update is a rename, which is atomic and works on a full disk.
 //!
 //! # Invariants
-//! EXTENT-1. Every segment that the durable name covers exists, unless it was removed from outside. The name grows
-//!     after a segment's first block is durable, and shrinks before a segment is dropped.
-//! EXTENT-2. No block is reported durable before the name covers its segment.
+//! EXTENT-1. Every segment in the durable name's range exists, unless it was removed externally.
+//!     The range grows after a segment's first block is durable, and shrinks before a segment is
+//!     dropped.
+//! EXTENT-2. No block is reported durable before the range covers its segment.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,7 +29,7 @@ fn name_of(group: GroupId, (first, last): Segments) -> String {
     format!("journal-{group}-{first:020}-{last:020}")
 }
 
-/// What the name of a file in a data directory says; `None` for any other file.
+/// Parses the name of an extent file. Returns `None` for any other file.
 pub(crate) fn parse(name: &str) -> Option<(GroupId, Segments)> {
     let mut parts = name.strip_prefix("journal-g")?.splitn(3, '-');
     let group = GroupId(parts.next()?.parse().ok()?);
@@ -36,10 +37,10 @@ pub(crate) fn parse(name: &str) -> Option<(GroupId, Segments)> {
     (name_of(group, segments) == name).then_some((group, segments))
 }
 
-/// Checks that the journal in `dir` has the segments that are said to be there.
+/// Checks that the journal in `dir` has the recorded segments.
 ///
 /// # Errors
-/// [`JournalError::Corrupt`] names one that is not.
+/// [`JournalError::Corrupt`] names a missing segment.
 pub(crate) fn check(
     disk: &dyn Disk,
     dir: &Path,
@@ -59,21 +60,21 @@ pub(crate) fn check(
     Err(JournalError::Corrupt { file, offset: 0, what })
 }
 
-/// What is said of one journal.
+/// The recorded segment range of one journal.
 pub(crate) struct Extent {
     disk: Arc<dyn Disk>,
     home: PathBuf,
     group: GroupId,
-    /// `None`: nothing yet.
+    /// `None` until the extent file exists.
     said: Option<Segments>,
 }
 
 impl Extent {
-    /// Finds what the data directory `home` says of the journal of `group`, which lies in `dir`, and
-    /// checks it.
+    /// Loads the extent of `group` from the data directory `home` and checks the journal in `dir`
+    /// against it.
     ///
     /// # Errors
-    /// Those of [`check`].
+    /// See [`check`].
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         home: &Path,
@@ -81,7 +82,7 @@ impl Extent {
         dir: &Path,
     ) -> Result<Extent, JournalError> {
         disk.create_dir_all(home)?;
-        // What a process that was killed has renamed may be seen and not be durable.
+        // A rename by a killed process may be visible but not durable.
         disk.sync_dir(home)?;
         let names = disk.list(home)?;
         let of_group = names.iter().filter_map(|name| parse(name)).filter(|(of, _)| *of == group);
@@ -90,10 +91,10 @@ impl Extent {
         Ok(Extent { disk, home: home.into(), group, said })
     }
 
-    /// Makes room for a name, if there is none yet.
+    /// Creates the extent file if it does not exist.
     ///
     /// # Errors
-    /// What the disk says, which may be full: then nothing has changed.
+    /// Returns disk errors. If the disk is full, nothing has changed.
     pub(crate) fn begin(&mut self) -> Result<(), DiskError> {
         if self.said.is_none() {
             let mut file = self.disk.create_temp(&self.home)?;
@@ -105,10 +106,10 @@ impl Extent {
         Ok(())
     }
 
-    /// Says, durably, that these segments are there; nothing before `begin`.
+    /// Durably records that these segments exist. Does nothing before `begin`.
     ///
     /// # Errors
-    /// What the disk says: the journal must not go on.
+    /// Returns disk errors. The journal must not be used afterwards.
     pub(crate) fn say(&mut self, segments: Segments) -> Result<(), DiskError> {
         if let Some(former) = self.said.filter(|former| *former != segments) {
             let path = |segments| self.home.join(name_of(self.group, segments));

@@ -1,19 +1,19 @@
-//! Atomic files: the old content or the new one, never a mixture, never a silent change.
+//! Atomic, checksummed files. A reader sees the old or the new content, and detects corruption.
 //!
-//! Written to a temporary file in the same directory, synced, renamed, and the directory
-//! synced. For what is rewritten as a whole: identity, checkpoint manifests, shard images.
+//! A write fills a temporary file in the same directory, syncs it, renames it and syncs the
+//! directory. Atomic files hold data that is replaced as a whole: the identity, checkpoint
+//! manifests and shard images.
 //!
 //! ```text
 //! file     "QRAF" | format u32 | crc of both u32 | chunks | end
 //! chunk    length u32, 1 to CHUNK_BYTES | crc u32 | bytes
 //! end      0 u32 | crc u32 | bytes in all chunks u64 | sum u32
 //! ```
-//! All numbers are little-endian. A chunk's checksum covers its position in the order of
-//! chunks, its length and its bytes, so chunks cannot be swapped, and the end covers how much
-//! there was, so none can be missing. The sum covers the checksums of all chunks, in order, so a
-//! mixture of two files is no file, and two files of one length and sum are the same. Format 1
-//! has no sum. Nothing may follow the end. A reader keeps one chunk in memory at a time, so that
-//! images may be larger than that.
+//! All numbers are little-endian. A chunk's checksum covers its index, length and bytes, which
+//! detects swapped chunks. The trailer (`end`) holds the total length, which detects missing
+//! chunks. The sum covers all chunk checksums in order, so a mixture of two files is invalid, and
+//! two files with equal length and sum are identical. Format 1 has no sum. Nothing may follow the
+//! trailer. A reader holds one chunk at a time, so an image need not fit in memory.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -27,13 +27,13 @@ use crate::images::{self, Image};
 /// The format that this version writes, and the newest that it reads. It reads 1 too.
 pub const FILE_FORMAT: u32 = 2;
 
-/// The most bytes in one chunk: 256 KiB.
+/// Maximum chunk size: 256 KiB.
 pub const CHUNK_BYTES: usize = 256 * 1024;
 
 const MAGIC: [u8; 4] = *b"QRAF";
 const HEADER_BYTES: usize = 12;
 const FRAME_BYTES: usize = 8;
-/// What follows the frame of the end: how much there was, and the sum.
+/// Size of the trailer after the end frame: the content length and the sum.
 const END_BYTES: usize = 12;
 
 fn header(format: u32) -> [u8; HEADER_BYTES] {
@@ -61,8 +61,8 @@ pub(crate) fn dir_of(path: &Path) -> &Path {
     }
 }
 
-/// A new atomic file, until it is complete: takes the content piece by piece. Dropped before
-/// [`Sink::finish`] it leaves nothing behind.
+/// A streaming writer for a new atomic file. Dropping it before [`Sink::finish`] leaves nothing
+/// behind.
 pub struct Sink {
     path: PathBuf,
     file: Box<dyn DiskFile>,
@@ -77,10 +77,10 @@ pub struct Sink {
 }
 
 impl Sink {
-    /// Begins a file that will replace `path`, whose directory must exist.
+    /// Starts a file that will replace `path`, whose directory must exist.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Returns disk errors.
     pub fn create(disk: &dyn Disk, path: &Path) -> Result<Sink, FileError> {
         let file = disk.create_temp(dir_of(path))?;
         let (out, chunk) = (header(FILE_FORMAT).to_vec(), Vec::new());
@@ -88,10 +88,10 @@ impl Sink {
         Ok(Sink { path, file, out, chunk, offset: 0, index: 0, total: 0, sum })
     }
 
-    /// Adds `bytes` to the content. Pieces may be of any size.
+    /// Appends `bytes`, of any size, to the content.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Returns disk errors.
     pub fn write(&mut self, mut bytes: &[u8]) -> Result<(), FileError> {
         while !bytes.is_empty() {
             let (taken, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES - self.chunk.len()));
@@ -115,10 +115,10 @@ impl Sink {
         self.len() == 0
     }
 
-    /// Has the disk write what it was given, so that the end will not have to wait for all of it.
+    /// Syncs the data written so far, which shortens the final sync.
     ///
     /// # Errors
-    /// What the disk says; then the file must be given up (DISK-4).
+    /// Returns disk errors. The caller must then abandon the file (DISK-4).
     pub fn sync(&mut self) -> Result<(), FileError> {
         Ok(self.file.sync_data()?)
     }
@@ -144,11 +144,10 @@ impl Sink {
         Ok(())
     }
 
-    /// Completes the file and gives it its name; durable when it returns. Answers how many bytes
-    /// it takes.
+    /// Completes the file and durably renames it into place. Returns its size in bytes.
     ///
     /// # Errors
-    /// As those of [`write_atomic`].
+    /// See [`write_atomic`].
     pub fn finish(self, disk: &dyn Disk) -> Result<u64, FileError> {
         let path = self.path.clone();
         let stamp = self.complete()?;
@@ -158,10 +157,11 @@ impl Sink {
         Ok(stamp.bytes)
     }
 
-    /// The same, but for the sync of the directory: the content is durable, the name not yet.
+    /// Like `finish`, but without the directory sync. The content is durable, but the name is not
+    /// yet.
     ///
     /// # Errors
-    /// As those of [`write_atomic`].
+    /// See [`write_atomic`].
     pub(crate) fn complete(mut self) -> Result<Stamp, FileError> {
         self.end_chunk();
         let sum = self.sum.clone().finalize();
@@ -180,21 +180,21 @@ impl Sink {
     }
 }
 
-/// Replaces the file `path` by one with the content `bytes`; durable when it returns. Answers
-/// how many bytes the file takes. Its directory must exist.
+/// Durably replaces the content of `path` with `bytes` and returns the file size. The directory
+/// must exist.
 ///
 /// # Errors
-/// What the disk says. The former content is then still there, unless syncing the directory
-/// failed: then either may be found after a crash.
+/// Returns disk errors. The old content remains, unless the directory sync failed. In that case
+/// either version may survive a crash.
 pub fn write_atomic(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<u64, FileError> {
     write_atomic_with(disk, path, |sink| sink.write(bytes))
 }
 
-/// As [`write_atomic`], with the content produced piece by piece by `fill`, for what is too
-/// large to lie in memory at once. When `fill` fails, nothing has changed.
+/// Like [`write_atomic`], but `fill` streams the content, so it need not fit in memory. If `fill`
+/// fails, nothing changes.
 ///
 /// # Errors
-/// What `fill` answers, or as those of [`write_atomic`].
+/// Returns the errors of `fill` and of [`write_atomic`].
 pub fn write_atomic_with<E: From<FileError>>(
     disk: &dyn Disk,
     path: &Path,
@@ -205,10 +205,10 @@ pub fn write_atomic_with<E: From<FileError>>(
     Ok(sink.finish(disk)?)
 }
 
-/// The content of the atomic file `path`, `None` when it is not there.
+/// Reads the atomic file `path`. Returns `None` if it does not exist.
 ///
 /// # Errors
-/// As those of [`AtomicReader::next_chunk`].
+/// See [`AtomicReader::next_chunk`].
 pub fn read_atomic(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, FileError> {
     let Some(mut reader) = AtomicReader::open(disk, path)? else {
         return Ok(None);
@@ -220,7 +220,7 @@ pub fn read_atomic(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, File
     Ok(Some(content))
 }
 
-/// Removes the atomic file `path`, if it is there; durable when it returns.
+/// Durably removes the atomic file `path`, if it exists.
 pub fn remove_atomic(disk: &dyn Disk, path: &Path) -> Result<(), FileError> {
     match disk.remove(path) {
         Err(error) if error.is_not_found() => {}
@@ -239,15 +239,15 @@ impl<'a> AtomicReader<'a> {
     /// Opens `path`, see [`Cursor::open`].
     ///
     /// # Errors
-    /// As those of [`Cursor::open`].
+    /// See [`Cursor::open`].
     pub fn open(disk: &'a dyn Disk, path: &Path) -> Result<Option<AtomicReader<'a>>, FileError> {
         Ok(Cursor::open(disk, path)?.map(|cursor| AtomicReader { disk, cursor }))
     }
 
-    /// Opens an image that the checkpoint at `manifest` names.
+    /// Opens an image that the checkpoint at `manifest` references.
     ///
     /// # Errors
-    /// [`FileError::Corrupt`] if it is not there or another one, or as those of [`Cursor::open`].
+    /// [`FileError::Corrupt`] if the image is missing or does not match. See also [`Cursor::open`].
     pub fn open_image(
         disk: &'a dyn Disk,
         manifest: &Path,
@@ -264,7 +264,7 @@ impl<'a> AtomicReader<'a> {
     /// The next chunk of the content, see [`Cursor::next_chunk`].
     ///
     /// # Errors
-    /// As those of [`Cursor::next_chunk`].
+    /// See [`Cursor::next_chunk`].
     pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, FileError> {
         self.cursor.next_chunk(self.disk)
     }
@@ -277,18 +277,18 @@ pub struct Cursor {
     index: u64,
     total: u64,
     sum: Hasher,
-    /// Bytes that follow the frame of the end, which depends on the format.
+    /// Size of the trailer after the end frame, which depends on the format.
     end_bytes: usize,
     ended: bool,
 }
 
 impl Cursor {
-    /// The start of the file `path`, `None` when it is not there. Whichever it is, it is durable
-    /// from then on: the directory is synced, because a process that was killed may have renamed a
-    /// file that the next process sees and the next power cut takes away.
+    /// Opens `path`, or returns `None` if it does not exist. Syncs the directory first to make
+    /// either result durable: a rename by a killed process may be visible and still be lost in a
+    /// power failure.
     ///
     /// # Errors
-    /// [`FileError::Corrupt`] at offset 0, [`FileError::NewerFormat`], or what the disk says.
+    /// [`FileError::Corrupt`] at offset 0, [`FileError::NewerFormat`], or a disk error.
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Option<Cursor>, FileError> {
         match disk.sync_dir(dir_of(path)) {
             Err(error) if error.is_not_found() => return Ok(None),
@@ -297,14 +297,14 @@ impl Cursor {
         Cursor::begin(disk, path)
     }
 
-    /// The same, of a file whose name is known to be durable, or need not be.
+    /// Like `open`, but without the directory sync. Use it if the name is durable or need not be.
     pub(crate) fn begin(disk: &dyn Disk, path: &Path) -> Result<Option<Cursor>, FileError> {
         let found = match disk.read_at(path, 0, HEADER_BYTES) {
             Err(error) if error.is_not_found() => return Ok(None),
             found => found?,
         };
         let path = path.to_path_buf();
-        // A newer format is told from a damaged one by its checksum.
+        // The checksum distinguishes a newer format from a damaged header.
         let format = found.get(4..8).and_then(|format| format.try_into().ok());
         let format = format.map_or(0, u32::from_le_bytes);
         let end_bytes = match format {
@@ -328,16 +328,16 @@ impl Cursor {
         &self.path
     }
 
-    /// Where the file reads well so far: bytes from its start, up to the end of a chunk.
+    /// Returns the file offset of the end of the last verified chunk.
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// The next chunk of the content, 1 to [`CHUNK_BYTES`] bytes; `None` after the last one.
-    /// The content is known to be complete only when `None` was answered.
+    /// Returns the next chunk of 1 to [`CHUNK_BYTES`] bytes, or `None` at the end. Only `None`
+    /// proves that the content is complete.
     ///
     /// # Errors
-    /// [`FileError::Corrupt`] with the offset of the bad chunk, or what the disk says.
+    /// [`FileError::Corrupt`] with the offset of the bad chunk, or a disk error.
     pub fn next_chunk(&mut self, disk: &dyn Disk) -> Result<Option<Vec<u8>>, FileError> {
         if self.ended {
             return Ok(None);
@@ -351,7 +351,7 @@ impl Cursor {
         if len as usize > CHUNK_BYTES {
             return Err(self.corrupt("a chunk longer than chunks are"));
         }
-        // The end is followed by nothing: one byte more is asked for to see.
+        // Read one extra byte to check that nothing follows the trailer.
         let end = self.end_bytes;
         let (bytes, asked) = if len == 0 { (end, end + 1) } else { (len as usize, len as usize) };
         let from = self.offset + FRAME_BYTES as u64;
@@ -388,19 +388,20 @@ impl Cursor {
     }
 }
 
-/// Which atomic file it is: of two complete files, the same stamp means the same bytes.
+/// A fingerprint of an atomic file. Complete files with equal stamps have the same bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
-    /// Bytes of the whole file.
+    /// The file size in bytes.
     pub bytes: u64,
-    /// The sum at its end.
+    /// The checksum in the file's trailer.
     pub sum: u32,
 }
 
-/// The stamp of the atomic file `path`, `None` when it is not there. Nothing is checked.
+/// Returns the stamp of the atomic file `path` without verifying it, or `None` if it does not
+/// exist.
 ///
 /// # Errors
-/// What the disk says.
+/// Returns disk errors.
 pub fn stamp(disk: &dyn Disk, path: &Path) -> Result<Option<Stamp>, DiskError> {
     let file = match disk.open_existing(path) {
         Err(error) if error.is_not_found() => return Ok(None),
@@ -421,9 +422,9 @@ pub enum FileError {
     Corrupt {
         /// The file.
         file: PathBuf,
-        /// Where in the file, in bytes, the bad part begins.
+        /// The byte offset where the corruption starts.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the corruption.
         what: &'static str,
     },
     /// A newer version of the program has written the file.

@@ -1,4 +1,4 @@
-//! The mailbox of the files: long requests in steps, short ones in between.
+//! The files actor. It runs long requests in steps and serves short ones in between.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -24,16 +24,16 @@ use crate::{
     scrub::Scrub,
 };
 
-/// Bytes of a long request that are carried out, and synced, at one go: 1 MiB. Short requests, and
-/// the journal's syncs on the same disk, get their turn in between.
+/// Bytes that a long request processes and syncs per step: 1 MiB. Short requests and journal syncs
+/// on the same disk run between steps.
 pub const STEP_BYTES: u64 = 1024 * 1024;
 /// The pause after each step of a Save. It limits a checkpoint to 64 MiB a second, so other work gets the disk and the
 /// processor first. [`FilesMessage::Hurry`] removes the pause.
 pub const SAVE_PAUSE: Duration = Duration::from_millis(16);
-/// While the journal has nothing to write nobody waits for the disk: so many steps of a checkpoint are one.
+/// Multiplier for the checkpoint step size while the journal is idle and does not need the disk.
 const QUIET_STEPS: u64 = 8;
-/// Long requests under way at one time. Each asker has few, about files of its own, and one about
-/// the same file takes the place of the former.
+/// Maximum number of concurrent long requests. Each requester has only a few, for its own files. A
+/// new request for a file replaces the previous one.
 const JOBS_MAX: usize = 64;
 
 /// A request that may take many steps.
@@ -45,14 +45,14 @@ struct Job {
 }
 
 enum Work {
-    /// Nothing has been written before the first step.
+    /// `sink` is `None` until the first step.
     Save {
         sink: Option<Sink>,
         writer: Writer,
     },
     Checkpoint(Box<Saving>),
     Read {
-        /// In which image, if not in the file that was asked for, and where in it.
+        /// The image being read, or `None` for the requested file itself.
         image: Option<Image>,
         cursor: Option<Cursor>,
         reader: Box<dyn Reader>,
@@ -68,7 +68,7 @@ enum Work {
         to: PathBuf,
         stamp: Option<Stamp>,
     },
-    /// Of the directory that is the job's path.
+    /// Sweeps the directory at the job's path.
     Sweep,
     Checksum {
         writer: Writer,
@@ -77,11 +77,11 @@ enum Work {
     },
 }
 
-/// What became of a step.
+/// The result of a step.
 enum Step {
     /// There is more to do.
     More(Job),
-    /// That was the last one.
+    /// The job is complete.
     Done,
 }
 
@@ -91,16 +91,16 @@ pub struct FilesActor {
     step_bytes: u64,
     save_pause: Duration,
     jobs: VecDeque<Job>,
-    /// Files of those that somebody waits for, though nobody usually does.
+    /// Files of background jobs that a requester is now waiting for.
     awaited: BTreeSet<PathBuf>,
     /// Files that this actor has written from their first byte on, part by part.
     written: BTreeSet<PathBuf>,
     scrub: Option<Scrub>,
-    /// The journal on the same disk, and how often it had synced when a step was over.
+    /// The journal on the same disk, and its sync count at the previous step.
     journal: Option<(JournalSubscribers, u64)>,
 }
 
-/// What the files' actor asks to be woken for.
+/// The files actor's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Due {
     /// The next step of a long request.
@@ -110,21 +110,21 @@ pub enum Due {
 }
 
 impl FilesActor {
-    /// The files of one node. `step_bytes` is [`STEP_BYTES`], or less where steps are looked at;
-    /// `save_pause` is [`SAVE_PAUSE`], or none where time is not real.
+    /// Creates a node's files actor. `step_bytes` is [`STEP_BYTES`], or less to test stepping.
+    /// `save_pause` is [`SAVE_PAUSE`], or zero in simulated time.
     pub fn new(disk: Arc<dyn Disk>, step_bytes: u64, save_pause: Duration) -> Self {
         let (jobs, awaited, written) = (VecDeque::new(), BTreeSet::new(), BTreeSet::new());
         let (scrub, journal) = (None, None);
         FilesActor { disk, step_bytes, save_pause, jobs, awaited, written, scrub, journal }
     }
 
-    /// The same, which writes checkpoints quicker while that journal has nothing to write.
+    /// Makes the actor write checkpoints faster while `journal` is idle.
     pub fn beside(self, journal: JournalSubscribers) -> Self {
         FilesActor { journal: Some((journal, 0)), ..self }
     }
 
-    /// The same, and it also scrubs files in the background. It only reports damage, since the receiver knows whether
-    /// other nodes have the data.
+    /// Enables background scrubbing. The actor only reports damage, since the receiver knows
+    /// whether other nodes have the data.
     pub fn scrubbing(self, scrub: Scrub) -> Self {
         FilesActor { scrub: Some(scrub), ..self }
     }
@@ -135,10 +135,10 @@ impl FilesActor {
         }
     }
 
-    /// Begins a long request. If one step is all it takes, it is done when this returns.
+    /// Starts a long request. A single-step request completes before this returns.
     fn begin(&mut self, job: Job, ctx: &mut Context<Self>) -> Result<(), FileError> {
         if let Some(former) = self.jobs.iter_mut().find(|former| former.path == job.path) {
-            // Its asker has started anew.
+            // The requester has restarted.
             *former = job;
             return Ok(());
         }
@@ -150,7 +150,7 @@ impl FilesActor {
         Ok(())
     }
 
-    /// How much of a checkpoint is written at one go.
+    /// Returns how many checkpoint bytes to write in the next step.
     fn checkpoint_step_bytes(&mut self) -> u64 {
         let Some((journal, before)) = &mut self.journal else { return self.step_bytes };
         let syncs = journal.syncs();
@@ -162,14 +162,15 @@ impl FilesActor {
 
     fn go_on(&self, ctx: &mut Context<Self>) {
         if !self.jobs.is_empty() && !ctx.timer_is_set(&Due::Step) {
-            // Somebody waits for everything but these.
+            // Pause only for background jobs. All other jobs have a waiting requester.
             let only_saves = self.jobs.iter().all(|job| {
                 matches!(job.work, Work::Save { .. } | Work::Checkpoint(_) | Work::Sweep)
                     && !self.awaited.contains(&job.path)
             });
             let pause = if only_saves { self.save_pause } else { Duration::ZERO };
             match self.disk.sync_delay().max(pause) {
-                // Behind what waits in the mailbox. The shortest timer would take a millisecond and more.
+                // Continue after the queued messages. Even the shortest timer takes at least a
+                // millisecond.
                 Duration::ZERO => ctx.request_flush(),
                 pause => ctx.set_timer(Due::Step, pause),
             }
@@ -193,7 +194,7 @@ impl FilesActor {
         let work = match work {
             Work::Save { sink, writer } => {
                 match self.save(&path, (sink, writer), id, &reply, me) {
-                    // The temporary file is gone with its sink, and the room that it took is free.
+                    // Dropping the sink has removed the temporary file and freed its space.
                     Err(FileError::Disk(error)) if error.is_full() => {
                         tracing::warn!(actor = %me, "cannot write a file: {error}");
                         reply.send(me, FileEvent::Failed { id, why: error.to_string() });
@@ -213,7 +214,7 @@ impl FilesActor {
                     Err(FileError::Disk(error)) if error.is_full() => {
                         tracing::warn!(actor = %me, "cannot write a snapshot, trying again later: {error}");
                         reply.send(me, FileEvent::Failed { id, why: error.to_string() });
-                        // Images that were complete take room too.
+                        // Also free the space of the completed images.
                         let (path, reply) = (dir_of(&path).into(), Sender::from_fn(|_, _| {}));
                         return Ok(Step::More(Job { path, id: 0, reply, work: Work::Sweep }));
                     }
@@ -297,7 +298,7 @@ impl FilesActor {
         Some(Work::Checksum { writer, sum, reply })
     }
 
-    /// Images in this directory that checkpoints under way will name.
+    /// Returns the images in `dir` that in-progress checkpoints will reference.
     fn busy(&self, dir: &Path) -> BTreeSet<Numbered> {
         let saving = self.jobs.iter().filter(|job| dir_of(&job.path) == dir);
         let saving = saving.filter_map(|job| match &job.work {
@@ -340,7 +341,7 @@ impl FilesActor {
                 }
             };
             let taken = match here.next_chunk(disk) {
-                // Removed meanwhile: nobody needs it any more.
+                // The file was removed in the meantime, so it is no longer needed.
                 Err(FileError::Disk(error)) if error.is_not_found() && !disk.exists(path)? => {
                     return gone();
                 }
@@ -374,7 +375,7 @@ impl FilesActor {
         Ok(Some(Work::Read { image, cursor, reader }))
     }
 
-    /// Checks a manifest that has come, and looks for the images that it names.
+    /// Verifies a received manifest and reports which of its images are missing.
     fn lacking(
         &self,
         path: &Path,
@@ -402,7 +403,7 @@ impl FilesActor {
             match cursor.next_chunk(disk) {
                 Ok(Some(_)) => {}
                 Ok(None) => {
-                    // What cannot be told apart has none.
+                    // Treat an unparsable manifest as having no images.
                     let named = images::named(disk, path)?.unwrap_or_default();
                     let images = Some(images::lacking(disk, dir_of(path), named)?);
                     reply.send(me, FileEvent::Lacking { id, images });
@@ -450,7 +451,7 @@ impl FilesActor {
         Ok(Some(Work::Resume { cursor: Some(cursor) }))
     }
 
-    /// What lies behind `end` is not what was sent.
+    /// Truncates the file at `end`, because the rest is invalid.
     fn cut(
         &self,
         path: &Path,
@@ -487,7 +488,7 @@ impl FilesActor {
         let mut cursor = match opened {
             Ok(Some(cursor)) => cursor,
             Ok(None) => {
-                // A former life of the actor may have been done with it.
+                // The actor may have adopted the file before a restart.
                 let right = disk.exists(&to)?;
                 reply.send(me, FileEvent::Adopted { id, right });
                 return Ok(None);
@@ -502,8 +503,8 @@ impl FilesActor {
                 Ok(None) if expected.is_some() && stamp(disk, path)? != expected => return wrong(),
                 Ok(None) => {
                     let mut file = disk.open_existing(path)?;
-                    // A sync that has failed says so once: what a former process had written may be in memory
-                    // alone, and the next sync knows nothing of it. So it is written again.
+                    // A sync failure is reported only once. Data from a previous process may exist
+                    // only in the page cache, where another sync would skip it, so rewrite it.
                     if !self.written.contains(path) {
                         file.write_at(0, &disk.read(path)?)?;
                     }
@@ -512,10 +513,11 @@ impl FilesActor {
                     }
                     let name = to.file_name().and_then(|name| name.to_str()).unwrap_or_default();
                     if matches!(Numbered::of(name), Some(Numbered::Image { .. })) {
-                        // Its name lasts when the manifest comes, last of all.
+                        // The image's name becomes durable when the manifest is adopted, which
+                        // happens last.
                         disk.rename(path, &to)?;
                     } else {
-                        // The manifest must not be found without what it names.
+                        // The images must be durable before the manifest appears.
                         disk.sync_dir(dir_of(&to))?;
                         disk.rename(path, &to)?;
                         disk.sync_dir(dir_of(&to))?;
@@ -578,7 +580,7 @@ impl FilesActor {
             file => file?,
         };
         let end = offset + bytes.len() as u64;
-        // Nothing may be missing below: what a crash has cut off is asked for again.
+        // Leave no gap. The requester refetches any data lost in a crash.
         let had = file.len()?;
         if had < offset {
             return Ok(had);
@@ -589,10 +591,10 @@ impl FilesActor {
         file.write_at(offset, bytes)?;
         if sync {
             file.sync_data()?;
-            // Its name too, which may be as new.
+            // Sync the directory too, because the file may be new.
             self.disk.sync_dir(dir_of(path))?;
         } else {
-            // It is complete soon, and synced then.
+            // Start writeback now. The file is synced once it is complete.
             file.begin_sync(offset, bytes.len());
         }
         Ok(end)

@@ -1,13 +1,13 @@
-//! Checkpoints as images and a manifest, and what is done with them on the thread of the files.
+//! Checkpoints, stored as images and a manifest. This code runs on the files actor's thread.
 //!
 //! ```text
 //! checkpoint-<index>      the manifest: format u32 = 5 | length u32 | images (rmp-serde) | the owner's bytes
 //! image-<part>-<index>    a part of the state, as it was when it changed last
 //! ```
-//! Each is an atomic file. An image never changes: its name says what is in it, on every node. The
-//! manifest is written when all that it names is durable, so a crash leaves the former one, whose
-//! images are all there; an image that no manifest names is of no use and is swept. Manifests of
-//! format 4 name no image: all of the state is in them.
+//! Each is an atomic file. An image is immutable, and its name identifies its content on every
+//! node. A manifest is written only after all its images are durable, so a crash leaves the
+//! previous checkpoint intact. A sweep removes unreferenced images. Format 4 manifests have no
+//! images and contain the whole state.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -24,65 +24,65 @@ use crate::messages::Writer;
 /// The format of a manifest, and the newest that is read.
 pub const CHECKPOINT_FORMAT: u32 = 5;
 
-/// Longest table of images: 32 MiB, more than a million.
+/// Maximum size of the image table: 32 MiB, enough for over a million images.
 const TABLE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Images that a sweep removes at one go.
+/// Maximum number of images removed per sweep step.
 const SWEPT_AT_ONCE: usize = 32;
 
-/// An image that a manifest names.
+/// An image referenced by a manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Image {
-    /// Which part of the state, by a number of the state's owner.
+    /// The part of the state, as numbered by the state's owner.
     pub part: u32,
-    /// Index of the last entry of the log that has changed that part.
+    /// The index of the last log entry that changed the part.
     pub index: u64,
-    /// Bytes of its file.
+    /// The file size in bytes.
     pub bytes: u64,
-    /// The sum at the end of its file.
+    /// The checksum in the file's trailer.
     pub sum: u32,
 }
 
 impl Image {
-    /// Its file.
+    /// Returns the image's file name.
     pub fn file(&self) -> Numbered {
         Numbered::Image { part: self.part, index: self.index }
     }
 
-    /// Which file it must be.
+    /// Returns the stamp that the image's file must have.
     pub fn stamp(&self) -> Stamp {
         Stamp { bytes: self.bytes, sum: self.sum }
     }
 
-    /// Whether its file is in `dir`, as far as length and sum tell.
+    /// Returns whether `dir` has the image's file with the right length and checksum.
     fn is_in(&self, disk: &dyn Disk, dir: &Path) -> Result<bool, DiskError> {
         Ok(stamp(disk, &self.file().path(dir))? == Some(self.stamp()))
     }
 }
 
-/// What a manifest begins with.
+/// Encodes a manifest header.
 pub fn manifest_head(images: &[Image]) -> Bytes {
     let table = rmp_serde::to_vec(images).expect("numbers can be encoded");
     let (format, len) = (CHECKPOINT_FORMAT.to_le_bytes(), (table.len() as u32).to_le_bytes());
     [&format[..], &len, &table].concat().into()
 }
 
-/// The beginning of a checkpoint's bytes.
+/// The result of parsing a checkpoint header.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Head {
     /// More bytes are needed.
     Short,
-    /// These images, and so many bytes of the beginning that name them.
+    /// The referenced images and the header length in bytes.
     Manifest(Vec<Image>, usize),
-    /// Of another format.
+    /// The checkpoint has this other format.
     Other(u32),
 }
 
 impl Head {
-    /// Reads the beginning of a checkpoint.
+    /// Parses a checkpoint header.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails if the header is invalid.
     pub fn read(bytes: &[u8]) -> Result<Head, String> {
         let Some((format, rest)) = bytes.split_first_chunk::<4>() else { return Ok(Head::Short) };
         let format = u32::from_le_bytes(*format);
@@ -103,11 +103,11 @@ impl Head {
     }
 }
 
-/// The images that the checkpoint at `path` names. `None`: that cannot be told, because it is not
-/// there, not complete, or of a newer format.
+/// Returns the images that the checkpoint at `path` references, or `None` if it is missing,
+/// incomplete or in a newer format.
 ///
 /// # Errors
-/// What the disk says.
+/// Returns disk errors.
 pub(crate) fn named(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<Image>>, DiskError> {
     fn readable<T>(result: Result<Option<T>, FileError>) -> Result<Option<T>, DiskError> {
         match result {
@@ -130,10 +130,10 @@ pub(crate) fn named(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<Image>>, 
     Ok(None)
 }
 
-/// Which of these images are not in `dir`.
+/// Returns the images that are missing from `dir`.
 ///
 /// # Errors
-/// What the disk says.
+/// Returns disk errors.
 pub(crate) fn lacking(
     disk: &dyn Disk,
     dir: &Path,
@@ -148,8 +148,8 @@ pub(crate) fn lacking(
     Ok(lacking)
 }
 
-/// What is wrong with an image that the checkpoint at `manifest` names, if its file is not the one
-/// that is meant. Not wrong is what was removed together with its manifest.
+/// Checks that an image's file matches its entry in `manifest`. An image removed together with its
+/// manifest is not an error.
 pub(crate) fn check_named(
     disk: &dyn Disk,
     manifest: &Path,
@@ -165,7 +165,7 @@ pub(crate) fn check_named(
     Err(FileError::Corrupt { file, offset: 0, what })
 }
 
-/// A file that is being written: which image, `None` for the manifest.
+/// A file being written. `image` is `None` for the manifest.
 struct Open {
     image: Option<(u32, u64)>,
     sink: Sink,
@@ -176,9 +176,9 @@ struct Open {
 pub(crate) struct Saving {
     /// The manifest.
     path: PathBuf,
-    /// Images that are there: those of the former manifest, and those that are complete.
+    /// Existing images: reused from the previous manifest, or already written.
     images: Vec<Image>,
-    /// Images that are to be written.
+    /// Images still to write.
     fresh: VecDeque<(u32, u64, Writer)>,
     /// The owner's part of the manifest; `None` once that is being written.
     rest: Option<Writer>,
@@ -199,7 +199,7 @@ impl Saving {
         Saving { path, images: kept, fresh, rest, open: None, bytes: 0, any: false }
     }
 
-    /// The images that the manifest will name.
+    /// Returns the images that the manifest will reference.
     pub(crate) fn names(&self) -> impl Iterator<Item = Numbered> {
         let open = self.open.iter().filter_map(|open| open.image);
         let fresh = self.fresh.iter().map(|(part, index, _)| (*part, *index));
@@ -207,8 +207,8 @@ impl Saving {
         self.images.iter().map(Image::file).chain(new)
     }
 
-    /// Writes `step_bytes`, about, and syncs them; the images of the manifest and the bytes written
-    /// once all is durable.
+    /// Writes and syncs about `step_bytes`. Once the checkpoint is durable, returns its images and
+    /// the bytes written.
     pub(crate) fn step(
         &mut self,
         disk: &dyn Disk,
@@ -250,7 +250,7 @@ impl Saving {
             let (image, sink) = (Some((part, index)), Sink::create(disk, &path)?);
             self.open = Some(Open { image, sink, writer });
         } else if let Some(rest) = self.rest.take() {
-            // The manifest must not be found without what it names.
+            // The images must be durable before the manifest appears.
             if self.any && !is_planted(Bug::FileNameNotSynced) {
                 disk.sync_dir(dir)?;
             }
@@ -263,8 +263,8 @@ impl Saving {
     }
 }
 
-/// Removes some of the images in `dir` that nothing needs: no manifest there names them, complete or
-/// on its way, and `busy` neither. Answers whether there are more.
+/// Removes a batch of images in `dir` that are neither in `busy` nor referenced by a complete or
+/// incoming manifest. Returns whether more remain.
 pub(crate) fn sweep_some(
     disk: &dyn Disk,
     dir: &Path,
@@ -296,9 +296,9 @@ pub(crate) fn sweep_some(
                     }
                 }
             }
-            // Nothing was fetched for it yet.
+            // No images have been fetched for this manifest yet.
             None if coming => {}
-            // A version that can read it needs the images that it names.
+            // Keep all images: a version that can read this manifest may need them.
             None => return Ok(false),
         }
     }

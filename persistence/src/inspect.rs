@@ -1,4 +1,4 @@
-//! Looks at a data directory that no node uses, from the first byte to the last, and changes nothing in it.
+//! Read-only verification of a whole data directory that is not in use.
 
 use std::path::Path;
 
@@ -12,25 +12,25 @@ use crate::pins::read_pins;
 use crate::real::LOCK_FILE;
 use crate::scrub::Damage;
 
-/// A data directory that is only looked at. As long as this lives, no node begins to use it.
+/// A read-only handle to a data directory. No node can open the directory while it exists.
 #[derive(Debug)]
 pub struct Peek {
-    /// Whose it is, if that can be read.
+    /// The directory's identity, if it is readable.
     pub identity: Result<Identity, FileError>,
-    /// `None` of a directory that was never locked, or that cannot be written: a copy, say.
+    /// `None` if the directory was never locked or is not writable, as with some copies.
     _lock: Option<DirLock>,
 }
 
-/// Looks whose a directory is.
+/// Opens a data directory read-only and reads its identity.
 ///
 /// # Errors
-/// It is in use ([`LayoutError::InUse`]), or it is none of a node.
+/// Fails if the directory is in use ([`LayoutError::InUse`]) or is not a data directory.
 pub fn peek(disk: &dyn Disk, dir: &Path) -> Result<Peek, LayoutError> {
     let failed = |error| LayoutError::File(FileError::Disk(error));
     if disk.kind(dir).map_err(failed)? != Some(Kind::Dir) {
         return Err(LayoutError::NotADirectory { path: dir.into() });
     }
-    // Where there is no lock nobody has used it; to make one would change it.
+    // Without a lock file, no node has used the directory. Creating one would modify it.
     let lock = match disk.exists(&dir.join(LOCK_FILE)).map_err(failed)? {
         false => None,
         true => match disk.lock(dir) {
@@ -48,18 +48,18 @@ pub fn peek(disk: &dyn Disk, dir: &Path) -> Result<Peek, LayoutError> {
     }
 }
 
-/// What was found in a data directory.
+/// The result of inspecting a data directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Inspection {
-    /// Files that were read.
+    /// Number of files read.
     pub files: u64,
     /// Bytes of their content.
     pub bytes: u64,
-    /// Files that are not what was written, or cannot be read.
+    /// Corrupt or unreadable files.
     pub damage: Vec<Damage>,
-    /// Whether a checksum is wrong: that will not go away, as a failing disk or another version may.
+    /// Whether a checksum is wrong. Unlike a disk error or a version mismatch, this is permanent.
     pub is_corrupt: bool,
-    /// What is no damage and worth to know.
+    /// Informational findings that are not damage.
     pub notes: Vec<String>,
 }
 
@@ -84,7 +84,7 @@ impl Inspection {
         self.damage.push(damage);
     }
 
-    /// What is wrong with the journal in `dir`, if anything is.
+    /// Records the error, if any, from reading the journal in `dir`.
     fn of_journal(&mut self, dir: &Path, looked: Result<(), JournalError>) {
         let damage = match looked {
             Ok(()) => return,
@@ -98,10 +98,10 @@ impl Inspection {
     }
 }
 
-/// Reads every file of a data directory. `read` hears how many bytes are read by then.
+/// Reads every file of a data directory. Calls `read` with the number of bytes read so far.
 ///
 /// # Errors
-/// A directory cannot be listed.
+/// Fails if a directory cannot be listed.
 pub fn inspect(
     disk: &dyn Disk,
     dir: &Path,
@@ -134,7 +134,7 @@ fn directory(
     for name in names {
         let path = dir.join(&name);
         if disk.kind(&path)? == Some(Kind::Dir) {
-            // The file system's own, in the root of a disk.
+            // The file system creates this directory at its root.
             if name == "lost+found" {
                 continue;
             }
@@ -147,7 +147,7 @@ fn directory(
         ) {
             found.note(&path, "on its way from another node, not complete, and not checked");
         } else if name == LOCK_FILE || (is_journal && journal::sequence_of(&name).is_some()) {
-            // The one is empty, the others are read.
+            // The lock file is empty, and segments were read with their journal.
         } else if name == "members" {
             if let Err(error) = read_atomic(disk, &path) {
                 found.note(&path, &format!("{error}; the others say it again"));
@@ -167,13 +167,13 @@ fn directory(
     Ok(())
 }
 
-/// Whether a node writes atomic files of this name. What is wrong with others is no damage to it.
+/// Returns whether a node writes atomic files with this name. Other files never count as damage.
 fn is_atomic(name: &str) -> bool {
     matches!(name, "identity" | "peers" | "lineage" | "member" | "users")
         || Numbered::of(name).is_some()
 }
 
-/// Whether the images are there that a checkpoint names. They are read by themselves.
+/// Checks that a checkpoint's images exist. Their content is verified separately.
 fn images(disk: &dyn Disk, manifest: &Path, found: &mut Inspection) -> Result<(), DiskError> {
     for image in images::named(disk, manifest)?.unwrap_or_default() {
         match images::check_named(disk, manifest, &image) {
@@ -198,7 +198,7 @@ fn atomic(disk: &dyn Disk, path: &Path, found: &mut Inspection, read: &mut dyn F
     let done = whole();
     found.file(bytes);
     if let Err(error) = done {
-        // The identity and the pins were looked at before.
+        // The identity and the pins were already checked.
         let known = |damage: &Damage| damage.path == path;
         if !found.damage.iter().any(known) {
             found.damaged(path, error);

@@ -1,7 +1,7 @@
-//! The journal: records in the order they were committed, and nothing else, after any crash.
+//! The journal: a write-ahead log that recovers records in commit order after any crash.
 //!
-//! One journal belongs to one group. Its owner appends records, and one `commit` makes all of
-//! them durable with one write and one sync (group commit).
+//! Each group has one journal. Its owner appends records, and one `commit` makes all of them
+//! durable with one write and one sync (group commit).
 //!
 //! ```text
 //! append append append commit ----> one block: one write, one sync    (Committed)
@@ -11,35 +11,38 @@
 //! ```
 //!
 //! # Invariants
-//! JOURNAL-1. Block sequence numbers grow by one over the whole life of the journal, from 1 on.
-//! JOURNAL-2. A block is written only after the former one was synced. At most one block is unsynced.
-//! JOURNAL-3. The place of a block is zeros, or beyond the end of the file, when it is written:
-//!     nothing is appended to a segment that was there at `open`.
-//! JOURNAL-4. A segment has its name only when its header (and its zeros) are durable, and gets its
-//!     first block only when its name is. The name is the sequence number of that block.
-//! JOURNAL-5. A segment is dropped only when a later one holds a synced block, whose first record is
-//!     the preamble. Segments vanish from the front, one after the other.
+//! JOURNAL-1. Block sequence numbers start at 1 and increase by one over the journal's lifetime.
+//! JOURNAL-2. A block is written only after the previous one was synced. At most one block is
+//!     unsynced.
+//! JOURNAL-3. A block is written only over zeros or past the end of the file. Nothing is appended
+//!     to a segment that existed at `open`.
+//! JOURNAL-4. A segment gets its name only after its header (and zero fill) is durable, and its
+//!     first block only after its name is durable. The name is that block's sequence number.
+//! JOURNAL-5. A segment is dropped only when a later one holds a synced block, whose first record
+//!     is the preamble. Segments are dropped one at a time, oldest first.
 //!
 //! # Recovery
-//! `open` reads blocks in order. When one is not as it should be, there are two possibilities:
+//! `open` reads blocks in order. An invalid block has one of two causes:
 //!
 //! - *A torn tail*: the block was being written when the machine or the process died. By JOURNAL-2
-//!   nothing was written after it, so it lies in the last segment with no good block of a
-//!   later sequence number anywhere behind it; and by JOURNAL-3 it has zeros where other bytes were
-//!   meant. No one was told that it is durable: it is cut off.
-//! - *Damage*: everything else. A good block follows, or the segment is a closed one, or a
-//!   sequence number is missing, or bytes have changed in a way that no interrupted write
-//!   changes them. Something that was acknowledged is lost: [`JournalError::Corrupt`] names
-//!   file and offset, and the owner must not go on with this journal.
+//!   nothing was written after it, so it is in the last segment and no valid block with a higher
+//!   sequence number follows. By JOURNAL-3 its missing bytes read as zeros. It was never
+//!   acknowledged, so `open` truncates it.
+//! - *Damage*: any other case. A valid block follows, the segment is closed, a sequence number is
+//!   missing, or bytes have changed in a way that no interrupted write explains. Acknowledged data
+//!   is lost. [`JournalError::Corrupt`] names the file and offset, and the owner must stop using
+//!   the journal.
 //!
-//! Under DISK-1 to DISK-3 (see [`disk`](crate::disk)) this is exact: a torn tail is never taken for damage, and changed
-//! bits are never taken for a torn tail, even in the very last block. User data cannot mislead it: every checksum is
-//! salted per segment and bound to its place. Out of reach is only a disk that turns the last synced sectors back into
-//! zeros. A caller that keeps the `extent`, as `JournalActor` does, notices whole segments that are gone from an end.
+//! Under DISK-1 to DISK-3 (see [`disk`](crate::disk)) this distinction is exact: a torn tail is
+//! never mistaken for damage, nor flipped bits for a torn tail, even in the last block. User data
+//! cannot mislead recovery, because every checksum is salted per segment and bound to its position.
+//! The only undetectable fault is a disk that zeroes the last synced sectors. A caller that
+//! maintains the `extent`, as `JournalActor` does, also detects whole segments missing from either
+//! end.
 //!
-//! `open` also syncs what it has read, because a process that was killed may have left bytes
-//! which the next process sees and the next power cut takes away. Apart from cutting a torn
-//! tail it writes nothing; the first commit after it makes a new segment.
+//! `open` also syncs the data it has read, because a killed process may have left bytes that are
+//! visible but not durable. It changes no content, except to truncate a torn tail. The first commit
+//! after `open` starts a new segment.
 
 mod look;
 mod segment;
@@ -56,44 +59,43 @@ use crate::disk::{Disk, DiskError, DiskFile};
 pub use look::{Looked, Torn, commits, look};
 use segment::{BadHeader, BlockScan, FRAME_BYTES, HEADER_BYTES, SegmentHeader};
 
-/// Longer blocks are large.
+/// Blocks above this size count as large.
 const BULK_BYTES: usize = 256 * 1024;
-/// How many large blocks a segment takes, and how many times longer than usual it may be for that.
+/// Number of large blocks per segment, and the maximum factor by which a segment grows to fit them.
 const BULK_BLOCKS: usize = 8;
 
-/// The most bytes that the records of one commit may take, frames included: 1 GiB.
+/// Maximum size of one commit's records, including frames: 1 GiB.
 pub const COMMIT_BYTES_MAX: usize = 1 << 30;
 
-/// Bytes of memory kept for the next commit; what a larger one took is given back.
+/// Buffer capacity retained between commits. Any excess is freed.
 const BUFFER_BYTES_KEPT: usize = 256 * 1024;
 
-/// How many zeros are written at once when a new segment is filled.
+/// The buffer for one write when zero-filling a new segment.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
 /// How a journal lays out its files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JournalOptions {
-    /// Bytes of a segment file. A commit that needs more gets a segment of its own size.
+    /// The segment file size in bytes. A larger commit gets a segment that fits it.
     pub segment_bytes: u64,
-    /// Whether a new segment is filled with zeros first: making one costs more, every sync in
-    /// it costs a third less, and the room on the disk is taken beforehand.
+    /// Whether to zero-fill new segments. This slows their creation, but makes each sync a third
+    /// cheaper and reserves the disk space.
     pub zero_fill: bool,
-    /// Where the salts of new segments are drawn from. Different in every journal, and unknown
-    /// to clients.
+    /// The seed for segment salts. It must be unique per journal and unknown to clients.
     pub seed: u64,
 }
 
-/// What a commit, or its first phase, has done.
+/// The result of a commit or of its write phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Committed {
     /// Bytes that the block takes on the disk; 0 when there was nothing to write.
     pub bytes: u64,
 }
 
-/// Numbers about a journal.
+/// Journal statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct JournalStats {
-    /// Bytes of all segment files, zeros and the one that is being prepared included.
+    /// Total size of all segment files, including zeros and the segment being preallocated.
     pub bytes_on_disk: u64,
     /// Number of segment files.
     pub segments: usize,
@@ -146,7 +148,7 @@ struct Current {
 /// The file that becomes the next segment, while zeros are written to it.
 struct Spare {
     file: Box<dyn DiskFile>,
-    /// Zeros are durable up to here, from the end of the header on.
+    /// The end offset of the durable zeros that follow the header.
     filled: usize,
 }
 
@@ -160,7 +162,7 @@ pub(crate) fn segment_name(first_sequence: u64) -> String {
     format!("{first_sequence:020}.seg")
 }
 
-/// The first sequence number that a segment's name tells; `None` for any other file.
+/// Parses the first sequence number from a segment's name. Returns `None` for any other file.
 pub(crate) fn sequence_of(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".seg")?;
     let sequence = digits.parse().ok()?;
@@ -185,20 +187,22 @@ fn write_zeros(file: &mut dyn DiskFile, from: usize, to: usize) -> Result<(), Di
     Ok(())
 }
 
-/// What `open` has found out about a segment.
+/// The result of scanning a segment.
 struct Scanned {
     segment: Segment,
     sequence_next: u64,
     /// Where the last good block ends.
     end: u64,
-    /// Whether something lies behind it that must be cut.
+    /// Whether a torn tail follows and must be truncated.
     torn: bool,
 }
 
-/// Reads one segment and adds its records to `records`, if they are wanted. `below` is the first block of the next
-/// segment, if there is one: the writer that began it had synced, or read, exactly what comes before it, and wrote no
-/// block into this one from then on (`begin_segment`). Whatever lies behind in this one was never durable, and may be
-/// there all the same, whole or in part, after a failed sync that has also lost the cut that was to undo it.
+/// Reads one segment and appends its records to `records`, if given.
+///
+/// `below` is the first sequence number of the next segment, if any. That segment's writer had
+/// synced or read exactly the blocks before it, and never wrote to this segment again
+/// (`begin_segment`). Later data in this segment was therefore never durable. It may still exist,
+/// whole or in part, if a failed sync also lost the truncation meant to undo it.
 fn scan(
     file: &Path,
     content: &[u8],
@@ -230,7 +234,7 @@ fn scan(
                 let payload = &content[payload];
                 let frames = segment::records(payload)
                     .ok_or_else(|| corrupt(offset, "the records do not fill their block"))?;
-                // One copy per block, so that a record does not keep its whole segment.
+                // Copy each block, so that a record does not keep its whole segment in memory.
                 let mut kept =
                     records.as_mut().map(|records| (records, Bytes::copy_from_slice(payload)));
                 for (range, mark) in frames {
@@ -260,7 +264,7 @@ fn scan(
     Ok(Scanned { segment, sequence_next: sequence, end: offset as u64, torn })
 }
 
-/// Reads a segment that another one follows, which begins with block `below`.
+/// Verifies a closed segment whose successor starts with block `below`.
 pub(crate) fn verify(disk: &dyn Disk, file: &Path, below: u64) -> Result<(), JournalError> {
     let name = file.file_name().and_then(|name| name.to_str());
     let first = name.and_then(sequence_of).unwrap_or_default();
@@ -276,13 +280,12 @@ pub(crate) fn verify(disk: &dyn Disk, file: &Path, below: u64) -> Result<(), Jou
 }
 
 impl Journal {
-    /// Opens the journal in `dir` and answers with every record in it, in order, preambles
-    /// included. A directory that is missing or empty is an empty journal; nothing is made
-    /// there before the first commit.
+    /// Opens the journal in `dir` and returns all its records in order, including preambles. A
+    /// missing or empty directory is an empty journal. Nothing is created before the first commit.
     ///
     /// # Errors
-    /// [`JournalError::Corrupt`] when something that was committed is damaged or missing,
-    /// [`JournalError::NewerFormat`], or what the disk says.
+    /// [`JournalError::Corrupt`] if committed data is damaged or missing,
+    /// [`JournalError::NewerFormat`], or a disk error.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -307,7 +310,8 @@ impl Journal {
         Ok((journal, records))
     }
 
-    /// How many commits it has had since it was made. All are durable after `open` and after `sync`.
+    /// Returns the number of commits since the journal's creation. All are durable after `open` and
+    /// after `sync`.
     pub fn commits(&self) -> u64 {
         self.sequence_next.saturating_sub(1)
     }
@@ -317,7 +321,7 @@ impl Journal {
             Err(error) if error.is_not_found() => return Ok(Vec::new()),
             names => names?,
         };
-        // The names are sorted, and their digits filled up with zeros: this is their order.
+        // The names are sorted and zero-padded, so they are in sequence order.
         let firsts: Vec<u64> = names.iter().filter_map(|name| sequence_of(name)).collect();
         let mut records = Vec::new();
         for (index, first) in firsts.iter().enumerate() {
@@ -346,9 +350,9 @@ impl Journal {
         Ok(records)
     }
 
-    /// Makes the last segment durable as it was read, without its torn tail. It is written again for
-    /// that: what a former process wrote and could not sync may be read and yet be on no disk, and a
-    /// sync alone would not put it there (DISK-4).
+    /// Makes the last segment durable as it was read, without its torn tail. This requires a
+    /// rewrite: data that a previous process failed to sync may be readable but not on disk, and
+    /// another sync would skip it (DISK-4).
     fn settle(&mut self, file: &Path, scanned: &Scanned, read: &[u8]) -> Result<(), JournalError> {
         let mut handle = self.disk.open_existing(file)?;
         if scanned.torn {
@@ -365,12 +369,12 @@ impl Journal {
         Ok(())
     }
 
-    /// Adds a record to the next commit; nothing is written yet. `mark` is the highest log slot
-    /// in the record, 0 for none: `trim` goes by it.
+    /// Buffers a record for the next commit. `mark` is the highest log slot in the record, or 0 for
+    /// none. `trim` uses it.
     ///
     /// # Errors
-    /// [`JournalError::TooLarge`] when the next commit would exceed [`COMMIT_BYTES_MAX`] with
-    /// it (the record is not added), or what poisoned the journal.
+    /// [`JournalError::TooLarge`] if the commit would exceed [`COMMIT_BYTES_MAX`] (the record is
+    /// not added), or the error that poisoned the journal.
     pub fn append(&mut self, record: &[u8], mark: u64) -> Result<(), JournalError> {
         self.check()?;
         let payload = self.buffer.len() - HEADER_BYTES;
@@ -386,29 +390,29 @@ impl Journal {
     /// Makes everything appended so far durable: `write`, then `sync`.
     ///
     /// # Errors
-    /// As those of [`Journal::write`] and [`Journal::sync`].
+    /// See [`Journal::write`] and [`Journal::sync`].
     pub fn commit(&mut self, preamble: &[u8]) -> Result<Committed, JournalError> {
         let committed = self.write(preamble)?;
         self.sync()?;
         Ok(committed)
     }
 
-    /// The first phase of a commit: writes everything appended so far as one block. It is not
-    /// durable, and nobody may hear of it, before [`Journal::sync`]. Records may be appended
-    /// meanwhile; they belong to the next commit.
+    /// Writes all appended records as one block: the first phase of a commit. The block is not
+    /// durable, and must not be acknowledged, before [`Journal::sync`]. Records appended meanwhile
+    /// belong to the next commit.
     ///
-    /// When the block begins a new segment, `preamble` becomes its first record, with mark 0
-    /// (no record if it is empty). It must hold all that the owner needs from records of mark 0
-    /// up to now, because older segments may be dropped from then on. Records of the same
-    /// commit come after it, so the owner must bear to meet them after a newer preamble.
+    /// If the block starts a new segment, a non-empty `preamble` becomes its first record, with
+    /// mark 0. It must hold all state that the owner needs from earlier records with mark 0,
+    /// because older segments may then be dropped. The commit's records follow it, so the owner
+    /// must tolerate replaying them after a newer preamble.
     ///
     /// # Errors
-    /// When the disk is full ([`JournalError::is_full`]) nothing has changed: the records are
-    /// still there and the commit may be tried again. [`JournalError::TooLarge`] as in `append`.
-    /// Any other error poisons the journal: every later call returns it.
+    /// If the disk is full ([`JournalError::is_full`]), the records stay buffered and the commit
+    /// may be retried. [`JournalError::TooLarge`] as in `append`. Any other error poisons the
+    /// journal: every later call returns it.
     ///
     /// # Panics
-    /// When the former block was not synced (JOURNAL-2).
+    /// If the previous block was not synced (JOURNAL-2).
     pub fn write(&mut self, preamble: &[u8]) -> Result<Committed, JournalError> {
         self.check()?;
         assert!(
@@ -431,19 +435,18 @@ impl Journal {
                 Ok(Committed { bytes: bytes as u64 })
             }
             Err(error) => {
-                // A block that did not fit was padded already.
+                // Remove the padding from the block that did not fit.
                 self.buffer.truncate(HEADER_BYTES + payload);
                 Err(error)
             }
         }
     }
 
-    /// The second phase of a commit: makes the written block durable. Without one it does
-    /// nothing.
+    /// Makes the written block durable, if there is one: the second phase of a commit.
     ///
     /// # Errors
-    /// Any error poisons the journal: what a failed sync left behind is unknown (DISK-4), so it is
-    /// never tried again.
+    /// Any error poisons the journal. The state after a failed sync is unknown (DISK-4), so it is
+    /// never retried.
     pub fn sync(&mut self) -> Result<(), JournalError> {
         self.check()?;
         let Some(unsynced) = self.unsynced.take() else {
@@ -462,7 +465,8 @@ impl Journal {
             false => synced,
         };
         if let Err(error) = synced {
-            // So that no later process takes the bytes for durable because it can see them.
+            // Truncate, so that a later process does not mistake the visible bytes for durable
+            // ones.
             let _ = current.file.truncate(current.end as u64);
             return Err(self.poisoned_by(error));
         }
@@ -478,11 +482,11 @@ impl Journal {
         Ok(())
     }
 
-    /// Fills a part of the next segment with zeros, at most `bytes_max`, once the present one is half
-    /// full: to be called between commits, so that none of them has to wait for a whole segment.
+    /// Zero-fills up to `bytes_max` of the next segment once the current one is half full. Call it
+    /// between commits, so that no commit waits for a whole segment to be filled.
     ///
     /// # Errors
-    /// Any error poisons the journal, but for a full disk: then nothing has changed.
+    /// Any error poisons the journal, except a full disk, which changes nothing.
     pub fn prepare(&mut self, bytes_max: usize) -> Result<(), JournalError> {
         self.check()?;
         let half_full = |current: &Current| 2 * current.end >= current.capacity;
@@ -490,7 +494,7 @@ impl Journal {
             return Ok(());
         }
         match self.fill_spare(bytes_max) {
-            // The spare is gone, and with it the room that it took.
+            // The spare file was dropped, which freed its space.
             Err(error) if error.is_full() => Ok(()),
             filled => filled.map_err(|error| self.poisoned_by(error)),
         }
@@ -527,8 +531,8 @@ impl Journal {
         }
     }
 
-    /// Drops segments from the front as long as all their marks are at most `through`, but none
-    /// without a later one that holds a synced block (JOURNAL-5). Answers how many there were.
+    /// Drops leading segments whose marks are all at most `through`, and returns their count. A
+    /// segment is dropped only if a later one holds a synced block (JOURNAL-5).
     ///
     /// # Errors
     /// Any error poisons the journal.
@@ -539,7 +543,7 @@ impl Journal {
             && front.mark <= through
             && next.live > 0
         {
-            // Synced one by one: were they to vanish out of order, a gap would be left.
+            // Sync each removal, because out-of-order removals would leave a gap.
             let path = self.dir.join(segment_name(front.first_sequence));
             let gone = self.disk.remove(&path).and_then(|()| self.disk.sync_dir(&self.dir));
             gone.map_err(|error| self.poisoned_by(error))?;
@@ -566,7 +570,7 @@ impl Journal {
         left.map(|(front, _)| front).or(self.segments.back()).map(|front| front.first_sequence)
     }
 
-    /// Numbers about the journal.
+    /// Returns the journal's statistics.
     pub fn stats(&self) -> JournalStats {
         let spare = self.spare.as_ref().map_or(0, |spare| spare.filled as u64);
         let segments: u64 = self.segments.iter().map(|segment| segment.len).sum();
@@ -574,8 +578,8 @@ impl Journal {
         JournalStats { bytes_on_disk, segments: self.segments.len(), ..self.counts }
     }
 
-    /// Bytes of blocks synced since the last `trim`, or since the beginning: what `open` found
-    /// counts too. The owner decides by it when to make a checkpoint.
+    /// Returns the bytes of blocks synced since the last `trim`. Before the first `trim`, this
+    /// includes the blocks that `open` found. The owner uses it to schedule checkpoints.
     pub fn bytes_since_trim(&self) -> u64 {
         self.bytes_since_trim
     }
@@ -604,7 +608,7 @@ impl Journal {
         self.dir.join(segment_name(first))
     }
 
-    /// Writes the buffer as the next block, where it fits; answers the bytes of the block.
+    /// Writes the buffer as the next block, in a new segment if necessary. Returns the block size.
     fn write_buffer(&mut self, preamble: &[u8]) -> Result<usize, JournalError> {
         let preamble = if is_planted(Bug::SegmentWithoutStanding) { &[] } else { preamble };
         let payload = self.buffer.len() - HEADER_BYTES;
@@ -643,8 +647,8 @@ impl Journal {
         Ok(bytes)
     }
 
-    /// After a failed write of a block: a full disk is no harm once the place of the block is
-    /// as it was before (JOURNAL-3). Everything else is the end.
+    /// Handles a failed block write. A full disk is recoverable once the block's range is restored
+    /// (JOURNAL-3). Any other error poisons the journal.
     fn give_way(&mut self, error: DiskError) -> JournalError {
         let Some(current) = self.current.as_mut().filter(|_| error.is_full()) else {
             return self.poisoned_by(error);
@@ -662,12 +666,12 @@ impl Journal {
         }
     }
 
-    /// Makes a segment of at least `bytes_min` bytes, for the block that is next (JOURNAL-4).
+    /// Creates a segment of at least `bytes_min` bytes for the next block (JOURNAL-4).
     fn begin_segment(&mut self, bytes_min: usize) -> Result<(), JournalError> {
         let first_sequence = self.sequence_next;
         let usual = self.options.segment_bytes as usize;
-        // Zeros would save little where blocks are large, and take as long as the blocks. Each segment takes some syncs,
-        // too.
+        // For large blocks, zero-filling saves little and takes as long as the blocks themselves.
+        // Each new segment also costs several syncs.
         let is_bulk = self.options.zero_fill && bytes_min > BULK_BYTES;
         let capacity = match is_bulk {
             true => (BULK_BLOCKS * bytes_min).min(BULK_BLOCKS * usual).max(bytes_min).max(usual),
@@ -676,7 +680,7 @@ impl Journal {
         let zeros = self.options.zero_fill && !is_bulk;
         let salt = salt_of(self.options.seed, first_sequence);
         self.current = None;
-        // One that never got a block has the same name, and is replaced.
+        // A last segment without blocks has the same name, so replace it.
         let unused = match self.segments.back() {
             Some(last) if last.first_sequence == first_sequence => self.segments.pop_back(),
             _ => None,
@@ -703,7 +707,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Makes the file of a segment, up to its name. When it fails nothing has changed.
+    /// Creates a segment file and renames it into place. A failure changes nothing.
     fn make_segment(
         &mut self,
         header: SegmentHeader,
@@ -741,13 +745,13 @@ impl fmt::Debug for Journal {
 pub enum JournalError {
     /// The disk failed or is full.
     Disk(DiskError),
-    /// Something that was committed is damaged or missing.
+    /// Committed data is damaged or missing.
     Corrupt {
         /// The segment file.
         file: PathBuf,
-        /// Where in the file, in bytes, the damaged block or header begins.
+        /// The byte offset of the damaged block or header.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the corruption.
         what: &'static str,
     },
     /// A newer version of the program has written the file.
@@ -761,13 +765,14 @@ pub enum JournalError {
     },
     /// The records of one commit take more than [`COMMIT_BYTES_MAX`].
     TooLarge {
-        /// The bytes that they would take.
+        /// The size that the commit would have, in bytes.
         bytes: usize,
     },
 }
 
 impl JournalError {
-    /// Whether the disk was full: then nothing has changed, and a commit may be tried again.
+    /// Returns whether the disk was full. In that case nothing has changed, and the commit may be
+    /// retried.
     pub fn is_full(&self) -> bool {
         matches!(self, JournalError::Disk(error) if error.is_full())
     }

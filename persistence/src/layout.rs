@@ -1,24 +1,25 @@
-//! The data directory of a node: whose it is, and what lies where.
+//! The identity and layout of a node's data directory.
 //!
 //! ```text
 //! <dir>/lock                     held by the one process that uses the directory
-//! <dir>/identity                 cluster, node, incarnation: written once, first of all
-//! <dir>/peers                    which incarnations of the other nodes are heard
-//! <dir>/lineage                  the runs of this directory, and how far the others had come
-//! <dir>/members                  who the members were and where, when this was last heard
-//! <dir>/journal-g<N>-<first>-<last>   which segments the journal of group N has at least
-//! <dir>/groups/g<N>/member       who this directory is in group N, if that has taken it in later
+//! <dir>/identity                 cluster, node, incarnation: written once, before all other data
+//! <dir>/peers                    the accepted incarnations of the other nodes
+//! <dir>/lineage                  this directory's runs and the peers' last known positions
+//! <dir>/members                  the last known members and their addresses
+//! <dir>/journal-g<N>-<first>-<last>   the segments that the journal of group N must have
+//! <dir>/groups/g<N>/member       this directory's member id in group N, if it joined later
 //! <dir>/groups/g<N>/journal/     the journal of group N
 //! <dir>/groups/g<N>/checkpoint/  its checkpoints, each an atomic file named after an index:
-//!     checkpoint-<index>         complete, with every image that it names; the newest one counts
-//!     image-<part>-<index>       a part of the state, named by checkpoints
-//!     incoming-<index>           on its way from another node, not complete
-//!     incoming-image-<part>-<index>   an image that is on its way
-//! <dir>/damaged-<N>/             what was set aside, and is not used any more
+//!     checkpoint-<index>         complete, with all its images; the newest one is used
+//!     image-<part>-<index>       a part of the state, referenced by checkpoints
+//!     incoming-<index>           a checkpoint being received from another node
+//!     incoming-image-<part>-<index>   an image being received
+//! <dir>/damaged-<N>/             quarantined data, no longer used
 //! ```
-//! A directory without an identity is blank. Whether a blank node may simply begin depends on whether its cluster was
-//! formed already, which only the caller knows: a node that lost its disk has forgotten promises that it gave. Its new
-//! directory is no founder's, and it is no member until its groups take it in.
+//! A directory without an identity is blank. A blank node may start as a founder only if its
+//! cluster is not yet formed, which only the caller knows. A node that lost its disk has forgotten
+//! its promises, so its new directory is not a founder. It becomes a member only when its groups
+//! admit it.
 
 use std::fmt;
 use std::io;
@@ -33,14 +34,14 @@ use crate::journal::{JournalError, commits};
 use crate::pins::read_pins;
 use crate::quarantine;
 
-/// The format of the identity that this version writes, and the newest that it reads. It reads 1 too, of
-/// which every directory was a founder's.
+/// The identity format that this version writes, and the newest that it reads. It also reads format
+/// 1, in which every directory is a founder.
 pub const IDENTITY_FORMAT: u32 = 2;
 
 pub(crate) const IDENTITY_FILE: &str = "identity";
 const LINEAGE_FILE: &str = "lineage";
 
-/// Whose a data directory is. Only [`DataDir::fork`] changes it.
+/// The owner of a data directory. Only [`DataDir::fork`] changes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// Format of this record, [`IDENTITY_FORMAT`].
@@ -49,26 +50,26 @@ pub struct Identity {
     pub cluster_id: String,
     /// The node's number in the cluster.
     pub node: u32,
-    /// Which life of the node's disk this is.
+    /// The random id of this data directory.
     pub incarnation: u64,
     /// Whether the directory was made when the cluster was formed.
     #[serde(default = "yes")]
     pub founder: bool,
-    /// Addresses in its log that belong to the cluster which it was copied from.
+    /// Addresses in the log that belong to the cluster this directory was copied from.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub foreign: Vec<String>,
 }
 
-/// Of directories that say nothing: there were no others when they were made.
+/// The default for `founder`. All directories that predate the field are founders.
 fn yes() -> bool {
     true
 }
 
 impl Identity {
-    /// Reads the identity of `dir`, if it has one. It checks and changes nothing.
+    /// Reads the identity of `dir`, if it has one, without validating or changing the directory.
     ///
     /// # Errors
-    /// Why it cannot be read.
+    /// Fails if the identity is unreadable.
     pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, FileError> {
         let file = dir.join(IDENTITY_FILE);
         let bytes = read_atomic(disk, &file)?;
@@ -88,13 +89,13 @@ pub struct Expected {
     pub cluster_id: String,
     /// The node that the directory must belong to.
     pub node: u32,
-    /// Drawn by the caller for the case that the directory is made now; not used otherwise.
+    /// A random incarnation, used only if the directory is created now.
     pub incarnation: u64,
-    /// Whether the cluster is being formed: then a blank directory becomes a founder's.
+    /// Whether the cluster is being formed. If so, a blank directory becomes a founder.
     pub initial: bool,
 }
 
-/// A data directory that this process holds until it is dropped.
+/// A data directory, locked by this process until dropped.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -104,11 +105,11 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens the data directory `path`, or makes it, and takes it for this process. Removes
-    /// what interrupted writes have left behind.
+    /// Opens or creates the data directory `path` and locks it. Removes leftovers of interrupted
+    /// writes.
     ///
     /// # Errors
-    /// Each variant of [`LayoutError`] says what to do next.
+    /// Each [`LayoutError`] message includes the remedy.
     pub fn open(
         disk: &Arc<dyn Disk>,
         path: &Path,
@@ -142,12 +143,12 @@ impl DataDir {
         Ok(DataDir { path, identity, created, _lock: lock })
     }
 
-    /// Whose the directory is.
+    /// Returns the directory's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Whether the directory was made by this `open`.
+    /// Returns whether `open` created the directory.
     pub fn is_new(&self) -> bool {
         self.created
     }
@@ -162,15 +163,15 @@ impl DataDir {
         self.path.join("members")
     }
 
-    /// The atomic file that tells directories from their copies, see `quorate-cluster`.
+    /// The atomic file used to detect copied directories. See `quorate-cluster`.
     pub fn lineage(&self) -> PathBuf {
         self.path.join(LINEAGE_FILE)
     }
 
-    /// How many commits the journals of all groups have had.
+    /// Returns the total number of commits in the journals of all groups.
     ///
     /// # Errors
-    /// Why one of them cannot be read.
+    /// Fails if a journal is unreadable.
     pub fn commits(&self, disk: &dyn Disk) -> Result<u64, JournalError> {
         let names = match disk.list(&self.path.join("groups")) {
             Err(error) if error.is_not_found() => vec![],
@@ -180,10 +181,11 @@ impl DataDir {
         groups.map(|group| commits(disk, &self.journal(group))).sum()
     }
 
-    /// Gives the directory to another cluster, for which these addresses are not its own.
+    /// Assigns the directory to another cluster. `foreign` lists addresses that do not belong to
+    /// that cluster.
     ///
     /// # Errors
-    /// Why the identity cannot be written; then it stays as it was.
+    /// Fails if the identity cannot be written. It is then unchanged.
     pub fn fork(
         self,
         disk: &dyn Disk,
@@ -205,7 +207,8 @@ impl DataDir {
         self.path.join("groups").join(format!("g{group}"))
     }
 
-    /// The atomic file that says which member of `group` the directory holds, if it is no founder's.
+    /// The atomic file with this directory's member id in `group`, unless the directory is a
+    /// founder.
     pub fn member(&self, group: u32) -> PathBuf {
         self.group(group).join("member")
     }
@@ -215,7 +218,7 @@ impl DataDir {
         DataDir::journal_in(&self.path, group)
     }
 
-    /// The same, of the directory at a path.
+    /// Returns the journal directory of `group` in the data directory `path`.
     pub fn journal_in(path: &Path, group: u32) -> PathBuf {
         path.join("groups").join(format!("g{group}")).join("journal")
     }
@@ -231,23 +234,23 @@ impl DataDir {
     }
 }
 
-/// What the name of a file in a directory of checkpoints says.
+/// A parsed file name in a checkpoint directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Numbered {
-    /// A complete checkpoint, of this index.
+    /// A complete checkpoint at this index.
     Checkpoint(u64),
-    /// One that is on its way from another node.
+    /// A checkpoint being received from another node.
     Incoming(u64),
-    /// An image: a part of the state after the entry that has changed it last.
+    /// An image: a part of the state as of the entry that last changed it.
     Image {
-        /// Which part.
+        /// The part number.
         part: u32,
         /// The index of that entry.
         index: u64,
     },
-    /// One that is on its way from another node.
+    /// An image being received from another node.
     IncomingImage {
-        /// Which part.
+        /// The part number.
         part: u32,
         /// The index of that entry.
         index: u64,
@@ -271,7 +274,7 @@ impl Numbered {
         dir.join(self.to_string())
     }
 
-    /// What a name stands for; `None` for a name that is no such file's.
+    /// Parses a file name. Returns `None` for any other file.
     pub fn of(name: &str) -> Option<Numbered> {
         let (kind, digits) = name.rsplit_once('-')?;
         let index: u64 = digits.parse().ok()?;
@@ -286,12 +289,12 @@ impl Numbered {
                 _ => return None,
             },
         };
-        // Neither `checkpoint-007` nor `checkpoint-+7`.
+        // Reject non-canonical names such as `checkpoint-007` and `checkpoint-+7`.
         (name == found.to_string()).then_some(found)
     }
 }
 
-/// Where there is a directory of checkpoints now, there was one file before.
+/// Rejects the old layout, which had a single file in place of the checkpoint directory.
 fn refuse_old_checkpoints(disk: &dyn Disk, path: &Path) -> Result<(), LayoutError> {
     let refused = |error| LayoutError::of(path, error);
     let groups = path.join("groups");
@@ -347,7 +350,7 @@ fn sweep(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Makes a blank directory this node's.
+/// Writes this node's identity into a blank directory.
 fn create(
     disk: &dyn Disk,
     path: &Path,
@@ -356,7 +359,7 @@ fn create(
 ) -> Result<Identity, LayoutError> {
     quarantine::finish(disk, path).map_err(|error| LayoutError::of(path, error))?;
     let names = disk.list(path).map_err(|error| LayoutError::of(path, error))?;
-    // A save of the lineage may have been under way when the directory was set aside.
+    // A lineage save may have been in flight when the directory was set aside.
     let is_data = |name: &String| !quarantine::is_no_data(name) && name != LINEAGE_FILE;
     if let Some(found) = names.into_iter().find(is_data) {
         return Err(LayoutError::NoIdentity { path: path.into(), found });
@@ -374,7 +377,7 @@ fn create(
 }
 
 fn decode(file: &Path, bytes: &[u8]) -> Result<Identity, FileError> {
-    /// What every format of the identity begins with.
+    /// The prefix common to all identity formats.
     #[derive(Deserialize)]
     struct Format {
         format: u32,
@@ -392,7 +395,7 @@ fn decode(file: &Path, bytes: &[u8]) -> Result<Identity, FileError> {
     rmp_serde::from_slice(bytes).map_err(unreadable)
 }
 
-/// Why a data directory cannot be used. The words say what to do next.
+/// The reason why a data directory cannot be used. The message includes the remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LayoutError {
     /// Another process holds the directory.
@@ -404,7 +407,7 @@ pub enum LayoutError {
     NotWritable {
         /// The directory.
         path: PathBuf,
-        /// The words of the operating system.
+        /// The operating system's error message.
         text: String,
     },
     /// The path is a file.
@@ -430,14 +433,14 @@ pub enum LayoutError {
         /// This node.
         expected: u32,
     },
-    /// The directory is not empty, but nothing says whose it is.
+    /// The directory is not empty, but has no identity.
     NoIdentity {
         /// The directory.
         path: PathBuf,
-        /// The first thing found in it.
+        /// The first entry found in it.
         found: String,
     },
-    /// A checkpoint lies where an earlier version kept it, in a format that is not read any more.
+    /// A checkpoint has the location and the unsupported format of an earlier version.
     OldCheckpoint {
         /// The file.
         path: PathBuf,

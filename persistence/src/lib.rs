@@ -1,34 +1,34 @@
-//! Persistence: what must outlive a crash, and the disks that it is kept on.
+//! Durable storage, on real and simulated disks.
 //!
-//! Nothing is said before it is durable, so everything that a node promises, votes or
-//! acknowledges passes through here first. This crate holds the rules of keeping it, as plain
-//! synchronous code: no clock, no thread, no mailbox. The two actors that own a node's files stand
-//! on top: `JournalActor` with group commit, on a thread of its own, and `FilesActor` for whole
-//! files, on another, so that a long checkpoint never stands in the way of a vote. A long request
-//! is carried out in steps of some megabytes, each synced by itself: what is asked for meanwhile
-//! does not wait for the whole, and nor does the journal's next sync on the same disk.
+//! A node persists every promise, vote and acknowledgement here before sending it. The storage
+//! logic is plain synchronous code without clocks, threads or mailboxes. Two actors on top of it
+//! own a node's files: `JournalActor` does group commit, and `FilesActor` handles whole files. Each
+//! has its own thread, so a long checkpoint never blocks a vote. A long request runs in separately
+//! synced steps of a few megabytes, so other requests and journal syncs on the same disk do not
+//! wait for all of it.
 //!
 //! ```text
-//!   layout    whose directory is it, what lies where
-//!   journal   records in order, group commit, torn tails   \  both stand on DISK-1 to DISK-5
-//!   extent    which segments of the journals must be there
-//!   files     the old content or the new, piece by piece   /  of `disk`, and on nothing else
-//!   images    checkpoints: images of parts of a state, and the manifest that names them
-//!   inspect   looks at a directory that nobody uses, and changes nothing
-//!   scrub     reads again what nobody has read for long
+//!   layout    the identity and layout of the data directory
+//!   journal   ordered records, group commit, torn tails; relies only on DISK-1 to DISK-5
+//!   extent    the journal segments that must exist
+//!   files     atomic, streamed files; relies only on DISK-1 to DISK-5
+//!   images    checkpoints: images of parts of a state, and the manifest that references them
+//!   inspect   read-only verification of a directory that is not in use
+//!   scrub     background verification of rarely read files
 //!   disk      the only access to files: trait `Disk`
-//!   real sim  the file system of the machine; one in memory that loses, tears and fails
+//!   real sim  the real file system; an in-memory one that loses, tears and fails writes
 //! ```
 //!
 //! # Invariants
-//! [`disk`] has DISK-1 to DISK-5, the promises of a disk. [`journal`] has JOURNAL-1 to JOURNAL-5, and `extent` has
-//! EXTENT-1 and EXTENT-2.
+//! [`disk`] defines the disk guarantees DISK-1 to DISK-6. [`journal`] defines JOURNAL-1 to
+//! JOURNAL-5, and `extent` defines EXTENT-1 and EXTENT-2.
 //!
-//! # What is deliberately missing
-//! - Retries. After a failed write or sync the journal refuses everything; the node ends. Only a full disk is tried
-//!   again, because then nothing has changed: `JournalActor` keeps the unacknowledged records and reports the full
-//!   disk; a file that does not fit is given up.
-//! - Meaning. Records, preambles and images are bytes; their owners encode and merge them.
+//! # Non-goals
+//! - Retries. After a failed write or sync the journal rejects all calls, and the node exits. Only
+//!   a write to a full disk is retried, because it changed nothing: `JournalActor` keeps the
+//!   unacknowledged records and reports the full disk. A file that does not fit is abandoned.
+//! - Interpreting data. Records, preambles and images are opaque bytes that their owners encode and
+//!   merge.
 
 mod actor;
 pub mod disk;

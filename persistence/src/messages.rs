@@ -1,4 +1,4 @@
-//! What the persistence actors hear and answer.
+//! Requests and replies of the persistence actors.
 
 use std::{
     fmt,
@@ -11,45 +11,45 @@ use quorate_runtime::Sender;
 
 use crate::{files::Stamp, images::Image};
 
-/// What the journal's actor can be told. Each group has a journal of its own.
+/// A message to the journal actor. Each group has its own journal.
 pub enum JournalMessage {
-    /// From a group's acceptor when it starts: read everything back. Answer:
-    /// [`JournalEvent::Recovered`]; the sender also hears of what becomes durable from then on.
+    /// From a group's acceptor at startup: read all records. Reply: [`JournalEvent::Recovered`].
+    /// The sender also receives all later durability events.
     Open {
-        /// Whose journal.
+        /// The group that owns the journal.
         group: GroupId,
-        /// Where to answer.
+        /// Receives the reply.
         reply: Sender<JournalEvent>,
     },
-    /// Make these records durable. Answer: [`JournalEvent::Durable`].
+    /// Make these records durable. Reply: [`JournalEvent::Durable`].
     Append {
-        /// Whose journal.
+        /// The group that owns the journal.
         group: GroupId,
-        /// Comes back in the answer; grows.
+        /// An increasing number, echoed in the reply.
         number: u64,
-        /// The records, each with the highest slot that it is about (0 for none).
+        /// The records, each with the highest slot that it refers to (0 for none).
         records: Vec<(Bytes, u64)>,
-        /// What a new segment begins with, see [`crate::Journal::write`].
+        /// The preamble for a new segment. See [`crate::Journal::write`].
         hard_state: Bytes,
     },
-    /// Records about slots below this one are not needed any more.
+    /// Allow records for slots below `below` to be dropped.
     Trim {
-        /// Whose journal.
+        /// The group that owns the journal.
         group: GroupId,
-        /// First slot that is.
+        /// The first slot that is still needed.
         below: u64,
     },
     /// From a group's wiring: report free space to its rsm, across restarts of either actor.
     Watch {
-        /// Whose journal.
+        /// The group that owns the journal.
         group: GroupId,
         /// Gets [`Room::Full`] repeatedly while the disk is full, and [`Room::Free`] once.
         reply: Sender<Room>,
     },
-    /// From the monitor: see how much is free on the disk. [`crate::JournalSubscribers::free_bytes`] has it when the
-    /// answer comes.
+    /// From the monitor: measure the free disk space. [`crate::JournalSubscribers::free_bytes`] is
+    /// updated before the reply.
     Look {
-        /// Where to answer.
+        /// Receives the reply.
         reply: Sender<()>,
     },
 }
@@ -70,25 +70,25 @@ impl fmt::Display for JournalMessage {
     }
 }
 
-/// What the journal's actor tells a group's acceptor.
+/// An event that the journal actor sends to a group's acceptor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JournalEvent {
     /// Every record that was ever made durable and not trimmed, in order.
     Recovered(Vec<Bytes>),
     /// Every record appended under a number up to this one is durable.
     Durable(u64),
-    /// The actor has started anew: what was appended and not reported durable is lost. The receiver must recover from
-    /// [`JournalMessage::Open`].
+    /// The actor has restarted and lost the appends not yet reported durable. The receiver must
+    /// recover with [`JournalMessage::Open`].
     Lost,
 }
 
-/// Whether a group's journal has room on the disk, and some to spare.
+/// Whether the disk has enough space for a group's journal, including the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Room {
-    /// There is less than is reserved, or what is to be made durable waits already, and is tried again:
-    /// nothing new should be begun here.
+    /// Free space is below the reserve, or a write is waiting for space. The receiver should not
+    /// start new work.
     Full,
-    /// There is room again.
+    /// Space is available again.
     Free,
 }
 
@@ -98,18 +98,17 @@ impl fmt::Display for Room {
     }
 }
 
-/// The content of a file that is to be written, as pieces that are made on the thread of the files'
-/// actor, when it comes to them.
+/// The content of a file to write. Its pieces are produced lazily on the files actor's thread.
 pub struct Writer(Box<dyn Iterator<Item = Bytes> + Send>);
 
 impl Writer {
-    /// Content that is made piece by piece, for what is too large to lie in memory at once. A
-    /// piece should not be longer than some 256 KiB.
+    /// Streams content that is too large to hold in memory. A piece should not exceed about 256
+    /// KiB.
     pub fn new(pieces: impl Iterator<Item = Bytes> + Send + 'static) -> Self {
         Writer(Box::new(pieces))
     }
 
-    /// Content that is there already.
+    /// Wraps content that is already in memory.
     pub fn of(bytes: impl Into<Bytes>) -> Self {
         Writer::new(std::iter::once(bytes.into()))
     }
@@ -123,176 +122,173 @@ impl Iterator for Writer {
     }
 }
 
-/// Takes the content of a file, piece by piece, on the thread of the files' actor.
+/// Consumes a file's content piece by piece, on the files actor's thread.
 pub trait Reader: Send {
-    /// The next piece of the content.
+    /// Consumes the next piece.
     ///
     /// # Errors
-    /// What is wrong with it; then nothing more comes.
+    /// Fails if the piece is invalid, which ends the read.
     fn feed(&mut self, bytes: &[u8]) -> Result<(), String>;
 
-    /// The content so far was complete. Which image, of the same directory, comes next? `None`: that
-    /// was all.
+    /// Called at the end of each file. Returns the next image to read from the same directory, or
+    /// `None` to finish.
     ///
     /// # Errors
-    /// What is wrong with what has come; then nothing more comes.
+    /// Fails if the content so far is invalid, which ends the read.
     fn next_image(&mut self) -> Result<Option<Image>, String> {
         Ok(None)
     }
 
-    /// The content is complete. The reader sends its result, with `me` as the sender.
+    /// Called after all content. The reader sends its result, with `me` as the sender.
     ///
     /// # Errors
-    /// What is missing.
+    /// Fails if content is missing.
     fn finish(self: Box<Self>, me: Name) -> Result<(), String>;
 }
 
-/// What the files' actor can be told.
+/// A message to the files actor.
 pub enum FilesMessage {
-    /// Which files are in a directory? Answer: [`FileEvent::Listed`].
+    /// List a directory. Reply: [`FileEvent::Listed`].
     List {
-        /// The directory; one that is not there has none.
+        /// The directory. A missing directory counts as empty.
         dir: PathBuf,
-        /// Where to answer.
+        /// Receives the reply.
         reply: Sender<FileEvent>,
     },
-    /// Feed an atomic file, and the images that the reader then wants, to a reader. Answer:
+    /// Feed an atomic file, and the images that the reader then wants, to a reader. Reply:
     /// [`FileEvent::Read`] or [`FileEvent::Refused`].
     Read {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Comes back in the answer.
+        /// The request id, echoed in the reply.
         id: u64,
-        /// Takes the content.
+        /// Consumes the content.
         reader: Box<dyn Reader>,
-        /// Where to answer.
+        /// Receives the reply.
         reply: Sender<FileEvent>,
     },
-    /// Replace a file, atomically. Answer: [`FileEvent::Saved`] once it is durable, or
-    /// [`FileEvent::Failed`] when there is no room for it: then nothing of it is left.
+    /// Replace a file atomically. Reply: [`FileEvent::Saved`] once it is durable, or
+    /// [`FileEvent::Failed`] if the disk is full. A failed save leaves nothing behind.
     Save {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Comes back in the answer.
+        /// The request id, echoed in the reply.
         id: u64,
-        /// Makes the content.
+        /// Produces the content.
         writer: Writer,
-        /// Where to answer.
+        /// Receives the reply.
         reply: Sender<FileEvent>,
     },
-    /// Write a checkpoint: the images that are new, and then, when they are durable, the manifest. Answer:
+    /// Write a checkpoint: the images that are new, and then, when they are durable, the manifest. Reply:
     /// [`FileEvent::Checkpointed`] once that is durable.
     Checkpoint {
         /// The manifest.
         path: PathBuf,
-        /// Comes back in the answer.
+        /// The request id, echoed in the reply.
         id: u64,
-        /// Images that it names and that are there, because a manifest that is kept names them.
+        /// Existing images to reuse from a retained manifest.
         kept: Vec<Image>,
-        /// Images that are to be written: part, index of its last change, and what makes the content.
+        /// Images to write, as (part, index of its last change, content).
         fresh: Vec<(u32, u64, Writer)>,
-        /// What the manifest holds besides.
+        /// The rest of the manifest's content.
         writer: Writer,
-        /// Where to answer.
+        /// Receives the reply.
         reply: Sender<FileEvent>,
     },
-    /// Somebody waits for what is being written to this file by now: no pauses any more. No answer.
+    /// Stop throttling the write to this file, because a requester is now waiting for it. No reply.
     Hurry {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
     },
-    /// What has become of a long request about this file? Answer: [`FileEvent::Asked`]. A request that is neither under
-    /// way nor answered was lost in a crash of the actor.
+    /// Query the status of a long request for this file. Reply: [`FileEvent::Asked`]. A request
+    /// that is neither in progress nor answered was lost in an actor crash.
     Ask {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Comes back in the answer.
+        /// The request id, echoed in the reply.
         id: u64,
-        /// Where to answer.
+        /// Receives the reply.
         reply: Sender<FileEvent>,
     },
-    /// Remove these files, if they are there. No answer.
+    /// Remove these files if they exist. No reply.
     Remove {
-        /// Which files, of one directory.
+        /// The files, all in one directory.
         paths: Vec<PathBuf>,
     },
-    /// Remove the images of a directory that no checkpoint there names, complete or on its way. No answer.
+    /// Remove a directory's images that no complete or incoming checkpoint references. No reply.
     Sweep {
-        /// Which directory.
+        /// The checkpoint directory.
         dir: PathBuf,
     },
     /// Compute the checksum of some content, and write nothing.
     Checksum {
-        /// Names the request: it takes the place of a former one of this name.
+        /// Identifies the request. It replaces an earlier request with the same path.
         path: PathBuf,
         /// The content.
         writer: Writer,
         /// Gets the CRC-32.
         reply: Sender<u32>,
     },
-    /// Drop this here: freeing much memory takes long. No answer.
+    /// Drop a value on the files actor's thread, because freeing a lot of memory is slow. No reply.
     Drop(Box<dyn Send>),
-    /// Read some bytes of a file as they lie on the disk. Answer: [`FileEvent::Part`].
+    /// Read a range of a file's raw bytes. Reply: [`FileEvent::Part`].
     ReadPart {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Comes back in the answer.
+        /// The request id, echoed in the reply.
         id: u64,
-        /// From which byte of the file on.
+        /// The byte offset to read from.
         offset: u64,
-        /// How many bytes at most.
+        /// The maximum number of bytes to read.
         bytes_max: usize,
-        /// Where to answer.
+        /// Receives the reply.
         reply: Sender<FileEvent>,
     },
-    /// Write some bytes of a file that is not complete. Answer: [`FileEvent::Written`] or
-    /// [`FileEvent::Failed`].
+    /// Write a range of a partial file. Reply: [`FileEvent::Written`] or [`FileEvent::Failed`].
     WritePart {
-        /// Which file; it is made if it is not there.
+        /// The file, which is created if it is missing.
         path: PathBuf,
-        /// Comes back in the answer.
+        /// The request id, echoed in the reply.
         id: u64,
-        /// From which byte of the file on; what lies above is cut off.
+        /// The byte offset to write at. Data beyond the written range is truncated.
         offset: u64,
-        /// What.
+        /// The data to write.
         bytes: Bytes,
         /// Whether to sync it.
         sync: bool,
-        /// Where to answer.
+        /// Receives the reply.
         reply: Sender<FileEvent>,
     },
-    /// How much of a file that is not complete is right? The rest is cut off. Answer:
-    /// [`FileEvent::Resumed`] or [`FileEvent::Failed`].
+    /// Truncate a partial file to its valid prefix. Reply: [`FileEvent::Resumed`] or
+    /// [`FileEvent::Failed`].
     Resume {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Comes back in the answer.
+        /// The request id, echoed in the reply.
         id: u64,
-        /// Where to answer.
+        /// Receives the reply.
         reply: Sender<FileEvent>,
     },
-    /// A manifest is complete: check all of it. Which of the images that it names are not here? Answer:
-    /// [`FileEvent::Lacking`].
+    /// Verify a fully received manifest and list its missing images. Reply: [`FileEvent::Lacking`].
     Lacking {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Comes back in the answer.
+        /// The request id, echoed in the reply.
         id: u64,
-        /// Where to answer.
+        /// Receives the reply.
         reply: Sender<FileEvent>,
     },
-    /// A file is complete: check all of it, sync it, and give it another name. Answer:
-    /// [`FileEvent::Adopted`].
+    /// Verify, sync and rename a fully received file. Reply: [`FileEvent::Adopted`].
     Adopt {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Which file it must be, if that is known.
+        /// The expected stamp, if known.
         stamp: Option<Stamp>,
-        /// Its name from then on, in the same directory.
+        /// The new name, in the same directory.
         to: PathBuf,
-        /// Comes back in the answer.
+        /// The request id, echoed in the reply.
         id: u64,
-        /// Where to answer.
+        /// Receives the reply.
         reply: Sender<FileEvent>,
     },
 }
@@ -351,89 +347,89 @@ impl fmt::Display for FilesMessage {
     }
 }
 
-/// What the files' actor answers.
+/// A reply from the files actor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileEvent {
     /// The names in the directory, sorted.
     Listed(Vec<String>),
-    /// All of the file went to the reader; or there is no such file.
+    /// The reader consumed the whole file, or the file does not exist.
     Read {
-        /// The request's number.
+        /// The request id.
         id: u64,
         /// Whether there is such a file.
         found: bool,
     },
-    /// The reader did not take the content, whose checksums are right.
+    /// The reader rejected the content, although its checksums are valid.
     Refused {
-        /// The request's number.
+        /// The request id.
         id: u64,
-        /// What the reader says.
+        /// The reader's error message.
         why: String,
     },
     /// The file is durable.
     Saved {
-        /// The request's number.
+        /// The request id.
         id: u64,
         /// Bytes on the disk.
         bytes: u64,
     },
     /// The checkpoint is durable.
     Checkpointed {
-        /// The request's number.
+        /// The request id.
         id: u64,
-        /// Bytes that were written: those of the manifest and of its new images.
+        /// Bytes written for the manifest and its new images.
         bytes: u64,
-        /// All images that it names.
+        /// All images that the checkpoint references.
         images: Vec<Image>,
     },
-    /// What is known of a long request.
+    /// The status of a long request.
     Asked {
-        /// The request's number.
+        /// The request id.
         id: u64,
-        /// Whether it is still being worked at.
+        /// Whether the request is still in progress.
         under_way: bool,
     },
     /// Some bytes of a file, and its stamp; `None` if it cannot be read.
     Part {
-        /// The request's number.
+        /// The request id.
         id: u64,
-        /// Those bytes; none behind the end of the file.
+        /// The bytes and the stamp. The bytes are empty past the end of the file.
         part: Option<(Bytes, Stamp)>,
     },
-    /// The part is in the file, and so is what was below it; durable if that was asked for.
+    /// The part and all data before it are written. They are durable if a sync was requested.
     Written {
-        /// The request's number.
+        /// The request id.
         id: u64,
         /// Where the file ends.
         end: u64,
     },
-    /// The file that is not complete can be neither read nor written: remove it, try later. Of a Save
-    /// there is nothing to remove.
+    /// The partial file cannot be read or written. The requester should remove it and retry later.
+    /// A failed Save leaves nothing to remove.
     Failed {
-        /// The request's number.
+        /// The request id.
         id: u64,
-        /// What the disk says.
+        /// The disk's error message.
         why: String,
     },
-    /// So much of the file that is not complete is right.
+    /// The partial file was truncated to its valid prefix.
     Resumed {
-        /// The request's number.
+        /// The request id.
         id: u64,
         /// Where the file ends now.
         end: u64,
     },
     /// The manifest was checked.
     Lacking {
-        /// The request's number.
+        /// The request id.
         id: u64,
-        /// The images that are not here; `None` if the manifest is not right.
+        /// The missing images, or `None` if the manifest is invalid.
         images: Option<Vec<Image>>,
     },
     /// The file was checked.
     Adopted {
-        /// The request's number.
+        /// The request id.
         id: u64,
-        /// Whether it is right and has its new name, durably. If not, it is gone.
+        /// Whether the file is valid and durably renamed. An invalid file is removed.
         right: bool,
     },
 }

@@ -1,7 +1,7 @@
-//! The file of the pins: which incarnation of each other node is heard, see `quorate-cluster`.
+//! The pins file, which stores the accepted incarnation of each peer. See `quorate-cluster`.
 //!
-//! The content of the atomic file is rmp-serde: a map of its format and the members. Format 0, which
-//! had the members alone, is read too.
+//! The atomic file holds an rmp-serde map of the format and the members. Format 0, which held only
+//! the members, is also readable.
 
 use std::path::Path;
 
@@ -20,18 +20,18 @@ struct Pins {
     members: Vec<Member>,
 }
 
-/// The content of the file.
+/// Encodes the pins file.
 pub fn encode_pins(members: Vec<Member>) -> Vec<u8> {
     let pins = Pins { format: PINS_FORMAT, members };
     rmp_serde::to_vec_named(&pins).expect("numbers can be encoded")
 }
 
-/// What the file `path` says; nothing when it is not there.
+/// Reads the pins from `path`. Returns an empty list if the file does not exist.
 ///
 /// # Errors
-/// [`FileError::NewerFormat`], [`FileError::Corrupt`], or what the disk says.
+/// [`FileError::NewerFormat`], [`FileError::Corrupt`], or a disk error.
 pub fn read_pins(disk: &dyn Disk, path: &Path) -> Result<Vec<Member>, FileError> {
-    /// What every format but the first begins with.
+    /// The prefix common to all formats except the first.
     #[derive(Deserialize)]
     struct Format {
         format: u32,

@@ -1,9 +1,9 @@
-//! A damaged directory is set aside unchanged, and never used again. Its node starts with an empty one, and its groups
-//! take it in again.
+//! Quarantines a damaged directory. It is set aside unchanged and never used again. The node starts
+//! with an empty directory and rejoins its groups.
 //!
 //! ```text
-//! <dir>.damaged-<N>    beside it, where the directory can be renamed
-//! <dir>/damaged-<N>/   in it, where it cannot: it is the root of a disk, or its parent is another user's
+//! <dir>.damaged-<N>    a sibling, if the directory can be renamed
+//! <dir>/damaged-<N>/   a child otherwise: <dir> is a mount point, or another user owns its parent
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -14,9 +14,9 @@ use crate::{
     real::LOCK_FILE,
 };
 
-/// What the name of a directory that was set aside has behind its own.
+/// The suffix appended to a quarantined directory's name.
 const SUFFIX: &str = ".damaged-";
-/// How the name of one begins that lies in the directory itself.
+/// The name prefix of a quarantine directory inside the data directory.
 const WITHIN: &str = "damaged-";
 
 fn parts(dir: &Path) -> Option<(&Path, String)> {
@@ -36,10 +36,10 @@ fn free_name(disk: &dyn Disk, parent: &Path, prefix: &str) -> Result<PathBuf, Di
     }
 }
 
-/// Sets what is in a directory aside, and answers where it is now.
+/// Quarantines a directory's content and returns its new location.
 ///
 /// # Errors
-/// Why nothing in the directory can be renamed.
+/// Fails if the content cannot be renamed.
 pub fn set_aside(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, DiskError> {
     match beside(disk, dir) {
         Err(error) if !error.is_passing() => within(disk, dir),
@@ -47,7 +47,7 @@ pub fn set_aside(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, DiskError> {
     }
 }
 
-/// Gives a directory another name beside its own, in one step.
+/// Atomically renames a directory to a sibling path.
 fn beside(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, DiskError> {
     let no_name = std::io::Error::from(std::io::ErrorKind::InvalidInput);
     let (parent, prefix) = parts(dir).ok_or_else(|| DiskError::of("set aside", dir, &no_name))?;
@@ -57,7 +57,7 @@ fn beside(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, DiskError> {
     Ok(aside)
 }
 
-/// Moves what is in a directory into a new one in it.
+/// Moves a directory's content into a new subdirectory.
 fn within(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, DiskError> {
     let aside = free_name(disk, dir, WITHIN)?;
     disk.create_dir_all(&aside)?;
@@ -65,7 +65,8 @@ fn within(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, DiskError> {
     Ok(aside)
 }
 
-/// The identity goes first: a directory that has one is used, and must have all the rest.
+/// Moves the data into `aside`. The identity moves first, because a directory with an identity is
+/// assumed complete.
 fn empty_into(disk: &dyn Disk, dir: &Path, aside: &Path) -> Result<(), DiskError> {
     let mut names = disk.list(dir)?;
     names.retain(|name| !is_no_data(name));
@@ -78,10 +79,11 @@ fn empty_into(disk: &dyn Disk, dir: &Path, aside: &Path) -> Result<(), DiskError
     Ok(())
 }
 
-/// An empty file that a node writes before its identity, where it is to be protected from other machines.
+/// An empty marker file, written before the identity, for a node that must be protected from other
+/// machines.
 pub const PROTECTED: &str = "protected";
 
-/// Whether a name may stand in a directory that is nobody's yet.
+/// Returns whether an entry with this name is allowed in a blank directory.
 pub(crate) fn is_no_data(name: &str) -> bool {
     name == LOCK_FILE
         || name == PROTECTED
@@ -90,7 +92,7 @@ pub(crate) fn is_no_data(name: &str) -> bool {
         || name.starts_with(WITHIN)
 }
 
-/// Sets aside what is left of a directory that has no identity any more, since a crash came between.
+/// Completes a quarantine that a crash interrupted after the identity was moved.
 pub(crate) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     let names = disk.list(dir)?;
     let number = |name: &String| name.strip_prefix(WITHIN)?.parse::<u32>().ok();
@@ -100,11 +102,12 @@ pub(crate) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     }
 }
 
-/// Whether a directory of this name was ever set aside: then an empty one in its place is no founder's,
-/// whatever a configuration says. What it has said as a member it does not know any more.
+/// Returns whether a directory at this path was ever quarantined. If so, its empty replacement is
+/// never a founder, regardless of the configuration, because it has lost the member's promises and
+/// votes.
 ///
 /// # Errors
-/// Of the disk.
+/// Returns disk errors.
 pub fn was_set_aside(disk: &dyn Disk, dir: &Path) -> Result<bool, DiskError> {
     let Some((parent, prefix)) = parts(dir) else { return Ok(false) };
     let has = |dir: &Path, prefix: &str| match disk.list(dir) {
@@ -160,7 +163,7 @@ mod tests {
         assert_eq!(was_set_aside(&RealDisk, &dir), Ok(true));
         assert_eq!(open(2).identity().incarnation, 2, "it is another directory");
 
-        // A crash has come when only the identity was moved.
+        // Simulate a crash after only the identity was moved.
         std::fs::create_dir_all(dir.join("groups/g1")).expect("it is made");
         std::fs::create_dir_all(dir.join("damaged-2")).expect("it is made");
         std::fs::rename(dir.join("identity"), dir.join("damaged-2/identity")).expect("it is moved");

@@ -16,11 +16,11 @@ use crate::disk::{DirLock, Disk, DiskError, DiskFile, Kind, TEMP_PREFIX};
 /// The name of the lock file in a locked directory. It stays when the lock is gone.
 pub const LOCK_FILE: &str = "lock";
 
-/// Bytes of a removed file that are freed at one go.
+/// Bytes of an unlinked file to free per step.
 const STEP_BYTES: u64 = 4 * 1024 * 1024;
 
-/// Frees what a file holds that has no name any more, beside everything else: to free hundreds of
-/// megabytes takes a file system a good part of a second, in which a journal would not sync.
+/// Frees an unlinked file's blocks in the background. Freeing hundreds of megabytes at once would
+/// stall journal syncs for much of a second.
 fn free_slowly(file: File) {
     static FILES: OnceLock<Option<mpsc::Sender<File>>> = OnceLock::new();
     let files = FILES.get_or_init(|| {
@@ -29,14 +29,14 @@ fn free_slowly(file: File) {
         thread::Builder::new().name("removed".into()).spawn(work).ok().map(|_| files)
     });
     if let Some(files) = files {
-        // Whatever cannot be handed over is dropped, and freed, here.
+        // If the send fails, the file is dropped and freed on this thread.
         let _ = files.send(file);
     }
 }
 
 fn free(file: File) {
     let Ok(metadata) = file.metadata() else { return };
-    // Somebody else may have given it another name: then it is not ours.
+    // Do not truncate a file that still has another hard link.
     if metadata.nlink() > 0 {
         return;
     }
@@ -53,17 +53,17 @@ fn free(file: File) {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 
-/// Names the operation and the path in what an operation of the system answers.
+/// Adds the operation and the path to an I/O error.
 fn told<T>(doing: &'static str, path: &Path, result: io::Result<T>) -> Result<T, DiskError> {
     result.map_err(|error| DiskError::of(doing, path, &error))
 }
 
-/// How often, and after which pause, it is tried again to open what there was no file descriptor or memory for: five
-/// seconds. Such a lack passes, and says nothing of the disk.
+/// Attempts to open a file while file descriptors or memory are exhausted: five seconds in total.
+/// Such a shortage is transient and is not a disk fault.
 const TRIES: u32 = 500;
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// The same for what opens a file.
+/// Calls `open`, retries while resources are exhausted, and adds context to an error.
 fn opening<T>(
     doing: &'static str,
     path: &Path,
@@ -128,7 +128,7 @@ impl Disk for RealDisk {
     fn read_at(&self, path: &Path, offset: u64, bytes_max: usize) -> Result<Vec<u8>, DiskError> {
         let mut file = opening("read", path, || File::open(path))?;
         let length = told("look at", path, file.metadata())?.len().saturating_sub(offset);
-        // Its size is known: a buffer that grows would take many calls.
+        // Preallocate the known size, because a growing buffer would need many reads.
         let mut bytes = Vec::with_capacity(length.min(bytes_max as u64) as usize);
         told("read", path, file.seek(SeekFrom::Start(offset)))?;
         told("read", path, file.take(bytes_max as u64).read_to_end(&mut bytes))?;
@@ -150,7 +150,7 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, path: &Path) -> Result<(), DiskError> {
-        // Held over its removal, so that it costs nothing yet.
+        // Keep a large file open, so that unlinking does not free its blocks yet.
         let large = OpenOptions::new().write(true).open(path).ok();
         let large = large.filter(|file| file.metadata().is_ok_and(|m| m.len() > STEP_BYTES));
         told("remove", path, fs::remove_file(path))?;
@@ -174,7 +174,7 @@ impl Disk for RealDisk {
         let mut options = OpenOptions::new();
         let opened = options.create(true).truncate(false).write(true).open(&path);
         let file = told("open", &path, opened)?;
-        // Named in full: the standard library has methods of the same name.
+        // Use the qualified name, because the standard library has methods of the same name.
         match told("lock", &path, FileExt::try_lock_exclusive(&file))? {
             true => Ok(DirLock::new(Box::new(file))),
             false => Err(DiskError::InUse { path: dir.to_path_buf() }),
@@ -182,7 +182,7 @@ impl Disk for RealDisk {
     }
 }
 
-/// A file under its own name.
+/// A file with a permanent name.
 struct NamedFile {
     file: File,
     path: PathBuf,
@@ -190,7 +190,7 @@ struct NamedFile {
     cut: bool,
 }
 
-/// A file that vanishes when dropped.
+/// A file that is removed on drop.
 struct TempFile(NamedTempFile);
 
 fn write_all_at(mut file: &File, path: &Path, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
@@ -205,7 +205,7 @@ impl DiskFile for NamedFile {
 
     #[cfg(target_os = "linux")]
     fn begin_sync(&self, offset: u64, len: usize) {
-        // Linux begins to write what it is told will not be read. If it does not, the sync does.
+        // `DontNeed` makes Linux start writeback. If it does not, the sync writes the data.
         let len = std::num::NonZeroU64::new(len as u64);
         let _ = rustix::fs::fadvise(&self.file, offset, len, rustix::fs::Advice::DontNeed);
     }
@@ -238,7 +238,7 @@ impl DiskFile for TempFile {
     }
 
     fn sync_data(&mut self) -> Result<(), DiskError> {
-        // All of it: the file is new, its length and its blocks are metadata.
+        // Sync the metadata too, which includes the new file's length and blocks.
         told("sync", self.0.path(), self.0.as_file().sync_all())
     }
 

@@ -17,17 +17,17 @@ use crate::images;
 use crate::journal::{self, JournalError};
 use crate::layout::Numbered;
 
-/// The pause between two steps of a scrub: a mebibyte, or a segment, in a second.
+/// The pause between scrub steps. It limits the scrub to 1 MiB or one segment per second.
 pub const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 
-/// A file is not what was written.
+/// A report of a damaged file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
-    /// Which one.
+    /// The file.
     pub path: PathBuf,
-    /// Where in it, in bytes, the bad part begins.
+    /// The byte offset where the damage starts.
     pub offset: u64,
-    /// What is wrong there.
+    /// A description of the damage.
     pub what: String,
 }
 
@@ -43,29 +43,30 @@ pub struct Scrub {
     groups: PathBuf,
     pub(crate) pause: Duration,
     pub(crate) report: Sender<Damage>,
-    /// What is left of this round.
+    /// The files remaining in this round.
     files: VecDeque<Target>,
-    /// In the checkpoint that is being read.
+    /// The position in the checkpoint being read.
     cursor: Option<Cursor>,
 }
 
 enum Target {
-    /// Are the images there that this checkpoint names?
+    /// A checkpoint whose images must exist.
     Manifest(PathBuf),
     /// A checkpoint or an image.
     Checkpoint(PathBuf),
-    /// With the first block of the segment that follows it.
+    /// A segment, with the first sequence number of its successor.
     Segment(PathBuf, u64),
 }
 
 impl Scrub {
-    /// Of all groups of the data directory `dir`: a step after each `pause`, for ever.
+    /// Creates an endless scrub of all groups in the data directory `dir`, with `pause` between
+    /// steps.
     pub fn new(dir: &Path, pause: Duration, report: Sender<Damage>) -> Self {
         let (groups, files) = (dir.join("groups"), VecDeque::new());
         Scrub { groups, pause, report, files, cursor: None }
     }
 
-    /// Reads the next `step_bytes` of a checkpoint, or the next segment; what was found to be damaged.
+    /// Reads the next `step_bytes` of a checkpoint, or the next segment. Returns any damage found.
     pub(crate) fn step(&mut self, disk: &dyn Disk, step_bytes: u64) -> Option<Damage> {
         let done = match self.cursor.take() {
             Some(cursor) => self.read_on(disk, cursor, step_bytes),
@@ -168,8 +169,8 @@ impl Scrub {
     }
 }
 
-/// A file that is not there any more is not needed any more, and one that cannot be read just now is read in the
-/// next round.
+/// Converts a disk error into damage, with two exceptions. A missing file is no longer needed, and
+/// a transient error is retried in the next round.
 fn of_disk(path: &Path, offset: u64, error: &DiskError) -> Option<Damage> {
     let what = error.to_string();
     let passes = error.is_passing() && !is_planted(Bug::ExhaustionTakenForDamage);

@@ -1,19 +1,19 @@
-//! A simulated disk: a whole file system in memory that keeps no more than a disk promises.
+//! A simulated disk: an in-memory file system that provides only the minimum disk guarantees.
 //!
-//! Everything it decides (what survives a crash, how long a sync takes) is drawn from one seed,
-//! so the same calls on the same seed give the same disk. The promises are DISK-1 to DISK-5 of
-//! [`disk`](crate::disk); whatever they leave open, this disk makes use of:
+//! One seed drives all its decisions, such as which data survives a crash and how long a sync
+//! takes. The same calls with the same seed give the same result. The guarantees are DISK-1 to
+//! DISK-5 of [`disk`](crate::disk), and this disk exercises every behaviour that they allow:
 //!
-//! - **Unsynced writes**: at a crash each is kept, dropped, or kept in some of its sectors;
-//!   later ones may survive where earlier ones do not. The same holds for unsynced cuts.
-//! - **Unsynced names**: at a crash each creation, rename and removal is kept or dropped by
-//!   itself. A rename is never half done. Directories themselves are durable at once.
-//! - **A failed sync of a directory** leaves its names as after any crash, and no further change is
-//!   taken until the machine starts anew (DISK-5), whichever process asks.
-//! - **Durable data** may change by itself: [`SimDisk::flip_bit`], [`SimDisk::rot`].
-//! - **A failed sync** throws away some of what it covered for good, though readers still see
-//!   it until the crash: trying again and being told `Ok` proves nothing.
-//! - **A full disk** takes what fits of a write before it refuses the rest.
+//! - **Unsynced writes**: a crash keeps each one, drops it, or keeps some of its sectors. Later
+//!   writes may survive while earlier ones do not. The same applies to truncations.
+//! - **Unsynced names**: a crash keeps or drops each creation, rename and removal independently.
+//!   Renames are atomic. Directories themselves are durable immediately.
+//! - **A failed directory sync** leaves the entries unsynced. The disk then rejects changes from
+//!   all processes until the machine restarts (DISK-5).
+//! - **Durable data** may be corrupted: [`SimDisk::flip_bit`], [`SimDisk::rot`].
+//! - **A failed sync** permanently discards some of the unsynced data, which stays visible until a
+//!   crash. A successful retry proves nothing.
+//! - **A full disk** writes the part that fits and then fails.
 //!
 //! ```text
 //! running -- crash_after(n) ran out --> stopped: every operation fails with `Crashed`
@@ -43,7 +43,7 @@ pub struct SimDisk {
     shared: Arc<Mutex<State>>,
 }
 
-/// What a simulated disk has done since it was made.
+/// Operation counts of a simulated disk since its creation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SimCounters {
     /// Calls of any operation that reached the disk, also those that failed.
@@ -64,7 +64,7 @@ pub struct SimCounters {
 struct State {
     rng: ChaCha8Rng,
     power: Power,
-    /// Grows with every crash: handles and locks of an earlier life are dead.
+    /// Incremented on every crash, which invalidates earlier handles and locks.
     life: u64,
     crash_in: Option<u64>,
     on_stop: Option<Arc<dyn Fn() + Send + Sync>>,
@@ -72,11 +72,11 @@ struct State {
     fail_sync_in: Option<u64>,
     fail_sync_as: io::ErrorKind,
     fail_dir_sync_in: Option<u64>,
-    /// Since a sync of a directory has failed (DISK-5).
+    /// Set after a failed directory sync (DISK-5).
     read_only: bool,
     bytes_max: Option<u64>,
     sync_delay: RangeInclusive<Duration>,
-    /// What can be synced in a millisecond, and what waits for that.
+    /// The sync bandwidth, which applies to `unsynced_bytes`.
     bytes_per_ms: Option<u64>,
     unsynced_bytes: u64,
     inodes: BTreeMap<u64, Inode>,
@@ -95,12 +95,12 @@ enum Power {
     Down,
 }
 
-/// The content of a file, whatever its names.
+/// A file's content, independent of its names.
 #[derive(Clone, Default)]
 struct Inode {
     visible: Vec<u8>,
     durable: Vec<u8>,
-    /// With the number of each among all changes of the disk, which grows.
+    /// Unsynced changes, each with a disk-wide sequence number.
     unsynced: Vec<(u64, Change)>,
     handles: usize,
 }
@@ -109,7 +109,7 @@ struct Inode {
 struct Dir {
     visible: BTreeMap<String, u64>,
     durable: BTreeMap<String, u64>,
-    /// Numbered too.
+    /// Unsynced entry changes, each with a disk-wide sequence number.
     unsynced: Vec<(u64, NameChange)>,
 }
 
@@ -135,7 +135,7 @@ fn fault(doing: &'static str, path: &Path, kind: io::ErrorKind) -> DiskError {
 }
 
 impl State {
-    /// Counts one operation and answers whether it may happen.
+    /// Counts one operation. Fails if the disk is down or an injected fault triggers.
     fn operate(&mut self, doing: &'static str, path: &Path, life: u64) -> Result<(), DiskError> {
         if self.power != Power::Running || life != self.life {
             return Err(DiskError::Crashed);
@@ -180,7 +180,7 @@ impl State {
         named.iter().map(|inode| self.inodes[inode].visible.len() as u64).sum()
     }
 
-    /// Applies a change to what readers see and remembers it as unsynced.
+    /// Applies a change to the visible content and records it as unsynced.
     fn change(&mut self, inode: u64, change: Change) {
         let number = self.number();
         let inode = self.inode(inode);
@@ -194,7 +194,7 @@ impl State {
         self.change_next
     }
 
-    /// Applies a change to the names that readers see in `dir` and remembers it as unsynced.
+    /// Applies a change to the visible entries of `dir` and records it as unsynced.
     fn rename(
         &mut self,
         doing: &'static str,
@@ -206,7 +206,7 @@ impl State {
         Ok(())
     }
 
-    /// Refuses a change where nothing can be changed any more (DISK-5).
+    /// Fails if the disk has become read-only (DISK-5).
     fn writable(&self, doing: &'static str, path: &Path) -> Result<(), DiskError> {
         match self.read_only {
             true => Err(fault(doing, path, io::ErrorKind::ReadOnlyFilesystem)),
@@ -214,7 +214,7 @@ impl State {
         }
     }
 
-    /// Drops every inode that no name (also one that may come back) and no handle needs.
+    /// Drops inodes that have no handle and no name, counting names that a crash could restore.
     fn sweep(&mut self) {
         let mut used = BTreeSet::new();
         for dir in self.dirs.values() {
@@ -226,7 +226,7 @@ impl State {
 }
 
 impl SimDisk {
-    /// An empty disk without limits or delays whose decisions are drawn from `seed`.
+    /// Creates an empty disk without limits or delays. `seed` drives its random decisions.
     pub fn new(seed: u64) -> SimDisk {
         let dirs = ["", "/"].map(|root| (PathBuf::from(root), Dir::default()));
         SimDisk::with(State {
@@ -262,7 +262,7 @@ impl SimDisk {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins an operation of the present life.
+    /// Starts an operation in the current epoch.
     fn begin(&self, doing: &'static str, path: &Path) -> Result<MutexGuard<'_, State>, DiskError> {
         let mut state = self.state();
         let life = state.life;
@@ -270,8 +270,8 @@ impl SimDisk {
         Ok(state)
     }
 
-    /// Another disk with the same content and the same future, in which no file is open and
-    /// no directory locked.
+    /// Returns an independent disk with the same content and random state, but no open files or
+    /// locks.
     pub fn fork(&self) -> SimDisk {
         let mut state = self.state().clone();
         state.on_stop = None;
@@ -281,23 +281,22 @@ impl SimDisk {
         SimDisk::with(state)
     }
 
-    /// Draws what survives with a new seed from now on.
+    /// Reseeds the generator that decides which data survives a crash.
     pub fn reseed(&self, seed: u64) {
         self.state().rng = ChaCha8Rng::seed_from_u64(seed);
     }
 
-    /// The machine loses power: unsynced bytes and names are lost, kept or torn as the seed
-    /// will have it, locks are released, open files are dead. Injected faults are forgotten,
-    /// limits stay. Every operation fails with [`DiskError::Crashed`] until `restart`.
+    /// Simulates a power failure. Unsynced bytes and names are randomly lost, kept or torn. Locks
+    /// are released and open files become invalid. Injected faults are cleared, but limits remain.
+    /// Every operation fails with [`DiskError::Crashed`] until `restart`.
     pub fn crash(&self) {
         let mut state = self.state();
         state.lose_unsynced();
         state.go_down();
     }
 
-    /// The process dies but the machine stays up: locks are released and open files are dead,
-    /// while everything written stays visible, and what was unsynced stays unsynced. Injected
-    /// faults are forgotten.
+    /// Simulates a process kill. Locks are released, open files become invalid and injected faults
+    /// are cleared. Written data stays visible, and unsynced data stays unsynced.
     pub fn kill(&self) {
         let mut state = self.state();
         state.locks.clear();
@@ -310,7 +309,7 @@ impl SimDisk {
         state.sweep();
     }
 
-    /// The machine is up again after `crash`. Without a crash it changes nothing.
+    /// Powers the machine on after `crash`. Does nothing otherwise.
     pub fn restart(&self) {
         let mut state = self.state();
         if state.power == Power::Down {
@@ -324,63 +323,64 @@ impl SimDisk {
         self.state().crash_in = Some(operations);
     }
 
-    /// Faults that were asked for and have not struck do not strike any more.
+    /// Cancels injected faults that have not triggered yet.
     pub fn disarm(&self) {
         self.state().disarm();
     }
 
-    /// Calls `tell` when [`SimDisk::crash_after`] strikes, in the middle of the operation that
-    /// it strikes: nothing may be asked of the disk there.
+    /// Calls `tell` when [`SimDisk::crash_after`] triggers. It runs inside the failing operation,
+    /// so it must not use the disk.
     pub fn on_stop(&self, tell: impl Fn() + Send + Sync + 'static) {
         self.state().on_stop = Some(Arc::new(tell));
     }
 
-    /// Whether the disk answers nothing until `crash` and `restart`.
+    /// Returns whether the disk fails all operations until `crash` and `restart`.
     pub fn is_stopped(&self) -> bool {
         self.state().power != Power::Running
     }
 
-    /// After `operations` more operations one fails as `kind` and does nothing.
+    /// Makes one operation fail with `kind`, without effect, after `operations` more operations.
     pub fn fail_after(&self, operations: u64, kind: io::ErrorKind) {
         self.state().fail_in = Some((operations, kind));
     }
 
-    /// After `syncs` more calls of `sync_data` one fails, and some of what it covered is lost.
+    /// Makes one `sync_data` fail after `syncs` more calls. The failure loses some of the unsynced
+    /// data.
     pub fn fail_sync_after(&self, syncs: u64) {
         self.state().fail_sync_in = Some(syncs);
     }
 
-    /// Failed calls of `sync_data` say so from now on. Some disks find out only then that they are full: NFS,
-    /// quotas, thin volumes.
+    /// Sets the error kind of failed `sync_data` calls. NFS, quotas and thin volumes may report a
+    /// full disk only at sync time.
     pub fn set_sync_failure(&self, kind: io::ErrorKind) {
         self.state().fail_sync_as = kind;
     }
 
-    /// After `syncs` more calls of `sync_dir` one fails. What it covered may be kept or lost in the
-    /// next crash, and until then nothing can be changed any more (DISK-5).
+    /// Makes one `sync_dir` fail after `syncs` more calls. The disk is then read-only until the
+    /// next crash, which may keep or lose the affected entries (DISK-5).
     pub fn fail_dir_sync_after(&self, syncs: u64) {
         self.state().fail_dir_sync_in = Some(syncs);
     }
 
-    /// The most bytes that all files together may hold; `None` for no limit.
+    /// Sets the capacity in bytes. `None` means unlimited.
     pub fn set_bytes_max(&self, bytes_max: Option<u64>) {
         self.state().bytes_max = bytes_max;
     }
 
-    /// Between what bounds `sync_delay` draws.
+    /// Sets the range of `sync_delay`.
     pub fn set_sync_delay(&self, delay: RangeInclusive<Duration>) {
         self.state().sync_delay = delay;
     }
 
-    /// As many bytes are synced in a millisecond; `None`: all.
+    /// Sets the sync bandwidth in bytes per millisecond. `None` means unlimited.
     pub fn set_bandwidth(&self, bytes_per_ms: Option<u64>) {
         self.state().bytes_per_ms = bytes_per_ms;
     }
 
-    /// Flips bit `bit` (0 to 7) of the byte at `offset` of `path`, on the platters.
+    /// Durably flips bit `bit` (0 to 7) of the byte at `offset` in `path`.
     ///
     /// # Errors
-    /// When there is no such byte.
+    /// Fails if the byte does not exist.
     pub fn flip_bit(&self, path: &Path, offset: usize, bit: u8) -> Result<(), DiskError> {
         let mut state = self.state();
         let number = state.find("flip a bit of", path)?;
@@ -396,8 +396,7 @@ impl SimDisk {
         Ok(())
     }
 
-    /// Puts a durable file with this content under the name `path`, as if it had always been
-    /// there, counting nothing.
+    /// Creates a durable file at `path` without updating the counters.
     pub fn plant(&self, path: &Path, content: &[u8]) {
         let mut state = self.state();
         let (dir, name) = split(path).expect("a file has a name");
@@ -413,28 +412,29 @@ impl SimDisk {
         dir.durable.insert(name, number);
     }
 
-    /// What readers of `path` see, counting nothing, also while the machine is down.
+    /// Returns the visible content of `path` without updating the counters. Works while the machine
+    /// is down.
     pub fn peek(&self, path: &Path) -> Option<Vec<u8>> {
         let mut state = self.state();
         let number = state.find("read", path).ok()?;
         Some(state.inode(number).visible.clone())
     }
 
-    /// Every file, in order of path, counting nothing.
+    /// Returns all files in path order without updating the counters.
     pub fn files(&self) -> Vec<PathBuf> {
         let state = self.state();
         let all = state.dirs.iter();
         all.flat_map(|(dir, it)| it.visible.keys().map(move |name| dir.join(name))).collect()
     }
 
-    /// What the disk has done so far.
+    /// Returns the operation counts.
     pub fn counters(&self) -> SimCounters {
         let state = self.state();
         SimCounters { bytes_stored: state.bytes_stored(), ..state.counters }
     }
 
-    /// Bytes of this process's memory in which all content lies, several times over: what
-    /// measures memory must not take them for anybody's but the disk's.
+    /// Returns the memory used by all copies of the disk's content, in bytes. Memory measurements
+    /// must attribute it to the disk.
     pub fn memory_bytes(&self) -> u64 {
         let unsynced = |(_, change): &(u64, Change)| match change {
             Change::Write { bytes, .. } => bytes.capacity(),
@@ -587,7 +587,7 @@ impl Disk for SimDisk {
     }
 }
 
-/// An entry in the set of locked directories; one of an earlier life means nothing.
+/// A guard for a locked directory. A guard from an earlier epoch has no effect.
 struct SimLock {
     disk: SimDisk,
     life: u64,
@@ -603,7 +603,7 @@ impl Drop for SimLock {
     }
 }
 
-/// An open file of one life of the machine.
+/// An open file, valid for one epoch.
 struct SimFile {
     disk: SimDisk,
     life: u64,

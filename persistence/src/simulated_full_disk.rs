@@ -1,4 +1,4 @@
-//! A disk that can be made to seem full, to see what a node does then.
+//! A disk wrapper that simulates a full disk, to test how a node reacts.
 
 use std::{
     path::Path,
@@ -11,17 +11,17 @@ use std::{
 
 use crate::disk::{DirLock, Disk, DiskError, DiskFile, Kind};
 
-/// Whether a disk is to seem full. Its clones are one switch.
+/// A switch that makes a disk appear full. Clones share its state.
 #[derive(Clone, Debug, Default)]
 pub struct FullDiskSwitch(Arc<AtomicBool>);
 
 impl FullDiskSwitch {
-    /// From now on no file grows and none is made; or they do again.
+    /// Sets the switch. While it is on, files cannot be created or extended.
     pub fn set(&self, full: bool) {
         self.0.store(full, Relaxed);
     }
 
-    /// Whether it seems full.
+    /// Returns whether the disk appears full.
     pub fn is_full(&self) -> bool {
         self.0.load(Relaxed)
     }
@@ -34,15 +34,15 @@ impl FullDiskSwitch {
     }
 }
 
-/// A disk behind such a switch. What a full disk still can do, it does: read, rename, remove, and write
-/// where a file has bytes already.
+/// A disk controlled by a `FullDiskSwitch`. Like a real full disk, it still allows reads, renames,
+/// removals and overwrites.
 pub struct SwitchableDisk {
     disk: Arc<dyn Disk>,
     full_disk: FullDiskSwitch,
 }
 
 impl SwitchableDisk {
-    /// This disk, full when the switch says so.
+    /// Wraps `disk`, which appears full while the switch is on.
     pub fn new(disk: Arc<dyn Disk>, full_disk: FullDiskSwitch) -> Self {
         SwitchableDisk { disk, full_disk }
     }

@@ -1,4 +1,4 @@
-//! Makes the certificates of a cluster.
+//! Generates the certificates of a cluster.
 
 use std::time::Duration;
 
@@ -11,26 +11,26 @@ use rustls::pki_types::{ServerName, UnixTime};
 
 use crate::name_of;
 
-/// The authority holds for so long: ten years.
+/// The validity period of the CA certificate: ten years.
 const AUTHORITY_DAYS: u32 = 3650;
 
-/// Clocks differ: a certificate holds since a while ago.
+/// Certificates are backdated by this much to allow for clock skew.
 const EARLIER: Duration = Duration::from_secs(60 * 60);
 
-/// A certificate and its secret, in the PEM format.
+/// A certificate and its private key, in PEM format.
 #[derive(Clone)]
 pub struct KeyPair {
-    /// For everybody to see.
+    /// The public certificate.
     pub certificate: String,
-    /// For its owner only.
+    /// The private key.
     pub key: String,
 }
 
 /// Signs the certificates of a cluster's nodes.
 pub struct Authority(Issuer<'static, Key>);
 
-/// The key determines all of it, so the key is enough to sign again. Different authorities have different names, so a
-/// certificate of the wrong one gets a clear error.
+/// Derives the CA's parameters from its key, so the key alone is enough to sign again. Each CA has
+/// a distinct name, so a certificate from the wrong CA gets a clear error.
 fn authority(key: &Key) -> CertificateParams {
     let mut params = CertificateParams::default();
     let id =
@@ -41,7 +41,7 @@ fn authority(key: &Key) -> CertificateParams {
     params
 }
 
-/// From a while ago on, for so many days.
+/// Sets the validity period: slightly backdated, and ending in `days` days.
 fn hold(params: &mut CertificateParams, days: u32) {
     let now = date_time_ymd(1970, 1, 1) + Duration::from_secs(UnixTime::now().as_secs());
     params.not_before = now - EARLIER;
@@ -53,10 +53,10 @@ impl Authority {
         Authority(Issuer::new(authority(&key), key))
     }
 
-    /// A new authority, and its certificate and key to be kept.
+    /// Generates a CA. Also returns its certificate and key for the caller to store.
     ///
     /// # Errors
-    /// There is no randomness.
+    /// Fails if no randomness is available.
     pub fn new() -> Result<(Authority, KeyPair), String> {
         let key = Key::generate().map_err(|error| error.to_string())?;
         let mut params = authority(&key);
@@ -66,19 +66,19 @@ impl Authority {
         Ok((Authority::of(key), kept))
     }
 
-    /// The authority of a key that was kept.
+    /// Restores a CA from its stored key.
     ///
     /// # Errors
-    /// What is wrong with the key.
+    /// Fails if the key is invalid.
     pub fn of_key(key: &str) -> Result<Authority, String> {
         let key = Key::from_pem(key).map_err(|error| error.to_string())?;
         Ok(Authority::of(key))
     }
 
-    /// A certificate for a node that clients reach by these names and IP addresses.
+    /// Issues a certificate for a node that clients reach at these host names and IP addresses.
     ///
     /// # Errors
-    /// A name that is none.
+    /// Fails if a host name is invalid.
     pub fn sign(&self, node: NodeId, hosts: &[String], days: u32) -> Result<KeyPair, String> {
         let is_name = |host: &&String| ServerName::try_from(host.as_str()).is_ok();
         if let Some(host) = hosts.iter().find(|host| !is_name(host)) {

@@ -1,4 +1,4 @@
-//! A node's certificate and trusted authorities, in the forms of rustls.
+//! A node's certificate and trusted authorities, as rustls configurations.
 
 use std::{
     io,
@@ -23,34 +23,34 @@ use crate::Handshakes;
 pub struct Credentials {
     /// The authorities that have signed the certificates of nodes.
     pub authorities: Vec<u8>,
-    /// The node's certificate, followed by those between it and the authority.
+    /// The node's certificate, followed by any intermediate certificates.
     pub certificate: Vec<u8>,
-    /// Its secret.
+    /// The node's private key.
     pub key: Vec<u8>,
 }
 
 /// How the connections of one port are encrypted.
 #[derive(Clone)]
 pub struct Encryption {
-    /// With what.
+    /// The TLS configuration.
     pub tls: Tls,
-    /// Whether connections are refused that are not encrypted.
+    /// Whether plaintext connections are refused.
     pub is_required: bool,
-    /// Where its handshakes are done.
+    /// The thread that runs the port's handshakes.
     pub handshakes: Handshakes,
 }
 
 impl Encryption {
-    /// For a port. It has a thread of its own for handshakes.
+    /// Creates the settings for a port and starts its handshake thread.
     ///
     /// # Errors
-    /// The system gives none.
+    /// Fails if the thread cannot be started.
     pub fn new(tls: Tls, is_required: bool) -> io::Result<Encryption> {
         Ok(Encryption { tls, is_required, handshakes: Handshakes::start()? })
     }
 }
 
-/// A node's part in TLS. Clones share it, and what is renewed holds for connections that begin afterwards.
+/// A node's TLS configuration, shared by clones. Renewed credentials apply to new connections.
 #[derive(Clone)]
 pub struct Tls {
     node: NodeId,
@@ -66,19 +66,19 @@ struct Settings {
 }
 
 impl Tls {
-    /// For this node.
+    /// Builds the configuration for `node`.
     ///
     /// # Errors
-    /// What is wrong with the credentials, and what to do.
+    /// Fails if the credentials are invalid. The message includes the remedy.
     pub fn new(node: NodeId, credentials: Credentials) -> Result<Tls, String> {
         let settings = Settings::new(node, credentials)?;
         Ok(Tls { node, settings: Arc::new(RwLock::new(settings)) })
     }
 
-    /// Takes other credentials, if they are others. Tells whether they are.
+    /// Replaces the credentials and returns whether they changed.
     ///
     /// # Errors
-    /// What is wrong with them. The former ones stay.
+    /// Fails if the new credentials are invalid. The old ones stay in use.
     pub fn renew(&self, credentials: Credentials) -> Result<bool, String> {
         if self.of(|settings| settings.credentials == credentials) {
             return Ok(false);
@@ -92,22 +92,22 @@ impl Tls {
         part(&self.settings.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// When the node's certificate expires, in seconds since 1970, as far as that can be told.
+    /// Returns the certificate's expiry time in Unix seconds, if known.
     pub fn expires(&self) -> Option<u64> {
         self.of(|settings| settings.expires)
     }
 
-    /// For connections that clients make.
+    /// Returns the configuration for connections from clients.
     pub fn for_clients(&self) -> Arc<ServerConfig> {
         self.of(|settings| settings.for_clients.clone())
     }
 
-    /// For connections that other nodes make.
+    /// Returns the configuration for connections from other nodes.
     pub fn for_nodes(&self) -> Arc<ServerConfig> {
         self.of(|settings| settings.for_nodes.clone())
     }
 
-    /// For connections to other nodes.
+    /// Returns the configuration for connections to other nodes.
     pub fn to_nodes(&self) -> Arc<ClientConfig> {
         self.of(|settings| settings.to_nodes.clone())
     }
@@ -158,7 +158,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
 
-/// What counts of a file: on Windows, marks may stand before its text, and zeros between the letters.
+/// Strips the byte order marks and UTF-16 zero bytes that Windows may add to a PEM file.
 fn letters(pem: &[u8]) -> Vec<u8> {
     pem.iter().copied().filter(|byte| byte.is_ascii() && *byte != 0).collect()
 }
@@ -180,7 +180,8 @@ fn roots(authorities: &[u8]) -> Result<Arc<RootCertStore>, String> {
     Ok(Arc::new(roots))
 }
 
-/// Whether other nodes will take the certificate. One that has expired is no reason not to start.
+/// Checks that other nodes will accept the certificate. An expired certificate does not prevent
+/// startup.
 fn check(
     node: NodeId,
     certificates: &[CertificateDer<'static>],
@@ -210,7 +211,8 @@ fn check(
     }
 }
 
-/// When the first of these certificates expires, in seconds since 1970: rustls says so only of one that has.
+/// Returns the expiry time of the first certificate in Unix seconds. rustls reveals it only in an
+/// expiry error.
 fn expires(
     node: NodeId,
     certificates: &[CertificateDer<'static>],
@@ -230,17 +232,17 @@ fn expires(
     }
 }
 
-/// The name by which other nodes know the certificate of a node.
+/// Returns the name that peers expect in a node's certificate.
 pub fn name_of(node: NodeId) -> String {
     format!("n{}.quorate", node.0)
 }
 
-/// The same, for rustls.
+/// Returns `name_of(node)` as a rustls server name.
 pub fn server_name(node: NodeId) -> ServerName<'static> {
     ServerName::try_from(name_of(node)).expect("letters, digits and a dot are a name")
 }
 
-/// Whether a certificate is that of a node.
+/// Returns whether a certificate names `node`.
 pub fn is_for(certificate: &CertificateDer<'_>, node: NodeId) -> bool {
     let parsed = ParsedCertificate::try_from(certificate);
     parsed.is_ok_and(|parsed| verify_server_name(&parsed, &server_name(node)).is_ok())
@@ -257,17 +259,17 @@ pub fn names_host(certificate: &[u8], host: &str) -> Result<bool, String> {
     Ok(parsed.zip(name).is_some_and(|(parsed, name)| verify_server_name(&parsed, &name).is_ok()))
 }
 
-/// Until when the certificate of a node holds, in seconds since 1970.
+/// Returns the expiry time of a node's certificate in Unix seconds.
 ///
 /// # Errors
-/// What is wrong with the credentials.
+/// Fails if the credentials are invalid.
 pub fn holds_until(node: NodeId, credentials: &Credentials) -> Result<u64, String> {
     let certificates = certificates(&credentials.certificate, "certificate")?;
     let (own, between) = certificates.split_first().ok_or("there is no certificate")?;
     let roots = roots(&credentials.authorities)?;
     let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider()).build();
     let verifier = verifier.map_err(|error| format!("the authorities cannot be used: {error}"))?;
-    // At the end of all time it has expired, and rustls tells since when.
+    // Verify at the maximum time, so that rustls returns the expiry time in its error.
     let end = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
     match verifier.verify_server_cert(own, between, &server_name(node), &[], end) {
         Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
@@ -278,10 +280,10 @@ pub fn holds_until(node: NodeId, credentials: &Credentials) -> Result<u64, Strin
     }
 }
 
-/// What a client needs that trusts these authorities.
+/// Builds a client configuration that trusts these authorities.
 ///
 /// # Errors
-/// What is wrong with them.
+/// Fails if their certificates are invalid.
 pub fn of_client(authorities: &[u8]) -> Result<Arc<ClientConfig>, String> {
     let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()

@@ -8,7 +8,8 @@ use tokio::{
     task::JoinSet,
 };
 
-/// A thread on which the handshakes of one port take turns. Clones share it, and it ends with the last of them.
+/// A thread that runs the handshakes of one port. Clones share it, and it exits when the last clone
+/// is dropped.
 #[derive(Clone)]
 pub struct Handshakes {
     thread: Handle,
@@ -19,9 +20,10 @@ impl Handshakes {
     /// Starts the thread.
     ///
     /// # Errors
-    /// The system gives none.
+    /// Fails if the operating system cannot create it.
     pub fn start() -> io::Result<Handshakes> {
-        // It needs no sockets and no time of its own: a connection keeps those of the thread that it comes from.
+        // The runtime needs no I/O or time driver: a connection keeps using the drivers of its
+        // original thread.
         let runtime = Builder::new_current_thread().build()?;
         let thread = runtime.handle().clone();
         let (is_needed, ended) = oneshot::channel();
@@ -29,10 +31,10 @@ impl Handshakes {
         Ok(Handshakes { thread, _is_needed: Arc::new(is_needed) })
     }
 
-    /// Does a handshake there. It ends with the future that is given.
+    /// Runs a handshake on the thread. Dropping the returned future cancels it.
     ///
     /// # Errors
-    /// Those of the handshake.
+    /// Returns the handshake's error.
     pub async fn run<T: Send + 'static>(
         &self,
         handshake: impl Future<Output = io::Result<T>> + Send + 'static,

@@ -1,15 +1,15 @@
 //! Encryption for clients and between nodes: certificates and trust.
 //!
 //! ```text
-//!   ca.crt    the authority that has signed the certificates of all nodes
-//!   n2.crt    the certificate of node 2: its addresses, and `n2.quorate`, the name by which other nodes know it
-//!   n2.key    its secret
+//!   ca.crt    the authority that signed the certificates of all nodes
+//!   n2.crt    the certificate of node 2: its addresses, and `n2.quorate`, the name that peers verify
+//!   n2.key    its private key
 //! ```
-//! Nodes show their certificates to each other, and each is taken only for the node that it names. A client sees the
-//! certificate of its node and shows none.
+//! Nodes authenticate each other, and a certificate is valid only for the node that it names. A
+//! client sees the node's certificate and presents none.
 //!
-//! There are no sockets and no files here: the callers have them. Handshakes have a thread for each port, since strangers
-//! may ask for as many as they like.
+//! The callers own all sockets and files. Each port has its own handshake thread, because
+//! unauthenticated clients can start any number of handshakes.
 
 mod authority;
 mod credentials;

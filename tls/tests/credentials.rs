@@ -1,4 +1,4 @@
-//! What a node starts with, and what other nodes take.
+//! Tests which credentials a node starts with and which its peers accept.
 
 use quorate_protocol::NodeId;
 use quorate_tls::{Authority, Credentials, KeyPair, Tls, is_for};
@@ -20,7 +20,7 @@ fn a_node_starts_only_with_what_others_will_take() {
     let own = credentials(&authority, &kept, 2);
     let tls = Tls::new(NodeId(2), own.clone()).unwrap();
     assert_eq!(tls.renew(own.clone()), Ok(false), "they are the same");
-    // As Windows may save them.
+    // Use encodings that Windows may produce.
     let text =
         |pem: &[u8]| format!("\u{feff}{}", String::from_utf8_lossy(pem).replace('\n', "\r\n"));
     let wide = |pem: &[u8]| text(pem).encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -47,7 +47,7 @@ fn a_node_starts_only_with_what_others_will_take() {
     assert_eq!(tls.renew(stranger), Ok(true));
 }
 
-/// The key that was kept signs for the same authority.
+/// A CA restored from its key issues certificates that the original CA certificate verifies.
 #[test]
 fn an_authority_signs_again() {
     let (_, kept) = Authority::new().unwrap();

@@ -1,4 +1,4 @@
-//! The migrator's mailbox.
+//! Connects the migrator's core to its mailbox and to other actors.
 
 use quorate_kvserver::{Command, Machine, Reply};
 use quorate_protocol::{GroupId, Name, Out};
@@ -16,9 +16,9 @@ use crate::{
 pub struct Wiring {
     /// The rsm of its replica.
     pub rsm: Mailbox<ToRsm<Machine>>,
-    /// Where that puts its answers to looks.
+    /// Receives the rsm's replies to local reads.
     pub peeked: Sender<Answers<Reply>>,
-    /// And to commands.
+    /// Receives the rsm's replies to submitted commands.
     pub answered: Sender<Answers<Reply>>,
     /// The migrators of all groups.
     pub migrators: Directory<Message>,
@@ -27,7 +27,7 @@ pub struct Wiring {
 }
 
 impl Wiring {
-    /// The wiring of the migrator behind `mailbox`.
+    /// Creates the wiring for the migrator that owns `mailbox`.
     pub fn new(
         mailbox: &Mailbox<Message>,
         rsm: Mailbox<ToRsm<Machine>>,

@@ -1,4 +1,4 @@
-//! The rules of the migrator.
+//! The migrator's state machine.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,73 +12,73 @@ use quorate_shardmaster::{Configuration, Message as ToMaster, ShardId};
 
 use crate::messages::Message;
 
-/// Bytes of a piece, about, where nothing else is wanted.
+/// Default approximate size of a piece, in bytes.
 pub const PIECE_BYTES: u32 = 256 * 1024;
-/// Questions of other migrators that are being answered at one time; others ask again.
+/// Maximum number of pull requests served concurrently. Senders retry the excess.
 pub(crate) const PULLS_MAX: usize = 256;
-/// Rounds of the timer without any change, after which a migrator acts that is not beside the leader.
+/// Timer rounds without progress before a non-leader's migrator acts.
 const PATIENCE: u32 = 3;
-/// After which pause a giver is asked again that had nothing to give yet.
+/// Delay before retrying a source group that had no piece ready.
 pub(crate) const SOON: Duration = Duration::from_millis(10);
 
-/// What a migrator is told once.
+/// The migrator's configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Its node.
+    /// The local node.
     pub me: NodeId,
-    /// Its group.
+    /// The local group.
     pub group: GroupId,
-    /// The nodes that the shardmaster has replicas on.
+    /// The nodes that host shardmaster replicas.
     pub masters: Vec<NodeId>,
-    /// How long to wait for any answer.
+    /// Timeout for any reply.
     pub retry: Duration,
-    /// How often a shardmaster on another node is asked again for what it has not told: it may have
-    /// forgotten the question, or hear nothing itself.
+    /// Interval at which a pending request to a remote shardmaster is resent. The shardmaster may
+    /// have lost the request, or may be partitioned.
     pub poll: Duration,
-    /// The nodes of its group. While nobody leads, the first one acts, so that groups come to be led by
-    /// different nodes.
+    /// The nodes of the group. Without a leader the first node acts, which spreads the groups'
+    /// leaders across nodes.
     pub nodes: Vec<NodeId>,
-    /// Shards that are carried at one time, at most ...
+    /// Maximum number of concurrent shard transfers.
     pub transfers: usize,
-    /// ... and about how many bytes of them: what is being carried is not served. Two shards may be
-    /// carried whatever they hold.
+    /// Approximate limit on the total bytes of those shards, which are unavailable in transit. Two
+    /// transfers are always allowed, regardless of size.
     pub transfer_bytes: u64,
-    /// Pieces of each that are on their way into the log.
+    /// Maximum number of pieces per shard that are submitted but not yet applied.
     pub pieces: usize,
-    /// Bytes of a piece, about.
+    /// Approximate size of a piece, in bytes.
     pub piece_bytes: u32,
 }
 
-/// What a migrator asks to be woken for.
+/// The migrator's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
-    /// Something is under way: does it move?
+    /// Checks that pending work makes progress.
     Again,
-    /// A giver had nothing to give yet.
+    /// Retries a source group that had no piece ready.
     Soon,
-    /// The shardmaster has been silent for long.
+    /// Resends the pending request to the shardmaster.
     Poll,
 }
 
 /// The migrator's outgoing messages, by receiver.
 #[derive(Clone, Debug)]
 pub enum Outbound {
-    /// To the rsm of its replica: answer this from what is applied here.
+    /// Asks the local rsm to run a query on its applied state.
     Peek {
-        /// Comes back with the answer.
+        /// Echoed in the reply.
         token: u64,
-        /// What.
+        /// The query.
         command: Command,
     },
-    /// To the rsm of its replica: put this into the log.
+    /// Asks the local rsm to append a command to the log.
     Submit {
-        /// This migrator, in this life.
+        /// Identifies this run of the migrator.
         client_id: u64,
-        /// Which of its commands; comes back with the answer.
+        /// The command's serial number, echoed in the reply.
         serial: u64,
-        /// Nothing below is waited for.
+        /// No command with a lower serial is pending.
         acked_below: u64,
-        /// What.
+        /// The command.
         command: Command,
     },
     /// To the migrator of a group on a node.
@@ -87,58 +87,58 @@ pub enum Outbound {
     Master(NodeId, ToMaster),
 }
 
-/// A shard that comes.
+/// An incoming shard transfer.
 #[derive(Clone, Debug)]
 pub(crate) struct Transfer {
     pub(crate) number: u64,
     pub(crate) from: GroupId,
     pub(crate) nodes: Vec<NodeId>,
-    /// Which of the nodes is asked.
+    /// Selects the node in `nodes` to pull from.
     pub(crate) source: usize,
-    /// Where the next piece begins; `None`: there is none.
+    /// The start of the next piece, if there is one.
     pub(crate) next: Option<Cursor>,
-    /// The question that is open.
+    /// The id of the pending pull request.
     pub(crate) asked: Option<u64>,
-    /// Whether to ask again before long.
+    /// Whether the transfer is waiting for a retry.
     pub(crate) pausing: bool,
-    /// Pieces on their way into the log.
+    /// Number of pieces submitted but not yet applied.
     pub(crate) submitted: usize,
-    /// Bytes that are still to come, once that is known.
+    /// Remaining bytes, if known.
     pub(crate) bytes: Option<u64>,
-    /// Nothing has happened since the timer was set.
+    /// Whether the transfer has made no progress since the timer was set.
     pub(crate) quiet: bool,
 }
 
-/// A shard whose giver had nothing to give when it was its turn.
+/// A shard that was deferred because its source group had no piece ready.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Passed {
-    /// How often.
+    /// Number of deferrals.
     pub(crate) times: u32,
-    /// Which of the giver's nodes is to be asked next, if some have answered.
+    /// The source node to try next, if any node has replied.
     pub(crate) source: Option<usize>,
 }
 
-/// What a token was drawn for.
+/// The purpose of a pending rsm request.
 #[derive(Clone, Debug)]
 pub(crate) enum Purpose {
-    /// To see what is here, or what has been agreed on.
+    /// Reads the local or the agreed view.
     Look,
-    /// A piece for another migrator, which waits for it.
+    /// Reads a piece for another migrator's pull request.
     Piece(Pull),
-    /// To give a shard up that another migrator wants.
+    /// Gives up a shard that another migrator has requested.
     GiveUp(Pull),
-    /// To take over the next configuration.
+    /// Adopts the next configuration.
     Configure,
-    /// To take in a piece; whether it is the last one.
+    /// Stores a piece. `last` marks the shard's final piece.
     Receive { shard: ShardId, number: u64, last: bool },
-    /// To delete what another group has.
+    /// Deletes a shard that another group has received.
     Delete { shard: ShardId, number: u64 },
 }
 
-/// Shards, each with the configuration by which it moves.
+/// Shards, each with the number of the configuration that moves it.
 type Shards = Vec<(ShardId, u64)>;
 
-/// A question of another migrator.
+/// A pull request from another migrator.
 #[derive(Clone, Debug)]
 pub(crate) struct Pull {
     pub(crate) from: Name,
@@ -154,35 +154,35 @@ pub struct Migrator {
     pub(crate) config: Config,
     pub(crate) client_id: u64,
     pub(crate) last: u64,
-    /// What is under way at the rsm, by token.
+    /// Pending rsm requests, by token.
     pub(crate) open: BTreeMap<u64, Purpose>,
     pub(crate) leader: Option<NodeId>,
     pub(crate) view: View,
-    /// A look is under way, and whether another one is wanted after it.
+    /// `Some` while a view query is pending; `Some(true)` if another must follow it.
     pub(crate) looking: Option<bool>,
     /// The next configuration, once it is known.
     pub(crate) next: Option<Arc<Configuration>>,
-    /// Above which number one is waited for, at which of the masters.
+    /// The configuration number whose successor was requested from `master`.
     pub(crate) awaiting: Option<u64>,
     pub(crate) master: usize,
     pub(crate) transfers: BTreeMap<ShardId, Transfer>,
-    /// Bytes of the shard that was carried last: others may hold as much.
+    /// Size of the last transferred shard in bytes, used as an estimate for other shards.
     pub(crate) usual: u64,
-    /// Shards that have let others go first.
+    /// Shards that were deferred in favour of others.
     pub(crate) passed: BTreeMap<ShardId, Passed>,
-    /// The timer is set, and which token was the last when it ran out before.
+    /// Whether the progress timer is set. `marked` is the newest token at its previous expiry.
     pub(crate) watching: bool,
     pub(crate) marked: u64,
-    /// Rounds of the timer without any change.
+    /// Timer rounds without progress.
     pub(crate) quiet: u32,
-    /// Which node of another group is asked next.
+    /// Selects the node of another group to contact next.
     pub(crate) turn: usize,
-    /// A giver had nothing to give: what is seen here may be old.
+    /// Whether the local view may be stale, because a source group had no piece.
     pub(crate) doubts: bool,
 }
 
 impl Migrator {
-    /// A migrator that knows nothing yet. `chance` are two numbers drawn at random.
+    /// Creates a migrator with empty state. `rng` holds two random numbers.
     pub fn new(config: Config, rng: (u64, u64)) -> Self {
         let own = config.masters.iter().position(|node| *node == config.me);
         Migrator {
@@ -207,12 +207,12 @@ impl Migrator {
         }
     }
 
-    /// First words after a start.
+    /// Queries the replica's view at startup.
     pub fn start(&mut self, out: &mut Out<Self>) {
         self.look(out);
     }
 
-    /// What its replica had applied when it last looked.
+    /// Returns the replica's applied state as of the last query.
     pub fn view(&self) -> &View {
         &self.view
     }
@@ -247,9 +247,9 @@ impl Migrator {
         self.watch(out);
     }
 
-    /// Wakes us again if anything is under way. Nothing is in a group whose shards are where they belong.
+    /// Sets the progress timer for pending work. A group with no moving shards has no such work.
     pub(crate) fn watch(&mut self, out: &mut Out<Self>) {
-        // Not moved by whatever goes on: it would never run out.
+        // Do not reset a running timer: constant activity would keep it from firing.
         if !std::mem::replace(&mut self.watching, true) {
             out.set_timer(Timer::Again, self.config.retry, self.config.retry * 2);
         }
@@ -275,7 +275,7 @@ impl Migrator {
         })
     }
 
-    /// Does what comes next, as far as that can be seen here.
+    /// Takes the next step based on the local view.
     fn advance(&mut self, out: &mut Out<Self>) {
         let View { number, .. } = self.view;
         if self.next.as_ref().is_some_and(|next| next.number <= number) {
@@ -306,14 +306,14 @@ impl Migrator {
         let under_way = self.open.values().any(|open| matches!(open, Purpose::Configure));
         let complete = self.awaited().next().is_none() || is_planted(Bug::ConfigurationTooEarly);
         if let (Some(next), true, false) = (&self.next, complete, under_way) {
-            // What comes back to us must have been handed over before: the machine says so.
+            // The state machine requires that a returning shard has been handed over first.
             let next = next.clone();
             self.submit(Purpose::Configure, Command::Configure(next), out);
         }
     }
 
-    /// Has the shards carried that are to come, a few at a time. Those whose givers had nothing to give let
-    /// the others go first: a giver may be dead for good.
+    /// Starts transfers for awaited shards, a few at a time. Deferred shards go last, because their
+    /// source group may be permanently down.
     pub(crate) fn carry(&mut self, out: &mut Out<Self>) {
         let awaited: BTreeMap<ShardId, u64> =
             self.awaited().map(|(moving, _)| (moving.shard, moving.number)).collect();
@@ -357,15 +357,15 @@ impl Migrator {
                 Outcome::Done(reply) => Some(reply),
                 _ => None,
             };
-            // The replica takes nothing now: its disk may be full. To ask again at once would be to ask
-            // for ever; the timer, which is set while anything is under way, sees what is to be done
-            // then.
+            // The replica is rejecting requests, possibly because its disk is full. An immediate
+            // retry would spin, so leave it to the progress timer, which runs while work is
+            // pending.
             if reply.is_none() {
                 match purpose {
                     Purpose::GiveUp(pull) | Purpose::Piece(pull) => {
                         Migrator::answer(&pull, None, out);
                     }
-                    // Begun anew from what the log says, when the timer passes it.
+                    // The timer will restart the transfer from the state in the log.
                     Purpose::Receive { shard, .. } => {
                         if let Some(transfer) = self.transfers.get_mut(&shard) {
                             (transfer.next, transfer.quiet) = (None, true);
@@ -409,7 +409,7 @@ impl Migrator {
         }
     }
 
-    /// Asks again those that had nothing to give, unless other shards wait for their turn.
+    /// Retries sources that had no piece ready, unless other shards are waiting.
     fn on_soon(&mut self, out: &mut Out<Self>) {
         let waiting = self.awaited().count().saturating_sub(self.transfers.len());
         let idle = |t: &Transfer| t.pausing && t.submitted == 0;
@@ -430,13 +430,13 @@ impl Migrator {
         }
     }
 
-    /// What has been silent for a whole round of the timer is begun anew.
+    /// Restarts work that has made no progress for a full timer round.
     fn on_again(&mut self, out: &mut Out<Self>) {
         self.watching = false;
         let busy = self.is_busy();
         self.turn = self.turn.wrapping_add(1);
         self.quiet = self.quiet.saturating_add(1);
-        // A message under way is lost when an actor crashes; then its answer never comes.
+        // An actor crash loses in-flight messages, so a reply may never arrive.
         let silent: Vec<ShardId> =
             self.transfers.iter().filter(|(_, t)| t.quiet).map(|(shard, _)| *shard).collect();
         for shard in silent {
@@ -445,8 +445,8 @@ impl Migrator {
         for transfer in self.transfers.values_mut() {
             transfer.quiet = true;
         }
-        // What has waited for a whole round is lost: an actor has crashed over it. What is slow only
-        // will be asked for again, which harms nothing.
+        // Assume that a request pending for a full round was lost in an actor crash. Retrying a
+        // merely slow request is harmless.
         let old = std::mem::replace(&mut self.marked, self.last);
         let transfers = &self.transfers;
         self.open.retain(|token, purpose| match purpose {

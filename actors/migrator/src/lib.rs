@@ -1,7 +1,7 @@
-//! Moves shards between groups: one migrator on each replica.
+//! Moves shards between groups. Each replica runs one migrator.
 //!
-//! 6.824 2015, Lab 4B. The logs of the two groups hold all decisions and all pieces, so a migrator has no state that
-//! matters. It looks at its replica's state, takes the next step, and looks again.
+//! See 6.824 2015, Lab 4B. The logs of the two groups hold all decisions and all pieces, so a
+//! migrator needs no durable state. It reads its replica's state, takes the next step, and repeats.
 //!
 //! ```text
 //!   shardmaster      migrator of g2              rsm of g2        migrator of g1         rsm of g1
@@ -16,22 +16,23 @@
 //! ```
 //!
 //! # Invariants
-//! MIGRATOR-1. A piece is put into the log only if its checksum is right and it is what was asked for.
-//! MIGRATOR-2. A shard is deleted only when a replica of the other group has applied all of it, so that it is
-//!     chosen there.
-//! MIGRATOR-3. At most [`Config::transfers`] shards are asked for at one time, each with a few pieces on
-//!     their way: a shard that waits for its turn is served by its giver, and memory is bounded.
-//! MIGRATOR-4. An answer counts only if it answers the last question about its shard.
+//! MIGRATOR-1. A piece is submitted to the log only if its checksum is valid and it matches the
+//!     request.
+//! MIGRATOR-2. A shard is deleted only after a replica of the destination group has applied all of
+//!     it, which proves that it is chosen there.
+//! MIGRATOR-3. At most [`Config::transfers`] shards are pulled at once, each with a few pieces in
+//!     flight. This bounds memory, and the source group keeps serving the waiting shards.
+//! MIGRATOR-4. A reply is accepted only if it matches the latest request for its shard.
 //!
-//! # Who acts
-//! The leader's migrator acts. Without a leader, or without progress for a while, any migrator does. Each step may be
-//! repeated, since the log applies it once.
+//! # Which migrator acts
+//! The leader's migrator acts. Without a leader, or without progress for a while, any migrator
+//! does. Each step may be repeated, since the log applies it once.
 //!
 //! # Deviations
-//! - The labs poll for configurations and freeze every shard of a change at once. Here the shardmaster
-//!   tells, and a shard is frozen when its turn has come.
-//! - A group takes over a configuration only when all shards that the last one brought are there: one
-//!   whose giver is dead for good waits, and serves what it has.
+//! - The labs poll for configurations and freeze all moving shards at once. Here the shardmaster
+//!   pushes configurations, and a shard is frozen only when its transfer starts.
+//! - A group adopts a configuration only after it has received all shards of the previous one. If a
+//!   source group is permanently down, the group waits and serves the shards it has.
 
 mod actor;
 mod core;

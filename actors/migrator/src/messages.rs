@@ -1,4 +1,4 @@
-//! What a migrator hears. Plain data.
+//! Messages that a migrator receives. They are plain data.
 
 use std::{fmt, sync::Arc};
 
@@ -8,16 +8,16 @@ use quorate_rsm::{Answers, Stirred};
 use quorate_shardmaster::{Configuration, Notice, ShardId};
 use serde::{Deserialize, Serialize};
 
-/// What a migrator can be told.
+/// A message to a migrator.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Message {
-    /// From the rsm: its machine has changed, or another one leads.
+    /// From the rsm: the applied state or the leader has changed.
     #[serde(skip)]
     Stirred(Stirred),
-    /// From the rsm: answers to looks, from what is applied here.
+    /// From the rsm: replies to queries on the locally applied state.
     #[serde(skip)]
     Peeked(Answers<Reply>),
-    /// From the rsm: what became of commands.
+    /// From the rsm: results of submitted commands.
     #[serde(skip)]
     Answered(Answers<Reply>),
     /// From the node: its shardmaster has restarted and lost its waiters.
@@ -25,34 +25,35 @@ pub enum Message {
     MasterStarted,
     /// From a shardmaster: the next configuration.
     Told(Arc<Configuration>),
-    /// From the migrator of the group that a shard goes to: a piece of it, please. Answered by Pulled.
+    /// From the destination group's migrator: requests a piece of a shard. The reply is `Pulled`.
     Pull {
-        /// Comes back in the answer.
+        /// The request id, echoed in the reply.
         question: u64,
-        /// Which shard.
+        /// The requested shard.
         shard: ShardId,
-        /// The configuration by which it goes.
+        /// The number of the configuration that moves the shard.
         number: u64,
-        /// What has come already.
+        /// The position up to which the shard has been received.
         after: Cursor,
     },
-    /// The answer to Pull.
+    /// The reply to `Pull`.
     Pulled {
-        /// The number of the question.
+        /// The request id.
         question: u64,
-        /// A piece, encoded; `None`: there is none here now.
+        /// The encoded piece, or `None` if the replica has none ready.
         piece: Option<Bytes>,
         /// Checksum of the piece.
         crc: u32,
     },
-    /// From the migrator of a group that has given shards up: have you got them? Answered by Received.
+    /// From the source group's migrator: asks whether these shards have arrived. The reply is
+    /// `Received`.
     Ask {
-        /// Each with the configuration by which it goes.
+        /// The shards, each with the number of the configuration that moves it.
         shards: Vec<(ShardId, u64)>,
     },
-    /// From the migrator of the group that shards went to: these are here, and chosen.
+    /// From the destination group's migrator: these shards have arrived and are committed.
     Received {
-        /// Each with the configuration by which it came.
+        /// The shards, each with the number of the configuration that moved it.
         shards: Vec<(ShardId, u64)>,
     },
 }
@@ -87,7 +88,7 @@ impl From<Stirred> for Message {
 }
 
 impl Message {
-    /// What a shardmaster says, as far as it is for a migrator.
+    /// Converts a shardmaster notice. Returns `None` if it does not concern a migrator.
     pub fn of_notice(notice: Notice) -> Option<Message> {
         match notice {
             Notice::Told(configuration) => Some(Message::Told(configuration)),

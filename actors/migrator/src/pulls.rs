@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl Migrator {
-    /// How many more shards may be carried now.
+    /// Returns how many more transfers may start now.
     pub(crate) fn free(&self) -> usize {
         let carried = self.transfers.len();
         let usual = self.usual.max(1);
@@ -31,14 +31,14 @@ impl Migrator {
         }
     }
 
-    /// A shard's giver has nothing to give: another one that waits has its turn now, if there is any.
+    /// Defers a shard whose source has no piece ready, so that a waiting shard can go first.
     pub(crate) fn pass(&mut self, shard: ShardId, source: Option<usize>) {
         self.transfers.remove(&shard);
         let passed = self.passed.entry(shard).or_default();
         (passed.times, passed.source) = (passed.times.saturating_add(1), source);
     }
 
-    /// Asks for the next piece of a shard, unless enough is under way.
+    /// Requests the next piece of a shard, unless enough pieces are in flight.
     pub(crate) fn pull(&mut self, shard: ShardId, out: &mut Out<Self>) {
         let question = self.last + 1;
         let Some(transfer) = self.transfers.get_mut(&shard) else { return };
@@ -75,9 +75,9 @@ impl Migrator {
                 && transfer.next.as_ref() == Some(&read.after)
         };
         let Some((read, piece)) = read.filter(|(read, _)| is_asked(read)) else {
-            // MIGRATOR-1. It lags, or another replica does better. Or we do: after a restart nobody here may
-            //     know what was
-            // chosen, the shard may be here, and be deleted there.
+            // MIGRATOR-1. The source replica may lag, so try another. The local view may also be
+            // stale: after a restart, the shard may already be committed here and deleted at the
+            // source.
             self.doubts = true;
             transfer.source = transfer.source.wrapping_add(1);
             transfer.pausing = true;
@@ -99,7 +99,7 @@ impl Migrator {
         let receive = Command::Receive { shard, number, piece };
         self.submit(Purpose::Receive { shard, number, last }, receive, out);
         self.pull(shard, out);
-        // It may be known only now that there is room for more.
+        // The shard's size, now known, may leave room for more transfers.
         if self.acts() && self.free() > 0 {
             self.carry(out);
         }
@@ -132,7 +132,8 @@ impl Migrator {
             return;
         }
         if !done {
-            // Another migrator was quicker, or it began anew: from what the log says.
+            // Another migrator was faster, or the transfer restarted. Resume from the state in the
+            // log.
             self.transfers.remove(&shard);
             return self.look(out);
         }
@@ -141,7 +142,7 @@ impl Migrator {
         if last {
             let (from, nodes) = (transfer.from, transfer.nodes.clone());
             self.transfers.remove(&shard);
-            // MIGRATOR-2. It is applied here.
+            // MIGRATOR-2. The last piece is applied locally.
             self.tell_received(shard, number, from, &nodes, out);
             return self.look(out);
         }

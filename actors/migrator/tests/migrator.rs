@@ -1,4 +1,4 @@
-//! The migrator's rules (MIGRATOR-1 to MIGRATOR-4), step by step: what it is told, and what it says.
+//! Step-by-step tests of the migrator's inputs and outputs (MIGRATOR-1 to MIGRATOR-4).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ const US: GroupId = GroupId(101);
 const THEY: GroupId = GroupId(100);
 const OTHERS: GroupId = GroupId(102);
 const ME: NodeId = NodeId(4);
-/// What runs between two groups is by configuration 7.
+/// The number of the configuration that moves shards in these tests.
 const NUMBER: u64 = 7;
 
 fn config() -> Config {
@@ -37,10 +37,10 @@ fn config() -> Config {
     }
 }
 
-/// A migrator that nobody drives but the test.
+/// A migrator driven directly by the test.
 struct Scene {
     migrator: Migrator,
-    /// What it has said and the test has not looked at.
+    /// Sent messages that the test has not consumed yet.
     said: Vec<Outbound>,
     timers: BTreeMap<Timer, TimerRequest>,
 }
@@ -53,7 +53,7 @@ fn rsm() -> Name {
     Name::new(ME, US, Role::Rsm)
 }
 
-/// A shard that comes, nothing of which is here.
+/// Returns an incoming shard with no pieces received yet.
 fn awaited(shard: u16, other: GroupId) -> Moving {
     let phase = Phase::Awaited { cursor: Cursor::Start, here: Load::default(), total: None };
     Moving { shard: ShardId(shard), number: NUMBER, other, nodes: nodes(other), phase }
@@ -103,7 +103,7 @@ fn at(key: &str) -> Cursor {
 }
 
 impl Scene {
-    /// A migrator whose replica has applied this, and leads.
+    /// Creates a migrator on a leader replica that has applied `view`.
     fn new(view: View) -> Scene {
         Scene::with(config(), view)
     }
@@ -115,7 +115,7 @@ impl Scene {
         scene.migrator.start(&mut out);
         scene.take(out);
         scene.tell(rsm(), Message::Stirred(Stirred { leader: Some(ME) }));
-        // Two looks: what was asked for at the start, and what the rsm has said meanwhile.
+        // Answer two view queries: one from startup and one triggered by the rsm's notification.
         scene.applied(view.clone());
         scene.applied(view);
         scene
@@ -135,7 +135,7 @@ impl Scene {
         self.take(out);
     }
 
-    /// A timer that was set runs out.
+    /// Fires a timer, which must be set.
     fn run_out(&mut self, timer: Timer) {
         assert!(self.timers.remove(&timer).is_some(), "{timer:?} is not set: {:?}", self.timers);
         let mut out = Out::default();
@@ -143,14 +143,14 @@ impl Scene {
         self.take(out);
     }
 
-    /// What it has said, of one kind.
+    /// Removes and returns the sent messages that `of` selects.
     fn heard<T>(&mut self, of: impl Fn(&Outbound) -> Option<T>) -> Vec<T> {
         let heard = self.said.iter().filter_map(&of).collect();
         self.said.retain(|outbound| of(outbound).is_none());
         heard
     }
 
-    /// Answers a look, which must be under way.
+    /// Replies to a view query, which must be pending.
     fn applied(&mut self, view: View) {
         let looks = self.heard(|outbound| match outbound {
             Outbound::Peek { token, command: Command::View } => Some(*token),
@@ -161,7 +161,7 @@ impl Scene {
         self.tell(rsm(), Message::Peeked(answers));
     }
 
-    /// The questions that it has asked other migrators: group, node, question, shard, what is here.
+    /// Takes the sent pull requests as (group, node, request id, shard, cursor).
     fn pulls(&mut self) -> Vec<(GroupId, NodeId, u64, u16, Cursor)> {
         self.heard(|outbound| match outbound {
             Outbound::Migrator(group, node, Message::Pull { question, shard, number, after }) => {
@@ -172,7 +172,7 @@ impl Scene {
         })
     }
 
-    /// What it wants to have in the log, and under which token.
+    /// Takes the submitted commands with their tokens.
     fn submitted(&mut self) -> Vec<(u64, Command)> {
         self.heard(|outbound| match outbound {
             Outbound::Submit { serial, command, .. } => Some((*serial, command.clone())),
@@ -180,7 +180,7 @@ impl Scene {
         })
     }
 
-    /// What it has told other migrators.
+    /// Takes the messages sent to other migrators, except pull requests.
     fn told(&mut self) -> Vec<(GroupId, NodeId, Message)> {
         self.heard(|outbound| match outbound {
             Outbound::Migrator(group, node, message)
@@ -258,7 +258,7 @@ fn who_is_not_beside_the_leader_acts_only_when_nothing_moves() {
         assert!(rounds < 10, "it never acts");
     }
     assert!(rounds > 1, "at once");
-    // Whatever moves, it leaves the rest to the leader's.
+    // It leaves all further transfers to the leader's migrator.
     scene.tell(rsm(), Message::Stirred(Stirred { leader: Some(NodeId(5)) }));
     scene.applied(view(vec![awaited(3, THEY), awaited(4, THEY)]));
     assert!(scene.pulls().is_empty());
@@ -314,7 +314,7 @@ fn a_few_shards_are_carried_at_one_time_each_a_few_pieces_ahead() {
     assert_eq!(scene.pulls()[0].3, 5, "the third one's turn");
 }
 
-/// While a shard is carried nobody serves it: few large ones at one time, and many small ones.
+/// A shard is unavailable in transit, so few large shards or many small ones move at once.
 #[test]
 fn so_many_shards_are_carried_as_hold_few_bytes_together() {
     let all: Vec<Moving> = (0..20).map(|shard| awaited(shard, THEY)).collect();
@@ -333,7 +333,7 @@ fn so_many_shards_are_carried_as_hold_few_bytes_together() {
     }
 }
 
-/// MIGRATOR-1 and MIGRATOR-4: what comes is what was asked for, or nothing comes of it but another question.
+/// MIGRATOR-1 and MIGRATOR-4: a reply that does not match the request only causes a retry.
 #[test]
 fn an_answer_that_is_wrong_in_any_way_is_asked_for_again_of_another_node() {
     let right = piece(1, Cursor::Start, None);
@@ -368,7 +368,7 @@ fn an_answer_that_is_wrong_in_any_way_is_asked_for_again_of_another_node() {
     let mut pulls = scene.pulls();
     for (why, message) in wrong {
         let (from, node, question, ..) = pulls[0].clone();
-        // MIGRATOR-4. An answer to another question, late or made up.
+        // MIGRATOR-4. A late or bogus reply with another request id.
         scene.tell(migrator_of(from, node.0), pulled(question + 1, &right));
         scene.tell(migrator_of(from, node.0), pulled(question - 1, &right));
         assert!(scene.submitted().is_empty(), "V4");
@@ -387,8 +387,7 @@ fn an_answer_that_is_wrong_in_any_way_is_asked_for_again_of_another_node() {
     assert!(matches!(submitted[..], [(_, Command::Receive { .. })]), "{submitted:?}");
 }
 
-/// Another migrator was quicker, or the shard began anew: what the log says is where to go on.
-/// MIGRATOR-2. Whoever gives a shard away deletes it when it hears that the shard is here.
+/// MIGRATOR-2. The source group deletes a shard as soon as the destination confirms it.
 #[test]
 fn a_shard_is_not_said_to_be_here_before_its_last_piece_is_applied() {
     let is_told = |bug| {
@@ -452,7 +451,7 @@ fn who_is_asked_for_a_shard_gives_it_up_before_it_shows_it() {
         panic!("{told:?}")
     };
     assert_eq!((piece.as_ref(), *sum), (Some(&bytes), crc));
-    // The log has not taken it: there is nothing to show.
+    // The command had no effect, so there is no piece to send.
     scene.tell(from, pull);
     let token = scene.submitted()[0].0;
     scene.count(token, 0);
@@ -460,7 +459,7 @@ fn who_is_asked_for_a_shard_gives_it_up_before_it_shows_it() {
     assert!(matches!(told[..], [(_, _, Message::Pulled { piece: None, .. })]), "{told:?}");
 }
 
-/// MIGRATOR-2, seen from the giver.
+/// MIGRATOR-2 on the source side.
 #[test]
 fn a_shard_is_deleted_when_its_new_group_says_that_it_has_it() {
     let given = Phase::GivenUp(Load { keys: 1, bytes: 10 });
@@ -477,14 +476,14 @@ fn a_shard_is_deleted_when_its_new_group_says_that_it_has_it() {
     assert_eq!(submitted.iter().map(|(_, command)| command).collect::<Vec<_>>(), [&delete]);
     scene.tell(migrator_of(THEY, 2), Message::Received { shards });
     assert!(scene.submitted().is_empty(), "it is under way");
-    // Should the word be lost, it asks.
+    // If the confirmation is lost, the migrator asks for it.
     scene.run_out(Timer::Again);
     let told = scene.told();
     let [(THEY, _, Message::Ask { shards })] = &told[..] else { panic!("{told:?}") };
     assert_eq!(shards, &[(ShardId(2), NUMBER)]);
 }
 
-/// MIGRATOR-2, seen from the receiver.
+/// MIGRATOR-2 on the destination side.
 #[test]
 fn only_what_is_applied_here_is_said_to_be_here() {
     let mut scene = Scene::new(view(vec![awaited(1, THEY)]));
@@ -497,7 +496,7 @@ fn only_what_is_applied_here_is_said_to_be_here() {
     assert!(scene.told().is_empty());
 }
 
-/// What is asked of a dead group is asked for ever, but not by all that can be asked at one time.
+/// Pulls from a dead group are retried forever, but do not starve other transfers.
 #[test]
 fn a_giver_that_is_silent_holds_nobody_up() {
     let all = vec![awaited(0, OTHERS), awaited(1, OTHERS), awaited(2, OTHERS), awaited(9, THEY)];
@@ -516,7 +515,7 @@ fn a_giver_that_is_silent_holds_nobody_up() {
     assert!(most - least <= 1, "each has its turn: {asked:?}");
 }
 
-/// The same of one that answers that it has nothing: it has not come so far.
+/// A lagging source that replies without a piece does not starve other transfers either.
 #[test]
 fn a_giver_that_has_nothing_to_give_yet_holds_nobody_up() {
     let all = vec![awaited(0, OTHERS), awaited(1, OTHERS), awaited(9, THEY)];
@@ -539,7 +538,7 @@ fn a_giver_that_has_nothing_to_give_yet_holds_nobody_up() {
     panic!("shard 9 has never had its turn");
 }
 
-/// An rsm, or a mailbox, may crash and forget what it was told.
+/// An rsm or a mailbox may crash and lose requests.
 #[test]
 fn what_is_never_answered_is_begun_anew() {
     let mut scene = Scene::new(view(vec![awaited(1, THEY)]));
@@ -555,7 +554,7 @@ fn what_is_never_answered_is_begun_anew() {
     let token = scene.submitted()[0].0;
     scene.count(token, 1);
     assert!(matches!(scene.told()[..], [(THEY, _, Message::Received { .. })]));
-    // A look that is not answered for a whole round is asked for again.
+    // A view query with no reply for a full round is retried.
     scene.heard(|outbound| matches!(outbound, Outbound::Peek { .. }).then_some(()));
     scene.run_out(Timer::Again);
     assert!(!scene.said.iter().any(|said| matches!(said, Outbound::Peek { .. })), "it may be slow");

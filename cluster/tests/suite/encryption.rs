@@ -1,10 +1,10 @@
-//! Links that are encrypted, and who is not let in then.
+//! Tests of encrypted links and the peers that they reject.
 
 use crate::common::{Plan, Subject, Wire, member, on_loopback, plans};
 use quorate_protocol::NodeId;
 use quorate_tls::{Authority, Credentials, Encryption, KeyPair, Tls};
 
-/// With a certificate of this node.
+/// Returns encryption settings with a certificate for `node`.
 fn encryption(
     (authority, kept): &(Authority, KeyPair),
     node: u32,
@@ -20,7 +20,7 @@ fn encryption(
     Some(Encryption::new(tls, is_required).unwrap())
 }
 
-/// n1 and n2, with these encryptions.
+/// Starts n1 and n2 with these encryption settings.
 fn two(one: Option<Encryption>, other: Option<Encryption>) -> [Subject; 2] {
     let mut encryptions = [one, other].into_iter();
     plans().map(|(plan, listen, _)| {
@@ -62,12 +62,12 @@ fn a_node_that_requires_encryption_lets_nobody_else_in() {
         let [a, b] = two(encryption(&authority, 1, true), None);
         logs.wait_for("n1 takes encrypted links only, and n2 does not encrypt").await;
         drop((a, b));
-        // The authority of somebody else.
+        // n2 uses a different certificate authority.
         let [mut a, _b] =
             two(encryption(&authority, 1, true), encryption(&Authority::new().unwrap(), 2, true));
         logs.wait_for("UnknownIssuer").await;
         assert!(a.events.try_recv().is_err(), "they are not linked");
-        // A connection by hand.
+        // A raw plaintext connection.
         let mut wire = Wire::connect(a.address).await;
         wire.hello("alpha", member(2), 1).await;
         let refusal = wire.next().await.unwrap();
@@ -76,7 +76,7 @@ fn a_node_that_requires_encryption_lets_nobody_else_in() {
     });
 }
 
-/// Who has the certificate of one node is that one, and no other.
+/// A certificate authenticates only the node that it names.
 #[test]
 fn a_certificate_is_good_for_its_own_node_only() {
     on_loopback(async |logs| {

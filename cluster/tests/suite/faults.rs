@@ -1,4 +1,4 @@
-//! The fault switches: each does what it says, and only that.
+//! Tests that each fault switch has exactly its documented effect.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn on(switches: Switches) -> Faults {
     faults
 }
 
-/// How many of 10 000 envelopes meet a verdict.
+/// Counts how many of 10 000 envelopes get a matching verdict.
 fn count(faults: &Faults, class: Class, is: impl Fn(Verdict) -> bool) -> usize {
     let mut rng = Rng::new(1);
     (0..10_000).filter(|_| is(faults.decide(A, B, class, &mut rng))).count()

@@ -1,5 +1,5 @@
-//! Frames: what is written reads back, whatever the cuts; what is not a frame is refused, at no
-//! cost.
+//! Tests that frames round-trip however the bytes are split, and that invalid input is rejected
+//! cheaply.
 
 use bytes::{BufMut, Bytes};
 use quorate_cluster::frame::{
@@ -41,7 +41,7 @@ fn envelope(role: Role, class: Class, body: &[u8]) -> Envelope {
     Envelope { from, to, class, kind: "Test", protocol, urgent: false, body }
 }
 
-/// A frame in words that can be kept.
+/// Formats a frame as an owned string.
 fn words(frame: &Frame<'_>) -> String {
     format!("{frame:?}")
 }
@@ -146,7 +146,7 @@ fn a_length_beyond_the_bound_is_refused_and_costs_nothing() {
         assert!(error.to_string().contains(&max.to_string()));
         assert!(decoder.room().get_ref().capacity() <= 1 << 20);
     }
-    // At the bound it is only waited for, and no more room is made than is read at once.
+    // A frame of the maximum length is accepted, but the buffer grows by only one read.
     let mut decoder = Decoder::new(FRAME_BYTES_MAX);
     assert_eq!(feed(&mut decoder, &(FRAME_BYTES_MAX as u32).to_le_bytes()), Ok(vec![]));
     assert!(decoder.room().get_ref().capacity() <= 1 << 20);
@@ -232,7 +232,7 @@ fn garbage_never_panics_and_never_makes_room_for_more_than_the_bound() {
         let mut rng = Rng::new(seed);
         let mut bytes: Vec<u8> = (0..rng.below(200)).map(|_| rng.number() as u8).collect();
         if rng.permille(500) && bytes.len() > 6 {
-            // A plausible length and kind, so that the rest is looked at.
+            // Use a plausible length and kind, so that the decoder parses the rest.
             let length = rng.below(bytes.len() as u64) as u32;
             bytes[..4].copy_from_slice(&length.to_le_bytes());
             bytes[4] = rng.below(5) as u8;
@@ -261,7 +261,7 @@ fn the_length_of_an_envelope_is_what_its_frame_announces() {
     assert_eq!(bytes.len(), 4 + envelope_length(&envelope));
 }
 
-/// Protocol 6 has Hello and Welcome without the newest protocol of their sender.
+/// In protocol 6, Hello and Welcome lack the field for the sender's newest protocol.
 #[test]
 fn a_node_of_protocol_6_is_understood_and_understands() {
     use serde::{Deserialize, Serialize};

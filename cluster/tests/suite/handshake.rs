@@ -26,7 +26,7 @@ fn hello(cluster_id: &str, from: Member, to: u32) -> Hello {
     Hello { cluster_id, from, founder: true, to, protocol, history: None }
 }
 
-/// The text of the refusal of a Hello, at n1 of alpha, which knows n2@b1 and n3.
+/// Returns the text with which n1 of cluster alpha refuses a Hello. n1 knows n2@b1 and n3.
 fn refused(hello: &Hello) -> String {
     let mut pins = pins(&[member(2, 0xb1)]);
     let before = pins.clone();
@@ -86,11 +86,11 @@ fn the_first_life_met_is_pinned_and_waits_for_the_disk() {
     assert_eq!(pins.to_save(), [member(2, 0xb1)]);
     assert_eq!(pins.on_saved(vec![member(2, 0xb1)]), []);
     assert_eq!(judge(&mut pins, &first), Ok(Pinned::Saved));
-    // Another node's pin does not lose this one.
+    // Pinning another node keeps this pin.
     let third = hello("alpha", member(3, 0xc1), 1);
     assert_eq!(judge(&mut pins, &third), Ok(Pinned::Unsaved));
     assert_eq!(pins.to_save(), [member(2, 0xb1), member(3, 0xc1)]);
-    // An answer that contradicts what was asked for is reported and changes nothing.
+    // A reply that conflicts with the requested pin is reported and changes nothing.
     assert_eq!(pins.on_saved(vec![member(3, 0xc2)]), [member(3, 0xc2)]);
     assert_eq!(judge(&mut pins, &third), Ok(Pinned::Unsaved));
     assert_eq!(pins.on_saved(pins.to_save()), []);

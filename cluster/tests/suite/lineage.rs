@@ -1,11 +1,11 @@
-//! Which directories are heard, and which are copies (LINEAGE-1 to LINEAGE-4).
+//! Tests of copy detection (LINEAGE-1 to LINEAGE-4).
 
 use quorate_cluster::lineage::{Lineage, Mismatch, may_expel};
 use quorate_protocol::{Incarnation, Member, NodeId};
 
 const MEMBER: Member = Member { node: NodeId(2), incarnation: Incarnation(7) };
 
-/// A process starts on a directory whose journals have so many commits.
+/// Starts a process on a directory with the given commit count.
 fn start(directory: &Lineage, process: u64, commits: u64) -> Lineage {
     Lineage::decode(&directory.encode()).unwrap().opened_by(process).with_run(commits)
 }
@@ -16,7 +16,8 @@ fn meet(own: &mut Lineage, other: &Lineage) -> Result<(), Mismatch> {
     reached
 }
 
-/// A node that has restarted since it heard commit 100 of a member, and that member's directory.
+/// Returns a node that recorded commit 100 of a member and then restarted, and that member's
+/// directory.
 fn acquainted() -> (Lineage, Lineage) {
     let (mut own, other) = (Lineage::default(), start(&Lineage::default(), 1, 0));
     meet(&mut own, &other).unwrap();

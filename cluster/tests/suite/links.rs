@@ -190,7 +190,7 @@ fn while_a_link_is_down_only_the_newest_few_envelopes_are_kept() {
 fn a_peer_is_added_moves_and_is_removed_while_the_node_runs() {
     on_loopback(async |_| {
         let [(a, listen_a, at_a), (b, listen_b, at_b)] = plans();
-        // Neither knows the other; and what is learned outlives a crash of the actor.
+        // The nodes start without peers. Peers added later survive an actor crash.
         let (mut a, b) = (Plan { peers: BTreeMap::new(), ..a }.start(listen_a), b);
         a.send(2, "to nobody");
         until("it is dropped", || a.counters(2).dropped(Dropped::UnknownNode) == 1).await;
@@ -205,7 +205,7 @@ fn a_peer_is_added_moves_and_is_removed_while_the_node_runs() {
         a.crash();
         a.up(2).await;
         exchange(&b, &mut a, 10).await;
-        // A removed one is not looked for when it is gone, and heard when it comes.
+        // A removed peer is not redialled, but may still connect.
         a.set_peer(2, at_b, true);
         exchange(&a, &mut b, 10).await;
         b.handle.kill();
@@ -243,7 +243,7 @@ fn a_peer_that_does_not_read_costs_a_bounded_queue() {
             assert!(wire.next().await.unwrap().starts_with("Hello"));
             wire.welcome("alpha", member(2)).await;
             until("linked", || a.counters(2).connects() == 1).await;
-            // Until the sockets are full, and then as much again.
+            // Fill the socket buffers, then keep sending.
             let mut sent = 0;
             let mut beyond = 0;
             while beyond < 200 {
@@ -257,7 +257,7 @@ fn a_peer_that_does_not_read_costs_a_bounded_queue() {
                 let queued = a.counters(2).queued_bytes();
                 assert!(queued <= full_at && queued <= 50 * (65 << 10), "{queued}");
             }
-            // What was not dropped comes in order, and then the link is as good as new.
+            // The remaining envelopes arrive in order, and the link recovers.
             let dropped = || a.counters(2).dropped(Dropped::Full);
             let kept = sent - dropped();
             let mut last = None;
@@ -428,7 +428,7 @@ fn a_panic_of_a_task_of_the_actor_is_one_of_the_actor() {
         let slow = Switches { delay_us_min: 1, delay_us_max: 1, ..Switches::NONE };
         b.handle.set_faults(faults(1, 2, slow));
         until("set", || b.node.mailboxes()[0].handled_of("SetFaults") == 1).await;
-        // The task that lets delayed envelopes out is the victim.
+        // The panic hits the task that releases delayed envelopes.
         a.send(2, "panic");
         a.down(2).await;
         a.up(2).await;
@@ -450,7 +450,7 @@ fn fifty_crashes_under_traffic_cost_envelopes_and_neither_the_address_nor_the_or
         for crash in 1..=50 {
             let first = sent;
             a.crash();
-            // Traffic goes on all the time; both directions come back.
+            // Keep sending until both directions recover.
             while last[0] <= first || last[1] <= first {
                 sent += 1;
                 a.send(2, sent.to_string());
@@ -472,7 +472,7 @@ fn fifty_crashes_under_traffic_cost_envelopes_and_neither_the_address_nor_the_or
         }
         let view = a.node.mailbox(a.handle.mailbox().name()).unwrap().actor();
         assert_eq!(view.restarts, 50);
-        // The same port serves, and strangers are still greeted there.
+        // The same port still handles new handshakes.
         let mut wire = Wire::connect(at_a).await;
         wire.hello("beta", member(2), 1).await;
         assert!(wire.next().await.unwrap().starts_with("Refuse n1 belongs to cluster `alpha`"));

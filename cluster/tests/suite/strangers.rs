@@ -1,4 +1,4 @@
-//! Who is not let in, and who breaks the rules once inside.
+//! Tests of refused handshakes and of protocol violations after a handshake.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use quorate_protocol::{Incarnation, Member, NodeId, Protocol};
 use quorate_runtime::{Envelope, Transport};
 use tokio::io::AsyncReadExt;
 
-/// n1, listening, and its address; it knows n2 and n3 at addresses where nobody is.
+/// Starts n1 with unreachable peers n2 and n3. Returns the node and its address.
 fn lonely(change: impl FnOnce(&mut Plan)) -> (Subject, std::net::SocketAddr) {
     let (listen, address) = bind();
     let nobody = "127.0.0.1:1".parse().unwrap();
@@ -23,7 +23,7 @@ fn lonely(change: impl FnOnce(&mut Plan)) -> (Subject, std::net::SocketAddr) {
     (plan.start(listen), address)
 }
 
-/// n1 still serves its peers.
+/// Asserts that n1 still serves its peers.
 async fn serves_on(a: &mut Subject, address: std::net::SocketAddr) {
     let mut wire = Wire::shake(address, 3, 1).await;
     wire.envelope(envelope(3, 1, "still there?")).await;
@@ -126,7 +126,7 @@ fn the_dialler_refuses_what_answers_wrongly() {
 #[test]
 fn a_node_at_the_wrong_address_is_not_taken_for_another() {
     on_loopback(async |logs| {
-        // n1 has exchanged n2 and n3 in its list.
+        // n1 has the addresses of n2 and n3 swapped.
         let [(_, listen_a, at_a), (_, listen_b, at_b), (c, listen_c, at_c)] = plans();
         let a = Plan::new(1, &[(2, at_c), (3, at_b)]).start(listen_a);
         let b = Plan::new(2, &[(1, at_a), (3, at_c)]).start(listen_b);
@@ -147,7 +147,7 @@ fn a_pin_is_durable_before_the_handshake_completes() {
         let [(mut a, listen_a, at_a), (b, listen_b, _)] = plans();
         a.saves = false;
         let (mut a, b) = (a.start(listen_a), b.start(listen_b));
-        // Both directions wait: n1 neither welcomes n2 nor takes its welcome.
+        // Both directions wait: n1 neither sends a Welcome to n2 nor accepts one.
         for _ in 0..2 {
             assert_eq!(soon(a.saves.recv()).await.unwrap(), [member(2)]);
         }
@@ -157,12 +157,13 @@ fn a_pin_is_durable_before_the_handshake_completes() {
         let waits = tokio::time::timeout(Duration::from_millis(50), wire.next()).await;
         assert!(waits.is_err(), "{waits:?}");
         assert_eq!(a.counters(2).connects() + b.counters(1).connects(), 0);
-        // While it waits, another life of the same node is refused already.
+        // Another incarnation of the node is refused even while the pin is pending.
         let mut twin = Wire::connect(at_a).await;
         twin.hello("alpha", Member { incarnation: Incarnation(5), ..member(2) }, 1).await;
         assert!(twin.next().await.unwrap().contains("knows n2 as incarnation 0000000000000200"));
         drop(wire);
-        // A crash of the actor loses the handshakes and not what is pinned; they ask again.
+        // An actor crash loses the handshakes but not the pins. New handshakes request the save
+        // again.
         a.crash();
         assert_eq!(soon(a.saves.recv()).await.unwrap(), [member(2)]);
         let mailbox = a.handle.mailbox();
@@ -179,7 +180,7 @@ fn a_pin_is_durable_before_the_handshake_completes() {
 #[test]
 fn a_half_open_handshake_times_out_and_harms_nobody() {
     on_loopback(async |logs| {
-        // Short for a test, and long for those who shake hands while it runs.
+        // Short enough for a test, but long enough for the valid handshakes in it.
         let short = Duration::from_secs(1);
         let (mut a, address) = lonely(|plan| plan.bounds.handshake_timeout = short);
         let mut silent = Wire::connect(address).await;
@@ -248,12 +249,12 @@ fn garbage_and_hostile_lengths_close_the_connection_with_a_word() {
             let before = a.counters(NOBODY.0).refusals();
             let mut wire = Wire::connect(address).await;
             wire.write(bytes).await;
-            // The refusal is a courtesy; the end of the connection is a must.
+            // The refusal frame is optional, but the connection must close.
             while wire.next().await.is_some() {}
             until("counted", || a.counters(NOBODY.0).refusals() == before + 1).await;
             logs.wait_for(word).await;
         }
-        // An envelope or a welcome is no way to begin.
+        // A connection must not start with an envelope or a Welcome.
         let mut wire = Wire::connect(address).await;
         wire.envelope(envelope(2, 1, "hello?")).await;
         while wire.next().await.is_some() {}
@@ -301,7 +302,8 @@ fn a_peer_that_breaks_the_rules_is_cut_off_and_the_others_are_served() {
     });
 }
 
-/// HANDSHAKE-1. Under the plain number of a node only a founder's engine speaks; a later directory has another name.
+/// HANDSHAKE-1. Only a founder's engine sends under the plain node number. A later directory has
+/// another name.
 #[test]
 fn a_directory_that_came_later_speaks_only_under_a_name_that_it_was_given() {
     on_loopback(async |logs| {

@@ -7,31 +7,31 @@ use bytes::Bytes;
 use super::{JournalError, scan, segment_name, sequence_of};
 use crate::disk::Disk;
 
-/// A block that was being written when the node went down. Nobody was told that it is durable.
+/// A block that was being written when the node went down. It was never acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Torn {
     /// The last segment.
     pub file: PathBuf,
-    /// Where it begins, in bytes.
+    /// The byte offset of the block.
     pub offset: u64,
 }
 
-/// What is in a journal.
+/// A summary of a journal's files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Looked {
-    /// Segment files.
+    /// Number of segment files.
     pub segments: u64,
-    /// Bytes of them.
+    /// Their total size in bytes.
     pub bytes: u64,
-    /// What would be cut if the journal was opened.
+    /// The torn tail that opening the journal would truncate.
     pub torn: Option<Torn>,
 }
 
-/// Reads the journal in `dir` as [`Journal::open`](super::Journal::open) does, and gives its records, in
-/// order, to `record`. Nothing is cut, written or synced.
+/// Reads the journal in `dir` like [`Journal::open`](super::Journal::open) and passes its records
+/// to `record` in order. Does not truncate, write or sync.
 ///
 /// # Errors
-/// As those of [`Journal::open`](super::Journal::open).
+/// See [`Journal::open`](super::Journal::open).
 pub fn look(
     disk: &dyn Disk,
     dir: &Path,
@@ -63,10 +63,11 @@ pub fn look(
     Ok(looked)
 }
 
-/// How many commits the journal in `dir` has had since it was made. Reads its last segment only.
+/// Returns the number of commits since the journal in `dir` was created. Reads only the last
+/// segment.
 ///
 /// # Errors
-/// As those of [`Journal::open`](super::Journal::open).
+/// See [`Journal::open`](super::Journal::open).
 pub fn commits(disk: &dyn Disk, dir: &Path) -> Result<u64, JournalError> {
     let names = match disk.list(dir) {
         Err(error) if error.is_not_found() => vec![],

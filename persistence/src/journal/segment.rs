@@ -1,4 +1,4 @@
-//! What a segment file looks like, and how to tell a torn block from a damaged one.
+//! The segment file format, and the rules that distinguish torn blocks from damaged ones.
 //!
 //! ```text
 //! segment   header (32 bytes)  block  block  block  zeros or nothing
@@ -8,20 +8,21 @@
 //!           | zero sectors u32 | crc of the header u32 | "End."
 //! payload   records: length u32 | mark u64 | bytes
 //! ```
-//! All numbers are little-endian. Every checksum begins with the segment's salt, which clients
-//! never see, and a block header's covers its offset too: bytes that a client stored, be they a
-//! copy of a journal, are not taken for blocks. A body's covers its padding too.
+//! All numbers are little-endian. Every checksum is seeded with the segment's salt, which clients
+//! never see. A block header's checksum also covers its offset. Client data, even a copy of a
+//! journal, is therefore never mistaken for blocks. A body's checksum includes its padding.
 //!
 //! # Torn or damaged
-//! The place of a block is all zeros, or beyond the end of the file, before the block is
-//! written. A write that a crash interrupted therefore leaves *zeros where something else was
-//! meant*, in whole sectors or, when only the process died, from some byte on. A block header
-//! lies within one sector and ends in "End.", a body ends in END, neither of which is zero, and
-//! the header announces how many sectors' shares of the block are zeros by intention. So
-//! - header or body without its last byte, or more zero sectors than announced: **torn**;
-//! - a wrong checksum otherwise: **damaged**, because no torn write looks like that.
+//! A block is written only over zeros or past the end of the file. An interrupted write therefore
+//! leaves *zeros in place of data*: in whole sectors or, if only the process died, from some byte
+//! on. A block header fits in one sector and ends in "End.", and a body ends in END. Neither marker
+//! is zero. The header also records how many of the block's whole or partial sectors are
+//! legitimately all zeros.
+//! - A block is **torn** if its header or body lacks its last byte, or if it has more zero sectors
+//!   than recorded.
+//! - Any other checksum mismatch means that it is **damaged**, because no torn write causes one.
 //!
-//! What this cannot see is a disk that turns synced sectors into zeros.
+//! These rules cannot detect a disk that zeroes synced sectors.
 
 use std::ops::Range;
 
@@ -32,9 +33,9 @@ use crate::disk::SECTOR_BYTES;
 
 /// The format that this version writes, and the newest that it reads.
 pub(crate) const FORMAT: u32 = 1;
-/// Bytes of a segment's header, of a block's header, and the unit of a block's length.
+/// The size of a segment header and of a block header. Block lengths are multiples of it.
 pub(crate) const HEADER_BYTES: usize = 32;
-/// Bytes in front of every record.
+/// The size of a record header.
 pub(crate) const FRAME_BYTES: usize = 12;
 
 const SEGMENT_MAGIC: [u8; 4] = *b"QRJS";
@@ -84,7 +85,8 @@ impl SegmentHeader {
         let bytes = segment.get(..HEADER_BYTES).ok_or(BadHeader::Damaged)?;
         let header = SegmentHeader { salt: u64_at(bytes, 8), first_sequence: u64_at(bytes, 16) };
         let format = u32_at(bytes, 4);
-        // Every format has its checksum there, so damage is not taken for a newer version.
+        // All formats keep the checksum at this offset, so damage is not mistaken for a newer
+        // version.
         let is_whole = crc32fast::hash(&bytes[..24]) == u32_at(bytes, 24);
         match bytes[..4] == SEGMENT_MAGIC && is_whole {
             true if bytes == header.encode() => Ok(header),
@@ -122,7 +124,7 @@ fn header_crc(salt: u64, offset: usize, header: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// How many sectors' shares of `block`, which lies at `offset`, hold nothing but zeros.
+/// Splits `block`, located at `offset`, at sector boundaries and counts the all-zero parts.
 fn zero_sectors(offset: usize, block: &[u8]) -> u32 {
     let sector = SECTOR_BYTES as usize;
     let head = block.len().min(sector - offset % sector);
@@ -131,7 +133,8 @@ fn zero_sectors(offset: usize, block: &[u8]) -> u32 {
     shares.filter(|share| is_zero(share)).count() as u32
 }
 
-/// Makes a block of `block`, which holds [`HEADER_BYTES`] of room and then the payload.
+/// Pads `block` and fills in its header. It must hold [`HEADER_BYTES`] of reserved space followed
+/// by the payload.
 pub(crate) fn seal_block(block: &mut Vec<u8>, salt: u64, offset: usize, sequence: u64) {
     let payload = block.len() - HEADER_BYTES;
     block.resize(block_bytes(payload), 0);
@@ -150,20 +153,21 @@ pub(crate) fn seal_block(block: &mut Vec<u8>, salt: u64, offset: usize, sequence
     block[24..28].copy_from_slice(&header_crc.to_le_bytes());
 }
 
-/// What lies where a block may begin.
+/// The result of reading at a block boundary.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum BlockScan {
-    /// A good block: where its payload lies and where the next block would begin.
+    /// A valid block, with its payload range and the offset of the next block.
     Block { payload: Range<usize>, end: usize },
     /// Zeros up to the end of the file, or the end itself.
     End,
-    /// What an interrupted write may leave.
+    /// Data that an interrupted write could have left.
     Torn,
-    /// What no interrupted write leaves, in words.
+    /// Data that no interrupted write could have left, with a description.
     Damaged(&'static str),
 }
 
-/// The header of a block at `offset`: payload length and sequence, if its checksum is right.
+/// Returns the payload length and sequence number of the block at `offset`, if its header checksum
+/// is valid.
 fn block_header(segment: &[u8], offset: usize, salt: u64) -> Option<(usize, u64)> {
     let header = segment.get(offset..offset + HEADER_BYTES)?;
     let framed = header[..4] == BLOCK_MAGIC && header[28..] == HEADER_END;
@@ -171,7 +175,7 @@ fn block_header(segment: &[u8], offset: usize, salt: u64) -> Option<(usize, u64)
     good.then(|| (u32_at(header, 4) as usize, u64_at(header, 8)))
 }
 
-/// Reads what lies at `offset`, where the block `sequence` is due.
+/// Reads the block at `offset`, which should have the number `sequence`.
 pub(crate) fn read_block(segment: &[u8], offset: usize, salt: u64, sequence: u64) -> BlockScan {
     let rest = &segment[offset..];
     if rest.len() < HEADER_BYTES || rest[HEADER_BYTES - 1] == 0 {
@@ -183,7 +187,7 @@ pub(crate) fn read_block(segment: &[u8], offset: usize, salt: u64, sequence: u64
     if found != sequence {
         return BlockScan::Damaged("a block with another sequence number than is due");
     }
-    // Compared before anything of that size is touched: the length is only a claim so far.
+    // The length is untrusted, so check the bounds before using it.
     let planted = is_planted(Bug::TornTailTaken);
     let block = match rest.get(..block_bytes(payload)) {
         Some(block) => block,
@@ -204,7 +208,7 @@ pub(crate) fn read_block(segment: &[u8], offset: usize, salt: u64, sequence: u64
     }
 }
 
-/// Where, after `offset`, a good block lies whose sequence number is above `sequence`.
+/// Finds a valid block after `offset` whose sequence number is above `sequence`.
 pub(crate) fn later_block(
     segment: &[u8],
     offset: usize,

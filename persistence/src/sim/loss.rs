@@ -1,4 +1,4 @@
-//! What a simulated disk has not synced yet, and which of it a crash keeps.
+//! A simulated disk's unsynced changes, and how a crash keeps or loses them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -80,7 +80,7 @@ impl NameChange {
 }
 
 impl State {
-    /// Keeps, tears or drops everything unsynced, as the seed will have it.
+    /// Randomly keeps, tears or drops each unsynced change.
     pub(super) fn lose_unsynced(&mut self) {
         let State { rng, inodes, dirs, .. } = self;
         // Some crashes lose everything, some nothing, most of them a bit of each.
@@ -103,7 +103,7 @@ impl State {
         }
     }
 
-    /// The power is gone: what is left is what was durable.
+    /// Powers off, leaving only durable data.
     pub(super) fn go_down(&mut self) {
         for inode in self.inodes.values_mut() {
             inode.unsynced.clear();
@@ -127,7 +127,7 @@ impl State {
         (self.fail_sync_in, self.fail_dir_sync_in) = (None, None);
     }
 
-    /// Everything unsynced, in the order in which it was done.
+    /// Returns all unsynced changes in chronological order.
     fn unsynced(&self) -> Vec<Unsynced> {
         let mut found = Vec::new();
         for (inode, it) in &self.inodes {
@@ -144,8 +144,8 @@ impl State {
         found.into_iter().map(|(_, unsynced)| unsynced).collect()
     }
 
-    /// Applies to what is durable those parts of what is not that `keep` chooses by their number, and
-    /// answers how many parts there are.
+    /// Makes durable the unsynced parts that `keep` selects by index. Returns the total number of
+    /// parts.
     fn keep(&mut self, mut keep: impl FnMut(usize) -> bool) -> usize {
         let mut part = 0;
         let mut next = || {
@@ -171,29 +171,29 @@ impl State {
     }
 }
 
-/// Where a change stands.
+/// The location of an unsynced change.
 enum Unsynced {
     Bytes(u64, usize),
     Name(PathBuf, usize),
 }
 
 impl SimDisk {
-    /// How many parts of what is unsynced a crash may keep or lose, each by itself: the sectors of
-    /// writes, cuts of files, and changes of names.
+    /// Returns the number of unsynced parts that a crash may keep or lose independently: written
+    /// sectors, truncations and name changes.
     pub fn unsynced_parts(&self) -> usize {
         self.state().clone().keep(|_| false)
     }
 
-    /// [`SimDisk::crash`], but `keep` chooses what survives: it is asked for every part by its number,
-    /// and they are numbered in the order in which they were done. Nothing is drawn.
+    /// Like [`SimDisk::crash`], but `keep` selects the surviving parts by their chronological
+    /// index. Uses no randomness.
     pub fn crash_keeping(&self, keep: impl FnMut(usize) -> bool) {
         let mut state = self.state();
         state.keep(keep);
         state.go_down();
     }
 
-    /// Flips a bit of a durable byte, drawn from the seed, as [`SimDisk::flip_bit`] does; answers in
-    /// which file and where. `None` when no file with a name holds a byte.
+    /// Flips a random durable bit, like [`SimDisk::flip_bit`]. Returns the file and the offset, or
+    /// `None` if all named files are empty.
     pub fn rot(&self) -> Option<(PathBuf, usize)> {
         let mut files = self.files();
         files.retain(|file| self.durable_bytes(file) > 0);
@@ -206,7 +206,7 @@ impl SimDisk {
         self.flip_bit(&file, offset, bit).ok().map(|()| (file, offset))
     }
 
-    /// Bytes that the file `path` has on the platters and for its readers alike.
+    /// Returns how many bytes of `path` are both durable and visible.
     fn durable_bytes(&self, path: &Path) -> usize {
         let mut state = self.state();
         let Ok(number) = state.find("look at", path) else { return 0 };

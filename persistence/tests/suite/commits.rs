@@ -1,5 +1,5 @@
-//! The journals' actor over crashes after each operation of the disk: what it has said to be durable is
-//! there, and it never takes for gone what it has dropped itself.
+//! Crashes the journal actor after each disk operation. Acknowledged records must survive, and
+//! trimmed segments must not be reported as missing.
 
 use std::{
     ops::RangeInclusive,
@@ -19,28 +19,28 @@ use tokio::task::LocalSet;
 use crate::segments;
 
 const GROUP: GroupId = GroupId(1);
-/// About three records in each.
+/// Each segment holds about three records.
 const OPTIONS: JournalOptions = JournalOptions { segment_bytes: 700, zero_fill: false, seed: 3 };
 
 fn journal(group: GroupId) -> PathBuf {
     Path::new("/data/groups").join(group.to_string())
 }
 
-/// What a life of the actor has said.
+/// The results of one run of the actor.
 #[derive(Debug, Default)]
 struct Said {
-    /// The numbers of the records that were there at its start.
+    /// The numbers of the records recovered at startup.
     recovered: Option<Vec<u64>>,
-    /// Its own records from here on were to be written, and are durable through there.
+    /// The first record appended in this run. Records through `durable` were acknowledged.
     from: u64,
     durable: u64,
-    /// Records below are not needed.
+    /// Records below this number were trimmed.
     trimmed: u64,
     fatals: Vec<String>,
 }
 
-/// One life of the actor. It hears that nothing below `trimmed` is needed; then it gets the records of
-/// these numbers, and with each fourth hears that only the last four are.
+/// Runs the actor once. Trims below `trimmed` and appends the records in `numbers`. After every
+/// fourth record, trims all but the last four.
 fn life(disk: &SimDisk, trimmed: u64, numbers: RangeInclusive<u64>) -> Said {
     let runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = { runtime }.enable_time().start_paused(true).build().unwrap();
@@ -84,7 +84,7 @@ fn life(disk: &SimDisk, trimmed: u64, numbers: RangeInclusive<u64>) -> Said {
         actor.send(me, JournalMessage::Open { group: GROUP, reply });
         actor.send(me, JournalMessage::Trim { group: GROUP, below: trimmed });
         for number in numbers {
-            // It ends its node.
+            // A fatal error stops the node.
             if !said.lock().unwrap().fatals.is_empty() {
                 break;
             }
@@ -104,7 +104,7 @@ fn life(disk: &SimDisk, trimmed: u64, numbers: RangeInclusive<u64>) -> Said {
     })
 }
 
-/// What a life finds is what the ones before it have said.
+/// Asserts that a run recovers the records that earlier runs acknowledged.
 fn holds(found: &Said, before: &[&Said], at: &str) {
     assert_eq!(found.fatals, Vec::<String>::new(), "{at}");
     let recovered = found.recovered.as_ref().expect("it was opened");
@@ -125,7 +125,7 @@ fn nothing_is_lost_or_missed_after_a_crash_at_any_operation() {
         if !disk.is_stopped() {
             break;
         }
-        // The process dies, or the machine does; what the next life has renamed may be lost by the machine.
+        // Kill the process or crash the machine. A crash may also lose the next run's renames.
         match first % 2 {
             0 => disk.kill(),
             _ => {
@@ -165,7 +165,7 @@ fn a_segment_that_is_gone_is_missed() {
     }
 }
 
-/// NFS, quotas and thin volumes may do so.
+/// NFS, quotas and thin volumes may report a full disk only at sync time.
 #[test]
 fn a_disk_that_says_only_at_a_sync_that_it_is_full_loses_nothing_that_was_durable() {
     let (mut ended, mut went_on) = (0, 0);

@@ -1,4 +1,4 @@
-//! Crashes after every single disk operation: what was committed is there, and no garbage.
+//! Crashes after every disk operation. Recovery must return all committed data and no garbage.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,10 +13,10 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::{OPTIONS, ZERO_FILLED, dir, open_with, segments};
 
-/// What survives is drawn anew this often for every crash point.
+/// Number of random outcomes tested per crash point.
 const SEEDS: u64 = 24;
 
-/// What the owner of a journal knows: what it was told is durable, and what it has tried.
+/// A model of the journal's owner, with its acknowledged and attempted writes.
 #[derive(Clone, Default)]
 struct Owner {
     /// Every slot's record, as it was appended last.
@@ -41,7 +41,7 @@ fn file_path() -> &'static Path {
     Path::new("/manifest")
 }
 
-/// Anything that ends a life.
+/// Any error that ends a run.
 #[derive(Debug)]
 struct Ended;
 
@@ -80,7 +80,7 @@ impl Owner {
     fn commit(&mut self, journal: &mut Journal) -> Result<(), Ended> {
         journal.commit(&hard_record(self.hard))?;
         (self.committed, self.hard_committed) = (self.appended, self.hard);
-        // As the journal's actor does; without zeros to fill in it does nothing.
+        // Preallocate like the journal actor. This is a no-op without zero-filling.
         journal.prepare(300)?;
         Ok(())
     }
@@ -135,7 +135,7 @@ impl Owner {
         Ok(())
     }
 
-    /// Checks what a recovery has found, and takes it over.
+    /// Checks the recovered records and updates the model to match.
     fn recovered(&mut self, disk: &SimDisk, records: &[Bytes]) {
         let (mut slots, mut hard) = (Vec::new(), 0);
         for record in records {
@@ -174,7 +174,7 @@ fn recover(disk: &SimDisk, options: JournalOptions, owner: &mut Owner) -> Vec<By
     records
 }
 
-/// Runs the script up to `operations` disk operations; `None` when it ended before.
+/// Runs the script for `operations` disk operations. Returns `None` if it finishes sooner.
 fn run_until(
     operations: u64,
     options: JournalOptions,
@@ -200,7 +200,7 @@ fn every_crash_point(options: JournalOptions, script_seed: u64) -> u64 {
             disk.crash();
             disk.restart();
             let first = recover(&disk, options, &mut owner);
-            // What recovery answered is durable, whatever happens next.
+            // Recovered records must survive another crash.
             disk.crash();
             disk.restart();
             assert_eq!(first, recover(&disk, options, &mut owner), "a second recovery differs");
@@ -210,7 +210,7 @@ fn every_crash_point(options: JournalOptions, script_seed: u64) -> u64 {
             disk.restart();
             recover(&disk, options, &mut owner);
         }
-        // Only the process dies: the next one sees what was unsynced, and then power is lost.
+        // Kill only the process. The next one sees the unsynced data, and then the power fails.
         stopped.kill();
         let mut owner = owner.clone();
         let first = recover(&stopped, options, &mut owner);
@@ -225,7 +225,7 @@ fn every_crash_point(options: JournalOptions, script_seed: u64) -> u64 {
     unreachable!("the script ends")
 }
 
-/// The crash points of several scripts, side by side.
+/// Tests the crash points of several scripts in parallel.
 fn crash_points(options: JournalOptions, scripts: std::ops::Range<u64>) -> u64 {
     std::thread::scope(|scope| {
         let run = |script| scope.spawn(move || every_crash_point(options, script));
@@ -246,7 +246,7 @@ fn a_crash_after_every_operation_on_zero_filled_segments_loses_nothing_committed
     assert!(points > 600, "{points} crash points are too few to mean anything");
 }
 
-/// Many lives on one disk, each ended somewhere, also in the middle of a recovery.
+/// Interrupts many runs on one disk at random points, including during recovery.
 #[test]
 fn many_short_lives_lose_nothing_committed() {
     for seed in 0..150 {

@@ -1,4 +1,5 @@
-//! Changed bits are found wherever they are, and user data is not mistaken for the journal.
+//! Tests that bit flips are detected anywhere, and that user data is never parsed as journal
+//! blocks.
 
 use bytes::Bytes;
 use quorate_persistence::{Disk, JournalError, SimDisk};
@@ -80,7 +81,7 @@ fn a_missing_segment_is_found() {
         let copy = disk.fork();
         copy.remove(file).unwrap();
         match (index, open(&copy)) {
-            // Indistinguishable from a trimmed one: the owner's checkpoint knows better.
+            // This looks like a trimmed journal. Only the owner's checkpoint can reveal the loss.
             (0, found) => assert!(records.ends_with(&found.unwrap().1)),
             (last, found) if last + 1 == files.len() => {
                 assert!(records.starts_with(&found.unwrap().1));
@@ -148,7 +149,7 @@ fn a_torn_block_before_a_good_one_is_damage() {
     drop(journal);
     let file = segments(&disk).remove(0);
     let content = disk.peek(&file).unwrap();
-    // The second block loses its first sector's share, as a torn write would.
+    // Zero the second block's part of its first sector, as a torn write would.
     let block = 32 + 32 + 320;
     let mut lost = content.clone();
     lost[block..512].fill(0);
@@ -160,7 +161,7 @@ fn a_torn_block_before_a_good_one_is_damage() {
             if offset == block as u64 && what == expected),
         "{error}"
     );
-    // Without the third block the same is a torn tail.
+    // Without the third block, the same damage is a torn tail.
     lost.truncate(block + 352);
     disk.plant(&file, &lost);
     assert_eq!(open(&disk).unwrap().1, [vec![7; 300]]);

@@ -1,4 +1,4 @@
-//! The files' actor: long requests in steps, short ones in between, and crashes anywhere.
+//! The files actor: long requests in steps, short ones in between, and crashes anywhere.
 
 use std::{
     path::{Path, PathBuf},
@@ -43,7 +43,7 @@ fn short_requests_do_not_wait_for_a_long_one() {
         harness.sleep().await;
         assert!(matches!(harness.answered()[..], [FileEvent::Saved { id: 1, .. }]));
         assert_eq!(read_atomic(&disk, &big()).unwrap().unwrap(), content(50 * STEP as usize));
-        // Each step was synced by itself.
+        // Each step was synced separately.
         assert!(disk.counters().syncs >= 50);
     });
 }
@@ -63,7 +63,7 @@ fn a_crash_over_a_long_request_is_told_to_who_asks() {
     });
 }
 
-/// Sums up what it is fed, and says so.
+/// A reader that sums its input and publishes the result.
 struct Sum(u64, Arc<Mutex<Option<u64>>>);
 
 impl Reader for Sum {
@@ -108,7 +108,7 @@ fn a_reader_gets_all_of_a_file_or_says_why_it_does_not_want_it() {
             harness.answered(),
             [FileEvent::Refused { id: 3, why: "255 is no number".into() }]
         );
-        // Removed while it is read: whoever reads it does not need it.
+        // A file removed during a read is reported as not found.
         write_atomic(&disk, &big(), &content(600_000)).unwrap();
         read(&big(), 4);
         harness.send(FilesMessage::Remove { paths: vec![big()] });
@@ -129,7 +129,7 @@ fn raw(content: &[u8]) -> Vec<u8> {
 const INCOMING: &str = "/files/incoming-7";
 const DONE: &str = "/files/checkpoint-7";
 
-/// Carries the file over from where it is; answers whether it was adopted.
+/// Resumes and completes the file's transfer. Returns whether the file was adopted.
 async fn carry(harness: &Harness, file: &[u8]) -> bool {
     let (incoming, done) = (Path::new(INCOMING), Path::new(DONE));
     let (path, reply) = (incoming.to_path_buf(), harness.reply());
@@ -181,7 +181,7 @@ fn a_crash_after_every_operation_of_a_transfer_leaves_a_file_that_can_be_complet
                 }
             }
             remove_leftovers(&disk, Path::new("/files")).unwrap();
-            // A file under the name of a checkpoint is whole, whenever it was left.
+            // A file with a checkpoint's name is complete, regardless of the crash point.
             if disk.peek(Path::new(DONE)).is_some() {
                 assert_eq!(read_atomic(&disk, Path::new(DONE)).unwrap().unwrap(), content(400_000));
             } else {

@@ -1,4 +1,4 @@
-//! A files' actor in virtual time, and who asks it.
+//! A test harness that runs a files actor in virtual time.
 
 use std::{
     path::Path,
@@ -12,10 +12,10 @@ use quorate_protocol::{Name, NodeId, Role};
 use quorate_runtime::{Fatal, Limits, Mailbox, Node, PendingActor, Sender};
 use tokio::task::LocalSet;
 
-/// Bytes that the files' actor carries out at one go.
+/// Bytes that the files actor processes per step.
 pub(crate) const STEP: u64 = 1000;
 
-/// A files' actor on a simulated disk, and what it has answered.
+/// A files actor on a simulated disk, with its recorded replies.
 pub(crate) struct Harness {
     pub(crate) ctx: Node,
     pub(crate) files: Mailbox<FilesMessage>,
@@ -28,7 +28,7 @@ impl Harness {
         Harness::with_steps(disk, STEP, test)
     }
 
-    /// The same, with steps of `step_bytes`.
+    /// Runs a test with steps of `step_bytes`.
     pub(crate) fn with_steps<T>(
         disk: &SimDisk,
         step_bytes: u64,
@@ -38,7 +38,7 @@ impl Harness {
         Harness::with(disk, make, test)
     }
 
-    /// The same, with an actor that `make` makes.
+    /// Runs a test with an actor built by `make`.
     pub(crate) fn with<T>(
         disk: &SimDisk,
         make: impl Fn(Arc<dyn Disk>) -> FilesActor + 'static,
@@ -100,7 +100,7 @@ impl Harness {
         tokio::time::sleep(Duration::from_millis(3)).await;
     }
 
-    /// Everything that was answered since it was last asked.
+    /// Returns the replies received since the last call.
     pub(crate) fn answered(&self) -> Vec<FileEvent> {
         std::mem::take(&mut self.answers.lock().unwrap())
     }

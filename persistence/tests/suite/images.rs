@@ -1,5 +1,5 @@
-//! Checkpoints of images and a manifest: whatever is cut short, there is one whose images are all
-//! there, and what nothing names does not stay.
+//! Tests that a complete checkpoint survives any interruption, and that unreferenced images are
+//! removed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,8 +18,7 @@ use quorate_runtime::Sender;
 
 use crate::harness::Harness;
 
-/// Bytes that the files' actor carries out at one go: some images take several steps, and some steps
-/// write several images.
+/// Bytes per step. Some images take several steps, and some steps write several images.
 const STEP: u64 = 1000;
 const PARTS: u32 = 6;
 const REST: &[u8] = b"what is in no part";
@@ -57,7 +56,7 @@ fn writer(content: Vec<u8>) -> Writer {
     Writer::new(pieces.into_iter())
 }
 
-/// Asks for a checkpoint, of which these images are there.
+/// Requests a checkpoint that may reuse the images in `there`.
 fn ask(harness: &Harness, index: u64, there: &[Image]) {
     let (mut kept, mut fresh) = (vec![], vec![]);
     for part in 1..=PARTS {
@@ -71,7 +70,8 @@ fn ask(harness: &Harness, index: u64, there: &[Image]) {
     harness.send(FilesMessage::Checkpoint { path, id: index, kept, fresh, writer, reply });
 }
 
-/// Makes a checkpoint, and removes the former one; the images of the new one, unless the disk died.
+/// Writes a checkpoint and removes the previous one. Returns the new checkpoint's images, unless
+/// the disk crashed.
 async fn checkpoint(
     harness: &Harness,
     index: u64,
@@ -92,7 +92,7 @@ async fn remove(harness: &Harness, indices: impl Iterator<Item = u64>) {
     harness.sleep().await;
 }
 
-/// Keeps all that it is fed.
+/// A reader that collects all its input.
 struct Keep(Vec<u8>, Vec<Image>, Arc<Mutex<Option<Vec<u8>>>>);
 
 impl Reader for Keep {
@@ -115,7 +115,7 @@ impl Reader for Keep {
     }
 }
 
-/// What a process reads from a checkpoint; what it says of its end otherwise.
+/// Reads a checkpoint. Returns its content or the fatal error.
 fn read(disk: &SimDisk, index: u64) -> Result<Vec<u8>, String> {
     Harness::with_steps(disk, STEP, async |harness| {
         let found = Arc::new(Mutex::new(None));
@@ -141,7 +141,7 @@ fn named(disk: &SimDisk, index: u64) -> Vec<Image> {
     }
 }
 
-/// Every checkpoint that is there can be read, and is the right one; which are there.
+/// Asserts that every existing checkpoint has the right content, and returns them all.
 fn all_whole(disk: &SimDisk) -> BTreeMap<u64, Vec<Image>> {
     remove_leftovers(disk, dir()).unwrap();
     let mut found = BTreeMap::new();
@@ -154,7 +154,7 @@ fn all_whole(disk: &SimDisk) -> BTreeMap<u64, Vec<Image>> {
     found
 }
 
-/// After a sweep there are the images that these checkpoints name, and no others.
+/// Asserts that exactly the images referenced by `checkpoints` exist.
 fn only_named(disk: &SimDisk, checkpoints: &BTreeMap<u64, Vec<Image>>) {
     let named = checkpoints.values().flatten().map(Image::file);
     let named: BTreeSet<Numbered> = named.collect();
@@ -162,7 +162,8 @@ fn only_named(disk: &SimDisk, checkpoints: &BTreeMap<u64, Vec<Image>>) {
     assert_eq!(images.collect::<BTreeSet<_>>(), named);
 }
 
-/// Checkpoints 10, 20, 30 ..., each of which takes the place of the former one. Which was durable last.
+/// Writes checkpoints 10, 20, 30 and so on, each replacing the previous one. Returns the last
+/// durable index.
 async fn run(harness: &Harness, from: &BTreeMap<u64, Vec<Image>>, count: u64) -> Option<u64> {
     let mut there: Vec<(u64, Vec<Image>)> = from.clone().into_iter().collect();
     let first = there.last().map_or(0, |(index, _)| *index);
@@ -176,7 +177,7 @@ async fn run(harness: &Harness, from: &BTreeMap<u64, Vec<Image>>, count: u64) ->
     last
 }
 
-/// A disk that has died after so many operations, in each of the ways that are tried.
+/// Returns several possible states of a stopped disk after a kill or a crash.
 fn after(died: &SimDisk) -> impl Iterator<Item = SimDisk> {
     (0..8).map(|seed| {
         let disk = died.fork();
@@ -210,7 +211,7 @@ fn a_crash_after_every_operation_leaves_a_checkpoint_with_all_its_images() {
         for disk in after(&first) {
             let found = all_whole(&disk);
             assert!(found.keys().next_back().copied() >= durable, "{durable:?}, of {found:?}");
-            // The next life goes on with what it finds, and nothing useless stays.
+            // The next run continues from the surviving files and leaves no unreferenced images.
             let then = Harness::with_steps(&disk, STEP, async |harness| {
                 harness.send(FilesMessage::Sweep { dir: dir().into() });
                 harness.sleep().await;
@@ -248,7 +249,7 @@ fn only_what_has_changed_is_written_again() {
     });
 }
 
-/// Copies a checkpoint from another disk, as a snapshot transfer does; whether it is here.
+/// Copies a checkpoint from another disk, like a snapshot transfer. Returns whether it succeeded.
 async fn carry(harness: &Harness, from: &SimDisk, index: u64) -> bool {
     let whole = async |path: &Path, file: Vec<u8>| -> Option<()> {
         for (place, part) in file.chunks(700).enumerate() {
@@ -345,7 +346,7 @@ fn a_transfer_lacks_only_what_is_not_here_and_a_sweep_leaves_it_what_it_needs() 
         harness.part(&path, 0, &source.peek(&manifest(40)).unwrap());
         let lacking = FilesMessage::Lacking { path: path.clone(), id: 1, reply: harness.reply() };
         harness.send(lacking);
-        // It goes, and what the one that comes needs stays.
+        // Removing the old checkpoint keeps the images that the incoming one needs.
         remove(&harness, [30].into_iter()).await;
         let answers = harness.answered();
         let Some(FileEvent::Lacking { images: Some(images), .. }) = answers.last() else {
@@ -353,7 +354,7 @@ fn a_transfer_lacks_only_what_is_not_here_and_a_sweep_leaves_it_what_it_needs() 
         };
         assert_eq!(images.len(), PARTS as usize - shared);
         assert_eq!(parts(&disk).len(), shared);
-        // What is no manifest is not right.
+        // An invalid manifest is rejected.
         harness.part(&path, 0, b"QRAF, and then nothing");
         harness.send(FilesMessage::Lacking { path, id: 2, reply: harness.reply() });
         harness.sleep().await;
@@ -458,8 +459,7 @@ fn who_looks_at_a_directory_is_told_of_an_image_that_is_missing() {
     assert!(wrong[0].contains("it is not there"), "{wrong:?}");
 }
 
-/// A directory is set aside for damage: something that nobody has written for the node must not look
-/// like that.
+/// Damage causes a quarantine, so unrelated files must not count as damage.
 #[test]
 fn a_file_of_somebody_else_is_no_damage() {
     let disk = with(&[40]);

@@ -1,4 +1,4 @@
-//! The journal in daily life: what it writes, when it rolls and trims, how it fails.
+//! Tests of journal writes, segment rolls, trims and failures.
 
 use std::io::ErrorKind;
 
@@ -52,7 +52,7 @@ fn records_come_back_in_order_with_the_preamble_first_in_each_segment() {
     }
 }
 
-/// But for the last segment, which is written again as it was read.
+/// Only the last segment is rewritten, with unchanged content.
 #[test]
 fn an_idle_restart_writes_nothing_new() {
     for options in [OPTIONS, ZERO_FILLED] {
@@ -72,8 +72,8 @@ fn an_idle_restart_writes_nothing_new() {
     }
 }
 
-/// A sync fails and throws a block away, and the process is gone before it can cut that block off:
-/// the next one reads it all the same, and so has to write it.
+/// A failed sync discards a block, and the process dies before truncating it. The next process can
+/// still read the block, so it must rewrite it.
 #[test]
 fn what_a_failed_sync_has_lost_and_is_still_read_is_written_again() {
     let mut lost = 0;
@@ -84,7 +84,7 @@ fn what_a_failed_sync_has_lost_and_is_still_read_is_written_again() {
         journal.append(&[2; 100], 2).unwrap();
         journal.write(b"hard").unwrap();
         disk.fail_sync_after(0);
-        // The write is done, the sync fails, and so does what would undo it.
+        // The write succeeds, but the sync and the truncation after it fail.
         disk.fail_after(1, std::io::ErrorKind::Other);
         assert!(journal.sync().is_err());
         disk.kill();
@@ -99,9 +99,9 @@ fn what_a_failed_sync_has_lost_and_is_still_read_is_written_again() {
     assert!(lost > 0, "the block was never there to be read");
 }
 
-/// The disk is full, so a block is written in part; the sync that is to make the cut of it durable
-/// fails, and loses the cut. The next process begins a segment behind what it can read, and after a
-/// loss of power there is something behind the former one's last block.
+/// A full disk causes a partial block write, and a failed sync loses the truncation that undoes it.
+/// The next process starts a new segment. After a power failure, the partial block reappears at the
+/// end of the old segment.
 #[test]
 fn what_a_failed_sync_leaves_behind_the_last_block_is_nothing() {
     let mut left = 0;
@@ -160,8 +160,8 @@ fn trimming_drops_whole_segments_from_the_front_but_never_the_last() {
     assert!(0 < dropped && dropped < all - 1, "{dropped} of {all}");
     assert_eq!(segments(&disk).len(), all - dropped);
 
-    // The marks are known again after a restart, and the last segment stays although a mark
-    // above everything is given: it holds the hard state.
+    // A restart recovers the marks. The last segment survives any trim, because it holds the hard
+    // state.
     let (mut journal, records) = open(&disk).unwrap();
     assert_eq!(records[0], &b"hard"[..]);
     assert!(journal.live_bytes() > 0 && journal.bytes_since_trim() == journal.live_bytes());
@@ -170,7 +170,7 @@ fn trimming_drops_whole_segments_from_the_front_but_never_the_last() {
     journal.trim(u64::MAX).unwrap();
     assert_eq!(segments(&disk).len(), 1);
 
-    // Once another segment holds a commit, the former can go.
+    // Once another segment holds a commit, the previous one can be dropped.
     commit(&mut journal, b"record", 31).unwrap();
     journal.trim(30).unwrap();
     assert_eq!(segments(&disk).len(), 1);
@@ -263,7 +263,7 @@ fn a_failed_sync_poisons_and_is_never_tried_again() {
         assert_eq!(disk.counters().syncs, syncs);
         drop(journal);
 
-        // The next process must not take for durable what it can still see.
+        // The next process must not mistake visible data for durable data.
         disk.kill();
         let (_, seen) = open(&disk).unwrap();
         assert_eq!(seen, [&b"hard"[..], b"kept"]);
@@ -362,7 +362,7 @@ fn a_few_kilobytes_are_enough_for_a_journal_that_is_trimmed() {
     }
 }
 
-/// A new segment takes several syncs, whatever comes into it: large blocks fill longer ones.
+/// Creating a segment always costs several syncs, so large blocks share longer segments.
 #[test]
 fn large_blocks_share_a_long_segment() {
     const BLOCKS: u64 = 20;
@@ -379,7 +379,7 @@ fn large_blocks_share_a_long_segment() {
     let (mut journal, records) = open_with(&disk, options).unwrap();
     let large: Vec<u8> = records.iter().filter(|r| r.len() > 100).map(|r| r[0]).collect();
     assert!(large.into_iter().eq(1..=BLOCKS as u8));
-    // What is not needed any more goes all the same.
+    // Trimming still frees the obsolete segments.
     commit(&mut journal, b"small", BLOCKS + 1).unwrap();
     journal.trim(BLOCKS).unwrap();
     assert!(disk.counters().bytes_stored < 10 * 1024 * 1024);

@@ -1,4 +1,4 @@
-//! The data directory lets in its own node, once, and nobody else.
+//! Tests that only the owning node can open a data directory, and only once at a time.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -71,7 +71,7 @@ fn a_blank_directory_is_not_taken_for_a_founders() {
     let later = DataDir::open(&disk, path(), &node("blue", 1, false)).unwrap();
     assert!(later.is_new() && !later.identity().founder);
     drop(later);
-    // What it is stands in it, whatever is said of the cluster.
+    // The stored founder flag takes precedence over `initial`.
     let again = DataDir::open(&disk, path(), &node("blue", 1, true)).unwrap();
     assert!(!again.is_new() && !again.identity().founder);
     let (_, disk) = sim();

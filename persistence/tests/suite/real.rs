@@ -1,4 +1,4 @@
-//! The same claims on the file system of this machine.
+//! Tests the same guarantees on the real file system.
 
 use std::fs;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The scrub finds what has changed, wherever nobody reads, and tells nothing else.
+//! Tests that the scrub detects corruption in unread files without false positives.
 
 use std::{
     path::{Path, PathBuf},
@@ -33,12 +33,12 @@ fn filled() -> (SimDisk, PathBuf) {
     (disk, checkpoint)
 }
 
-/// What a scrub of two rounds tells.
+/// Returns the damage reported by two scrub rounds.
 fn scrubbed(disk: &SimDisk) -> Vec<Damage> {
     scrubbed_on(disk, Arc::new(disk.clone()))
 }
 
-/// The same, where the scrub reads by way of another disk.
+/// Like `scrubbed`, but reads through a disk wrapper.
 fn scrubbed_through(between: Between) -> Vec<Damage> {
     scrubbed_on(&between.disk.clone(), Arc::new(between))
 }
@@ -81,7 +81,7 @@ fn a_flipped_bit_is_told_with_its_file_and_offset_and_nothing_is_changed() {
         }
         assert_eq!(copy.files().iter().map(|file| copy.peek(file)).collect::<Vec<_>>(), before);
     }
-    // The last segment is being written: whoever opens it looks.
+    // The scrub skips the active last segment, which `open` checks.
     let copy = disk.fork();
     copy.flip_bit(closed.last().unwrap(), 50, 3).unwrap();
     assert_eq!(scrubbed(&copy), []);
@@ -100,7 +100,7 @@ fn a_file_that_is_removed_meanwhile_is_not_damaged_and_one_that_cannot_be_read_i
 
 type Reads = fn(&SimDisk, &Path) -> Result<Vec<u8>, DiskError>;
 
-/// What stands between the scrub and a disk.
+/// A disk wrapper that intercepts the scrub's reads.
 struct Between {
     disk: SimDisk,
     read: Reads,
@@ -159,7 +159,7 @@ impl Disk for Between {
 #[test]
 fn a_segment_that_is_cut_while_it_is_removed_is_not_damaged() {
     let (disk, _) = filled();
-    // Opened before it lost its name, and read when half of it was gone.
+    // Simulate a file that is opened, then unlinked and half truncated before the read.
     let read = |disk: &SimDisk, path: &Path| {
         let mut content = disk.read(path)?;
         content.truncate(content.len() / 2);
@@ -169,7 +169,7 @@ fn a_segment_that_is_cut_while_it_is_removed_is_not_damaged() {
     finds_only_with(Bug::RemovalTakenForDamage, &disk, read);
 }
 
-/// Nothing is found, unless this error is planted.
+/// Asserts that the scrub reports damage only when `bug` is planted.
 fn finds_only_with(bug: Bug, disk: &SimDisk, read: Reads) {
     assert_eq!(scrubbed_through(Between { disk: disk.fork(), read }), []);
     if cfg!(debug_assertions) {

@@ -1,4 +1,4 @@
-//! The simulated disk keeps DISK-1 to DISK-5, and no more than that.
+//! Tests that the simulated disk guarantees DISK-1 to DISK-5 and nothing more.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -35,7 +35,7 @@ fn synced_bytes_survive_and_unsynced_ones_survive_sector_by_sector() {
         crash(&disk);
         let found = disk.peek(&path("file")).unwrap();
         assert!(found.starts_with(b"synced"));
-        // The sectors' shares of the two writes.
+        // The ranges of the two writes, split at sector boundaries.
         let shares = [500..512, 512..1024, 1024..1536, 1536..1600, 1800..2048, 2048..2200];
         let kept = shares.map(|share| {
             let part = found.get(share).unwrap_or(&[0]);

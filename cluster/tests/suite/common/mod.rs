@@ -30,10 +30,10 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-/// Everything that is waited for comes much sooner.
+/// A generous timeout for every wait.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Runs a test on one thread; what it logs at warn and above is in `Logs`.
+/// Runs a test on one thread and captures its warnings and errors in `Logs`.
 pub(crate) fn on_loopback(test: impl AsyncFnOnce(Logs)) {
     let logs = Logs::default();
     let _guard = tracing::subscriber::set_default(logs.clone());
@@ -41,12 +41,12 @@ pub(crate) fn on_loopback(test: impl AsyncFnOnce(Logs)) {
     tokio::task::LocalSet::new().block_on(&runtime, test(logs));
 }
 
-/// Waits for something that must happen.
+/// Awaits a future and panics on timeout.
 pub(crate) async fn soon<T>(future: impl Future<Output = T>) -> T {
     timeout(DEADLINE, future).await.expect("what a test waits for must come in time")
 }
 
-/// Waits until something holds that must come to hold.
+/// Polls until a condition holds and panics on timeout.
 pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
     let start = Instant::now();
     while !holds() {
@@ -55,7 +55,7 @@ pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
     }
 }
 
-/// What was logged at warn and above.
+/// Captured warnings and errors.
 #[derive(Clone, Default)]
 pub(crate) struct Logs(Arc<Mutex<Vec<String>>>);
 
@@ -95,7 +95,7 @@ impl tracing::Subscriber for Logs {
     fn exit(&self, _: &tracing::span::Id) {}
 }
 
-/// Takes every message but those that begin with `bad`; panics at `panic`.
+/// An inbox that rejects messages starting with `bad` and panics on `panic`.
 struct TestInbox(UnboundedSender<(Name, Bytes)>);
 
 impl Inbox for TestInbox {
@@ -130,14 +130,14 @@ pub(crate) fn envelope(from: u32, to: u32, body: impl Into<Bytes>) -> Envelope {
     }
 }
 
-/// A port of this machine, bound.
+/// Binds a free loopback port.
 pub(crate) fn bind() -> (TcpListener, SocketAddr) {
     let listen = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listen.local_addr().unwrap();
     (listen, address)
 }
 
-/// Binds an address again that has just been given up.
+/// Rebinds an address that was just released.
 pub(crate) async fn bind_again(address: SocketAddr) -> TcpListener {
     let start = Instant::now();
     loop {
@@ -149,7 +149,7 @@ pub(crate) async fn bind_again(address: SocketAddr) -> TcpListener {
     }
 }
 
-/// A node that a test looks at.
+/// A node under test.
 pub(crate) struct Subject {
     pub(crate) id: u32,
     pub(crate) address: SocketAddr,
@@ -160,7 +160,7 @@ pub(crate) struct Subject {
     pub(crate) saves: UnboundedReceiver<Vec<Member>>,
 }
 
-/// How a node is made.
+/// The configuration of a test node.
 pub(crate) struct Plan {
     pub(crate) cluster_id: String,
     pub(crate) me: Member,
@@ -255,7 +255,7 @@ impl Subject {
         soon(self.inbox.recv()).await.unwrap()
     }
 
-    /// Waits for the next word about a peer.
+    /// Waits for the next peer event.
     pub(crate) async fn event(&mut self) -> PeerEvent {
         soon(self.events.recv()).await.unwrap()
     }
@@ -273,7 +273,7 @@ impl Subject {
     }
 }
 
-/// A node that is somewhere.
+/// Returns a peer with one address.
 pub(crate) fn peer(node: NodeId, address: String) -> Peer {
     Peer { node, addresses: vec![address], removed: false }
 }
@@ -289,7 +289,7 @@ pub(crate) fn plans<const N: usize>() -> [(Plan, TcpListener, SocketAddr); N] {
     })
 }
 
-/// Nodes that have shaken hands, each with each.
+/// Starts a fully connected cluster.
 pub(crate) async fn cluster<const N: usize>() -> [Subject; N] {
     let mut subjects = plans().map(|(plan, listen, _)| plan.start(listen));
     for subject in &mut subjects {
@@ -302,7 +302,7 @@ pub(crate) async fn cluster<const N: usize>() -> [Subject; N] {
     subjects
 }
 
-/// A connection that is spoken by hand.
+/// A raw connection driven by the test.
 pub(crate) struct Wire {
     pub(crate) stream: TcpStream,
     decoder: Decoder,
@@ -364,7 +364,7 @@ impl Wire {
         self.write(&out).await;
     }
 
-    /// The next frame in words, or `None` at the end of the connection.
+    /// Returns the next frame as text, or `None` at the end of the connection.
     pub(crate) async fn next(&mut self) -> Option<String> {
         loop {
             match self.decoder.next_frame().unwrap() {

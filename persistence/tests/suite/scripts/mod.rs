@@ -1,16 +1,16 @@
-//! Every crash point of long scripts, and for each of them everything that the disk may have kept.
+//! Tests every crash point of long scripts against the states that the disk may keep.
 //!
-//! A script drives a journal (write, sync, prepare, roll, trim, reopen) and, beside it on the same
-//! disk, the files' actor (Save in steps, Remove, WritePart, Resume, Adopt, Read). It is run up to
-//! each single disk operation, where the power goes, and then once for each choice of what was not
-//! synced: sectors of writes, cuts, and changes of names, each kept or lost by itself.
+//! A script drives a journal (write, sync, prepare, roll, trim, reopen) and, on the same disk, the
+//! files actor (Save in steps, Remove, WritePart, Resume, Adopt, Read). The test cuts the power at
+//! each disk operation. It then recovers once per surviving subset of the unsynced parts: written
+//! sectors, truncations and name changes.
 //!
-//! Of up to [`ALL_OF`] such parts every choice is tried. Of more of them: nothing, everything, each
-//! prefix in the order of time, each one alone, each one missing (of [`EACH_OF`] parts, evenly
-//! spread), and [`SAMPLE`] choices drawn from the seed.
+//! With up to [`ALL_OF`] parts, it tries every subset. With more, it tries none, all, each
+//! chronological prefix, each part alone, each part missing (for [`EACH_OF`] evenly spread parts),
+//! and [`SAMPLE`] random subsets.
 //!
-//! What must hold is [`model::Known::recovered`]. `CRASH_SCRIPTS` in the environment says how many
-//! scripts are drawn besides the one made by hand.
+//! [`model::Known::recovered`] checks the result. The `CRASH_SCRIPTS` environment variable sets the
+//! number of random scripts that run besides the handwritten one.
 
 mod model;
 mod play;
@@ -25,27 +25,27 @@ use crate::{OPTIONS, ZERO_FILLED, open_with};
 use model::Known;
 use play::{Op, drawn, made_by_hand, play};
 
-/// Parts of what is unsynced of which every choice is tried: 256 choices.
+/// Maximum number of unsynced parts for an exhaustive search: 256 subsets.
 const ALL_OF: usize = 8;
-/// Of how many parts each is tried alone, missing, and as the end of a prefix.
+/// Number of parts that are each tried alone, missing, and as the end of a prefix.
 const EACH_OF: usize = 16;
-/// Choices that are drawn where there are too many.
+/// Number of random subsets when there are too many to try all.
 const SAMPLE: usize = 24;
-/// Operations of a script that is drawn.
+/// Number of operations in a random script.
 const OPS: usize = 80;
 
-/// What was looked at, for the figures.
+/// Coverage statistics.
 #[derive(Default, Debug)]
 struct Figures {
     points: usize,
     crashes: usize,
-    /// Crash points of which every choice was tried.
+    /// Crash points that were searched exhaustively.
     exhausted: usize,
     flips: usize,
     found: usize,
 }
 
-/// Which parts of `parts` survive: the choices that are tried.
+/// Returns the subsets of surviving parts to try.
 fn choices(parts: usize, rng: &mut ChaCha8Rng) -> Vec<BTreeSet<usize>> {
     if parts <= ALL_OF {
         let all = 0..1_usize << parts;
@@ -64,7 +64,7 @@ fn choices(parts: usize, rng: &mut ChaCha8Rng) -> Vec<BTreeSet<usize>> {
     found
 }
 
-/// What the disk is after the power has gone and come back, with these parts kept.
+/// Returns the disk after a power cycle that keeps the parts in `kept`.
 fn after(disk: &SimDisk, kept: &BTreeSet<usize>) -> SimDisk {
     let disk = disk.fork();
     disk.crash_keeping(|part| kept.contains(&part));
@@ -72,7 +72,7 @@ fn after(disk: &SimDisk, kept: &BTreeSet<usize>) -> SimDisk {
     disk
 }
 
-/// Everything that may be there after a crash of `stopped`.
+/// Checks recovery from each crash outcome of `stopped`.
 fn crash_every_way(
     stopped: &SimDisk,
     known: &Known,
@@ -89,12 +89,12 @@ fn crash_every_way(
         let disk = after(stopped, kept);
         let mut known = known.clone();
         let first = known.recovered(&disk, options);
-        // What recovery has answered is durable, whatever happens next.
+        // Recovered records must survive another crash.
         let lost = after(&disk, &BTreeSet::new());
         assert_eq!(first, known.recovered(&lost, options), "a second recovery differs");
         if number % 8 == 0 {
             flip(&disk, &known, options, rng.random(), figures);
-            // Life goes on from there.
+            // Continue from the recovered state.
             let onward = drawn(rng.random(), 6);
             let mut known = play(&disk, known, options, &onward);
             known.recovered(&after(&disk, &BTreeSet::new()), options);
@@ -102,7 +102,7 @@ fn crash_every_way(
     }
 }
 
-/// One bit of what is durable changes: either nothing is missing, or it is told where.
+/// Flips one durable bit. Recovery must either lose nothing or report the damaged location.
 fn flip(disk: &SimDisk, known: &Known, options: JournalOptions, seed: u64, figures: &mut Figures) {
     let (good, disk) = (disk.fork(), disk.fork());
     disk.reseed(seed);
@@ -131,7 +131,7 @@ fn explore(script: &[Op], options: JournalOptions, seed: u64, figures: &mut Figu
         let known = play(&disk, Known::default(), options, script);
         let stopped = disk.is_stopped();
         crash_every_way(&disk, &known, options, seed ^ operations, figures);
-        // Only the process dies: the next one sees what was unsynced, and then power is lost.
+        // Kill only the process. The next one sees the unsynced data, and then the power fails.
         let disk = disk.fork();
         disk.kill();
         let mut seen = known.clone();
@@ -146,7 +146,7 @@ fn explore(script: &[Op], options: JournalOptions, seed: u64, figures: &mut Figu
     }
 }
 
-/// How many scripts are drawn.
+/// Returns the number of random scripts.
 fn scripts() -> u64 {
     std::env::var("CRASH_SCRIPTS").map_or(3, |number| number.parse().expect("a number"))
 }
@@ -175,8 +175,8 @@ fn a_crash_at_any_operation_of_a_script_on_zero_filled_segments_loses_nothing_ac
     every_crash_point(ZERO_FILLED, 200);
 }
 
-/// Each way in which one operation can fail, at each operation: the process ends, another one starts,
-/// and later the power goes.
+/// Injects each kind of failure at each operation. The process exits, another starts, and later the
+/// power fails.
 #[test]
 fn a_failure_of_any_operation_of_a_script_loses_nothing_acknowledged() {
     let fail: [fn(&SimDisk, u64); 3] = [
@@ -197,7 +197,7 @@ fn a_failure_of_any_operation_of_a_script_loses_nothing_acknowledged() {
                 ended += 1;
                 disk.kill();
                 if kind == 2 {
-                    // Nothing can be changed any more, and the next process is told so.
+                    // The disk is now read-only, and the next process gets that error.
                     match open_with(&disk.fork(), options) {
                         Err(error) => assert!(error.to_string().contains("read-only"), "{error}"),
                         Ok((_, records)) => assert!(records.is_empty(), "no journal was made yet"),

@@ -1,4 +1,4 @@
-//! What the owners of a journal and of checkpoints know, and what a recovery must give them.
+//! A model of the owners of a journal and of checkpoints, used to check recovery.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use quorate_persistence::{
 
 use crate::open_with;
 
-/// Where the checkpoints lie.
+/// Returns the checkpoint directory.
 pub(super) fn files() -> &'static Path {
     Path::new("/data/files")
 }
@@ -41,10 +41,10 @@ pub(super) fn raw(index: u64, len: usize) -> Vec<u8> {
     disk.peek(&checkpoint(index)).unwrap()
 }
 
-/// How far a checkpoint has come, as its owner was told.
+/// A checkpoint's state, as reported to its owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fate {
-    /// It was begun; it may be there.
+    /// The save has started, so the file may exist.
     Tried,
     /// It is durable.
     Saved,
@@ -54,35 +54,35 @@ pub(super) enum Fate {
     Removed,
 }
 
-/// A checkpoint on its way here.
+/// A checkpoint being received.
 #[derive(Clone)]
 pub(super) struct Incoming {
     pub(super) index: u64,
     pub(super) file: Vec<u8>,
-    /// Bytes that are written, and bytes of those that are durable.
+    /// Bytes written. The first `synced` of them are durable.
     pub(super) written: usize,
     pub(super) synced: usize,
-    /// Whether it is known what of it is right: not after a restart.
+    /// Whether the valid prefix is known. False after a restart.
     pub(super) resumed: bool,
 }
 
-/// What the owners were told is durable, and what they have tried.
+/// The owners' acknowledged and attempted writes.
 #[derive(Clone, Default)]
 pub(super) struct Known {
     /// Every slot's record, as it was appended last.
     slots: BTreeMap<u64, Vec<u8>>,
     pub(super) appended: u64,
-    /// What the block under way ends with.
+    /// The last slot and the hard state of the unsynced block.
     pub(super) written: Option<(u64, u64)>,
     pub(super) committed: u64,
     pub(super) trimmed: u64,
-    /// First slot that was left by a trim that has returned: what is below is gone for ever.
+    /// The first slot left by a completed trim. Lower slots must never reappear.
     pub(super) first: u64,
     /// The hard state only grows; its preamble is the number.
     pub(super) hard: u64,
     hard_committed: u64,
     life: u64,
-    /// The number in the file that is replaced: the last one tried, and the last one durable.
+    /// The last number written to the pins file. `pins_saved` is the last durable one.
     pub(super) pins: u64,
     pub(super) pins_saved: u64,
     /// Length and fate of every checkpoint.
@@ -107,22 +107,22 @@ impl Known {
         (slot, record)
     }
 
-    /// The block under way is durable.
+    /// Marks the written block as durable.
     pub(super) fn synced(&mut self) {
         if let Some((slot, hard)) = self.written.take() {
             (self.committed, self.hard_committed) = (slot, hard);
         }
     }
 
-    /// Opens everything as a new process does, checks what is there, and takes it over.
+    /// Recovers like a new process, checks the result and updates the model to match.
     ///
-    /// - The journal gives a range of slots without gaps, each with the record appended last; all that
-    ///   was committed and not trimmed is in it, nothing that a finished trim has dropped, and nothing
-    ///   that was never appended; the hard state is at least the one committed.
-    /// - A file under the name of a checkpoint is whole and what was to be saved; one that was saved is
-    ///   there, and one that was removed is not.
-    /// - Of an incoming checkpoint there is what was synced; nothing is said of the rest.
-    /// - The file that is replaced has the last content that was saved, or one tried since.
+    /// - The journal returns a contiguous range of slots, each with its latest record. It includes
+    ///   all committed, untrimmed records. It excludes records dropped by a completed trim or never
+    ///   appended. The hard state is at least the committed one.
+    /// - A file with a checkpoint's name is complete and correct. Saved checkpoints exist, and
+    ///   removed ones do not.
+    /// - An incoming checkpoint keeps its synced prefix. The rest is unspecified.
+    /// - The pins file has the last saved content, or one attempted since.
     pub(super) fn recovered(&mut self, disk: &SimDisk, options: JournalOptions) -> Vec<Bytes> {
         for dir in [files(), crate::dir()] {
             remove_leftovers(disk, dir).unwrap();
@@ -135,7 +135,7 @@ impl Known {
         records
     }
 
-    /// Another owner has opened the journal: what it was given is durable.
+    /// Records that the journal was reopened, which makes the returned records durable.
     pub(super) fn reopened(&mut self, records: &[Bytes]) {
         self.on_journal(records);
     }
@@ -190,7 +190,7 @@ impl Known {
             if let Some(found) = &found {
                 assert!(*found == content(*index, *len), "checkpoint {index} is another one");
             }
-            // Whatever was found was made durable by reading it, and so is what was not.
+            // Reading the file made its presence or absence durable.
             *fate = if found.is_some() { Fate::Saved } else { Fate::Removed };
         }
         for found in there {
@@ -198,7 +198,7 @@ impl Known {
                 Numbered::Checkpoint(index) => assert!(self.checkpoints.contains_key(&index)),
                 Numbered::Incoming(index) => {
                     let known = self.incoming.as_ref().is_some_and(|it| it.index == index);
-                    // One that was adopted goes when the directory says so.
+                    // An adopted file loses its incoming name once the directory is synced.
                     assert!(known, "incoming {index} came back");
                 }
                 image => panic!("{image}, and these checkpoints have no images"),
@@ -228,8 +228,8 @@ impl Known {
         (self.pins, self.pins_saved) = (found, found);
     }
 
-    /// A byte at `offset` of `file`, no segment, has changed: whether that is found out. It must be, in
-    /// a file that is complete.
+    /// Returns whether a changed byte at `offset` of a non-segment file is detected. It must be, if
+    /// the file is complete.
     pub(super) fn finds_damage(&self, disk: &SimDisk, file: &Path, offset: usize) -> bool {
         let name = file.file_name().unwrap().to_str().unwrap();
         if *file != pins() && !matches!(Numbered::of(name), Some(Numbered::Checkpoint(_))) {

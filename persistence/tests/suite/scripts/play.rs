@@ -1,4 +1,4 @@
-//! Scripts, and how they are carried out.
+//! Generates and executes test scripts.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,51 +15,52 @@ use super::model::{Fate, Incoming, Known, checkpoint, content, incoming, pins, r
 use crate::harness::Harness;
 use crate::open_with;
 
-/// Bytes that the files' actor carries out at one go: a large checkpoint takes some steps.
+/// Bytes per step of the files actor. A large checkpoint takes several steps.
 const STEP: u64 = 100_000;
 
 /// One line of a script.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Op {
-    /// A record of so many bytes, filled with this one.
+    /// Appends a record with this length and fill byte.
     Append(usize, u8),
     /// A change of the hard state.
     Hard,
     /// The first phase of a commit.
     Write,
-    /// The second one, and what the journal's actor does after it.
+    /// The second phase of a commit, followed by preallocation.
     Sync,
     Roll,
-    /// Through so many percent of what is committed and not trimmed.
+    /// Trims this percentage of the committed, untrimmed records.
     Trim(u64),
-    /// Another owner in the same process, or the next process.
+    /// Reopens the journal, as a new owner or a new process would.
     Reopen,
-    /// A checkpoint of so many bytes.
+    /// Saves a checkpoint of this size in bytes.
     Save(usize),
-    /// Replaces the file that is replaced.
+    /// Replaces the pins file.
     Pins,
-    /// Removes the oldest checkpoint but the newest.
+    /// Removes the oldest checkpoint, unless it is also the newest.
     Remove,
-    /// So many more bytes of a checkpoint that another node sends; whether they are synced.
+    /// Writes this many more bytes of an incoming checkpoint, and optionally syncs them.
     Part(usize, bool),
-    /// How much of it is right?
+    /// Finds the valid prefix of the incoming checkpoint.
     Resume,
-    /// All the rest of it, and it is complete.
+    /// Writes the rest of the incoming checkpoint and adopts it.
     Adopt,
-    /// The newest checkpoint.
+    /// Reads the newest checkpoint.
     Read,
-    /// The files' actor gets so many milliseconds; otherwise it gets on beside the journal.
+    /// Lets the files actor run for this many milliseconds. Otherwise it runs interleaved with the
+    /// journal.
     Pause(u64),
 }
 
-/// Meets everything at least once, and some things in the midst of others.
+/// Returns a script that covers every operation and some interleavings.
 pub(super) fn made_by_hand() -> Vec<Op> {
     use Op::{
         Adopt, Append, Hard, Part, Pause, Pins, Read, Remove, Reopen, Resume, Roll, Save, Sync,
         Trim, Write,
     };
     vec![
-        // A block of one sector, one of some, one that has a segment of its own.
+        // Blocks of one sector, of several sectors, and of a whole segment.
         Append(40, 1),
         Write,
         Sync,
@@ -93,7 +94,7 @@ pub(super) fn made_by_hand() -> Vec<Op> {
         Write,
         Sync,
         Trim(60),
-        // The process starts anew with a block that was not synced.
+        // The process restarts with an unsynced block.
         Append(700, 8),
         Write,
         Reopen,
@@ -102,7 +103,7 @@ pub(super) fn made_by_hand() -> Vec<Op> {
         Sync,
         Reopen,
         Reopen,
-        // A transfer that is interrupted, while the own checkpoints go on.
+        // An interrupted transfer, concurrent with local checkpoints.
         Part(600, false),
         Part(700, true),
         Save(1500),
@@ -139,7 +140,7 @@ pub(super) fn made_by_hand() -> Vec<Op> {
     ]
 }
 
-/// A script that is drawn from a seed.
+/// Generates a random script from a seed.
 pub(super) fn drawn(seed: u64, ops: usize) -> Vec<Op> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut script = Vec::new();
@@ -166,7 +167,7 @@ pub(super) fn drawn(seed: u64, ops: usize) -> Vec<Op> {
     script
 }
 
-/// Anything that ends a life.
+/// Any error that ends a run.
 struct Ended;
 
 impl From<JournalError> for Ended {
@@ -176,7 +177,7 @@ impl From<JournalError> for Ended {
     }
 }
 
-/// Compares what it is fed, and refuses anything else.
+/// A reader that accepts only the expected content.
 struct Compare(Vec<u8>, usize);
 
 impl Reader for Compare {
@@ -191,8 +192,7 @@ impl Reader for Compare {
     }
 }
 
-/// Carries out a script, until it ends or the disk does. Answers with what the owners
-/// know.
+/// Executes a script until it ends or the disk fails. Returns the updated model.
 pub(super) fn play(disk: &SimDisk, known: Known, options: JournalOptions, script: &[Op]) -> Known {
     disk.set_sync_delay(Duration::from_millis(1)..=Duration::from_millis(1));
     Harness::with_steps(disk, STEP, async |harness| {
@@ -244,7 +244,7 @@ impl Player<'_> {
         let journal = self.journal()?;
         journal.sync()?;
         self.known.lock().unwrap().synced();
-        // As the journal's actor does; without zeros to fill in it does nothing.
+        // Preallocate like the journal actor. This is a no-op without zero-filling.
         Ok(self.journal()?.prepare(700)?)
     }
 
@@ -290,7 +290,7 @@ impl Player<'_> {
                     self.resume().await;
                 }
                 if matches!(other, Op::Adopt) {
-                    // Complete first, and nothing more is sent until it is adopted.
+                    // Complete the file first, and send nothing more until it is adopted.
                     self.ask(Op::Part(usize::MAX, false), &mut known.lock().unwrap());
                     self.answered().await;
                 }
@@ -313,7 +313,7 @@ impl Player<'_> {
         };
         let dropped = self.journal()?.trim(through)?;
         if dropped > 0 {
-            // What another process would find now.
+            // Record the state that another process would recover now.
             let copy = self.disk.fork();
             copy.disarm();
             let (_, records) = open_with(&copy, self.options)?;
@@ -322,11 +322,11 @@ impl Player<'_> {
         Ok(())
     }
 
-    /// Asks the files' actor.
+    /// Sends a request to the files actor.
     fn ask(&self, op: Op, known: &mut Known) {
         let reply = self.harness.reply();
         let index = known.checkpoints.keys().last().map_or(1, |last| last + 1);
-        // The next number is the incoming one's.
+        // Skip the index of the incoming checkpoint.
         let index = index.max(known.incoming.as_ref().map_or(0, |it| it.index + 1));
         let newest = known.checkpoints.iter().rev().find(|(_, (_, fate))| *fate == Fate::Saved);
         let newest = newest.map(|(index, (len, _))| (*index, *len));
@@ -353,7 +353,7 @@ impl Player<'_> {
                 };
                 *fate = Fate::Removing;
                 self.harness.send(FilesMessage::Remove { paths: vec![checkpoint(*index)] });
-                // Answered after the removal, which says nothing itself.
+                // `Remove` has no reply, so use the reply to `Ask` to detect its completion.
                 self.harness.ask(&checkpoint(*index), *index);
             }
             Op::Part(len, sync) => {
@@ -383,13 +383,13 @@ impl Player<'_> {
         }
     }
 
-    /// Asks how much of the incoming file is right, and sends nothing before that is answered.
+    /// Requests the valid prefix of the incoming file and waits for the reply.
     async fn resume(&self) {
         self.answered().await;
         let (path, id) = {
             let mut known = self.known.lock().unwrap();
             let Some(coming) = &mut known.incoming else { return };
-            // What is not a whole chunk is cut off, synced or not.
+            // A partial chunk is truncated even if it was synced.
             coming.synced = 0;
             (incoming(coming.index), coming.index)
         };
@@ -397,7 +397,7 @@ impl Player<'_> {
         self.answered().await;
     }
 
-    /// What takes a step or two is done.
+    /// Waits for short requests to complete and handles their replies.
     async fn answered(&self) {
         tokio::time::sleep(Duration::from_millis(5)).await;
         self.on_answers(&mut self.known.lock().unwrap());
@@ -425,7 +425,7 @@ impl Player<'_> {
                 }
                 FileEvent::Asked { id, under_way } => {
                     assert!(!under_way);
-                    // Where the removal has failed, the node has ended before this could be asked.
+                    // After a failed removal, a real node would have exited before this request.
                     let ended = !self.harness.fatals.lock().unwrap().is_empty();
                     if !ended && let Some((_, fate)) = known.checkpoints.get_mut(&id) {
                         *fate = Fate::Removed;
@@ -444,7 +444,7 @@ impl Player<'_> {
                     }
                 }
                 FileEvent::Read { found, .. } => assert!(found, "what was saved can be read"),
-                // The disk has failed; its owner would begin anew.
+                // The disk has failed, so the owner would start over.
                 FileEvent::Failed { .. } => {
                     self.harness.fatals.lock().unwrap().push("failed".into())
                 }
