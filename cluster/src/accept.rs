@@ -31,7 +31,7 @@ pub(crate) async fn listen(hub: Rc<Hub>, listener: TcpListener) {
         tokio::select! { biased;
             Some(ended) = tasks.join_next(), if !tasks.is_empty() => {
                 if let Err(error) = ended && error.is_panic() {
-                    let what = format!("a connection ended in a panic: {error}");
+                    let what = format!("a connection task panicked: {error}");
                     hub.alarm(NOBODY, what);
                 }
             }
@@ -43,7 +43,7 @@ pub(crate) async fn listen(hub: Rc<Hub>, listener: TcpListener) {
                     hub.admit(connection, task);
                 }
                 Err(error) => {
-                    hub.complain(NOBODY, format!("no connection can be accepted: {error}"));
+                    hub.complain(NOBODY, format!("cannot accept a connection: {error}"));
                     sleep(ACCEPT_AGAIN).await;
                 }
             },
@@ -97,7 +97,7 @@ async fn serve(mut guest: Guest, stream: TcpStream, address: SocketAddr) {
                     format!("a connection from {} is refused: {text}", address.ip()),
                 );
             } else {
-                tracing::debug!(%address, "a connection ends before its handshake: {text}");
+                tracing::debug!(%address, "a connection closed before its handshake: {text}");
             }
             return;
         }
@@ -201,7 +201,7 @@ async fn greet(hub: &Hub, stream: &mut Stream, decoder: &mut Decoder) -> Result<
         }
         Ok(Opening::Welcome(_) | Opening::Refuse(_) | Opening::Outdated(_))
         | Err(OpeningError::NoOpening) => {
-            (NOBODY, Refusal::Garbled { at, what: "another frame than Hello came".into() })
+            (NOBODY, Refusal::Garbled { at, what: "the first frame is not a Hello".into() })
         }
         Err(OpeningError::Frame(error)) => (NOBODY, Refusal::of_frame(at, error)),
         Err(OpeningError::Io(error)) => {
@@ -242,7 +242,7 @@ async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &m
                     }
                     if !hub.receive(peer, from, to, class, body) && !unreadable_told {
                         unreadable_told = true;
-                        let text = format!("{peer} sends what {to} cannot read; it is dropped");
+                        let text = format!("{peer} sent a message that {to} cannot read; dropping it");
                         hub.alarm(peer, text);
                     }
                 }
@@ -251,7 +251,7 @@ async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &m
                 }
                 Ok(Some(other)) => {
                     let kind = other.kind();
-                    let text = format!("{peer} sends a {kind} among its envelopes: closed");
+                    let text = format!("{peer} sent an unexpected {kind} frame; closing the connection");
                     return hub.alarm(peer, text);
                 }
                 Err(error) => {

@@ -188,7 +188,7 @@ impl Actor for Cluster {
                 self.hub.launch(&mut self.tasks, task);
             }
             Err(error) => ctx.fatal(format!(
-                "the node port cannot be listened on: {error}. Are there too many open files?"
+                "cannot listen on the node port: {error}. Are there too many open files?"
             )),
         }
     }
@@ -218,7 +218,7 @@ impl Cluster {
 
     fn on_pins_saved(&mut self, members: Vec<Member>) {
         for strange in self.hub.kept.pins.borrow_mut().on_saved(members) {
-            let text = format!("{strange} was saved as a pin, another life of it is pinned");
+            let text = format!("{strange} was saved as a pin, but a different incarnation is already pinned");
             self.hub.alarm(strange.node, text);
         }
         self.hub.pins_changed.notify_waiters();

@@ -112,12 +112,12 @@ impl fmt::Display for FaultsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             FaultsError::Permille { what, permille } => {
-                write!(f, "{what} is {permille}, it goes from 0 to {PERMILLE_MAX}")
+                write!(f, "{what} is {permille}, but must be from 0 to {PERMILLE_MAX}")
             }
             FaultsError::Delay { min, max } => {
                 write!(f, "delay_us_min is {min}, above delay_us_max, which is {max}")
             }
-            FaultsError::Twice { from, to } => write!(f, "the link {from} to {to} stands twice"),
+            FaultsError::Twice { from, to } => write!(f, "the link {from} to {to} is listed twice"),
         }
     }
 }

@@ -179,18 +179,18 @@ impl fmt::Display for FrameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             FrameError::TooLong { announced, max } => {
-                write!(f, "a frame of {announced} bytes is announced, {max} are allowed")
+                write!(f, "a frame of {announced} bytes exceeds the maximum of {max}")
             }
             FrameError::Truncated => write!(f, "a frame ends too early"),
-            FrameError::UnknownKind(kind) => write!(f, "no frame is of kind {kind}"),
-            FrameError::UnknownRole(role) => write!(f, "no role has the number {role}"),
-            FrameError::UnknownClass(class) => write!(f, "no class has the number {class}"),
+            FrameError::UnknownKind(kind) => write!(f, "unknown frame kind {kind}"),
+            FrameError::UnknownRole(role) => write!(f, "unknown role number {role}"),
+            FrameError::UnknownClass(class) => write!(f, "unknown class number {class}"),
             FrameError::Magic(magic) => {
                 write!(f, "not a quorate node: it begins with {}", magic.escape_ascii())
             }
             FrameError::Version(theirs) => {
                 let (oldest, newest) = (Protocol::OLDEST, Protocol::NEWEST);
-                write!(f, "protocol version {theirs}, where {oldest} to {newest} are spoken")
+                write!(f, "protocol version {theirs} is outside the supported range {oldest} to {newest}")
             }
             FrameError::Unreadable(why) => write!(f, "an unreadable handshake: {why}"),
         }

@@ -152,9 +152,9 @@ impl fmt::Display for Refusal {
             ),
             Refusal::OtherLife { at, from, pinned } => write!(
                 f,
-                "{at} knows {} as incarnation {pinned}, it comes as {}: its data directory is not \
+                "{at} knows {} as incarnation {pinned}, but it connected as {}: its data directory is not \
                  the one it had. Start it from its old directory, or from an empty one without \
-                 `bootstrap = true` (or `initial = true`): then the group takes it in again",
+                 `bootstrap = true` (or `initial = true`): it then rejoins the group",
                 from.node, from.incarnation,
             ),
             Refusal::Copy { at, from, mismatch: Mismatch::Place } => write!(
@@ -165,7 +165,7 @@ impl fmt::Display for Refusal {
             ),
             Refusal::Copy { at, from, mismatch: Mismatch::Past } => write!(
                 f,
-                "{}. Put its newest directory back, or start the other nodes: a majority takes {from} in again like a \
+                "{}. Put its newest directory back, or start the other nodes: a majority readmits {from} like a \
                  node with a lost disk. If no majority is left, see `quorate recover --help`",
                 outdated(*at, *from),
             ),
@@ -177,7 +177,7 @@ impl fmt::Display for Refusal {
             ),
             Refusal::OtherCertificate { at, from } => write!(
                 f,
-                "{at} was shown a certificate that is not of {}: it must have the name {}",
+                "{at} received a certificate that does not belong to {}: it must have the name {}",
                 from.node,
                 quorate_tls::name_of(from.node.home())
             ),
@@ -189,7 +189,7 @@ impl fmt::Display for Refusal {
 /// Returns the error text for a directory whose history differs from the one that `at` recorded.
 pub(crate) fn outdated(at: NodeId, from: NodeId) -> String {
     format!(
-        "the directory of {from} is an older copy, or has run in another cluster: it lacks what {from} has confirmed to {at}"
+        "the directory of {from} is an older copy, or has run in another cluster: it lacks data that {from} has confirmed to {at}"
     )
 }
 

@@ -156,7 +156,7 @@ impl Hub {
         let counters = self.counters.of(to);
         if from != self.me() {
             let what =
-                format!("{} is no actor of this node and cannot send from it", envelope.from);
+                format!("{} is not a local actor and cannot send from this node", envelope.from);
             counters.drop_one(Dropped::ForeignSender);
             return self.alarm(NOBODY, what);
         }
@@ -253,7 +253,7 @@ impl Hub {
             }
             Err(error) => {
                 counters.drop_one(Dropped::Unreadable);
-                tracing::debug!(%from, %to, %error, "a parcel is dropped");
+                tracing::debug!(%from, %to, %error, "message dropped");
                 false
             }
         }

@@ -187,7 +187,7 @@ impl Lineage {
         struct Format {
             format: u32,
         }
-        let unreadable = |error| format!("no lineage can be read from it: {error}");
+        let unreadable = |error| format!("cannot parse the lineage: {error}");
         let Format { format } = rmp_serde::from_slice(bytes).map_err(unreadable)?;
         if format > LINEAGE_FORMAT {
             return Err(format!(

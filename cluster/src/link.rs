@@ -221,7 +221,7 @@ async fn dial(
 
 /// Returns the error text for a peer that sends data on an outgoing connection after its Welcome.
 fn answers(peer: NodeId) -> String {
-    format!("{peer} answers on a connection made for sending")
+    format!("{peer} sent data on a send-only connection")
 }
 
 /// Sanitizes remote text for logging.
@@ -328,6 +328,6 @@ pub(crate) fn tune(stream: &TcpStream) {
     #[cfg(target_os = "linux")]
     let tuned = tuned.and_then(|()| socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX)));
     if let Err(error) = tuned {
-        tracing::debug!(%error, "a connection could not be tuned");
+        tracing::debug!(%error, "cannot set socket options");
     }
 }

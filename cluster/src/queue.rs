@@ -164,7 +164,7 @@ impl Queue {
         let length = frame::envelope_length(&envelope);
         if length > self.bounds.frame_bytes_max {
             let (kind, to, most) = (envelope.kind, envelope.to, self.bounds.frame_bytes_max);
-            tracing::error!(kind, %to, length, most, "message dropped: it is longer than a frame may be");
+            tracing::error!(kind, %to, length, most, "message dropped: it exceeds the maximum frame size");
             return self.counters.drop_one(Dropped::TooLong);
         }
         let bytes = ENVELOPE_OVERHEAD + envelope.body.len();

@@ -342,7 +342,7 @@ impl JournalActor {
         };
         stream.full = false;
         if was_full {
-            tracing::info!(actor = %ctx.name(), group = %stream.group, "there is room again");
+            tracing::info!(actor = %ctx.name(), group = %stream.group, "disk space is available again");
             ctx.cancel_timer(&Due::Again(stream.group));
         }
         subscribers.bytes.fetch_add(committed.bytes, Relaxed);
@@ -470,7 +470,7 @@ impl JournalActor {
 fn unsynced(error: &JournalError) -> String {
     match error.is_full() {
         true => format!(
-            "{error}, and the disk says so after it has taken what was written: make room, and start the node again"
+            "{error}, reported only at sync time, so the last write may be lost: make room, and start the node again"
         ),
         false => error.to_string(),
     }

@@ -56,7 +56,7 @@ pub(crate) fn check(
         true if found().next_back().is_none_or(|highest| highest < last) => last,
         _ => return Ok(()),
     };
-    let (file, what) = (dir.join(segment_name(missing)), "the segment is not there any more");
+    let (file, what) = (dir.join(segment_name(missing)), "the segment is missing");
     Err(JournalError::Corrupt { file, offset: 0, what })
 }
 

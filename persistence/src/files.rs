@@ -344,12 +344,12 @@ impl Cursor {
         }
         let frame = disk.read_at(&self.path, self.offset, FRAME_BYTES)?;
         if frame.len() < FRAME_BYTES {
-            return Err(self.corrupt("the file is cut off"));
+            return Err(self.corrupt("the file is truncated"));
         }
         let word = |at: usize| frame[at..at + 4].try_into().map_or(0, u32::from_le_bytes);
         let (len, crc) = (word(0), word(4));
         if len as usize > CHUNK_BYTES {
-            return Err(self.corrupt("a chunk longer than chunks are"));
+            return Err(self.corrupt("a chunk exceeds the maximum length"));
         }
         // Read one extra byte to check that nothing follows the trailer.
         let end = self.end_bytes;
@@ -357,7 +357,7 @@ impl Cursor {
         let from = self.offset + FRAME_BYTES as u64;
         let chunk = disk.read_at(&self.path, from, asked)?;
         if chunk.len() < bytes {
-            return Err(self.corrupt("the file is cut off"));
+            return Err(self.corrupt("the file is truncated"));
         }
         if crc != chunk_crc(self.index, len, &chunk[..bytes]) {
             return Err(self.corrupt("wrong checksum"));
@@ -373,7 +373,7 @@ impl Cursor {
             return Err(self.corrupt("chunks are missing"));
         }
         if bytes > 8 && chunk[8..bytes] != self.sum.clone().finalize().to_le_bytes() {
-            return Err(self.corrupt("its chunks are not of one file"));
+            return Err(self.corrupt("the chunks belong to different files"));
         }
         if chunk.len() > bytes {
             return Err(self.corrupt("something follows the end"));

@@ -92,13 +92,13 @@ impl Head {
         let Some((len, rest)) = rest.split_first_chunk::<4>() else { return Ok(Head::Short) };
         let len = u32::from_le_bytes(*len) as usize;
         if len > TABLE_BYTES_MAX {
-            return Err(format!("a table of images of {len} bytes"));
+            return Err(format!("the image table is too large: {len} bytes"));
         }
         let Some(table) = rest.get(..len) else { return Ok(Head::Short) };
         let images: Vec<Image> = rmp_serde::from_slice(table).map_err(|error| error.to_string())?;
         match images.is_sorted_by(|one, next| one.part < next.part) {
             true => Ok(Head::Manifest(images, 8 + len)),
-            false => Err("a table of images that is out of order".into()),
+            false => Err("the image table is not sorted".into()),
         }
     }
 }
@@ -160,7 +160,7 @@ pub(crate) fn check_named(
         Some(found) if found == image.stamp() => return Ok(true),
         _ if !disk.exists(manifest)? => return Ok(false),
         Some(_) => "it is not the image that the checkpoint names",
-        None => "the checkpoint names this image, and it is not there",
+        None => "the checkpoint names this image, but it is missing",
     };
     Err(FileError::Corrupt { file, offset: 0, what })
 }

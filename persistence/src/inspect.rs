@@ -145,18 +145,18 @@ fn directory(
             Numbered::of(&name),
             Some(Numbered::Incoming(_) | Numbered::IncomingImage { .. })
         ) {
-            found.note(&path, "on its way from another node, not complete, and not checked");
+            found.note(&path, "incomplete transfer from another node; not checked");
         } else if name == LOCK_FILE || (is_journal && journal::sequence_of(&name).is_some()) {
             // The lock file is empty, and segments were read with their journal.
         } else if name == "members" {
             if let Err(error) = read_atomic(disk, &path) {
-                found.note(&path, &format!("{error}; the others say it again"));
+                found.note(&path, &format!("{error}; the node learns the members again from its peers"));
             }
         } else if let Some((group, segments)) = extent::parse(&name) {
             let missing = extent::check(disk, &DataDir::journal_in(dir, group.0), segments);
             found.of_journal(dir, missing);
         } else if !is_atomic(&name) {
-            found.note(&path, "not written by a node, and not looked at");
+            found.note(&path, "not written by a node; skipped");
         } else {
             if let Some(Numbered::Checkpoint(_)) = Numbered::of(&name) {
                 images(disk, &path, found)?;
@@ -213,8 +213,8 @@ fn journal(disk: &dyn Disk, dir: &Path, found: &mut Inspection) {
             found.bytes += looked.bytes;
             if let Some(journal::Torn { file, offset }) = looked.torn {
                 let what = format!(
-                    "from offset {offset} on a block that was being written when the node went down; nobody \
-                     was told that it is durable, and the node cuts it off"
+                    "the block at offset {offset} was being written when the node went down; it \
+                     was never acknowledged, and the node truncates it"
                 );
                 found.note(&file, &what);
             }

@@ -222,7 +222,7 @@ fn scan(
         }
     })?;
     if header.first_sequence != first_sequence {
-        return Err(corrupt(0, "the segment has another one's name"));
+        return Err(corrupt(0, "the segment's name does not match its header"));
     }
     let (mut offset, mut sequence, mut mark_max) = (HEADER_BYTES, first_sequence, 0);
     let torn = loop {
@@ -248,7 +248,7 @@ fn scan(
             BlockScan::End => break false,
             BlockScan::Damaged(what) => return Err(corrupt(offset, what)),
             BlockScan::Torn if below.is_some() => {
-                return Err(corrupt(offset, "a segment that later ones follow ends torn"));
+                return Err(corrupt(offset, "a closed segment ends in a torn block"));
             }
             BlockScan::Torn => {
                 let above = sequence.saturating_sub(1);

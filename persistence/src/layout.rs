@@ -506,7 +506,7 @@ impl fmt::Display for LayoutError {
             LayoutError::NoIdentity { path, found } => write!(
                 f,
                 "the directory {} holds {found:?} but no identity: choose an empty directory, \
-                 or, if it is a data directory, set it aside and let the node join anew",
+                 or, if it is a data directory, set it aside and let the node rejoin",
                 path.display()
             ),
             LayoutError::OldCheckpoint { path } => write!(

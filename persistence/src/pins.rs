@@ -40,7 +40,7 @@ pub fn read_pins(disk: &dyn Disk, path: &Path) -> Result<Vec<Member>, FileError>
     let unreadable = |_| FileError::Corrupt {
         file: path.to_path_buf(),
         offset: 0,
-        what: "no pins can be read from it",
+        what: "cannot parse the pins",
     };
     if let Ok(members) = rmp_serde::from_slice::<Vec<Member>>(&bytes) {
         return Ok(members);

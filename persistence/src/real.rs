@@ -166,7 +166,7 @@ impl Disk for RealDisk {
     }
 
     fn available_bytes(&self, dir: &Path) -> Result<u64, DiskError> {
-        told("ask for the free room of", dir, fs4::available_space(dir))
+        told("query the free space of", dir, fs4::available_space(dir))
     }
 
     fn lock(&self, dir: &Path) -> Result<DirLock, DiskError> {

@@ -562,7 +562,7 @@ impl Disk for SimDisk {
     }
 
     fn available_bytes(&self, dir: &Path) -> Result<u64, DiskError> {
-        let state = self.begin("ask for the free room of", dir)?;
+        let state = self.begin("query the free space of", dir)?;
         let free = |max: u64| max.saturating_sub(state.bytes_stored());
         Ok(state.bytes_max.map_or(u64::MAX, free))
     }

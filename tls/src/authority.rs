@@ -82,7 +82,7 @@ impl Authority {
     pub fn sign(&self, node: NodeId, hosts: &[String], days: u32) -> Result<KeyPair, String> {
         let is_name = |host: &&String| ServerName::try_from(host.as_str()).is_ok();
         if let Some(host) = hosts.iter().find(|host| !is_name(host)) {
-            return Err(format!("`{host}` is neither the name of a machine nor an IP address"));
+            return Err(format!("`{host}` is neither a host name nor an IP address"));
         }
         let own = name_of(node);
         let names: Vec<String> = [&own].into_iter().chain(hosts).cloned().collect();

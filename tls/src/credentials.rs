@@ -199,12 +199,12 @@ fn check(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
         )) => {
             tracing::warn!(
-                "the certificate of {node} has expired: renew it, by `quorate certs` if that made it"
+                "the certificate of {node} has expired: renew it, with `quorate certs` if that command issued it"
             );
             Ok(())
         }
         Err(error) => Err(format!(
-            "other nodes will not take the certificate ({error}): the ca must have signed it, and it must have the \
+            "other nodes will reject the certificate ({error}): the ca must have signed it, and it must have the \
              name {} beside the node's addresses, as `quorate certs` makes it",
             name_of(node)
         )),

@@ -83,7 +83,7 @@ fn a_certificate_is_good_for_its_own_node_only() {
         let authority = Authority::new().unwrap();
         let third = encryption(&authority, 3, true);
         let [_a, _b] = two(encryption(&authority, 1, true), third);
-        logs.wait_for("n1 was shown a certificate that is not of n2").await;
+        logs.wait_for("n1 received a certificate that does not belong to n2").await;
         logs.wait_for("no link to n2").await;
     });
 }

@@ -145,7 +145,7 @@ fn faults_are_written_by_hand_and_nonsense_is_refused() {
         (
             r#"{"links": [{"from": 1, "to": 2, "switches": {}}, {"from": 1, "to": 2,
              "switches": {}}]}"#,
-            "the link n1 to n2 stands twice",
+            "the link n1 to n2 is listed twice",
         ),
     ] {
         let error = serde_json::from_str::<Faults>(text).unwrap_err().to_string();

@@ -285,7 +285,7 @@ fn an_envelope_too_long_for_a_frame_is_dropped_by_its_sender() {
         a.send(2, vec![1; 1001]);
         exchange(&a, &mut b, 1).await;
         assert_eq!(a.counters(2).dropped(Dropped::TooLong), 1);
-        assert_eq!(logs.count("longer than a frame may be"), 1);
+        assert_eq!(logs.count("exceeds the maximum frame size"), 1);
     });
 }
 
@@ -412,7 +412,7 @@ fn a_panic_while_an_envelope_is_handed_over_costs_the_connection() {
         a.send(2, "panic");
         a.down(2).await;
         a.up(2).await;
-        logs.wait_for("a connection ended in a panic").await;
+        logs.wait_for("a connection task panicked").await;
         exchange(&a, &mut b, 10).await;
         assert_eq!(b.node.mailboxes()[0].actor().restarts, 0);
     });

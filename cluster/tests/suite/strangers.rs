@@ -238,11 +238,11 @@ fn garbage_and_hostile_lengths_close_the_connection_with_a_word() {
         let (mut a, address) = lonely(|_| {});
         let long = (HELLO_BYTES_MAX as u32 + 1).to_le_bytes();
         for (bytes, word) in [
-            (&b"GET / HTTP/1.1\r\nHost: quorate\r\n\r\n"[..], "bytes is announced"),
-            (b"\xff\xff\xff\xff", "a frame of 4294967295 bytes is announced, 4096 are allowed"),
-            (&long, "a frame of 4097 bytes is announced, 4096 are allowed"),
+            (&b"GET / HTTP/1.1\r\nHost: quorate\r\n\r\n"[..], "bytes exceeds the maximum"),
+            (b"\xff\xff\xff\xff", "a frame of 4294967295 bytes exceeds the maximum of 4096"),
+            (&long, "a frame of 4097 bytes exceeds the maximum of 4096"),
             (b"\x00\x00\x00\x00", "a frame ends too early"),
-            (b"\x01\x00\x00\x00\x63", "no frame is of kind 99"),
+            (b"\x01\x00\x00\x00\x63", "unknown frame kind 99"),
             (b"\x08\x00\x00\x00\x01HTTP\x01\x00x", "it begins with HTTP"),
             (b"\x08\x00\x00\x00\x01QRT1\x06\x00\xc1", "an unreadable handshake"),
         ] {
@@ -261,7 +261,7 @@ fn garbage_and_hostile_lengths_close_the_connection_with_a_word() {
         let mut wire = Wire::connect(address).await;
         wire.welcome("alpha", member(2)).await;
         while wire.next().await.is_some() {}
-        logs.wait_for("another frame than Hello came").await;
+        logs.wait_for("the first frame is not a Hello").await;
         assert!(a.inbox.try_recv().is_err());
         serves_on(&mut a, address).await;
     });
@@ -278,10 +278,10 @@ fn a_peer_that_breaks_the_rules_is_cut_off_and_the_others_are_served() {
                 Breach::Envelope(foreign),
                 "n2 sends in the name of n3/g1/learner, which is not its own",
             ),
-            (Breach::Bytes(vec![0xff; 4]), "bytes is announced"),
+            (Breach::Bytes(vec![0xff; 4]), "bytes exceeds the maximum"),
             (Breach::Bytes((FRAME_BYTES_MAX as u32 + 1).to_le_bytes().into()), "67108865"),
-            (Breach::Bytes(vec![1, 0, 0, 0, 77]), "no frame is of kind 77"),
-            (Breach::Hello, "n2 sends a Hello among its envelopes"),
+            (Breach::Bytes(vec![1, 0, 0, 0, 77]), "unknown frame kind 77"),
+            (Breach::Hello, "n2 sent an unexpected Hello frame"),
         ] {
             let mut wire = Wire::shake(address, 2, 1).await;
             wire.envelope(envelope(2, 1, "good")).await;
@@ -363,7 +363,7 @@ fn a_peer_that_answers_on_a_one_way_connection_is_cut_off() {
         assert!(wire.next().await.unwrap().starts_with("Hello"));
         wire.welcome("alpha", member(2)).await;
         wire.envelope(envelope(2, 1, "wrong way")).await;
-        logs.wait_for("n2 answers on a connection made for sending").await;
+        logs.wait_for("n2 sent data on a send-only connection").await;
         let mut rest = vec![];
         let _ = soon(wire.stream.read_to_end(&mut rest)).await;
         until("alarm", || a.counters(2).alarms() == 1).await;

@@ -185,7 +185,7 @@ pub(crate) fn read_block(segment: &[u8], offset: usize, salt: u64, sequence: u64
         return BlockScan::Damaged("the header of a block is damaged");
     };
     if found != sequence {
-        return BlockScan::Damaged("a block with another sequence number than is due");
+        return BlockScan::Damaged("a block has an unexpected sequence number");
     }
     // The length is untrusted, so check the bounds before using it.
     let planted = is_planted(Bug::TornTailTaken);

@@ -161,7 +161,7 @@ fn a_segment_that_is_gone_is_missed() {
         let said = life(&disk, 0, 21..=24);
         assert!(said.recovered.is_none() && said.durable == 0, "{said:?}");
         let name = gone[0].display().to_string();
-        assert!(said.fatals[0].contains(&name) && said.fatals[0].contains("not there"), "{said:?}");
+        assert!(said.fatals[0].contains(&name) && said.fatals[0].contains("is missing"), "{said:?}");
     }
 }
 

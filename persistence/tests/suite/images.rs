@@ -408,7 +408,7 @@ fn an_image_that_is_damaged_missing_or_another_one_ends_the_reader_with_its_name
     ends(&disk, "wrong checksum");
     let disk = whole.fork();
     disk.remove(&path).unwrap();
-    ends(&disk, "the checkpoint names this image, and it is not there");
+    ends(&disk, "the checkpoint names this image, but it is missing");
     let disk = whole.fork();
     disk.plant(&path, &whole.peek(&named(&whole, 40)[1].file().path(dir())).unwrap());
     ends(&disk, "it is not the image that the checkpoint names");
@@ -456,7 +456,7 @@ fn who_looks_at_a_directory_is_told_of_an_image_that_is_missing() {
     disk.remove(&image.path(dir())).unwrap();
     let (_, wrong) = damage(&disk);
     assert!(wrong.len() == 1 && wrong[0].contains(&image.to_string()), "{wrong:?}");
-    assert!(wrong[0].contains("it is not there"), "{wrong:?}");
+    assert!(wrong[0].contains("it is missing"), "{wrong:?}");
 }
 
 /// Damage causes a quarantine, so unrelated files must not count as damage.
