@@ -37,7 +37,7 @@ pub(crate) async fn listen(hub: Rc<Hub>, listener: TcpListener) {
             }
             accepted = listener.accept() => match accepted {
                 Ok((stream, address)) => {
-                    let guest = Guest::new(&hub);
+                    let guest = InboundConnection::new(&hub);
                     let connection = guest.connection;
                     let task = tasks.spawn_local(serve(guest, stream, address));
                     hub.admit(connection, task);
@@ -52,26 +52,26 @@ pub(crate) async fn listen(hub: Rc<Hub>, listener: TcpListener) {
 }
 
 /// A guard that lives as long as an accepted connection.
-struct Guest {
+struct InboundConnection {
     hub: Rc<Hub>,
     connection: u64,
     /// Set after the handshake.
     peer: Option<NodeId>,
 }
 
-impl Guest {
+impl InboundConnection {
     fn new(hub: &Rc<Hub>) -> Self {
-        Guest { hub: hub.clone(), connection: hub.next_connection(), peer: None }
+        InboundConnection { hub: hub.clone(), connection: hub.next_connection(), peer: None }
     }
 }
 
-impl Drop for Guest {
+impl Drop for InboundConnection {
     fn drop(&mut self) {
         self.hub.leave(self.connection, self.peer);
     }
 }
 
-async fn serve(mut guest: Guest, stream: TcpStream, address: SocketAddr) {
+async fn serve(mut guest: InboundConnection, stream: TcpStream, address: SocketAddr) {
     let hub = guest.hub.clone();
     tune(&stream);
     let mut decoder = Decoder::new(HELLO_BYTES_MAX);
@@ -145,7 +145,7 @@ fn judge_stream(hub: &Hub, stream: &Stream, hello: &Hello) -> Result<(), Refusal
 /// Checks that the caller is not a copy. Returns false if this node must first reach the caller at
 /// its address.
 fn judge_copy(hub: &Hub, hello: &Hello) -> Result<bool, Refusal> {
-    let Err(mismatch) = hub.kept.copies.on_called(hello.from, hello.history.as_ref()) else {
+    let Err(mismatch) = hub.retained.copies.on_called(hello.from, hello.history.as_ref()) else {
         return Ok(true);
     };
     if let (Mismatch::Place, Some(queue)) = (mismatch, hub.queue(hello.from.node)) {
@@ -160,7 +160,7 @@ fn judge_copy(hub: &Hub, hello: &Hello) -> Result<bool, Refusal> {
 
 fn own_welcome(hub: &Hub) -> Welcome {
     let Identity { cluster_id, me, founder, protocol } = hub.identity.clone();
-    Welcome { cluster_id, from: me, founder, protocol, history: hub.kept.copies.history() }
+    Welcome { cluster_id, from: me, founder, protocol, history: hub.retained.copies.history() }
 }
 
 /// Answers a Hello, then waits until this node has reached the caller too. The caller waits for the same, so the answer
@@ -173,7 +173,7 @@ async fn welcome(hub: &Hub, stream: &mut Stream, hello: &Hello) -> Result<Peer, 
     stream.io.flush().await.map_err(lost)?;
     let reached = async {
         while !judge_copy(hub, hello)? {
-            hub.kept.copies.next_reached().await;
+            hub.retained.copies.next_reached().await;
         }
         Ok(Peer { member: hello.from, founder: hello.founder })
     };
@@ -224,15 +224,16 @@ async fn greet(hub: &Hub, stream: &mut Stream, decoder: &mut Decoder) -> Result<
 
 /// Receives envelopes until the connection ends or the peer violates the protocol.
 async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &mut Decoder) {
-    let (peer, mut unreadable_told) = (guest.member.node, false);
+    let (peer, mut unreadable_logged) = (guest.member.node, false);
     loop {
         loop {
             match decoder.next_frame() {
                 Ok(None) => break,
                 Ok(Some(Frame::Envelope { from, to, class, body })) => {
                     // HANDSHAKE-1. Only a founder may use its plain node number as a member id.
-                    let nobodys = !guest.founder && from.role.is_of_engine() && from.node == peer;
-                    if from.node.home() != peer || nobodys {
+                    let poses_as_founder =
+                        !guest.founder && from.role.is_of_engine() && from.node == peer;
+                    if from.node.home() != peer || poses_as_founder {
                         hub.counters.of(peer).drop_one(Dropped::ForeignSender);
                         let text = format!(
                             "{peer} sends in the name of {from}, which is not its own: its \
@@ -240,18 +241,20 @@ async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &m
                         );
                         return hub.alarm(peer, text);
                     }
-                    if !hub.receive(peer, from, to, class, body) && !unreadable_told {
-                        unreadable_told = true;
-                        let text = format!("{peer} sent a message that {to} cannot read; dropping it");
+                    if !hub.receive(peer, from, to, class, body) && !unreadable_logged {
+                        unreadable_logged = true;
+                        let text =
+                            format!("{peer} sent a message that {to} cannot read; dropping it");
                         hub.alarm(peer, text);
                     }
                 }
                 Ok(Some(Frame::Commits(commits))) => {
-                    hub.kept.copies.on_commits(guest.member, commits)
+                    hub.retained.copies.on_commits(guest.member, commits)
                 }
                 Ok(Some(other)) => {
                     let kind = other.kind();
-                    let text = format!("{peer} sent an unexpected {kind} frame; closing the connection");
+                    let text =
+                        format!("{peer} sent an unexpected {kind} frame; closing the connection");
                     return hub.alarm(peer, text);
                 }
                 Err(error) => {

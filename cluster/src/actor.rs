@@ -23,10 +23,10 @@ use crate::{
     counters::Counters,
     faults::Faults,
     handshake::{Identity, Pins},
-    hub::{Hub, LastingState},
+    hub::{Hub, RetainedState},
     inboxes::Inboxes,
     link,
-    messages::{LinkEvent, Message, Peer, PeerEvent, Way},
+    messages::{Direction, LinkEvent, Message, Peer, PeerEvent},
 };
 
 impl FromIterator<(Name, Arc<dyn Inbox>)> for Inboxes {
@@ -115,13 +115,13 @@ pub fn spawn(node: &Node, config: Config) -> ClusterHandle {
     let peers: BTreeMap<NodeId, Peer> = others.map(|peer| (peer.node, peer)).collect();
     let names = config.inboxes.names();
     let counters = Arc::new(Counters::new(peers.keys().copied().chain([config.me.node]), &names));
-    let kept = Rc::new(LastingState {
+    let retained = Rc::new(RetainedState {
         pins: RefCell::new(Pins::new(config.pins)),
         copies: Copies::new(config.copy_check),
         faults: RefCell::new(config.faults),
-        told_up: RefCell::new(BTreeSet::new()),
+        reported_up: RefCell::new(BTreeSet::new()),
         peers: RefCell::new(peers),
-        life: Cell::new(0),
+        epoch: Cell::new(0),
     });
     let (cluster_id, me, founder) = (config.cluster_id, config.me, config.founder);
     let identity = Identity { cluster_id, me, founder, protocol: config.protocol };
@@ -131,7 +131,7 @@ pub fn spawn(node: &Node, config: Config) -> ClusterHandle {
     let counted = counters.clone();
     let task = pending.spawn(move |ctx| {
         let hub = Hub::new(
-            kept.clone(),
+            retained.clone(),
             ctx.mailbox().clone(),
             identity.clone(),
             encryption.clone(),
@@ -176,7 +176,7 @@ impl Actor for Cluster {
     type Timer = Infallible;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        let peers: Vec<Peer> = self.hub.kept.peers.borrow().values().cloned().collect();
+        let peers: Vec<Peer> = self.hub.retained.peers.borrow().values().cloned().collect();
         peers.iter().for_each(|peer| self.set_peer(peer));
         let hub = self.hub.clone();
         let delays = async move { hub.delays.run(|delayed| hub.release(delayed)).await };
@@ -202,7 +202,11 @@ impl Actor for Cluster {
             Message::Connected(event) => self.on_connected(event),
             Message::Disconnected(event) => self.on_disconnected(event),
             Message::TaskPanicked(panic) => {
-                assert!(panic.life != self.hub.life, "a task of the cluster actor: {}", panic.text);
+                assert!(
+                    panic.epoch != self.hub.epoch,
+                    "a task of the cluster actor: {}",
+                    panic.text
+                );
             }
         }
     }
@@ -217,8 +221,10 @@ impl Cluster {
     }
 
     fn on_pins_saved(&mut self, members: Vec<Member>) {
-        for strange in self.hub.kept.pins.borrow_mut().on_saved(members) {
-            let text = format!("{strange} was saved as a pin, but a different incarnation is already pinned");
+        for strange in self.hub.retained.pins.borrow_mut().on_saved(members) {
+            let text = format!(
+                "{strange} was saved as a pin, but a different incarnation is already pinned"
+            );
             self.hub.alarm(strange.node, text);
         }
         self.hub.pins_changed.notify_waiters();
@@ -229,7 +235,7 @@ impl Cluster {
         for peer in peers.into_iter().filter(|peer| peer.node != me) {
             self.set_peer(&peer);
             let node = peer.node;
-            self.hub.kept.peers.borrow_mut().insert(node, peer);
+            self.hub.retained.peers.borrow_mut().insert(node, peer);
             self.count_link(node);
         }
     }
@@ -245,7 +251,7 @@ impl Cluster {
     }
 
     fn on_set_faults(&mut self, faults: Faults) {
-        *self.hub.kept.faults.borrow_mut() = faults;
+        *self.hub.retained.faults.borrow_mut() = faults;
         let peers: Vec<NodeId> = self.peers.keys().copied().collect();
         peers.into_iter().for_each(|peer| self.judge(peer));
     }
@@ -253,8 +259,8 @@ impl Cluster {
     fn on_connected(&mut self, event: LinkEvent) {
         let Some(links) = self.links(&event) else { return };
         match event.way {
-            Way::Out => links.out = Some(event.connection),
-            Way::In => {
+            Direction::Out => links.out = Some(event.connection),
+            Direction::In => {
                 if links.into.take().is_some() {
                     // Envelopes in flight on the previous connection may be lost.
                     self.judge(event.peer);
@@ -274,8 +280,8 @@ impl Cluster {
     fn on_disconnected(&mut self, event: LinkEvent) {
         let Some(links) = self.links(&event) else { return };
         let connection = match event.way {
-            Way::Out => &mut links.out,
-            Way::In => &mut links.into,
+            Direction::Out => &mut links.out,
+            Direction::In => &mut links.into,
         };
         if *connection == Some(event.connection) {
             *connection = None;
@@ -285,7 +291,7 @@ impl Cluster {
 
     /// Returns the links of the event's peer, unless the event predates a restart.
     fn links(&mut self, event: &LinkEvent) -> Option<&mut PeerLinks> {
-        let current = event.life == self.hub.life;
+        let current = event.epoch == self.hub.epoch;
         self.peers.get_mut(&event.peer).filter(|_| current)
     }
 
@@ -293,13 +299,13 @@ impl Cluster {
     fn judge(&mut self, peer: NodeId) {
         let links = self.peers[&peer];
         let cut = {
-            let (me, faults) = (self.hub.name.node, self.hub.kept.faults.borrow());
+            let (me, faults) = (self.hub.name.node, self.hub.retained.faults.borrow());
             faults.is_cut(me, peer) || faults.is_cut(peer, me)
         };
         let up = links.out.is_some() && links.into.is_some() && !cut;
-        let mut told_up = self.hub.kept.told_up.borrow_mut();
-        let changed = if up { told_up.insert(peer) } else { told_up.remove(&peer) };
-        drop(told_up);
+        let mut reported_up = self.hub.retained.reported_up.borrow_mut();
+        let changed = if up { reported_up.insert(peer) } else { reported_up.remove(&peer) };
+        drop(reported_up);
         self.count_link(peer);
         if changed {
             let event = if up { PeerEvent::Up(peer) } else { PeerEvent::Down(peer) };
@@ -309,9 +315,9 @@ impl Cluster {
 
     /// Records a peer's link state in the counters. A removed peer has no link state.
     fn count_link(&self, peer: NodeId) {
-        let peers = self.hub.kept.peers.borrow();
+        let peers = self.hub.retained.peers.borrow();
         let is_wanted = peers.get(&peer).is_some_and(|peer| !peer.removed);
-        let is_up = self.hub.kept.told_up.borrow().contains(&peer);
+        let is_up = self.hub.retained.reported_up.borrow().contains(&peer);
         self.hub.counters.of(peer).set_linked(is_wanted.then_some(is_up));
     }
 }

@@ -322,7 +322,7 @@ pub struct PeerView {
 pub struct Counters {
     peers: RwLock<BTreeMap<NodeId, Arc<PeerCounters>>>,
     /// Shared counters for all nodes that are not peers.
-    nobody: Arc<PeerCounters>,
+    non_peers: Arc<PeerCounters>,
     inboxes: Vec<Name>,
 }
 
@@ -331,8 +331,8 @@ pub const NOBODY: NodeId = NodeId(0);
 
 impl Counters {
     pub(crate) fn new(peers: impl Iterator<Item = NodeId>, inboxes: &[Name]) -> Self {
-        let nobody = Arc::new(PeerCounters::new(inboxes));
-        let counters = Counters { peers: RwLock::default(), nobody, inboxes: inboxes.to_vec() };
+        let non_peers = Arc::new(PeerCounters::new(inboxes));
+        let counters = Counters { peers: RwLock::default(), non_peers, inboxes: inboxes.to_vec() };
         peers.for_each(|peer| counters.add(peer));
         counters
     }
@@ -346,13 +346,13 @@ impl Counters {
     /// Returns a peer's counters, or the counters of [`NOBODY`] for any other node.
     pub fn of(&self, node: NodeId) -> Arc<PeerCounters> {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
-        peers.get(&node).unwrap_or(&self.nobody).clone()
+        peers.get(&node).unwrap_or(&self.non_peers).clone()
     }
 
     /// Returns a snapshot of all counters, ordered by node.
     pub fn view(&self) -> Vec<PeerView> {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
-        let nobody = std::iter::once((&NOBODY, &self.nobody));
-        nobody.chain(&*peers).map(|(node, counters)| counters.view(*node)).collect()
+        let non_peers = std::iter::once((&NOBODY, &self.non_peers));
+        non_peers.chain(&*peers).map(|(node, counters)| counters.view(*node)).collect()
     }
 }

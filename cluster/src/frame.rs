@@ -190,7 +190,10 @@ impl fmt::Display for FrameError {
             }
             FrameError::Version(theirs) => {
                 let (oldest, newest) = (Protocol::OLDEST, Protocol::NEWEST);
-                write!(f, "protocol version {theirs} is outside the supported range {oldest} to {newest}")
+                write!(
+                    f,
+                    "protocol version {theirs} is outside the supported range {oldest} to {newest}"
+                )
             }
             FrameError::Unreadable(why) => write!(f, "an unreadable handshake: {why}"),
         }

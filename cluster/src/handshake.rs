@@ -219,13 +219,13 @@ pub enum Pinned {
 pub struct Pins {
     saved: BTreeMap<NodeId, Incarnation>,
     /// Pins that are not yet known to be durable.
-    asked: BTreeMap<NodeId, Incarnation>,
+    pending: BTreeMap<NodeId, Incarnation>,
 }
 
 impl Pins {
     /// Creates the set from the durable pins.
     pub fn new(saved: BTreeMap<NodeId, Incarnation>) -> Self {
-        Pins { saved, asked: BTreeMap::new() }
+        Pins { saved, pending: BTreeMap::new() }
     }
 
     /// Compares a member with its node's pin, and creates the pin if it is missing. `Err` holds the
@@ -234,13 +234,13 @@ impl Pins {
         if let Some(&saved) = self.saved.get(&member.node) {
             return if saved == member.incarnation { Ok(Pinned::Saved) } else { Err(saved) };
         }
-        let asked = *self.asked.entry(member.node).or_insert(member.incarnation);
-        if asked == member.incarnation { Ok(Pinned::Unsaved) } else { Err(asked) }
+        let pending = *self.pending.entry(member.node).or_insert(member.incarnation);
+        if pending == member.incarnation { Ok(Pinned::Unsaved) } else { Err(pending) }
     }
 
     /// Returns all pins to write to disk, including the durable ones.
     pub fn to_save(&self) -> Vec<Member> {
-        let all = self.saved.iter().chain(&self.asked);
+        let all = self.saved.iter().chain(&self.pending);
         all.map(|(&node, &incarnation)| Member { node, incarnation }).collect()
     }
 
@@ -249,7 +249,7 @@ impl Pins {
     pub fn on_saved(&mut self, members: Vec<Member>) -> Vec<Member> {
         let strange = |pins: &mut Pins, member: &Member| match pins.check(*member) {
             Ok(_) => {
-                pins.asked.remove(&member.node);
+                pins.pending.remove(&member.node);
                 pins.saved.insert(member.node, member.incarnation);
                 false
             }

@@ -28,20 +28,20 @@ use crate::{
     handshake::{Identity, Pinned, Pins, Refusal},
     inboxes::Inboxes,
     lineage,
-    messages::{LinkEvent, Message, Peer, TaskPanic, Way},
+    messages::{Direction, LinkEvent, Message, Peer, TaskPanic},
     queue::Queue,
 };
 
 /// State that survives an actor crash: durable and pending pins, the operator's faults, and the
 /// peer states reported to subscribers.
-pub(crate) struct LastingState {
+pub(crate) struct RetainedState {
     pub(crate) pins: RefCell<Pins>,
     pub(crate) copies: Copies,
     pub(crate) faults: RefCell<Faults>,
-    pub(crate) told_up: RefCell<BTreeSet<NodeId>>,
+    pub(crate) reported_up: RefCell<BTreeSet<NodeId>>,
     /// The other nodes.
     pub(crate) peers: RefCell<BTreeMap<NodeId, Peer>>,
-    pub(crate) life: Cell<u64>,
+    pub(crate) epoch: Cell<u64>,
 }
 
 /// An envelope delayed by fault injection.
@@ -52,7 +52,7 @@ pub(crate) enum Delayed {
 
 /// Accepted connections.
 #[derive(Default)]
-struct Guests {
+struct InboundConnections {
     /// Connections before their handshakes, oldest first.
     strangers: BTreeMap<u64, AbortHandle>,
     /// The one connection per peer that may deliver envelopes.
@@ -61,12 +61,12 @@ struct Guests {
 
 /// The state of one run of the actor. A crash discards it.
 pub(crate) struct Hub {
-    pub(crate) life: u64,
+    pub(crate) epoch: u64,
     pub(crate) name: Name,
     pub(crate) identity: Identity,
     pub(crate) encryption: Option<Encryption>,
     pub(crate) bounds: Bounds,
-    pub(crate) kept: Rc<LastingState>,
+    pub(crate) retained: Rc<RetainedState>,
     pub(crate) pins_changed: Notify,
     queues: RefCell<BTreeMap<NodeId, Rc<Queue>>>,
     pub(crate) delays: DelayLine<Delayed>,
@@ -75,7 +75,7 @@ pub(crate) struct Hub {
     inboxes: Inboxes,
     save_pins: Sender<Vec<Member>>,
     rng: RefCell<Rng>,
-    guests: RefCell<Guests>,
+    inbound: RefCell<InboundConnections>,
     connections: Cell<u64>,
     complaints: RefCell<Complaints>,
 }
@@ -83,7 +83,7 @@ pub(crate) struct Hub {
 impl Hub {
     #[expect(clippy::too_many_arguments, reason = "made in one place, from parts of one config")]
     pub(crate) fn new(
-        kept: Rc<LastingState>,
+        retained: Rc<RetainedState>,
         mailbox: Mailbox<Message>,
         identity: Identity,
         encryption: Option<Encryption>,
@@ -93,14 +93,14 @@ impl Hub {
         counters: Arc<Counters>,
         rng: Rng,
     ) -> Self {
-        kept.life.set(kept.life.get() + 1);
+        retained.epoch.set(retained.epoch.get() + 1);
         Hub {
-            life: kept.life.get(),
+            epoch: retained.epoch.get(),
             name: mailbox.name(),
             identity,
             encryption,
             bounds,
-            kept,
+            retained,
             pins_changed: Notify::new(),
             queues: RefCell::default(),
             delays: DelayLine::new(),
@@ -109,7 +109,7 @@ impl Hub {
             inboxes,
             save_pins,
             rng: RefCell::new(rng),
-            guests: RefCell::default(),
+            inbound: RefCell::default(),
             connections: Cell::new(0),
             complaints: RefCell::default(),
         }
@@ -188,7 +188,7 @@ impl Hub {
     }
 
     fn verdict(&self, from: NodeId, to: NodeId, class: Class) -> Verdict {
-        let faults = self.kept.faults.borrow();
+        let faults = self.retained.faults.borrow();
         if faults.is_none() {
             return Verdict::Once(Duration::ZERO);
         }
@@ -266,18 +266,18 @@ impl Hub {
         &self,
         judge: impl Fn(&mut Pins) -> Result<Pinned, Refusal>,
     ) -> Result<(), Refusal> {
-        let mut asked = false;
+        let mut save_requested = false;
         loop {
             // Subscribe before checking, so that no change is missed.
             let changed = self.pins_changed.notified();
-            let verdict = judge(&mut self.kept.pins.borrow_mut())?;
+            let verdict = judge(&mut self.retained.pins.borrow_mut())?;
             if verdict == Pinned::Saved {
                 return Ok(());
             }
-            if !asked {
+            if !save_requested {
                 // Each handshake requests its own save, because an earlier reply may be lost.
-                asked = true;
-                let wanted = self.kept.pins.borrow().to_save();
+                save_requested = true;
+                let wanted = self.retained.pins.borrow().to_save();
                 self.save_pins.send(self.name, wanted);
             }
             changed.await;
@@ -286,7 +286,7 @@ impl Hub {
 
     /// Returns whether this node is connected to a majority that excludes `node`.
     pub(crate) fn may_expel(&self, node: NodeId) -> bool {
-        let (peers, up) = (self.kept.peers.borrow(), self.kept.told_up.borrow());
+        let (peers, up) = (self.retained.peers.borrow(), self.retained.reported_up.borrow());
         let members = peers.values().filter(|peer| !peer.removed);
         let linked = members.clone().filter(|peer| peer.node != node && up.contains(&peer.node));
         lineage::may_expel(linked.count(), members.count() + 1)
@@ -297,7 +297,7 @@ impl Hub {
         loop {
             tokio::time::sleep(REPORT_INTERVAL).await;
             self.queues.borrow().values().for_each(|queue| queue.filled.notify_one());
-            self.kept.copies.save();
+            self.retained.copies.save();
         }
     }
 
@@ -311,13 +311,13 @@ impl Hub {
     /// Registers a connection with a pending handshake. Closes the oldest one if there are too
     /// many.
     pub(crate) fn admit(&self, connection: u64, task: AbortHandle) {
-        let mut guests = self.guests.borrow_mut();
-        guests.strangers.insert(connection, task);
-        if guests.strangers.len() > self.bounds.strangers_max
-            && let Some((_, oldest)) = guests.strangers.pop_first()
+        let mut inbound = self.inbound.borrow_mut();
+        inbound.strangers.insert(connection, task);
+        if inbound.strangers.len() > self.bounds.strangers_max
+            && let Some((_, oldest)) = inbound.strangers.pop_first()
         {
             oldest.abort();
-            drop(guests);
+            drop(inbound);
             let most = self.bounds.strangers_max;
             self.complain(NOBODY, format!("more than {most} connections wait for a handshake"));
         }
@@ -326,26 +326,26 @@ impl Hub {
     /// Replaces a peer's connection with one that completed its handshake. Returns false if the new
     /// one was just closed.
     pub(crate) fn accept_peer(&self, connection: u64, peer: NodeId) -> bool {
-        let mut guests = self.guests.borrow_mut();
-        let Some(task) = guests.strangers.remove(&connection) else { return false };
-        if let Some((_, former)) = guests.admitted.insert(peer, (connection, task)) {
+        let mut inbound = self.inbound.borrow_mut();
+        let Some(task) = inbound.strangers.remove(&connection) else { return false };
+        if let Some((_, former)) = inbound.admitted.insert(peer, (connection, task)) {
             former.abort();
         }
-        drop(guests);
+        drop(inbound);
         self.complaints.borrow_mut().forget(peer);
-        self.tell(Message::Connected, peer, Way::In, connection);
+        self.tell(Message::Connected, peer, Direction::In, connection);
         true
     }
 
     /// Unregisters a closed incoming connection.
     pub(crate) fn leave(&self, connection: u64, peer: Option<NodeId>) {
-        let mut guests = self.guests.borrow_mut();
-        guests.strangers.remove(&connection);
+        let mut inbound = self.inbound.borrow_mut();
+        inbound.strangers.remove(&connection);
         if let Some(peer) = peer {
-            if guests.admitted.get(&peer).is_some_and(|(admitted, _)| *admitted == connection) {
-                guests.admitted.remove(&peer);
+            if inbound.admitted.get(&peer).is_some_and(|(admitted, _)| *admitted == connection) {
+                inbound.admitted.remove(&peer);
             }
-            self.tell(Message::Disconnected, peer, Way::In, connection);
+            self.tell(Message::Disconnected, peer, Direction::In, connection);
         }
     }
 
@@ -355,10 +355,10 @@ impl Hub {
         &self,
         what: fn(LinkEvent) -> Message,
         peer: NodeId,
-        way: Way,
+        way: Direction,
         connection: u64,
     ) {
-        let event = LinkEvent { life: self.life, peer, way, connection };
+        let event = LinkEvent { epoch: self.epoch, peer, way, connection };
         self.mailbox.send(self.name, what(event));
     }
 
@@ -388,7 +388,7 @@ impl Hub {
             if let Some(Err(error)) = inner.join_next().await
                 && error.is_panic()
             {
-                let panic = TaskPanic { life: hub.life, text: error.to_string() };
+                let panic = TaskPanic { epoch: hub.epoch, text: error.to_string() };
                 hub.mailbox.send(hub.name, Message::TaskPanicked(panic));
             }
         });

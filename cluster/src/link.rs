@@ -25,7 +25,7 @@ use crate::{
     handshake::{Refusal, judge_welcome, outdated},
     hub::Hub,
     lineage::Mismatch,
-    messages::{Message, Way},
+    messages::{Direction, Message},
     queue::{Queue, WRITE_BYTES_MAX},
     stream::{self, Stream},
 };
@@ -109,12 +109,12 @@ pub(crate) async fn keep(hub: Rc<Hub>, peer: NodeId) {
                 tracing::info!(node = %hub.name.node, %peer, %protocol, "linked");
                 let (since, connection) = (Instant::now(), hub.next_connection());
                 queue.set_linked(Some(protocol));
-                hub.tell(Message::Connected, peer, Way::Out, connection);
+                hub.tell(Message::Connected, peer, Direction::Out, connection);
                 let end = write_all(&hub, queue, stream, protocol).await;
                 queue.set_linked(None);
-                hub.tell(Message::Disconnected, peer, Way::Out, connection);
+                hub.tell(Message::Disconnected, peer, Direction::Out, connection);
                 tracing::info!(node = %hub.name.node, %peer, "link lost: {end}");
-                if hub.kept.copies.is_one_sided(peer) && !queue.hang_up.get() {
+                if hub.retained.copies.is_one_sided(peer) && !queue.hang_up.get() {
                     queue.turn();
                 }
                 if since.elapsed() >= STEADY {
@@ -182,7 +182,7 @@ async fn dial(
     let (cluster_id, from) = (identity.cluster_id.clone(), identity.me);
     let mut out = Vec::new();
     let (founder, to, protocol) = (identity.founder, queue.peer, identity.protocol);
-    let history = hub.kept.copies.history();
+    let history = hub.retained.copies.history();
     frame::encode_hello(&Hello { cluster_id, from, founder, to, protocol, history }, &mut out);
     stream.io.write_all(&out).await?;
     stream.io.flush().await?;
@@ -204,10 +204,10 @@ async fn dial(
     let judge = |pins: &mut _| judge_welcome(identity, queue.peer, pins, &welcome);
     hub.pinned(judge).await.map_err(DialError::Refusal)?;
     if verdict == Some(true) {
-        hub.kept.copies.on_expelled(hub.name, outdated(to, from.node));
+        hub.retained.copies.on_expelled(hub.name, outdated(to, from.node));
     }
     let copy = |mismatch| DialError::Refusal(Refusal::Copy { at: from.node, from: to, mismatch });
-    hub.kept.copies.on_reached(welcome.from, welcome.history.as_ref()).map_err(copy)?;
+    hub.retained.copies.on_reached(welcome.from, welcome.history.as_ref()).map_err(copy)?;
     if verdict.is_some() {
         let refusal = Refusal::Copy { at: to, from: from.node, mismatch: Mismatch::Past };
         return Err(DialError::Refused(refusal.to_string()));
@@ -281,7 +281,7 @@ async fn write_all(hub: &Hub, queue: &Queue, stream: Stream, protocol: Protocol)
         if out.capacity() > 4 * WRITE_BYTES_MAX {
             out = Vec::new();
         }
-        let commits = hub.kept.copies.commits();
+        let commits = hub.retained.copies.commits();
         if commits > reported && protocol >= Protocol::LINEAGE {
             frame::encode_commits(commits, &mut out);
             reported = commits;

@@ -40,7 +40,7 @@ pub struct Peer {
 
 /// The direction of a connection's envelopes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum Direction {
     Out,
     In,
 }
@@ -49,9 +49,9 @@ pub(crate) enum Way {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkEvent {
     /// The run of the actor that spawned the reporting task. Events from earlier runs are ignored.
-    pub(crate) life: u64,
+    pub(crate) epoch: u64,
     pub(crate) peer: NodeId,
-    pub(crate) way: Way,
+    pub(crate) way: Direction,
     /// The connection number within that run.
     pub(crate) connection: u64,
 }
@@ -59,7 +59,7 @@ pub struct LinkEvent {
 /// A panic in one of the actor's tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskPanic {
-    pub(crate) life: u64,
+    pub(crate) epoch: u64,
     pub(crate) text: String,
 }
 
@@ -83,8 +83,8 @@ impl RuntimeMessage for Message {
 impl fmt::Display for LinkEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let arrow = match self.way {
-            Way::Out => "to",
-            Way::In => "from",
+            Direction::Out => "to",
+            Direction::In => "from",
         };
         write!(f, "{arrow} {}", self.peer)
     }

@@ -159,7 +159,7 @@ pub const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The journal actor's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Due {
+pub enum JournalTimer {
     /// Syncs a group's written block.
     Sync(GroupId),
     /// Retries a group's write that failed on a full disk.
@@ -172,7 +172,7 @@ pub enum Due {
 /// majority would block reads too: the leader would be suspected, and no promise could be written.
 pub const RESERVE_SEGMENTS: u64 = 8;
 /// Minimum interval between free space checks, except under heavy writes.
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One group's journal.
 struct Stream {
@@ -190,7 +190,7 @@ struct Stream {
     /// Whether appended records are still buffered because the disk was full.
     full: bool,
     /// Whether the last report to the watcher was that space is low.
-    told: bool,
+    reported_full: bool,
     /// A trim that is deferred until the buffered records are written.
     trim_below: Option<u64>,
 }
@@ -206,8 +206,8 @@ pub struct JournalActor {
     subscribers: JournalSubscribers,
     restarted: bool,
     /// Time of the last free space check. The next field holds the bytes committed by then.
-    looked: Option<Duration>,
-    looked_bytes: u64,
+    space_check: Option<Duration>,
+    space_check_bytes: u64,
 }
 
 impl JournalActor {
@@ -222,7 +222,7 @@ impl JournalActor {
         restarted: bool,
     ) -> Self {
         let streams = BTreeMap::new();
-        let (dir, looked_bytes) = (Box::new(dir), subscribers.bytes());
+        let (dir, space_check_bytes) = (Box::new(dir), subscribers.bytes());
         JournalActor {
             disk,
             home,
@@ -231,8 +231,8 @@ impl JournalActor {
             streams,
             subscribers,
             restarted,
-            looked: None,
-            looked_bytes,
+            space_check: None,
+            space_check_bytes,
         }
     }
 
@@ -247,7 +247,7 @@ impl JournalActor {
             // disk, which were never acknowledged.
             Self::settle(stream, &self.subscribers, ctx)?;
             self.streams.remove(&group);
-            ctx.cancel_timer(&Due::Again(group));
+            ctx.cancel_timer(&JournalTimer::Again(group));
         }
         let dir = (self.dir)(group);
         let extent = Extent::open(self.disk.clone(), &self.home, group, &dir);
@@ -268,7 +268,7 @@ impl JournalActor {
             records: 0,
             written: None,
             full: false,
-            told: false,
+            reported_full: false,
             trim_below: None,
         };
         self.streams.insert(group, stream);
@@ -293,7 +293,7 @@ impl JournalActor {
             tracing::warn!(actor = %ctx.name(), %group, waiting, "the disk is full and too many records wait: dropping them");
             stream.reply.send(ctx.name(), JournalEvent::Lost);
             self.streams.remove(&group);
-            ctx.cancel_timer(&Due::Again(group));
+            ctx.cancel_timer(&JournalTimer::Again(group));
             return Ok(());
         }
         stream.records += records.len() as u64;
@@ -313,7 +313,7 @@ impl JournalActor {
             if delay.is_zero() {
                 Self::sync(stream, &self.subscribers, ctx)?;
             } else {
-                ctx.set_timer(Due::Sync(*group), delay);
+                ctx.set_timer(JournalTimer::Sync(*group), delay);
             }
         }
         Ok(())
@@ -333,8 +333,8 @@ impl JournalActor {
                 if !was_full {
                     tracing::warn!(actor = %ctx.name(), group = %stream.group, "{error}");
                 }
-                (stream.full, stream.told) = (true, true);
-                ctx.set_timer(Due::Again(stream.group), FULL_PAUSE);
+                (stream.full, stream.reported_full) = (true, true);
+                ctx.set_timer(JournalTimer::Again(stream.group), FULL_PAUSE);
                 Self::tell(stream.group, subscribers, Room::Full, ctx.name());
                 return Ok(false);
             }
@@ -343,7 +343,7 @@ impl JournalActor {
         stream.full = false;
         if was_full {
             tracing::info!(actor = %ctx.name(), group = %stream.group, "disk space is available again");
-            ctx.cancel_timer(&Due::Again(stream.group));
+            ctx.cancel_timer(&JournalTimer::Again(stream.group));
         }
         subscribers.bytes.fetch_add(committed.bytes, Relaxed);
         subscribers.records.fetch_add(std::mem::take(&mut stream.records), Relaxed);
@@ -352,41 +352,42 @@ impl JournalActor {
     }
 
     /// Checks the free space if a check is due, and notifies the watchers.
-    fn look(&mut self, ctx: &mut Context<Self>) -> Result<(), String> {
+    fn check_free_space(&mut self, ctx: &mut Context<Self>) -> Result<(), String> {
         let (now, bytes) = (ctx.node().uptime(), self.subscribers.bytes());
         let reserve = RESERVE_SEGMENTS * self.options.segment_bytes;
-        let written = bytes - self.looked_bytes;
-        let is_time = self.looked.is_none_or(|looked| now - looked >= LOOK_PAUSE);
-        let told = self.streams.values().any(|stream| stream.told);
-        if !(is_time && (written > 0 || told) || written >= reserve / 8) {
+        let written = bytes - self.space_check_bytes;
+        let is_time =
+            self.space_check.is_none_or(|space_check| now - space_check >= SPACE_CHECK_INTERVAL);
+        let reported_full = self.streams.values().any(|stream| stream.reported_full);
+        if !(is_time && (written > 0 || reported_full) || written >= reserve / 8) {
             // A watcher notified of a full disk must also be notified when space is available.
-            if told && !ctx.timer_is_set(&Due::Look) {
-                ctx.set_timer(Due::Look, LOOK_PAUSE);
+            if reported_full && !ctx.timer_is_set(&JournalTimer::Look) {
+                ctx.set_timer(JournalTimer::Look, SPACE_CHECK_INTERVAL);
             }
             return Ok(());
         }
-        (self.looked, self.looked_bytes) = (Some(now), bytes);
+        (self.space_check, self.space_check_bytes) = (Some(now), bytes);
         let mut short = false;
         for (group, stream) in &mut self.streams {
             // The journal's directory exists only after the first commit.
-            if stream.reported > 0 || stream.told {
+            if stream.reported > 0 || stream.reported_full {
                 let free = self.disk.available_bytes(&(self.dir)(*group));
                 let is_short = free.map_err(|error| error.to_string())? < reserve;
                 let should = is_short || stream.full;
                 match should {
                     // This repeats, since the watcher may have restarted.
                     true => Self::tell(*group, &self.subscribers, Room::Full, ctx.name()),
-                    false if stream.told => {
+                    false if stream.reported_full => {
                         Self::tell(*group, &self.subscribers, Room::Free, ctx.name());
                     }
                     false => {}
                 }
-                stream.told = should;
+                stream.reported_full = should;
             }
-            short |= stream.told;
+            short |= stream.reported_full;
         }
         if short {
-            ctx.set_timer(Due::Look, LOOK_PAUSE);
+            ctx.set_timer(JournalTimer::Look, SPACE_CHECK_INTERVAL);
         }
         Ok(())
     }
@@ -407,7 +408,7 @@ impl JournalActor {
             stream.journal.sync().map_err(|error| unsynced(&error))?;
             let took = ctx.node().uptime() - begun;
             if let Some(extent) = stream.journal.extent() {
-                stream.extent.say(extent).map_err(|error| error.to_string())?;
+                stream.extent.record_range(extent).map_err(|error| error.to_string())?;
             }
             subscribers.synced(took);
             subscribers.count_commits(stream.group, &stream.journal);
@@ -458,7 +459,7 @@ impl JournalActor {
         if let (Some((_, last)), Some(first)) =
             (stream.journal.extent(), stream.journal.first_after_trim(through))
         {
-            stream.extent.say((first, last)).map_err(|error| error.to_string())?;
+            stream.extent.record_range((first, last)).map_err(|error| error.to_string())?;
         }
         let trimmed = stream.journal.trim(through);
         trimmed.map(drop).map_err(|error| error.to_string())
@@ -484,7 +485,7 @@ pub(crate) fn or_fatal<R: Actor>(result: Result<(), String>, ctx: &Context<R>) {
 
 impl Actor for JournalActor {
     type Message = JournalMessage;
-    type Timer = Due;
+    type Timer = JournalTimer;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
         if self.restarted {
@@ -525,28 +526,30 @@ impl Actor for JournalActor {
     fn flush(&mut self, ctx: &mut Context<Self>) {
         let written = self.write(ctx);
         or_fatal(written, ctx);
-        let looked = self.look(ctx);
-        or_fatal(looked, ctx);
+        let space_check = self.check_free_space(ctx);
+        or_fatal(space_check, ctx);
     }
 
-    fn on_timer(&mut self, due: Due, ctx: &mut Context<Self>) {
+    fn on_timer(&mut self, due: JournalTimer, ctx: &mut Context<Self>) {
         let done = match due {
-            Due::Sync(group) | Due::Again(group) => match self.streams.get_mut(&group) {
-                Some(stream) if due == Due::Sync(group) => {
-                    Self::sync(stream, &self.subscribers, ctx)
+            JournalTimer::Sync(group) | JournalTimer::Again(group) => {
+                match self.streams.get_mut(&group) {
+                    Some(stream) if due == JournalTimer::Sync(group) => {
+                        Self::sync(stream, &self.subscribers, ctx)
+                    }
+                    Some(stream) if stream.written.is_none() => {
+                        Self::settle(stream, &self.subscribers, ctx).map(drop)
+                    }
+                    _ => Ok(()),
                 }
-                Some(stream) if stream.written.is_none() => {
-                    Self::settle(stream, &self.subscribers, ctx).map(drop)
-                }
-                _ => Ok(()),
-            },
-            Due::Look => Ok(()),
+            }
+            JournalTimer::Look => Ok(()),
         };
         or_fatal(done, ctx);
         // Appends that arrived during the sync form the next commit.
         let written = self.write(ctx);
         or_fatal(written, ctx);
-        let looked = self.look(ctx);
-        or_fatal(looked, ctx);
+        let space_check = self.check_free_space(ctx);
+        or_fatal(space_check, ctx);
     }
 }

@@ -66,7 +66,7 @@ pub(crate) struct Extent {
     home: PathBuf,
     group: GroupId,
     /// `None` until the extent file exists.
-    said: Option<Segments>,
+    recorded: Option<Segments>,
 }
 
 impl Extent {
@@ -86,9 +86,9 @@ impl Extent {
         disk.sync_dir(home)?;
         let names = disk.list(home)?;
         let of_group = names.iter().filter_map(|name| parse(name)).filter(|(of, _)| *of == group);
-        let said = of_group.map(|(_, segments)| segments).max();
-        check(disk.as_ref(), dir, said.unwrap_or_default())?;
-        Ok(Extent { disk, home: home.into(), group, said })
+        let recorded = of_group.map(|(_, segments)| segments).max();
+        check(disk.as_ref(), dir, recorded.unwrap_or_default())?;
+        Ok(Extent { disk, home: home.into(), group, recorded })
     }
 
     /// Creates the extent file if it does not exist.
@@ -96,12 +96,12 @@ impl Extent {
     /// # Errors
     /// Returns disk errors. If the disk is full, nothing has changed.
     pub(crate) fn begin(&mut self) -> Result<(), DiskError> {
-        if self.said.is_none() {
+        if self.recorded.is_none() {
             let mut file = self.disk.create_temp(&self.home)?;
             file.sync_data()?;
             file.persist(&self.home.join(name_of(self.group, (0, 0))))?;
             self.disk.sync_dir(&self.home)?;
-            self.said = Some((0, 0));
+            self.recorded = Some((0, 0));
         }
         Ok(())
     }
@@ -110,12 +110,12 @@ impl Extent {
     ///
     /// # Errors
     /// Returns disk errors. The journal must not be used afterwards.
-    pub(crate) fn say(&mut self, segments: Segments) -> Result<(), DiskError> {
-        if let Some(former) = self.said.filter(|former| *former != segments) {
+    pub(crate) fn record_range(&mut self, segments: Segments) -> Result<(), DiskError> {
+        if let Some(former) = self.recorded.filter(|former| *former != segments) {
             let path = |segments| self.home.join(name_of(self.group, segments));
             self.disk.rename(&path(former), &path(segments))?;
             self.disk.sync_dir(&self.home)?;
-            self.said = Some(segments);
+            self.recorded = Some(segments);
         }
         Ok(())
     }

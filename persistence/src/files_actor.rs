@@ -18,7 +18,7 @@ use crate::{
     actor::{JournalSubscribers, or_fatal},
     disk::{Disk, DiskError},
     files::{Cursor, FileError, Sink, Stamp, dir_of, stamp},
-    images::{self, Image, Saving},
+    images::{self, CheckpointWriter, Image},
     layout::Numbered,
     messages::{FileEvent, FilesMessage, Reader, Writer},
     scrub::Scrub,
@@ -50,7 +50,7 @@ enum Work {
         sink: Option<Sink>,
         writer: Writer,
     },
-    Checkpoint(Box<Saving>),
+    Checkpoint(Box<CheckpointWriter>),
     Read {
         /// The image being read, or `None` for the requested file itself.
         image: Option<Image>,
@@ -102,7 +102,7 @@ pub struct FilesActor {
 
 /// The files actor's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Due {
+pub enum FilesTimer {
     /// The next step of a long request.
     Step,
     /// The next step of the scrub.
@@ -131,7 +131,7 @@ impl FilesActor {
 
     fn wake_for_scrub(&self, ctx: &mut Context<Self>) {
         if let Some(scrub) = &self.scrub {
-            ctx.set_timer(Due::Scrub, scrub.pause);
+            ctx.set_timer(FilesTimer::Scrub, scrub.pause);
         }
     }
 
@@ -161,7 +161,7 @@ impl FilesActor {
     }
 
     fn go_on(&self, ctx: &mut Context<Self>) {
-        if !self.jobs.is_empty() && !ctx.timer_is_set(&Due::Step) {
+        if !self.jobs.is_empty() && !ctx.timer_is_set(&FilesTimer::Step) {
             // Pause only for background jobs. All other jobs have a waiting requester.
             let only_saves = self.jobs.iter().all(|job| {
                 matches!(job.work, Work::Save { .. } | Work::Checkpoint(_) | Work::Sweep)
@@ -172,7 +172,7 @@ impl FilesActor {
                 // Continue after the queued messages. Even the shortest timer takes at least a
                 // millisecond.
                 Duration::ZERO => ctx.request_flush(),
-                pause => ctx.set_timer(Due::Step, pause),
+                pause => ctx.set_timer(FilesTimer::Step, pause),
             }
         }
     }
@@ -305,7 +305,7 @@ impl FilesActor {
             Work::Checkpoint(saving) => Some(saving.as_ref()),
             _ => None,
         });
-        saving.flat_map(Saving::names).collect()
+        saving.flat_map(CheckpointWriter::names).collect()
     }
 
     fn read(
@@ -603,7 +603,7 @@ impl FilesActor {
 
 impl Actor for FilesActor {
     type Message = FilesMessage;
-    type Timer = Due;
+    type Timer = FilesTimer;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
         self.wake_for_scrub(ctx);
@@ -620,7 +620,7 @@ impl Actor for FilesActor {
                 self.begin(Job { path, id, reply, work }, ctx)
             }
             FilesMessage::Checkpoint { path, id, kept, fresh, writer, reply } => {
-                let saving = Saving::new(path.clone(), kept, fresh, writer);
+                let saving = CheckpointWriter::new(path.clone(), kept, fresh, writer);
                 let work = Work::Checkpoint(Box::new(saving));
                 self.begin(Job { path, id, reply, work }, ctx)
             }
@@ -630,7 +630,7 @@ impl Actor for FilesActor {
             }
             FilesMessage::Hurry { path } => {
                 if self.jobs.iter().any(|job| job.path == path) && self.awaited.insert(path) {
-                    ctx.cancel_timer(&Due::Step);
+                    ctx.cancel_timer(&FilesTimer::Step);
                     self.go_on(ctx);
                 }
                 Ok(())
@@ -692,8 +692,8 @@ impl Actor for FilesActor {
         or_fatal(done.map_err(|error| error.to_string()), ctx);
     }
 
-    fn on_timer(&mut self, due: Due, ctx: &mut Context<Self>) {
-        if due == Due::Scrub {
+    fn on_timer(&mut self, due: FilesTimer, ctx: &mut Context<Self>) {
+        if due == FilesTimer::Scrub {
             if let Some(scrub) = &mut self.scrub
                 && let Some(damage) = scrub.step(self.disk.as_ref(), self.step_bytes)
             {

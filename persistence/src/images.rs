@@ -173,7 +173,7 @@ struct Open {
 }
 
 /// A checkpoint that is being written: first the images that are new, then the manifest.
-pub(crate) struct Saving {
+pub(crate) struct CheckpointWriter {
     /// The manifest.
     path: PathBuf,
     /// Existing images: reused from the previous manifest, or already written.
@@ -188,7 +188,7 @@ pub(crate) struct Saving {
     any: bool,
 }
 
-impl Saving {
+impl CheckpointWriter {
     pub(crate) fn new(
         path: PathBuf,
         kept: Vec<Image>,
@@ -196,7 +196,7 @@ impl Saving {
         rest: Writer,
     ) -> Self {
         let (fresh, rest) = (fresh.into(), Some(rest));
-        Saving { path, images: kept, fresh, rest, open: None, bytes: 0, any: false }
+        CheckpointWriter { path, images: kept, fresh, rest, open: None, bytes: 0, any: false }
     }
 
     /// Returns the images that the manifest will reference.

@@ -150,7 +150,10 @@ fn directory(
             // The lock file is empty, and segments were read with their journal.
         } else if name == "members" {
             if let Err(error) = read_atomic(disk, &path) {
-                found.note(&path, &format!("{error}; the node learns the members again from its peers"));
+                found.note(
+                    &path,
+                    &format!("{error}; the node learns the members again from its peers"),
+                );
             }
         } else if let Some((group, segments)) = extent::parse(&name) {
             let missing = extent::check(disk, &DataDir::journal_in(dir, group.0), segments);

@@ -56,7 +56,7 @@ use bytes::Bytes;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use crate::disk::{Disk, DiskError, DiskFile};
-pub use look::{Looked, Torn, commits, look};
+pub use look::{JournalSummary, Torn, commits, look};
 use segment::{BadHeader, BlockScan, FRAME_BYTES, HEADER_BYTES, SegmentHeader};
 
 /// Blocks above this size count as large.
@@ -188,7 +188,7 @@ fn write_zeros(file: &mut dyn DiskFile, from: usize, to: usize) -> Result<(), Di
 }
 
 /// The result of scanning a segment.
-struct Scanned {
+struct SegmentScan {
     segment: Segment,
     sequence_next: u64,
     /// Where the last good block ends.
@@ -209,7 +209,7 @@ fn scan(
     first_sequence: u64,
     below: Option<u64>,
     mut records: Option<&mut Vec<Bytes>>,
-) -> Result<Scanned, JournalError> {
+) -> Result<SegmentScan, JournalError> {
     let corrupt = |offset: usize, what| JournalError::Corrupt {
         file: file.to_path_buf(),
         offset: offset as u64,
@@ -261,7 +261,7 @@ fn scan(
     };
     let live = (offset - HEADER_BYTES) as u64;
     let segment = Segment { first_sequence, len: content.len() as u64, live, mark: mark_max };
-    Ok(Scanned { segment, sequence_next: sequence, end: offset as u64, torn })
+    Ok(SegmentScan { segment, sequence_next: sequence, end: offset as u64, torn })
 }
 
 /// Verifies a closed segment whose successor starts with block `below`.
@@ -353,7 +353,12 @@ impl Journal {
     /// Makes the last segment durable as it was read, without its torn tail. This requires a
     /// rewrite: data that a previous process failed to sync may be readable but not on disk, and
     /// another sync would skip it (DISK-4).
-    fn settle(&mut self, file: &Path, scanned: &Scanned, read: &[u8]) -> Result<(), JournalError> {
+    fn settle(
+        &mut self,
+        file: &Path,
+        scanned: &SegmentScan,
+        read: &[u8],
+    ) -> Result<(), JournalError> {
         let mut handle = self.disk.open_existing(file)?;
         if scanned.torn {
             tracing::warn!(
@@ -642,14 +647,14 @@ impl Journal {
         self.counts.writes += 1;
         self.counts.bytes_written += bytes as u64;
         if let Err(error) = current.file.write_at(current.end as u64, block) {
-            return Err(self.give_way(error));
+            return Err(self.on_write_error(error));
         }
         Ok(bytes)
     }
 
     /// Handles a failed block write. A full disk is recoverable once the block's range is restored
     /// (JOURNAL-3). Any other error poisons the journal.
-    fn give_way(&mut self, error: DiskError) -> JournalError {
+    fn on_write_error(&mut self, error: DiskError) -> JournalError {
         let Some(current) = self.current.as_mut().filter(|_| error.is_full()) else {
             return self.poisoned_by(error);
         };

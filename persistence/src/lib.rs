@@ -48,14 +48,14 @@ pub mod sim;
 mod simulated_full_disk;
 
 pub use actor::{
-    Due, JournalActor, JournalSubscribers, RESERVE_SEGMENTS, SyncTimes, WAITING_BYTES_MAX,
+    JournalActor, JournalSubscribers, JournalTimer, RESERVE_SEGMENTS, SyncTimes, WAITING_BYTES_MAX,
 };
 pub use disk::{DirLock, Disk, DiskError, DiskFile, Kind, remove_leftovers};
 pub use files::{
     AtomicReader, Cursor, FileError, Sink, Stamp, read_atomic, remove_atomic, stamp, write_atomic,
     write_atomic_with,
 };
-pub use files_actor::{Due as FilesDue, FilesActor, SAVE_PAUSE, STEP_BYTES};
+pub use files_actor::{FilesActor, FilesTimer, SAVE_PAUSE, STEP_BYTES};
 pub use images::{CHECKPOINT_FORMAT, Head, Image, manifest_head};
 pub use inspect::{Inspection, Peek, inspect, peek};
 pub use journal::{Committed, Journal, JournalError, JournalOptions, JournalStats};

@@ -54,7 +54,11 @@ fn free(file: File) {
 pub struct RealDisk;
 
 /// Adds the operation and the path to an I/O error.
-fn told<T>(doing: &'static str, path: &Path, result: io::Result<T>) -> Result<T, DiskError> {
+fn with_context<T>(
+    doing: &'static str,
+    path: &Path,
+    result: io::Result<T>,
+) -> Result<T, DiskError> {
     result.map_err(|error| DiskError::of(doing, path, &error))
 }
 
@@ -70,13 +74,13 @@ fn opening<T>(
     open: impl Fn() -> io::Result<T>,
 ) -> Result<T, DiskError> {
     for _ in 0..TRIES {
-        match told(doing, path, open()) {
+        match with_context(doing, path, open()) {
             #[expect(clippy::disallowed_methods, reason = "its thread has nothing else to do")]
             Err(error) if error.is_passing() => thread::sleep(PAUSE),
             opened => return opened,
         }
     }
-    told(doing, path, open())
+    with_context(doing, path, open())
 }
 
 /// The directory that holds `path`; `.` for a bare name.
@@ -97,7 +101,7 @@ impl Disk for RealDisk {
         }
         match fs::create_dir(dir) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
-            made => told("create directory", dir, made)?,
+            made => with_context("create directory", dir, made)?,
         }
         self.sync_dir(parent(dir))
     }
@@ -105,7 +109,7 @@ impl Disk for RealDisk {
     fn list(&self, dir: &Path) -> Result<Vec<String>, DiskError> {
         let mut names = Vec::new();
         for entry in opening("list", dir, || fs::read_dir(dir))? {
-            let entry = told("list", dir, entry)?;
+            let entry = with_context("list", dir, entry)?;
             names.push(entry.file_name().to_string_lossy().into_owned());
         }
         names.sort();
@@ -127,11 +131,11 @@ impl Disk for RealDisk {
 
     fn read_at(&self, path: &Path, offset: u64, bytes_max: usize) -> Result<Vec<u8>, DiskError> {
         let mut file = opening("read", path, || File::open(path))?;
-        let length = told("look at", path, file.metadata())?.len().saturating_sub(offset);
+        let length = with_context("look at", path, file.metadata())?.len().saturating_sub(offset);
         // Preallocate the known size, because a growing buffer would need many reads.
         let mut bytes = Vec::with_capacity(length.min(bytes_max as u64) as usize);
-        told("read", path, file.seek(SeekFrom::Start(offset)))?;
-        told("read", path, file.take(bytes_max as u64).read_to_end(&mut bytes))?;
+        with_context("read", path, file.seek(SeekFrom::Start(offset)))?;
+        with_context("read", path, file.take(bytes_max as u64).read_to_end(&mut bytes))?;
         Ok(bytes)
     }
 
@@ -146,14 +150,14 @@ impl Disk for RealDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
-        told("rename", from, fs::rename(from, to))
+        with_context("rename", from, fs::rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> Result<(), DiskError> {
         // Keep a large file open, so that unlinking does not free its blocks yet.
         let large = OpenOptions::new().write(true).open(path).ok();
         let large = large.filter(|file| file.metadata().is_ok_and(|m| m.len() > STEP_BYTES));
-        told("remove", path, fs::remove_file(path))?;
+        with_context("remove", path, fs::remove_file(path))?;
         if let Some(file) = large {
             free_slowly(file);
         }
@@ -162,20 +166,20 @@ impl Disk for RealDisk {
 
     fn sync_dir(&self, dir: &Path) -> Result<(), DiskError> {
         let opened = opening("open", dir, || File::open(dir))?;
-        told("sync directory", dir, opened.sync_all())
+        with_context("sync directory", dir, opened.sync_all())
     }
 
     fn available_bytes(&self, dir: &Path) -> Result<u64, DiskError> {
-        told("query the free space of", dir, fs4::available_space(dir))
+        with_context("query the free space of", dir, fs4::available_space(dir))
     }
 
     fn lock(&self, dir: &Path) -> Result<DirLock, DiskError> {
         let path = dir.join(LOCK_FILE);
         let mut options = OpenOptions::new();
         let opened = options.create(true).truncate(false).write(true).open(&path);
-        let file = told("open", &path, opened)?;
+        let file = with_context("open", &path, opened)?;
         // Use the qualified name, because the standard library has methods of the same name.
-        match told("lock", &path, FileExt::try_lock_exclusive(&file))? {
+        match with_context("lock", &path, FileExt::try_lock_exclusive(&file))? {
             true => Ok(DirLock::new(Box::new(file))),
             false => Err(DiskError::InUse { path: dir.to_path_buf() }),
         }
@@ -194,8 +198,8 @@ struct NamedFile {
 struct TempFile(NamedTempFile);
 
 fn write_all_at(mut file: &File, path: &Path, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-    told("write", path, file.seek(SeekFrom::Start(offset)))?;
-    told("write", path, file.write_all(bytes))
+    with_context("write", path, file.seek(SeekFrom::Start(offset)))?;
+    with_context("write", path, file.write_all(bytes))
 }
 
 impl DiskFile for NamedFile {
@@ -212,18 +216,18 @@ impl DiskFile for NamedFile {
 
     fn sync_data(&mut self) -> Result<(), DiskError> {
         let synced = if self.cut { self.file.sync_all() } else { self.file.sync_data() };
-        told("sync", &self.path, synced)?;
+        with_context("sync", &self.path, synced)?;
         self.cut = false;
         Ok(())
     }
 
     fn truncate(&mut self, len: u64) -> Result<(), DiskError> {
         self.cut = true;
-        told("truncate", &self.path, self.file.set_len(len))
+        with_context("truncate", &self.path, self.file.set_len(len))
     }
 
     fn len(&self) -> Result<u64, DiskError> {
-        Ok(told("look at", &self.path, self.file.metadata())?.len())
+        Ok(with_context("look at", &self.path, self.file.metadata())?.len())
     }
 
     fn persist(self: Box<Self>, target: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
@@ -239,20 +243,20 @@ impl DiskFile for TempFile {
 
     fn sync_data(&mut self) -> Result<(), DiskError> {
         // Sync the metadata too, which includes the new file's length and blocks.
-        told("sync", self.0.path(), self.0.as_file().sync_all())
+        with_context("sync", self.0.path(), self.0.as_file().sync_all())
     }
 
     fn truncate(&mut self, len: u64) -> Result<(), DiskError> {
-        told("truncate", self.0.path(), self.0.as_file().set_len(len))
+        with_context("truncate", self.0.path(), self.0.as_file().set_len(len))
     }
 
     fn len(&self) -> Result<u64, DiskError> {
-        Ok(told("look at", self.0.path(), self.0.as_file().metadata())?.len())
+        Ok(with_context("look at", self.0.path(), self.0.as_file().metadata())?.len())
     }
 
     fn persist(self: Box<Self>, target: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
         let file = self.0.persist(target).map_err(|failed| failed.error);
-        let file = told("rename a temporary file to", target, file)?;
+        let file = with_context("rename a temporary file to", target, file)?;
         Ok(Box::new(NamedFile { file, path: target.to_path_buf(), cut: false }))
     }
 }

@@ -65,7 +65,7 @@ struct State {
     rng: ChaCha8Rng,
     power: Power,
     /// Incremented on every crash, which invalidates earlier handles and locks.
-    life: u64,
+    epoch: u64,
     crash_in: Option<u64>,
     on_stop: Option<Arc<dyn Fn() + Send + Sync>>,
     fail_in: Option<(u64, io::ErrorKind)>,
@@ -136,8 +136,8 @@ fn fault(doing: &'static str, path: &Path, kind: io::ErrorKind) -> DiskError {
 
 impl State {
     /// Counts one operation. Fails if the disk is down or an injected fault triggers.
-    fn operate(&mut self, doing: &'static str, path: &Path, life: u64) -> Result<(), DiskError> {
-        if self.power != Power::Running || life != self.life {
+    fn operate(&mut self, doing: &'static str, path: &Path, epoch: u64) -> Result<(), DiskError> {
+        if self.power != Power::Running || epoch != self.epoch {
             return Err(DiskError::Crashed);
         }
         if self.crash_in == Some(0) {
@@ -232,7 +232,7 @@ impl SimDisk {
         SimDisk::with(State {
             rng: ChaCha8Rng::seed_from_u64(seed),
             power: Power::Running,
-            life: 0,
+            epoch: 0,
             crash_in: None,
             on_stop: None,
             fail_in: None,
@@ -265,8 +265,8 @@ impl SimDisk {
     /// Starts an operation in the current epoch.
     fn begin(&self, doing: &'static str, path: &Path) -> Result<MutexGuard<'_, State>, DiskError> {
         let mut state = self.state();
-        let life = state.life;
-        state.operate(doing, path, life)?;
+        let epoch = state.epoch;
+        state.operate(doing, path, epoch)?;
         Ok(state)
     }
 
@@ -276,7 +276,7 @@ impl SimDisk {
         let mut state = self.state().clone();
         state.on_stop = None;
         state.locks.clear();
-        state.life += 1;
+        state.epoch += 1;
         state.inodes.values_mut().for_each(|inode| inode.handles = 0);
         SimDisk::with(state)
     }
@@ -300,7 +300,7 @@ impl SimDisk {
     pub fn kill(&self) {
         let mut state = self.state();
         state.locks.clear();
-        state.life += 1;
+        state.epoch += 1;
         state.inodes.values_mut().for_each(|inode| inode.handles = 0);
         if state.power == Power::Stopped {
             state.power = Power::Running;
@@ -510,8 +510,8 @@ impl Disk for SimDisk {
         state.inodes.insert(inode, Inode { handles: 1, ..Inode::default() });
         let path = dir.join(&name);
         state.rename("create a file in", dir, NameChange::Create { name, inode })?;
-        let life = state.life;
-        Ok(Box::new(SimFile { disk: self.clone(), life, inode, path, temporary: true }))
+        let epoch = state.epoch;
+        Ok(Box::new(SimFile { disk: self.clone(), epoch, inode, path, temporary: true }))
     }
 
     fn open_existing(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
@@ -519,8 +519,8 @@ impl Disk for SimDisk {
         let inode = state.find("open", path)?;
         state.writable("open", path)?;
         state.inode(inode).handles += 1;
-        let (life, path) = (state.life, path.to_path_buf());
-        Ok(Box::new(SimFile { disk: self.clone(), life, inode, path, temporary: false }))
+        let (epoch, path) = (state.epoch, path.to_path_buf());
+        Ok(Box::new(SimFile { disk: self.clone(), epoch, inode, path, temporary: false }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
@@ -574,8 +574,8 @@ impl Disk for SimDisk {
         if !state.locks.insert(dir.to_path_buf()) {
             return Err(DiskError::InUse { path: dir.to_path_buf() });
         }
-        let (disk, life, dir) = (self.clone(), state.life, dir.to_path_buf());
-        Ok(DirLock::new(Box::new(SimLock { disk, life, dir })))
+        let (disk, epoch, dir) = (self.clone(), state.epoch, dir.to_path_buf());
+        Ok(DirLock::new(Box::new(SimLock { disk, epoch, dir })))
     }
 
     fn sync_delay(&self) -> Duration {
@@ -590,14 +590,14 @@ impl Disk for SimDisk {
 /// A guard for a locked directory. A guard from an earlier epoch has no effect.
 struct SimLock {
     disk: SimDisk,
-    life: u64,
+    epoch: u64,
     dir: PathBuf,
 }
 
 impl Drop for SimLock {
     fn drop(&mut self) {
         let mut state = self.disk.state();
-        if state.life == self.life {
+        if state.epoch == self.epoch {
             state.locks.remove(&self.dir);
         }
     }
@@ -606,7 +606,7 @@ impl Drop for SimLock {
 /// An open file, valid for one epoch.
 struct SimFile {
     disk: SimDisk,
-    life: u64,
+    epoch: u64,
     inode: u64,
     path: PathBuf,
     temporary: bool,
@@ -615,7 +615,7 @@ struct SimFile {
 impl SimFile {
     fn begin(&self, doing: &'static str) -> Result<MutexGuard<'_, State>, DiskError> {
         let mut state = self.disk.state();
-        state.operate(doing, &self.path, self.life)?;
+        state.operate(doing, &self.path, self.epoch)?;
         Ok(state)
     }
 }
@@ -693,7 +693,7 @@ impl DiskFile for SimFile {
 impl Drop for SimFile {
     fn drop(&mut self) {
         let mut state = self.disk.state();
-        if state.life != self.life {
+        if state.epoch != self.epoch {
             return;
         }
         state.inode(self.inode).handles -= 1;

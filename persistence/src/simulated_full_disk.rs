@@ -48,7 +48,7 @@ impl SwitchableDisk {
     }
 
     fn file(&self, path: &Path, file: Box<dyn DiskFile>) -> Box<dyn DiskFile> {
-        Box::new(BrimFile { path: path.into(), file, full_disk: self.full_disk.clone() })
+        Box::new(SwitchableFile { path: path.into(), file, full_disk: self.full_disk.clone() })
     }
 }
 
@@ -113,13 +113,13 @@ impl Disk for SwitchableDisk {
     }
 }
 
-struct BrimFile {
+struct SwitchableFile {
     path: Box<Path>,
     file: Box<dyn DiskFile>,
     full_disk: FullDiskSwitch,
 }
 
-impl DiskFile for BrimFile {
+impl DiskFile for SwitchableFile {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         if self.full_disk.is_full() && offset + bytes.len() as u64 > self.file.len()? {
             self.full_disk.check(&self.path)?;
@@ -143,8 +143,8 @@ impl DiskFile for BrimFile {
     }
 
     fn persist(self: Box<Self>, target: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
-        let BrimFile { file, full_disk, .. } = *self;
-        Ok(Box::new(BrimFile { path: target.into(), file: file.persist(target)?, full_disk }))
+        let SwitchableFile { file, full_disk, .. } = *self;
+        Ok(Box::new(SwitchableFile { path: target.into(), file: file.persist(target)?, full_disk }))
     }
 }
 

@@ -17,7 +17,7 @@ pub const PIECE_BYTES: u32 = 256 * 1024;
 /// Maximum number of pull requests served concurrently. Senders retry the excess.
 pub(crate) const PULLS_MAX: usize = 256;
 /// Timer rounds without progress before a non-leader's migrator acts.
-const PATIENCE: u32 = 3;
+const IDLE_ROUNDS_MAX: u32 = 3;
 /// Delay before retrying a source group that had no piece ready.
 pub(crate) const SOON: Duration = Duration::from_millis(10);
 
@@ -98,7 +98,7 @@ pub(crate) struct Transfer {
     /// The start of the next piece, if there is one.
     pub(crate) next: Option<Cursor>,
     /// The id of the pending pull request.
-    pub(crate) asked: Option<u64>,
+    pub(crate) pending: Option<u64>,
     /// Whether the transfer is waiting for a retry.
     pub(crate) pausing: bool,
     /// Number of pieces submitted but not yet applied.
@@ -111,7 +111,7 @@ pub(crate) struct Transfer {
 
 /// A shard that was deferred because its source group had no piece ready.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Passed {
+pub(crate) struct Deferral {
     /// Number of deferrals.
     pub(crate) times: u32,
     /// The source node to try next, if any node has replied.
@@ -159,7 +159,7 @@ pub struct Migrator {
     pub(crate) leader: Option<NodeId>,
     pub(crate) view: View,
     /// `Some` while a view query is pending; `Some(true)` if another must follow it.
-    pub(crate) looking: Option<bool>,
+    pub(crate) view_query: Option<bool>,
     /// The next configuration, once it is known.
     pub(crate) next: Option<Arc<Configuration>>,
     /// The configuration number whose successor was requested from `master`.
@@ -167,9 +167,9 @@ pub struct Migrator {
     pub(crate) master: usize,
     pub(crate) transfers: BTreeMap<ShardId, Transfer>,
     /// Size of the last transferred shard in bytes, used as an estimate for other shards.
-    pub(crate) usual: u64,
+    pub(crate) shard_bytes_estimate: u64,
     /// Shards that were deferred in favour of others.
-    pub(crate) passed: BTreeMap<ShardId, Passed>,
+    pub(crate) deferred: BTreeMap<ShardId, Deferral>,
     /// Whether the progress timer is set. `marked` is the newest token at its previous expiry.
     pub(crate) watching: bool,
     pub(crate) marked: u64,
@@ -178,7 +178,7 @@ pub struct Migrator {
     /// Selects the node of another group to contact next.
     pub(crate) turn: usize,
     /// Whether the local view may be stale, because a source group had no piece.
-    pub(crate) doubts: bool,
+    pub(crate) view_may_be_stale: bool,
 }
 
 impl Migrator {
@@ -193,23 +193,23 @@ impl Migrator {
             open: BTreeMap::new(),
             leader: None,
             view: View::default(),
-            looking: None,
+            view_query: None,
             next: None,
             awaiting: None,
             transfers: BTreeMap::new(),
-            usual: PIECE_BYTES.into(),
-            passed: BTreeMap::new(),
+            shard_bytes_estimate: PIECE_BYTES.into(),
+            deferred: BTreeMap::new(),
             watching: false,
             marked: 0,
             quiet: 0,
             turn: 0,
-            doubts: false,
+            view_may_be_stale: false,
         }
     }
 
     /// Queries the replica's view at startup.
     pub fn start(&mut self, out: &mut Out<Self>) {
-        self.look(out);
+        self.query_view(out);
     }
 
     /// Returns the replica's applied state as of the last query.
@@ -236,11 +236,11 @@ impl Migrator {
         self.watch(out);
     }
 
-    pub(crate) fn look(&mut self, out: &mut Out<Self>) {
-        match &mut self.looking {
+    pub(crate) fn query_view(&mut self, out: &mut Out<Self>) {
+        match &mut self.view_query {
             Some(again) => *again = true,
             None => {
-                self.looking = Some(false);
+                self.view_query = Some(false);
                 self.peek(Purpose::Look, Command::View, out);
             }
         }
@@ -264,7 +264,7 @@ impl Migrator {
         match self.leader {
             Some(leader) if leader == self.config.me => true,
             None if first || self.quiet > 0 => true,
-            _ => self.quiet >= PATIENCE,
+            _ => self.quiet >= IDLE_ROUNDS_MAX,
         }
     }
 
@@ -289,7 +289,7 @@ impl Migrator {
             return;
         }
         self.configure(out);
-        self.carry(out);
+        self.start_transfers(out);
     }
 
     fn ask_master(&mut self, out: &mut Out<Self>) {
@@ -314,16 +314,16 @@ impl Migrator {
 
     /// Starts transfers for awaited shards, a few at a time. Deferred shards go last, because their
     /// source group may be permanently down.
-    pub(crate) fn carry(&mut self, out: &mut Out<Self>) {
+    pub(crate) fn start_transfers(&mut self, out: &mut Out<Self>) {
         let awaited: BTreeMap<ShardId, u64> =
             self.awaited().map(|(moving, _)| (moving.shard, moving.number)).collect();
         self.transfers.retain(|shard, transfer| awaited.get(shard) == Some(&transfer.number));
-        self.passed.retain(|shard, _| awaited.contains_key(shard));
+        self.deferred.retain(|shard, _| awaited.contains_key(shard));
         let free = self.free();
-        let passed = |shard: &ShardId| self.passed.get(shard).copied().unwrap_or_default();
+        let deferred = |shard: &ShardId| self.deferred.get(shard).copied().unwrap_or_default();
         let new = self.awaited().filter(|(moving, _)| !self.transfers.contains_key(&moving.shard));
         let mut new: Vec<(&Moving, &Cursor)> = new.collect();
-        new.sort_by_key(|(moving, _)| passed(&moving.shard).times);
+        new.sort_by_key(|(moving, _)| deferred(&moving.shard).times);
         let new: Vec<(ShardId, Transfer)> = new
             .into_iter()
             .take(free)
@@ -334,10 +334,10 @@ impl Migrator {
                 let transfer = Transfer {
                     number: moving.number,
                     from: moving.other,
-                    source: passed(&moving.shard).source.unwrap_or(source),
+                    source: deferred(&moving.shard).source.unwrap_or(source),
                     nodes,
                     next: Some(cursor.clone()),
-                    asked: None,
+                    pending: None,
                     pausing: false,
                     submitted: 0,
                     bytes: None,
@@ -371,7 +371,7 @@ impl Migrator {
                             (transfer.next, transfer.quiet) = (None, true);
                         }
                     }
-                    Purpose::Look => self.looking = None,
+                    Purpose::Look => self.view_query = None,
                     Purpose::Configure | Purpose::Delete { .. } => {}
                 }
                 continue;
@@ -383,13 +383,13 @@ impl Migrator {
                         self.quiet = if view == self.view { self.quiet } else { 0 };
                         self.view = view;
                     }
-                    let again = self.looking.take();
+                    let again = self.view_query.take();
                     self.advance(out);
                     if again == Some(true) {
-                        self.look(out);
+                        self.query_view(out);
                     }
                 }
-                Purpose::Configure => self.look(out),
+                Purpose::Configure => self.query_view(out),
                 Purpose::GiveUp(pull) => match done {
                     true => self.read_piece(pull, out),
                     false => Migrator::answer(&pull, None, out),
@@ -404,7 +404,7 @@ impl Migrator {
                 Purpose::Receive { shard, number, last } => {
                     self.on_receive((shard, number, last), done, out);
                 }
-                Purpose::Delete { .. } => self.look(out),
+                Purpose::Delete { .. } => self.query_view(out),
             }
         }
     }
@@ -418,14 +418,14 @@ impl Migrator {
             idle.map(|(shard, transfer)| (*shard, transfer.source)).collect();
         if self.acts() {
             for (shard, source) in idle.into_iter().take(waiting) {
-                self.pass(shard, Some(source));
+                self.defer(shard, Some(source));
             }
         }
         for transfer in self.transfers.values_mut() {
             transfer.pausing = false;
         }
         match self.acts() {
-            true => self.carry(out),
+            true => self.start_transfers(out),
             false => self.pull_all(out),
         }
     }
@@ -440,7 +440,7 @@ impl Migrator {
         let silent: Vec<ShardId> =
             self.transfers.iter().filter(|(_, t)| t.quiet).map(|(shard, _)| *shard).collect();
         for shard in silent {
-            self.pass(shard, None);
+            self.defer(shard, None);
         }
         for transfer in self.transfers.values_mut() {
             transfer.quiet = true;
@@ -454,28 +454,32 @@ impl Migrator {
             _ => *token > old,
         });
         if !self.open.values().any(|purpose| matches!(purpose, Purpose::Look)) {
-            self.looking = None;
+            self.view_query = None;
         }
-        let mut asked: BTreeMap<GroupId, (Vec<NodeId>, Shards)> = BTreeMap::new();
+        let mut pending: BTreeMap<GroupId, (Vec<NodeId>, Shards)> = BTreeMap::new();
         if self.acts() {
             let given =
                 self.view.moving.iter().filter(|moving| matches!(moving.phase, Phase::GivenUp(_)));
             for moving in given {
                 let ask =
-                    asked.entry(moving.other).or_insert_with(|| (moving.nodes.clone(), vec![]));
+                    pending.entry(moving.other).or_insert_with(|| (moving.nodes.clone(), vec![]));
                 ask.1.push((moving.shard, moving.number));
             }
         }
-        for (group, (nodes, shards)) in asked {
+        for (group, (nodes, shards)) in pending {
             if let Some(node) = nodes.get(self.turn % nodes.len().max(1)) {
                 out.send(Outbound::Migrator(group, *node, Message::Ask { shards }));
             }
         }
-        if busy && self.acts() && std::mem::take(&mut self.doubts) && self.looking.is_none() {
-            self.looking = Some(false);
+        if busy
+            && self.acts()
+            && std::mem::take(&mut self.view_may_be_stale)
+            && self.view_query.is_none()
+        {
+            self.view_query = Some(false);
             self.submit(Purpose::Look, Command::View, out);
         } else if busy {
-            self.look(out);
+            self.query_view(out);
         }
     }
 }
@@ -490,7 +494,7 @@ impl Core for Migrator {
         match message {
             Message::Stirred(Stirred { leader }) => {
                 self.leader = leader;
-                self.look(out);
+                self.query_view(out);
             }
             Message::Peeked(answers) | Message::Answered(answers) => self.on_answers(answers, out),
             Message::MasterStarted => {

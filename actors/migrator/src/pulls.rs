@@ -17,9 +17,13 @@ impl Migrator {
     /// Returns how many more transfers may start now.
     pub(crate) fn free(&self) -> usize {
         let carried = self.transfers.len();
-        let usual = self.usual.max(1);
-        let bytes = self.transfers.values().map(|transfer| transfer.bytes.unwrap_or(usual)).sum();
-        let more = self.config.transfer_bytes.saturating_sub(bytes).div_ceil(usual);
+        let shard_bytes_estimate = self.shard_bytes_estimate.max(1);
+        let bytes = self
+            .transfers
+            .values()
+            .map(|transfer| transfer.bytes.unwrap_or(shard_bytes_estimate))
+            .sum();
+        let more = self.config.transfer_bytes.saturating_sub(bytes).div_ceil(shard_bytes_estimate);
         let more = usize::try_from(more).unwrap_or(usize::MAX).max(2_usize.saturating_sub(carried));
         more.min(self.config.transfers.saturating_sub(carried))
     }
@@ -32,10 +36,10 @@ impl Migrator {
     }
 
     /// Defers a shard whose source has no piece ready, so that a waiting shard can go first.
-    pub(crate) fn pass(&mut self, shard: ShardId, source: Option<usize>) {
+    pub(crate) fn defer(&mut self, shard: ShardId, source: Option<usize>) {
         self.transfers.remove(&shard);
-        let passed = self.passed.entry(shard).or_default();
-        (passed.times, passed.source) = (passed.times.saturating_add(1), source);
+        let deferred = self.deferred.entry(shard).or_default();
+        (deferred.times, deferred.source) = (deferred.times.saturating_add(1), source);
     }
 
     /// Requests the next piece of a shard, unless enough pieces are in flight.
@@ -43,12 +47,12 @@ impl Migrator {
         let question = self.last + 1;
         let Some(transfer) = self.transfers.get_mut(&shard) else { return };
         let Some(after) = transfer.next.clone() else { return };
-        let busy = transfer.asked.is_some() || transfer.pausing;
+        let busy = transfer.pending.is_some() || transfer.pausing;
         if busy || transfer.submitted >= self.config.pieces || transfer.nodes.is_empty() {
             return;
         }
         self.last = question;
-        transfer.asked = Some(question);
+        transfer.pending = Some(question);
         transfer.quiet = false;
         let node = transfer.nodes[transfer.source % transfer.nodes.len()];
         let pull = Message::Pull { question, shard, number: transfer.number, after };
@@ -64,10 +68,10 @@ impl Migrator {
         out: &mut Out<Self>,
     ) {
         // MIGRATOR-4.
-        let asked = self.transfers.iter_mut().find(|(_, t)| t.asked == Some(question));
-        let Some((shard, transfer)) = asked else { return };
+        let pending = self.transfers.iter_mut().find(|(_, t)| t.pending == Some(question));
+        let Some((shard, transfer)) = pending else { return };
         let shard = *shard;
-        transfer.asked = None;
+        transfer.pending = None;
         let right = piece.filter(|piece| crc32fast::hash(piece) == crc);
         let read = right.and_then(|piece| Some((Piece::decode(&piece).ok()?, piece)));
         let is_asked = |read: &Piece| {
@@ -78,7 +82,7 @@ impl Migrator {
             // MIGRATOR-1. The source replica may lag, so try another. The local view may also be
             // stale: after a restart, the shard may already be committed here and deleted at the
             // source.
-            self.doubts = true;
+            self.view_may_be_stale = true;
             transfer.source = transfer.source.wrapping_add(1);
             transfer.pausing = true;
             return out.set_timer(Timer::Soon, SOON, SOON * 2);
@@ -89,8 +93,8 @@ impl Migrator {
         let came: u64 =
             read.pairs.iter().map(|pair| (pair.key.len() + pair.value.len()) as u64).sum();
         transfer.bytes = Some(transfer.bytes.unwrap_or(read.total.bytes).saturating_sub(came));
-        self.usual = read.total.bytes;
-        self.passed.remove(&shard);
+        self.shard_bytes_estimate = read.total.bytes;
+        self.deferred.remove(&shard);
         let (number, last) = (transfer.number, transfer.next.is_none());
         let (from, nodes) = (transfer.from, transfer.nodes.clone());
         if last && is_planted(Bug::DeletedWhenFetched) {
@@ -101,7 +105,7 @@ impl Migrator {
         self.pull(shard, out);
         // The shard's size, now known, may leave room for more transfers.
         if self.acts() && self.free() > 0 {
-            self.carry(out);
+            self.start_transfers(out);
         }
     }
 
@@ -135,7 +139,7 @@ impl Migrator {
             // Another migrator was faster, or the transfer restarted. Resume from the state in the
             // log.
             self.transfers.remove(&shard);
-            return self.look(out);
+            return self.query_view(out);
         }
         transfer.submitted = transfer.submitted.saturating_sub(1);
         transfer.quiet = false;
@@ -144,7 +148,7 @@ impl Migrator {
             self.transfers.remove(&shard);
             // MIGRATOR-2. The last piece is applied locally.
             self.tell_received(shard, number, from, &nodes, out);
-            return self.look(out);
+            return self.query_view(out);
         }
         self.pull(shard, out);
     }

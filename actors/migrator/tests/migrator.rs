@@ -41,7 +41,7 @@ fn config() -> Config {
 struct Scene {
     migrator: Migrator,
     /// Sent messages that the test has not consumed yet.
-    said: Vec<Outbound>,
+    outbox: Vec<Outbound>,
     timers: BTreeMap<Timer, TimerRequest>,
 }
 
@@ -110,7 +110,7 @@ impl Scene {
 
     fn with(config: Config, view: View) -> Scene {
         let migrator = Migrator::new(config, (6, 1000));
-        let mut scene = Scene { migrator, said: vec![], timers: BTreeMap::new() };
+        let mut scene = Scene { migrator, outbox: vec![], timers: BTreeMap::new() };
         let mut out = Out::default();
         scene.migrator.start(&mut out);
         scene.take(out);
@@ -123,7 +123,7 @@ impl Scene {
 
     fn take(&mut self, out: Out<Migrator>) {
         assert!(out.alarms.is_empty(), "{:?}", out.alarms);
-        self.said.extend(out.sends);
+        self.outbox.extend(out.sends);
         self.timers.extend(out.timers);
         self.timers.retain(|_, request| *request != TimerRequest::Cancel);
         self.migrator.invariants();
@@ -144,15 +144,15 @@ impl Scene {
     }
 
     /// Removes and returns the sent messages that `of` selects.
-    fn heard<T>(&mut self, of: impl Fn(&Outbound) -> Option<T>) -> Vec<T> {
-        let heard = self.said.iter().filter_map(&of).collect();
-        self.said.retain(|outbound| of(outbound).is_none());
-        heard
+    fn take_sent<T>(&mut self, of: impl Fn(&Outbound) -> Option<T>) -> Vec<T> {
+        let sent = self.outbox.iter().filter_map(&of).collect();
+        self.outbox.retain(|outbound| of(outbound).is_none());
+        sent
     }
 
     /// Replies to a view query, which must be pending.
     fn applied(&mut self, view: View) {
-        let looks = self.heard(|outbound| match outbound {
+        let looks = self.take_sent(|outbound| match outbound {
             Outbound::Peek { token, command: Command::View } => Some(*token),
             _ => None,
         });
@@ -163,7 +163,7 @@ impl Scene {
 
     /// Takes the sent pull requests as (group, node, request id, shard, cursor).
     fn pulls(&mut self) -> Vec<(GroupId, NodeId, u64, u16, Cursor)> {
-        self.heard(|outbound| match outbound {
+        self.take_sent(|outbound| match outbound {
             Outbound::Migrator(group, node, Message::Pull { question, shard, number, after }) => {
                 assert_eq!(*number, NUMBER);
                 Some((*group, *node, *question, shard.0, after.clone()))
@@ -174,15 +174,15 @@ impl Scene {
 
     /// Takes the submitted commands with their tokens.
     fn submitted(&mut self) -> Vec<(u64, Command)> {
-        self.heard(|outbound| match outbound {
+        self.take_sent(|outbound| match outbound {
             Outbound::Submit { serial, command, .. } => Some((*serial, command.clone())),
             _ => None,
         })
     }
 
     /// Takes the messages sent to other migrators, except pull requests.
-    fn told(&mut self) -> Vec<(GroupId, NodeId, Message)> {
-        self.heard(|outbound| match outbound {
+    fn peer_messages(&mut self) -> Vec<(GroupId, NodeId, Message)> {
+        self.take_sent(|outbound| match outbound {
             Outbound::Migrator(group, node, message)
                 if !matches!(message, Message::Pull { .. }) =>
             {
@@ -198,7 +198,7 @@ impl Scene {
     }
 
     fn asked_masters(&mut self) -> Vec<(NodeId, u64)> {
-        self.heard(|outbound| match outbound {
+        self.take_sent(|outbound| match outbound {
             Outbound::Master(node, ToMaster::Await { above, next: true }) => Some((*node, *above)),
             _ => None,
         })
@@ -213,9 +213,9 @@ fn configuration(number: u64) -> Arc<Configuration> {
 fn a_migrator_that_has_nothing_to_do_is_quiet() {
     let mut scene = Scene::new(view(vec![]));
     assert_eq!(scene.asked_masters(), [(NodeId(1), NUMBER)]);
-    assert!(scene.said.is_empty(), "{:?}", scene.said);
+    assert!(scene.outbox.is_empty(), "{:?}", scene.outbox);
     scene.run_out(Timer::Again);
-    assert!(scene.said.is_empty(), "{:?}", scene.said);
+    assert!(scene.outbox.is_empty(), "{:?}", scene.outbox);
     assert_eq!(scene.timers.keys().collect::<Vec<_>>(), [&Timer::Poll], "but for the shardmaster");
     scene.run_out(Timer::Poll);
     assert_eq!(scene.asked_masters(), [(NodeId(2), NUMBER)], "another one, after a while");
@@ -304,11 +304,13 @@ fn a_few_shards_are_carried_at_one_time_each_a_few_pieces_ahead() {
     scene.tell(migrator_of(from, node.0), pulled(question, &piece(1, at("b"), None)));
     let last = scene.submitted()[0].0;
     scene.count(second, 1);
-    assert!(scene.told().is_empty(), "MIGRATOR-2: not before it is applied");
+    assert!(scene.peer_messages().is_empty(), "MIGRATOR-2: not before it is applied");
     assert!(scene.pulls().is_empty());
     scene.count(last, 1);
-    let told = scene.told();
-    let [(THEY, _, Message::Received { shards })] = &told[..] else { panic!("{told:?}") };
+    let peer_messages = scene.peer_messages();
+    let [(THEY, _, Message::Received { shards })] = &peer_messages[..] else {
+        panic!("{peer_messages:?}")
+    };
     assert_eq!(shards, &[(ShardId(1), NUMBER)]);
     scene.applied(view(all[1..].to_vec()));
     assert_eq!(scene.pulls()[0].3, 5, "the third one's turn");
@@ -396,7 +398,10 @@ fn a_shard_is_not_said_to_be_here_before_its_last_piece_is_applied() {
         let (from, node, question, ..) = scene.pulls()[0].clone();
         scene.tell(migrator_of(from, node.0), pulled(question, &piece(1, Cursor::Start, None)));
         plant(None);
-        scene.told().iter().any(|(.., message)| matches!(message, Message::Received { .. }))
+        scene
+            .peer_messages()
+            .iter()
+            .any(|(.., message)| matches!(message, Message::Received { .. }))
     };
     assert!(!is_told(None));
     if cfg!(debug_assertions) {
@@ -411,7 +416,7 @@ fn a_piece_that_the_log_did_not_take_is_not_counted() {
     scene.tell(migrator_of(from, node.0), pulled(question, &piece(1, Cursor::Start, None)));
     let token = scene.submitted()[0].0;
     scene.count(token, 0);
-    assert!(scene.told().is_empty(), "MIGRATOR-2: it may not be here");
+    assert!(scene.peer_messages().is_empty(), "MIGRATOR-2: it may not be here");
     let here = Load { keys: 4, bytes: 40 };
     let phase = Phase::Awaited { cursor: at("d"), here, total: None };
     scene.applied(view(vec![Moving { phase, ..awaited(1, THEY) }]));
@@ -430,9 +435,9 @@ fn who_is_asked_for_a_shard_gives_it_up_before_it_shows_it() {
     let [(token, Command::GiveUp { shard: ShardId(2), number: NUMBER })] = submitted[..] else {
         panic!("{submitted:?}")
     };
-    assert!(scene.told().is_empty());
+    assert!(scene.peer_messages().is_empty());
     let peeks = |scene: &mut Scene| {
-        scene.heard(|outbound| match outbound {
+        scene.take_sent(|outbound| match outbound {
             Outbound::Peek { token, command: Command::Piece { bytes_max: 1000, .. } } => {
                 Some(*token)
             }
@@ -446,17 +451,21 @@ fn who_is_asked_for_a_shard_gives_it_up_before_it_shows_it() {
     let crc = crc32fast::hash(&bytes);
     let answers = vec![(token, Outcome::Done(Reply::Piece(Some(bytes.clone()))))];
     scene.tell(rsm(), Message::Peeked(answers));
-    let told = scene.told();
-    let [(THEY, NodeId(1), Message::Pulled { question: 77, piece, crc: sum })] = &told[..] else {
-        panic!("{told:?}")
+    let peer_messages = scene.peer_messages();
+    let [(THEY, NodeId(1), Message::Pulled { question: 77, piece, crc: sum })] = &peer_messages[..]
+    else {
+        panic!("{peer_messages:?}")
     };
     assert_eq!((piece.as_ref(), *sum), (Some(&bytes), crc));
     // The command had no effect, so there is no piece to send.
     scene.tell(from, pull);
     let token = scene.submitted()[0].0;
     scene.count(token, 0);
-    let told = scene.told();
-    assert!(matches!(told[..], [(_, _, Message::Pulled { piece: None, .. })]), "{told:?}");
+    let peer_messages = scene.peer_messages();
+    assert!(
+        matches!(peer_messages[..], [(_, _, Message::Pulled { piece: None, .. })]),
+        "{peer_messages:?}"
+    );
 }
 
 /// MIGRATOR-2 on the source side.
@@ -478,8 +487,10 @@ fn a_shard_is_deleted_when_its_new_group_says_that_it_has_it() {
     assert!(scene.submitted().is_empty(), "it is under way");
     // If the confirmation is lost, the migrator asks for it.
     scene.run_out(Timer::Again);
-    let told = scene.told();
-    let [(THEY, _, Message::Ask { shards })] = &told[..] else { panic!("{told:?}") };
+    let peer_messages = scene.peer_messages();
+    let [(THEY, _, Message::Ask { shards })] = &peer_messages[..] else {
+        panic!("{peer_messages:?}")
+    };
     assert_eq!(shards, &[(ShardId(2), NUMBER)]);
 }
 
@@ -489,11 +500,13 @@ fn only_what_is_applied_here_is_said_to_be_here() {
     let mut scene = Scene::new(view(vec![awaited(1, THEY)]));
     let shards = vec![(ShardId(1), NUMBER), (ShardId(2), NUMBER), (ShardId(3), NUMBER + 1)];
     scene.tell(migrator_of(THEY, 1), Message::Ask { shards });
-    let told = scene.told();
-    let [(THEY, NodeId(1), Message::Received { shards })] = &told[..] else { panic!("{told:?}") };
+    let peer_messages = scene.peer_messages();
+    let [(THEY, NodeId(1), Message::Received { shards })] = &peer_messages[..] else {
+        panic!("{peer_messages:?}")
+    };
     assert_eq!(shards, &[(ShardId(2), NUMBER)], "1 is on its way, and 3 is still to come");
     scene.tell(migrator_of(THEY, 1), Message::Ask { shards: vec![(ShardId(1), NUMBER)] });
-    assert!(scene.told().is_empty());
+    assert!(scene.peer_messages().is_empty());
 }
 
 /// Pulls from a dead group are retried forever, but do not starve other transfers.
@@ -553,13 +566,20 @@ fn what_is_never_answered_is_begun_anew() {
     scene.tell(migrator_of(from, node.0), pulled(question, &piece(1, Cursor::Start, None)));
     let token = scene.submitted()[0].0;
     scene.count(token, 1);
-    assert!(matches!(scene.told()[..], [(THEY, _, Message::Received { .. })]));
+    assert!(matches!(scene.peer_messages()[..], [(THEY, _, Message::Received { .. })]));
     // A view query with no reply for a full round is retried.
-    scene.heard(|outbound| matches!(outbound, Outbound::Peek { .. }).then_some(()));
+    scene.take_sent(|outbound| matches!(outbound, Outbound::Peek { .. }).then_some(()));
     scene.run_out(Timer::Again);
-    assert!(!scene.said.iter().any(|said| matches!(said, Outbound::Peek { .. })), "it may be slow");
+    assert!(
+        !scene.outbox.iter().any(|outbox| matches!(outbox, Outbound::Peek { .. })),
+        "it may be slow"
+    );
     scene.run_out(Timer::Again);
     scene.applied(view(vec![]));
     scene.run_out(Timer::Again);
-    assert!(scene.said.iter().all(|said| matches!(said, Outbound::Master(..))), "{:?}", scene.said);
+    assert!(
+        scene.outbox.iter().all(|outbox| matches!(outbox, Outbound::Master(..))),
+        "{:?}",
+        scene.outbox
+    );
 }

@@ -18,7 +18,7 @@ pub struct Torn {
 
 /// A summary of a journal's files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Looked {
+pub struct JournalSummary {
     /// Number of segment files.
     pub segments: u64,
     /// Their total size in bytes.
@@ -36,10 +36,10 @@ pub fn look(
     disk: &dyn Disk,
     dir: &Path,
     mut record: impl FnMut(Bytes),
-) -> Result<Looked, JournalError> {
-    let mut looked = Looked::default();
+) -> Result<JournalSummary, JournalError> {
+    let mut summary = JournalSummary::default();
     let names = match disk.list(dir) {
-        Err(error) if error.is_not_found() => return Ok(looked),
+        Err(error) if error.is_not_found() => return Ok(summary),
         names => names?,
     };
     let firsts: Vec<u64> = names.iter().filter_map(|name| sequence_of(name)).collect();
@@ -55,12 +55,12 @@ pub fn look(
         let scanned =
             scan(&file, &content, *first, firsts.get(at + 1).copied(), Some(&mut records))?;
         records.into_iter().for_each(&mut record);
-        looked.segments += 1;
-        looked.bytes += content.len() as u64;
-        looked.torn = scanned.torn.then_some(Torn { file, offset: scanned.end });
+        summary.segments += 1;
+        summary.bytes += content.len() as u64;
+        summary.torn = scanned.torn.then_some(Torn { file, offset: scanned.end });
         next = Some(scanned.sequence_next);
     }
-    Ok(looked)
+    Ok(summary)
 }
 
 /// Returns the number of commits since the journal in `dir` was created. Reads only the last

@@ -116,7 +116,7 @@ impl State {
         }
         self.sweep();
         self.locks.clear();
-        self.life += 1;
+        self.epoch += 1;
         self.power = Power::Down;
         self.read_only = false;
         self.disarm();

@@ -28,7 +28,7 @@ fn journal(group: GroupId) -> PathBuf {
 
 /// The results of one run of the actor.
 #[derive(Debug, Default)]
-struct Said {
+struct RunReport {
     /// The numbers of the records recovered at startup.
     recovered: Option<Vec<u64>>,
     /// The first record appended in this run. Records through `durable` were acknowledged.
@@ -41,13 +41,13 @@ struct Said {
 
 /// Runs the actor once. Trims below `trimmed` and appends the records in `numbers`. After every
 /// fourth record, trims all but the last four.
-fn life(disk: &SimDisk, trimmed: u64, numbers: RangeInclusive<u64>) -> Said {
+fn run_actor(disk: &SimDisk, trimmed: u64, numbers: RangeInclusive<u64>) -> RunReport {
     let runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = { runtime }.enable_time().start_paused(true).build().unwrap();
     LocalSet::new().block_on(&runtime, async {
-        let said = Said { from: *numbers.start(), trimmed, ..Said::default() };
-        let said = Arc::new(Mutex::new(said));
-        let told = said.clone();
+        let report = RunReport { from: *numbers.start(), trimmed, ..RunReport::default() };
+        let report = Arc::new(Mutex::new(report));
+        let told = report.clone();
         let on_fatal = move |fatal: quorate_runtime::Fatal| {
             told.lock().unwrap().fatals.push(fatal.to_string())
         };
@@ -67,17 +67,17 @@ fn life(disk: &SimDisk, trimmed: u64, numbers: RangeInclusive<u64>) -> Said {
                 false,
             )
         });
-        let (told, me) = (said.clone(), Name::of_node(NodeId(1), Role::Outside));
+        let (told, me) = (report.clone(), Name::of_node(NodeId(1), Role::Outside));
         let reply = Sender::from_fn(move |_, event| {
-            let mut said = told.lock().unwrap();
+            let mut report = told.lock().unwrap();
             match event {
                 JournalEvent::Recovered(records) => {
                     let numbers = records.iter().filter(|record| record.len() > 10);
                     let number =
                         |record: &Bytes| u64::from_le_bytes(record[..8].try_into().unwrap());
-                    said.recovered = Some(numbers.map(number).collect());
+                    report.recovered = Some(numbers.map(number).collect());
                 }
-                JournalEvent::Durable(number) => said.durable = number,
+                JournalEvent::Durable(number) => report.durable = number,
                 JournalEvent::Lost => panic!("the actor has not started anew"),
             }
         });
@@ -85,31 +85,31 @@ fn life(disk: &SimDisk, trimmed: u64, numbers: RangeInclusive<u64>) -> Said {
         actor.send(me, JournalMessage::Trim { group: GROUP, below: trimmed });
         for number in numbers {
             // A fatal error stops the node.
-            if !said.lock().unwrap().fatals.is_empty() {
+            if !report.lock().unwrap().fatals.is_empty() {
                 break;
             }
             let record = [&number.to_le_bytes()[..], &[7; 200]].concat().into();
             let (records, hard_state) = (vec![(record, number)], Bytes::from_static(b"standing"));
             actor.send(me, JournalMessage::Append { group: GROUP, number, records, hard_state });
             tokio::time::sleep(Duration::from_millis(1)).await;
-            if number % 4 == 0 && said.lock().unwrap().durable == number {
+            if number % 4 == 0 && report.lock().unwrap().durable == number {
                 let below = number.saturating_sub(4);
-                said.lock().unwrap().trimmed = below;
+                report.lock().unwrap().trimmed = below;
                 actor.send(me, JournalMessage::Trim { group: GROUP, below });
             }
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
         handle.abort();
-        std::mem::take(&mut *said.lock().unwrap())
+        std::mem::take(&mut *report.lock().unwrap())
     })
 }
 
 /// Asserts that a run recovers the records that earlier runs acknowledged.
-fn holds(found: &Said, before: &[&Said], at: &str) {
+fn holds(found: &RunReport, before: &[&RunReport], at: &str) {
     assert_eq!(found.fatals, Vec::<String>::new(), "{at}");
     let recovered = found.recovered.as_ref().expect("it was opened");
-    let trimmed = before.iter().map(|said| said.trimmed).max().unwrap_or(0);
-    let durable = before.iter().flat_map(|said| said.from..=said.durable);
+    let trimmed = before.iter().map(|report| report.trimmed).max().unwrap_or(0);
+    let durable = before.iter().flat_map(|report| report.from..=report.durable);
     for number in durable.filter(|number| *number >= trimmed) {
         assert!(recovered.contains(&number), "{number} is lost: {found:?}, {before:?}, {at}");
     }
@@ -121,7 +121,7 @@ fn nothing_is_lost_or_missed_after_a_crash_at_any_operation() {
     for first in 0.. {
         let disk = SimDisk::new(first);
         disk.crash_after(first);
-        let one = life(&disk, 0, 1..=20);
+        let one = run_actor(&disk, 0, 1..=20);
         if !disk.is_stopped() {
             break;
         }
@@ -138,10 +138,10 @@ fn nothing_is_lost_or_missed_after_a_crash_at_any_operation() {
             let disk = disk.fork();
             disk.reseed(second);
             disk.crash_after(second);
-            let two = life(&disk, one.trimmed, 21..=40);
+            let two = run_actor(&disk, one.trimmed, 21..=40);
             disk.crash();
             disk.restart();
-            holds(&life(&disk, 0, 41..=44), &[&one, &two], &at);
+            holds(&run_actor(&disk, 0, 41..=44), &[&one, &two], &at);
             points += 1;
             trims += u64::from(two.trimmed > one.trimmed);
         }
@@ -152,16 +152,19 @@ fn nothing_is_lost_or_missed_after_a_crash_at_any_operation() {
 #[test]
 fn a_segment_that_is_gone_is_missed() {
     let disk = SimDisk::new(1);
-    assert_eq!(life(&disk, 0, 1..=20).fatals, Vec::<String>::new());
+    assert_eq!(run_actor(&disk, 0, 1..=20).fatals, Vec::<String>::new());
     let files = segments(&disk);
     assert!(files.len() > 2, "{files:?}");
     for gone in [&files[..1], &files[files.len() - 1..], &files[..]] {
         let disk = disk.fork();
         gone.iter().for_each(|file| disk.remove(file).unwrap());
-        let said = life(&disk, 0, 21..=24);
-        assert!(said.recovered.is_none() && said.durable == 0, "{said:?}");
+        let report = run_actor(&disk, 0, 21..=24);
+        assert!(report.recovered.is_none() && report.durable == 0, "{report:?}");
         let name = gone[0].display().to_string();
-        assert!(said.fatals[0].contains(&name) && said.fatals[0].contains("is missing"), "{said:?}");
+        assert!(
+            report.fatals[0].contains(&name) && report.fatals[0].contains("is missing"),
+            "{report:?}"
+        );
     }
 }
 
@@ -173,7 +176,7 @@ fn a_disk_that_says_only_at_a_sync_that_it_is_full_loses_nothing_that_was_durabl
         let disk = SimDisk::new(syncs);
         disk.set_sync_failure(std::io::ErrorKind::StorageFull);
         disk.fail_sync_after(syncs);
-        let one = life(&disk, 0, 1..=20);
+        let one = run_actor(&disk, 0, 1..=20);
         match one.fatals.first() {
             // The file that could not be synced was not in use yet.
             None => went_on += 1,
@@ -183,7 +186,7 @@ fn a_disk_that_says_only_at_a_sync_that_it_is_full_loses_nothing_that_was_durabl
             }
         }
         disk.kill();
-        holds(&life(&disk, 0, 21..=24), &[&one], &format!("the {syncs}. sync fails"));
+        holds(&run_actor(&disk, 0, 21..=24), &[&one], &format!("the {syncs}. sync fails"));
     }
     assert!(ended > 10 && went_on > 0, "{ended} ended, {went_on} went on");
 }

@@ -9,7 +9,7 @@
 //! chronological prefix, each part alone, each part missing (for [`EACH_OF`] evenly spread parts),
 //! and [`SAMPLE`] random subsets.
 //!
-//! [`model::Known::recovered`] checks the result. The `CRASH_SCRIPTS` environment variable sets the
+//! [`model::Model::recovered`] checks the result. The `CRASH_SCRIPTS` environment variable sets the
 //! number of random scripts that run besides the handwritten one.
 
 mod model;
@@ -22,7 +22,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{OPTIONS, ZERO_FILLED, open_with};
-use model::Known;
+use model::Model;
 use play::{Op, drawn, made_by_hand, play};
 
 /// Maximum number of unsynced parts for an exhaustive search: 256 subsets.
@@ -75,7 +75,7 @@ fn after(disk: &SimDisk, kept: &BTreeSet<usize>) -> SimDisk {
 /// Checks recovery from each crash outcome of `stopped`.
 fn crash_every_way(
     stopped: &SimDisk,
-    known: &Known,
+    known: &Model,
     options: JournalOptions,
     seed: u64,
     figures: &mut Figures,
@@ -103,7 +103,7 @@ fn crash_every_way(
 }
 
 /// Flips one durable bit. Recovery must either lose nothing or report the damaged location.
-fn flip(disk: &SimDisk, known: &Known, options: JournalOptions, seed: u64, figures: &mut Figures) {
+fn flip(disk: &SimDisk, known: &Model, options: JournalOptions, seed: u64, figures: &mut Figures) {
     let (good, disk) = (disk.fork(), disk.fork());
     disk.reseed(seed);
     let Some((file, offset)) = disk.rot() else { return };
@@ -128,7 +128,7 @@ fn explore(script: &[Op], options: JournalOptions, seed: u64, figures: &mut Figu
     for operations in 0.. {
         let disk = SimDisk::new(seed);
         disk.crash_after(operations);
-        let known = play(&disk, Known::default(), options, script);
+        let known = play(&disk, Model::default(), options, script);
         let stopped = disk.is_stopped();
         crash_every_way(&disk, &known, options, seed ^ operations, figures);
         // Kill only the process. The next one sees the unsynced data, and then the power fails.
@@ -190,7 +190,7 @@ fn a_failure_of_any_operation_of_a_script_loses_nothing_acknowledged() {
             for at in 0.. {
                 let disk = SimDisk::new(at);
                 fail(&disk, at);
-                let known = play(&disk, Known::default(), options, &made_by_hand());
+                let known = play(&disk, Model::default(), options, &made_by_hand());
                 if !known.ended {
                     break;
                 }

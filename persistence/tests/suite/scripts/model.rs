@@ -68,7 +68,7 @@ pub(super) struct Incoming {
 
 /// The owners' acknowledged and attempted writes.
 #[derive(Clone, Default)]
-pub(super) struct Known {
+pub(super) struct Model {
     /// Every slot's record, as it was appended last.
     slots: BTreeMap<u64, Vec<u8>>,
     pub(super) appended: u64,
@@ -92,7 +92,7 @@ pub(super) struct Known {
     pub(super) ended: bool,
 }
 
-impl Known {
+impl Model {
     pub(super) fn hard_record(&self) -> Vec<u8> {
         [&b"H"[..], &self.hard.to_le_bytes()].concat()
     }

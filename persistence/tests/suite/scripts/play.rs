@@ -11,7 +11,7 @@ use quorate_protocol::Name;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::model::{Fate, Incoming, Known, checkpoint, content, incoming, pins, raw};
+use super::model::{Fate, Incoming, Model, checkpoint, content, incoming, pins, raw};
 use crate::harness::Harness;
 use crate::open_with;
 
@@ -193,7 +193,7 @@ impl Reader for Compare {
 }
 
 /// Executes a script until it ends or the disk fails. Returns the updated model.
-pub(super) fn play(disk: &SimDisk, known: Known, options: JournalOptions, script: &[Op]) -> Known {
+pub(super) fn play(disk: &SimDisk, known: Model, options: JournalOptions, script: &[Op]) -> Model {
     disk.set_sync_delay(Duration::from_millis(1)..=Duration::from_millis(1));
     Harness::with_steps(disk, STEP, async |harness| {
         let known = Arc::new(Mutex::new(known));
@@ -209,7 +209,7 @@ struct Player<'a> {
     harness: Harness,
     disk: &'a SimDisk,
     options: JournalOptions,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<Model>>,
     journal: Option<Journal>,
 }
 
@@ -285,7 +285,7 @@ impl Player<'_> {
             Op::Resume => self.resume().await,
             other => {
                 let is_part = matches!(other, Op::Part(..) | Op::Adopt);
-                let unknown = |known: &Known| known.incoming.as_ref().is_some_and(|it| !it.resumed);
+                let unknown = |known: &Model| known.incoming.as_ref().is_some_and(|it| !it.resumed);
                 if is_part && unknown(&known.lock().unwrap()) {
                     self.resume().await;
                 }
@@ -323,7 +323,7 @@ impl Player<'_> {
     }
 
     /// Sends a request to the files actor.
-    fn ask(&self, op: Op, known: &mut Known) {
+    fn ask(&self, op: Op, known: &mut Model) {
         let reply = self.harness.reply();
         let index = known.checkpoints.keys().last().map_or(1, |last| last + 1);
         // Skip the index of the incoming checkpoint.
@@ -411,7 +411,7 @@ impl Player<'_> {
         self.harness.send(FilesMessage::WritePart { path, id, offset, bytes, sync, reply });
     }
 
-    fn on_answers(&self, known: &mut Known) {
+    fn on_answers(&self, known: &mut Model) {
         for event in self.harness.answered() {
             match event {
                 FileEvent::Saved { id, .. } if id > u64::MAX / 2 => {
