@@ -1,4 +1,5 @@
-//! Gives a release build its commit. Other builds go without, or each commit would rebuild them.
+//! Embeds the commit in release builds. Other builds omit it, so that a commit does not trigger a
+//! rebuild.
 
 use std::{env, path::Path, process::Command};
 

@@ -1,7 +1,8 @@
-//! `quorate backup`: what all groups hold, in one file.
+//! `quorate backup`: saves the data of all groups in one file.
 //!
-//! Each group streams its data as of one moment. Once all have listed their shards, the plan picks a group for each
-//! shard. Then all streams are read at once, so no node keeps its capture longer than needed.
+//! Each group streams a point-in-time capture. Once all groups have listed their shards, the plan
+//! picks a group for each shard. The streams are read concurrently, so no node keeps its capture
+//! longer than needed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -23,30 +24,30 @@ use crate::output::{say, thousands};
 use crate::progress::Progress;
 use crate::{clock, discovery, http, status};
 
-/// The pause before the groups are looked at again.
+/// The delay between attempts.
 const AGAIN: Duration = Duration::from_millis(100);
-/// How long nothing is said of what is waited for.
+/// How long to retry before printing the reason for the wait.
 const SILENCE: Duration = Duration::from_secs(1);
-/// Blocks that may wait to be written, of all groups together: some megabytes.
+/// The maximum number of blocks queued for writing, across all groups. They take a few megabytes.
 const BLOCKS_WAITING: usize = 16;
 
 /// `quorate backup`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// The file to make; it must not exist
+    /// The file to create; it must not exist
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// Debug URLs of the nodes; of a divided store those of all nodes [default: those of the
-    /// `quorate local` that has port 7001]
+    /// Debug URLs of the nodes; a sharded store needs all of them [default: the `quorate local`
+    /// cluster on port 7001]
     #[arg(long, value_name = "URL", value_delimiter = ',', num_args = 1..)]
     debug: Vec<String>,
-    /// The directory of a `quorate local`: asks all its nodes
+    /// Query all nodes of the `quorate local` cluster in this directory
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Milliseconds to try again while shards move or groups have no majority
+    /// Milliseconds to keep retrying while shards move or groups have no majority
     #[arg(long, value_name = "N", default_value_t = 30_000)]
     wait_ms: u64,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -98,7 +99,7 @@ fn make(args: Args) -> Done {
     })
 }
 
-/// What is in a backup, for JSON.
+/// Describes a backup as JSON.
 pub(crate) fn described(heading: &Heading, end: &End) -> Json {
     let group = |point: &quorate_kvserver::backup::Point| {
         json!({
@@ -114,7 +115,7 @@ pub(crate) fn described(heading: &Heading, end: &End) -> Json {
     })
 }
 
-/// The groups of a backup, for a person: `g1 at index 70`.
+/// Formats the groups of a backup, such as `g1 at index 70`.
 pub(crate) fn groups_of(heading: &Heading) -> String {
     let names = heading.groups.iter();
     let names: Vec<String> =
@@ -122,15 +123,15 @@ pub(crate) fn groups_of(heading: &Heading) -> String {
     names.join(", ")
 }
 
-/// The stream of one group, of which the heading is read.
+/// A group's stream whose heading has been read.
 struct Open {
     url: String,
     heading: Heading,
     decoder: Decoder<Stream>,
 }
 
-/// Looks at all groups until what they have makes a backup. Says on standard error what it waits for,
-/// unless it is a script's that asks for JSON.
+/// Polls all groups until their captures form a complete backup. Prints the reason for waiting to
+/// standard error, unless `json` is set and there is no terminal.
 fn look(urls: &[String], patience: Duration, json: bool) -> Result<(Plan, Vec<Open>), Failure> {
     let begun = clock::now();
     let mut is_quiet = json && !io::stderr().is_terminal();
@@ -154,9 +155,9 @@ fn look(urls: &[String], patience: Duration, json: bool) -> Result<(Plan, Vec<Op
     }
 }
 
-/// Why there is no backup yet.
+/// Why a backup attempt failed.
 enum Miss {
-    /// It may be otherwise a moment later.
+    /// A transient failure: a retry may succeed.
     Passing(Failure),
     Final(Failure),
 }
@@ -179,7 +180,7 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<Open>), Miss> {
         let text = format!("{}; --debug or --dir say where to look", silent.join("; "));
         return Err(Miss::Passing(Failure::new(Kind::Unreachable, text)));
     }
-    // All at once: the less time passes between the groups, the less moves meanwhile.
+    // Open the streams concurrently, so that fewer shards move between the captures.
     let opened: Vec<(u32, Result<Open, String>)> = std::thread::scope(|scope| {
         let asked: Vec<_> = replicas
             .iter()
@@ -210,7 +211,7 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<Open>), Miss> {
     }
 }
 
-/// Begins the stream of a group at the first node that gives one.
+/// Opens a group's stream on the first node that provides it.
 fn open(group: u32, urls: &[&String]) -> Result<Open, String> {
     let mut failures = vec![];
     for url in urls {
@@ -228,7 +229,7 @@ fn open(group: u32, urls: &[&String]) -> Result<Open, String> {
     Err(failures.join("; "))
 }
 
-/// Reads all streams at once, and writes what the plan takes of them.
+/// Reads all streams concurrently and writes the data that the plan selects.
 fn join(
     plan: &Plan,
     heading: &Heading,
@@ -261,7 +262,7 @@ fn join(
     Ok(end)
 }
 
-/// Writes what the plan takes of a block.
+/// Writes the parts of a block that the plan selects.
 pub(crate) fn write(
     plan: &Plan,
     block: &Block,
@@ -297,7 +298,7 @@ fn read(open: Open, send: &SyncSender<Result<Block, String>>) {
     }
 }
 
-/// The file of a backup, opened for reading.
+/// Opens a backup file for reading.
 pub(crate) fn open_file(path: &Path) -> Result<(Decoder<io::BufReader<File>>, Heading), String> {
     let named = |error: String| format!("{}: {error}", path.display());
     let file = File::open(path).map_err(|error| named(error.to_string()))?;

@@ -29,24 +29,24 @@ use crate::exit::{Done, Failure, Kind as Exit};
 use crate::resp::Client;
 use crate::{clock, output};
 
-/// How long answers may take that are still missing when the time is over.
+/// How long to wait for pending replies after the run ends.
 const GRACE: Duration = Duration::from_secs(12);
-/// How many keys are written at a time before anything is measured.
+/// The number of keys per batch during `--fill`.
 const FILL: u64 = 256;
-/// How long that may take.
+/// The reply timeout during `--fill`.
 const FILL_LIMIT: Duration = Duration::from_secs(60);
 
 /// `quorate bench`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// Nodes to ask, separated by commas or the option repeated; the clients spread over them
+    /// Nodes to spread the clients over; separate them with commas or repeat the option
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:7001")]
     node: Vec<String>,
-    /// Operations that each client asks at once
+    /// Operations that each client sends per batch
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=10_000))]
     pipeline: u16,
-    /// Write down every invocation and completion, as JSON lines that can be judged
+    /// Record every invocation and completion as JSON lines, for `quorate check`
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
     #[command(flatten)]

@@ -15,31 +15,31 @@ use tempfile::NamedTempFile;
 use crate::exit::{Done, Failure, Kind};
 use crate::output::say;
 
-/// How long certificates hold if nobody says otherwise: a year.
+/// The default validity of certificates.
 const DAYS: u32 = 365;
 
-/// By these names a node is reached on its own machine.
+/// The names by which local clients reach a node.
 const OWN_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// `quorate certs`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// Nodes, each with the names and addresses by which it is reached: 2=10.0.0.2,db2.example.com
-    /// [default: nodes 1 to 3 on this machine]
+    /// Nodes with their host names and addresses, such as 2=10.0.0.2,db2.example.com [default:
+    /// nodes 1 to 3 on this machine]
     #[arg(value_name = "NODE=HOST,..")]
     nodes: Vec<Node>,
-    /// Where the files are. The authority that is there signs again: for more nodes, or when certificates end
+    /// Output directory. An existing CA there is reused, to add nodes or renew certificates
     #[arg(long, default_value = "certs")]
     dir: PathBuf,
-    /// How many days the certificates hold
+    /// Days until the certificates expire
     #[arg(long, value_name = "N", default_value_t = DAYS, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
 
-/// A node, and the names of its machine.
+/// A node and its host names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Node {
     number: u32,
@@ -98,7 +98,7 @@ fn make(args: Args) -> Done {
     Ok(())
 }
 
-/// Certificates for the nodes of a local cluster, but for those that have one.
+/// Creates the missing node certificates of a local cluster.
 pub(crate) fn of_local(dir: &Path, nodes: u16) -> Result<(), Failure> {
     fs::create_dir_all(dir).map_err(|error| unusable(dir, &error))?;
     let authority = authority(dir)?;
@@ -137,7 +137,7 @@ fn unusable(path: &Path, error: &io::Error) -> Failure {
     Failure::new(Kind::Refused, format!("{} cannot be used: {error}", path.display()))
 }
 
-/// The authority of a directory, which is made if there is none.
+/// Loads the certificate authority in `dir`, or creates one.
 fn authority(dir: &Path) -> Result<Authority, Failure> {
     let (certificate, key) = (dir.join("ca.crt"), dir.join("ca.key"));
     match (certificate.exists(), fs::read_to_string(&key)) {

@@ -19,31 +19,32 @@ pub(crate) const HELP: &str = "Exit codes: 0 linearizable; 1 violation: no order
     explains what clients saw; 2 usage, or FILE is not a whole history; 3 unknown: no verdict \
     within --budget and --memory. The format of FILE: docs/history.md";
 
-/// Steps that the judge may take per second of its budget: more than one core can, so that the time
-/// decides, and few enough that one hard key does not use up the time of all others.
+/// The checker's step limit per second of budget. It is more than one core can do, so the time
+/// limit normally applies first. It is low enough that one hard key cannot use up the time of all
+/// others.
 const STEPS_PER_SECOND: u64 = 10_000_000;
-/// What one dead end that is remembered takes, at most.
+/// The maximum size of one cached dead end of the search.
 const CONFIGURATION_BYTES: u64 = 43;
-/// How often the bar moves.
+/// The refresh interval of the progress bar.
 const BAR: Duration = Duration::from_millis(100);
 
 /// `quorate check`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// A history, as `quorate bench --history FILE` writes it
+    /// A history recorded by `quorate bench --history FILE`
     file: PathBuf,
-    /// Draw the smallest part that is wrong, if there is one, as a picture
+    /// On a violation, draw the smallest failing part as an SVG image
     #[arg(long, value_name = "OUT")]
     svg: Option<PathBuf>,
-    /// Longest time for the judgement, in seconds
+    /// Time limit for the check, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     budget: u32,
-    /// Most memory for what the judgement remembers of one key, in MiB; the history comes on top
+    /// Memory limit for the search on one key, in MiB, excluding the history itself
     #[arg(long, value_name = "MIB", default_value_t = 256)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     memory: u32,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -96,7 +97,7 @@ fn judge(args: &Args) -> Done {
     let said = if args.json { answer.to_string() } else { text };
     let _ = say(said.trim_end());
     if let Err(text) = drawn {
-        // The verdict is said, and decides how we end.
+        // The verdict is already printed and determines the exit code.
         let _ = writeln!(io::stderr(), "quorate: {text}");
     }
     kind.map_or(Ok(()), |kind| Err(Failure::new(kind, "").silent()))
@@ -107,7 +108,7 @@ fn draw(window: &Window, path: &Path) -> Result<(), String> {
         .map_err(|error| format!("the picture {} cannot be written: {error}", path.display()))
 }
 
-/// What would help.
+/// Suggests how to get a verdict.
 fn advice(reason: Reason, args: &Args) -> String {
     let values = "histories in which every value is written once are far easier to judge";
     match reason {
@@ -137,13 +138,13 @@ fn window_json(window: &Window) -> Json {
     json!({ "initial": initial, "operations": ops.collect::<Vec<_>>() })
 }
 
-/// A bar on a terminal, nothing elsewhere.
+/// Returns a progress bar, which is hidden without a terminal.
 fn bar(of: u64, what: &'static str) -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
     let bar = ProgressBar::new(of);
-    // The one style there is; were it wrong, the usual one would be shown.
+    // An invalid template falls back to the default style.
     if let Ok(style) = ProgressStyle::with_template("{msg:8} {bar:30} {percent}% {elapsed}") {
         bar.set_style(style);
     }
@@ -168,7 +169,7 @@ fn load(path: &Path) -> Result<History, Failure> {
     history.map_err(|error| Failure::usage(explain(&name.to_string(), &error)))
 }
 
-/// What is wrong with a file, and what to do.
+/// Describes a read error and how to fix it.
 fn explain(name: &str, error: &ReadError) -> String {
     match error {
         ReadError::CutOff { line } if *line > 1 => format!(
@@ -186,7 +187,7 @@ fn explain(name: &str, error: &ReadError) -> String {
     }
 }
 
-/// A file, and how far it has been read.
+/// A file reader that advances a progress bar.
 struct Counted {
     file: File,
     bar: ProgressBar,
@@ -200,7 +201,7 @@ impl Read for Counted {
     }
 }
 
-/// Judges, within the budget.
+/// Checks the history within the budget.
 fn watch(history: &History, args: &Args) -> Verdict {
     let seconds = u64::from(args.budget);
     let configurations = u64::from(args.memory) * (1 << 20) / CONFIGURATION_BYTES;

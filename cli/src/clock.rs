@@ -1,14 +1,14 @@
-//! The machine's clock. Only what a person or a bench measures is read from it.
+//! The system clock, used only for user-facing timing and benchmarks.
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-/// This moment.
+/// Returns the current instant.
 #[expect(clippy::disallowed_methods, reason = "the command line measures real time")]
 pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Waits on this thread, which is no arbiter.
+/// Blocks the current thread, which must not be an arbiter.
 #[expect(clippy::disallowed_methods, reason = "no actor lives on a thread that calls this")]
 pub(crate) fn pause(duration: std::time::Duration) {
     std::thread::sleep(duration);

@@ -1,4 +1,4 @@
-//! What a key holds that is no string: a line for each part for people, and JSON for programs.
+//! Formats collection values as text, one line per element, or as JSON.
 
 use std::fmt::Write;
 
@@ -7,7 +7,7 @@ use serde_json::{Value as Json, json};
 
 use crate::output::bytes;
 
-/// The request that gives all of a collection, by Redis' name of its kind.
+/// Returns the command that reads a whole collection. `kind` is the Redis type name.
 pub(crate) fn request<'a>(kind: &str, key: &'a [u8]) -> Option<Vec<&'a [u8]>> {
     Some(match kind {
         "hash" => vec![b"HGETALL", key],
@@ -19,7 +19,7 @@ pub(crate) fn request<'a>(kind: &str, key: &'a [u8]) -> Option<Vec<&'a [u8]>> {
     })
 }
 
-/// The parts of a collection, each in JSON and as a line. `None`: this is no answer to such a request.
+/// Returns each element as JSON and as a line of text, or `None` if the reply has the wrong shape.
 pub(crate) fn parts(kind: &str, answer: &Value) -> Option<Vec<(Json, String)>> {
     let Value::Array(items) = answer else { return None };
     match kind {
@@ -72,7 +72,7 @@ fn hash(items: &[Value]) -> Option<Vec<(&[u8], &[u8])>> {
     items.chunks(2).map(|pair| Some((bulk(pair.first()?)?, bulk(pair.get(1)?)?))).collect()
 }
 
-/// Bytes in one line: text stays text, and what no terminal shows is escaped.
+/// Formats bytes on one line, escaping control characters and invalid UTF-8.
 fn text(bytes: &[u8]) -> String {
     let mut shown = String::new();
     for chunk in bytes.utf8_chunks() {

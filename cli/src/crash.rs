@@ -1,4 +1,4 @@
-//! `quorate crash`: an actor panics on purpose, and restarts from what is durable.
+//! `quorate crash`: makes an actor panic, so that it restarts from durable state.
 
 use clap::Args as ClapArgs;
 use serde_json::json;
@@ -13,7 +13,7 @@ pub(crate) struct Args {
     debug_url: String,
     /// The actor's name, as GET /debug/actors lists it
     actor: String,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -39,7 +39,7 @@ pub(crate) fn run(args: Args) -> Done {
     }
 }
 
-/// A name as part of a path.
+/// Percent-encodes a name for a URL path.
 fn escape(name: &str) -> String {
     let mut text = String::new();
     for byte in name.bytes() {

@@ -8,31 +8,31 @@ use quorate_node::client_id;
 use crate::resp::Client;
 use crate::status::{self, Status};
 
-/// How far above its port for clients a node of `quorate local` has its debug endpoints.
+/// The offset from a node's client port to its debug port in `quorate local`.
 const ABOVE: u16 = 100;
-/// Where `quorate local` has its first nodes.
+/// The default client ports of `quorate local`.
 const USUAL: [u16; 3] = [7001, 7002, 7003];
-/// How long a node may take to name the others.
+/// The timeout for CLUSTER NODES.
 const LIMIT: Duration = Duration::from_secs(2);
 
 /// The debug endpoints of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Endpoint {
     pub(crate) url: String,
-    /// The id by which clients know the node, if only that one is meant.
+    /// The expected node id, as clients see it; `None` accepts any node.
     id: Option<String>,
 }
 
 impl Endpoint {
-    /// Whatever node answers there.
+    /// Creates an endpoint that accepts any node at `url`.
     pub(crate) fn at(url: String) -> Endpoint {
         Endpoint { url, id: None }
     }
 
-    /// How the node stands.
+    /// Fetches the node's status.
     pub(crate) fn ask(&self) -> Result<Status, String> {
         let status = status::ask(&self.url)?;
-        // A former version does not name its cluster.
+        // Older versions do not report their cluster.
         match (&self.id, &status.cluster) {
             (Some(id), Some(cluster)) if *id != client_id(cluster, status.node) => {
                 Err(format!("{} is node {} of {cluster}", self.url, status.node))
@@ -42,7 +42,7 @@ impl Endpoint {
     }
 }
 
-/// Those of all nodes of the cluster of a node, by its address for clients.
+/// Returns the debug endpoints of a whole cluster, given one node's client address.
 pub(crate) fn endpoints(node: &str) -> Vec<Endpoint> {
     let answer =
         Client::connect(node, LIMIT).and_then(|mut node| node.ask(&[b"CLUSTER", b"NODES"]));
@@ -52,20 +52,20 @@ pub(crate) fn endpoints(node: &str) -> Vec<Endpoint> {
     }
 }
 
-/// Where clients reach the first nodes of a `quorate local`.
+/// Returns the default client addresses of `quorate local`.
 pub(crate) fn local_clients() -> [String; 3] {
     USUAL.map(|port| format!("127.0.0.1:{port}"))
 }
 
-/// Those of the cluster that `quorate local` has here, as far as its nodes answer.
+/// Discovers the debug endpoints of the local cluster, or returns the defaults if no node answers.
 pub(crate) fn local_endpoints() -> Vec<Endpoint> {
     let found = local_clients().map(|client| endpoints(&client));
     let usual = |port: &u16| Endpoint::at(format!("http://127.0.0.1:{}", port + ABOVE));
     found.into_iter().find(|found| !found.is_empty()).unwrap_or(USUAL.iter().map(usual).collect())
 }
 
-/// Out of the words of CLUSTER NODES. The node that was asked is where it was asked: its debug endpoints may listen on
-/// loopback only. So is one without a host.
+/// Parses the output of CLUSTER NODES. The queried node keeps the host in `asked`, since its debug
+/// endpoints may listen on loopback only. Entries without a host use that host too.
 fn read(asked: &str, text: &str) -> Vec<Endpoint> {
     let asked = asked.rsplit_once(':').map_or(asked, |(host, _)| host);
     let endpoint = |line: &str| {

@@ -1,7 +1,8 @@
-//! `quorate doctor`: says what is well and what is wrong with a machine and its node, and what to do. It changes
-//! nothing, and works while the node is down.
+//! `quorate doctor`: diagnoses a machine and its node, and suggests fixes. It changes nothing, and
+//! works while the node is down.
 //!
-//! Each part gathers facts first and then judges them, without looking anywhere: so the judgement can be tested.
+//! Each module first gathers facts, then evaluates them without I/O. This makes the evaluation
+//! testable.
 
 mod certificates;
 mod directory;
@@ -32,11 +33,11 @@ const INSTALLED: &str = "/etc/quorate/node.toml";
 /// `quorate doctor`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// The configuration of the node [default: /etc/quorate/node.toml, or else those of the `quorate local` that has
-    /// port 7001]
+    /// The node's configuration [default: /etc/quorate/node.toml, or else the `quorate local`
+    /// cluster on port 7001]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -55,7 +56,7 @@ pub(crate) fn run(args: &Args) -> Done {
     }
 }
 
-/// What there is to examine.
+/// The nodes to examine.
 struct Targets {
     /// The configurations of nodes on this machine.
     files: Vec<PathBuf>,
@@ -76,7 +77,7 @@ fn examine(named: Option<&Path>) -> Result<Vec<Section>, Failure> {
             }
         };
         if let Some(tls) = &config.tls {
-            // A file that cannot be used is told with the certificates.
+            // The certificate check reports an unusable file.
             let _ = encryption::trust(Some(tls.ca.clone()));
         }
         let node = running::gather(&config);
@@ -93,7 +94,7 @@ fn examine(named: Option<&Path>) -> Result<Vec<Section>, Failure> {
     Ok(sections)
 }
 
-/// What concerns one node on this machine.
+/// Examines one node on this machine.
 fn examine_node(file: &Path, config: &NodeConfig, node: &Running) -> Section {
     let mut findings = vec![running::judge(node)];
     findings.extend(settings::examine(file, config, node.is_up));
@@ -104,10 +105,11 @@ fn examine_node(file: &Path, config: &NodeConfig, node: &Running) -> Section {
     Section::new(title, Some(config.node), findings)
 }
 
-/// The configuration that was named, or that of the package, or those of a `quorate local`.
+/// Finds the configuration: the given file, else the package's, else the files of a `quorate local`
+/// cluster.
 fn find(named: Option<&Path>) -> Result<Targets, Failure> {
     let installed = Path::new(INSTALLED);
-    // One that this user may not see is there too.
+    // A file that this user cannot access counts as installed.
     let is_installed =
         || !installed.metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
     if let Some(file) = named.or_else(|| is_installed().then_some(installed)) {

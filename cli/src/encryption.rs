@@ -1,4 +1,4 @@
-//! Encrypted connections to nodes: those of every subcommand, once an authority is named.
+//! TLS for connections to nodes. Every subcommand uses it once a CA is set.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -11,16 +11,16 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use crate::exit::Failure;
 
-/// The variable that names the authority where --ca does not.
+/// The environment variable that names the CA file if --ca is absent.
 const CA: &str = "QUORATE_CA";
 
 /// Set once, before anything connects.
 static CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
 
-/// Has all connections encrypted, to nodes whose certificates this file's authority has signed.
+/// Enables TLS for all connections, trusting the CA in the given file.
 ///
 /// # Errors
-/// The file cannot be used.
+/// The file is unreadable or invalid.
 pub(crate) fn trust(ca: Option<PathBuf>) -> Result<(), Failure> {
     let variable = || std::env::var_os(CA).filter(|path| !path.is_empty()).map(PathBuf::from);
     let Some(path) = ca.or_else(variable) else { return Ok(()) };
@@ -31,30 +31,31 @@ pub(crate) fn trust(ca: Option<PathBuf>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// How to encrypt, if that is wanted.
+/// Returns the TLS configuration, if TLS is enabled.
 pub(crate) fn config() -> Option<Arc<ClientConfig>> {
     CONFIG.get().cloned()
 }
 
-/// The name that the certificate of `host:port` must have.
+/// Returns the name that the certificate of `host:port` must contain.
 ///
 /// # Errors
-/// The host is no name.
+/// The host is not a valid server name.
 pub(crate) fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_string());
     name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))
 }
 
-/// What can be read and written.
+/// A bidirectional byte stream.
 pub(crate) trait Duplex: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Duplex for T {}
 
-/// A connection to `host:port`, encrypted if that is wanted. The socket's time limits apply to the handshake.
+/// Wraps a connection to `host:port` in TLS, if enabled. The socket's timeouts apply to the
+/// handshake.
 ///
 /// # Errors
-/// The node does not encrypt, or its certificate is not to be trusted.
+/// The node does not support TLS, or its certificate is untrusted.
 pub(crate) fn wrap(address: &str, mut socket: TcpStream) -> io::Result<Box<dyn Duplex>> {
     let Some(config) = config() else { return Ok(Box::new(socket)) };
     let connection = ClientConnection::new(config, server_name(address)?);

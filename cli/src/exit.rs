@@ -1,4 +1,4 @@
-//! How a subcommand ends: its exit code, and what it says on standard error.
+//! Exit codes and error output of subcommands.
 
 use std::fmt;
 use std::io::Write;
@@ -13,30 +13,30 @@ pub(crate) const HELP: &str = "Exit codes: 0 done; 1 an error answer, definitely
     2 usage or configuration; 3 outcome unknown: it may have happened, or may still; \
     4 could not reach the node";
 
-/// The same for `quorate node`.
+/// The exit codes of `quorate node`, for --help.
 pub(crate) const NODE_HELP: &str = "Exit codes: 0 stopped when asked to; 1 could not start; \
     2 usage or configuration; 3 (with --join) it is not known whether the cluster expects the node: \
     run the same command again; 4 (with --join) nobody was reached; \
     70 could not go on (the last lines on standard error say why); \
     71 is a member no more: it was removed, or another has taken its place";
 
-/// Of which kind a failure is. The numbers are the exit codes.
+/// The kind of a failure. The discriminants are the exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// An error answer: what was asked has definitely not been done.
+    /// An error reply: the request was definitely not executed.
     Refused = 1,
     /// A usage or configuration error: nothing was tried.
     Usage = 2,
-    /// It may have been done, or may still be.
+    /// The request may have been executed, or may still be.
     Unknown = 3,
-    /// Nobody was reached, and nothing was done.
+    /// No node was reached, and nothing was executed.
     Unreachable = 4,
-    /// The node is a member no more, and would say so again.
+    /// The node is no longer a member. A restart would fail in the same way.
     Removed = 71,
 }
 
 impl Kind {
-    /// In JSON.
+    /// Returns the name used in JSON output.
     fn word(self) -> &'static str {
         match self {
             Kind::Refused => "refused",
@@ -48,7 +48,7 @@ impl Kind {
     }
 }
 
-/// Why a subcommand did not do what it was asked to.
+/// The error of a subcommand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) kind: Kind,
@@ -57,22 +57,22 @@ pub(crate) struct Failure {
     how: How,
 }
 
-/// How a failure is said.
+/// How a failure is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum How {
-    /// To a person, on standard error.
+    /// As text on standard error.
     Text,
-    /// To a script, on standard output.
+    /// As JSON on standard output.
     Json,
-    /// Not at all: it was said already.
+    /// Not printed, since it was already reported.
     Silent,
 }
 
-/// What a subcommand ends with.
+/// The result of a subcommand.
 pub(crate) type Done = Result<(), Failure>;
 
 impl Failure {
-    /// A failure of a kind.
+    /// Creates a failure that prints as text.
     pub(crate) fn new(kind: Kind, text: impl Into<String>) -> Failure {
         Failure { kind, text: text.into(), how: How::Text }
     }
@@ -82,7 +82,7 @@ impl Failure {
         Failure::new(Kind::Usage, text)
     }
 
-    /// The same failure, said as JSON when `json`, unless it was said already.
+    /// Selects JSON output if `json` is set, unless the failure is silent.
     pub(crate) fn in_json(mut self, json: bool) -> Failure {
         if json && self.how == How::Text {
             self.how = How::Json;
@@ -90,7 +90,7 @@ impl Failure {
         self
     }
 
-    /// The same failure, of which only the exit code remains.
+    /// Suppresses the message and keeps the exit code.
     pub(crate) fn silent(mut self) -> Failure {
         self.how = How::Silent;
         self

@@ -1,4 +1,4 @@
-//! `quorate fork`: sets the copy of a node's directory apart, as a node of a new cluster.
+//! `quorate fork`: turns a copy of a node's directory into a node of a new cluster.
 
 use std::path::PathBuf;
 
@@ -15,7 +15,7 @@ pub(crate) struct Args {
     /// The configuration of the copy: its directory, its addresses, and a new `cluster_id`
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }

@@ -1,11 +1,12 @@
-//! What is remembered outside of a data directory: that it was made when the cluster was formed, and on which disk.
+//! A marker outside the data directory. It records that the directory was created when the cluster
+//! was formed, and on which disk.
 //!
 //! ```text
-//!   node.toml           `bootstrap = true`: an empty directory is made into a founder's
-//!   node.toml.formed    where that was done
+//!   node.toml           `bootstrap = true`: initialize an empty directory as a founder
+//!   node.toml.formed    the directory and disk that were initialized
 //! ```
-//! Three disks that are not mounted are three empty directories. Without this file `bootstrap = true` would make them
-//! into a new cluster, which takes writes and knows nothing of the old one.
+//! Three unmounted disks look like three empty directories. Without the marker, `bootstrap = true`
+//! would turn them into a new cluster that accepts writes and has none of the old data.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -18,19 +19,19 @@ use tempfile::NamedTempFile;
 
 use crate::exit::{Failure, Kind};
 
-/// What the file holds, in JSON.
+/// The marker's content, stored as JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Formed {
     format: u32,
     dir: PathBuf,
-    /// The number of the disk, for older versions. Another disk may have it after the next boot.
+    /// The device number, kept for older versions. It may belong to another disk after a reboot.
     device: u64,
-    /// From format 2 on.
+    /// Present since format 2.
     #[serde(default)]
     volume: Option<Volume>,
 }
 
-/// A file system, by what stays the same from boot to boot.
+/// Identifies a file system across reboots.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Volume {
     mount_point: PathBuf,
@@ -42,7 +43,7 @@ struct Volume {
 const FORMAT: u32 = 2;
 
 impl Formed {
-    /// With the disk on which a directory is, or would be made.
+    /// Builds a marker for the disk that holds `dir`, or would hold it once created.
     fn now(dir: &Path) -> io::Result<Formed> {
         let nearest = std::path::absolute(dir)?.ancestors().find_map(|dir| dir.canonicalize().ok());
         let nearest = nearest.ok_or(io::ErrorKind::NotFound)?;
@@ -74,10 +75,10 @@ pub(crate) fn is_on_its_disk(config_file: &Path, config: &NodeConfig) -> Option<
     (formed.dir == config.dir).then_some(formed.volume == found.volume)
 }
 
-/// Whether the node may begin: not as a founder where its data was on another disk.
+/// Refuses to bootstrap an empty directory if the node's data was on another disk.
 ///
 /// # Errors
-/// What is wrong, and what to do.
+/// The node must not start. The message explains the fix.
 pub(crate) fn check(config_file: &Path, config: &NodeConfig) -> Result<(), Failure> {
     let is_elsewhere = is_on_its_disk(config_file, config) == Some(false);
     if !config.bootstrap || !is_elsewhere || !is_empty(&config.dir) {
@@ -94,7 +95,8 @@ pub(crate) fn check(config_file: &Path, config: &NodeConfig) -> Result<(), Failu
     Err(Failure::new(Kind::Refused, text))
 }
 
-/// Remembers where the data of a founder is. Answers what a person should do if that cannot be written.
+/// Records where a founder's data is. Returns advice for the operator if the marker cannot be
+/// written.
 pub(crate) fn remember(config_file: &Path, config: &NodeConfig) -> Option<String> {
     let written = || -> io::Result<()> {
         let formed = Formed::now(&config.dir)?;
@@ -140,7 +142,7 @@ mod tests {
         assert!(check(&file, &config).is_ok(), "its data is there");
         fs::remove_dir_all(&dir).unwrap();
         assert!(check(&file, &config).is_ok(), "somebody has removed it, and wants a new one");
-        // The disk with the data had the number that this one has since the last boot.
+        // After a reboot, this disk has the device number that the data disk had before.
         let Volume { mount_point, id } = Formed::now(&dir).unwrap().volume.unwrap();
         let (unmounted, other) =
             (Volume { mount_point: dir.clone(), id }, Volume { mount_point, id: !id });

@@ -1,4 +1,5 @@
-//! HTTP/1.1 against the debug endpoints: one request on one connection; whole answers, or a stream.
+//! An HTTP/1.1 client for the debug endpoints. It sends one request per connection, and buffers or
+//! streams the response.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -8,14 +9,14 @@ use crate::resp::connect;
 
 /// How long a request may take, connecting included.
 const LIMIT: Duration = Duration::from_secs(3);
-/// How long a stream may pause.
+/// The read timeout of a stream.
 const STREAM_LIMIT: Duration = Duration::from_secs(30);
-/// Most bytes of a head, or of what is said instead of a stream.
+/// The maximum size of a response head, or of an error body sent instead of a stream.
 const HEAD_BYTES_MAX: u64 = 64 * 1024;
-/// Most bytes of an answer.
+/// The maximum size of a buffered response.
 const ANSWER_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// What came back.
+/// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
     /// The status, such as 200.
@@ -24,16 +25,16 @@ pub(crate) struct Answer {
     pub(crate) body: String,
 }
 
-/// The header that shows the token of the nodes, if QUORATE_TOKEN has it.
+/// Returns the Authorization header if QUORATE_TOKEN is set.
 fn authorization() -> String {
     let token = std::env::var("QUORATE_TOKEN").ok().filter(|token| !token.is_empty());
     token.map_or(String::new(), |token| format!("Authorization: Bearer {token}\r\n"))
 }
 
-/// Asks for `path` at `base`, which is `http://host:port` or `host:port`.
+/// Requests `path` from `base`, which is `http://host:port` or `host:port`.
 ///
 /// # Errors
-/// Why nothing came back, as a text.
+/// No valid response arrived.
 pub(crate) fn request(method: &str, base: &str, path: &str) -> Result<Answer, String> {
     let host = host(base)?;
     let fail = |error: std::io::Error| format!("{host} cannot be reached: {error}");
@@ -51,10 +52,10 @@ pub(crate) fn request(method: &str, base: &str, path: &str) -> Result<Answer, St
     parse(&bytes).ok_or_else(|| format!("{host} does not answer as the debug endpoints do"))
 }
 
-/// Asks for `path` at `base` and answers the body as it comes.
+/// Requests `path` from `base` and returns the body as a stream.
 ///
 /// # Errors
-/// Why there is none, as a text.
+/// The request failed, or the node returned an error.
 pub(crate) fn stream(base: &str, path: &str) -> Result<Stream, String> {
     let host = host(base)?;
     let fail = |error: io::Error| format!("{host} cannot be reached: {error}");
@@ -82,7 +83,7 @@ pub(crate) fn stream(base: &str, path: &str) -> Result<Stream, String> {
         return Ok(Stream { input, left: 0, is_first: true, ended: false });
     }
     let mut body = String::new();
-    // What cannot be read of an error does not make it another one.
+    // Report the HTTP error even if its body is unreadable.
     let _ = input.take(HEAD_BYTES_MAX).read_to_string(&mut body);
     let told = serde_json::from_str(&body).ok();
     let told = told.and_then(|told: serde_json::Value| Some(told["error"].as_str()?.to_string()));
@@ -90,18 +91,18 @@ pub(crate) fn stream(base: &str, path: &str) -> Result<Stream, String> {
     Err(format!("{host}: {told}"))
 }
 
-/// A body that comes in chunks. An end that was not announced is an error.
+/// A chunked response body. A truncated body is an error.
 #[derive(Debug)]
 pub(crate) struct Stream {
     input: BufReader<TcpStream>,
-    /// Of the chunk that is being read.
+    /// The bytes left in the current chunk.
     left: u64,
     is_first: bool,
     ended: bool,
 }
 
 impl Stream {
-    /// The line that stands before a chunk, with the end of the one before.
+    /// Reads the end of the previous chunk and the size line of the next.
     fn begin_chunk(&mut self) -> io::Result<()> {
         let bad = || io::Error::new(io::ErrorKind::InvalidData, "no chunk where one must be");
         let mut line = vec![];
@@ -152,7 +153,7 @@ fn host(base: &str) -> Result<&str, String> {
     }
 }
 
-/// The status, and whether the body comes in chunks.
+/// Returns the status and whether the body is chunked.
 fn parse_head(head: &[u8]) -> Option<(u16, bool)> {
     let head = std::str::from_utf8(head).ok()?;
     let mut lines = head.split("\r\n");
@@ -172,7 +173,7 @@ fn parse(bytes: &[u8]) -> Option<Answer> {
     Some(Answer { status, body: String::from_utf8(body).ok()? })
 }
 
-/// The body that chunks make.
+/// Decodes a chunked body.
 fn join(mut rest: &[u8]) -> Option<Vec<u8>> {
     let mut body = Vec::new();
     loop {

@@ -1,13 +1,13 @@
-//! `quorate node --join`: a new node of a cluster that runs.
+//! `quorate node --join`: adds a new node to a running cluster.
 //!
 //! ```text
 //!   DIR/lock           held while the node runs
-//!   DIR/joining.json   the ticket and the addresses with which a number is asked for
-//!   DIR/node.toml      the number, and the settings of the cluster; from now on the node is started by this
-//!   DIR/data           what the node must not forget
+//!   DIR/joining.json   the ticket and addresses used to request a node number
+//!   DIR/node.toml      the node number and cluster settings, used for all later starts
+//!   DIR/data           the node's durable state
 //! ```
-//! A ticket is saved before it is used. After a crash or a lost answer, the node asks with the same ticket and gets the
-//! same number.
+//! The ticket is saved before it is used. After a crash or a lost reply, the node retries with the
+//! same ticket and gets the same number.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
@@ -32,63 +32,63 @@ const CONFIG: &str = "node.toml";
 const DATA: &str = "data";
 const CERTS: &str = "certs";
 
-/// How long a node may take to answer; it gives up itself before.
+/// The reply timeout. The node's own deadline expires first.
 const LIMIT: Duration = Duration::from_secs(12);
-/// How long a connection may take that is made to see by which address this machine reaches the cluster.
+/// The timeout of the probe connection that finds this machine's address.
 const CONNECT: Duration = Duration::from_secs(2);
-/// How many directories are tried when none is named.
+/// The number of default directories to try without --dir.
 const DIRECTORIES_MAX: u32 = 64;
-/// Where ports are looked for when none is named: as `quorate local` has them, for clients, 100 above
-/// for the debug endpoints, and 200 above for other nodes.
+/// The default range of client ports. As in `quorate local`, the debug port is 100 higher and the
+/// peer port 200 higher.
 const PORTS: std::ops::Range<u16> = 7001..7100;
 const DEBUG: u16 = 100;
 const PEER: u16 = 200;
 
-/// What is said of a node that joins.
+/// The options of a joining node.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Join {
-    /// Join a running cluster: the address for clients of any of its nodes. Started again, the node is the
-    /// same one
+    /// Join a running cluster through the client address of any node. The node keeps its identity
+    /// across restarts
     #[arg(long, value_name = "HOST:PORT")]
     join: Option<String>,
-    /// Where the node that joins keeps its configuration and its data [default: quorate-node, or
-    /// quorate-node-2 and so on while a node runs there]
+    /// Directory for the joining node's configuration and data [default: quorate-node, or
+    /// quorate-node-2 and so on if that is in use]
     #[arg(long, requires = "join")]
     dir: Option<PathBuf>,
-    /// Where the node that joins listens for clients [default: a free port from 7001 on]
+    /// Listen address for clients [default: the first free port from 7001]
     #[arg(long, value_name = "IP:PORT", requires = "join")]
     listen_resp: Option<SocketAddr>,
-    /// Where it listens for other nodes [default: a free port from 7201 on]
+    /// Listen address for other nodes [default: the first free port from 7201]
     #[arg(long, value_name = "IP:PORT", requires = "join")]
     listen_peer: Option<SocketAddr>,
-    /// Where it listens for the debug endpoints [default: a free port of 127.0.0.1 from 7101 on]
+    /// Listen address for the debug endpoints [default: 127.0.0.1, the first free port from 7101]
     #[arg(long, value_name = "IP:PORT", requires = "join")]
     listen_debug: Option<SocketAddr>,
-    /// The name or address of this machine for other nodes and for clients [default: where it listens, or that by which
-    /// it reaches the cluster]
+    /// Host name or address to advertise to nodes and clients [default: the listen address, or the
+    /// address this machine uses to reach the cluster]
     #[arg(long, value_name = "HOST", requires = "join")]
     advertise: Option<String>,
-    /// Where the certificates of the node that joins are, if the cluster encrypts: ca.crt, and such as n4.crt and
-    /// n4.key [default: certs in --dir]
+    /// Directory with the joining node's certificates if the cluster uses TLS, such as ca.crt,
+    /// n4.crt and n4.key [default: certs in --dir]
     #[arg(long, value_name = "DIR", requires = "join")]
     certs: Option<PathBuf>,
 }
 
-/// A node that may begin.
+/// A node that is ready to start.
 pub(crate) struct Joined {
     /// Its configuration.
     pub(crate) config: NodeConfig,
-    /// Where that is written.
+    /// The path of the configuration file.
     pub(crate) file: PathBuf,
-    /// What a person should know.
+    /// A notice for the operator.
     pub(crate) note: Option<String>,
     /// Held for as long as the node runs.
     pub(crate) lock: File,
-    /// Its ports, which are kept from others until it listens itself: to be dropped just before.
+    /// Listeners that reserve the node's ports. Drop them just before the node binds.
     pub(crate) ports: Vec<TcpListener>,
 }
 
-/// What `DIR/joining.json` holds.
+/// The content of `DIR/joining.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Joining {
@@ -96,7 +96,7 @@ struct Joining {
     listen_resp: SocketAddr,
     listen_peer: SocketAddr,
     listen_debug: SocketAddr,
-    /// The host in the addresses for others.
+    /// The advertised host.
     host: String,
 }
 
@@ -108,10 +108,10 @@ fn disk(path: &Path, error: &io::Error) -> Failure {
     refused(format!("{} cannot be used: {error}", path.display()))
 }
 
-/// Makes a directory's node ready to begin: one that has joined before is left as it is.
+/// Prepares a node for startup. A node that has already joined keeps its identity.
 ///
 /// # Errors
-/// Why it cannot join, and what to do.
+/// The node cannot join. The message explains the fix.
 pub(crate) fn join(args: &Join) -> Result<Joined, Failure> {
     let Some(via) = &args.join else { return Err(Failure::usage("--join names no node")) };
     let (dir, lock) = match &args.dir {
@@ -154,13 +154,13 @@ pub(crate) fn join(args: &Join) -> Result<Joined, Failure> {
         .map_err(|error| refused(format!("{via} gave settings that do not fit: {error}")))?;
     let text = config.to_toml().map_err(|error| refused(error.to_string()))?;
     write(&file, text.as_bytes())?;
-    // It has served; should it stay, nobody looks at it again.
+    // The file is never read again, so a failed removal is harmless.
     let _ = fs::remove_file(dir.join(JOINING));
     let note = format!("joins {} as node {number}, in {}", config.cluster_id, dir.display());
     Ok(Joined { config, file, note: Some(note), lock, ports })
 }
 
-/// How the cluster encrypts, with the certificates of this node.
+/// Combines the cluster's TLS settings with this node's certificates.
 fn with_files(tls: TlsConfig, certs: &Path, number: i64, host: &str) -> Result<TlsConfig, Failure> {
     let file = |name: String| fs::canonicalize(certs.join(name));
     let files = || {
@@ -180,7 +180,7 @@ fn with_files(tls: TlsConfig, certs: &Path, number: i64, host: &str) -> Result<T
     Ok(TlsConfig { ca, certificate, key, ..tls })
 }
 
-/// Takes a directory for this process; `None` if another one has it.
+/// Locks a directory. Returns `None` if another process holds the lock.
 fn take(dir: &Path) -> Result<Option<File>, Failure> {
     fs::create_dir_all(dir).map_err(|error| disk(dir, &error))?;
     is_ours(dir)?;
@@ -194,7 +194,7 @@ fn take(dir: &Path) -> Result<Option<File>, Failure> {
     }
 }
 
-/// Takes the first directory in which no node runs and nothing else lies.
+/// Locks the first default directory that has no running node and no unrelated files.
 fn take_any() -> Result<(PathBuf, File), Failure> {
     let mut last = None;
     for number in 1..=DIRECTORIES_MAX {
@@ -211,7 +211,7 @@ fn take_any() -> Result<(PathBuf, File), Failure> {
     Err(last.unwrap_or_else(|| refused("too many nodes run here: name a --dir".into())))
 }
 
-/// Nothing is in the directory but what a node that joins puts there.
+/// Checks that the directory contains only the files of a joining node.
 fn is_ours(dir: &Path) -> Result<(), Failure> {
     let entries = fs::read_dir(dir).map_err(|error| disk(dir, &error))?;
     let mut names: Vec<String> = entries
@@ -232,8 +232,8 @@ fn is_ours(dir: &Path) -> Result<(), Failure> {
     }
 }
 
-/// A node that has joined stays where it was, unless another address is named: then the others are told
-/// first.
+/// Applies new addresses to a node that has already joined, after announcing them to the cluster.
+/// Without address flags, the node keeps its addresses.
 fn moved(
     args: &Join,
     via: &str,
@@ -264,7 +264,8 @@ fn moved(
             match locate(via, config.node, &peer, &resp) {
                 Ok(()) => (own.peer, own.resp) = (peer, resp),
                 Err(failure) if has_moved => return Err(failure),
-                // It is where it was, so the others reach it. It may be needed for a majority.
+                // Start anyway: peers still reach the node at its old address, and a majority may
+                // need it.
                 Err(failure) => note += &format!(", known as {} as before: {failure}", own.resp),
             }
         }
@@ -276,7 +277,7 @@ fn moved(
     Ok((next, note, ports))
 }
 
-/// Tells the others where a node is that they know, as a member or as one that is expected.
+/// Announces the addresses of a member or an expected node to the cluster.
 fn locate(via: &str, node: u32, peer: &str, resp: &str) -> Result<(), Failure> {
     let number = node.to_string();
     let mut refusal = String::new();
@@ -306,7 +307,7 @@ fn locate(via: &str, node: u32, peer: &str, resp: &str) -> Result<(), Failure> {
     Err(refused(format!("the others cannot be told where node {node} is now: {refusal}")))
 }
 
-/// Takes an address that was named, before anybody is told of it.
+/// Binds a requested address before it is announced.
 fn bind(flag: &str, address: SocketAddr) -> Result<TcpListener, Failure> {
     TcpListener::bind(address).map_err(|error| {
         refused(format!(
@@ -332,7 +333,7 @@ fn same_cluster(via: &str, config: &NodeConfig, dir: &Path) -> Result<(), Failur
     }
 }
 
-/// What the directory asks for a number with: what it has asked before, or something new.
+/// Loads the join request of an earlier attempt, or creates a new one.
 fn joining(args: &Join, via: &str, dir: &Path) -> Result<(Joining, Vec<TcpListener>), Failure> {
     let file = dir.join(JOINING);
     let former = match fs::read(&file) {
@@ -345,7 +346,7 @@ fn joining(args: &Join, via: &str, dir: &Path) -> Result<(Joining, Vec<TcpListen
     let ticket = former.as_ref().map(|joining| joining.ticket);
     let ip = own_address(via)?;
     let debug_ip = IpAddr::from(Ipv4Addr::LOCALHOST);
-    // What an earlier attempt had chosen is taken again if it is free.
+    // Reuse the address of an earlier attempt if it is still free.
     let former = |flag: Option<SocketAddr>, of: fn(&Joining) -> SocketAddr| {
         flag.or_else(|| former.as_ref().map(of).filter(|at| TcpListener::bind(at).is_ok()))
     };
@@ -359,7 +360,7 @@ fn joining(args: &Join, via: &str, dir: &Path) -> Result<(Joining, Vec<TcpListen
             DEBUG,
         ),
     ];
-    // All ports are held before anybody is asked: a node that cannot listen is not to be expected.
+    // Bind all ports before joining, so that the cluster never expects a node that cannot listen.
     let mut held = Vec::new();
     for (flag, known, ..) in &mut wanted {
         if let Some(address) = known {
@@ -404,7 +405,7 @@ fn joining(args: &Join, via: &str, dir: &Path) -> Result<(Joining, Vec<TcpListen
     Ok((joining, held))
 }
 
-/// The host by which the others know this machine.
+/// Returns the host to advertise.
 fn host(args: &Join, ip: IpAddr) -> String {
     args.advertise.clone().unwrap_or_else(|| match ip {
         IpAddr::V4(ip) => ip.to_string(),
@@ -412,8 +413,8 @@ fn host(args: &Join, ip: IpAddr) -> String {
     })
 }
 
-/// The address by which the others reach what listens there: the one that is advertised. Otherwise it is where the node
-/// listens, or, if that means something else to them, the address by which this machine reaches the cluster.
+/// Returns the address to advertise for `listen`. The host is --advertise if given, else the listen
+/// address. If peers cannot use that, it is the address this machine uses to reach the cluster.
 fn known_as(args: &Join, via: &str, listen: SocketAddr) -> Result<String, Failure> {
     if let Some(host) = &args.advertise {
         return Ok(format!("{host}:{}", listen.port()));
@@ -435,7 +436,7 @@ fn own_address(via: &str) -> Result<IpAddr, Failure> {
     })
 }
 
-/// Asks for a number; gives it, and the settings of the cluster.
+/// Requests a node number. Returns it with the cluster's settings.
 fn ask(args: &Join, via: &str, joining: &Joining) -> Result<(i64, NodeConfig), Failure> {
     let ticket = format!("{:016x}", joining.ticket);
     let peer = known_as(args, via, joining.listen_peer)?;
@@ -471,7 +472,7 @@ fn ask(args: &Join, via: &str, joining: &Joining) -> Result<(i64, NodeConfig), F
     }
 }
 
-/// Writes a file whole or not at all, durably.
+/// Writes a file atomically and durably.
 fn write(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new("."));

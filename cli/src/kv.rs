@@ -1,4 +1,4 @@
-//! `quorate get|put|append|delete|cas`: one operation, asked once.
+//! `quorate get|put|append|delete|cas`: runs a single operation.
 //!
 //! An unknown outcome is reported as unknown. No command is sent twice.
 
@@ -15,16 +15,16 @@ use crate::exit::{Done, Failure, Kind};
 use crate::resp::{Client, Trouble};
 use crate::{collection, output};
 
-/// Where to ask, and how to answer.
+/// Connection and output options.
 #[derive(Debug, Args)]
 pub(crate) struct Target {
-    /// A node's address for clients; any node answers for any key
+    /// Client address of a node; any node serves any key
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7001")]
     node: String,
     /// Milliseconds to wait for the answer
     #[arg(long, value_name = "N", default_value_t = 12_000, value_parser = limit)]
     timeout_ms: u64,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -41,7 +41,7 @@ fn limit(text: &str) -> Result<u64, String> {
 pub(crate) struct Get {
     /// The key
     key: OsString,
-    /// Show the version as well, which `quorate cas` asks for
+    /// Also show the version, for use with `quorate cas`
     #[arg(long)]
     version: bool,
     #[command(flatten)]
@@ -65,7 +65,7 @@ pub(crate) struct Put {
 pub(crate) struct Append {
     /// The key
     key: OsString,
-    /// What to append, any bytes; `-` reads it from standard input
+    /// The bytes to append; `-` reads them from standard input
     #[arg(allow_negative_numbers = true)]
     value: OsString,
     #[command(flatten)]
@@ -89,7 +89,7 @@ pub(crate) struct Cas {
     /// The value, any bytes; `-` reads it from standard input
     #[arg(allow_negative_numbers = true)]
     value: OsString,
-    /// The version that must be stored, as `quorate get --version` shows it; 0: absent
+    /// The expected version, from `quorate get --version`; 0 means absent
     version: u64,
     #[command(flatten)]
     target: Target,
@@ -139,7 +139,7 @@ pub(crate) fn get(args: Get) -> Done {
     )
 }
 
-/// Shows a key that holds no string, a line for each of its parts.
+/// Prints a collection, one line per element.
 fn get_collection(key: &[u8], with_version: bool, target: &Target) -> Done {
     let kind = match target.ask(&[b"TYPE", key], Effect::Read)? {
         Value::Simple(kind) => String::from_utf8_lossy(&kind).into_owned(),
@@ -245,7 +245,7 @@ pub(crate) fn input(value: OsString) -> Result<Vec<u8>, Failure> {
     Ok(bytes)
 }
 
-/// Whether an operation may have changed something although no answer came.
+/// Whether an operation can change data, which matters if its reply is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
     Read,
@@ -253,7 +253,7 @@ pub(crate) enum Effect {
 }
 
 impl Target {
-    /// Asks once. An error answer is a failure already.
+    /// Sends a command once. An error reply becomes a failure.
     pub(crate) fn ask(&self, args: &[&[u8]], effect: Effect) -> Result<Value, Failure> {
         let timeout = Duration::from_millis(self.timeout_ms);
         let answer = Client::connect(&self.node, timeout).and_then(|mut client| client.ask(args));
@@ -266,7 +266,7 @@ impl Target {
         }
     }
 
-    /// An answer of a kind that the command does not have.
+    /// Returns the failure for a reply of an unexpected type.
     pub(crate) fn strange(&self, value: &Value, effect: Effect) -> Failure {
         let kind = if effect == Effect::Write { Kind::Unknown } else { Kind::Refused };
         let text = format!("{} is no Quorate node? It has answered {value:?}", self.node);
@@ -281,7 +281,7 @@ impl Target {
     }
 }
 
-/// What an error answer means for the caller.
+/// Converts an error reply to a failure.
 fn refused(text: &str, effect: Effect) -> Failure {
     let word = text.split(' ').next().unwrap_or_default();
     let kind = match (word, effect) {
@@ -295,7 +295,7 @@ fn refused(text: &str, effect: Effect) -> Failure {
     Failure::new(kind, text)
 }
 
-/// What a missing answer means for the caller.
+/// Converts a connection error to a failure.
 fn troubled(trouble: &Trouble, effect: Effect) -> Failure {
     match (trouble, effect) {
         (Trouble::Unreachable(text), _) => Failure::new(Kind::Unreachable, text.clone()),

@@ -1,14 +1,14 @@
-//! `quorate local`: a cluster of node processes on this machine, until Ctrl-C.
+//! `quorate local`: runs a cluster of node processes on this machine, until Ctrl-C.
 //!
 //! ```text
 //!   quorate local ── spawns ──▶ quorate node --config DIR/n1/node.toml ... one for each node
 //!        │ ◀── stdout: ready; stderr: logs ──  │
-//!        │ ─── stdin: held open ────────────▶  │   a node stops when it ends
+//!        │ ─── stdin: held open ────────────▶  │   a node stops when stdin closes
 //! ```
 //!
-//! What always holds: no node outlives this process, however it ends, since each holds the other end of a pipe from it.
-//! A node that ends is reported and not started again; one that was started by hand is left alone. Whether the cluster
-//! serves is never concluded from the running processes: the nodes are asked.
+//! No child node outlives this process, however it exits, since each child watches a pipe from it.
+//! A node that exits is reported but not restarted. A manually started node is left alone.
+//! Availability is determined by probing the nodes, never by counting processes.
 
 mod child;
 mod home;
@@ -34,48 +34,49 @@ use crate::{certs, clock, output};
 
 /// How long to wait for silent nodes before they are reported.
 const GRACE: Duration = Duration::from_secs(3);
-/// How soon the nodes are asked again, as long as that is likely to change something.
+/// The probe interval while a change is likely.
 const SOON: Duration = Duration::from_millis(20);
-/// How soon otherwise.
+/// The probe interval after the grace period.
 const LATER: Duration = Duration::from_secs(1);
-/// Said when all nodes of the directory were removed.
+/// The message shown when all nodes of the directory were removed.
 const ELSEWHERE: &str =
     "none of these nodes is a member any more: the cluster runs elsewhere, if it does";
-/// How often ports are chosen anew because somebody else was quicker.
+/// The maximum number of attempts to choose ports, when other programs bind them first.
 const ATTEMPTS: u32 = 5;
 
 /// `quorate local`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// How many nodes [default: 3, or as many as DIR has]
+    /// Number of nodes [default: 3, or as in DIR]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: Option<u16>,
-    /// Divide the store: so many groups of up to three replicas, spread over the nodes [default: one
-    /// undivided group, or as DIR has it]
+    /// Shard the store over G groups of up to three replicas, spread over the nodes [default: one
+    /// unsharded group, or as in DIR]
     #[arg(long, value_name = "G", value_parser = clap::value_parser!(u16).range(1..=64))]
     groups: Option<u16>,
-    /// Divide the store into so many shards [default with --groups: 1024]
+    /// Number of shards [default with --groups: 1024]
     #[arg(long, value_name = "S", value_parser = clap::value_parser!(u16).range(1..=16384))]
     shards: Option<u16>,
     /// How to answer for a key that another node leads: never redirect (forward it), or always (MOVED, as Redis
     /// Cluster does)
     #[arg(long, value_name = "WHEN", value_parser = redirect, default_value = "never")]
     redirect: Redirect,
-    /// Threads of each node that carry its groups; 0: one thread for everything
+    /// Threads per node that run its groups; 0 runs everything on one thread
     #[arg(long, value_name = "N", default_value_t = 0)]
     group_threads: usize,
-    /// The protocol that replicates the log: paxos or raft [default: paxos, or what DIR has]
+    /// The protocol that replicates the log: paxos or raft [default: paxos, or as in DIR]
     #[arg(long)]
     engine: Option<Engine>,
-    /// Where the nodes keep their data; resumed when it is there. Without it a fresh temporary
-    /// directory is used, and removed at the end
+    /// Data directory; an existing cluster in it is resumed [default: a temporary directory,
+    /// removed on exit]
     #[arg(long)]
     dir: Option<PathBuf>,
     /// Do not remove the temporary directory at the end
     #[arg(long)]
     keep: bool,
-    /// Node i serves clients on PORT+i, its debug endpoints on PORT+100+i, other nodes on PORT+200+i;
-    /// 0: any free ports [default: where they were; at first 7000, or others when those are taken]
+    /// Node i serves clients on PORT+i, debug endpoints on PORT+100+i and other nodes on
+    /// PORT+200+i; 0 picks any free ports [default: the previous ports; initially 7000, or others
+    /// if in use]
     #[arg(long)]
     port: Option<u16>,
     /// Let the debug endpoints crash actors and cut links
@@ -84,10 +85,10 @@ pub(crate) struct Args {
         num_args = 0..=1, default_missing_value = "true"
     )]
     faults: bool,
-    /// Let clients encrypt, and have the nodes do so among each other; the certificates are made in DIR/certs
+    /// Use TLS between nodes and offer it to clients; certificates are created in DIR/certs
     #[arg(long)]
     tls: bool,
-    /// Bytes of log after which a node writes a snapshot and cuts its log
+    /// Log size in bytes at which a node writes a snapshot and truncates its log
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1024..))]
     log_bytes_max: Option<u64>,
     /// One JSON line for each event: starting, note, log, ready, node_exited, stopping, stopped
@@ -117,9 +118,9 @@ pub(crate) fn run(args: Args) -> Done {
     done.map_err(|failure| failure.in_json(json))
 }
 
-/// How the time of one set of processes ended.
+/// Why one run of the node processes ended.
 enum End {
-    /// Somebody wanted it to.
+    /// A stop was requested.
     Wanted,
     /// Another program has taken a port that was free when it was chosen.
     PortTaken,
@@ -175,7 +176,7 @@ async fn serve(args: Args) -> Done {
             Err(failure) => break Err(failure),
         }
     };
-    // Ours have ended. One that was started by hand meanwhile needs its directory.
+    // The child processes have exited, but a manually started node still needs its directory.
     let running = home.running();
     if home.is_temporary() && !running.is_empty() {
         let nodes: Vec<String> = running.iter().map(|node| format!("n{node}")).collect();
@@ -196,7 +197,7 @@ fn refused(text: impl Into<String>) -> Failure {
     Failure::new(Kind::Refused, text)
 }
 
-/// How this program was called, if that can be typed again.
+/// Returns a command name that the user can type to run this program.
 fn how_called(program: &Path) -> String {
     let called = std::env::args_os().next().map(PathBuf::from);
     let called = called.filter(|called| called.components().count() == 1 || called.exists());
@@ -238,27 +239,27 @@ impl Signals {
 /// A node of the cluster.
 struct Node {
     ports: Ports,
-    /// `None`: it has ended, or is not ours.
+    /// `None` if the process has exited or is not a child.
     process: Option<Process>,
-    /// It ran before, and was not started here.
+    /// The node was already running, and is not a child of this process.
     is_held: bool,
     is_ready: bool,
-    /// It has lost its directory, and nobody has taken it in yet.
+    /// The node lost its directory and has not been readmitted yet.
     is_blank: bool,
-    /// It has said that it is a member no more.
+    /// The node reported that it is no longer a member.
     is_removed: bool,
 }
 
-/// Whether the cluster serves is being found out.
+/// A pending check of whether the cluster is available.
 struct Doubt {
     since: Instant,
-    /// When the nodes are asked next; `None`: they are being asked.
+    /// The time of the next probe; `None` while a probe is in flight.
     next: Option<tokio::time::Instant>,
-    /// A node has ended while they were asked: what they say may be of before.
+    /// A node exited during the probe, so the result may be outdated.
     is_stale: bool,
-    /// Since when it does, while others are still waited for.
+    /// When the cluster became available, while some nodes are still awaited.
     served: Option<Instant>,
-    /// A person was told that it does not.
+    /// The outage has been reported to the user.
     is_told: bool,
 }
 
@@ -273,15 +274,15 @@ impl Doubt {
 struct Cluster<'a> {
     screen: &'a Screen,
     begun: Instant,
-    /// No node had a directory when this began.
+    /// No node had a data directory at startup.
     is_first: bool,
     nodes: Vec<Node>,
     events: mpsc::Receiver<Event>,
     seen: mpsc::Receiver<ClusterView>,
     eyes: mpsc::Sender<ClusterView>,
-    /// `None`: it served when the nodes were last asked, and nothing has happened since.
+    /// `None` if the last probe succeeded and nothing has happened since.
     doubt: Option<Doubt>,
-    /// It has served since it was started.
+    /// The cluster has been available at least once since startup.
     is_ready: bool,
 }
 
@@ -318,7 +319,7 @@ impl<'a> Cluster<'a> {
         Ok(Cluster { screen, begun, is_first, nodes, events, seen, eyes, doubt, is_ready: false })
     }
 
-    /// Until it ends, and no process is left.
+    /// Runs until the cluster stops and all child processes have exited.
     async fn run(
         mut self,
         home: &mut Home,
@@ -330,7 +331,7 @@ impl<'a> Cluster<'a> {
             self.screen.stopping();
         }
         self.stop().await;
-        // Somebody may have started a node by hand that could not begin here.
+        // A node that failed to start here may have been started manually.
         let marked = home.mark_founders().map_err(refused);
         end.and_then(|end| marked.map(|()| end))
     }
@@ -366,7 +367,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Answers whether to begin again with other ports.
+    /// Handles a node's exit. Returns whether to restart with other ports.
     fn on_ended(&mut self, ended: &Ended, home: &Home, may_retry: bool) -> Result<bool, Failure> {
         let node = &mut self.nodes[usize::from(ended.node - 1)];
         node.process = None;
@@ -389,12 +390,13 @@ impl<'a> Cluster<'a> {
         Ok(false)
     }
 
-    /// The nodes that run as far as this process knows, which is not all that may.
+    /// Returns the nodes known to be running. Others may be running too.
     fn running(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| node.process.is_some() || node.is_held)
     }
 
-    /// When the nodes are to be asked: not before all are ready, unless one lets the others wait.
+    /// Returns the time of the next probe. It waits until all nodes are ready or the grace period
+    /// ends.
     fn next_look(&self) -> Option<tokio::time::Instant> {
         let doubt = self.doubt.as_ref()?;
         let next = doubt.next?;
@@ -404,15 +406,15 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Has the nodes asked whether they serve.
+    /// Probes the nodes in the background.
     fn look(&mut self) {
         let Some(doubt) = &mut self.doubt else { return };
         doubt.next = None;
-        // One value that was stored is enough.
+        // One successful test write is enough.
         let writes = !self.is_ready && doubt.served.is_none();
         let nodes = self.nodes.iter().map(|node| reached(node.ports.resp).to_string());
         let (nodes, eyes) = (nodes.collect::<Vec<_>>(), self.eyes.clone());
-        // Nobody listens any more when the cluster stops.
+        // The receiver is gone once the cluster stops.
         tokio::task::spawn_blocking(move || eyes.blocking_send(look(&nodes, writes)));
     }
 
@@ -450,7 +452,7 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// The nodes that are silent although a majority answers, and what to do about them.
+    /// Describes the nodes that do not answer although a majority does, with advice.
     fn absent(&self, seen: &ClusterView) -> Vec<String> {
         let nodes = self.nodes.iter().zip(&seen.answers).zip(1..);
         let silent = nodes.filter(|((node, answer), _)| {
@@ -472,7 +474,7 @@ impl<'a> Cluster<'a> {
         silent.chain(missing).collect()
     }
 
-    /// Why nothing is answered, and what to do about it.
+    /// Explains why the cluster is unavailable, with advice.
     fn plight(&self, seen: &ClusterView, home: &Home) -> String {
         let nodes = self.nodes.iter().zip(&seen.answers).zip(1..);
         let nodes = nodes.filter(|((node, _), _)| !node.is_removed);

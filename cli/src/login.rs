@@ -2,14 +2,14 @@
 
 use quorate_gateway::resp::Value;
 
-/// The variables that say so.
+/// The environment variables that hold the credentials.
 const USER: &str = "QUORATE_USER";
 const PASSWORD: &str = "QUORATE_PASSWORD";
 
 /// The error for a missing password.
 pub(crate) const NEEDED: &str = "NOAUTH the cluster has passwords: set QUORATE_PASSWORD, and QUORATE_USER if you are not the user default";
 
-/// What to say first on each connection, if there is a password.
+/// Returns the AUTH command to send first on each connection, if a password is set.
 pub(crate) fn words() -> Option<Vec<Vec<u8>>> {
     use std::os::unix::ffi::OsStringExt;
     let variable = |name| std::env::var_os(name).filter(|text| !text.is_empty());
@@ -18,10 +18,10 @@ pub(crate) fn words() -> Option<Vec<Vec<u8>>> {
     Some([b"AUTH".to_vec()].into_iter().chain(user).chain([password]).collect())
 }
 
-/// Whether the node lets us in.
+/// Checks the reply to AUTH.
 ///
 /// # Errors
-/// Why not.
+/// The node rejected the credentials, or sent an unexpected reply.
 pub(crate) fn check(node: &str, answer: &Value) -> Result<(), String> {
     match answer {
         Value::Simple(_) => Ok(()),

@@ -1,6 +1,7 @@
-//! What a node logs, how, and where: standard error or a file, text or JSON.
+//! Logging setup: the filter, the format (text or JSON) and the destination (standard error or a
+//! file).
 //!
-//! SIGHUP reopens the file, for logrotate, and reads `log` in `node.toml` again.
+//! SIGHUP reopens the file, for logrotate, and reloads `log` from `node.toml`.
 
 mod file;
 
@@ -19,33 +20,35 @@ use tracing_subscriber::{Registry, reload};
 use self::file::LogFile;
 use crate::exit::Failure;
 
-/// What is logged when nobody says so: of our own crates what an operator wants to know, of others what is wrong.
+/// The default filter: info for Quorate's crates, warnings for dependencies.
 const USUAL: &str = "warn,quorate=info";
 
 /// Overrides `log` in the configuration.
 const VARIABLE: &str = "RUST_LOG";
 
-/// What the command line says of the log. It counts before the configuration.
+/// Logging options. They override the configuration.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct LogArgs {
-    /// Log for people (text), or one JSON object per line (json) [default: `log_format` in the configuration, or text]
+    /// Log as text, or as one JSON object per line (json) [default: `log_format` in the
+    /// configuration, or text]
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<LogFormat>,
-    /// Log to this file, which SIGHUP opens anew [default: `log_file` in the configuration, or standard error]
+    /// Log to this file; SIGHUP reopens it [default: `log_file` in the configuration, or standard
+    /// error]
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
 }
 
-/// The log of this process, as far as it can change.
+/// Handles to the reloadable parts of the logger.
 pub(crate) struct Logs {
     filter: reload::Handle<Targets, Registry>,
     file: Option<LogFile>,
 }
 
-/// Begins to log.
+/// Installs the logger.
 ///
 /// # Errors
-/// `log` in the configuration is no filter.
+/// `log` in the configuration is not a valid filter.
 pub(crate) fn start(args: &LogArgs, config: &NodeConfig) -> Result<Logs, Failure> {
     let (filter, handle) = reload::Layer::new(wanted(config)?.0);
     let path = args.log_file.as_ref().or(config.log_file.as_ref());
@@ -62,12 +65,12 @@ pub(crate) fn start(args: &LogArgs, config: &NodeConfig) -> Result<Logs, Failure
         LogFormat::Text => layer.boxed(),
         LogFormat::Json => layer.json().boxed(),
     };
-    // A process has one log; a second call would be a mistake of ours, and harmless.
+    // This fails only on a second call, which would be a harmless bug.
     let _ = tracing_subscriber::registry().with(filter).with(layer).try_init();
     Ok(Logs { filter: handle, file })
 }
 
-/// What is to be logged, and in which words that was said.
+/// Returns the effective filter and its source text.
 fn wanted(config: &NodeConfig) -> Result<(Targets, String), Failure> {
     let variable = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty());
     if let Some(text) = variable
@@ -79,10 +82,11 @@ fn wanted(config: &NodeConfig) -> Result<(Targets, String), Failure> {
     Ok((parse(text).map_err(Failure::usage)?, text.into()))
 }
 
-/// A filter as it stands in `node.toml`. A level that is misspelt would be taken for a part of the program.
+/// Parses a filter from `node.toml`. It rejects bare targets, since a misspelt level would
+/// otherwise parse as one.
 ///
 /// # Errors
-/// It is none, and what would be.
+/// The filter is invalid. The message shows the valid forms.
 pub(crate) fn parse(text: &str) -> Result<Targets, String> {
     let parts: String = text.split_whitespace().collect();
     let is_plain =
@@ -97,7 +101,7 @@ pub(crate) fn parse(text: &str) -> Result<Targets, String> {
 }
 
 impl Logs {
-    /// Obeys SIGHUP from now on, in a thread of its own. `config` is the file to read again.
+    /// Spawns a thread that handles SIGHUP. `config` is the file to reload.
     pub(crate) fn obey(self, config: PathBuf) {
         let listen = || -> io::Result<(Runtime, Signal)> {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
@@ -122,7 +126,7 @@ impl Logs {
         }
     }
 
-    /// Opens the file anew, reads what is to be logged, and logs what that is.
+    /// Reopens the file, reloads the filter, and logs the result.
     fn renew(&self, config: &Path) {
         let place = match &self.file {
             Some(file) => {
@@ -134,7 +138,7 @@ impl Logs {
         let config = NodeConfig::read(config).map_err(|error| error.to_string());
         match config.and_then(|config| wanted(&config).map_err(|failure| failure.text)) {
             Ok((filter, text)) => {
-                // Only a process that ends has no log any more.
+                // This fails only while the process is exiting.
                 let _ = self.filter.reload(filter);
                 tracing::info!("SIGHUP: {place}, and has {text}");
             }

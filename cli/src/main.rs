@@ -1,6 +1,7 @@
-//! The `quorate` binary: nodes, a local cluster of them, a client, a bench, a judge.
+//! The `quorate` binary: a node, a local cluster, a client, a benchmark and a linearizability
+//! checker.
 //!
-//! Every subcommand has its file. Human output is the default, `--json` is there on each.
+//! Each subcommand has its own file. Output is text by default, or JSON with `--json`.
 
 mod backup;
 mod bench;
@@ -42,7 +43,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 use tikv_jemallocator::Jemalloc;
 
-/// Messages are many and small, and most are freed by other threads than made them.
+/// Nodes allocate many small messages and free most of them on another thread.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
@@ -57,7 +58,7 @@ fn version() -> String {
 #[derive(Debug, Parser)]
 #[command(version = version(), after_help = exit::HELP, disable_help_subcommand = true)]
 struct Cli {
-    /// Connect to nodes encrypted, and trust this authority: the ca.crt of `quorate certs` [env: QUORATE_CA]
+    /// Connect over TLS and trust this CA, such as the ca.crt of `quorate certs` [env: QUORATE_CA]
     #[arg(long, value_name = "FILE", global = true)]
     ca: Option<PathBuf>,
     #[command(subcommand)]
@@ -69,7 +70,7 @@ enum Command {
     /// Run a cluster of node processes on this machine, until Ctrl-C
     #[command(after_help = exit::HELP)]
     Local(local::Args),
-    /// Run one node, until Ctrl-C; with --join, a new one of a cluster that runs
+    /// Run one node, until Ctrl-C; with --join, add it to a running cluster
     #[command(after_help = exit::NODE_HELP)]
     Node(node::Args),
     /// Read the value of a key
@@ -78,7 +79,7 @@ enum Command {
     /// Store a value
     #[command(after_help = exit::HELP)]
     Put(kv::Put),
-    /// Append to a value, which is made when absent
+    /// Append to a value, creating it if absent
     #[command(after_help = exit::HELP)]
     Append(kv::Append),
     /// Remove a key
@@ -87,52 +88,52 @@ enum Command {
     /// Store a value only if the key is at a version (0: absent)
     #[command(after_help = exit::HELP)]
     Cas(kv::Cas),
-    /// Show how the nodes stand
+    /// Show the status of the nodes
     #[command(after_help = exit::HELP)]
     Status(status::Args),
-    /// Examine this machine and its node, and say what to do about what is wrong
+    /// Diagnose this machine and its node, and suggest fixes
     #[command(after_help = doctor::HELP)]
     Doctor(doctor::Args),
-    /// See and change which group serves which shard
+    /// Show or change which group serves each shard
     #[command(after_help = exit::HELP)]
     Shards(shards::Args),
-    /// See and change which nodes the cluster has
+    /// Show or change the members of the cluster
     #[command(after_help = exit::HELP)]
     Members(members::Args),
-    /// Set the password that clients have to give
+    /// Set the password for clients
     #[command(after_help = exit::HELP)]
     Password(password::Args),
-    /// Make the certificates with which a cluster encrypts its connections
+    /// Create TLS certificates for a cluster
     #[command(after_help = exit::HELP)]
     Certs(certs::Args),
-    /// Save all that is stored, as of one moment per group, in a file
+    /// Save a point-in-time copy of each group's data to a file
     #[command(after_help = exit::HELP)]
     Backup(backup::Args),
-    /// Store what a backup holds in a new cluster
+    /// Restore a backup into a new cluster
     #[command(after_help = exit::HELP)]
     Restore(restore::Args),
-    /// Check every byte of a backup, or of the directory of a node that is stopped
+    /// Check every byte of a backup or of a stopped node's directory
     #[command(after_help = verify::HELP)]
     Verify(verify::Args),
-    /// When a majority is lost for good: make a backup of what one survivor has
+    /// Build a backup from surviving nodes after a majority is permanently lost
     #[command(after_help = exit::HELP)]
     Recover(recover::Args),
-    /// Set the copy of a node's directory apart, as a node of a new cluster
+    /// Turn a copy of a node's directory into a node of a new cluster
     #[command(after_help = exit::HELP)]
     Fork(fork::Args),
-    /// Make an actor of a node panic; it restarts from what is durable
+    /// Make an actor of a node panic; it restarts from durable state
     #[command(after_help = exit::HELP)]
     Crash(crash::Args),
     /// Measure throughput and latency
     #[command(after_help = exit::HELP)]
     Bench(bench::Args),
-    /// Judge whether a recorded history is linearizable
+    /// Check whether a recorded history is linearizable
     #[command(after_help = check::HELP)]
     Check(check::Args),
-    /// Simulate clusters in which anything may fail, and judge them
+    /// Simulate clusters under faults and check for violations
     #[command(after_help = sim::HELP)]
     Sim(sim::Args),
-    /// Print the script with which a shell completes the words of this program
+    /// Print a shell completion script
     Completions(packaged::Completions),
     /// Write the manual pages
     Man(packaged::Man),
@@ -140,7 +141,7 @@ enum Command {
 
 fn main() -> ExitCode {
     let Cli { ca, command } = Cli::parse();
-    // These know from their configurations how their own nodes are reached.
+    // These commands take their TLS settings from the node configuration.
     let is_own = match &command {
         Command::Local(_) => true,
         Command::Node(args) => !args.joins(),

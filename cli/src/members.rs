@@ -1,4 +1,4 @@
-//! `quorate members`: which nodes the cluster has, and how to change that.
+//! `quorate members`: lists and changes the members of the cluster.
 
 pub(crate) mod content;
 
@@ -12,9 +12,9 @@ use crate::exit::{Done, Failure, Kind};
 use crate::output;
 use crate::resp::{Client, Trouble};
 
-/// How long a node may take to answer; it gives up itself before.
+/// The reply timeout. The node's own deadline expires first.
 const LIMIT: Duration = Duration::from_secs(12);
-/// How long each of the others may take to say how far it is.
+/// The timeout for querying each member's progress.
 const LOOK: Duration = Duration::from_secs(2);
 
 /// `quorate members`.
@@ -22,41 +22,41 @@ const LOOK: Duration = Duration::from_secs(2);
 pub(crate) struct Args {
     #[command(subcommand)]
     what: What,
-    /// A node's address for clients
+    /// Client address of a node
     #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:7001")]
     node: String,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long, global = true)]
     json: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Show the members of each group, how far they are, and whether they hold the same data
+    /// Show the members of each group, their progress, and whether they hold the same data
     List,
-    /// Expect a node that was prepared by hand; it becomes a member when it starts. (`quorate node --join`
-    /// does all of it by itself)
+    /// Register a manually configured node, which becomes a member when it starts (`quorate node
+    /// --join` does this automatically)
     Add {
-        /// The number in its configuration, as n4 or 4
+        /// The node number in its configuration, as n4 or 4
         number: String,
-        /// Where it listens for other nodes
+        /// The node's peer address
         peer: String,
-        /// Where it listens for clients
+        /// The node's client address
         #[arg(long, value_name = "HOST:PORT")]
         client: Option<String>,
     },
-    /// Take a node out of the cluster, for ever; it is told so, and stops
+    /// Remove a node permanently; the node is notified and stops
     Remove {
-        /// Its number, as n4 or 4
+        /// The node number, as n4 or 4
         number: String,
     },
-    /// Have the machine of a member replaced by one with an empty directory, or say where it is now
+    /// Replace a member's machine with one that has an empty directory, or change its address
     Replace {
-        /// Its number, as n4 or 4
+        /// The node number, as n4 or 4
         number: String,
-        /// Where the other nodes reach it from now on
+        /// The new peer address
         peer: Option<String>,
-        /// Where clients do
+        /// The new client address
         #[arg(long, value_name = "HOST:PORT", requires = "peer")]
         client: Option<String>,
     },
@@ -159,7 +159,7 @@ fn ask(node: &str, limit: Duration, words: &[String]) -> Result<Value, Failure> 
     }
 }
 
-/// A member of a group, as MEMBERS LIST tells it.
+/// A group member as reported by MEMBERS LIST.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Member {
     pub(crate) number: i64,
@@ -168,13 +168,13 @@ pub(crate) struct Member {
     pub(crate) peer: String,
     pub(crate) client: String,
     pub(crate) reachable: bool,
-    /// What it has applied, if it has said so.
+    /// The member's applied index, if it reported one.
     pub(crate) applied: Option<i64>,
-    /// Of its data, at the same index as those of the others.
+    /// The checksum of the member's data, taken at the same index on all members.
     pub(crate) checksum: Option<i64>,
 }
 
-/// A group, as one node tells it.
+/// A group as reported by one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Group {
     pub(crate) group: i64,
@@ -223,12 +223,12 @@ fn read(answer: &Value) -> Option<Vec<Group>> {
     items(answer)?.iter().map(group).collect()
 }
 
-/// Whether a node says that it is itself a member with a vote, of every group that it knows.
+/// Whether a node reports itself as a voter in every group that it knows.
 pub(crate) fn is_member(client: &str, node: u32) -> bool {
     let words = ["MEMBERS".to_string(), "LIST".to_string()];
     let groups = ask(client, LOOK, &words).ok().and_then(|answer| read(&answer));
     let votes = |group: &Group| {
-        // Not the member whose directory was lost: that one is still there, and cannot be reached.
+        // Skip the old member whose directory was lost. It is still listed, but unreachable.
         let is_own = |member: &Member| member.number == i64::from(node) && member.reachable;
         group.members.iter().any(|member| is_own(member) && member.role == "voter")
             && group.members.iter().all(|member| member.role != "leaving")
@@ -236,7 +236,7 @@ pub(crate) fn is_member(client: &str, node: u32) -> bool {
     groups.is_some_and(|groups| !groups.is_empty() && groups.iter().all(votes))
 }
 
-/// What each node has applied, as it says itself.
+/// Queries each member for its applied index.
 fn look(groups: &mut [Group]) {
     let mut clients: Vec<String> = groups
         .iter()
@@ -265,10 +265,10 @@ fn look(groups: &mut [Group]) {
     }
 }
 
-/// The groups as a node tells them, and how far each member is.
+/// Fetches the groups from a node, with each member's progress.
 ///
 /// # Errors
-/// Why it does not.
+/// The request failed, or the reply is malformed.
 pub(crate) fn groups(node: &str) -> Result<Vec<Group>, Failure> {
     told(&ask(node, LIMIT, &["MEMBERS".to_string(), "LIST".to_string()])?)
 }
@@ -290,7 +290,7 @@ fn list(args: &Args, answer: &Value) -> Done {
     Ok(())
 }
 
-/// How far a member is behind the one that is furthest.
+/// Returns how far a member lags behind the most advanced one.
 pub(crate) fn lag(group: &Group, member: &Member) -> Option<i64> {
     let most = group.members.iter().filter_map(|member| member.applied).max()?;
     member.applied.map(|applied| most - applied)

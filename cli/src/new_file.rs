@@ -1,4 +1,4 @@
-//! A file that is complete under its name, or not there at all.
+//! Atomic file creation: the file appears complete or not at all.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -8,14 +8,14 @@ use tempfile::NamedTempFile;
 
 use crate::exit::{Failure, Kind};
 
-/// The file that is to be made.
+/// A file to be created.
 pub(crate) struct NewFile {
     path: PathBuf,
     dir: PathBuf,
 }
 
 impl NewFile {
-    /// Nothing has the name yet.
+    /// Checks that the path does not exist yet.
     pub(crate) fn at(path: &Path) -> Result<NewFile, Failure> {
         if path.symlink_metadata().is_ok() {
             let text = format!("{} exists: choose another name, or remove it", path.display());
@@ -32,7 +32,8 @@ impl NewFile {
         Ok(NewFile { path: path.to_path_buf(), dir })
     }
 
-    /// Has the file filled; durable when it returns. Answers how many bytes it has as well.
+    /// Writes the file with `fill` and makes it durable. Returns the result of `fill` and the file
+    /// size.
     pub(crate) fn write<T>(
         &self,
         fill: impl FnOnce(&mut BufWriter<&File>) -> Result<T, Failure>,
@@ -57,9 +58,9 @@ impl NewFile {
 
 /// A file that is being written.
 enum Begun {
-    /// It has no name, so nothing is left of it, however the process ends.
+    /// An unnamed file, which leaves nothing behind however the process exits.
     Nameless(File),
-    /// Where the file system has only files with names: a process that is killed leaves it behind.
+    /// The fallback for file systems without unnamed files. A killed process leaves it behind.
     Named(NamedTempFile),
 }
 
@@ -78,7 +79,7 @@ impl Begun {
         }
     }
 
-    /// Gives it its name. Somebody may have made another one meanwhile, which is not ours to replace.
+    /// Links the file to `path`. It never replaces a file that was created there in the meantime.
     fn persist(self, path: &Path) -> io::Result<()> {
         match self {
             Begun::Nameless(file) => name(&file, path),
@@ -92,7 +93,7 @@ fn nameless(dir: &Path) -> Option<File> {
     use rustix::fs::{Mode, OFlags, open};
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
     let file = File::from(open(dir, flags, Mode::RUSR | Mode::WUSR).ok()?);
-    // Without /proc it could not be given a name.
+    // Linking the file later requires /proc.
     of_process(&file).exists().then_some(file)
 }
 

@@ -17,13 +17,13 @@ use crate::exit::{Done, Failure, Kind};
 use crate::output::say;
 use crate::{encryption, formed_marker, join, logs, members};
 
-/// How long a node that was told to stop may take before it is ended.
+/// How long a graceful stop may take before the process exits.
 const STOP: Duration = Duration::from_secs(3);
 
-/// How often it is looked whether a node has been taken in.
+/// The interval between checks for the node's admission.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// How long a node waits to be taken in before it is said what may be the matter.
+/// How long to wait for admission before printing a hint.
 const WAITS: Duration = Duration::from_secs(10);
 
 /// `quorate node`.
@@ -36,7 +36,7 @@ pub(crate) struct Args {
     join: join::Join,
     #[command(flatten)]
     log: logs::LogArgs,
-    /// Say `ready` and `stopped` in JSON, one line each
+    /// Print `ready` and `stopped` as JSON, one line each
     #[arg(long)]
     json: bool,
     /// Stop when standard input ends, as it does when the parent process exits
@@ -45,7 +45,7 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// Whether the node is a new one of a cluster that runs.
+    /// Whether the node joins a running cluster.
     pub(crate) fn joins(&self) -> bool {
         self.config.is_none()
     }
@@ -79,7 +79,7 @@ pub(crate) fn run(args: Args) -> Done {
     }
     let (stop, stopped) = oneshot::channel();
     let stop = if args.stop_with_stdin {
-        // Without this thread nobody would notice: better no node than an orphan.
+        // Fail without the watcher thread, since the node could otherwise become an orphan.
         watch_stdin(stop).map_err(|error| Failure::usage(error.to_string()).in_json(json))?;
         None
     } else {
@@ -117,12 +117,12 @@ pub(crate) fn run(args: Args) -> Done {
                 dir.display()
             )
         };
-        // The node goes on even if the output is closed.
+        // The node keeps running even if the output is closed.
         let _ = say(&line);
     };
     drop(ports);
     let ended = process::run(config, on_ready, async move {
-        // Held for as long as the node runs: without a sender it would end at once.
+        // Keep the sender alive, since dropping it stops the node.
         let _stop = stop;
         let _ = stopped.await;
     });
@@ -145,7 +145,7 @@ pub(crate) fn run(args: Args) -> Done {
     Ok(())
 }
 
-/// Says, in a thread of its own, when the node has been taken in.
+/// Spawns a thread that reports when the node has been admitted.
 fn tell_when_member(node: u32, mut resp: SocketAddr, json: bool) {
     if resp.ip().is_unspecified() {
         let loopback = if resp.is_ipv4() { "127.0.0.1" } else { "::1" };
@@ -171,11 +171,11 @@ fn tell_when_member(node: u32, mut resp: SocketAddr, json: bool) {
         };
         let _ = say(&line);
     };
-    // Without it nobody is told, which does no harm.
+    // A failed spawn only loses the notice.
     let _ = std::thread::Builder::new().name("member".into()).spawn(look);
 }
 
-/// Tells `stop` when standard input ends, and ends the process if that does not help.
+/// Signals `stop` when standard input closes. Exits the process if the node does not stop in time.
 fn watch_stdin(stop: oneshot::Sender<()>) -> io::Result<()> {
     let watch = move || {
         let mut bytes = [0; 64];

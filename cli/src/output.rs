@@ -1,10 +1,10 @@
-//! What the terminal shows: lines, tables, bytes, colours.
+//! Terminal output: lines, tables, bytes and colours.
 
 use std::io::{self, IsTerminal, Write};
 
 use serde_json::{Value, json};
 
-/// Writes one line to standard output, whole and at once.
+/// Writes one whole line to standard output and flushes it.
 pub(crate) fn say(line: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(line.as_bytes())?;
@@ -28,7 +28,7 @@ pub(crate) fn colours() -> bool {
     io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none()
 }
 
-/// Rows under a headline, each column as wide as it must be. Numbers stand to the right.
+/// Formats a table with a header. Columns fit their content, and numbers are right-aligned.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
@@ -52,7 +52,7 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// A whole number with its thousands apart: 1234567 as 1,234,567.
+/// Formats a number with thousands separators: 1234567 as 1,234,567.
 pub(crate) fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();

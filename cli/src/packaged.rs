@@ -1,4 +1,5 @@
-//! `quorate completions` and `quorate man`: what packages install beside the program.
+//! `quorate completions` and `quorate man`: generate the files that packages install with the
+//! binary.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -11,7 +12,7 @@ use crate::exit::{Done, Failure, Kind};
 /// `quorate completions`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Completions {
-    /// For which shell
+    /// The shell to generate completions for
     shell: Shell,
 }
 
@@ -23,7 +24,7 @@ pub(crate) struct Man {
     dir: PathBuf,
 }
 
-/// Prints the script that completes the program's words in a shell.
+/// Prints a shell completion script.
 pub(crate) fn completions(args: &Completions, mut program: Command) -> Done {
     let mut script = vec![];
     generate(args.shell, &mut program, "quorate", &mut script);

@@ -1,4 +1,4 @@
-//! `quorate password`: the password that clients have to give.
+//! `quorate password`: sets the password for clients.
 
 use std::ffi::OsString;
 
@@ -12,7 +12,8 @@ use crate::kv::{Effect, Target, input};
 /// `quorate password`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// The new password; `-` reads it from standard input [default: one that nobody can guess, which is printed]
+    /// The new password; `-` reads it from standard input [default: generate and print a random
+    /// one]
     password: Option<OsString>,
     #[command(flatten)]
     target: Target,

@@ -1,4 +1,4 @@
-//! How far something long is: a bar on a terminal, otherwise plain lines; on standard error.
+//! Progress of long operations on standard error: a bar on a terminal, otherwise plain lines.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use crate::clock;
 use crate::output::thousands;
 
-/// How often a line is written where there is no terminal.
+/// The interval between progress lines without a terminal.
 const LINE: Duration = Duration::from_secs(5);
 
 /// Shows how many keys are done.
@@ -21,12 +21,13 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Of `total` keys; 0: nobody knows. With `json` nothing is said where no terminal would show it.
+    /// Starts a display for `total` keys, where 0 means unknown. With `json`, it prints only to a
+    /// terminal.
     pub(crate) fn new(doing: &'static str, total: u64, json: bool) -> Progress {
         let is_terminal = io::stderr().is_terminal();
         let bar = is_terminal.then(|| {
             let bar = ProgressBar::new(total.max(1));
-            // The one style there is; were it wrong, the usual one would be shown.
+            // An invalid template falls back to the default style.
             if let Ok(style) = ProgressStyle::with_template("{bar:30} {msg}") {
                 bar.set_style(style);
             }
@@ -35,7 +36,7 @@ impl Progress {
         Progress { doing, bar, is_quiet: json && !is_terminal, total, said: clock::now() }
     }
 
-    /// So many are done.
+    /// Sets the number of keys processed.
     pub(crate) fn at(&mut self, keys: u64) {
         let text = |doing: &str, total: u64| match total {
             0 => format!("{doing} {} keys", thousands(keys)),

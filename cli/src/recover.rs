@@ -1,5 +1,5 @@
-//! `quorate recover`: the way out when a majority is lost for good. The survivors' data becomes a backup, which a new
-//! cluster is restored from. Their directories are left as they are.
+//! `quorate recover`: disaster recovery after a majority is permanently lost. It builds a backup
+//! from the survivors' data, to restore into a new cluster. It does not modify their directories.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -22,24 +22,23 @@ use crate::new_file::NewFile;
 use crate::output::{say, thousands};
 use crate::progress::Progress;
 
-/// Shards that are named one by one.
+/// The maximum number of shards listed in a message.
 const NAMED: usize = 16;
 
 /// `quorate recover`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// The data directory of a survivor, whose node is stopped. Nothing is changed in it. Name all
-    /// survivors, each with a --from of its own: one may have what another lacks
+    /// The data directory of a stopped survivor; it is not modified. Repeat --from for every
+    /// survivor, since each may hold writes that the others lack
     #[arg(long, value_name = "DIR", required = true)]
     from: Vec<PathBuf>,
-    /// Yes: the majority is lost for good, and writes that no survivor has are lost
+    /// Confirm that the majority is permanently lost, along with any writes that no survivor has
     #[arg(long)]
     force_new_group: bool,
-    /// The backup to make, for `quorate restore`; without it, it is only shown how far the survivors
-    /// have come
+    /// The backup to create for `quorate restore`; without it, only show each survivor's progress
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -50,7 +49,7 @@ pub(crate) fn run(args: Args) -> Done {
     recover(args).map_err(|failure| failure.in_json(json))
 }
 
-/// What may be lost, and what may be too much.
+/// Warns that the backup may lack acknowledged writes and include unacknowledged ones.
 const WARNING: &str = "other nodes than those named are not asked. A write that was acknowledged while these were \
     down or lagged is not in it. The last writes in it may never have been acknowledged to anybody. Never \
     start the old nodes again: there would be two histories";
@@ -82,7 +81,7 @@ fn recover(args: Args) -> Done {
     drop(progress);
     let engine = all.iter().find_map(|remains| remains.engine);
     let engine = engine.map_or_else(String::new, |engine| engine.to_string());
-    // A directory has the engine in the name of its cluster, but for Paxos.
+    // The stored cluster id ends with the engine's name, except for Paxos.
     let cluster_id = survivors[0].identity().cluster_id.as_str();
     let cluster_id = cluster_id.strip_suffix(&format!(" on {engine}")).unwrap_or(cluster_id);
     let heading = Heading {
@@ -136,7 +135,8 @@ fn recover(args: Args) -> Done {
     })?;
     drop(progress);
     let path = out.unwrap_or_default();
-    // Also for a script that reads only what is said on standard output: a person has to see this.
+    // Warn on standard error, so that the operator sees it even if a script captures standard
+    // output.
     let _ = writeln!(io::stderr(), "quorate: WARNING: {WARNING}");
     lines.push(format!(
         "{}: {} keys, {} bytes. Next: start a new cluster with empty directories, and run `quorate restore {}`",
@@ -156,7 +156,7 @@ fn recover(args: Args) -> Done {
     told(&answer, &lines, json)
 }
 
-/// What is put together must belong together, and each directory counts once.
+/// Checks that the survivors are distinct nodes of the same cluster.
 fn of_one_cluster(survivors: &[Survivor]) -> Done {
     let mut nodes = BTreeSet::new();
     for survivor in survivors {
@@ -222,7 +222,7 @@ fn shards(shards: &[ShardId], what: &str) -> Option<String> {
     (!shards.is_empty()).then(|| format!("shards {named}{more} {what}"))
 }
 
-/// A stream of blocks, as something that is read.
+/// Adapts a stream of blocks to `Read`.
 struct Blocks {
     stream: Stream,
     rest: Bytes,

@@ -1,4 +1,4 @@
-//! A client that blocks: one connection, one request at a time, a time limit on each.
+//! A blocking Redis client: one connection, one request at a time, each with a timeout.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -13,21 +13,22 @@ use crate::clock;
 use crate::encryption::{self, Duplex};
 use crate::login;
 
-/// How long a connection may take to be made.
+/// The connect timeout.
 const CONNECT: Duration = Duration::from_secs(2);
 
-/// How often a request follows MOVED. Nodes may name each other for a moment while the leader changes.
+/// The maximum number of MOVED redirects per request. Nodes may briefly redirect to each other
+/// during a leader change.
 const MOVES_MAX: u32 = 16;
 const MOVE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Why there is no answer.
+/// Why a request got no reply.
 #[derive(Debug)]
 pub(crate) enum Trouble {
-    /// No connection was made: nothing was asked.
+    /// Connecting failed, so the request was not sent.
     Unreachable(String),
-    /// The node does not take the password: nothing was asked.
+    /// The node rejected the password, so the request was not sent.
     Refused(String),
-    /// The request may have been read, but no answer has come.
+    /// The node may have received the request, but no reply arrived.
     NoAnswer(String),
 }
 
@@ -45,16 +46,16 @@ impl fmt::Display for Trouble {
 pub(crate) struct Client {
     node: String,
     stream: Box<dyn Duplex>,
-    /// The same one, for its time limits.
+    /// The socket under `stream`, used to set timeouts.
     socket: TcpStream,
     decoder: AnswerDecoder,
     timeout: Duration,
 }
 
-/// Connects to the first address of `host:port` that answers.
+/// Connects to the first reachable address of `host:port`.
 ///
 /// # Errors
-/// Why none does.
+/// No address is reachable.
 pub(crate) fn connect(address: &str, limit: Duration) -> io::Result<TcpStream> {
     let mut last = io::Error::other("the name has no address");
     for address in address.to_socket_addrs()? {
@@ -69,7 +70,7 @@ pub(crate) fn connect(address: &str, limit: Duration) -> io::Result<TcpStream> {
     Err(last)
 }
 
-/// The node that an answer sends its client to.
+/// Returns the target of a MOVED reply.
 pub(crate) fn moved_to(answer: &Value) -> Option<String> {
     let Value::Error(text) = answer else { return None };
     let (_slot, node) = std::str::from_utf8(text).ok()?.strip_prefix("MOVED ")?.split_once(' ')?;
@@ -106,7 +107,7 @@ impl Client {
         Ok(client)
     }
 
-    /// Has a request carried out once. After MOVED, which has no effect, it goes on with the node that is named.
+    /// Executes a request at most once. It follows MOVED, since a redirected request had no effect.
     ///
     /// # Errors
     /// [`Trouble::NoAnswer`]: the request may have been executed.
@@ -136,8 +137,8 @@ impl Client {
         })
     }
 
-    /// Asks many things at once, and never again by itself. The answers must be short: none is read before
-    /// everything is sent.
+    /// Pipelines requests without retrying. The replies must be short, since none is read until all
+    /// requests are sent.
     ///
     /// # Errors
     /// [`Trouble::NoAnswer`]: any of the requests may have been executed.
@@ -161,7 +162,7 @@ impl Client {
         self.answer()
     }
 
-    /// The next answer, within the time limit.
+    /// Reads the next reply within the timeout.
     fn answer(&mut self) -> io::Result<Value> {
         let deadline = clock::now() + self.timeout;
         let mut bytes = [0; 16 * 1024];

@@ -1,8 +1,7 @@
-//! `quorate restore`: stores what a backup holds in a new cluster, each key at the version it had.
+//! `quorate restore`: loads a backup into a new cluster, preserving each key's version.
 //!
-//! The whole file is checked before anything is stored. Libraries of functions come first, then the keys. A pair is
-//! stored if its key is absent, and nothing happens if that very pair is there: so what may have got lost on the way
-//! is simply sent again.
+//! The whole file is verified first. Function libraries are loaded before the keys. A pair is
+//! stored if its key is absent, and ignored if the same pair exists. Retries are therefore safe.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,14 +20,14 @@ use crate::progress::Progress;
 use crate::resp::{Client, Trouble, moved_to};
 use crate::{clock, verify};
 
-/// Pairs that are sent together, and bytes of them: the last pair may be more.
+/// The maximum pairs and bytes per batch. The last pair may exceed the byte limit.
 const PAIRS: usize = 512;
 const BYTES: usize = 1 << 20;
-/// How long a node may take for such a lot; it gives up itself before.
+/// The reply timeout for a batch. The node's own deadline expires first.
 const LIMIT: Duration = Duration::from_secs(15);
-/// The pause before what could not be done is sent again.
+/// The delay before a retry.
 const AGAIN: Duration = Duration::from_millis(200);
-/// Keys that are named when they hold something else.
+/// The maximum number of conflicting keys listed in the error.
 const NAMED: usize = 5;
 
 /// `quorate restore`.
@@ -36,17 +35,16 @@ const NAMED: usize = 5;
 pub(crate) struct Args {
     /// The backup
     file: PathBuf,
-    /// A node's address for clients; any node of the new cluster
+    /// Client address of any node of the new cluster
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7001")]
     node: String,
-    /// Go on with a restore that was interrupted: what is there already is left alone, and must be what
-    /// the backup has
+    /// Resume an interrupted restore; existing keys are kept and must match the backup
     #[arg(long = "continue")]
     go_on: bool,
-    /// Milliseconds without any progress after which it is given up
+    /// Give up after this many milliseconds without progress
     #[arg(long, value_name = "N", default_value_t = 60_000)]
     wait_ms: u64,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -86,7 +84,7 @@ fn restore(args: Args) -> Done {
     let mut others = Others::default();
     loop {
         let block = decoder.next_block().map_err(|error| {
-            // It was right a moment ago.
+            // The file passed verification a moment ago.
             let text = format!("{} has changed meanwhile: {error}", file.display());
             Failure::new(if sender.restored > 0 { Kind::Unknown } else { Kind::Refused }, text)
         })?;
@@ -144,29 +142,29 @@ struct Lot {
     bytes: usize,
 }
 
-/// Keys that hold something else.
+/// Keys whose stored value differs from the backup.
 #[derive(Default)]
 struct Others {
     count: u64,
     named: Vec<String>,
 }
 
-/// Sends lots, and again what was not done.
+/// Sends batches and retries failed pairs.
 struct Sender {
     node: String,
     client: Option<Client>,
     patience: Duration,
-    /// When the backup was begun.
+    /// When the backup started.
     taken_ms: u64,
-    /// Whether deadlines of the backup may be times of day.
+    /// Whether the backup may contain wall-clock deadlines.
     has_calendar: bool,
     restored: u64,
 }
 
-/// What an answer says of a pair.
+/// The outcome of restoring one pair.
 enum PairResult {
     Stored,
-    /// Not now, or nobody knows: it may be sent again.
+    /// A transient failure or an unknown outcome. A retry is safe.
     Again(String),
     Other,
     Never(String),
@@ -182,7 +180,7 @@ fn said(answer: &Value) -> PairResult {
                 "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "BUSY" | "INDETERMINATE" => {
                     PairResult::Again(text)
                 }
-                // A new cluster reaches it a moment after it is ready.
+                // A new cluster reaches the feature level shortly after it is ready.
                 _ if text.contains("needs feature level") => PairResult::Again(text),
                 _ => PairResult::Never(text),
             }
@@ -208,7 +206,7 @@ impl Sender {
         }
     }
 
-    /// Loads a library of functions, unless there is one of its name.
+    /// Loads a function library, unless one with the same name exists.
     fn load(&mut self, text: &[u8]) -> Done {
         self.ask(&[b"FUNCTION", b"LOAD", text]).map(drop).or_else(|failure| {
             let is_there = failure.text.contains("already exists");
@@ -216,7 +214,7 @@ impl Sender {
         })
     }
 
-    /// Asks until it is answered otherwise than with "not now".
+    /// Sends a command, retrying transient failures.
     fn ask(&mut self, command: &[&[u8]]) -> Result<Value, Failure> {
         let begun = clock::now();
         loop {
@@ -242,7 +240,7 @@ impl Sender {
         }
     }
 
-    /// Sends a lot until every pair of it is stored, or known to be in somebody's way.
+    /// Sends a batch until every pair is stored or known to conflict.
     fn send(&mut self, lot: Lot, others: &mut Others) -> Done {
         let mut pairs = lot.pairs;
         let mut moved = clock::now();
@@ -255,7 +253,8 @@ impl Sender {
                 let mut command: Vec<&[u8]> =
                     vec![b"VRESTORE", &pair.key, &pair.value, version.as_bytes()];
                 if self.has_calendar {
-                    // For every pair: a store below feature level 2 refuses it, and cannot mistake the deadline of a field.
+                    // Send this with every pair. A store below feature level 2 then refuses the
+                    // pair instead of misreading a field's deadline.
                     let is_calendar = deadline.is_some_and(|at| at.is_calendar());
                     command.extend([&b"CALENDAR"[..], if is_calendar { b"1" } else { b"0" }]);
                 }
@@ -269,7 +268,7 @@ impl Sender {
                 });
                 let part = part.iter().flatten().map(String::as_bytes);
                 command.extend(pair.extras.part.map(|_| &b"PART"[..]).into_iter().chain(part));
-                // Of a part, the deadlines of fields.
+                // A part of a collection needs the backup time for its field deadlines.
                 let taken = pair.extras.part.map(|_| self.taken_ms.to_string());
                 command.extend(taken.iter().flat_map(|taken| [&b"SINCE"[..], taken.as_bytes()]));
                 encode_command(&command, &mut requests);

@@ -1,7 +1,7 @@
-//! `quorate shards`: lists and changes the groups of shards.
+//! `quorate shards`: lists and changes the assignment of shards to groups.
 //!
-//! A change is made once the shardmaster has it. The command then shows the shards moving until all have arrived.
-//! Interrupting it changes nothing.
+//! A change is committed once the shardmaster has it. The command then shows the migration until
+//! all shards have arrived. Interrupting the command does not affect the migration.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
@@ -18,11 +18,11 @@ use crate::exit::{Done, Failure, Kind};
 use crate::resp::{Client, Trouble};
 use crate::{clock, output, status};
 
-/// How long a node may take to answer; it gives up itself before.
+/// The reply timeout. The node's own deadline expires first.
 const LIMIT: Duration = Duration::from_secs(12);
-/// How often it is looked how far the shards are.
+/// The poll interval for migration progress.
 const LOOK: Duration = Duration::from_millis(100);
-/// How often a line is written where there is no terminal.
+/// The interval between progress lines without a terminal.
 const LINE: Duration = Duration::from_secs(2);
 
 /// `quorate shards`.
@@ -30,20 +30,20 @@ const LINE: Duration = Duration::from_secs(2);
 pub(crate) struct Args {
     #[command(subcommand)]
     what: What,
-    /// A node's address for clients
+    /// Client address of a node
     #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:7001")]
     node: String,
-    /// Debug URLs of the nodes, to see the shards move [default: 100 above the ports for clients, where
-    /// `quorate local` has them]
+    /// Debug URLs of the nodes, to show migration progress [default: each client port plus 100, as
+    /// in `quorate local`]
     #[arg(long, global = true, value_name = "URL", value_delimiter = ',')]
     debug: Vec<String>,
-    /// The directory of a `quorate local`: looks at all its nodes
+    /// Watch all nodes of the `quorate local` cluster in this directory
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
     /// Do not wait until the shards have moved
     #[arg(long, global = true)]
     no_wait: bool,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long, global = true)]
     json: bool,
 }
@@ -55,7 +55,7 @@ enum What {
         /// The number of a configuration [default: the newest]
         number: Option<u64>,
     },
-    /// Let groups serve too: each gets an even share
+    /// Add groups; each gets an even share of the shards
     Join {
         /// Groups, as g2 or 2
         #[arg(required = true)]
@@ -159,14 +159,14 @@ fn ask(node: &str, words: &[String]) -> Result<Value, Failure> {
     }
 }
 
-/// How far the shards are, out of what all nodes say.
+/// Migration progress, aggregated over all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Progress {
-    /// Groups that have not taken over the configuration.
+    /// Groups that have not applied the configuration yet.
     behind: usize,
-    /// Shards on their way.
+    /// Shards that are migrating.
     moving: usize,
-    /// Bytes that have come, of those that are coming just now.
+    /// Bytes received so far in the active transfers.
     bytes: u64,
     total: u64,
 }
@@ -189,13 +189,13 @@ fn progress(nodes: &[status::Status], number: u64) -> Progress {
             progress.bytes += moving.bytes;
             progress.total += moving.total.unwrap_or_default();
         }
-        // Those that are kept until the other group has said that it has them.
+        // Count shards that the old owner keeps until the new owner confirms them.
         progress.moving += shards.moving.iter().filter(|moving| moving.phase == "given-up").count();
     }
     progress
 }
 
-/// Shows the shards move until they are in their places; `None` if that cannot be seen.
+/// Shows progress until the migration completes. Returns `None` if progress is unavailable.
 fn watch(args: &Args, number: u64) -> Result<Option<bool>, Failure> {
     let mut endpoints: Vec<Endpoint> = args.debug.iter().cloned().map(Endpoint::at).collect();
     if let Some(dir) = &args.dir {
@@ -252,7 +252,7 @@ fn watch(args: &Args, number: u64) -> Result<Option<bool>, Failure> {
     }
 }
 
-/// A configuration, as SHARDS QUERY answers it.
+/// Prints a configuration returned by SHARDS QUERY.
 fn show(configuration: &Value, json: bool) -> Done {
     let strange = || Failure::new(Kind::Refused, format!("a strange answer: {configuration:?}"));
     let read = read(configuration).ok_or_else(strange)?;

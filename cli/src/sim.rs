@@ -1,4 +1,4 @@
-//! `quorate sim`: whole clusters in virtual time, in which anything may fail.
+//! `quorate sim`: simulates whole clusters in virtual time, with injected faults.
 
 use std::{
     collections::BTreeMap,
@@ -27,55 +27,56 @@ pub(crate) const HELP: &str = "Exit codes: 0 no violation; 1 violation: what to 
     2 usage, or FILE is not a schedule; 3 the history was too hard to judge. docs/testing.md explains the faults, the rules that are \
     held, and how to go on from a violation";
 
-/// How long a failing run is made shorter.
+/// The time limit for shrinking a failing run.
 const SHRINK: Duration = Duration::from_secs(120);
 /// How many lines of a transcript are drawn.
 const TRANSCRIPT_LINES: usize = 400;
-/// How often the line of a soak is written.
+/// The interval between progress updates of a soak.
 const PROGRESS: Duration = Duration::from_millis(500);
 
 /// `quorate sim`.
 #[derive(Debug, ClapArgs)]
 #[command(group = ArgGroup::new("what").args(["soak", "replay", "seeds"]))]
 pub(crate) struct Args {
-    /// Only this engine: paxos or raft; a soak takes both in turn, everything else paxos
+    /// The engine: paxos or raft [default: paxos; a soak alternates between both]
     #[arg(long)]
     engine: Option<Engine>,
-    /// The seed of the run, or the first of several [default: 1; a soak draws its first one]
+    /// The seed of the run, or the first of several [default: 1; random for a soak]
     #[arg(long)]
     seed: Option<u64>,
-    /// Operations and faults of a run, together
+    /// Total number of operations and faults per run
     #[arg(long, default_value_t = 400)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     steps: u32,
-    /// What may fail
+    /// The faults to inject
     #[arg(long, value_name = "PROFILE", default_value = "swarm", help = faults_help())]
     faults: Profile,
-    /// Servers; three or five by seed, if not said
+    /// Number of servers [default: 3 or 5, depending on the seed]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=9))]
     servers: Option<u32>,
-    /// Groups that the store is divided among; 0: it is not. A soak divides every third, if not said
+    /// Number of groups to shard the store over; 0 disables sharding. By default a soak shards one
+    /// run in three
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=16))]
     groups: Option<u32>,
-    /// Run one seed after the other for so long, until one fails
+    /// Run consecutive seeds for this long, or until one fails
     #[arg(long, value_name = "MINUTES", value_parser = minutes)]
     soak: Option<Duration>,
-    /// Run so many seeds
+    /// Number of seeds to run
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     seeds: Option<u64>,
-    /// Threads that a soak takes; all there are, if not said
+    /// Number of threads for a soak [default: all cores]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024))]
     jobs: Option<u32>,
-    /// Run the schedule in FILE, as a failed run has left it
+    /// Replay the schedule that a failed run saved in FILE
     #[arg(long, value_name = "FILE")]
     replay: Option<PathBuf>,
-    /// Write what happens in the run, every message, into FILE
+    /// Write a trace of the run, including every message, to FILE
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// Where the files of a failed run go
+    /// Directory for the files of a failed run
     #[arg(long, value_name = "DIR", default_value = ".")]
     out: PathBuf,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -95,7 +96,7 @@ fn minutes(text: &str) -> Result<Duration, String> {
 /// Runs `quorate sim`.
 pub(crate) fn run(args: Args) -> Done {
     let json = args.json;
-    // Said before the run: afterwards it would be too late for what it has found.
+    // Fail before the run, so that its results cannot be lost.
     make_folder(&args.out).map_err(|failure| failure.in_json(json))?;
     let done = match (&args.replay, args.soak.is_some() || args.seeds.is_some()) {
         (Some(path), _) => replay(&args, path),
@@ -128,7 +129,7 @@ fn replay(args: &Args, path: &Path) -> Done {
     one(args, &schedule, &name.to_string())
 }
 
-/// One run, and what there is to say of it.
+/// Runs one schedule and reports the result.
 fn one(args: &Args, schedule: &Schedule, name: &str) -> Done {
     let begun = clock::now();
     let (played, lines) = match &args.trace {
@@ -156,7 +157,7 @@ fn one(args: &Args, schedule: &Schedule, name: &str) -> Done {
     }
 }
 
-/// The hash of a run, for which [`one`] always asks.
+/// Formats the hash of a run. [`one`] always computes it.
 fn trace(played: &Played) -> String {
     format!("{:016x}", played.hash.unwrap_or_default())
 }
@@ -186,14 +187,14 @@ fn sentence(played: &Played, took: Duration) -> String {
     )
 }
 
-/// What all runs of a soak have done together.
+/// Totals over all runs of a soak.
 #[derive(Default)]
 struct Sum {
     runs: AtomicU64,
     answered: AtomicU64,
     faults: AtomicU64,
     simulated_ms: AtomicU64,
-    /// Runs whose history was too hard to judge.
+    /// Runs whose history was too hard to check.
     unjudged: AtomicU64,
 }
 
@@ -247,7 +248,7 @@ fn soak(args: &Args) -> Done {
     let engines: Vec<Engine> = args.engine.map_or(Engine::ALL.to_vec(), |engine| vec![engine]);
     let (begun, sum, next) = (clock::now(), Sum::default(), AtomicU64::new(0));
     let runs_max = args.seeds.map(|seeds| seeds * engines.len() as u64);
-    // A soak that began at 1 each time would look at the same runs again and again.
+    // Start at a random seed, so that successive soaks cover different runs.
     let drawn = || OsRng.try_next_u64().map_or(1, |number| 1 + number % (1 << 40));
     let first = args.seed.unwrap_or_else(|| if args.soak.is_some() { drawn() } else { 1 });
     if args.soak.is_some() {
@@ -289,7 +290,7 @@ fn soak(args: &Args) -> Done {
         let mut said = clock::now();
         while workers.iter().any(|worker| !worker.is_finished()) {
             clock::pause(Duration::from_millis(20));
-            // A log gets a line now and then, a terminal one that moves.
+            // A terminal updates one line in place. A log gets a new line, less often.
             let pause = if is_terminal { PROGRESS } else { 60 * PROGRESS };
             if clock::now().duration_since(said) >= pause {
                 said = clock::now();
@@ -321,7 +322,8 @@ fn soak(args: &Args) -> Done {
     Ok(())
 }
 
-/// Leaves a history that was too hard to judge, and says how to judge it with more time and memory.
+/// Saves a history that was too hard to check. Returns instructions to check it with more time and
+/// memory.
 fn unjudged(args: &Args, schedule: &Schedule, history: &[u8], name: &str) -> String {
     let file = args.out.join(format!("sim-{}-{}.jsonl", schedule.engine, schedule.seed));
     let next = match fs::write(&file, history) {
@@ -333,7 +335,7 @@ fn unjudged(args: &Args, schedule: &Schedule, history: &[u8], name: &str) -> Str
     )
 }
 
-/// Says what is wrong, makes the run shorter, and leaves it for others.
+/// Reports a violation, shrinks the run, and saves it for replay.
 fn report(args: &Args, schedule: &Schedule, failed: &Failed, name: &str) -> Failure {
     if let Some(history) = &failed.violation.unjudged {
         return Failure::new(Kind::Unknown, unjudged(args, schedule, history, name));
@@ -400,7 +402,7 @@ fn report(args: &Args, schedule: &Schedule, failed: &Failed, name: &str) -> Fail
     Failure::new(Kind::Refused, "").silent()
 }
 
-/// The command that runs it again.
+/// Returns the command that reproduces the run.
 fn command(args: &Args, schedule: &Schedule) -> String {
     let options: BTreeMap<&str, String> = BTreeMap::from([
         ("--engine", schedule.engine.to_string()),
@@ -411,7 +413,7 @@ fn command(args: &Args, schedule: &Schedule) -> String {
     words.extend(options.iter().map(|(name, value)| format!("{name} {value}")));
     words.push(format!("--faults {}", args.faults));
     words.extend(args.servers.map(|servers| format!("--servers {servers}")));
-    // A soak divides some stores by itself, a single run none.
+    // Only a soak shards by default, so a single run needs the flag.
     words.extend(schedule.divided.map(|divided| format!("--groups {}", divided.groups)));
     words.join(" ")
 }
@@ -444,7 +446,7 @@ mod tests {
         Command::try_parse_from(words.split(' ').skip(1)).expect("a command").args
     }
 
-    /// A soak divides some stores, and takes both engines.
+    /// A soak shards some runs and uses both engines.
     #[test]
     fn the_command_that_is_said_repeats_the_run() {
         for words in

@@ -1,4 +1,4 @@
-//! `quorate status`: how each node stands, as its debug endpoints tell it.
+//! `quorate status`: shows each node's status, read from its debug endpoints.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,31 +18,31 @@ use crate::{clock, discovery, http, output};
 
 /// How long a node may take to answer PING.
 const LIMIT: Duration = Duration::from_secs(2);
-/// After so long a node knows that others are gone.
+/// How long a node takes to detect that peers are down.
 const NOTICED: Duration = Duration::from_secs(1);
 
 /// `quorate status`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// Debug URLs of the nodes [default: those of the `quorate local` that has port 7001]
+    /// Debug URLs of the nodes [default: the `quorate local` cluster on port 7001]
     #[arg(long, value_name = "URL", value_delimiter = ',', num_args = 1..)]
     debug: Vec<String>,
-    /// Addresses for clients: shows which answer there
+    /// Client addresses to ping
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', num_args = 1..)]
     node: Vec<String>,
-    /// The directory of a `quorate local`: asks all its nodes
+    /// Query all nodes of the `quorate local` cluster in this directory
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
 
-/// What GET /debug/status answers. Fields that are not known here are left alone.
+/// The response to GET /debug/status. Unknown fields are ignored.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub(crate) struct Status {
     pub(crate) node: u32,
-    /// Of which cluster; a former version does not say so.
+    /// The cluster id. Older versions omit it.
     #[serde(default)]
     pub(crate) cluster: Option<String>,
     leader: Option<u32>,
@@ -64,13 +64,13 @@ pub(crate) struct Status {
     pub(crate) groups: Vec<GroupStatus>,
 }
 
-/// One node, as far as is known.
+/// One node in the status table.
 struct Row {
-    /// The address that was asked.
+    /// The queried address.
     address: String,
-    /// What came back.
+    /// The node's response.
     answer: Result<Option<Status>, String>,
-    /// It says itself that a majority stands behind it, though others cannot be reached from here.
+    /// The node reports a majority, although its peers are unreachable from this machine.
     serves: bool,
 }
 
@@ -109,7 +109,8 @@ pub(crate) fn run(args: Args) -> Done {
     Ok(())
 }
 
-/// Asks the nodes that answer, since the silent ones may only be unreachable from this machine.
+/// Asks the reachable nodes whether they are ready, since the others may be unreachable only from
+/// this machine.
 fn ask_whether_they_serve(rows: &mut [Row]) {
     let doubted: Vec<usize> = (0..rows.len()).filter(|at| rows[*at].lacks_majority(rows)).collect();
     let serves = |address: &str| {
@@ -179,7 +180,7 @@ fn show(rows: &[Row]) -> String {
     text
 }
 
-/// The feature level, if it is about to rise, or waits for nodes to be upgraded.
+/// Returns a note on the feature level if it is about to rise or is waiting for upgrades.
 fn feature_level(rows: &[Row]) -> String {
     let statuses = rows.iter().filter_map(|row| row.answer.as_ref().ok()?.as_ref());
     let groups = statuses.flat_map(|status| &status.groups);
@@ -192,7 +193,7 @@ fn feature_level(rows: &[Row]) -> String {
     }
 }
 
-/// What the replicas of each group say.
+/// Collects the replica statuses by group.
 fn replicas(rows: &[Row]) -> BTreeMap<u32, Vec<&GroupStatus>> {
     let mut replicas: BTreeMap<u32, Vec<&GroupStatus>> = BTreeMap::new();
     let nodes = rows.iter().filter_map(|row| row.answer.as_ref().ok()?.as_ref());
@@ -221,7 +222,7 @@ fn stored(rows: &[Row]) -> String {
     }
 }
 
-/// One line for each group, out of what its replicas say.
+/// Builds one row per group from its replicas' statuses.
 fn groups(rows: &[Row]) -> Vec<Vec<String>> {
     let line = |(group, replicas): (u32, Vec<&GroupStatus>)| {
         let applied = replicas.iter().map(|replica| replica.status.applied);
@@ -247,8 +248,8 @@ fn groups(rows: &[Row]) -> Vec<Vec<String>> {
 }
 
 impl Row {
-    /// Whether a group of this node has lost its majority, as far as can be seen: its other members were asked and did
-    /// not answer. The node itself may not have noticed.
+    /// Whether one of this node's groups appears to have lost its majority, because the other
+    /// members were queried and did not answer. The node itself may not have noticed.
     fn lacks_majority(&self, rows: &[Row]) -> bool {
         let Ok(Some(status)) = &self.answer else { return false };
         if self.serves {
@@ -257,7 +258,7 @@ impl Row {
         let up = rows.iter().filter_map(|row| row.answer.as_ref().ok()?.as_ref());
         let up: Vec<String> = up.map(|status| format!("n{}", status.node)).collect();
         let down = rows.iter().filter(|row| row.answer.is_err()).count();
-        // `n3.1` is a later life of n3.
+        // `n3.1` is a later generation of n3.
         let is_up = |voter: &String| up.iter().any(|node| voter.split('.').next() == Some(node));
         status.groups.iter().filter_map(|group| group.members.as_ref()).any(|members| {
             let (all, missing) =

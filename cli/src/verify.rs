@@ -1,5 +1,5 @@
-//! `quorate verify`: reads every byte of a backup, or of the directory of a node that is stopped, and says
-//! where something is wrong.
+//! `quorate verify`: reads every byte of a backup or of a stopped node's directory, and reports
+//! damage.
 
 use std::fs::{self, File};
 use std::io;
@@ -27,7 +27,7 @@ pub(crate) const HELP: &str = "Exit codes: 0 all is right; 1 something is damage
 pub(crate) struct Args {
     /// A backup, or the data directory of a node
     path: PathBuf,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -146,13 +146,13 @@ fn directory(path: &Path, json: bool) -> Done {
     }
 }
 
-/// What is wrong with a directory.
+/// The problems found in a directory.
 struct Findings {
     damage: Vec<Damage>,
-    /// What this user may not read, of which nothing is known.
+    /// Files that this user may not read. Their state is unknown.
     forbidden: Vec<Damage>,
-    /// Whether a checksum is wrong. Otherwise it was the disk, or the version of this program, that did
-    /// not let a file be read.
+    /// Whether a checksum is wrong. Otherwise a disk error or an unsupported version made a file
+    /// unreadable.
     is_corrupt: bool,
 }
 
@@ -169,7 +169,7 @@ impl Findings {
         self.damage.iter().filter(|_| !self.is_corrupt).chain(&self.forbidden).collect()
     }
 
-    /// What it comes to, and what to do about it.
+    /// Summarizes the findings, with advice.
     fn verdict(&self, dir: &Path) -> String {
         let is_are = |many: usize| if many == 1 { "is" } else { "are" };
         let (damaged, unread) = (self.damaged().len(), self.unread().len());
@@ -194,7 +194,7 @@ impl Findings {
     }
 }
 
-/// Whether this user may not read a file, or one of those in a directory.
+/// Whether this user lacks permission to read a file, or any file in a directory.
 fn is_forbidden(path: &Path) -> bool {
     let denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
     match fs::read_dir(path) {
@@ -205,7 +205,7 @@ fn is_forbidden(path: &Path) -> bool {
     }
 }
 
-/// Says which user may read a directory.
+/// Suggests which user to run as to read the directory.
 fn as_whom(dir: &Path) -> String {
     match fs::metadata(dir) {
         Ok(found) => format!(
@@ -216,7 +216,7 @@ fn as_whom(dir: &Path) -> String {
     }
 }
 
-/// Why a directory cannot be looked at, with what to do if that is forbidden.
+/// Converts a disk error to a failure, with advice for permission errors.
 fn unreadable(error: &DiskError, dir: &Path) -> Failure {
     let text = match error.kind() {
         Some(io::ErrorKind::PermissionDenied) => format!("{error}: {}", as_whom(dir)),
@@ -225,10 +225,10 @@ fn unreadable(error: &DiskError, dir: &Path) -> Failure {
     Failure::new(Kind::Refused, text)
 }
 
-/// Reads a whole backup. Answers what is in it.
+/// Reads a whole backup. Returns its heading and end record.
 ///
 /// # Errors
-/// What is wrong with it, and where.
+/// The backup is unreadable or damaged. The message says where.
 pub(crate) fn backup(path: &Path, progress: &mut Progress) -> Result<(Heading, End), Failure> {
     let (mut decoder, heading) =
         open_file(path).map_err(|text| Failure::new(Kind::Refused, text))?;

@@ -1,4 +1,4 @@
-//! How a client is made.
+//! Client configuration.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -13,12 +13,12 @@ use tokio_rustls::{
 
 use crate::{Client, Error, Result, nodes::Settings};
 
-/// How long a command may take unless the builder is told otherwise.
+/// The default deadline of a command.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// The most that it may be told: after an hour the nodes forget what they have answered.
+/// The maximum deadline. Nodes discard their cached replies after an hour.
 const DEADLINE_MAX: Duration = Duration::from_secs(30 * 60);
 
-/// Makes a [`Client`].
+/// Configures and connects a [`Client`].
 #[must_use = "nothing is connected yet"]
 pub struct Builder {
     nodes: String,
@@ -32,12 +32,12 @@ impl Builder {
         Builder { nodes: nodes.to_string(), login: None, tls: None, deadline: DEADLINE }
     }
 
-    /// Logs in. A cluster that has only a password has one user, `default`.
+    /// Sets the credentials. If the cluster has only a password, the user is `default`.
     pub fn login(self, user: &str, password: &str) -> Builder {
         Builder { login: Some((user.to_string(), password.to_string())), ..self }
     }
 
-    /// Encrypts, and trusts nodes whose certificates the authorities in this file have signed (`ca.crt` of `quorate
+    /// Enables TLS and trusts the certificate authorities in this file (`ca.crt` from `quorate
     /// certs`).
     ///
     /// # Errors
@@ -62,15 +62,16 @@ impl Builder {
         Ok(Builder { tls: Some(TlsConnector::from(Arc::new(config))), ..self })
     }
 
-    /// How long a command may take, with all that is sent again: 10 s, and at most half an hour.
+    /// Sets the deadline of each command, including retries. The default is 10 s and the maximum is
+    /// 30 minutes.
     pub fn deadline(self, deadline: Duration) -> Builder {
         Builder { deadline: deadline.min(DEADLINE_MAX), ..self }
     }
 
-    /// Makes the client, and waits until a node answers.
+    /// Creates the client and waits until a node answers.
     ///
     /// # Errors
-    /// No node answers, or none lets this user in.
+    /// No node answers, or authentication fails.
     pub async fn connect(self) -> Result<Client> {
         let Builder { nodes, login, tls, deadline } = self;
         let addresses = nodes.split(',').map(str::trim).filter(|address| !address.is_empty());

@@ -20,25 +20,25 @@ struct Shared {
     spares: Spares,
 }
 
-/// A value with its version, which only rises: also when the key is deleted and made again.
+/// A value and its version. The version only increases, even if the key is deleted and recreated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Versioned {
-    /// What is stored.
+    /// The stored value.
     pub value: Vec<u8>,
-    /// Its version, from 1.
+    /// The version, starting at 1.
     pub version: u64,
 }
 
-/// How a value is stored.
+/// Options for storing a value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SetOptions {
-    /// How long the key lives; `None`: for ever.
+    /// The time to live; `None` means no expiry.
     pub ttl: Option<Duration>,
-    /// When it is stored at all; `None`: always.
+    /// The condition for the write; `None` writes unconditionally.
     pub only: Option<Only>,
 }
 
-/// When a value is stored.
+/// A condition for storing a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Only {
     /// If the key is absent.
@@ -47,18 +47,18 @@ pub enum Only {
     IfPresent,
 }
 
-/// How long a key has still to live.
+/// A key's remaining time to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ttl {
     /// There is no such key.
     Absent,
-    /// It lives until it is deleted.
+    /// The key does not expire.
     Forever,
-    /// So long.
+    /// The key expires after this duration.
     Left(Duration),
 }
 
-/// A time as the store takes it: in milliseconds, and at least one.
+/// Formats a duration as milliseconds, with a minimum of 1.
 pub(crate) fn millis(time: Duration) -> String {
     time.as_millis().max(1).to_string()
 }
@@ -72,12 +72,12 @@ impl Client {
     /// Connects to one of these nodes: `"10.0.0.1:7001,10.0.0.2:7001"`.
     ///
     /// # Errors
-    /// None does.
+    /// No node answers.
     pub async fn connect(nodes: &str) -> Result<Client> {
         Client::builder(nodes).connect().await
     }
 
-    /// The same, with a password, encryption or other time limits.
+    /// Returns a builder to set credentials, TLS or the deadline before connecting.
     pub fn builder(nodes: &str) -> Builder {
         Builder::new(nodes)
     }
@@ -100,7 +100,7 @@ impl Client {
         self.0.nodes.ask(args, Kind::Read).await
     }
 
-    /// Carries out a command once, however often it has to be sent.
+    /// Executes a command at most once, even across retries.
     pub(crate) async fn write(&self, args: &[&[u8]]) -> Result<Value> {
         let name = self.0.sessions.name().await;
         let words = name.words();
@@ -112,7 +112,7 @@ impl Client {
     /// The value of a key.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
         self.read(&[b"GET", key.as_ref()]).await?.bytes()
     }
@@ -120,7 +120,7 @@ impl Client {
     /// The value of a key, and its version.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn get_versioned(&self, key: impl AsRef<[u8]>) -> Result<Option<Versioned>> {
         let answer = self.read(&[b"VGET", key.as_ref()]).await?;
         if answer == Value::Null {
@@ -137,7 +137,7 @@ impl Client {
     /// The values of several keys.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn mget(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Vec<u8>>>> {
         if keys.is_empty() {
             return Ok(vec![]);
@@ -146,18 +146,18 @@ impl Client {
         values.into_iter().map(Value::bytes).collect()
     }
 
-    /// Whether a key is there.
+    /// Returns whether a key exists.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn exists(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         Ok(self.read(&[b"EXISTS", key.as_ref()]).await?.integer()? > 0)
     }
 
-    /// How long a key has still to live.
+    /// Returns a key's remaining time to live.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Ttl> {
         Ok(match self.read(&[b"PTTL", key.as_ref()]).await?.integer()? {
             -2 => Ttl::Absent,
@@ -167,24 +167,24 @@ impl Client {
         })
     }
 
-    /// The keys that fit a pattern with `*`, `?` and `[..]`, one after the other. Keys that come or go meanwhile may be
-    /// among them, and some may come twice.
+    /// Iterates over the keys that match a pattern with `*`, `?` and `[..]`. Keys created or
+    /// deleted during the scan may or may not appear. A key may appear twice.
     pub fn scan(&self, pattern: impl AsRef<[u8]>) -> Scan {
         Scan::new(self.clone(), pattern.as_ref())
     }
 
-    /// Stores a value, which lives until it is deleted.
+    /// Stores a value without expiry.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn set(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         self.write(&[b"SET", key.as_ref(), value.as_ref()]).await.map(drop)
     }
 
-    /// Stores a value for a time, or on a condition. Tells whether it was stored.
+    /// Stores a value with an expiry or a condition. Returns whether it was stored.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn set_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -206,7 +206,7 @@ impl Client {
     /// Stores several values.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn mset(&self, pairs: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Result<()> {
         if pairs.is_empty() {
             return Ok(());
@@ -216,43 +216,43 @@ impl Client {
         self.write(&args).await.map(drop)
     }
 
-    /// Appends to a value, which is made when absent. Gives its length.
+    /// Appends to a value, creating it if absent. Returns the new length.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn append(&self, key: impl AsRef<[u8]>, tail: impl AsRef<[u8]>) -> Result<u64> {
         self.write(&[b"APPEND", key.as_ref(), tail.as_ref()]).await?.count()
     }
 
-    /// Adds to an integer, which is 0 when absent. Gives the sum.
+    /// Adds to an integer, treating an absent key as 0. Returns the sum.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn incr(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64> {
         self.write(&[b"INCRBY", key.as_ref(), by.to_string().as_bytes()]).await?.integer()
     }
 
-    /// Deletes a key. Tells whether it was there.
+    /// Deletes a key. Returns whether it existed.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         Ok(self.write(&[b"DEL", key.as_ref()]).await?.integer()? > 0)
     }
 
-    /// Lets a key live for so long from now on. Tells whether it is there.
+    /// Sets a key to expire after `ttl`. Returns whether the key exists.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn expire(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<bool> {
         let ttl = millis(ttl);
         Ok(self.write(&[b"PEXPIRE", key.as_ref(), ttl.as_bytes()]).await?.integer()? > 0)
     }
 
-    /// Stores a value in place of another. Tells whether the key held that.
+    /// Stores a value if the key holds `expected`. Returns whether it was stored.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn set_if_value(
         &self,
         key: impl AsRef<[u8]>,
@@ -263,11 +263,11 @@ impl Client {
         Ok(self.eval(SET_IF_VALUE, &[key.as_ref()], &args).await?.integer()? > 0)
     }
 
-    /// Stores a value if the key is at this version; 0: if it is absent. Gives the new version, or `None` if the key
-    /// was at another one.
+    /// Stores a value if the key is at `version`, where 0 means absent. Returns the new version, or
+    /// `None` on a mismatch.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn set_if_version(
         &self,
         key: impl AsRef<[u8]>,
@@ -286,10 +286,10 @@ impl Client {
         }
     }
 
-    /// Deletes a key if it holds this value. Tells whether it did.
+    /// Deletes a key if it holds `expected`. Returns whether it was deleted.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn delete_if_value(
         &self,
         key: impl AsRef<[u8]>,
@@ -298,39 +298,39 @@ impl Client {
         Ok(self.write(&[b"DELIFEQ", key.as_ref(), expected.as_ref()]).await?.integer()? > 0)
     }
 
-    /// Deletes a key if it is at this version. Tells whether it was.
+    /// Deletes a key if it is at `version`. Returns whether it was deleted.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn delete_if_version(&self, key: impl AsRef<[u8]>, version: u64) -> Result<bool> {
         let version = version.to_string();
         let (keys, args) = ([key.as_ref()], [version.as_bytes()]);
         Ok(self.eval(DELETE_IF_VERSION, &keys, &args).await?.integer()? > 0)
     }
 
-    /// Runs a script in Lua, once. All keys that it uses have to be among `keys`.
+    /// Runs a Lua script at most once. `keys` must list every key that the script uses.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn eval(&self, script: &str, keys: &[&[u8]], args: &[&[u8]]) -> Result<Value> {
         let count = keys.len().to_string();
         let head: [&[u8]; 3] = [b"EVAL", script.as_bytes(), count.as_bytes()];
         self.write(&[&head[..], keys, args].concat()).await
     }
 
-    /// Carries out any command on keys once, however often it has to be sent.
+    /// Executes any command on keys at most once, even across retries.
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn once(&self, args: &[impl AsRef<[u8]>]) -> Result<Value> {
         self.write(&args.iter().map(AsRef::as_ref).collect::<Vec<_>>()).await
     }
 
-    /// Sends any command. It is not sent again when it may have taken effect. What a connection remembers (`SELECT`,
-    /// `MULTI`, `WATCH`) does not belong here, since others use it too.
+    /// Sends any command, without retrying once it may have taken effect. The connection is shared,
+    /// so do not send commands that change its state (`SELECT`, `MULTI`, `WATCH`).
     ///
     /// # Errors
-    /// As for every command, see [`Error`].
+    /// See [`Error`].
     pub async fn command(&self, args: &[impl AsRef<[u8]>]) -> Result<Value> {
         let args: Vec<&[u8]> = args.iter().map(AsRef::as_ref).collect();
         self.0.nodes.ask(&args, Kind::Single).await
@@ -345,7 +345,7 @@ fn with_keys<'a>(command: &'a str, keys: &'a [impl AsRef<[u8]>]) -> Vec<&'a [u8]
 mod tests {
     use super::*;
 
-    /// Compiles only if it is so.
+    /// A compile-time check.
     #[test]
     fn clients_and_futures_go_to_other_threads() {
         fn send<T: Send>(_: &T) {}

@@ -1,4 +1,5 @@
-//! One connection to a node. Its users send without waiting for each other, and the answers come in that order.
+//! A pipelined connection to a node. Callers send concurrently, and replies arrive in request
+//! order.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -11,21 +12,21 @@ use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
 use crate::protocol::{self, Value};
 
-/// Commands that wait to be written. Beyond, their users wait.
+/// The capacity of the send queue. Callers wait when it is full.
 const QUEUE_MAX: usize = 1024;
-/// How long they wait.
+/// How long a caller waits for space in the queue.
 const QUEUE_TIME: Duration = Duration::from_secs(3);
-/// Commands that are written together.
+/// The maximum number of commands per write.
 const BATCH_MAX: usize = 256;
 
-/// Why a command has no answer.
+/// Why a command got no reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Trouble {
-    /// The node does not let this user in: nothing was sent.
+    /// The node denied access, so the command was not sent.
     Barred(String),
-    /// It has not left this process.
+    /// The command never left this process.
     NotSent(String),
-    /// It may have been read.
+    /// The node may have received the command.
     Lost(String),
 }
 
@@ -36,11 +37,11 @@ struct Request {
     reply: Reply,
 }
 
-/// An answer that is to come.
+/// A pending reply.
 pub(crate) struct Awaited(oneshot::Receiver<Result<Value, Trouble>>);
 
 impl Awaited {
-    /// The answer, if it comes within a time.
+    /// Waits up to `limit` for the reply.
     pub(crate) async fn within(self, limit: Duration) -> Result<Value, Trouble> {
         match tokio::time::timeout(limit, self.0).await {
             Ok(Ok(answer)) => answer,
@@ -50,12 +51,12 @@ impl Awaited {
     }
 }
 
-/// A connection; clones share it. It ends when the last one is dropped.
+/// A connection shared by its clones. It closes when the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct Connection(mpsc::Sender<Request>);
 
 impl Connection {
-    /// Connects to `host:port`, encrypted if there is a way to.
+    /// Connects to `host:port`, over TLS if `tls` is set.
     pub(crate) async fn open(address: &str, tls: Option<&TlsConnector>) -> io::Result<Connection> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -69,14 +70,14 @@ impl Connection {
     fn over(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Connection {
         let (input, output) = tokio::io::split(stream);
         let (requests, waiting) = mpsc::channel(QUEUE_MAX);
-        // Bounded by what a node reads ahead: then nothing more is written.
+        // The node's read-ahead bounds this queue, since writes block beyond it.
         let (sent, unanswered) = mpsc::unbounded_channel();
         tokio::spawn(write(output, waiting, sent));
         tokio::spawn(read(BufReader::new(input), unanswered));
         Connection(requests)
     }
 
-    /// Sends a command, behind those that were sent before.
+    /// Queues a command after all earlier ones.
     pub(crate) async fn send(&self, command: Arc<[u8]>) -> Result<Awaited, Trouble> {
         let (reply, awaited) = oneshot::channel();
         let sent = self.0.send_timeout(Request { command, reply }, QUEUE_TIME).await;
@@ -89,7 +90,7 @@ impl Connection {
     }
 }
 
-/// Writes what is sent, until nobody can send any more, or nobody reads the answers.
+/// Writes queued commands until all senders are dropped or the reader exits.
 async fn write<S: AsyncWrite>(
     mut output: WriteHalf<S>,
     mut waiting: mpsc::Receiver<Request>,
@@ -105,7 +106,7 @@ async fn write<S: AsyncWrite>(
             break;
         }
         for Request { command, reply } in batch.drain(..) {
-            // The reader has to know of it before the answer can come.
+            // Register with the reader before the reply can arrive.
             match sent.send(reply) {
                 Ok(()) => bytes.extend_from_slice(&command),
                 Err(mpsc::error::SendError(reply)) => refuse(reply),
@@ -121,7 +122,7 @@ async fn write<S: AsyncWrite>(
     while let Some(Request { reply, .. }) = waiting.recv().await {
         refuse(reply);
     }
-    // Whatever comes of it: the connection is over.
+    // The connection is closing, so errors do not matter.
     let _ = output.shutdown().await;
 }
 
@@ -138,7 +139,7 @@ async fn read<S: AsyncRead>(
     loop {
         let next = tokio::select! {
             next = unanswered.recv() => next,
-            // Before anything is asked, so that nothing is sent to a node that has gone.
+            // Detect a closed connection while idle, so that no command is sent to a dead node.
             bytes = input.fill_buf() => match bytes {
                 Ok([_, ..]) => unanswered.recv().await,
                 _ => None,

@@ -1,20 +1,20 @@
-//! The errors of commands that give no answer.
+//! Command errors.
 
 use std::fmt;
 
-/// Why a command gives no answer, and what that says of its effect.
+/// Why a command failed, and whether it may have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// It had no effect, and will have none: try again later.
+    /// The command had no effect and will have none. Retry later.
     Refused(String),
-    /// It may have taken effect, or may still.
+    /// The command may have taken effect, or may still do so.
     Unknown(String),
-    /// It is wrong, or not allowed, and would be the next time. It had no effect; what a script wrote before it failed
-    /// stays.
+    /// The command is invalid or not permitted, so a retry would fail too. It had no effect, except
+    /// that a failed script keeps its earlier writes.
     Wrong(String),
 }
 
-/// An answer, or why there is none.
+/// The result of a command.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl fmt::Display for Error {
@@ -29,28 +29,28 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// What an error that a node answers says of the command.
+/// The classification of an error reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Meaning {
-    /// This copy had no effect. Another node, or this one later, may do better.
+    /// This attempt had no effect. A retry, later or on another node, may succeed.
     NotNow,
-    /// The same, and it will not change soon.
+    /// This attempt had no effect, and the cause will not clear soon.
     NotHere,
-    /// It may have taken effect.
+    /// The command may have taken effect.
     Perhaps,
-    /// It took effect before or never will, and its answer is lost.
+    /// The command has already taken effect or never will. Its reply is lost.
     Settled,
-    /// It was looked at, and is wrong.
+    /// The node evaluated the command and rejected it.
     Wrong,
 }
 
 impl Meaning {
-    /// Of an error, by its first word.
+    /// Classifies an error by its first word.
     pub(crate) fn of(error: &str) -> Meaning {
         let word = error.split(' ').next().unwrap_or_default();
         match word {
             "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "MOVED" => Meaning::NotNow,
-            // A cluster that was just formed has this behind it within seconds.
+            // A new cluster reaches the feature level within seconds.
             "ERR" if error.starts_with("ERR the command needs feature level") => Meaning::NotNow,
             "MISCONF" | "OOM" | "NOAUTH" | "NOPERM" | "WRONGPASS" | "DENIED" => Meaning::NotHere,
             "INDETERMINATE" => Meaning::Perhaps,
@@ -60,7 +60,8 @@ impl Meaning {
     }
 }
 
-/// What to tell of a command that was answered by an error for good. `is_open`: a former copy may have taken effect.
+/// Converts a final error reply to the caller's error. `is_open` means that an earlier attempt may
+/// have taken effect.
 pub(crate) fn told(meaning: Meaning, error: String, is_open: bool) -> Error {
     let is_full = error.starts_with("MISCONF") || error.starts_with("OOM");
     match meaning {

@@ -9,14 +9,15 @@
 //! # }
 //! ```
 //!
-//! A [`Client`] has one connection to a node, which all its clones share without waiting for each other. When the node
-//! is gone it goes on at another one.
+//! A [`Client`] and its clones share one pipelined connection to a node. If the node fails, the
+//! client switches to another one.
 //!
-//! **What is sent again takes effect once.** A command whose answer was lost is sent again under its name, and the
-//! cluster gives the answer that it had the first time. Only [`Client::command`] and [`Client::transaction`] are not
-//! sent again once they may have taken effect. [`Error`] says what became of a command that gives no answer.
+//! **A retried command takes effect once.** If a reply is lost, the client resends the command with
+//! the same id, and the cluster returns the original reply. Only [`Client::command`] and
+//! [`Client::transaction`] are not retried once they may have taken effect. [`Error`] says whether
+//! a failed command may have taken effect.
 //!
-//! All futures are `Send`, and run on any runtime of tokio.
+//! All futures are `Send` and run on any tokio runtime.
 
 mod builder;
 mod client;

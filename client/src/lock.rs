@@ -14,19 +14,20 @@ use tokio::{
 
 use crate::{Client, Result, Value, client::millis, session::unique};
 
-/// Takes the key, and gives its version.
+/// Sets the key if absent, and returns its version.
 const ACQUIRE: &str = "if not redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) then return false end \
                        return redis.call('VERSION', KEYS[1])[1]";
 const RENEW: &str = "if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end \
                      return redis.call('PEXPIRE', KEYS[1], ARGV[2])";
 
-/// How long to wait before a lock is tried again that somebody has.
+/// The retry interval while another client holds the lock.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// A lock that is held. It is renewed until it is released or dropped.
+/// A held lock. It is renewed until it is released or dropped.
 ///
-/// No lock can stop a process that has stood still from going on after its time. So give [`Lock::token`] to what the
-/// lock protects, and let that refuse a lower number than it has seen.
+/// A paused process can resume after its lease has expired, and no lock prevents that. Pass
+/// [`Lock::token`] to the protected resource, which should reject any token lower than the highest
+/// it has seen.
 #[must_use = "a lock that is dropped is released"]
 pub struct Lock {
     client: Client,
@@ -38,7 +39,7 @@ pub struct Lock {
     is_released: bool,
 }
 
-/// Until when the lock is held for sure, by the clock that never goes back.
+/// The guaranteed end of the lease, on the monotonic clock.
 struct Term {
     end: Mutex<Instant>,
     ended: Notify,
@@ -66,22 +67,22 @@ impl Term {
     }
 }
 
-/// How much of a lease can be relied on: the clocks of two machines do not run equally fast.
+/// Shortens a lease to allow for clock drift between machines.
 fn reliable(lease: Duration) -> Duration {
     lease - lease / 100
 }
 
 impl Client {
-    /// Takes a lock, unless somebody has it. It is held for `lease`, and renewed as long as it is needed; if this
-    /// process dies, others wait for so long.
+    /// Acquires a lock if it is free. The lease is renewed automatically. If this process dies,
+    /// other clients wait up to `lease`.
     ///
     /// # Errors
-    /// As for every command, see [`crate::Error`].
+    /// See [`crate::Error`].
     pub async fn try_lock(&self, key: impl AsRef<[u8]>, lease: Duration) -> Result<Option<Lock>> {
         let (key, holder) = (key.as_ref().to_vec(), unique());
         let ttl = millis(lease);
         let args = [holder.as_bytes(), ttl.as_bytes()];
-        // The key cannot live from an earlier moment on.
+        // The key's time to live cannot start before this instant.
         let begun = Instant::now();
         let token = match self.eval(ACQUIRE, &[&key], &args).await? {
             Value::Null => return Ok(None),
@@ -93,14 +94,14 @@ impl Client {
         let renewal = tokio::spawn(renewal).abort_handle();
         let client = self.clone();
         let lock = Lock { client, key, holder, token, term, renewal, is_released: false };
-        // The answer may have come too late.
+        // The lease may have expired before the reply arrived.
         Ok(Some(lock).filter(Lock::is_held))
     }
 
-    /// Waits until nobody has the lock, and takes it.
+    /// Waits until the lock is free, and acquires it.
     ///
     /// # Errors
-    /// As for every command, see [`crate::Error`].
+    /// See [`crate::Error`].
     pub async fn lock(&self, key: impl AsRef<[u8]>, lease: Duration) -> Result<Lock> {
         let key = key.as_ref();
         loop {
@@ -121,9 +122,9 @@ async fn renew(client: Client, key: Vec<u8>, holder: String, lease: Duration, te
         let begun = Instant::now();
         let is_held = match timeout_at(term.end(), client.eval(RENEW, &[&key], &args)).await {
             Ok(Ok(Value::Integer(1))) => term.extend(begun + reliable(lease)),
-            // Perhaps the next time.
+            // The next renewal may succeed.
             Ok(Err(_)) => true,
-            // The key is gone or somebody else's, or it is too late.
+            // The key is gone, another client holds it, or the lease has expired.
             Ok(Ok(_)) | Err(_) => false,
         };
         if !is_held {
@@ -138,17 +139,18 @@ impl Lock {
         self.token
     }
 
-    /// How long the lock is held for sure, if it is not renewed any more. Zero: somebody else may have it.
+    /// Returns how long the lock is guaranteed without another renewal. Zero means that another
+    /// client may hold it.
     pub fn left(&self) -> Duration {
         self.term.end().saturating_duration_since(Instant::now())
     }
 
-    /// Whether the lock is held for sure.
+    /// Returns whether the lock is guaranteed to be held.
     pub fn is_held(&self) -> bool {
         !self.left().is_zero()
     }
 
-    /// Waits until somebody else may have the lock, because it could not be renewed.
+    /// Waits until renewal has failed and another client may hold the lock.
     pub async fn lost(&self) {
         while self.is_held() {
             let ended = self.term.ended.notified();
@@ -159,10 +161,10 @@ impl Lock {
         }
     }
 
-    /// Lets others have the lock. Tells whether it was still held.
+    /// Releases the lock. Returns whether it was still held.
     ///
     /// # Errors
-    /// As for every command, see [`crate::Error`]. The lock then ends with its lease.
+    /// See [`crate::Error`]. After an error, the lock expires with its lease.
     pub async fn release(mut self) -> Result<bool> {
         self.renewal.abort();
         self.is_released = true;
@@ -176,7 +178,7 @@ impl Drop for Lock {
         if self.is_released {
             return;
         }
-        // Without a runtime it ends with its lease.
+        // Without a runtime, the lock expires with its lease.
         if let Ok(runtime) = Handle::try_current() {
             let (client, key, holder) = (
                 self.client.clone(),

@@ -1,4 +1,4 @@
-//! The nodes of a cluster, and the order in which they are asked.
+//! Node selection, retries and failover.
 
 use std::{
     sync::{
@@ -22,31 +22,31 @@ use crate::{
     session::random,
 };
 
-/// How long a connection may take to be made.
+/// The connect timeout.
 const CONNECT_TIME: Duration = Duration::from_secs(2);
-/// How long a node may take to answer before another one is asked; for each MiB of the command a second more. A node
-/// that works says within 1.8 s that it has no majority (`request_deadline_ms`).
+/// The reply timeout before failover, plus one second per MiB of the command. A working node
+/// reports a missing majority within 1.8 s (`request_deadline_ms`).
 const ANSWER_TIME: Duration = Duration::from_secs(3);
-/// How long to wait when all nodes were asked in vain; doubled up to five times.
+/// The initial backoff after all nodes have failed. It doubles up to five times.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What is done to a command whose answer is lost.
+/// The retry policy for a command whose reply is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// It changes nothing, and is sent again.
+    /// The command is read-only, so it is retried.
     Read,
-    /// It has a name of its own, and is sent again.
+    /// The command has a unique id, so it is retried.
     Named,
-    /// It is not sent again.
+    /// The command is not retried.
     Single,
 }
 
-/// How nodes are reached.
+/// Connection settings.
 pub(crate) struct Settings {
     /// A user name and a password.
     pub(crate) login: Option<(String, String)>,
     pub(crate) tls: Option<TlsConnector>,
-    /// How long a command may take, with all that is sent again.
+    /// The deadline of a command, including retries.
     pub(crate) deadline: Duration,
 }
 
@@ -58,22 +58,22 @@ struct Node {
 /// The nodes of a cluster.
 pub(crate) struct Nodes {
     nodes: Vec<Node>,
-    /// The one that is asked first.
+    /// The index of the node to try first.
     first: AtomicUsize,
     settings: Settings,
 }
 
 impl Nodes {
-    /// Of these addresses, of which there is at least one.
+    /// `addresses` must not be empty.
     pub(crate) fn new(addresses: Vec<String>, settings: Settings) -> Nodes {
         let node = |address| Node { address, connection: Mutex::default() };
         let nodes: Vec<Node> = addresses.into_iter().map(node).collect();
-        // So that many clients do not begin at the same one.
+        // Start at a random node to spread clients over the cluster.
         let first = AtomicUsize::new(random() as usize % nodes.len());
         Nodes { nodes, first, settings }
     }
 
-    /// Waits until a node can be asked.
+    /// Waits until a node accepts a connection.
     pub(crate) async fn reach(&self) -> Result<()> {
         let mut way = self.way();
         loop {
@@ -88,13 +88,13 @@ impl Nodes {
         }
     }
 
-    /// Asks one node after the other until there is an answer.
+    /// Tries the nodes in turn until one replies.
     pub(crate) async fn ask(&self, args: &[&[u8]], kind: Kind) -> Result<Value> {
         let mut command = vec![];
         encode(args, &mut command);
         let command: Arc<[u8]> = command.into();
         let mut way = self.way();
-        // A copy may have taken effect, or may still.
+        // Whether an earlier attempt may have taken effect, or may still do so.
         let mut is_open = false;
         loop {
             let limit = match kind {
@@ -136,7 +136,7 @@ impl Nodes {
         connection.send(command.clone()).await?.within(limit).await
     }
 
-    /// The connection to a node that all users share.
+    /// Returns the shared connection to a node.
     async fn connection(&self, at: usize) -> Result<Connection, Trouble> {
         let node = &self.nodes[at];
         let shared = timeout(CONNECT_TIME, self.shared(node));
@@ -151,7 +151,7 @@ impl Nodes {
         Ok(shared.insert(self.log_in(&node.address).await?).clone())
     }
 
-    /// A connection to a node for one user.
+    /// Opens a dedicated connection to a node.
     pub(crate) async fn own_connection(&self, at: usize) -> Result<Connection, Trouble> {
         let address = &self.nodes[at].address;
         let own = timeout(CONNECT_TIME, self.log_in(address));
@@ -171,25 +171,26 @@ impl Nodes {
                 });
             }
         }
-        // Where clients are sent to leaders, replicas answer reads all the same, as freshly.
+        // READONLY lets replicas serve reads even if redirects are enabled. The reads are just as
+        // fresh.
         match first_words(&connection, &[b"READONLY"]).await.map_err(not_sent)? {
             Some(error) if error.starts_with("NOAUTH") || error.starts_with("DENIED") => {
                 Err(Trouble::Barred(error))
             }
-            // Only reads are slower without.
+            // Tolerate NOPERM: without READONLY, reads are only slower.
             Some(error) if !error.starts_with("NOPERM") => Err(not_sent(error)),
             _ => Ok(connection),
         }
     }
 
-    /// The way of a command that begins now.
+    /// Returns the retry state for a command that starts now.
     pub(crate) fn way(&self) -> Way<'_> {
         let end = Instant::now() + self.settings.deadline;
         Way { nodes: self, at: self.first.load(Relaxed), tries: 0, end }
     }
 }
 
-/// Says something before any command. Gives the error that the node answers, if it does.
+/// Sends a setup command on a new connection. Returns the error reply, if any.
 async fn first_words(connection: &Connection, words: &[&[u8]]) -> Result<Option<String>, String> {
     let mut command = vec![];
     encode(words, &mut command);
@@ -208,7 +209,7 @@ fn out_of_reach(address: &str) -> Trouble {
     Trouble::NotSent(format!("{address}: no connection within {CONNECT_TIME:?}"))
 }
 
-/// The way of one command from node to node.
+/// The retry state of one command.
 pub(crate) struct Way<'a> {
     nodes: &'a Nodes,
     /// The index of the current node.
@@ -218,17 +219,18 @@ pub(crate) struct Way<'a> {
 }
 
 impl Way<'_> {
-    /// How much time there is.
+    /// Returns the time left until the deadline.
     pub(crate) fn left(&self) -> Duration {
         self.end.saturating_duration_since(Instant::now())
     }
 
-    /// How long to wait for the answer to a command of so many bytes before another node is asked.
+    /// Returns the reply timeout before failover for a command of this size.
     pub(crate) fn patience(&self, bytes: usize) -> Duration {
         self.left().min(ANSWER_TIME + Duration::from_secs(bytes as u64 >> 20))
     }
 
-    /// Goes on to the next node, or to the one that an error names. False: the time is over.
+    /// Moves to the next node, or to the target of MOVED. Returns false once the deadline has
+    /// passed.
     pub(crate) async fn go_on(&mut self, why: &str) -> bool {
         let count = self.nodes.nodes.len();
         self.tries += 1;

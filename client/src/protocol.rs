@@ -1,4 +1,4 @@
-//! The Redis protocol, version 2, as a client speaks it.
+//! The client side of the Redis protocol, version 2.
 
 use std::io::{self, ErrorKind};
 
@@ -6,30 +6,30 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 
 use crate::{Error, Result};
 
-/// Most bytes of a line: all but errors are short.
+/// The maximum line length. Only error lines are long.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
-/// Arrays within arrays, at most.
+/// The maximum nesting depth of arrays.
 const DEPTH_MAX: usize = 64;
-/// Room that is made for what is announced before it comes.
+/// The maximum capacity to preallocate for an announced length.
 const ANNOUNCED_MAX: usize = 64 * 1024;
 
-/// What a node answers.
+/// A reply from a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// There is nothing.
+    /// No value.
     Null,
     /// A number.
     Integer(i64),
-    /// A value, or a word such as `OK`.
+    /// A string, or a status such as `OK`.
     Bytes(Vec<u8>),
-    /// Several answers.
+    /// An array of replies.
     Array(Vec<Value>),
-    /// What went wrong with one command of a transaction, or within the answer of a script.
+    /// An error nested in the reply to a transaction or a script.
     Error(String),
 }
 
 impl Value {
-    /// That of a command that always gives a number.
+    /// Expects an integer reply.
     pub(crate) fn integer(self) -> Result<i64> {
         match self {
             Value::Integer(number) => Ok(number),
@@ -37,12 +37,12 @@ impl Value {
         }
     }
 
-    /// That of a command that gives a count.
+    /// Expects a non-negative integer reply.
     pub(crate) fn count(self) -> Result<u64> {
         u64::try_from(self.integer()?).map_err(|_| Error::Unknown("a count is negative".into()))
     }
 
-    /// That of a command that gives a value, if there is one.
+    /// Expects a string or null reply.
     pub(crate) fn bytes(self) -> Result<Option<Vec<u8>>> {
         match self {
             Value::Null => Ok(None),
@@ -51,7 +51,7 @@ impl Value {
         }
     }
 
-    /// That of a command that gives several answers.
+    /// Expects an array reply.
     pub(crate) fn array(self) -> Result<Vec<Value>> {
         match self {
             Value::Array(values) => Ok(values),
@@ -60,7 +60,7 @@ impl Value {
     }
 }
 
-/// What to make of an answer of another kind than the command has.
+/// Returns the error for a reply of an unexpected type.
 pub(crate) fn unexpected() -> Error {
     Error::Unknown("the node gave an answer of another kind than the command has".into())
 }
@@ -75,10 +75,10 @@ pub(crate) fn encode(args: &[&[u8]], out: &mut Vec<u8>) {
     }
 }
 
-/// Reads an answer.
+/// Reads a reply.
 ///
 /// # Errors
-/// The connection has ended, or what has come is no answer.
+/// The connection is closed, or the reply is malformed.
 pub(crate) async fn read(input: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Value> {
     // Arrays that are not complete, each with its length.
     let mut open: Vec<(Vec<Value>, usize)> = vec![];
@@ -124,7 +124,7 @@ fn ended() -> io::Error {
     io::Error::new(ErrorKind::UnexpectedEof, "the node has closed the connection")
 }
 
-/// A line without its end.
+/// Reads a line and strips the CRLF.
 async fn line(input: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Vec<u8>> {
     let mut line = vec![];
     input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await?;

@@ -1,17 +1,17 @@
-//! All keys, part by part.
+//! Paged iteration over keys.
 
 use std::{collections::VecDeque, fmt};
 
 use crate::{Client, Result, Value, protocol::unexpected};
 
-/// Keys that are asked for at a time.
+/// The number of keys to request per page.
 const COUNT: &[u8] = b"1000";
 
-/// The keys that fit a pattern, see [`Client::scan`].
+/// An iterator over the keys that match a pattern. See [`Client::scan`].
 pub struct Scan {
     client: Client,
     pattern: Vec<u8>,
-    /// Where the next part begins; `None`: there is none.
+    /// The cursor of the next page; `None` after the last page.
     cursor: Option<Vec<u8>>,
     keys: VecDeque<Vec<u8>>,
 }
@@ -28,10 +28,10 @@ impl Scan {
         Scan { client, pattern: pattern.to_vec(), cursor, keys: VecDeque::new() }
     }
 
-    /// The next key; `None`: those were all.
+    /// Returns the next key, or `None` at the end.
     ///
     /// # Errors
-    /// As for every command, see [`crate::Error`]. It can be called again.
+    /// See [`crate::Error`]. The call can be retried.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>> {
         loop {
             if let Some(key) = self.keys.pop_front() {

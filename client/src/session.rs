@@ -1,6 +1,6 @@
-//! Names for commands, under which a node carries them out once, however often they are sent.
+//! Command ids, which let nodes deduplicate retries.
 //!
-//! A session has one command under way, so there are as many sessions as there are commands at one time. See
+//! A session has one command in flight, so each concurrent command needs its own session. See
 //! `QUORATE.ONCE` in docs/redis.md.
 
 use std::{
@@ -10,15 +10,15 @@ use std::{
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Commands of one client that change something and are under way at one time. Beyond, they wait.
+/// The maximum number of writes in flight per client. Further writes wait.
 const SESSIONS_MAX: usize = 256;
 
-/// A number drawn at random: the standard library seeds each of these hashers so.
+/// Returns a random number. The standard library seeds each `RandomState` randomly.
 pub(crate) fn random() -> u64 {
     RandomState::new().hash_one("quorate")
 }
 
-/// A text that nobody else will have.
+/// Returns a random, unique string.
 pub(crate) fn unique() -> String {
     format!("{:016x}{:016x}", random(), random())
 }
@@ -34,7 +34,7 @@ struct Session {
     serial: u64,
 }
 
-/// The name of one command. The session is free again when it is dropped.
+/// The id of one command. Dropping it returns the session to the pool.
 pub(crate) struct Name<'a> {
     session: Option<Session>,
     free: &'a Mutex<Vec<Session>>,
@@ -46,7 +46,7 @@ impl Sessions {
         Sessions { free: Mutex::default(), permits: Semaphore::new(SESSIONS_MAX) }
     }
 
-    /// Names a command.
+    /// Allocates an id for a command.
     pub(crate) async fn name(&self) -> Name<'_> {
         let permit = self.permits.acquire().await.expect("nobody closes it");
         let free = self.free.lock().unwrap_or_else(PoisonError::into_inner).pop();
@@ -58,7 +58,7 @@ impl Sessions {
 }
 
 impl Name<'_> {
-    /// The words before the command.
+    /// Returns the `QUORATE.ONCE` prefix for the command.
     pub(crate) fn words(&self) -> [String; 3] {
         let Session { name, serial } = self.session.as_ref().expect("it is there until the end");
         ["QUORATE.ONCE".into(), name.clone(), serial.to_string()]

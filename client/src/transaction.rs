@@ -10,10 +10,10 @@ use crate::{
     protocol::encode,
 };
 
-/// Connections that are kept for the next transactions.
+/// The maximum number of idle connections kept for transactions.
 const SPARES_MAX: usize = 8;
 
-/// Connections for transactions, each with its node.
+/// A pool of idle transaction connections, each with its node's index.
 #[derive(Default)]
 pub(crate) struct Spares(Mutex<Vec<(usize, Connection)>>);
 
@@ -50,16 +50,16 @@ fn encoded(args: &[&[u8]]) -> Arc<[u8]> {
     command.into()
 }
 
-/// Why a transaction has not gone through.
+/// Why a transaction attempt failed.
 enum Failure {
-    /// It has had no effect, and another node may do better.
+    /// The attempt had no effect, and may succeed on another node.
     NotNow(String),
-    /// It is over.
+    /// The transaction must not be retried.
     Final(Error),
 }
 
 impl Failure {
-    /// Of an error that was answered before anything could take effect.
+    /// Classifies an error reply that arrived before anything could take effect.
     fn of_error(error: String) -> Failure {
         match Meaning::of(&error) {
             Meaning::NotNow => Failure::NotNow(error),
@@ -67,7 +67,7 @@ impl Failure {
         }
     }
 
-    /// The same, where there is no answer.
+    /// Classifies a connection error that occurred before anything could take effect.
     fn of_trouble(trouble: Trouble) -> Failure {
         match trouble {
             Trouble::Barred(why) => Failure::Final(Error::Wrong(why)),
@@ -77,9 +77,9 @@ impl Failure {
 }
 
 impl Client {
-    /// Reads keys, and carries out what follows from their values, all of it at one moment. `change` is given the
-    /// values of `keys`, and adds commands; it is called again when one of the keys has changed meanwhile. Gives the
-    /// answers to the commands.
+    /// Runs an atomic read-modify-write transaction. `change` receives the values of `keys` and
+    /// adds commands. It is called again if a key changes before the commit. Returns the replies to
+    /// the commands.
     ///
     /// ```no_run
     /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
@@ -96,8 +96,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// See [`Error`]. It is [`Error::Unknown`] when the connection is lost at the end: a transaction is not sent again
-    /// when it may have taken effect.
+    /// See [`Error`]. Returns [`Error::Unknown`] if the connection is lost during the commit, since
+    /// a transaction is not retried once it may have taken effect.
     pub async fn transaction(
         &self,
         keys: &[impl AsRef<[u8]>],
@@ -122,7 +122,7 @@ impl Client {
         }
     }
 
-    /// `None`: a key has changed.
+    /// Makes one attempt. Returns `None` if a watched key changed.
     async fn try_transaction(
         &self,
         way: &Way<'_>,
@@ -151,7 +151,7 @@ async fn send(connection: &Connection, command: Arc<[u8]>) -> Result<Awaited, Fa
     connection.send(command).await.map_err(Failure::of_trouble)
 }
 
-/// An answer before anything could take effect.
+/// Waits for a reply at a stage where nothing can have taken effect.
 async fn harmless(awaited: Awaited, way: &Way<'_>) -> Result<Value, Failure> {
     match awaited.within(way.patience(0)).await {
         Ok(Value::Error(error)) => Err(Failure::of_error(error)),
@@ -160,7 +160,7 @@ async fn harmless(awaited: Awaited, way: &Way<'_>) -> Result<Value, Failure> {
     }
 }
 
-/// Watches keys, and gives their values.
+/// Watches keys and returns their values.
 async fn watch(
     connection: &Connection,
     way: &Way<'_>,
@@ -200,7 +200,7 @@ async fn execute(
         }
     }
     match (executed.within(way.left()).await, refused) {
-        // What was refused before says why.
+        // The earlier rejection explains why EXEC failed.
         (Ok(Value::Error(_)), Some(refused)) => Err(Failure::of_error(refused)),
         (Ok(Value::Error(error)), None) => Err(Failure::of_error(error)),
         (Ok(Value::Null), _) => Ok(None),
@@ -209,7 +209,7 @@ async fn execute(
     }
 }
 
-/// Nobody knows what the node has read.
+/// Classifies a connection error once the node may have received EXEC.
 fn after_exec(trouble: Trouble) -> Failure {
     match trouble {
         Trouble::Lost(why) => Failure::Final(Error::Unknown(why)),

@@ -1,9 +1,9 @@
-//! Answers operators' calls about the members, and announces changes within the node.
+//! Handles operators' membership requests, and announces changes within the node.
 //!
 //! ```text
-//!   gateway -- Manage --> here: a read by the log, so that nothing is said or done on old news
-//!                          `-- Manage --> membership --> ... chosen --> the answer
-//!   engine -- Configured --> here --> links, gateway, clerk, and the file of the members
+//!   gateway -- Manage --> here: a linearizable read, to avoid acting on stale state
+//!                          `-- Manage --> membership --> ... chosen --> the reply
+//!   engine -- Configured --> here --> links, gateway, clerk, and the members file
 //! ```
 
 use std::{
@@ -37,17 +37,18 @@ use crate::{
     replicas::Replicas,
 };
 
-/// How long a change of the members may take before nothing is known of it. It may have to wait for a checkpoint.
+/// The timeout of a membership change, after which its outcome is unknown. A change may have to
+/// wait for a checkpoint.
 const CHANGE: Duration = Duration::from_secs(10);
-/// How long a call waits for a checksum. A later call gets one that takes longer.
+/// How long a call waits for a checksum. If it takes longer, a later call gets the result.
 const CHECKSUM: Duration = Duration::from_secs(5);
-/// Calls about the members under way at one time.
+/// The maximum number of membership calls in flight.
 const CALLS_MAX: usize = 64;
 
 /// Describes a node to clients, by its addresses.
 pub(crate) type Describe = Arc<dyn Fn(NodeId, &Address) -> ClientMember + Send + Sync>;
 
-/// Receivers of changes of the members.
+/// The subscribers to membership changes.
 pub(crate) struct Subscribers {
     pub(crate) links: Arc<dyn Fn() -> Option<ClusterHandle> + Send + Sync>,
     pub(crate) gateway: Mailbox<ToGateway>,
@@ -66,7 +67,7 @@ impl Shared {
         Shared(Arc::new((Mutex::new(peer_directory), told)))
     }
 
-    /// The directory as it is now.
+    /// Locks and returns the peer directory.
     pub(crate) fn peer_directory(&self) -> MutexGuard<'_, PeerDirectory> {
         self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -87,14 +88,15 @@ impl Shared {
             if let Some(bytes) = file {
                 let Subscribers { files, file, .. } = &shared.0.1;
                 let (path, writer) = (file.clone(), Writer::of(bytes));
-                // Nothing rests on it: a node that lacks it finds the others a little later.
+                // The save is best effort: without the file, the node finds its peers a little
+                // later.
                 let reply = Sender::from_fn(|_, _: FileEvent| {});
                 files.send(from, FilesMessage::Save { path, id: 0, writer, reply });
             }
         })
     }
 
-    /// Tells all of them.
+    /// Sends the current members to the links, the clerk and the gateway.
     pub(crate) fn tell(&self, me: Name) {
         let peers = self.peer_directory().peers();
         if let Some(links) = (self.0.1.links)() {
@@ -104,7 +106,7 @@ impl Shared {
         self.tell_gateway(me);
     }
 
-    /// Tells the clerk, also again: one that begins anew has forgotten it.
+    /// Sends the current servers to the clerk. A restarted clerk needs them again.
     pub(crate) fn tell_clerk(&self, me: Name) {
         let servers = self.peer_directory().servers();
         if !servers.is_empty() {
@@ -112,7 +114,7 @@ impl Shared {
         }
     }
 
-    /// Tells the gateway, also again: one that begins anew has forgotten it.
+    /// Sends the current members to the gateway. A restarted gateway needs them again.
     pub(crate) fn tell_gateway(&self, me: Name) {
         let Subscribers { gateway, describe, .. } = &self.0.1;
         let (own, peers) = self.peer_directory().clients(|node, address| describe(node, address));
@@ -120,7 +122,7 @@ impl Shared {
     }
 }
 
-/// Answers requests of operators about the members.
+/// Handles operators' membership requests.
 #[derive(Clone)]
 pub(crate) struct AdminService {
     pub(crate) me: Name,
@@ -132,18 +134,18 @@ pub(crate) struct AdminService {
     pub(crate) shared: Shared,
 }
 
-/// A call, and where its answer goes.
+/// A call and its reply channel.
 type AdminCall = (Manage, Sender<Managed>);
 
-/// Where calls go, and where they arrive.
+/// Creates the channel for calls.
 pub(crate) fn calls() -> (Sender<AdminCall>, UnboundedReceiver<AdminCall>) {
     let (send, calls): (UnboundedSender<AdminCall>, _) = unbounded_channel();
-    // Nobody listens only if the node ends.
+    // The receiver is gone only during shutdown.
     (Sender::from_fn(move |_, asked| _ = send.send(asked)), calls)
 }
 
 impl AdminService {
-    /// Answers calls, each in a task of its own, on this thread.
+    /// Handles each call in its own task on this thread.
     pub(crate) async fn serve(self, mut calls: UnboundedReceiver<AdminCall>) {
         let under_way = std::rc::Rc::new(());
         while let Some((call, reply)) = calls.recv().await {
@@ -187,7 +189,8 @@ impl AdminService {
         }
     }
 
-    /// A read by the log: what was agreed on before is known here then. False without a majority.
+    /// Performs a linearizable read, so that this node has all earlier decisions. Returns false
+    /// without a majority.
     async fn catch_up(&self) -> bool {
         let read = |reply| {
             let ops = vec![(0, Op::count((0, 0)))];
@@ -234,7 +237,7 @@ impl AdminService {
             },
             Manage::Replace(node, address) => match (now.member_at(*node), address) {
                 (None, _) => refused(format!("{node} is no member: `add` it")),
-                // It is taken in when it asks, without a word of an operator.
+                // The group admits the node on its own request, without operator action.
                 (Some(_), None) => Err(Managed::AlreadySo(now.to_string())),
                 (Some(_), Some(address)) => Ok(Change::Locate(*node, address.clone())),
             },
@@ -291,7 +294,7 @@ impl AdminService {
             };
             let view = |node: NodeId, role: &'static str| {
                 let address = peer_directory.address(node.home());
-                // A member whose directory this machine has lost is nowhere.
+                // An earlier member on this machine, whose directory was lost, is unreachable.
                 let reachable =
                     if node.home() == me { own == Some(node) } else { up.contains(&node.home()) };
                 MemberView { node, role, peer: address.peer, client: address.client, reachable }
@@ -320,7 +323,7 @@ impl AdminService {
     }
 }
 
-/// The group whose members are the nodes of the cluster, unless the store is divided.
+/// Whether this group's members define the cluster's nodes. That holds only for an unsharded store.
 pub(crate) fn watched(config: &NodeConfig, group: GroupId) -> bool {
     config.sharding.is_none() && group == GROUP
 }

@@ -1,11 +1,12 @@
-//! Questions to actors from code that is none.
+//! Requests to actors from non-actor code.
 
 use std::sync::Mutex;
 
 use quorate_runtime::Sender;
 use tokio::sync::oneshot;
 
-/// Where an actor sends its answer, and where that arrives: not at all if the actor crashes over the question.
+/// Creates a one-shot reply channel. No reply arrives if the actor crashes while handling the
+/// request.
 pub(crate) fn answer<A: Send + 'static>() -> (Sender<A>, oneshot::Receiver<A>) {
     let (tell, told) = oneshot::channel();
     let tell = Mutex::new(Some(tell));
@@ -19,7 +20,8 @@ pub(crate) fn answer<A: Send + 'static>() -> (Sender<A>, oneshot::Receiver<A>) {
     (reply, told)
 }
 
-/// Asks an actor something and waits for the answer; `None` if it crashes over the question.
+/// Sends a request to an actor and waits for the reply. Returns `None` if the actor crashes while
+/// handling it.
 pub(crate) async fn ask<A: Send + 'static>(question: impl FnOnce(Sender<A>)) -> Option<A> {
     let (reply, told) = answer();
     question(reply);

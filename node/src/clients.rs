@@ -1,4 +1,4 @@
-//! What clients are told about the cluster: its nodes, shards and leaders.
+//! The cluster information that clients see: nodes, shards and leaders.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +26,7 @@ use crate::{
     usage::system,
 };
 
-/// What clients are told of a node: 40 hexadecimal digits, the same for ever.
+/// Returns the node id that clients see: 40 hexadecimal digits that never change.
 pub fn client_id(cluster_id: &str, node: u32) -> String {
     let seed = crc32fast::hash(cluster_id.as_bytes());
     format!("{seed:08x}{:032x}", u128::from(node))
@@ -42,7 +42,7 @@ pub(crate) fn describe(config: &NodeConfig, reachable: &Reachable) -> Describe {
         ClientMember {
             node,
             id: client_id(&cluster_id, node.0),
-            // Clients look an address up without the brackets that an IPv6 one has before a port.
+            // Clients expect an IPv6 host without brackets.
             host: host.trim_matches(['[', ']']).to_string(),
             port: port.parse().unwrap_or_default(),
             peer_port: port_of(peer).unwrap_or_default(),
@@ -51,7 +51,7 @@ pub(crate) fn describe(config: &NodeConfig, reachable: &Reachable) -> Describe {
     })
 }
 
-/// What a gateway knows of its node at first.
+/// Returns the gateway's initial node information.
 pub(crate) fn node_info(peer_directory: &PeerDirectory, describe: &Describe) -> NodeInfo {
     let (own, peers) = peer_directory.clients(|node, address| describe(node, address));
     NodeInfo {
@@ -65,7 +65,7 @@ pub(crate) fn node_info(peer_directory: &PeerDirectory, describe: &Describe) -> 
     }
 }
 
-/// The newest configuration that this node's clerk has heard of: a gateway that starts anew asks for it.
+/// The latest shard configuration that the clerk has seen, cached for a restarted gateway.
 #[derive(Clone, Default)]
 pub(crate) struct Newest(Arc<Mutex<Option<Arc<Configuration>>>>);
 
@@ -106,7 +106,7 @@ fn persistence(status: &Status) -> Persistence {
     }
 }
 
-/// Has the replicas tell the gateway what they change, or not any more.
+/// Returns a sender that turns the replicas' change notifications to the gateway on or off.
 pub(crate) fn changes(replicas: &Replicas, gateway: &Mailbox<ToGateway>, me: Name) -> Sender<bool> {
     let (replicas, gateway) = (replicas.clone(), gateway.clone());
     Sender::from_fn(move |_, wants: bool| {
@@ -119,7 +119,7 @@ pub(crate) fn changes(replicas: &Replicas, gateway: &Mailbox<ToGateway>, me: Nam
     })
 }
 
-/// Asks the replicas where they stand, on behalf of the gateway.
+/// Returns a sender that collects the replicas' status for the gateway.
 pub(crate) fn look(
     replicas: &Replicas,
     newest: &Newest,

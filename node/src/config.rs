@@ -1,6 +1,7 @@
-//! A node's configuration: a TOML file. `docs/configuration.md` describes every key. A key that was renamed is
-//! read under both names, and written under the one that was released: a node of the former version reads the file
-//! after a step back, and when it joins.
+//! A node's TOML configuration. `docs/configuration.md` describes every key.
+//!
+//! A renamed key is read under both names but written under its released name. A node of the
+//! previous version must be able to read the file after a downgrade, and when it joins.
 
 use std::{
     collections::BTreeSet,
@@ -14,19 +15,19 @@ use quorate_protocol::{FeatureLevel, NodeId};
 use quorate_shardmaster::SHARDS_MAX;
 use serde::{Deserialize, Serialize};
 
-/// The most that `log_bytes_max` may be: a pebibyte. What is more cannot be written in TOML, whose
-/// numbers end at 2^63, and is a mistake.
+/// The maximum `log_bytes_max`: one pebibyte. A larger value is a mistake, and TOML integers end at
+/// 2^63.
 const LOG_BYTES_MAX: u64 = 1 << 50;
-/// The most that `group_threads` may be.
+/// The maximum `group_threads`.
 const THREADS_MAX: usize = 256;
-/// The most groups that a cluster may have.
+/// The maximum number of groups in a cluster.
 const GROUPS_MAX: usize = 1024;
-/// The most that `clients_max` may be.
+/// The maximum `clients_max`.
 const CLIENTS_MAX: usize = 1_000_000;
-/// The most that `request_deadline_ms` and `login_deadline_ms` may be: a day.
+/// The maximum `request_deadline_ms` and `login_deadline_ms`: one day.
 const DEADLINE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
-/// Which protocol agrees on the log.
+/// The consensus protocol that replicates the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Engine {
@@ -38,7 +39,7 @@ pub enum Engine {
 }
 
 impl Engine {
-    /// All of them.
+    /// All engines.
     pub const ALL: [Engine; 2] = [Engine::Paxos, Engine::Raft];
 }
 
@@ -67,32 +68,32 @@ impl FromStr for Engine {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Reads {
-    /// After a barrier that many reads share: no entry in the log, no write to a disk.
+    /// Reads wait for a shared barrier. They need no log entry and no disk write.
     #[default]
     Barrier,
-    /// Each through the log, as the labs describe it.
+    /// Each read goes through the log, as in the labs.
     Log,
 }
 
-/// What a client is told whose key another node leads.
+/// How a node handles a key whose group has its leader on another node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Redirect {
-    /// Nothing: the node forwards. Any node answers any key.
+    /// Forward the command. Any node serves any key.
     #[default]
     Never,
-    /// MOVED, and where to, as Redis Cluster does; several keys of one command must share a hash slot.
+    /// Reply with MOVED, as Redis Cluster does. All keys of a command must share a hash slot.
     Always,
 }
 
-/// How the lines of the log are written.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// For programs: one JSON object each.
+    /// One JSON object per line.
     Json,
 }
 
@@ -112,27 +113,28 @@ impl FromStr for LogFormat {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TlsMode {
-    /// Those that are not encrypted are taken too.
+    /// Accept unencrypted connections too.
     #[default]
     Prefer,
-    /// They are refused.
+    /// Refuse unencrypted connections.
     Require,
 }
 
-/// Encryption, and the files that it needs. They are read again when they change.
+/// TLS settings. The files are reloaded when they change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsConfig {
-    /// The certificates of the authorities that have signed those of the nodes (PEM).
+    /// The CA certificates that signed the node certificates (PEM).
     pub ca: PathBuf,
-    /// The node's certificate (PEM). Other nodes know it by the name `n1.quorate`, with the node's number.
+    /// The node's certificate (PEM). Peers expect a name with the node's number, such as
+    /// `n1.quorate`.
     pub certificate: PathBuf,
-    /// Its key (PEM).
+    /// The node's private key (PEM).
     pub key: PathBuf,
-    /// "prefer" or "require": connections of clients.
+    /// The mode for client connections: "prefer" or "require".
     #[serde(default)]
     pub clients: TlsMode,
-    /// "prefer" or "require": links between nodes.
+    /// The mode for links between nodes: "prefer" or "require".
     #[serde(default)]
     pub nodes: TlsMode,
 }
@@ -143,17 +145,17 @@ pub struct TlsConfig {
 pub struct GroupSpec {
     /// Its number, from 1.
     pub group: u32,
-    /// The nodes that it has a replica on.
+    /// The nodes that host the group's replicas.
     pub nodes: Vec<u32>,
 }
 
-/// How the store is divided.
+/// The shard layout of the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Sharding {
-    /// The number of shards: 1 to 16384, and the same for ever.
+    /// The number of shards, from 1 to 16384. It can never change.
     pub shards: u16,
-    /// The nodes that the shardmaster has a replica on.
+    /// The nodes that host the shardmaster's replicas.
     pub shardmaster: Vec<u32>,
     /// The groups.
     pub groups: Vec<GroupSpec>,
@@ -169,8 +171,8 @@ pub struct Peer {
     pub peer: String,
     /// `host:port` where clients reach it by the Redis protocol.
     pub resp: String,
-    /// Whether it joined after the cluster was formed. All nodes list the same founders for ever, removed ones
-    /// included.
+    /// Whether the node joined after the cluster was formed. All nodes must always list the same
+    /// founders, including removed ones.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joined: bool,
 }
@@ -179,34 +181,34 @@ pub struct Peer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
-    /// Which cluster: any text, the same on all its nodes. A node of another one is refused.
+    /// The cluster's name: any text, identical on all nodes. Nodes of other clusters are refused.
     pub cluster_id: String,
     /// This node's number, from 1; one of `nodes`.
     pub node: u32,
-    /// Directory that holds everything the node must not forget. Of one node only.
+    /// The directory for the node's durable state. Nodes must not share it.
     pub dir: PathBuf,
-    /// True while the cluster is being formed: an empty `dir` may be made into this node's. When false,
-    /// an empty `dir` means that the disk was lost: the node takes part once its groups have taken it
-    /// in again, as another member.
+    /// Whether to initialize an empty `dir` as a founder. Set it while the cluster is being formed.
+    /// When false, an empty `dir` means a lost disk, and the node waits until its groups readmit it
+    /// as a new member.
     #[serde(default, rename = "initial", alias = "bootstrap")]
     pub bootstrap: bool,
-    /// Engine of the log.
+    /// The consensus engine.
     #[serde(default)]
     pub engine: Engine,
     /// Address to listen on for other nodes.
     pub listen_peer: SocketAddr,
     /// Address to listen on for clients (Redis protocol).
     pub listen_resp: SocketAddr,
-    /// Address to listen on for clients that talk to a sentinel only. Without it they find none.
+    /// Address to listen on for clients that require a sentinel. Disabled if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listen_sentinel: Option<SocketAddr>,
     /// Address to listen on for the debug endpoints. Beyond loopback, set a token.
     pub listen_debug: SocketAddr,
-    /// What requests to the debug endpoints have to show that come from other machines.
+    /// The token that debug requests from other machines must present.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub debug_token: Option<String>,
-    /// Whether the node listens beyond loopback only with protection. Without it, clusters that were formed by a
-    /// version that has protected mode do.
+    /// Whether the node requires protection to listen beyond loopback. It defaults to true for
+    /// clusters formed by a version that has protected mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protected_mode: Option<bool>,
     /// Whether POST to the debug endpoints may crash actors and cut links.
@@ -215,49 +217,50 @@ pub struct NodeConfig {
     /// Reads: "barrier" or "log".
     #[serde(default)]
     pub reads: Reads,
-    /// Bytes of log after which a checkpoint is made and the log is cut.
+    /// The log size in bytes that triggers a checkpoint and log truncation.
     #[serde(default = "log_bytes_max")]
     pub log_bytes_max: u64,
-    /// Client connections at one time.
+    /// The maximum number of concurrent client connections.
     #[serde(default = "clients_max")]
     pub clients_max: usize,
-    /// Milliseconds after which a command without outcome is answered -INDETERMINATE (a write) or
-    /// -CLUSTERDOWN (a read); large values get the time that they take. Keep it below the time-out of your
-    /// clients, which else send again what may have been carried out.
+    /// Milliseconds until a pending command fails with -INDETERMINATE (a write) or -CLUSTERDOWN (a
+    /// read). Large values get extra time. Keep it below your clients' timeout, or they may resend
+    /// a command that was already executed.
     #[serde(default = "request_deadline_ms")]
     pub request_deadline_ms: u64,
     /// Milliseconds that a client may take for its TLS handshake, and then for its login if it needs one.
     #[serde(default = "login_deadline_ms", skip_serializing_if = "is_usual_login_deadline")]
     pub login_deadline_ms: u64,
-    /// Threads that carry the groups, by turns; 0: that of the gateway and the links carries them too.
+    /// The number of threads that run the groups, assigned round-robin. With 0, the groups share
+    /// the thread of the gateway and the links.
     #[serde(default)]
     pub group_threads: usize,
-    /// Whether single messages between nodes may be lost, as in the labs and where faults are injected;
-    /// over TCP only a connection is. What is not answered is then said again soon.
+    /// Whether the network may drop individual messages, as in the labs and under fault injection.
+    /// TCP loses only whole connections. If true, unanswered messages are resent sooner.
     #[serde(default, rename = "lossy", alias = "lossy_network")]
     pub lossy_network: bool,
-    /// The highest feature level that this node agrees to, so that the cluster can go back to the former
-    /// version once all nodes run this one. Take the line away to have the level raised.
+    /// The highest feature level that this node accepts. It keeps a downgrade possible after all
+    /// nodes are upgraded. Remove the key to let the level rise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level_max: Option<FeatureLevel>,
     /// "never" or "always": whether clients are sent to the node that leads a key's group.
     #[serde(default)]
     pub redirect: Redirect,
-    /// What is logged, by level: "info", or "warn,quorate_cluster=debug". Read again at SIGHUP.
+    /// The log filter, such as "info" or "warn,quorate_cluster=debug". Reloaded on SIGHUP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<String>,
-    /// "text" or "json": how it is logged.
+    /// The log format: "text" or "json".
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_format: Option<LogFormat>,
-    /// The file to log to, which is opened anew at SIGHUP. Without it the log goes to standard error.
+    /// The log file, reopened on SIGHUP. Defaults to standard error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_file: Option<PathBuf>,
-    /// How connections are encrypted. Without it they are not.
+    /// TLS settings. Connections are unencrypted if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsConfig>,
     /// Every node of the cluster, this one included.
     pub nodes: Vec<Peer>,
-    /// How the store is divided into shards. Without it one group, g1, on all nodes serves everything.
+    /// The shard layout. If unset, a single group, g1, runs on all nodes and serves all keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sharding: Option<Sharding>,
 }
@@ -280,7 +283,7 @@ fn login_deadline_ms() -> u64 {
     60_000
 }
 
-/// Then it is not written: former versions refuse a key that they do not know.
+/// The default is not serialized, since older versions reject unknown keys.
 fn is_usual_login_deadline(ms: &u64) -> bool {
     *ms == login_deadline_ms()
 }
@@ -290,9 +293,9 @@ fn is_usual_login_deadline(ms: &u64) -> bool {
 pub enum ConfigError {
     /// The file cannot be read.
     Unreadable(PathBuf, io::Error),
-    /// It is not TOML, or has a key that is not known, or lacks one.
+    /// The file is not valid TOML, or has an unknown or missing key.
     Malformed(PathBuf, Box<toml::de::Error>),
-    /// A value makes no sense; the text says which and what would.
+    /// A value is invalid. The text names it and the valid values.
     Invalid(String),
 }
 
@@ -313,7 +316,7 @@ impl fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 impl Sharding {
-    /// Whether the values fit together, in a cluster of these nodes.
+    /// Validates the layout against the cluster's node numbers.
     fn check(&self, numbers: &BTreeSet<u32>) -> Result<(), ConfigError> {
         let invalid = |text: String| Err(ConfigError::Invalid(text));
         if !(1..=SHARDS_MAX).contains(&self.shards) {
@@ -334,7 +337,7 @@ impl Sharding {
     }
 }
 
-/// Whether `who` may have its replicas on these nodes.
+/// Validates the replica placement of the group named `who`.
 fn check_members(who: &str, nodes: &[u32], numbers: &BTreeSet<u32>) -> Result<(), ConfigError> {
     let once: BTreeSet<&u32> = nodes.iter().collect();
     if nodes.is_empty() || once.len() != nodes.len() {
@@ -350,7 +353,7 @@ fn check_members(who: &str, nodes: &[u32], numbers: &BTreeSet<u32>) -> Result<()
     }
 }
 
-/// A path that begins with `~/`, as a shell reads it; unless a former version has made a directory of that name.
+/// Expands a leading `~/` as a shell does, unless an older version has created the literal path.
 fn in_home(path: PathBuf, home: Option<PathBuf>) -> PathBuf {
     match (path.strip_prefix("~"), home) {
         (Ok(rest), Some(home)) if !path.exists() => home.join(rest),
@@ -359,10 +362,10 @@ fn in_home(path: PathBuf, home: Option<PathBuf>) -> PathBuf {
 }
 
 impl NodeConfig {
-    /// Reads and checks a configuration file.
+    /// Reads and validates a configuration file.
     ///
     /// # Errors
-    /// What is wrong, and where.
+    /// The file is unreadable, malformed or invalid.
     pub fn read(path: &Path) -> Result<NodeConfig, ConfigError> {
         let unreadable = |error| ConfigError::Unreadable(path.into(), error);
         // UTF-16 without a byte order mark is valid UTF-8, with a zero beside each letter.
@@ -387,18 +390,18 @@ impl NodeConfig {
         Ok(config)
     }
 
-    /// From the text of such a file, unchecked.
+    /// Parses a configuration without validating it.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The text is malformed.
     pub fn of_toml(text: &str) -> Result<NodeConfig, ConfigError> {
         toml::from_str(text).map_err(|error| ConfigError::Invalid(error.to_string()))
     }
 
-    /// Whether the values fit together.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// The first that does not, and what would.
+    /// Returns the first invalid value and how to fix it.
     pub fn check(&self) -> Result<(), ConfigError> {
         let invalid = |text: String| Err(ConfigError::Invalid(text));
         let numbers: BTreeSet<u32> = self.nodes.iter().map(|peer| peer.node).collect();
@@ -462,8 +465,8 @@ impl NodeConfig {
         self.sharding.as_ref().map_or(Ok(()), |sharding| sharding.check(&numbers))
     }
 
-    /// Which cluster, as its nodes and directories know it: the engine is a part of it, since no
-    /// engine understands what another one says or has written. Paxos came first and is not named.
+    /// Returns the cluster id that nodes and directories use. It includes the engine, since engines
+    /// cannot read each other's messages or files. Paxos came first and has no suffix.
     pub fn cluster(&self) -> String {
         match self.engine {
             Engine::Paxos => self.cluster_id.clone(),

@@ -1,4 +1,4 @@
-//! Copies of data directories: what a node keeps to find them out, and how one becomes a cluster of its own.
+//! Detects copied data directories, and forks a copy into a separate cluster.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::{
     resources::{Resources, random},
 };
 
-/// The pause after a save of the lineage that has failed, or was never answered.
+/// The retry delay after a lineage save fails or gets no reply.
 const SAVE_AGAIN: Duration = Duration::from_secs(30);
 
 /// Reads the lineage of a directory, and adds the run that begins now.
@@ -30,7 +30,7 @@ pub(crate) fn begin_run(disk: &dyn Disk, dir: &DataDir) -> Result<Lineage, Strin
     let lineage = lineage.unwrap_or_default().opened_by(random()?);
     let next = match dir.commits(disk) {
         Ok(commits) => lineage.clone().with_run(commits),
-        // The journal's actor meets the same, and ends the node before it votes.
+        // The journal actor hits the same error and stops the node before it votes.
         Err(JournalError::Corrupt { .. } | JournalError::NewerFormat { .. }) => return Ok(lineage),
         Err(error) => return Err(error.to_string()),
     };
@@ -75,10 +75,11 @@ pub(crate) fn check(resources: &Resources, host: &Host) -> CopyCheck {
     CopyCheck { lineage: resources.lineage.clone(), commits, save, expelled }
 }
 
-/// Gives the copied directory of a stopped node to the cluster that `config` names. Answers the cluster that it was in.
+/// Reassigns a stopped node's copied directory to the cluster in `config`. Returns the previous
+/// cluster id.
 ///
 /// # Errors
-/// Why nothing was changed, and what to do.
+/// The directory cannot be forked and is unchanged. The message explains the fix.
 pub fn fork(config: &NodeConfig) -> Result<String, String> {
     let (disk, path): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), config.dir.display());
     let identity = Identity::read(disk.as_ref(), &config.dir).map_err(|error| error.to_string())?;

@@ -1,4 +1,5 @@
-//! What a node does with a damaged data directory: it sets it aside, and joins its groups again with an empty one.
+//! Handles a damaged data directory: the node moves it aside and rejoins its groups with an empty
+//! one.
 
 use std::{
     io::{self, Write},
@@ -7,13 +8,13 @@ use std::{
 
 use quorate_persistence::{Disk, inspect, set_aside};
 
-/// Writes to standard error, which may be closed. `eprintln!` would panic then, and the node would neither end nor
-/// heal.
+/// Writes to standard error, ignoring failures. `eprintln!` panics if the stream is closed, which
+/// would prevent both exit and repair.
 pub(crate) fn say(text: &str) {
     let _ = writeln!(io::stderr(), "quorate: {text}");
 }
 
-/// Sets a damaged directory aside; says so.
+/// Moves a damaged directory aside. Returns a message for the operator.
 pub(crate) fn heal(disk: &dyn Disk, dir: &Path, damage: &str) -> Result<String, String> {
     let aside = set_aside(disk, dir).map_err(|error| {
         format!(
@@ -28,8 +29,8 @@ pub(crate) fn heal(disk: &dyn Disk, dir: &Path, damage: &str) -> Result<String, 
     ))
 }
 
-/// After something fatal: if the directory is damaged, or the others have expelled it, it is set aside. The next start
-/// heals the node.
+/// After a fatal error, moves the directory aside if it is damaged or the peers have expelled it.
+/// The node rejoins on its next start.
 pub(crate) fn heal_if_damaged(disk: &dyn Disk, dir: &Path, expulsion: Option<&String>) {
     let Some(damage) = expulsion.cloned().or_else(|| damage(disk, dir)) else { return };
     match heal(disk, dir, &damage) {
@@ -38,11 +39,11 @@ pub(crate) fn heal_if_damaged(disk: &dyn Disk, dir: &Path, expulsion: Option<&St
     }
 }
 
-/// What is on the disk that was not written.
+/// Describes any corruption in the directory.
 fn damage(disk: &dyn Disk, dir: &Path) -> Option<String> {
     let look = || inspect(disk, dir, &mut |_| {}).ok().filter(|found| found.is_corrupt);
-    // Other threads still write, and a file that is read meanwhile may look torn: damage is there each
-    // time.
+    // Other threads are still writing, so a file may look torn. Real damage shows up in both
+    // passes.
     let inspection =
         look().filter(|first| look().is_some_and(|again| again.damage == first.damage))?;
     Some(inspection.damage.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))

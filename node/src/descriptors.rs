@@ -1,34 +1,35 @@
-//! The limit of open files and connections, and how a node divides it.
+//! Budgets the node's file descriptors.
 //!
-//! A process that has none left cannot open its own journal, so clients never get the last ones.
+//! A process without free descriptors cannot open its journal, so clients never get the last ones.
 
 use std::io;
 
-/// Kept for the disk, the links to other nodes, the debug endpoints and backups.
+/// Descriptors reserved for the disk, peer links, debug endpoints and backups.
 const RESERVED: u64 = 256;
-/// Clients get as many as this at least, however few there are.
+/// The minimum number of descriptors that must remain for clients.
 const CLIENTS_MIN: u64 = 16;
 
-/// Raises the soft limit of open files as far as the system allows, and answers how many clients can be
-/// connected at one time if `wanted` are to be; and what an operator should know.
+/// Raises the soft limit of open files to fit `wanted` clients, as far as the system allows.
+/// Returns the number of clients that fit, and a warning if that is fewer.
 ///
 /// # Errors
-/// So few files may be open that a node cannot work.
+/// The limit is too low to run a node.
 pub(crate) fn clients_max(wanted: usize) -> Result<(usize, Option<String>), String> {
     let needed = wanted as u64 + RESERVED;
     let limit = match rlimit::increase_nofile_limit(needed) {
         Ok(limit) => limit,
-        // Nobody forbids anything where there are no limits.
+        // This platform has no limit.
         Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok((wanted, None)),
         Err(error) => return Err(format!("the limit of open files cannot be read: {error}")),
     };
     share(wanted, limit)
 }
 
-/// The same for a limit that is known, and left as it is.
+/// Returns how many of `wanted` clients fit within `limit` open files, and a warning if that is
+/// fewer.
 ///
 /// # Errors
-/// So few files may be open that a node cannot work.
+/// The limit is too low to run a node.
 pub fn share(wanted: usize, limit: u64) -> Result<(usize, Option<String>), String> {
     let left = limit.saturating_sub(RESERVED);
     if left < CLIENTS_MIN {

@@ -1,4 +1,4 @@
-//! The files for encrypted connections, which are read again when they change.
+//! Loads the TLS files and reloads them when they change.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -11,10 +11,10 @@ use tokio::{
 
 use crate::config::{NodeConfig, TlsConfig, TlsMode};
 
-/// How often it is looked whether the files have changed.
+/// The interval between checks for changed files.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// How the connections of a node's ports are encrypted.
+/// The TLS settings of the client and peer ports.
 #[derive(Clone)]
 pub(crate) struct Encryptions {
     pub(crate) clients: Encryption,
@@ -32,10 +32,10 @@ fn read(config: &TlsConfig) -> Result<Credentials, String> {
     })
 }
 
-/// What the configuration wants. From then on, changed files hold for new connections.
+/// Sets up TLS if configured. Later changes to the files apply to new connections.
 ///
 /// # Errors
-/// What is wrong with the files.
+/// The files are unreadable or invalid.
 pub(crate) fn start(config: &NodeConfig) -> Result<Option<Encryptions>, String> {
     let Some(files) = config.tls.clone() else { return Ok(None) };
     let named = |error: String| format!("encryption cannot begin ([tls]): {error}");
@@ -50,7 +50,7 @@ pub(crate) fn start(config: &NodeConfig) -> Result<Option<Encryptions>, String> 
     Ok(Some(encryptions))
 }
 
-/// Reads the files again now and then, and when the process gets SIGHUP.
+/// Reloads the files periodically and on SIGHUP.
 async fn renew(files: TlsConfig, tls: Tls) {
     let Ok(mut hang_up) = signal(SignalKind::hangup()) else { return };
     let mut told = String::new();

@@ -1,4 +1,4 @@
-//! The engine of a group on one node: what agrees on its log.
+//! Starts a group's consensus engine on one node.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::{
     paxos, raft,
 };
 
-/// The engine that `config` asks for; it speaks to `events`.
+/// Starts the engine that `config` selects. It sends its events to `events`.
 pub fn engine(
     node: &Node,
     config: &GroupConfig,

@@ -26,23 +26,24 @@ use crate::{
     group_config::{Engine, GroupConfig, NamedInboxes},
 };
 
-/// A running replica: its mailboxes, and the handles that end it as a kill would.
+/// A running replica: its mailboxes, and handles that abort it as a kill would.
 pub struct Group<M: StateMachine> {
     /// The rsm.
     pub rsm: Mailbox<ToRsm<M>>,
-    /// The actors that the membership actor sends to: the engine, which takes changes of the members, and the rsm.
+    /// The membership actor's targets: the rsm, and the engine, which handles membership changes.
     pub replica: Replica,
     /// Tells the engine whether a node can be reached.
     pub links: Sender<(NodeId, bool)>,
     /// Asks the engine how many bytes of log it keeps.
     pub log_bytes: Sender<Sender<u64>>,
-    /// Inboxes for messages of other nodes.
+    /// Inboxes for messages from other nodes.
     pub inboxes: NamedInboxes,
-    /// Ends its actors.
+    /// Handles that abort the actors.
     pub aborts: Vec<AbortHandle>,
 }
 
-/// The events of an engine: the rsm gets those of its machine, the membership actor those of members.
+/// Routes engine events: state machine events to the rsm, membership events to the membership
+/// actor.
 fn sorted<M: StateMachine>(
     rsm: Mailbox<ToRsm<M>>,
     configured: Option<Sender<Configuration>>,
@@ -70,7 +71,7 @@ fn sorted<M: StateMachine>(
     })
 }
 
-/// A replica of any machine on this node.
+/// Starts a replica of any state machine on this node.
 pub fn replicated<M: StateMachine>(
     node: &Node,
     config: &GroupConfig,
@@ -123,7 +124,7 @@ pub fn replicated<M: StateMachine>(
     Group { rsm, replica, links, log_bytes: bytes, inboxes, aborts }
 }
 
-/// The actors of a node that other groups, and other nodes, ask by group.
+/// Looks up, by group, the actors that other groups and nodes send requests to.
 #[derive(Clone)]
 pub struct Directories {
     /// The kvservers.
@@ -137,7 +138,7 @@ pub struct Directories {
 }
 
 impl Directories {
-    /// Seen from a node where none has begun yet.
+    /// Creates directories with no local actors yet.
     pub fn new(node: NodeId, transport: &Arc<dyn Transport>) -> Self {
         Directories {
             servers: Directory::new(node, Role::KvServer, transport.clone()),
@@ -153,13 +154,13 @@ impl Directories {
 pub struct Services {
     /// The runtime.
     pub node: Node,
-    /// To other nodes.
+    /// The transport to other nodes.
     pub transport: Arc<dyn Transport>,
     /// The journal of the node.
     pub journal: Mailbox<JournalMessage>,
-    /// Its files.
+    /// The node's files actor.
     pub files: Mailbox<FilesMessage>,
-    /// The clerk of this node, if it has one; others are answered over the network.
+    /// The local clerk, if any. Replies to other clerks go over the network.
     pub clerk: Option<Mailbox<ToClerk>>,
     /// The addresses of other groups' actors.
     pub directories: Directories,
@@ -175,8 +176,9 @@ pub struct KvGroup {
     pub migrator: Option<Mailbox<ToMigrator>>,
 }
 
-/// A replica of the key/value store on this node. It serves what configurations give it, if there is a
-/// shardmaster ([`GroupConfig::migrator`] names its nodes), and otherwise everything.
+/// Starts a replica of the key/value store on this node. With a shardmaster
+/// ([`GroupConfig::migrator`] names its nodes), it serves its assigned shards. Otherwise it serves
+/// all keys.
 pub fn kv_group(services: &Services, config: &GroupConfig) -> KvGroup {
     let Services { node, transport, journal, files, clerk, directories } = services;
     let sharded = !config.migrator.masters.is_empty();
@@ -220,7 +222,7 @@ pub fn kv_group(services: &Services, config: &GroupConfig) -> KvGroup {
     KvGroup { group, server, migrator }
 }
 
-/// A replica of the shardmaster on this node, and its service.
+/// Starts a shardmaster replica and its service on this node.
 pub fn master_group(
     services: &Services,
     config: &GroupConfig,

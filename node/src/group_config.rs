@@ -1,4 +1,4 @@
-//! What a group is made of on a node, whatever replicates its log.
+//! A group's configuration and engine handles, common to both engines.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,18 +23,18 @@ use tokio::task::AbortHandle;
 
 use crate::{config::Engine as Kind, timeouts::Timeouts};
 
-/// What the actors of a group are told once.
+/// The startup configuration of a group's actors.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
-    /// Which group.
+    /// The group's id.
     pub group: GroupId,
     /// This member.
     pub me: Member,
-    /// Which protocol agrees on the log.
+    /// The consensus engine.
     pub engine: Kind,
     /// The nodes of the group when it was formed.
     pub nodes: Vec<NodeId>,
-    /// Other machines that are said to be members now.
+    /// Other machines believed to be current members.
     pub joined: Vec<NodeId>,
     /// The members when this node joined; `None` for a founder.
     pub admitted: Option<Configuration>,
@@ -42,31 +42,31 @@ pub struct GroupConfig {
     pub configured: Option<Sender<Configuration>>,
     /// Gets the engine's testimony for a newcomer.
     pub testified: Option<Sender<Testimony>>,
-    /// Told whether the journal has room; `None` means the rsm.
+    /// Receives whether the journal has free space. Defaults to the rsm.
     pub room: Option<Sender<Room>>,
     /// Bounds of the proposer.
     pub limits: Limits,
-    /// Time-outs of the proposer.
+    /// Timeouts of the proposer.
     pub timing: Timing,
-    /// Time-outs of the learner.
+    /// Timeouts of the learner.
     pub learner_timing: LearnerTiming,
     /// Bounds of a Raft peer.
     pub raft_limits: RaftLimits,
-    /// Time-outs of a Raft peer.
+    /// Timeouts of a Raft peer.
     pub raft_timing: RaftTiming,
-    /// Time-outs and bounds of the snapshot transfer.
+    /// Timeouts and bounds of the snapshot transfer.
     pub snapshots: SnapshotsConfig,
     /// Bounds of the rsm.
     pub rsm: RsmConfig,
     /// The highest feature level that this node agrees to, though it may support higher ones.
     pub agreed_level_max: FeatureLevel,
-    /// Time-outs and bounds of the migrator. Where no shardmaster is named, there is none.
+    /// Timeouts and bounds of the migrator. Where no shardmaster is named, there is none.
     pub migrator: MigratorConfig,
 }
 
 impl GroupConfig {
-    /// The usual bounds and patience. `lossy`: the network loses single messages, as the labs' do;
-    /// over TCP a message is lost only with its connection.
+    /// Creates a configuration with default limits and timeouts. `lossy` means that the network
+    /// drops individual messages, as in the labs. TCP loses a message only with its connection.
     pub fn new(
         engine: Kind,
         group: GroupId,
@@ -116,38 +116,38 @@ impl GroupConfig {
         }
     }
 
-    /// The machines of the group, as far as is known when the replica begins.
+    /// Returns the group's machines known at startup.
     pub(crate) fn machines(&self) -> Vec<NodeId> {
         let admitted = self.admitted.iter().flat_map(Configuration::members);
         let all = self.nodes.iter().chain(&self.joined).copied().chain(admitted).map(NodeId::home);
         all.collect::<BTreeSet<NodeId>>().into_iter().collect()
     }
 
-    /// The name of an actor of this replica. Those that agree go by their life in the group, the others by
-    /// the machine.
+    /// Returns the name of one of this replica's actors. Engine actors are named by the member's
+    /// generation, the others by the machine.
     pub(crate) fn name(&self, role: Role) -> Name {
         let node = if role.is_of_engine() { self.me.node } else { self.me.node.home() };
         Name::new(node, self.group, role)
     }
 }
 
-/// The inboxes for messages of other nodes.
+/// The inboxes for messages from other nodes.
 pub type NamedInboxes = BTreeMap<Name, Arc<dyn Inbox>>;
 
-/// What agrees on the log of a group, on this node.
+/// Handles to a group's consensus engine on this node.
 pub struct Engine {
     /// Takes Propose, Offer and ReadBarrier.
     pub proposals: Sender<Request>,
     /// Takes Subscribe and Forget.
     pub log: Sender<Request>,
-    /// Hears whether a node can be reached.
+    /// Receives changes in peer reachability.
     pub links: Sender<(NodeId, bool)>,
     /// The Raft peer, for status queries and changes of the group. `None` on Paxos.
     pub raft: Option<Mailbox<ToRaft>>,
-    /// Answers how many bytes of log are kept.
+    /// Replies with the size of the retained log in bytes.
     pub bytes: Sender<Sender<u64>>,
-    /// Inboxes for messages of other nodes.
+    /// Inboxes for messages from other nodes.
     pub inboxes: NamedInboxes,
-    /// Ends its actors.
+    /// Handles that abort the actors.
     pub aborts: Vec<AbortHandle>,
 }

@@ -15,26 +15,26 @@ use crate::{
     resources::Resources,
 };
 
-/// The one group of a store that is not divided.
+/// The only group of an unsharded store.
 pub(crate) const GROUP: GroupId = GroupId(1);
 
-/// The shardmaster's.
+/// The shardmaster's group.
 pub(crate) const MASTERS: GroupId = GroupId(0);
 
-/// The groups that there may be; none where the store is not divided.
+/// Returns the configured groups, or none for an unsharded store.
 pub(crate) fn groups(sharding: Option<&Sharding>) -> BTreeMap<GroupId, Vec<NodeId>> {
     let groups = sharding.iter().flat_map(|sharding| &sharding.groups);
     let nodes = |nodes: &[u32]| nodes.iter().copied().map(NodeId).collect();
     groups.map(|spec| (GroupId(spec.group), nodes(&spec.nodes))).collect()
 }
 
-/// The nodes that the shardmaster has replicas on; none where the store is not divided.
+/// Returns the shardmaster's nodes, or none for an unsharded store.
 pub(crate) fn masters(config: &NodeConfig) -> Vec<NodeId> {
     let nodes = config.sharding.iter().flat_map(|sharding| &sharding.shardmaster);
     nodes.copied().map(NodeId).collect()
 }
 
-/// The replicas that this node has: of the shardmaster, and of groups that may serve shards.
+/// Returns the configurations of this node's replicas, including the shardmaster's.
 pub(crate) fn group_configs(
     resources: &Resources,
     peer_directory: &PeerDirectory,
@@ -66,11 +66,11 @@ pub(crate) fn group_configs(
     master.into_iter().chain(own).collect()
 }
 
-/// How long to wait before something is tried again that the cluster could not do.
+/// The retry delay while setting up the shards.
 const FORM_PAUSE: Duration = Duration::from_millis(200);
 
-/// Makes sure that the shards are agreed on, and that somebody has them: all groups, if no group ever
-/// has. Every node does so when it starts, and what comes second changes nothing.
+/// Initializes the shards, and assigns them to all groups if they were never assigned. Every node
+/// runs this at startup. It is idempotent.
 pub(crate) async fn form(clerk: Mailbox<ToClerk>, sharding: Sharding, me: Name) {
     let call = async |command: Command| {
         let calls = vec![(0, command)];

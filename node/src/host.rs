@@ -1,8 +1,8 @@
-//! What the replicas of a node stand on, whatever they serve.
+//! The runtime and storage threads that all replicas of a node share.
 //!
 //! ```text
-//!   journal thread   one write and one sync for all that has gathered
-//!   files thread     checkpoints and pins, which may take long
+//!   journal thread   one write and one sync for all queued records
+//!   files thread     checkpoints and pins, which may be slow
 //! ```
 
 use std::{
@@ -20,11 +20,11 @@ use quorate_runtime::{Fatal, Limits, Mailbox, Message, Node, PendingActor, Sende
 
 use crate::resources::{Resources, random};
 
-/// Bytes of a journal segment: making a new one stops commits for a few milliseconds.
+/// The size of a journal segment. Creating one stalls commits for a few milliseconds.
 const SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
-/// Where so little log is wanted that a segment would be shorter, it is longer.
+/// The minimum segment size, however small the log limit is.
 const SEGMENT_BYTES_MIN: u64 = 512;
-/// How much nicer the thread of the files is than the others, as `nice` has it.
+/// The `nice` increment of the files thread.
 #[cfg(target_os = "linux")]
 const FILES_NICE: i32 = 5;
 /// Shorter segments are not filled with zeros.
@@ -50,7 +50,7 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// `on_fatal` is called, on the thread of an actor, when the node must not go on.
+    /// Starts the threads. A fatal error calls `on_fatal` on the failing actor's thread.
     pub(crate) fn start(
         resources: &Resources,
         on_fatal: impl Fn(Fatal) + Send + Sync + 'static,
@@ -64,22 +64,22 @@ impl Host {
         Ok(Host { node, journal, files, subscribers, threads: [journal_thread, files_thread] })
     }
 
-    /// Ends both threads, and waits until they touch the directory no more.
+    /// Stops both threads and waits until they no longer access the directory.
     pub(crate) fn stop(self) {
         self.threads.iter().for_each(|thread| _ = thread.stop());
-        // One that has panicked is gone as well.
+        // A thread that panicked has stopped too.
         self.threads.into_iter().for_each(|thread| _ = thread.join());
     }
 }
 
-/// Runs `make` on a thread of its own and answers the mailbox that it makes there.
+/// Runs `make` on a new thread and returns the mailbox that it creates.
 fn on_thread<M: Message>(
     make: impl FnOnce() -> Mailbox<M> + Send + 'static,
 ) -> Result<(Arbiter, Mailbox<M>), String> {
     let (made, mailbox) = mpsc::channel();
     let thread = Arbiter::new();
     let begun = thread.spawn_fn(move || {
-        // Nobody waits only if the node is gone already.
+        // The receiver is gone only if the node has stopped.
         let _ = made.send(make());
     });
     let mailbox = mailbox.recv().ok().filter(|_| begun);
@@ -95,7 +95,7 @@ fn journal(
     let seed = random()?;
     let segment_bytes =
         (resources.config.log_bytes_max / 4).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES);
-    // Zeros make a sync cheap, and take room.
+    // Zero-filling makes syncs cheaper but uses disk space.
     let zero_fill = segment_bytes >= ZERO_FILL_BYTES;
     let options = JournalOptions { segment_bytes, zero_fill, seed };
     let dir = resources.config.dir.clone();
@@ -114,14 +114,15 @@ fn journal(
     })
 }
 
-/// Where processors are short, this thread gets a third of what others get: clients wait for those.
+/// Lowers this thread's priority. Under CPU contention it gets a third of the share of the threads
+/// that serve clients.
 fn give_way() {
-    // On other systems that would be about the whole process.
+    // On other systems the call would affect the whole process.
     #[cfg(target_os = "linux")]
     {
         use rustix::process::{getpriority_process, setpriority_process};
         let nice = getpriority_process(None).map_or(0, |nice| nice + FILES_NICE);
-        // It goes without, too.
+        // The priority is best effort.
         let _ = setpriority_process(None, nice.min(19));
     }
 }

@@ -1,4 +1,4 @@
-//! What an engine's actor sees of the journal of its node.
+//! The engine actors' interface to the node's journal.
 
 use bytes::Bytes;
 use quorate_persistence::{JournalEvent, JournalMessage};
@@ -13,7 +13,7 @@ pub(crate) struct GroupJournal {
 }
 
 impl GroupJournal {
-    /// The journal of `group`, which speaks to `to`.
+    /// Creates the journal handle of `group`. It sends durability events to `to`.
     pub(crate) fn new(
         group: GroupId,
         journal: Mailbox<JournalMessage>,

@@ -1,4 +1,4 @@
-//! Assembles a node out of actors, for a given world: clock, disks, network.
+//! Assembles a node from actors, given a clock, disks and a network.
 
 mod admin_service;
 mod ask;

@@ -1,4 +1,4 @@
-//! The links to other nodes, and the events when a node comes or goes.
+//! The links to other nodes, and their up and down events.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,7 +11,7 @@ use quorate_runtime::{Envelope, Sender, Transport};
 
 use crate::{copies, host::Host, resources::Resources};
 
-/// The links to other nodes, once they are there: groups are wired before.
+/// The links to other nodes. They are set late, since the groups are wired first.
 #[derive(Clone, Default)]
 pub(crate) struct Links(Arc<OnceLock<ClusterHandle>>);
 
@@ -24,14 +24,15 @@ impl Links {
 
 impl Transport for Links {
     fn send(&self, envelope: Envelope) {
-        // Before the links are there, nothing can arrive: the protocols ask again.
+        // Messages are dropped until the links start. The protocols retry.
         if let Some(cluster) = self.0.get() {
             cluster.send(envelope);
         }
     }
 }
 
-/// Starts the links; from then on `links` carries messages. `peer_events` hears which nodes can be reached.
+/// Starts the links, after which `links` delivers messages. `peer_events` receives changes in
+/// reachability.
 pub(crate) fn start(
     resources: &Resources,
     host: &Host,

@@ -24,16 +24,16 @@ use tokio::{
 
 use crate::{group::Services, group_config::GroupConfig};
 
-/// How long a node waits before it asks again to be taken in.
+/// The retry interval of admission requests.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// A group has taken the node in, as this member.
+/// A group has admitted the node under this member id.
 pub type Begin = (GroupId, NodeId, Configuration);
 
-/// Receivers of what becomes of a membership: a replica can begin, or the node is a member no more, and why.
+/// The receivers of membership events: admission, and removal with its reason.
 pub type JoinEvents<'a> = (&'a UnboundedSender<Begin>, &'a Sender<(GroupId, String)>);
 
-/// What outlives a crash of a membership actor.
+/// State that survives a crash of the membership actor.
 #[derive(Clone)]
 struct Shared(Arc<Mutex<State>>);
 
@@ -49,7 +49,7 @@ struct State {
 pub struct MembershipView(Shared);
 
 impl MembershipView {
-    /// The member that this node is, and the last configuration that is known here to be chosen.
+    /// Returns this node's member id and the latest configuration known to be chosen.
     pub fn members(&self) -> (Option<NodeId>, Configuration) {
         let state = self.0.lock();
         let me = match &state.membership {
@@ -73,7 +73,7 @@ impl Shared {
     }
 }
 
-/// The replica of one group on this node, or the wait for it.
+/// A group's replica on this node, which may still be waiting for admission.
 pub struct GroupReplica {
     config: GroupConfig,
     membership: Mailbox<ToMembership>,
@@ -87,7 +87,7 @@ impl GroupReplica {
         self.shared.lock().membership == MembershipState::Blank
     }
 
-    /// Which group.
+    /// Returns the group's id.
     pub fn group(&self) -> GroupId {
         self.config.group
     }
@@ -97,7 +97,7 @@ impl GroupReplica {
         MembershipView(self.shared.clone())
     }
 
-    /// Gets the machines that can be reached, or cannot any more.
+    /// Returns a sender for changes in peer reachability.
     pub fn links(&self) -> Sender<(NodeId, bool)> {
         let (to, shared) = (self.membership.clone(), self.shared.clone());
         Sender::from_fn(move |from, (node, up): (NodeId, bool)| {
@@ -111,20 +111,21 @@ impl GroupReplica {
         })
     }
 
-    /// The inbox of the membership actor, for messages of other nodes.
+    /// The inbox of the membership actor, for messages from other nodes.
     pub fn inbox(&self) -> (Name, Arc<dyn Inbox>) {
         (self.membership.name(), self.membership.inbox())
     }
 
-    /// Ends the membership actor, as a kill would.
+    /// Returns a handle that aborts the membership actor, as a kill would.
     pub fn abort(&self) -> AbortHandle {
         self.abort.clone()
     }
 
-    /// Starts the membership actor. Reads from `record` which member the node is, unless it is a founder.
+    /// Starts the membership actor. Reads the node's member id from `record`, unless the node is a
+    /// founder.
     ///
     /// # Errors
-    /// What is wrong with the file that says so.
+    /// The record is unreadable or invalid.
     pub fn take(
         services: &Services,
         (disk, record): (&dyn Disk, PathBuf),
@@ -159,7 +160,7 @@ impl GroupReplica {
             files: services.files.clone(),
             record: (record, recorded(&membership)),
             level: membership.sender(),
-            // Nobody listens only if the node ends.
+            // The receiver is gone only during shutdown.
             begin: Sender::from_fn(move |_, begun| _ = begin.send(begun)),
             gone: gone.clone(),
             heard: config.configured.clone().unwrap_or_else(|| Sender::from_fn(|_, _| {})),
@@ -169,7 +170,7 @@ impl GroupReplica {
         let supports = config.rsm.supports.min(config.agreed_level_max);
         let abort = pending.spawn(move |ctx| {
             let state = lives.lock();
-            // 0 is no question.
+            // Must be nonzero, since 0 means "no request".
             let life = ctx.rng().number() | 1;
             let config = Config { me, nodes: nodes.clone(), retry: RETRY, supports, life };
             let membership = Membership::new(config, state.membership.clone());
@@ -194,7 +195,7 @@ impl GroupReplica {
         Ok(GroupReplica { config, membership, shared, abort })
     }
 
-    /// Begins the replica by `start`.
+    /// Starts the replica by calling `start`.
     fn begin(self, start: &mut Start<'_>) -> Result<(), String> {
         let GroupReplica { config, membership, shared, .. } = self;
         shared.lock().membership = MembershipState::Member(config.me.node);
@@ -205,13 +206,14 @@ impl GroupReplica {
     }
 }
 
-/// Begins a replica, and answers the actors that its membership actor sends to.
+/// Starts a replica and returns the actors that its membership actor sends to.
 pub type Start<'a> = dyn FnMut(GroupConfig) -> Result<Replica, String> + 'a;
 
-/// Begins the replicas of the groups that the node is a member of. Answers the others.
+/// Starts the replicas of the groups that the node is a member of. Returns the replicas that await
+/// admission.
 ///
 /// # Errors
-/// One cannot begin, and why.
+/// A replica cannot start.
 pub fn begin(
     replicas: Vec<GroupReplica>,
     start: &mut Start<'_>,
@@ -226,14 +228,14 @@ pub fn begin(
     Ok(awaited)
 }
 
-/// Begins replicas when groups take the node in.
+/// Starts each remaining replica when its group admits the node.
 pub async fn wait(
     mut awaited: BTreeMap<GroupId, GroupReplica>,
     mut begun: UnboundedReceiver<Begin>,
     mut start: Box<Start<'static>>,
 ) {
     while let Some((group, node, configuration)) = begun.recv().await {
-        // A membership actor that crashes meanwhile reports it twice.
+        // A restarted membership actor may report the admission twice.
         let Some(mut replica) = awaited.remove(&group) else { continue };
         tracing::info!(%group, %node, "joined: {configuration}");
         replica.config.me.node = node;

@@ -1,4 +1,4 @@
-//! What the monitor of a node tells of it.
+//! Supplies the node's metrics to the monitor.
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
@@ -13,10 +13,10 @@ use tokio::time::timeout;
 
 use crate::{admin_service::Shared, ask::ask, links::Links, replicas::Replicas, usage::usage};
 
-/// So long the replicas and the journal may take. What they have not said by then is left out.
+/// The reply timeout for the replicas and the journal. Late figures are omitted.
 const LIMIT: Duration = Duration::from_millis(500);
 
-/// Where the figures of a node come from.
+/// The sources of a node's metrics.
 pub(crate) struct Meters {
     pub(crate) node: Node,
     pub(crate) replicas: Replicas,
@@ -25,7 +25,7 @@ pub(crate) struct Meters {
     pub(crate) counts: Rc<Counts>,
 }
 
-/// What the monitor is made from.
+/// Builds the monitor's configuration.
 pub(crate) fn config(
     monitor: Mailbox<Message>,
     (links, shared): (&Links, &Shared),
@@ -105,7 +105,7 @@ fn of_group(of: &GroupStatus, is_majority_linked: bool) -> GroupFigures {
     }
 }
 
-/// Rounded up: a single error shows.
+/// Rounds up, so that a single error is visible.
 fn per_second(count: u64) -> u64 {
     count.div_ceil(LOAD_INTERVAL.as_secs())
 }

@@ -18,15 +18,15 @@ use crate::{
     journal::GroupJournal,
 };
 
-/// The three roles without a machine: the labs' library.
+/// The three Paxos roles without a state machine, like the labs' library.
 pub struct Library {
     /// The proposer.
     pub proposer: Mailbox<ToProposer>,
     /// The learner.
     pub learner: Mailbox<ToLearner>,
-    /// Inboxes for messages of other nodes.
+    /// Inboxes for messages from other nodes.
     pub inboxes: NamedInboxes,
-    /// Ends its actors.
+    /// Handles that abort the actors.
     pub aborts: Vec<AbortHandle>,
 }
 

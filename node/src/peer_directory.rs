@@ -1,8 +1,8 @@
-//! Where the machines of the group are, and what a node remembers of that.
+//! Tracks and persists the addresses of the group's machines.
 //!
-//! Each node's settings have the founders' addresses. The log has those of later members and of founders that moved, so
-//! a node learns them with the configuration. A node that starts must reach another one before it can learn anything.
-//! So it keeps its newest configuration in a file.
+//! Each node's settings list the founders' addresses. The log holds the addresses of later members
+//! and of founders that moved, as part of the configuration. A starting node must reach a peer
+//! before it can learn anything, so it saves its latest configuration in a file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,26 +20,26 @@ use crate::config::NodeConfig;
 /// The format of the file that this version writes, and the newest that it reads.
 pub const PEER_DIRECTORY_FORMAT: u32 = 1;
 
-/// What a node remembers of the members.
+/// The content of the members file.
 #[derive(Serialize, Deserialize)]
 struct Remembered {
     format: u32,
     configuration: Configuration,
 }
 
-/// The content of the file.
+/// Encodes the members file.
 pub fn encode(configuration: &Configuration) -> Vec<u8> {
     let remembered =
         Remembered { format: PEER_DIRECTORY_FORMAT, configuration: configuration.clone() };
     rmp_serde::to_vec_named(&remembered).expect("numbers and strings can be encoded")
 }
 
-/// From the content of the file.
+/// Decodes the members file.
 ///
 /// # Errors
-/// What is wrong with it, and what to do.
+/// The content is malformed or has a newer format.
 pub fn decode(bytes: &[u8]) -> Result<Configuration, String> {
-    /// What every format begins with.
+    /// The field common to all formats.
     #[derive(Deserialize)]
     struct Format {
         format: u32,
@@ -55,10 +55,11 @@ pub fn decode(bytes: &[u8]) -> Result<Configuration, String> {
     Ok(found.configuration)
 }
 
-/// What the file says; `None` if it is not there, or damaged: the others say it again.
+/// Reads the members file. Returns `None` if it is missing or corrupt, since peers resend the
+/// configuration.
 ///
 /// # Errors
-/// What is wrong with it, and what to do.
+/// The file cannot be read or decoded.
 pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Configuration>, String> {
     let bytes = match read_atomic(disk, path) {
         Err(error @ FileError::Corrupt { .. }) => {
@@ -75,17 +76,17 @@ pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Configuration>, Strin
 #[derive(Clone, Debug)]
 pub(crate) struct PeerDirectory {
     me: NodeId,
-    /// Where the nodes were said to be in the node's configuration.
+    /// The addresses from the node's configuration file.
     told: BTreeMap<NodeId, Address>,
     founders: BTreeSet<NodeId>,
-    /// The newest configuration that was heard of.
+    /// The latest known configuration.
     newest: Configuration,
     /// Addresses in the log that belong to the cluster which this one was copied from.
     foreign: Vec<String>,
 }
 
 impl PeerDirectory {
-    /// What a node begins with.
+    /// Builds the directory from the node's settings and the saved configuration.
     pub(crate) fn new(config: &NodeConfig, remembered: Option<Configuration>) -> Self {
         let address = |peer: &crate::config::Peer| Address {
             peer: peer.peer.clone(),
@@ -102,13 +103,13 @@ impl PeerDirectory {
         }
     }
 
-    /// The same, which sends neither nodes nor clients to the machines at these addresses.
+    /// Excludes these addresses, so that neither nodes nor clients are directed to them.
     pub(crate) fn without(self, foreign: Vec<String>) -> Self {
         PeerDirectory { foreign, ..self }
     }
 
-    /// A configuration that is chosen. False if it says nothing new; an engine that starts tells older ones
-    /// than the node has heard of, and others may not be as far with the last change.
+    /// Records a chosen configuration. Returns false if it is not newer. A starting engine replays
+    /// old configurations, and peers may lag on the latest change.
     pub(crate) fn learn(&mut self, configuration: &Configuration) -> bool {
         let (known, told) = (self.newest.changes(), configuration.changes());
         let is_under_way = configuration.is_joint() && !self.newest.is_joint();
@@ -125,12 +126,12 @@ impl PeerDirectory {
         is_news
     }
 
-    /// The newest configuration that was heard of; without voters as long as there is none.
+    /// Returns the latest known configuration. It has no voters until one is learned.
     pub(crate) fn newest(&self) -> &Configuration {
         &self.newest
     }
 
-    /// Whether the node could not say again, from its own configuration, what is known.
+    /// Whether the directory holds information that the node's settings lack.
     pub(crate) fn is_worth_a_file(&self) -> bool {
         !self.newest.lives.is_empty()
     }
@@ -140,13 +141,13 @@ impl PeerDirectory {
         self.founders.iter().copied().collect()
     }
 
-    /// Where a machine is.
+    /// Returns a machine's addresses.
     pub(crate) fn address(&self, machine: NodeId) -> Address {
         let told = self.told.get(&machine).cloned().unwrap_or_default();
         let life = self.newest.lives.get(&machine);
         let address = life.and_then(|life| life.address.clone());
         match address.filter(|address| !self.foreign.contains(&address.peer)) {
-            // Only the machine itself may know where its clients come.
+            // The client address may be known only to the machine itself.
             Some(Address { peer, client }) if client.is_empty() => {
                 Address { peer, client: told.client }
             }
@@ -155,21 +156,21 @@ impl PeerDirectory {
         }
     }
 
-    /// All machines that were ever heard of.
+    /// Returns all known machines, including removed ones.
     fn all(&self) -> BTreeSet<NodeId> {
         let located = self.newest.lives.iter().filter(|(_, life)| life.address.is_some());
         let members = self.newest.members().into_iter().map(NodeId::home);
         self.told.keys().copied().chain(located.map(|(node, _)| *node)).chain(members).collect()
     }
 
-    /// Whether a machine is a member, or to become one.
+    /// Whether a machine is a member or is expected to join.
     pub(crate) fn is_here(&self, machine: NodeId) -> bool {
         self.newest.voters.is_empty()
             || self.newest.member_at(machine).is_some()
             || self.newest.is_expected(machine)
     }
 
-    /// The members and those that are expected, without those that were removed.
+    /// Returns the members and expected machines, excluding removed ones.
     pub(crate) fn machines(&self) -> Vec<NodeId> {
         self.all().into_iter().filter(|machine| self.is_here(*machine)).collect()
     }
@@ -179,8 +180,8 @@ impl PeerDirectory {
         self.machines().into_iter().find(|machine| self.address(*machine).peer == peer)
     }
 
-    /// The other nodes, for the links. What the configuration of this node says is tried too: when all nodes have
-    /// moved at once, no majority can agree on where they are.
+    /// Returns the peers for the links. The locally configured addresses are a fallback: if all
+    /// nodes move at once, no majority can agree on the new addresses.
     pub(crate) fn peers(&self) -> Vec<Peer> {
         let others = self.all().into_iter().filter(|node| *node != self.me);
         let peer = |node| {
@@ -213,8 +214,8 @@ impl PeerDirectory {
         (own, others.map(|(node, address)| member(node, &address)).collect())
     }
 
-    /// The configuration with which a node begins that has joined under this number: this node's, and the
-    /// nodes as they are known here.
+    /// Returns the initial settings for joining node `number`: this node's settings with the
+    /// current node list.
     pub(crate) fn settings(&self, config: &NodeConfig, number: NodeId) -> NodeConfig {
         let machines = self.founders.iter().copied().chain(self.machines()).chain([number]);
         let machines: BTreeSet<NodeId> = machines.collect();
@@ -233,7 +234,7 @@ impl PeerDirectory {
             listen_sentinel: None,
             // A node that asks to join gets no secrets.
             debug_token: None,
-            // Each machine logs in its own way.
+            // Logging is configured per machine.
             log: None,
             log_format: None,
             log_file: None,
@@ -318,7 +319,7 @@ mod tests {
         let numbers: Vec<(u32, bool)> =
             settings.nodes.iter().map(|peer| (peer.node, peer.joined)).collect();
         assert_eq!(numbers, [(1, false), (2, false), (3, false), (4, true)]);
-        // After a restart it knows what was remembered.
+        // The saved configuration survives a restart.
         let remembered = decode(&encode(peer_directory.newest())).unwrap();
         let again = PeerDirectory::new(&config(1, &[1, 2, 3]), Some(remembered));
         assert_eq!(

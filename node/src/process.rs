@@ -29,15 +29,15 @@ use crate::{
     startup,
 };
 
-/// Exit code of a node that cannot go on: see what it said last.
+/// The exit code after a fatal error. The node's last output gives the reason.
 pub const EXIT_FATAL: i32 = 70;
 
-/// Why a node has ended that was not told to.
+/// Why a node stopped without a stop request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// It could not start, or go on; the text says what to do next.
+    /// The node could not start or continue. The text says what to do next.
     Failed(String),
-    /// It is a member no more: removed, or another has taken its place. It would say so again.
+    /// The node was removed or replaced. A restart would fail in the same way.
     Removed(String),
 }
 
@@ -47,7 +47,7 @@ impl From<String> for Ended {
     }
 }
 
-/// A node that runs.
+/// Describes a node that has started.
 #[derive(Clone, Debug)]
 pub struct Ready {
     /// Its number.
@@ -58,10 +58,10 @@ pub struct Ready {
     pub peer: SocketAddr,
     /// Its debug endpoints.
     pub debug: SocketAddr,
-    /// Whether its directory was made just now.
+    /// Whether this start created the data directory.
     pub new: bool,
-    /// The groups that have to take it in before it serves their keys: its directory was empty, and the
-    /// cluster had been formed.
+    /// The groups that must admit the node before it serves their keys, because it started with an
+    /// empty directory in an existing cluster.
     pub awaited: Vec<u32>,
 }
 
@@ -69,12 +69,13 @@ fn address_of(listener: &TcpListener) -> Result<SocketAddr, String> {
     listener.local_addr().map_err(|error| error.to_string())
 }
 
-/// Runs a node on this thread until SIGINT or SIGTERM comes, or `stop` resolves. `on_ready` is
-/// called once its sockets are open and its state has been recovered. A node that cannot go on
-/// says why on standard error and ends the process with [`EXIT_FATAL`].
+/// Runs a node on this thread until SIGINT or SIGTERM arrives, or `stop` resolves. Calls `on_ready`
+/// once the sockets are open and the state is recovered. On a fatal error, it prints the reason to
+/// standard error and exits the process with [`EXIT_FATAL`].
 ///
 /// # Errors
-/// Why it could not start, or has ended without being told to. It cannot start in async code, which it would block.
+/// The node could not start, or stopped without a request. It refuses to start in async code, which
+/// it would block.
 pub fn run(
     config: NodeConfig,
     on_ready: impl FnOnce(Ready) + 'static,
@@ -102,8 +103,8 @@ async fn serve(
     let (disk, dir) = (resources.disk.clone(), resources.config.dir.clone());
     let (ends, expulsion) = (Mutex::new(()), resources.expulsion.clone());
     let on_fatal = move |fatal: quorate_runtime::Fatal| {
-        // One at a time, and the first one ends the process: the others may only miss what it has set
-        // aside.
+        // Only the first fatal error is handled, and it exits the process. Later errors may just
+        // result from moving the directory aside.
         let _first = ends.lock();
         tracing::error!("{fatal}");
         say(&format!("the node stops: {fatal}"));
@@ -141,11 +142,12 @@ async fn serve(
     removed.map_or(Ok(()), |why| Err(Ended::Removed(why)))
 }
 
-/// What the system sends to end a node.
+/// The signals that a node handles.
 struct Signals {
     interrupt: Signal,
     terminate: Signal,
-    /// It ends no node, as in Redis: a terminal has closed, or somebody wants settings to be read again.
+    /// As in Redis, SIGHUP does not stop the node. It means a closed terminal or a request to
+    /// reload settings.
     _hang_up: Signal,
 }
 
@@ -159,7 +161,7 @@ impl Signals {
         })
     }
 
-    /// The name of the next one that ends the node.
+    /// Waits for a stop signal and returns its name.
     async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.interrupt.recv() => "SIGINT",
@@ -168,7 +170,7 @@ impl Signals {
     }
 }
 
-/// Until somebody wants the node to end, or it is a member no more: then why.
+/// Waits for a stop request or the node's removal. Returns the reason for a removal.
 async fn wait_for_end(
     mut signals: Signals,
     stop: impl Future<Output = ()>,

@@ -1,7 +1,8 @@
-//! Protected mode: what a node accepts from other machines.
+//! Protected mode: limits access from other machines.
 //!
-//! A cluster that was formed by a version that knows protection listens beyond loopback only with it, unless its
-//! configuration says otherwise by name. Older ones go on as configured, and say what is open.
+//! A cluster formed by a version with protected mode requires protection to listen beyond loopback,
+//! unless its configuration opts out. Older clusters run as configured and warn about exposed
+//! ports.
 
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
@@ -14,17 +15,17 @@ use quorate_runtime::{Mailbox, Sender};
 
 use crate::config::{NodeConfig, TlsMode};
 
-/// Whether a directory says that its node is protected, and whether it will: an empty one that `forms` is marked as a
-/// founder's.
+/// Returns whether the directory is marked as protected, and whether it is about to be. With
+/// `forms`, an empty directory is marked when it becomes a founder's.
 fn marks(disk: &dyn Disk, config: &NodeConfig, forms: bool) -> Result<(bool, bool), FileError> {
     let is_marked = disk.kind(&config.dir.join(PROTECTED))?.is_some();
-    // What cannot be read is told when the directory is opened.
+    // Read errors are reported when the directory is opened.
     let forms = !is_marked && forms && matches!(Identity::read(disk, &config.dir), Ok(None));
     Ok((is_marked, forms))
 }
 
-/// Whether a node is protected that is about to open its directory. `forms`: an empty one becomes a founder's, and is
-/// marked.
+/// Whether protected mode applies to a node that is about to open its directory. With `forms`, an
+/// empty directory becomes a founder's and is marked.
 pub(crate) fn is_protected(
     disk: &dyn Disk,
     config: &NodeConfig,
@@ -38,8 +39,8 @@ pub(crate) fn is_protected(
     Ok(config.protected_mode.unwrap_or(is_marked || forms))
 }
 
-/// What other machines reach without having to show anything, with what to do, and whether the node refuses to begin
-/// because of it. Changes nothing.
+/// Describes the ports that other machines reach without authentication, with advice. Also returns
+/// whether they prevent startup. Changes nothing.
 pub fn exposure(config: &NodeConfig) -> (Vec<String>, bool) {
     let marks = marks(&RealDisk, config, config.bootstrap);
     let is_protected = marks.is_ok_and(|(is_marked, forms)| is_marked || forms);
@@ -48,7 +49,7 @@ pub fn exposure(config: &NodeConfig) -> (Vec<String>, bool) {
     (openings, is_refused)
 }
 
-/// What other machines reach without having to show anything, and what to do.
+/// Describes the ports that other machines reach without authentication, with advice.
 fn openings(config: &NodeConfig) -> Vec<String> {
     let is_open = |address: SocketAddr| !address.ip().is_loopback();
     let encrypts = config.tls.as_ref().is_some_and(|tls| tls.nodes == TlsMode::Require);
@@ -69,7 +70,7 @@ fn openings(config: &NodeConfig) -> Vec<String> {
     openings
 }
 
-/// Refuses to begin where a protected node would be open, and warns of what is open elsewhere.
+/// Fails if a protected node would expose a port. An unprotected node only warns.
 pub(crate) fn check(config: &NodeConfig, is_protected: bool) -> Result<(), String> {
     let openings = openings(config);
     if is_protected && let Some(opening) = openings.first() {
@@ -83,7 +84,7 @@ pub(crate) fn check(config: &NodeConfig, is_protected: bool) -> Result<(), Strin
     Ok(())
 }
 
-/// The users that the node knew when it ran last.
+/// Loads the users saved by the previous run.
 pub(crate) fn remembered_users(disk: &dyn Disk, path: &Path) -> Result<Arc<Users>, String> {
     let text = match read_atomic(disk, path) {
         Err(error @ FileError::Corrupt { .. }) => {
@@ -97,12 +98,13 @@ pub(crate) fn remembered_users(disk: &dyn Disk, path: &Path) -> Result<Arc<Users
     Ok(Arc::new(users.unwrap_or_default()))
 }
 
-/// Writes them down, for a start without a majority.
+/// Returns a sender that saves the users, for a start without a majority.
 pub(crate) fn remember_users(files: Mailbox<FilesMessage>, path: &Path) -> Sender<Arc<Users>> {
     let path = path.to_path_buf();
     Sender::from_fn(move |from, users: Arc<Users>| {
         let writer = Writer::of(bytes::Bytes::from(Users::clone(&users)).to_vec());
-        // Nothing rests on it: a node without it asks the others before it serves anybody.
+        // The save is best effort: without the file, the node asks its peers before it serves
+        // clients.
         let reply = Sender::from_fn(|_, _: FileEvent| {});
         files.send(from, FilesMessage::Save { path: path.clone(), id: 0, writer, reply });
     })

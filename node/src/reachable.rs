@@ -1,4 +1,4 @@
-//! Which nodes answer.
+//! Tracks which nodes are reachable.
 
 use std::{
     collections::BTreeSet,
@@ -7,7 +7,8 @@ use std::{
 
 use quorate_protocol::NodeId;
 
-/// Which nodes answer: the cluster tells changes only, and a gateway that starts anew must know.
+/// The set of reachable nodes. The links report only changes, but a restarted gateway needs the
+/// whole set.
 #[derive(Clone, Default)]
 pub(crate) struct Reachable(Arc<Mutex<BTreeSet<NodeId>>>);
 

@@ -1,13 +1,13 @@
-//! What the directories of survivors hold, when a majority is lost for good.
+//! Recovers data from the survivors' directories after a majority is permanently lost.
 //!
-//! Recovery applies each group's newest checkpoint and the log after it, including entries that are not known to be
-//! chosen. So it keeps every acknowledged write that reached one of these disks, and may include unacknowledged ones.
-//! It changes nothing in the directories.
+//! Recovery applies each group's newest checkpoint and the log after it, including entries that are
+//! not known to be chosen. So it keeps every acknowledged write that reached one of these disks,
+//! and may include unacknowledged ones. It changes nothing in the directories.
 //!
-//! The longest log need not be the best, since a leader that was cut off has gone on writing. On Paxos the vote of the
-//! highest ballot counts for each slot, as in phase 1 (Paxos Made Simple, 2.2). On Raft the log with the latest last
-//! term counts, then the longest (Raft 5.4.1). Both rules err only where the lost nodes later agreed on another value
-//! among themselves.
+//! The longest log is not always the best, since a partitioned leader keeps appending. On Paxos the
+//! vote with the highest ballot wins each slot, as in phase 1 (Paxos Made Simple, 2.2). On Raft the
+//! log with the latest last term wins, then the longest (Raft 5.4.1). Both rules are wrong only if
+//! the lost nodes later agreed on another value among themselves.
 
 use std::{
     collections::BTreeMap,
@@ -31,7 +31,7 @@ use serde::de::DeserializeOwned;
 
 use crate::{config::Engine, group_config::GroupConfig, groups::MASTERS};
 
-/// The data directory of a node that is stopped. As long as this lives, no node begins to use it.
+/// The data directory of a stopped node. No node can open it while this value exists.
 pub struct Survivor {
     identity: Identity,
     _peek: Peek,
@@ -39,30 +39,30 @@ pub struct Survivor {
     groups: Vec<GroupId>,
 }
 
-/// What is left of a group.
+/// The recovered state of a group.
 pub struct Remains {
-    /// Which group.
+    /// The group's id.
     pub group: GroupId,
-    /// In what its log was agreed; `None` if there is no log here.
+    /// The engine that wrote the log; `None` if there is no log.
     pub engine: Option<Engine>,
-    /// The last index in the checkpoint; 0: there is none.
+    /// The last index in the checkpoint, or 0 without a checkpoint.
     pub checkpoint: Index,
-    /// The last place of the log that is here.
+    /// The last recovered log index.
     pub through: Index,
-    /// How many places before that are not here: what stood there is lost.
+    /// The number of lost entries before `through`.
     pub holes: u64,
-    /// Bytes at the end of the log, from this offset of this file on, that were being written when the node
-    /// went down: nobody was told that they are durable.
+    /// The file and offset of a torn write at the end of the log. It was never acknowledged as
+    /// durable.
     pub torn: Option<(PathBuf, u64)>,
-    /// What has come of it.
+    /// The recovered state machine.
     pub machine: Machine,
 }
 
 impl Survivor {
-    /// Looks into a directory.
+    /// Opens a survivor's directory.
     ///
     /// # Errors
-    /// A node uses it, or it is none of a node; in words that say what to do next.
+    /// The directory is in use or is not a data directory. The message explains the fix.
     pub fn open(disk: &dyn Disk, dir: &Path) -> Result<Survivor, String> {
         let peek = peek(disk, dir).map_err(|error| match error {
             LayoutError::NoIdentity { path, .. } | LayoutError::NotADirectory { path } => format!(
@@ -83,7 +83,8 @@ impl Survivor {
             names => names.map_err(|error| error.to_string())?,
         };
         let numbers = names.iter().filter_map(|name| name.strip_prefix('g')?.parse().ok());
-        // The shardmaster's has no keys; what it said last, the others have taken over.
+        // Skip the shardmaster. It has no keys, and the other groups have adopted its
+        // configuration.
         let mut groups: Vec<GroupId> =
             numbers.map(GroupId).filter(|group| *group != MASTERS).collect();
         groups.sort_unstable();
@@ -93,25 +94,25 @@ impl Survivor {
         Ok(Survivor { identity, _peek: peek, dir: dir.into(), groups })
     }
 
-    /// Whose it is.
+    /// Returns the directory's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// The groups that the node had a replica of, but for the shardmaster's.
+    /// Returns the groups that the node replicated, except the shardmaster.
     pub fn groups(&self) -> &[GroupId] {
         &self.groups
     }
 
-    /// Reads all of a group.
+    /// Recovers a group from this survivor alone.
     ///
     /// # Errors
-    /// Which file cannot be used, and why.
+    /// A file is unusable. The message names it.
     pub fn read(&self, disk: &dyn Disk, group: GroupId) -> Result<Remains, String> {
         gather(disk, std::slice::from_ref(self), group)
     }
 
-    /// What is here of a group's log.
+    /// Reads this survivor's log for a group.
     fn part(&self, disk: &dyn Disk, group: GroupId) -> Result<Part<'_>, String> {
         let checkpoint = newest_checkpoint(disk, &self.checkpoints(group))?;
         let mut records = vec![];
@@ -133,7 +134,7 @@ impl Survivor {
     }
 }
 
-/// What one survivor has of a group.
+/// One survivor's checkpoint and log for a group.
 struct Part<'a> {
     survivor: &'a Survivor,
     checkpoint: Option<Index>,
@@ -142,14 +143,15 @@ struct Part<'a> {
 }
 
 enum Log {
-    /// There is none.
+    /// The journal has no records.
     Nothing,
     Paxos(Acceptor),
     Raft(Box<Peer>),
 }
 
 impl Part<'_> {
-    /// The further the more: how up to date its log is (Raft 5.4.1), and then its checkpoint.
+    /// Returns a sort key: how up to date the log is (Raft 5.4.1), then the checkpoint. Higher is
+    /// better.
     fn reach(&self) -> (Term, LogIndex, Option<Index>) {
         let (term, last) = match &self.log {
             Log::Raft(peer) => (peer.log().last_term(), peer.log().last()),
@@ -159,10 +161,10 @@ impl Part<'_> {
     }
 }
 
-/// Puts together what survivors have of a group.
+/// Recovers a group by merging the survivors' data.
 ///
 /// # Errors
-/// Which file cannot be used, and why.
+/// A file is unusable. The message names it.
 pub fn gather(disk: &dyn Disk, survivors: &[Survivor], group: GroupId) -> Result<Remains, String> {
     let having = survivors.iter().filter(|survivor| survivor.groups.contains(&group));
     let parts: Vec<Part<'_>> =
@@ -198,7 +200,8 @@ pub fn gather(disk: &dyn Disk, survivors: &[Survivor], group: GroupId) -> Result
             replayed(Replay::of(restore(disk, &dir, index, best.survivor.me())?))?
         }
         None => {
-            // Only the log knows whether the store is divided: then it begins with a configuration.
+            // Only the log shows whether the store is sharded: a sharded log starts with a
+            // configuration.
             let divided = replayed(Replay::new(Machine::of_group(group)))?;
             match divided.machine().view().number > 0 {
                 true => divided,
@@ -212,8 +215,8 @@ pub fn gather(disk: &dyn Disk, survivors: &[Survivor], group: GroupId) -> Result
     Ok(Remains { group, engine, checkpoint, through, holes, torn, machine })
 }
 
-/// Of each slot the vote of the highest ballot: what was chosen there is that value, if anybody here
-/// has voted for it.
+/// Returns the highest-ballot vote for each slot. It holds the chosen value if any survivor voted
+/// for that value.
 fn votes(parts: &[Part<'_>]) -> BTreeMap<Slot, Vote> {
     let mut highest: BTreeMap<Slot, Vote> = BTreeMap::new();
     for part in parts {
@@ -240,7 +243,7 @@ fn newest_checkpoint(disk: &dyn Disk, dir: &Path) -> Result<Option<Index>, Strin
     Ok(indexes.max())
 }
 
-/// Reads a checkpoint. This is the one place here that knows how they lie on the disk.
+/// Reads a checkpoint. No other function here depends on its layout on disk.
 fn restore(
     disk: &dyn Disk,
     dir: &Path,
@@ -280,12 +283,12 @@ fn decoded<T: DeserializeOwned>(records: &[Bytes]) -> Result<Vec<T>, String> {
     records.iter().enumerate().map(decode).collect()
 }
 
-/// The log that these records are of.
+/// Rebuilds the log from journal records.
 fn read_log(records: &[Bytes], me: NodeId, group: GroupId) -> Result<Log, String> {
     if records.is_empty() {
         return Ok(Log::Nothing);
     }
-    // The records of the two have nothing in common but names: what is read as one is not the other.
+    // The engines' record formats are disjoint, so a successful decode identifies the engine.
     if let Ok(votes) = decoded::<Voted>(records) {
         return Ok(Log::Paxos(Acceptor::recover(votes)));
     }
@@ -313,7 +316,7 @@ fn replay_raft(replay: &mut Replay<Machine>, peer: &Peer) -> Result<(), String> 
     Ok(())
 }
 
-/// Whether the log goes on where the checkpoint ends.
+/// Checks that there is no gap between the checkpoint and the log.
 fn reaches(next: Index, first: Index) -> Result<(), String> {
     if first <= next {
         return Ok(());

@@ -23,7 +23,7 @@ use crate::{
     membership::{GroupReplica, MembershipView},
 };
 
-/// The replicas of a node. More may begin, when groups take the node in.
+/// The replicas of a node. More start as groups admit the node.
 #[derive(Clone, Default)]
 pub(crate) struct Replicas(Arc<Mutex<All>>);
 
@@ -31,11 +31,12 @@ pub(crate) struct Replicas(Arc<Mutex<All>>);
 struct All {
     stores: BTreeMap<GroupId, KvGroup>,
     master: Option<Group<ShardMaster>>,
-    /// Groups that have not taken the node in yet.
+    /// Groups that have not admitted the node yet.
     awaited: BTreeSet<GroupId>,
     /// The members of each group.
     memberships: BTreeMap<GroupId, MembershipView>,
-    /// Where the groups live, by turns; none: on the main thread.
+    /// The threads that run the groups, assigned round-robin. If empty, the groups run on the main
+    /// thread.
     threads: Vec<ArbiterHandle>,
 }
 
@@ -46,15 +47,15 @@ fn on<T: Send + 'static>(
 ) -> Result<T, String> {
     let (made, result) = mpsc::channel();
     let begun = arbiter.spawn_fn(move || {
-        // Nobody waits only if the node is gone already.
+        // The receiver is gone only if the node has stopped.
         let _ = made.send(make());
     });
     result.recv().ok().filter(|_| begun).ok_or_else(|| "a thread could not be started".into())
 }
 
 impl Replicas {
-    /// None yet. They are to live on this thread, or by turns on so many others; those that are awaited
-    /// are not ready before they have begun.
+    /// Creates an empty set. Replicas will run round-robin on `threads` threads, or on this thread
+    /// if that is 0. A replica that awaits admission is not ready until it starts.
     pub(crate) fn new(threads: usize, replicas: &[GroupReplica]) -> Replicas {
         let threads = (0..threads).map(|_| Arbiter::new().handle()).collect();
         let awaited = replicas
@@ -67,7 +68,7 @@ impl Replicas {
         Replicas(Arc::new(Mutex::new(All { threads, awaited, memberships, ..All::default() })))
     }
 
-    /// Groups that have not taken the node in yet.
+    /// Returns the groups that have not admitted the node yet.
     pub(crate) fn awaited(&self) -> BTreeSet<GroupId> {
         self.all().awaited.clone()
     }
@@ -81,7 +82,8 @@ impl Replicas {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins one. Answers its inboxes for messages of other nodes, and the actors that its membership actor sends to.
+    /// Starts a replica. Returns its inboxes for peer messages, and the actors that its membership
+    /// actor sends to.
     pub(crate) fn begin(
         &self,
         services: &Services,
@@ -129,7 +131,7 @@ impl Replicas {
         })
     }
 
-    /// Has every replica make a checkpoint.
+    /// Returns a sender that triggers a checkpoint on every replica.
     pub(crate) fn take_checkpoint(&self, me: Name) -> Sender<()> {
         let replicas = self.clone();
         Sender::from_fn(move |_, ()| {
@@ -159,7 +161,7 @@ impl Replicas {
         }
     }
 
-    /// Asks a group for all that it holds, on behalf of backups.
+    /// Returns a sender that captures a group's data for a backup.
     pub(crate) fn capture(&self, me: Name) -> Sender<AskCapture> {
         let replicas = self.clone();
         Sender::from_fn(move |_, AskCapture { group, reply }| {
@@ -173,7 +175,7 @@ impl Replicas {
                     reply.send(me, captured(outcome));
                 }
             });
-            // A read leaves nothing in a session.
+            // A read needs no session.
             let (client_id, serial, acked_below, after) = (0, 0, 0, 0);
             let command = Command::Capture;
             let request = Request { client_id, serial, acked_below, after, command };
@@ -182,14 +184,14 @@ impl Replicas {
         })
     }
 
-    /// Has every replica of a store tell what it changes, or not any more.
+    /// Sets or clears the change listener of every key/value replica.
     pub(crate) fn listen(&self, listener: Option<Sender<Changed>>, me: Name) {
         for replica in self.all().stores.values() {
             replica.group.rsm.send(me, ToRsm::Listen(listener.clone()));
         }
     }
 
-    /// Answers all waiters, since the node stops.
+    /// Replies to all pending requests at shutdown.
     pub(crate) fn stop(&self, me: Name) {
         let all = self.all();
         for replica in all.stores.values() {
@@ -200,7 +202,8 @@ impl Replicas {
         }
     }
 
-    /// Asks every replica where it stands. If one loses the question, there is no answer.
+    /// Returns a sender that collects every replica's status. No reply arrives if any replica loses
+    /// the request.
     pub(crate) fn ask(&self, me: Name) -> Sender<Sender<Vec<GroupStatus>>> {
         let replicas = self.clone();
         Sender::from_fn(move |_, reply| {
@@ -208,7 +211,7 @@ impl Replicas {
             let questions =
                 all.stores.values().map(|replica| 1 + usize::from(replica.migrator.is_some()));
             let missing = questions.sum::<usize>() + usize::from(all.master.is_some());
-            // Nobody yet: there is nobody to ask.
+            // A group that awaits admission has no replica to query.
             let nobody = |group: &GroupId| {
                 (group.0, GroupStatus { group: group.0, ..GroupStatus::default() })
             };
@@ -250,7 +253,7 @@ fn captured(outcome: Outcome<Reply>) -> Captured {
     }
 }
 
-/// Answers that come one by one.
+/// Collects the replicas' status replies.
 struct Gathering {
     missing: usize,
     groups: BTreeMap<u32, GroupStatus>,
@@ -267,7 +270,7 @@ fn take(of: &Mutex<Gathering>, me: Name, group: u32, note: impl FnOnce(&mut Grou
     settle(of, me);
 }
 
-/// Answers, if nothing is missing any more.
+/// Sends the result once all replies have arrived.
 fn settle(gathering: &Mutex<Gathering>, me: Name) {
     let mut gathering = gathering.lock().unwrap_or_else(PoisonError::into_inner);
     if gathering.missing == 0 {

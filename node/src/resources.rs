@@ -37,18 +37,18 @@ pub(crate) struct Resources {
     pub(crate) me: Member,
     pub(crate) pins: BTreeMap<NodeId, Incarnation>,
     pub(crate) lineage: Lineage,
-    /// Why a majority refuses the directory, once it does.
+    /// Set to the reason when a majority rejects this directory.
     pub(crate) expulsion: Arc<OnceLock<String>>,
     /// The last known members.
     pub(crate) members: Option<Configuration>,
     pub(crate) peer: TcpListener,
-    /// How connections are encrypted, if they are.
+    /// The TLS settings, if enabled.
     pub(crate) encryptions: Option<Encryptions>,
-    /// Clients at one time, as far as there are file descriptors.
+    /// The maximum number of concurrent clients, capped by the file descriptor limit.
     pub(crate) clients_max: usize,
 }
 
-/// What a node of the key/value store needs besides, for its clients.
+/// The additional, client-facing resources of a key/value node.
 pub(crate) struct ClientPorts {
     pub(crate) resp: TcpListener,
     pub(crate) sentinel: Option<TcpListener>,
@@ -69,7 +69,7 @@ impl ClientPorts {
     }
 }
 
-/// How often, and after which pause, a directory that is in use is tried again: two seconds.
+/// The retry count and delay for a locked directory: two seconds in total.
 const DIRECTORY_TRIES: u32 = 40;
 
 const DIRECTORY_PAUSE: Duration = Duration::from_millis(50);
@@ -78,7 +78,7 @@ pub(crate) fn random() -> Result<u64, String> {
     OsRng.try_next_u64().map_err(|error| format!("no randomness from the system: {error}"))
 }
 
-/// An address that other sockets of this process or a former one may have used just now.
+/// Binds with `SO_REUSEADDR`, since this process or an earlier one may have just used the address.
 fn bind(address: SocketAddr, what: &str) -> Result<TcpListener, String> {
     let bound = || -> io::Result<TcpListener> {
         let domain = socket2::Domain::for_address(address);
@@ -96,7 +96,8 @@ fn bind(address: SocketAddr, what: &str) -> Result<TcpListener, String> {
     })
 }
 
-/// A process that was killed holds its directory until its last thread is gone: a moment.
+/// Opens the data directory, with retries. A killed process keeps the lock until its last thread
+/// exits.
 fn take_directory(
     disk: &Arc<dyn Disk>,
     path: &Path,
@@ -110,7 +111,7 @@ fn take_directory(
                 #[expect(clippy::disallowed_methods, reason = "no actor lives yet")]
                 std::thread::sleep(DIRECTORY_PAUSE);
             }
-            // Nobody has written that.
+            // The file was damaged after it was written.
             Err(LayoutError::File(FileError::Corrupt { file, offset, what })) => {
                 let damage = format!("{}: {what}, at offset {offset}", file.display());
                 say(&heal(disk.as_ref(), path, &damage)?);
@@ -121,7 +122,7 @@ fn take_directory(
     }
 }
 
-/// Opens everything that `config` names, but for the ports of clients.
+/// Opens everything that `config` names, except the client ports.
 pub(crate) fn open(mut config: NodeConfig) -> Result<Resources, String> {
     let encryptions = encryption::start(&config)?;
     let (clients_max, note) = descriptors::clients_max(config.clients_max)?;
@@ -137,7 +138,7 @@ pub(crate) fn open(mut config: NodeConfig) -> Result<Resources, String> {
         cluster_id: config.cluster(),
         node: config.node,
         incarnation: random()?,
-        // An empty directory in the place of a damaged one is a lost one.
+        // An empty directory that replaces a damaged one counts as a lost disk.
         initial: config.bootstrap
             && !was_set_aside(disk.as_ref(), &config.dir).map_err(|error| error.to_string())?,
     };
@@ -152,7 +153,7 @@ pub(crate) fn open(mut config: NodeConfig) -> Result<Resources, String> {
     let members = peer_directory::read(disk.as_ref(), &dir.members())?;
     let peer = bind(config.listen_peer, "listen_peer")?;
     if is_protected {
-        // So that nodes that join are too.
+        // Set it explicitly, so that joining nodes inherit it.
         config.protected_mode = Some(true);
     }
     let lineage = copies::begin_run(disk.as_ref(), &dir)?;

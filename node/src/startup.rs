@@ -44,7 +44,7 @@ use crate::{
     usage::{host_usage, usage},
 };
 
-/// How long clients get for their last answers when the node stops.
+/// The grace period for sending final replies at shutdown.
 const GOODBYE: Duration = Duration::from_millis(50);
 
 /// Starts a node. `removed` gets the reason if a group no longer has it as a member.
@@ -63,7 +63,7 @@ struct Wiring<'a> {
     resources: &'a Resources,
     ports: &'a ClientPorts,
     host: &'a Host,
-    /// The sender of messages that come from no actor.
+    /// The sender name for messages from outside any actor.
     name: Name,
     clerk: Mailbox<ToClerk>,
     gateway: Mailbox<ToGateway>,
@@ -86,7 +86,7 @@ struct Groups<'a> {
     wiring: Wiring<'a>,
     directories: Directories,
     replicas: Replicas,
-    /// The groups that have yet to take this node in.
+    /// The groups that have not admitted this node yet.
     awaited: BTreeSet<GroupId>,
     /// Tells the membership actors that a link is up or down.
     memberships: Vec<Sender<(NodeId, bool)>>,
@@ -228,7 +228,7 @@ impl<'a> Groups<'a> {
             users.send(from, ToGateway::Configured(configuration));
         });
         let masters: Vec<NodeId> = masters(&resources.config);
-        // A node without a replica asks the others, until its group has taken it in.
+        // A node without a replica forwards to its peers until its group admits it.
         let all = shared.peer_directory().machines().into_iter();
         let servers: Vec<NodeId> =
             all.filter(|node| (*node == me) != self.awaited.contains(&GROUP)).collect();
@@ -374,12 +374,13 @@ impl<'a> Frontend<'a> {
 }
 
 impl LiveNode<'_> {
-    /// The groups that have yet to take this node in.
+    /// Returns the groups that have not admitted this node yet.
     pub(crate) fn awaited(&self) -> Vec<u32> {
         self.groups.awaited.iter().map(|group| group.0).collect()
     }
 
-    /// Waits until the replicas of all other groups have read their state. Then a divided store begins to form its groups.
+    /// Waits until all admitted replicas have recovered their state. A sharded store then starts to
+    /// form its groups.
     pub(crate) async fn recover(&self) {
         let Groups { wiring, replicas, awaited, .. } = &self.groups;
         let (name, status) = (wiring.name, replicas.ask(wiring.name));
@@ -408,7 +409,7 @@ fn duplicate(listener: &TcpListener) -> Result<TcpListener, String> {
     listener.try_clone().map_err(|error| error.to_string())
 }
 
-/// The names that the configuration gives to nodes.
+/// Returns the host names of all configured nodes.
 fn names(config: &NodeConfig) -> Vec<String> {
     let addresses = config.nodes.iter().flat_map(|node| [&node.peer, &node.resp]);
     let hosts = addresses.filter_map(|address| Some(address.rsplit_once(':')?.0.to_string()));

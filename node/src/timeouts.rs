@@ -1,4 +1,4 @@
-//! Election time-outs, heartbeats and retries of all protocols.
+//! Election timeouts, heartbeats and retries of all protocols.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ pub(crate) struct Timeouts {
     pub(crate) proposer: ProposerTiming,
     pub(crate) learner: LearnerTiming,
     pub(crate) raft: RaftTiming,
-    /// For an answer to a request for a part of a snapshot.
+    /// The timeout of a request for a snapshot chunk.
     pub(crate) snapshots: Duration,
-    /// How long a snapshot stays for a node that has begun to fetch it.
+    /// How long a snapshot is retained for a node that has started to fetch it.
     pub(crate) snapshot_pin: Duration,
     pub(crate) migrator_retry: Duration,
-    /// Between questions for a new configuration, where no shardmaster is on this node.
+    /// The poll interval for new configurations, if this node has no shardmaster replica.
     pub(crate) migrator_poll: Duration,
 }
 
 impl Timeouts {
-    /// The usual ones. `lossy`: the network loses single messages, as the labs' do; over TCP a message is lost
-    /// only with its connection.
+    /// Returns the default timeouts. `lossy` means that the network drops individual messages, as
+    /// in the labs. TCP loses a message only with its connection.
     pub(crate) fn new(lossy: bool) -> Self {
         let ms = Duration::from_millis;
         Timeouts {
@@ -41,7 +41,7 @@ impl Timeouts {
                 done_after_max: ms(2000),
             },
             // The labs allow ten heartbeats a second. Over TCP a message takes well under a tenth
-            // of the shortest election time-out, also on a busy machine.
+            // of the shortest election timeout, also on a busy machine.
             raft: RaftTiming {
                 heartbeat: ms(100),
                 election: (ms(250), ms(500)),

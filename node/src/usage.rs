@@ -1,4 +1,4 @@
-//! What this process takes of the machine, and what memory is left there.
+//! The resource usage of this process, and the machine's available memory.
 
 use std::{env::consts::ARCH, fs, path::Path, sync::Arc, time::Duration};
 
@@ -7,13 +7,13 @@ use quorate_gateway::Usage;
 
 use crate::resources::Resources;
 
-/// A part of all memory stays free for what a node needs besides its data: the sixteenth.
+/// One sixteenth of all memory is reserved for needs other than stored data.
 const SPARE_PART: u64 = 16;
 
-/// How many of them the system counts in a second, on every machine that runs Linux.
+/// Clock ticks per second in Linux's process statistics.
 const TICKS: u64 = 100;
 
-/// As far as the system tells.
+/// Returns this process's resource usage, as far as the system reports it.
 pub(crate) fn usage() -> Usage {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let status = read("/proc/self/status");
@@ -29,14 +29,14 @@ pub(crate) fn usage() -> Usage {
     }
 }
 
-/// The system that the machine runs, as far as it tells.
+/// Returns the operating system's name, release and architecture, if available.
 pub(crate) fn system() -> String {
     let read = |name: &str| fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok();
     let release = read("osrelease").unwrap_or_default();
     format!("{} {} {}", read("ostype").unwrap_or_default().trim(), release.trim(), ARCH)
 }
 
-/// What the metrics tell of the host of a node. To look may take long, if the disk does not answer.
+/// Returns a function that collects host metrics. It may block if the disk hangs.
 pub(crate) fn host_usage(resources: &Resources) -> Arc<dyn Fn() -> Host + Send + Sync> {
     let (disk, dir) = (resources.disk.clone(), resources.config.dir.clone());
     let tls = resources.encryptions.as_ref().map(|both| both.nodes.tls.clone());
@@ -47,32 +47,32 @@ pub(crate) fn host_usage(resources: &Resources) -> Arc<dyn Fn() -> Host + Send +
     })
 }
 
-/// Time in the process' own code, and in the system's.
+/// Parses the user and system CPU time.
 fn of_processors(stat: &str) -> [Duration; 2] {
-    // The name before them may have spaces and brackets in it.
+    // The process name before the numbers may contain spaces and parentheses.
     let numbers = stat.rsplit(')').next().unwrap_or_default();
     let ticks = |at: usize| numbers.split_whitespace().nth(at)?.parse::<u64>().ok();
     [11, 12].map(|at| Duration::from_millis(ticks(at).unwrap_or_default() * 1000 / TICKS))
 }
 
-/// How much memory there is, and how much of it is left.
+/// Total and available memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// Bytes that can be had.
+    /// Available bytes.
     pub left: u64,
-    /// Bytes in all.
+    /// Total bytes.
     pub all: u64,
 }
 
 impl Room {
-    /// Whether so little is left that writes are refused which take more.
+    /// Whether memory is low enough to refuse writes that need more.
     pub fn is_short(&self) -> bool {
         self.left < self.all / SPARE_PART
     }
 }
 
-/// The memory of the machine, then that of each control group around a process which has a limit. `process` is its
-/// number, or `self`.
+/// Returns the memory of the machine, then of each enclosing control group that has a limit.
+/// `process` is a pid or `self`.
 pub fn memory(process: &str) -> Vec<Room> {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let groups = of_control_groups(&read(&format!("/proc/{process}/cgroup")), |group, name| {
@@ -91,7 +91,8 @@ fn of_machine(meminfo: &str) -> Option<Room> {
     Some(Room { left, all })
 }
 
-/// The limits of the control group that the process is in, and of those around it. `read` gives a file of one.
+/// Returns the limits of the process's control group and its ancestors. `read` returns a file of a
+/// group.
 fn of_control_groups(own: &str, read: impl Fn(&Path, &str) -> Option<String>) -> Vec<Room> {
     let of_version_1 = own.lines().find_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
@@ -104,11 +105,11 @@ fn of_control_groups(own: &str, read: impl Fn(&Path, &str) -> Option<String>) ->
     own.ancestors().filter_map(|group| of_control_group(files, |name| read(group, name))).collect()
 }
 
-/// Where a version of control groups tells of memory.
+/// The names of the memory files in one version of control groups.
 struct MemoryFiles {
     limits: &'static [&'static str],
     taken: &'static str,
-    /// The lines of `memory.stat` that count cached files. Those can go at any time.
+    /// The lines of `memory.stat` that count the page cache, which is reclaimable.
     cached: [&'static str; 2],
 }
 
@@ -119,13 +120,13 @@ const VERSION_1: MemoryFiles = MemoryFiles {
 };
 
 const VERSION_2: MemoryFiles = MemoryFiles {
-    // Above the second one the kernel slows a process down until it stands still.
+    // Above `memory.high`, the kernel throttles a process to a standstill.
     limits: &["memory.max", "memory.high"],
     taken: "memory.current",
     cached: ["active_file ", "inactive_file "],
 };
 
-/// Without a limit version 1 says a number above this one, and version 2 says `max`.
+/// Without a limit, version 1 reports a number above this value, and version 2 reports `max`.
 const NO_LIMIT: u64 = 1 << 62;
 
 fn of_control_group(files: &MemoryFiles, read: impl Fn(&str) -> Option<String>) -> Option<Room> {

@@ -1,4 +1,4 @@
-//! What is left of a group on one node, whatever its log looks like.
+//! Tests the recovery of a group from one node, with various logs.
 
 use std::{path::Path, sync::Arc};
 
@@ -76,7 +76,7 @@ fn of_paxos_every_vote_counts_the_last_one_for_each_slot_and_holes_are_counted()
         vote(3, 2, Some(batch(2))),
     ]);
     assert_eq!(stored(&disk), (vec![1, 2], Some(Engine::Paxos), Index(3), 0));
-    // Slots 3 and 4 were voted for by others alone.
+    // Only other nodes voted in slots 3 and 4.
     let disk =
         directory(&[vote(1, 1, Some(batch(1))), vote(2, 1, None), vote(5, 1, Some(batch(4)))]);
     assert_eq!(stored(&disk), (vec![1, 4], Some(Engine::Paxos), Index(5), 2));

@@ -1,4 +1,5 @@
-//! A node ends when it is told to. Alone in its process, since a signal reaches all of it.
+//! Tests that a node stops on a signal. The test has its own binary, since a signal reaches the
+//! whole process.
 
 use std::{
     future::pending,

@@ -1,4 +1,4 @@
-//! One client of a bench: asks a batch, waits for its answers, asks again.
+//! A benchmark client: sends a batch, waits for the replies, and repeats.
 
 use std::cell::RefCell;
 use std::io;
@@ -18,12 +18,12 @@ use super::plan::{Kind, Load, Source, key};
 use super::report::Tally;
 use crate::{clock, encryption, login};
 
-/// How long a connection may take to be made.
+/// The connect timeout.
 const CONNECT: Duration = Duration::from_secs(2);
-/// How long a client waits after an error, so that it does not only make errors.
+/// The delay after an error, so that a failing client does not spin.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// What all clients share; they live on one thread.
+/// State shared by all clients, which run on one thread.
 pub(crate) struct Shared {
     pub(crate) nodes: Vec<String>,
     pub(crate) load: Load,
@@ -32,15 +32,15 @@ pub(crate) struct Shared {
     pub(crate) history: Option<RefCell<History>>,
 }
 
-/// An operation that was asked.
+/// An operation in flight.
 struct OpenOperation {
     kind: Kind,
-    /// Its name in the history.
+    /// The operation's id in the history.
     op: u64,
 }
 
-/// Runs client number `number` until the time is over. It begins with the node of its number and
-/// goes on to the next whenever a connection is lost.
+/// Runs client `number` until the run ends. The number selects the first node. The client moves to
+/// the next node whenever it loses a connection.
 pub(crate) async fn run(shared: Rc<Shared>, number: u64) {
     let mut client = Client {
         source: Source::new(&shared.load, number),
@@ -70,18 +70,19 @@ struct Client {
     shared: Rc<Shared>,
     source: Source,
     pace: Pace,
-    /// Each place in the pipeline is a client of its own in a history.
+    /// The first client id in the history, where each pipeline position counts as a separate
+    /// client.
     first: u64,
-    /// Added to the numbers of the keys.
+    /// The offset added to key numbers.
     first_key: u64,
     batch: Vec<OpenOperation>,
     out: BytesMut,
-    /// How many of the batch are answered.
+    /// The number of replies received for the batch.
     answered: usize,
 }
 
 impl Client {
-    /// Asks on one connection until the time is over, or the connection is lost.
+    /// Sends requests on one connection until the run ends or the connection is lost.
     async fn serve(&mut self, node: &str, until: Instant) -> Result<(), &'static str> {
         let connected = tokio::time::timeout(CONNECT, TcpStream::connect(node)).await;
         let stream = match connected {
@@ -143,7 +144,7 @@ impl Client {
         }
     }
 
-    /// Puts the next batch together.
+    /// Builds the next batch.
     fn ask(&mut self) {
         self.out.clear();
         self.batch.clear();
@@ -166,7 +167,7 @@ impl Client {
         }
     }
 
-    /// Waits for the answers of the batch; answers whether some were errors.
+    /// Waits for the replies to the batch. Returns whether any was an error.
     async fn hear(
         &mut self,
         stream: &mut (impl AsyncRead + Unpin),
@@ -214,7 +215,7 @@ impl Client {
         Ok(has_errors)
     }
 
-    /// The answers that are missing will not come.
+    /// Records the outcome of all pending operations as unknown.
     fn lose(&mut self) {
         if let Some(history) = &self.shared.history {
             for (place, asked) in self.batch.iter().enumerate().skip(self.answered) {

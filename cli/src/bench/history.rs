@@ -1,4 +1,4 @@
-//! Where a bench writes down what its clients saw, for the judge of histories.
+//! Records the operations of a benchmark for the linearizability checker.
 
 use std::fs::File;
 use std::io::{self, BufWriter};
@@ -16,23 +16,23 @@ use crate::clock;
 /// One more than the highest number that a key can hold.
 const KEYS_MAX: u64 = 10_000_000_000_000;
 
-/// A file that takes invocations and completions.
+/// A file of invocations and completions.
 pub(crate) struct History {
     recorder: Recorder<BufWriter<File>>,
     begun: Instant,
-    /// Added to the numbers of the keys.
+    /// The offset added to key numbers.
     first_key: u64,
-    /// Operations so far: each has a name of its own.
+    /// The number of operations so far, used to assign unique ids.
     count: u64,
-    /// The first trouble with the file.
+    /// The first write error.
     trouble: Option<io::Error>,
 }
 
 impl History {
-    /// Makes the file.
+    /// Creates the file.
     ///
     /// # Errors
-    /// It cannot be made.
+    /// The file cannot be created.
     pub(crate) fn create(path: &Path) -> Result<History, String> {
         let file = File::create(path)
             .map_err(|error| format!("{} cannot be written: {error}", path.display()))?;
@@ -42,13 +42,13 @@ impl History {
         Ok(History { recorder, begun: clock::now(), first_key, count: 0, trouble: None })
     }
 
-    /// What to add to the numbers of the keys, so that they are keys that nobody has used: a judge
-    /// takes a key to be absent until somebody writes it.
+    /// Returns the offset that maps key numbers to unused keys. The checker assumes that a key is
+    /// absent until the history writes it.
     pub(crate) fn first_key(&self) -> u64 {
         self.first_key
     }
 
-    /// A client is about to ask; answers the name of the operation.
+    /// Records an invocation before the request is sent. Returns the operation's id.
     pub(crate) fn invoke(&mut self, client: u64, kind: Kind, key: &[u8], value: &[u8]) -> u64 {
         self.count += 1;
         let input = match kind {
@@ -61,7 +61,7 @@ impl History {
         self.count
     }
 
-    /// The answer came.
+    /// Records a reply.
     pub(crate) fn complete(&mut self, client: u64, op: u64, kind: Kind, answer: &Value) {
         let now = self.now();
         let output = match (kind, answer) {
@@ -80,17 +80,17 @@ impl History {
         self.keep(written);
     }
 
-    /// No answer will come.
+    /// Records that an operation's outcome is unknown.
     pub(crate) fn lose(&mut self, client: u64, op: u64) {
         let now = self.now();
         let written = self.recorder.unknown(now, client, op);
         self.keep(written);
     }
 
-    /// Writes out what is held back.
+    /// Flushes the file.
     ///
     /// # Errors
-    /// Something could not be written, now or before.
+    /// The flush or an earlier write failed.
     pub(crate) fn finish(mut self) -> Result<(), String> {
         let flushed = self.recorder.flush();
         self.keep(flushed);

@@ -1,20 +1,21 @@
-//! When a client asks next: as soon as it has its answers or, with `--rate`, when its time comes.
+//! Paces a client. It sends as soon as it has its replies or, with `--rate`, on a fixed schedule.
 
 use std::time::{Duration, Instant};
 
 use super::plan::Load;
 use crate::clock;
 
-/// The times at which one client asks.
+/// The send schedule of one client.
 #[derive(Clone, Debug)]
 pub(crate) struct Pace {
-    /// From one batch to the next. Without a rate there is no such time.
+    /// The interval between batches; `None` without a rate.
     every: Option<Duration>,
     next: Instant,
 }
 
 impl Pace {
-    /// Those of client number `client`, which asks so many things at once. The clients take turns.
+    /// Creates the schedule for `client`, which sends `pipeline` operations per batch. The clients'
+    /// schedules are staggered.
     pub(crate) fn new(load: &Load, client: u64, pipeline: u16) -> Pace {
         let every = load.rate.map(|rate| {
             let batch = f64::from(load.clients) * f64::from(pipeline);
@@ -24,8 +25,8 @@ impl Pace {
         Pace { every, next: clock::now() + every.unwrap_or_default().mul_f64(turn) }
     }
 
-    /// Waits until the next batch is due, and returns the start of its latency. For a late batch that is its due time,
-    /// as for an independent client.
+    /// Waits until the next batch is due, and returns the instant to measure its latency from. A
+    /// late batch is measured from its scheduled time, as an independent client would see it.
     pub(crate) async fn next(&mut self) -> Instant {
         let now = clock::now();
         let Some(every) = self.every else { return now };

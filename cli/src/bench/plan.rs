@@ -1,4 +1,4 @@
-//! What a bench does: options, keys, values, and what each client does next.
+//! The benchmark workload: options, keys, values, and each client's operations.
 //!
 //! It does not depend on the measured system: `benches/etcd-load` uses this file too.
 
@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-/// What is measured.
+/// The mix of operations to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Workload {
     /// Writes of random keys.
     Put,
     /// Linearizable reads of random keys.
     Get,
-    /// Both.
+    /// Reads and writes.
     Mixed,
 }
 
@@ -26,29 +26,29 @@ pub(crate) enum Kind {
     Get,
 }
 
-/// The load: each client waits for its answers before it asks again.
+/// The load options. Each client waits for its replies before it sends again.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Load {
-    /// What the clients do
+    /// The operations to send
     #[arg(long, value_enum, default_value = "put")]
     pub(crate) workload: Workload,
-    /// Per cent of reads in the mixed workload
+    /// Percentage of reads in the mixed workload
     #[arg(long, value_name = "PERCENT", default_value_t = 50)]
     #[arg(value_parser = clap::value_parser!(u8).range(0..=100))]
     pub(crate) reads: u8,
-    /// Clients, each on a connection of its own
+    /// Number of clients, each with its own connection
     #[arg(long, value_name = "N", default_value_t = 16)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) clients: u16,
-    /// Operations a second of all clients together; without it each asks again at once
+    /// Total operations per second across all clients [default: unlimited]
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rate: Option<u32>,
-    /// Bytes of a value
+    /// Value size in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 256)]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=16 * 1024 * 1024))]
     pub(crate) value_size: u32,
-    /// How many keys there are, 16 bytes each, all as likely
+    /// Number of keys; they are 16 bytes long and chosen uniformly
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=KEYS_MAX))]
     pub(crate) keys: u64,
@@ -58,10 +58,10 @@ pub(crate) struct Load {
     /// Seconds to measure
     #[arg(long, default_value_t = 10.0, value_parser = seconds)]
     pub(crate) seconds: f64,
-    /// Seconds of the same load before that, not measured
+    /// Seconds to run the load before measuring
     #[arg(long, value_name = "SECONDS", default_value_t = 1.0, value_parser = seconds_or_none)]
     pub(crate) warmup: f64,
-    /// The result as one JSON object
+    /// Print the result as one JSON object
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -81,21 +81,21 @@ fn seconds(text: &str) -> Result<f64, String> {
 }
 
 impl Load {
-    /// How long is measured.
+    /// Returns the duration of the measurement.
     pub(crate) fn measured(&self) -> Duration {
         Duration::from_secs_f64(self.seconds)
     }
 
-    /// How long before that.
+    /// Returns the duration of the warm-up.
     pub(crate) fn warmed(&self) -> Duration {
         Duration::from_secs_f64(self.warmup)
     }
 }
 
-/// Most keys of a bench.
+/// The maximum number of keys in a benchmark.
 pub(crate) const KEYS_MAX: u64 = 1_000_000_000_000;
 
-/// Bytes of a key.
+/// The length of a key.
 const KEY_BYTES: usize = 16;
 
 /// A key: `key` and 13 digits.
@@ -109,7 +109,7 @@ pub(crate) fn key(number: u64) -> [u8; KEY_BYTES] {
     key
 }
 
-/// What one client does, one thing after the other. The same client does the same in each run.
+/// Generates one client's operations. The sequence is the same in every run.
 #[derive(Clone, Debug)]
 pub(crate) struct Source {
     state: u64,
@@ -117,12 +117,12 @@ pub(crate) struct Source {
     reads: u8,
     keys: u64,
     value: Vec<u8>,
-    /// Values so far, so that no two are alike.
+    /// The number of values generated, used to make them unique.
     count: u64,
 }
 
 impl Source {
-    /// What client number `client` does.
+    /// Creates the generator for `client`.
     pub(crate) fn new(load: &Load, client: u64) -> Source {
         let mut source = Source {
             state: client.wrapping_mul(0xd134_2543_de82_ef95).wrapping_add(1),
@@ -132,7 +132,7 @@ impl Source {
             value: Vec::new(),
             count: 0,
         };
-        // Nothing that a disk or a network could make smaller; printable, for histories.
+        // Values are random to resist compression, and printable for histories.
         let size = load.value_size as usize;
         source.value = (0..size).map(|_| b'!' + (source.next() % 94) as u8).collect();
         source
@@ -154,7 +154,7 @@ impl Source {
         (kind, self.next() % self.keys)
     }
 
-    /// The next value, different from all that this client has written when it has room to be.
+    /// Returns the next value. It is unique for this client if the value size allows.
     pub(crate) fn value(&mut self) -> &[u8] {
         self.count += 1;
         let mut rest = self.count;
@@ -165,7 +165,7 @@ impl Source {
         &self.value
     }
 
-    /// Splitmix64 (Steele, Lea, Flood, 2014): quick, and even enough for keys.
+    /// Splitmix64 (Steele, Lea, Flood, 2014): fast, and uniform enough for keys.
     fn next(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.state;

@@ -1,4 +1,4 @@
-//! What a bench shows while it runs: a bar on a terminal, otherwise plain lines.
+//! Benchmark progress: a bar on a terminal, otherwise plain lines.
 
 use std::cell::RefCell;
 use std::io::{self, IsTerminal, Write};
@@ -12,13 +12,13 @@ use super::report::Tally;
 use crate::clock;
 use crate::output::thousands;
 
-/// How often the bar moves.
+/// The refresh interval of the progress bar.
 const BAR: Duration = Duration::from_millis(250);
-/// How often a line is written where there is no terminal.
+/// The interval between progress lines without a terminal.
 const LINE: Duration = Duration::from_secs(5);
 
-/// Shows how far the bench is, until it is dropped or aborted. Says nothing with `--json`, where
-/// no terminal would show it.
+/// Shows progress until the future is dropped or aborted. With `--json`, it prints only to a
+/// terminal.
 pub(crate) async fn show(tally: Rc<RefCell<Tally>>, load: Load) {
     let is_terminal = io::stderr().is_terminal();
     if load.json && !is_terminal {
@@ -57,7 +57,7 @@ pub(crate) async fn show(tally: Rc<RefCell<Tally>>, load: Load) {
 
 fn bar(whole: Duration) -> ProgressBar {
     let bar = ProgressBar::new(whole.as_millis() as u64);
-    // The one style there is; were it wrong, the usual one would be shown.
+    // An invalid template falls back to the default style.
     if let Ok(style) = ProgressStyle::with_template("{bar:30} {msg}") {
         bar.set_style(style);
     }

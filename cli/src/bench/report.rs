@@ -12,21 +12,21 @@ use serde_json::{Value as Json, json};
 use super::plan::{Kind, Load};
 use crate::output::{table, thousands};
 
-/// Longest latency that is told apart, in microseconds.
+/// The upper bound of the latency histograms, in microseconds.
 const LATENCY_US_MAX: u64 = 120_000_000;
 
-/// What has happened so far.
+/// The measurements so far.
 #[derive(Debug)]
 pub(crate) struct Tally {
-    /// What ends before this is not counted.
+    /// Operations that complete before this instant are not measured.
     from: Instant,
-    /// What ends at this or later is not counted.
+    /// Operations that complete at or after this instant are not measured.
     until: Instant,
     latencies: BTreeMap<Kind, Histogram<u64>>,
     errors: BTreeMap<String, u64>,
     /// Reads of keys that are absent.
     missing: u64,
-    /// Operations that were done, counted or not.
+    /// Completed operations, including those outside the measurement window.
     done: u64,
     /// When the last write was acknowledged, and the longest time without one.
     last_write: Instant,
@@ -34,7 +34,7 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// Counts what ends from `from` on and before `until`.
+    /// Creates a tally of the operations that complete in `from..until`.
     pub(crate) fn new(from: Instant, until: Instant) -> Tally {
         let latencies = [Kind::Put, Kind::Get].into_iter().map(|kind| {
             let histogram = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3);
@@ -52,12 +52,12 @@ impl Tally {
         }
     }
 
-    /// When to stop asking.
+    /// Returns the end of the run.
     pub(crate) fn until(&self) -> Instant {
         self.until
     }
 
-    /// Operations that were done, counted or not: for the display.
+    /// Returns the number of completed operations, measured or not, for the progress display.
     pub(crate) fn done(&self) -> u64 {
         self.done
     }
@@ -67,7 +67,7 @@ impl Tally {
         self.errors.values().sum()
     }
 
-    /// An operation was done.
+    /// Records a completed operation.
     pub(crate) fn record(&mut self, kind: Kind, begun: Instant, ended: Instant) {
         self.done += 1;
         if ended < self.from || ended >= self.until {
@@ -83,12 +83,12 @@ impl Tally {
         }
     }
 
-    /// A read has found nothing.
+    /// Records a read of an absent key.
     pub(crate) fn record_missing(&mut self) {
         self.missing += 1;
     }
 
-    /// An operation has failed; `what` in one or a few words.
+    /// Records a failed operation. `what` is a short label for the error.
     pub(crate) fn record_error(&mut self, what: &str) {
         match self.errors.get_mut(what) {
             Some(count) => *count += 1,
@@ -98,7 +98,7 @@ impl Tally {
         }
     }
 
-    /// The result, once the time is over.
+    /// Builds the report after the run.
     pub(crate) fn report(self, target: &str, load: &Load, pipeline: u16) -> Report {
         let pause = self.pause.max(self.until.saturating_duration_since(self.last_write));
         let has_writes = self.latencies.get(&Kind::Put).is_some_and(|h| !h.is_empty());
@@ -114,7 +114,7 @@ impl Tally {
     }
 }
 
-/// What a bench has measured.
+/// The results of a benchmark.
 #[derive(Debug)]
 pub(crate) struct Report {
     target: String,
@@ -123,7 +123,7 @@ pub(crate) struct Report {
     latencies: BTreeMap<Kind, Histogram<u64>>,
     errors: BTreeMap<String, u64>,
     missing: u64,
-    /// The longest time without a write that was acknowledged.
+    /// The longest time without an acknowledged write.
     pause: Option<Duration>,
 }
 
@@ -138,7 +138,7 @@ fn name(kind: Kind) -> &'static str {
 }
 
 impl Report {
-    /// How many operations were done.
+    /// Returns the number of measured operations.
     pub(crate) fn ops(&self) -> u64 {
         self.latencies.values().map(Histogram::len).sum()
     }
@@ -147,14 +147,14 @@ impl Report {
         (ops as f64 / self.load.seconds).round() as u64
     }
 
-    /// What has gone wrong, if nothing was done at all.
+    /// Returns a summary of the errors if no operation completed.
     pub(crate) fn nothing_done(&self) -> Option<String> {
         let errors: Vec<String> =
             self.errors.iter().map(|(what, count)| format!("{what} ({count} times)")).collect();
         (self.ops() == 0).then(|| format!("no operation was done: {}", errors.join(", ")))
     }
 
-    /// For scripts. Latencies are in microseconds.
+    /// Formats the report as JSON. Latencies are in microseconds.
     pub(crate) fn to_json(&self) -> Json {
         let load = &self.load;
         let mut report = json!({
@@ -186,7 +186,7 @@ impl Report {
         report
     }
 
-    /// For a person: one screen.
+    /// Formats the report as one screen of text.
     pub(crate) fn to_text(&self) -> String {
         let load = &self.load;
         let mut text = format!(
@@ -232,7 +232,7 @@ impl Report {
     }
 }
 
-/// Microseconds in milliseconds.
+/// Formats microseconds as milliseconds.
 fn millis(us: u64) -> String {
     format!("{:.3}", us as f64 / 1000.0)
 }

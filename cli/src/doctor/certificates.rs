@@ -1,4 +1,4 @@
-//! The files for encrypted connections: whether they can be used, for how long, and by which names.
+//! Checks the TLS files: validity, expiry and host names.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -14,15 +14,15 @@ use crate::clock;
 const ABOUT: &str = "certificates";
 
 const DAY: u64 = 24 * 60 * 60;
-/// So early somebody should make new ones.
+/// How many days before expiry to warn.
 const EARLY_DAYS: u64 = 30;
 
-/// What is known of files that can be used.
+/// Facts about TLS files that loaded successfully.
 struct Facts {
     /// Seconds since 1970.
     now: u64,
     until: u64,
-    /// Where clients reach the node, if the certificate does not say so.
+    /// The node's host name for clients, if the certificate does not cover it.
     unnamed: Option<String>,
     /// Whether every user of the machine can read the key.
     is_key_public: bool,
@@ -142,7 +142,7 @@ mod tests {
             examine(&NodeConfig::of_toml(&text).unwrap(), &tls)
         };
         let findings = of(1, "10.0.0.1");
-        // The second may be another one by now.
+        // The clock may have advanced to the next second.
         let is_told = |days: u32| findings[0].text.ends_with(&format!("expires in {days} days"));
         assert!(is_told(20) || is_told(19), "{findings:?}");
         assert!(of(1, "10.0.0.2")[1].text.contains("does not name 10.0.0.2"));

@@ -1,4 +1,4 @@
-//! The data directory: whether it is there, whose it is, and how its disk does.
+//! Checks the data directory: existence, ownership and disk health.
 
 use std::fs;
 use std::io::{self, Write};
@@ -15,32 +15,32 @@ use crate::{clock, formed_marker};
 const DATA: &str = "data";
 const DISK: &str = "disk";
 
-/// With less, a node refuses writes: eight segments of the journal.
+/// The free space below which a node refuses writes: eight journal segments.
 const ROOM_MIN: u64 = 32 << 20;
-/// How many syncs are tried, of how many bytes each.
+/// The number and size of the test syncs.
 const SYNCS: usize = 9;
 const SYNC_BYTES: usize = 4096;
-/// A disk for which a sync takes longer is a slow one.
+/// The sync latency above which a disk counts as slow.
 const SYNC_SLOW: Duration = Duration::from_millis(50);
-/// A write takes up to so many syncs.
+/// The maximum number of syncs per write.
 const SYNCS_OF_A_WRITE: u32 = 6;
 
-/// What is known of a data directory.
+/// Facts about a data directory.
 #[derive(Clone, Debug)]
 struct Facts {
     dir: PathBuf,
     content: Content,
     /// The node and the cluster that the configuration names.
     expected: (u32, String),
-    /// Whether an empty one becomes a founder's.
+    /// Whether the node would initialize an empty directory as a founder.
     bootstrap: bool,
-    /// Whether it is on the disk on which it was when the cluster was formed.
+    /// Whether the directory is on the same disk as when the cluster was formed.
     is_on_its_disk: Option<bool>,
-    /// A file whose owner is not the owner of the directory's identity.
+    /// A file whose owner differs from the owner of the identity file.
     foreign: Option<PathBuf>,
-    /// How long a sync takes; or why nothing can be written.
+    /// The sync latency, or the write error.
     sync: Result<Duration, io::ErrorKind>,
-    /// Bytes that are free on the disk, and those of the directory.
+    /// Free bytes on the disk. `used` is the size of the directory.
     free: Option<u64>,
     used: u64,
     log_bytes_max: u64,
@@ -51,7 +51,7 @@ struct Facts {
 enum Content {
     Missing,
     Empty,
-    /// Of a node, of a cluster.
+    /// The directory belongs to this node and cluster.
     Of(u32, String),
     Unreadable(String),
 }
@@ -90,7 +90,7 @@ fn owner(path: &Path) -> Option<u32> {
     fs::symlink_metadata(path).ok().map(|found| found.uid())
 }
 
-/// What lies below a directory.
+/// The size and ownership of a directory tree.
 #[derive(Default)]
 struct Used {
     owner: Option<u32>,
@@ -101,7 +101,7 @@ struct Used {
 impl Used {
     fn add(&mut self, dir: &Path) {
         for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-            // A node that runs may have removed it meanwhile.
+            // A running node may have just removed the file.
             let Ok(found) = entry.metadata() else { continue };
             if entry.file_name() == "lost+found" {
                 continue;
@@ -111,14 +111,14 @@ impl Used {
             }
             match found.is_dir() {
                 true => self.add(&entry.path()),
-                // Files may have room that is not written yet.
+                // Count blocks, since files may contain unwritten space.
                 false => self.bytes += found.blocks() * 512,
             }
         }
     }
 }
 
-/// The middle one of a few syncs, in a file that has no name and is gone with this process.
+/// Measures the median sync latency, using an unnamed temporary file.
 fn sync_time(dir: &Path) -> io::Result<Duration> {
     let mut file = tempfile::tempfile_in(dir)?;
     let mut times = vec![];

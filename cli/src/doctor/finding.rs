@@ -1,4 +1,4 @@
-//! What was found: one short line each, and what to do about it.
+//! Findings: a one-line result for each check, with advice.
 
 use std::fmt::Display;
 
@@ -7,16 +7,16 @@ use serde_json::{Value as Json, json};
 /// How serious a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// As it should be.
+    /// The check passed.
     Well,
-    /// It works, and deserves a look.
+    /// A warning: the node works, but needs attention.
     Look,
-    /// It does not work, or will not.
+    /// An error: something fails now, or will fail.
     Wrong,
 }
 
 impl State {
-    /// A sign, a word and a colour. Each is enough by itself.
+    /// Returns a symbol, a label and a colour. Each alone identifies the state.
     fn shown(self) -> (&'static str, &'static str, u8) {
         match self {
             State::Well => ("✓", "ok", 32),
@@ -26,13 +26,13 @@ impl State {
     }
 }
 
-/// Something that was examined.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Finding {
     pub(super) about: &'static str,
     pub(super) state: State,
     pub(super) text: String,
-    /// What to do.
+    /// The suggested fix.
     pub(super) advice: Option<String>,
 }
 
@@ -62,7 +62,7 @@ impl Finding {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Section {
     title: String,
-    /// The node that they are about, if it is one.
+    /// The node that the findings concern, if any.
     node: Option<u32>,
     findings: Vec<Finding>,
 }
@@ -81,7 +81,7 @@ impl Section {
     }
 }
 
-/// For a person.
+/// Formats the findings as text.
 pub(super) fn show(sections: &[Section], colours: bool) -> String {
     let mut text = String::new();
     for section in sections {
@@ -104,7 +104,7 @@ pub(super) fn show(sections: &[Section], colours: bool) -> String {
     }
 }
 
-/// For a program.
+/// Formats the findings as JSON.
 pub(super) fn to_json(sections: &[Section]) -> Json {
     let findings = sections.iter().flat_map(|section| {
         section.findings.iter().map(|Finding { about, state, text, advice }| {

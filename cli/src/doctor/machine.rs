@@ -1,4 +1,4 @@
-//! What the system gives a node: files and connections, memory, and the time.
+//! Checks system resources: file descriptors, memory and the clock.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -12,7 +12,7 @@ const FILES: &str = "open files";
 const MEMORY: &str = "memory";
 const CLOCK: &str = "clock";
 
-/// Findings about the machine. `process` is that of a node on it.
+/// Examines the machine. `process` is the pid of a node that runs on it.
 pub(super) fn examine(process: Option<u32>) -> Vec<Finding> {
     let name = process.map_or_else(|| "self".into(), |process| process.to_string());
     let mut findings = vec![judge_memory(&memory(&name))];
@@ -20,15 +20,15 @@ pub(super) fn examine(process: Option<u32>) -> Vec<Finding> {
     findings
 }
 
-/// Whether the node may have as many connections as it is to. While it is down, what a process may that is started
-/// like this one.
+/// Checks that the open file limit allows `clients_max` connections. If the node is down, it uses
+/// the limit of this process.
 pub(super) fn open_files(config: &NodeConfig, process: Option<u32>) -> Option<Finding> {
     let name = process.map_or_else(|| "self".into(), |process| process.to_string());
     let limits = fs::read_to_string(format!("/proc/{name}/limits")).ok()?;
     Some(judge_files(config.clients_max, of_limits(&limits)?, process.is_some()))
 }
 
-/// The hard limit of open files: a node raises the soft one to it.
+/// Parses the hard limit of open files. A node raises its soft limit up to that value.
 fn of_limits(limits: &str) -> Option<u64> {
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
     match line.split_whitespace().nth(1)? {
@@ -54,7 +54,7 @@ fn judge_files(clients_max: usize, limit: u64, is_of_node: bool) -> Finding {
 }
 
 fn judge_memory(rooms: &[Room]) -> Finding {
-    // The one that ends first: the machine, or a control group around the node.
+    // Find the tightest limit among the machine and the node's control groups.
     let tightest = rooms.iter().enumerate().min_by_key(|(_, room)| (!room.is_short(), room.left));
     let Some((at, room)) = tightest else {
         return Finding::well(MEMORY, "this system does not tell how much is left");
@@ -71,7 +71,7 @@ fn judge_memory(rooms: &[Room]) -> Finding {
     }
 }
 
-/// Whether something keeps the clock right, as far as systemd knows.
+/// Whether systemd reports the clock as synchronised.
 fn is_synchronised() -> Option<bool> {
     let mut ask = Command::new("timedatectl");
     ask.args(["show", "--property=NTPSynchronized", "--value"]).stdin(Stdio::null());

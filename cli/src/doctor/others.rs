@@ -1,4 +1,4 @@
-//! Examines the cluster: which nodes answer, whether they are a majority, and how far each is.
+//! Examines the cluster: reachability, majority and replication lag.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,33 +20,33 @@ const CLOCKS: &str = "clocks";
 
 /// How long a node may take to answer.
 const LIMIT: Duration = Duration::from_secs(2);
-/// Entries of the log by which a replica that is well may be behind while clients write.
+/// The maximum lag of a healthy replica under write load, in log entries.
 const LAG_MAX: i64 = 10_000;
-/// Milliseconds by which clocks may differ.
+/// The maximum clock skew, in milliseconds.
 const CLOCKS_MS: i64 = 1000;
 
-/// What a node says of itself to a client.
+/// A node's replies to INFO and TIME.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Answer {
     version: String,
     pub(super) process: Option<u32>,
-    /// Milliseconds by which its clock is ahead of that of this machine.
+    /// How far the node's clock is ahead of the local clock, in milliseconds.
     ahead_ms: i64,
 }
 
-/// A node, as it is seen from here.
+/// A node as seen from this machine.
 #[derive(Clone, Debug)]
 struct Machine {
     node: u32,
     peer: String,
-    /// Whether it is the one of this machine.
+    /// Whether the node is on this machine.
     is_own: bool,
-    /// Whether something listens where other nodes reach it.
+    /// The result of connecting to the node's peer address.
     reached: Result<(), String>,
     answer: Result<Answer, String>,
 }
 
-/// Findings about a cluster of these nodes, of which `own` is the one on this machine.
+/// Examines the cluster of `nodes`. `own` is the node on this machine.
 pub(super) fn examine(own: Option<u32>, nodes: &[Peer]) -> Vec<Finding> {
     let looks = nodes.iter().cloned().map(|Peer { node, peer, resp, .. }| {
         std::thread::spawn(move || {
@@ -112,7 +112,8 @@ fn number(value: &Value) -> Option<i64> {
     }
 }
 
-/// By how much a clock is ahead that told a whole second, between two moments of ours; 0 if it may be right.
+/// Returns how far a remote clock is ahead, or 0 if it may be correct. `theirs` is truncated to
+/// whole seconds and was read between the local times `begun` and `ended`.
 fn ahead_ms(theirs: i64, begun: i64, ended: i64) -> i64 {
     match theirs {
         _ if theirs > ended => theirs - ended,
@@ -130,7 +131,7 @@ fn judge(machines: &[Machine], groups: &[Group]) -> Vec<Finding> {
     findings
 }
 
-/// Each of the others that does not answer. One that was removed need not.
+/// Reports each unreachable peer, except removed nodes.
 fn judge_reached(machines: &[Machine], groups: &[Group]) -> Vec<Finding> {
     let members: BTreeSet<i64> =
         groups.iter().flat_map(|group| &group.members).map(|member| member.number).collect();
@@ -165,7 +166,7 @@ fn judge_majority(machines: &[Machine], groups: &[Group]) -> Finding {
         (up.len(), up.len() + down.len())
     };
     let reached = machines.iter().filter(|machine| machine.reached.is_ok()).count();
-    // No node reports its view, so this machine's view has to do.
+    // Fall back to this machine's view if no node reports its own.
     let seen = [(reached, machines.len())];
     let counts: Vec<(usize, usize)> = match groups.is_empty() {
         true => seen.to_vec(),
@@ -226,11 +227,11 @@ fn judge_lag(groups: &[Group]) -> Vec<Finding> {
     findings
 }
 
-/// What can only be known of nodes that talk to us.
+/// Runs the checks that need a reply from the nodes.
 fn judge_answers(machines: &[Machine]) -> Vec<Finding> {
     let answers = || machines.iter().filter_map(|it| Some((it.node, it.answer.as_ref().ok()?)));
     let mut findings = vec![];
-    // That a node is down was said already.
+    // Unreachable nodes are already reported.
     let mut reached = machines.iter().filter(|machine| machine.reached.is_ok());
     if let Some((node, why)) = reached.find_map(|it| Some((it.node, it.answer.as_ref().err()?))) {
         findings.push(Finding::look(
@@ -314,11 +315,11 @@ mod tests {
             assert_eq!(of(&findings, MAJORITY), [State::Wrong]);
             assert_eq!(of(&findings, NODES), [State::Wrong, State::Wrong]);
         }
-        // Of two that are left one may be the one that is down here.
+        // The local node is down, but the other two form a majority.
         let without_own = [machine(1, false), machine(2, true), machine(3, true)];
         assert_eq!(of(&judge(&without_own, &[]), MAJORITY), [State::Well]);
         assert_eq!(of(&judge(&without_own, &[]), NODES), [State::Well]);
-        // Node 3 was removed, so nobody misses it.
+        // Node 3 was removed, so it is not reported as down.
         let removed = [machine(1, true), machine(2, true), machine(3, false)];
         assert_eq!(of(&judge(&removed, &[group(&[true, true])]), NODES), [State::Well]);
     }

@@ -1,4 +1,4 @@
-//! Whether the node runs, and what it says of itself.
+//! Checks whether the node is running, and reads its status.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -13,13 +13,13 @@ use crate::status::{self, Status};
 
 const ABOUT: &str = "node";
 
-/// The node of a configuration.
+/// The runtime state of the configured node.
 pub(super) struct Running {
-    /// Whether a process has its directory, or answers for it.
+    /// Whether a process holds the node's directory lock or answers as the node.
     pub(super) is_up: bool,
-    /// Its process, as far as the system tells.
+    /// The node's pid, if known.
     pub(super) process: Option<u32>,
-    /// What its debug endpoints say.
+    /// The status from the debug endpoints.
     status: Result<Status, String>,
 }
 
@@ -69,7 +69,8 @@ fn holder(dir: &Path) -> Option<u32> {
     of_locks(&fs::read_to_string("/proc/locks").ok()?, lock)
 }
 
-/// Such a line is `1: FLOCK  ADVISORY  WRITE 4711 fe:01:131 0 EOF`, with the process and, behind its disk, the file.
+/// Finds the pid that locks inode `file`. In the line `1: FLOCK  ADVISORY  WRITE 4711 fe:01:131 0
+/// EOF`, the pid is 4711 and the inode is 131.
 fn of_locks(locks: &str, file: u64) -> Option<u32> {
     locks.lines().find_map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();

@@ -36,7 +36,7 @@ pub(super) fn examine(file: &Path, config: &NodeConfig, is_up: bool) -> Vec<Find
     findings
 }
 
-/// What is said of a file that is no configuration.
+/// Returns the finding for an unreadable or invalid configuration.
 pub(super) fn unreadable(error: &ConfigError) -> Finding {
     let advice = match error {
         ConfigError::Unreadable(_, error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -48,7 +48,8 @@ pub(super) fn unreadable(error: &ConfigError) -> Finding {
     Finding::wrong(CONFIGURATION, error.to_string().trim_end(), advice)
 }
 
-/// `is_forgotten`: the cluster is formed, and nothing outside of the data directory says so.
+/// `is_forgotten` means that the cluster is formed, but no marker outside the data directory
+/// records it.
 fn judge(config: &NodeConfig, is_forgotten: bool) -> Vec<Finding> {
     let look = |text: String, advice: &str| Finding::look(CONFIGURATION, text, advice);
     let mut findings = vec![];
@@ -85,7 +86,7 @@ fn judge(config: &NodeConfig, is_forgotten: bool) -> Vec<Finding> {
 struct Port {
     key: &'static str,
     address: SocketAddr,
-    /// Why nobody else can listen there now.
+    /// The error from binding the address, if any.
     taken: Option<io::ErrorKind>,
 }
 
@@ -146,7 +147,7 @@ fn judge_exposure(
         )];
     }
     let judge = |opening: String| {
-        // The rest of such a text says what to do.
+        // The text after the colon is the advice.
         let (text, advice) =
             opening.split_once(": ").unwrap_or((opening.as_str(), "see the page on users"));
         match (is_refused, protected_mode) {

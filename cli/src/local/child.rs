@@ -1,4 +1,5 @@
-//! One node's process: what it says, how it ends, and that it does end.
+//! Supervises one node's process: forwards its output, reports its exit, and makes sure that it
+//! stops.
 
 use std::io;
 use std::os::unix::process::ExitStatusExt;
@@ -16,36 +17,36 @@ use super::screen::Ended;
 
 /// How long a node may take to stop.
 const STOP: Duration = Duration::from_secs(3);
-/// How long its last words may take to arrive once it has ended.
+/// How long to wait for remaining output after the process exits.
 const LAST_WORDS: Duration = Duration::from_millis(500);
 
-/// What happens to a node.
+/// An event from a node's process.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// It runs.
+    /// The node has started.
     Ready {
-        /// Which.
+        /// The node's number.
         node: u16,
-        /// Whether its directory was empty, so that the others have to take it in first.
+        /// Whether the directory was empty, so that the group must admit the node first.
         is_blank: bool,
     },
-    /// The others have taken it in.
+    /// The group has admitted the node.
     Member {
-        /// Which.
+        /// The node's number.
         node: u16,
     },
-    /// It has logged a line.
+    /// The node logged a line.
     Log {
-        /// Which.
+        /// The node's number.
         node: u16,
-        /// What.
+        /// The log line.
         line: String,
     },
-    /// Its process has ended.
+    /// The process has exited.
     Ended(Ended),
 }
 
-/// A node's process, as long as this is held: when it goes, the process stops.
+/// A handle to a node's process. Dropping it stops the process.
 pub(crate) struct Process {
     pub(crate) pid: u32,
     _stop: oneshot::Sender<()>,
@@ -54,7 +55,7 @@ pub(crate) struct Process {
 /// Starts a node. Events go to `events`, [`Event::Ended`] last.
 ///
 /// # Errors
-/// No process could be made.
+/// The process could not be spawned.
 pub(crate) fn start(
     node: u16,
     program: &Path,
@@ -63,7 +64,7 @@ pub(crate) fn start(
 ) -> io::Result<Process> {
     let mut command = Command::new(program);
     if std::env::var_os("RUST_LOG").is_none() {
-        // That a node is gone, or not there yet, is said here once; the others need not repeat it.
+        // This process reports missing nodes, so suppress the peers' link warnings.
         command.env("RUST_LOG", "warn,quorate_cluster::link=error");
     }
     let mut child = command
@@ -72,7 +73,7 @@ pub(crate) fn start(
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        // Ctrl-C is for us: we pass it on.
+        // Only the parent receives Ctrl-C. It then stops the children.
         .process_group(0)
         .kill_on_drop(true)
         .spawn()?;
@@ -92,7 +93,7 @@ pub(crate) fn start(
     Ok(Process { pid, _stop: stop })
 }
 
-/// What a line on standard output means.
+/// Parses a line of the node's standard output.
 fn heard(node: u16, line: &str) -> Option<Event> {
     let Ok(event) = serde_json::from_str::<Json>(line) else {
         return Some(Event::Log { node, line: line.into() });
@@ -111,7 +112,7 @@ fn heard(node: u16, line: &str) -> Option<Event> {
     }
 }
 
-/// Passes lines on, and answers the last one that was logged.
+/// Forwards lines as events. Returns the last log line.
 async fn listen(
     stream: impl AsyncRead + Unpin,
     meaning: impl Fn(&str) -> Option<Event>,
@@ -136,7 +137,7 @@ async fn listen(
     }
 }
 
-/// Until the process has ended, by itself or because it was told to.
+/// Waits until the process exits, by itself or on request.
 async fn tend(
     node: u16,
     pid: u32,
@@ -145,7 +146,7 @@ async fn tend(
     stopped: oneshot::Receiver<()>,
     events: mpsc::Sender<Event>,
 ) {
-    // The process stops when this goes.
+    // Dropping stdin stops the process.
     let stdin = child.stdin.take();
     tokio::select! {
         _ = child.wait() => {}
@@ -170,7 +171,7 @@ async fn tend(
     }
     let code = status.and_then(|status| status.code());
     let signal = status.and_then(|status| status.signal());
-    // Nobody listens only when everything ends anyway.
+    // The receiver is gone only during shutdown.
     let _ = events.send(Event::Ended(Ended { node, pid, code, signal, reason })).await;
 }
 

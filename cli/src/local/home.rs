@@ -1,15 +1,14 @@
 //! The directory of a local cluster, and the configurations in it.
 //!
 //! ```text
-//!   DIR/local.json      which cluster this is, and which nodes have had a directory
+//!   DIR/local.json      the cluster's identity, and which nodes have had a directory
 //!   DIR/lock            held while `quorate local` runs
-//!   DIR/n1/node.toml    written anew at each start: addresses may change, the identity does not
-//!   DIR/n1/data         what node 1 must not forget
+//!   DIR/n1/node.toml    rewritten at each start: addresses may change, the identity does not
+//!   DIR/n1/data         the durable state of node 1
 //! ```
-//! A node may found the cluster once. From the moment when its directory exists an empty one in that
-//! place is a lost disk: a node that forgot what it has promised, and still counted as a founder, could
-//! form a majority that knows nothing of what was acknowledged. So each node's `bootstrap` ends by
-//! itself, whatever becomes of the others.
+//! A node may bootstrap only once. After its directory has existed, an empty directory means a lost
+//! disk. A founder that forgot its promises could form a majority that lacks acknowledged writes.
+//! So `bootstrap` is turned off for each node independently of the others.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
@@ -34,10 +33,11 @@ use crate::clock;
 
 const IDENTITY: &str = "local.json";
 const LOCK: &str = "lock";
-/// How long a node of a former `quorate local` may take to end: it is ended after three seconds.
+/// How long to wait for the nodes of a previous `quorate local`. They are forced to exit after
+/// three seconds.
 const LAST_ONES: Duration = Duration::from_secs(4);
 
-/// What `DIR/local.json` holds.
+/// The content of `DIR/local.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Identity {
@@ -45,75 +45,76 @@ struct Identity {
     cluster_id: String,
     /// How many nodes there are.
     nodes: u16,
-    /// What agrees on the log.
+    /// The consensus engine.
     engine: Engine,
-    /// Whether every node has had its directory once. From then on an empty one is a lost disk.
+    /// Whether every node has created its directory. After that, an empty directory means a lost
+    /// disk.
     formed: bool,
-    /// Until then: the nodes of which that is so already.
+    /// The nodes that have created their directory, until `formed` is set.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     founders: BTreeSet<u16>,
-    /// How the store is divided, if it is.
+    /// The shard layout, if the store is sharded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     divided: Option<Divided>,
 }
 
-/// How a local cluster's store is divided.
+/// The shard layout of a local cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Divided {
-    /// Groups of replicas.
+    /// The number of replica groups.
     pub(crate) groups: u16,
-    /// Shards.
+    /// The number of shards.
     pub(crate) shards: u16,
 }
 
-/// Shards of a divided store, if nothing is said: each is small enough to change hands in a blink.
+/// The default number of shards. It keeps each shard small enough to migrate quickly.
 const SHARDS: u16 = 1024;
-/// Replicas of a group, if there are as many nodes.
+/// The number of replicas per group, if there are enough nodes.
 const REPLICAS: u16 = 3;
 
-/// What was asked for.
+/// The cluster options from the command line.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HomeOptions {
-    /// Where; a fresh temporary directory otherwise.
+    /// The directory. Defaults to a new temporary directory.
     pub(crate) dir: Option<PathBuf>,
-    /// How many nodes; those that are there already, otherwise 3.
+    /// The number of nodes. Defaults to the existing cluster's, or 3.
     pub(crate) nodes: Option<u16>,
-    /// What agrees on the log; what is there already, otherwise Paxos.
+    /// The consensus engine. Defaults to the existing cluster's, or Paxos.
     pub(crate) engine: Option<Engine>,
-    /// How many groups, and shards; as it is there already, otherwise the store is not divided.
+    /// The numbers of groups and shards. They default to the existing cluster's, or no sharding.
     pub(crate) groups: Option<u16>,
     pub(crate) shards: Option<u16>,
 }
 
-/// A local cluster's directory, held by this process.
+/// A local cluster's directory, locked by this process.
 pub(crate) struct Home {
     path: PathBuf,
     identity: Identity,
     is_new: bool,
-    /// Nodes that run already, and were not started by this process.
+    /// Running nodes that this process did not start.
     held: BTreeSet<u16>,
     /// Removes a temporary directory when it is dropped.
     temporary: Option<TempDir>,
     _lock: File,
 }
 
-/// What all nodes of a cluster have in common, besides their identity.
+/// Settings shared by all nodes, apart from the cluster's identity.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Common {
     pub(crate) faults: bool,
     pub(crate) log_bytes_max: Option<u64>,
     pub(crate) redirect: Redirect,
     pub(crate) group_threads: usize,
-    /// Whether the nodes encrypt, with what lies in [`Home::certs`].
+    /// Whether the nodes use TLS, with the files in [`Home::certs`].
     pub(crate) tls: bool,
 }
 
 impl Home {
-    /// Opens the directory, or makes it, and holds it until it is dropped.
+    /// Opens or creates the directory, and locks it until the value is dropped.
     ///
     /// # Errors
-    /// Why not, and what to do; everything is as it was.
+    /// The directory is unusable and is left unchanged. The message explains the fix.
     pub(crate) fn open(options: HomeOptions) -> Result<Home, String> {
         let (path, temporary) = match options.dir.clone() {
             Some(dir) => {
@@ -152,37 +153,37 @@ impl Home {
         Ok(home)
     }
 
-    /// Where.
+    /// Returns the directory's path.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// How many nodes.
+    /// Returns the number of nodes.
     pub(crate) fn nodes(&self) -> u16 {
         self.identity.nodes
     }
 
-    /// What agrees on the log.
+    /// Returns the consensus engine.
     pub(crate) fn engine(&self) -> Engine {
         self.identity.engine
     }
 
-    /// How the store is divided, if it is.
+    /// Returns the shard layout, if the store is sharded.
     pub(crate) fn divided(&self) -> Option<Divided> {
         self.identity.divided
     }
 
-    /// Whether it was made by this `open`.
+    /// Whether `open` created the cluster.
     pub(crate) fn is_new(&self) -> bool {
         self.is_new
     }
 
-    /// Whether it goes when it is closed.
+    /// Whether the directory is removed on drop.
     pub(crate) fn is_temporary(&self) -> bool {
         self.temporary.is_some()
     }
 
-    /// Makes a temporary directory stay.
+    /// Prevents the removal of a temporary directory.
     pub(crate) fn keep(&mut self) {
         if let Some(dir) = self.temporary.take() {
             let _ = dir.keep();
@@ -199,17 +200,17 @@ impl Home {
         self.node_dir(node).join("node.toml")
     }
 
-    /// Where the certificates are, if the nodes encrypt.
+    /// Returns the directory of the TLS certificates.
     pub(crate) fn certs(&self) -> PathBuf {
         self.path.join("certs")
     }
 
-    /// Whether a node runs already that was not started by this process: somebody has started it by hand.
+    /// Whether the node was started manually and is already running.
     pub(crate) fn is_held(&self, node: u16) -> bool {
         self.held.contains(&node)
     }
 
-    /// Whether no node has had a directory yet: the cluster cannot have any members but these.
+    /// Whether no node has had a directory yet. If so, the cluster has no other members.
     pub(crate) fn is_unformed(&self) -> bool {
         !self.identity.formed && self.identity.founders.is_empty()
     }
@@ -232,8 +233,8 @@ impl Home {
         (1..=self.nodes()).filter(runs).collect()
     }
 
-    /// Finds out which nodes run already. Those of a `quorate local` that was killed are about to end:
-    /// they are waited for.
+    /// Detects nodes that are already running. It first waits for the nodes of a killed `quorate
+    /// local` to exit.
     pub(crate) fn wait_for_nodes(&mut self) {
         let begun = clock::now();
         let held = loop {
@@ -246,7 +247,7 @@ impl Home {
         self.held = held;
     }
 
-    /// What is known of the nodes' addresses.
+    /// Returns the nodes' previous addresses.
     pub(crate) fn former(&self) -> Vec<Former> {
         let members =
             |node| peer_directory::read(&RealDisk, &self.data(node).join("members")).ok().flatten();
@@ -268,10 +269,10 @@ impl Home {
         (1..=self.nodes()).map(former).collect()
     }
 
-    /// Writes the configuration of every node that does not run yet, with these addresses.
+    /// Writes a configuration with these addresses for every node that is not running.
     ///
     /// # Errors
-    /// Which cannot be written, and why.
+    /// A file cannot be written.
     pub(crate) fn configure(&self, ports: &[Ports], common: Common) -> Result<(), String> {
         let nodes: Vec<Peer> = ports
             .iter()
@@ -284,7 +285,7 @@ impl Home {
             })
             .collect();
         for (ports, node) in ports.iter().zip(1..).filter(|(_, node)| !self.is_held(*node)) {
-            // By way of JSON, so that what is not said here has the defaults of the file.
+            // Deserialize from JSON, so that omitted keys get the same defaults as in a file.
             let mut config = json!({
                 "cluster_id": self.identity.cluster_id,
                 "node": node,
@@ -322,7 +323,7 @@ impl Home {
         Ok(())
     }
 
-    /// Groups and the shardmaster by turns on the nodes, so that each node has as many replicas.
+    /// Places the groups and the shardmaster round-robin, to balance replicas across nodes.
     fn sharding(&self) -> Option<Sharding> {
         let Divided { groups, shards } = self.identity.divided?;
         let nodes = self.identity.nodes;
@@ -335,13 +336,13 @@ impl Home {
         Some(Sharding { shards, shardmaster: place(0), groups })
     }
 
-    /// Whether a node has had its directory.
+    /// Whether the node has ever had a data directory.
     fn is_founded(&self, node: u16) -> bool {
         self.identity.formed || self.identity.founders.contains(&node)
     }
 
-    /// Looks which nodes have their directories by now: for each of them an empty one is a lost disk
-    /// from here on, which is durable when this returns.
+    /// Durably records which nodes have created their directories. For those nodes, an empty
+    /// directory now means a lost disk.
     ///
     /// # Errors
     /// The directory cannot be written.
@@ -352,7 +353,7 @@ impl Home {
         let nodes = 1..=self.nodes();
         let mut founders: BTreeSet<u16> =
             nodes.clone().filter(|node| self.has_begun(*node)).collect();
-        // A node that another one has heard once had a directory, even if that is gone.
+        // A node that a peer has pinned once had a directory, even if it is gone now.
         let heard = |node| read_pins(&RealDisk, &self.data(node).join("peers")).unwrap_or_default();
         let heard = nodes.clone().flat_map(heard).filter_map(|pin| u16::try_from(pin.node.0).ok());
         founders.extend(heard.filter(|node| nodes.contains(node)));
@@ -380,7 +381,7 @@ impl Home {
         let data = self.data(node);
         let is_there = match OfData::read(&RealDisk, &data) {
             Ok(identity) => identity.is_some(),
-            // A file lies in its place.
+            // The path may be a file instead of a directory.
             Err(FileError::Disk(error)) => error.kind() != Some(io::ErrorKind::NotADirectory),
             Err(_) => true,
         };
@@ -395,7 +396,7 @@ impl Home {
     }
 }
 
-/// Whether the directory is empty or a local cluster's.
+/// Checks that the directory is empty or belongs to a local cluster.
 fn must_be_ours(path: &Path) -> Result<(), String> {
     if path.join(IDENTITY).exists() {
         return Ok(());
@@ -415,7 +416,7 @@ fn refused(path: &Path, error: &io::Error) -> String {
     format!("{} cannot be used: {error}; choose another --dir", path.display())
 }
 
-/// What the directory says it is, if it says anything.
+/// Reads the identity file, if it exists.
 fn read(path: &Path) -> Result<Option<Identity>, String> {
     let file = path.join(IDENTITY);
     match fs::read(&file) {
@@ -439,7 +440,7 @@ fn lock(path: &Path) -> Result<File, String> {
     }
 }
 
-/// Whether what is there is what was asked for.
+/// Checks that the existing cluster matches the options.
 fn fits(path: &Path, found: Identity, options: &HomeOptions) -> Result<Identity, String> {
     let path = path.display();
     if let Some(nodes) = options.nodes.filter(|&nodes| nodes != found.nodes) {
@@ -473,7 +474,7 @@ fn fits(path: &Path, found: Identity, options: &HomeOptions) -> Result<Identity,
     Ok(found)
 }
 
-/// How the store is to be divided, if anything is said of it.
+/// Returns the shard layout that the options request, if any.
 fn divided(options: &HomeOptions) -> Option<Divided> {
     let HomeOptions { groups, shards, .. } = *options;
     (groups.is_some() || shards.is_some())
@@ -486,7 +487,7 @@ fn cluster_id() -> Result<String, String> {
     Ok(format!("local-{number:016x}"))
 }
 
-/// Writes a file whole or not at all, durably.
+/// Writes a file atomically and durably.
 fn write(path: &Path, bytes: &[u8]) -> Result<(), String> {
     let parent = path.parent().unwrap_or(Path::new("."));
     let written = || -> io::Result<()> {
@@ -524,7 +525,7 @@ mod tests {
         tls: false,
     };
 
-    /// A node makes its directory.
+    /// Creates the data directory, as a starting node would.
     fn begin(home: &Home, node: u16) {
         let config = home.config(node).unwrap();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
@@ -552,7 +553,7 @@ mod tests {
         begin(&home, 2);
         home.mark_founders().unwrap();
         assert_eq!((initial(&home), home.is_unformed()), (vec![true, false, true], false));
-        // Not even when all that it had is gone.
+        // A node does not bootstrap again, even if all its files are gone.
         begin(&home, 1);
         drop(home);
         let mut home = Home::open(options(dir.path())).unwrap();

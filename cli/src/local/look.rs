@@ -1,7 +1,7 @@
-//! Whether the cluster serves, as its nodes say when they are asked.
+//! Probes the nodes to find out whether the cluster is available.
 //!
-//! The running processes do not tell: a node may have been started by hand, or be a member no more, and others may have
-//! joined that this process knows nothing of.
+//! The child processes do not show this. A node may have been started manually or removed, and
+//! unknown nodes may have joined.
 
 use std::time::Duration;
 
@@ -9,42 +9,42 @@ use quorate_gateway::resp::Value;
 
 use crate::resp::Client;
 
-/// How long a node may take to answer: longer than it takes to elect a leader.
+/// The reply timeout. It is longer than a leader election.
 const LIMIT: Duration = Duration::from_secs(2);
-/// How long it may take to store a value, once all of them answer.
+/// The timeout of the test write, once all nodes answer.
 const WRITE: Duration = Duration::from_secs(10);
-/// A key that nobody else uses, and that is gone afterwards.
+/// The key of the test write. Nothing else uses it, and the probe deletes it.
 const KEY: &[u8] = b"quorate:local:ready";
 
-/// What a node says.
+/// The result of probing a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// Nothing: nobody is there.
+    /// The node does not respond.
     Silent,
-    /// It runs, and cannot answer a read: no majority stands behind it.
+    /// The node is running but cannot serve a read, since it has no majority.
     Alone,
-    /// A read, for which a majority of every group has been asked.
+    /// The node served a read that needs a majority of every group.
     Serves,
 }
 
-/// What all of them say.
+/// The result of probing all nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterView {
-    /// Each of the nodes that were asked.
+    /// One result per probed node.
     pub(crate) answers: Vec<Answer>,
-    /// Members beside them that the others cannot reach.
+    /// Other members that the probed nodes cannot reach.
     pub(crate) missing: Vec<String>,
 }
 
 impl ClusterView {
-    /// Whether any node serves: then a majority does.
+    /// Whether any node serves reads, which implies a majority.
     pub(crate) fn serves(&self) -> bool {
         self.answers.contains(&Answer::Serves)
     }
 }
 
-/// Asks all nodes at once. With `writes` a cluster serves only if a value that one node stores can be
-/// read from another.
+/// Probes all nodes concurrently. With `writes`, a value written to one node must also be readable
+/// from another.
 pub(crate) fn look(nodes: &[String], writes: bool) -> ClusterView {
     let mut answers: Vec<Answer> = std::thread::scope(|scope| {
         let asked: Vec<_> = nodes.iter().map(|node| scope.spawn(|| ask(node))).collect();
@@ -71,7 +71,7 @@ fn ask(node: &str) -> Answer {
     let Ok(mut client) = Client::connect(node, LIMIT) else { return Answer::Silent };
     match client.ask(&[b"PING"]) {
         Ok(Value::Simple(_)) => {}
-        // It has a password, which a majority has told it.
+        // The node learned the password from a majority.
         Ok(Value::Error(text)) if text.starts_with(b"NOAUTH") => return Answer::Serves,
         _ => return Answer::Silent,
     }
@@ -81,7 +81,7 @@ fn ask(node: &str) -> Answer {
     }
 }
 
-/// The members that a node knows beside the first so many, and cannot reach.
+/// Returns the members numbered above `nodes` that `node` cannot reach.
 fn missing_beside(node: &str, nodes: usize) -> Vec<String> {
     let answer =
         Client::connect(node, LIMIT).and_then(|mut node| node.ask(&[b"CLUSTER", b"NODES"]));
@@ -91,7 +91,7 @@ fn missing_beside(node: &str, nodes: usize) -> Vec<String> {
     }
 }
 
-/// The same, out of the words of CLUSTER NODES, which any node answers by itself.
+/// Finds those members in the output of CLUSTER NODES, which needs no majority.
 fn missing_in(text: &str, nodes: usize) -> Vec<String> {
     let missing = text.lines().filter_map(|line| {
         let mut words = line.split(' ');

@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
-/// Where node 1 would be, less one, when nothing else is asked for.
+/// The default base port. Node `i` serves clients on `BASE + i`.
 pub(crate) const BASE: u16 = 7000;
-/// Debug ports lie this far above those of clients.
+/// The offset from a client port to its debug port.
 const DEBUG: u16 = 100;
-/// Peer ports lie this far above those of clients.
+/// The offset from a client port to its peer port.
 const PEER: u16 = 200;
-/// How far apart the bases lie that are tried one after the other.
+/// The distance between candidate base ports.
 const STEP: u16 = 300;
-/// Where any free port is looked for: below those that systems give to outgoing connections, so
-/// that a node that was stopped finds its port again.
+/// The range to search for arbitrary free ports. It is below the ephemeral range, so that a
+/// restarted node finds its port still free.
 const ANY: std::ops::Range<u16> = 20_000..32_000;
 
-/// Where one node listens: on loopback, unless its own configuration has said something else.
+/// A node's listen addresses. They are on loopback unless the node's configuration says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ports {
     /// For clients.
@@ -27,27 +27,27 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// These ports of loopback.
+    /// Creates loopback addresses with these ports.
     pub(crate) fn local(resp: u16, debug: u16, peer: u16) -> Ports {
         let [resp, debug, peer] = [resp, debug, peer].map(on_loopback);
         Ports { resp, debug, peer }
     }
 
-    /// Whether each is free at this moment.
+    /// Whether all three ports are currently free.
     pub(crate) fn are_free(self) -> bool {
         [self.resp, self.debug, self.peer].into_iter().all(is_free)
     }
 }
 
-/// What is known of a node before it starts.
+/// A node's addresses and state before startup.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Former {
-    /// Where its own configuration has it listen.
+    /// The listen addresses in the node's configuration.
     pub(crate) ports: Option<Ports>,
-    /// Where the other nodes look for it, if an operator has told them: that stands in the log, and
-    /// counts more than what any configuration says.
+    /// The peer address that an operator announced, if any. It is stored in the log and overrides
+    /// all configuration files.
     pub(crate) told: Option<SocketAddr>,
-    /// It runs already, and was not started by this process.
+    /// The node is already running, and this process did not start it.
     pub(crate) is_held: bool,
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn on_loopback(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-/// Where something on this machine is reached that listens there.
+/// Returns the local address at which to connect to `listen`.
 pub(crate) fn reached(listen: SocketAddr) -> SocketAddr {
     match listen.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => on_loopback(listen.port()),
@@ -65,16 +65,16 @@ pub(crate) fn reached(listen: SocketAddr) -> SocketAddr {
     }
 }
 
-/// Whether a server could listen there now.
+/// Whether the address can be bound now.
 pub(crate) fn is_free(address: SocketAddr) -> bool {
     TcpListener::bind(address).is_ok()
 }
 
-/// Chooses where nodes listen: where they did, as far as that can be used and `base` does not say something
-/// else. Also answers what a person should know of the choice.
+/// Chooses listen addresses. Nodes keep their previous ports if those are free and `base` does not
+/// override them. Also returns notices for the user.
 ///
 /// # Errors
-/// Ports that were asked for are in use; the text says which would do.
+/// Requested ports are in use. The message suggests free ones.
 pub(crate) fn settle(
     base: Option<u16>,
     former: &[Former],
@@ -111,7 +111,7 @@ pub(crate) fn settle(
     Ok((ports, notes))
 }
 
-/// Each node where it was; what is in use by somebody else gives way.
+/// Keeps each node's previous ports, and replaces those that are in use.
 fn keep(
     former: &[Former],
     is_free: &dyn Fn(SocketAddr) -> bool,
@@ -142,11 +142,11 @@ fn keep(
     Some((all, notes))
 }
 
-/// Chooses ports for `nodes` nodes: those after `base`, or after [`BASE`] when that is not given,
-/// or any when it is 0. Also answers what a person should know of the choice.
+/// Chooses ports for `nodes` nodes, starting after `base`, which defaults to [`BASE`]. A base of 0
+/// picks any free ports. Also returns a notice for the user.
 ///
 /// # Errors
-/// Ports that were asked for are in use; the text says which would do.
+/// Requested ports are in use. The message suggests free ones.
 fn choose(
     base: Option<u16>,
     nodes: u16,
@@ -184,7 +184,7 @@ fn choose(
     Ok((ports, Some(note)))
 }
 
-/// Different for each process, so that two that start together seldom choose the same.
+/// Derives the first candidate port from the pid, so that concurrent processes rarely collide.
 fn start() -> u16 {
     let width = u32::from(ANY.end - ANY.start);
     ANY.start + (std::process::id().wrapping_mul(97) % width) as u16
@@ -194,7 +194,7 @@ fn none_left() -> String {
     "no free ports are left on loopback; stop what uses them, or name some with --port".into()
 }
 
-/// Ports that are free, and were not given away here.
+/// Allocates free ports, each at most once.
 struct Free<'a> {
     is_free: &'a dyn Fn(u16) -> bool,
     used: BTreeSet<u16>,
@@ -202,7 +202,7 @@ struct Free<'a> {
 }
 
 impl Free<'_> {
-    /// The ports of each node after `base`: those that were hoped for when they are free.
+    /// Allocates each node's ports after `base`, at the usual offsets if those are free.
     fn after(&mut self, base: u16, nodes: u16) -> Option<Vec<Ports>> {
         self.used.extend((1..=nodes).map(|i| base + i));
         let ports = (1..=nodes).map(|i| {
@@ -298,16 +298,16 @@ mod tests {
         let (ports, notes) = settle(None, &former, &free(&[])).unwrap();
         assert_eq!(ports[..2], [was(7001).unwrap(), was(7002).unwrap()]);
         assert_eq!((ports[2], notes.len()), (Ports::local(7003, 7103, 9000), 0));
-        // One port gives way, and the others stay.
+        // Only the occupied port changes.
         let (ports, notes) = settle(None, &former, &free(&[7002])).unwrap();
         assert_eq!((ports[0], ports[1].peer), (was(7001).unwrap(), on_loopback(7202)));
         assert!(notes[0].contains("127.0.0.1:7002 is in use"), "{notes:?}");
-        // Somebody else's cluster is there: away from it.
+        // Another cluster occupies the ports, so the base moves.
         let (ports, _) = settle(None, &former, &free(&[7001, 7002, 7003])).unwrap();
         assert_eq!((resp(&ports), ports[2].peer), (vec![7301, 7302, 7303], on_loopback(9000)));
         let (_, notes) = settle(None, &former, &free(&[9000])).unwrap();
         assert!(notes[0].contains("members replace 3 127.0.0.1:7203"), "{notes:?}");
-        // What runs is left alone, and what is asked for is done.
+        // A running node keeps its ports. The others use the requested base.
         former[0].is_held = true;
         let (ports, _) = settle(Some(8000), &former, &free(&[7001, 7101, 7201])).unwrap();
         assert_eq!(resp(&ports), [7001, 8002, 8003]);

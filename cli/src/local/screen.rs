@@ -1,4 +1,4 @@
-//! What `quorate local` says: lines for a person, or one JSON object per event.
+//! The output of `quorate local`: text, or one JSON object per event.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,25 +10,25 @@ use super::ports::{Ports, reached};
 use crate::exit::Kind;
 use crate::output::{say, table};
 
-/// Colours of the nodes' prefixes, one after the other.
+/// The colours of the node prefixes, used in rotation.
 const COLOURS: [u8; 6] = [36, 33, 35, 32, 34, 31];
 
-/// Where it is said.
+/// Prints the cluster's events.
 #[derive(Clone, Debug)]
 pub(crate) struct Screen {
     pub(crate) json: bool,
     pub(crate) colours: bool,
-    /// How this program was called, for commands to copy.
+    /// The program name to use in example commands.
     pub(crate) program: String,
 }
 
-/// A node as it is shown.
+/// A row of the node table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NodeRow {
     pub(crate) node: u16,
-    /// `None`: its process has ended, or is not ours.
+    /// `None` if the process has exited or is not a child.
     pub(crate) pid: Option<u32>,
-    /// It runs, and was not started here.
+    /// The node is running, but this process did not start it.
     pub(crate) is_held: bool,
     pub(crate) ports: Ports,
     pub(crate) dir: PathBuf,
@@ -42,12 +42,12 @@ pub(crate) struct Ended {
     pub(crate) pid: u32,
     pub(crate) code: Option<i32>,
     pub(crate) signal: Option<i32>,
-    /// The last that it said on standard error.
+    /// The last line on the node's standard error.
     pub(crate) reason: String,
 }
 
 impl Screen {
-    /// A cluster is about to run.
+    /// Reports that the cluster is starting.
     pub(crate) fn starting(&self, home: &Home) {
         let (dir, nodes, engine) = (home.path(), home.nodes(), home.engine());
         let divided = home.divided();
@@ -70,18 +70,18 @@ impl Screen {
         });
     }
 
-    /// Something a person should know.
+    /// Prints a notice.
     pub(crate) fn note(&self, text: &str) {
         self.tell(json!({ "event": "note", "text": text }), || text.to_string());
     }
 
-    /// A line that a node has logged.
+    /// Prints a node's log line.
     pub(crate) fn log(&self, node: u16, line: &str) {
         let event = json!({ "event": "log", "node": node, "line": line });
         self.tell(event, || format!("{} {line}", self.prefix(node)));
     }
 
-    /// A node's process has ended although nobody told it to.
+    /// Reports that a node exited unexpectedly.
     pub(crate) fn exited(&self, ended: &Ended, config: &Path) {
         let Ended { node, pid, code, signal, reason } = ended;
         let event = json!({
@@ -102,7 +102,8 @@ impl Screen {
         });
     }
 
-    /// Reports that the cluster serves. `absent` names the silent nodes, and what to do.
+    /// Reports that the cluster is available. `absent` describes the unresponsive nodes, with
+    /// advice.
     pub(crate) fn ready(&self, nodes: &[NodeRow], took: Duration, absent: &[String]) {
         let took_ms = took.as_millis() as u64;
         let list: Vec<Json> = nodes.iter().map(NodeRow::to_json).collect();
@@ -119,12 +120,12 @@ impl Screen {
         });
     }
 
-    /// All nodes are being stopped.
+    /// Reports that the nodes are stopping.
     pub(crate) fn stopping(&self) {
         self.tell(json!({ "event": "stopping" }), || "stopping".to_string());
     }
 
-    /// No node is left; `removed` is the directory that went with them.
+    /// Reports that all nodes have stopped. `removed` is the deleted directory, if any.
     pub(crate) fn stopped(&self, removed: Option<&Path>) {
         let event = json!({ "event": "stopped", "removed": removed });
         self.tell(event, || match removed {
@@ -133,7 +134,7 @@ impl Screen {
         });
     }
 
-    /// Commands to copy.
+    /// Returns example commands to try next.
     fn next(&self, nodes: &[NodeRow]) -> String {
         let program = &self.program;
         let mut alive = nodes.iter().filter(|node| node.pid.is_some() || node.is_held);
@@ -175,7 +176,7 @@ impl Screen {
 
     fn tell(&self, event: Json, text: impl FnOnce() -> String) {
         let line = if self.json { event.to_string() } else { text() };
-        // The nodes go on even if the output is closed.
+        // The nodes keep running even if the output is closed.
         let _ = say(&line);
     }
 }

@@ -1,8 +1,8 @@
-//! A log file that never holds up the node, whatever its disk does.
+//! A log file that never blocks the node, even if its disk hangs.
 //!
 //! ```text
 //!   tracing -- lines --> a bounded queue --> a thread -- writes --> the file
-//!                                                    `- what it does not take --> standard error
+//!                                                    `- failed writes --> standard error
 //! ```
 
 use std::fs::File;
@@ -14,17 +14,17 @@ use std::time::Duration;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Lines that wait for the disk.
+/// The maximum number of queued lines.
 const LINES_MAX: usize = 4096;
 
-/// How long an error waits until it is written: the node may be about to end.
+/// How long to wait for an error line to be written, since the node may be about to exit.
 const LAST_WORDS: Duration = Duration::from_millis(200);
 
-/// What the thread is told.
+/// A request to the writer thread.
 enum Order {
     Line(Vec<u8>),
     Reopen,
-    /// Answer when all before is written.
+    /// Reply once all earlier lines are written.
     Answer(SyncSender<()>),
 }
 
@@ -36,7 +36,8 @@ pub(crate) struct LogFile {
 }
 
 impl LogFile {
-    /// Opens a file, or says on standard error why the log goes there instead.
+    /// Opens the log file. On failure, it prints the reason and logging falls back to standard
+    /// error.
     pub(crate) fn start(path: PathBuf) -> Option<LogFile> {
         let (orders, taken) = sync_channel(LINES_MAX);
         let of_thread = path.clone();
@@ -54,13 +55,13 @@ impl LogFile {
         &self.path
     }
 
-    /// Goes on in a new file of the same name, if the former one was renamed.
+    /// Reopens the path, which creates a new file after a rotation.
     pub(crate) fn reopen(&self) {
-        // With so many lines waiting the disk hangs, and the next SIGHUP will do.
+        // A full queue means that the disk hangs. The next SIGHUP tries again.
         let _ = self.orders.try_send(Order::Reopen);
     }
 
-    /// Waits until all is written, but not for long.
+    /// Waits briefly for queued lines to be written.
     fn finish(&self) {
         let (answer, answered) = sync_channel(1);
         if self.orders.try_send(Order::Answer(answer)).is_ok() {
@@ -77,7 +78,7 @@ fn complain(path: &Path, error: &io::Error) {
     );
 }
 
-/// The work of the thread.
+/// Runs the writer thread.
 fn write_lines(path: &Path, orders: Receiver<Order>) {
     let open = || {
         let opened = File::options().create(true).append(true).open(path);
@@ -91,14 +92,14 @@ fn write_lines(path: &Path, orders: Receiver<Order>) {
                     let _ = io::stderr().write_all(&line);
                 }
             }
-            // The former one is better than none.
+            // Keep the old file if reopening fails.
             Order::Reopen => file = open().or(file),
             Order::Answer(answer) => _ = answer.send(()),
         }
     }
 }
 
-/// Takes one line of the log.
+/// A writer for one log line.
 pub(crate) struct Line<'a> {
     file: &'a LogFile,
     is_error: bool,
@@ -154,7 +155,7 @@ mod tests {
         write("three\n");
         assert_eq!(fs::read_to_string(&former).unwrap(), "one\ntwo\n");
         assert_eq!(fs::read_to_string(&path).unwrap(), "three\n");
-        // A directory that has gone costs nobody the log.
+        // Logging continues when the path cannot be reopened.
         fs::remove_file(&path).unwrap();
         fs::create_dir(&path).unwrap();
         file.reopen();

@@ -1,4 +1,4 @@
-//! Compares the data of replicas, by checksums that all take at one index of the log.
+//! Compares replicas by checksums taken at the same log index.
 
 use quorate_gateway::resp::Value;
 
@@ -8,7 +8,7 @@ use super::{Group, LIMIT, Member, ask, name};
 pub(crate) const REMEDY: &str = "keep copies of all data directories, and find out which replica has the right data. \
     Then start each node that has not with an empty directory, one at a time";
 
-/// An index of the log, and the checksum of a member's replica there.
+/// Returns a log index and the member's checksum at that index.
 fn checksum(member: &Member, group: i64, index: Option<i64>) -> Option<(i64, i64)> {
     let mut words = vec!["MEMBERS".to_string(), "CHECKSUM".to_string(), group.to_string()];
     words.extend(index.map(|index| index.to_string()));
@@ -22,7 +22,7 @@ pub(super) fn compare(group: &mut Group) {
     let (number, all) = (group.group, group.members.len());
     let answers = |member: &&mut Member| member.reachable && member.applied.is_some();
     let members: Vec<&mut Member> = group.members.iter_mut().filter(answers).collect();
-    // It takes a majority to ask for a checksum, and two to compare.
+    // A checksum request needs a majority, and a comparison needs two members.
     if members.len() < 2 || 2 * members.len() <= all {
         return;
     }
@@ -40,14 +40,15 @@ pub(super) fn compare(group: &mut Group) {
     });
 }
 
-/// Whether a member holds what most of those hold that were compared; `None`: it was not compared.
+/// Whether a member's checksum matches the majority of those compared; `None` if it was not
+/// compared.
 pub(crate) fn is_same(group: &Group, member: &Member) -> Option<bool> {
     let (own, all) = (member.checksum?, group.members.iter().filter_map(|member| member.checksum));
     let (same, all) = (all.clone().filter(|crc| *crc == own).count(), all.count());
     (all > 1).then_some(2 * same > all)
 }
 
-/// The same as a word.
+/// Returns the result of the comparison as a label.
 pub(super) fn word(group: &Group, member: &Member) -> Option<&'static str> {
     is_same(group, member).map(|is_same| if is_same { "same" } else { "differs" })
 }

@@ -1,4 +1,4 @@
-//! Commands of a service's handles on their way to its replica.
+//! Forwards commands from a service's handles to its replica.
 
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
 
@@ -13,28 +13,28 @@ use tokio::{
 use super::Error;
 use crate::ask::answer;
 
-/// Commands that may be under way at one time; beyond, they are refused. Well below the number of replies that replicas
-/// keep for a client ([`quorate_rsm::REPLIES_MAX`]).
+/// The maximum number of commands in flight. Further commands are refused. It is well below the
+/// number of replies that replicas keep per client ([`quorate_rsm::REPLIES_MAX`]).
 const UNDER_WAY_MAX: usize = 8192;
 
-/// What a handle wants of its node.
+/// A request from a handle to its node.
 pub(super) enum Order<M: StateMachine> {
-    /// To have a command carried out.
+    /// Execute a command.
     Call {
         /// The command.
         command: M::Command,
-        /// Where its outcome goes. Dropped without one if the node ends.
+        /// Receives the outcome. It is dropped if the node stops first.
         reply: oneshot::Sender<Result<M::Reply, Error>>,
     },
-    /// To stop. The sender is dropped when everything is released.
+    /// Stop the node. The sender is dropped once all resources are released.
     Stop(oneshot::Sender<()>),
 }
 
-/// The one client of a replica, as its sessions know it.
+/// Submits all calls to the replica under one client session.
 pub(super) struct Calls<M: StateMachine> {
     pub(super) me: Name,
     pub(super) rsm: Mailbox<ToRsm<M>>,
-    /// Drawn at random, for each start of the node.
+    /// Chosen at random on each start of the node.
     pub(super) client_id: u64,
     pub(super) deadline: Duration,
 }
@@ -91,7 +91,7 @@ fn too_many<R>() -> Result<R, Error> {
     Err(Error::Refused("too many commands are under way at this node; try again".into()))
 }
 
-/// What has become of the one command that was submitted.
+/// Extracts the result of the single submitted command.
 fn outcome<R>(answers: Answers<R>) -> Result<R, Error> {
     let refused = |why: &str| Err(Error::Refused(why.into()));
     let unknown = |why: &str| Err(Error::Unknown(why.into()));

@@ -4,30 +4,32 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use crate::config::{Engine, NodeConfig, Peer, Reads, Redirect, TlsConfig};
 
-/// What a node of a service is told. [`Config::new`] has the usual values.
+/// The configuration of a service node. [`Config::new`] sets the defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Config {
-    /// Which service: any text, the same on all its nodes. A node or a data directory of another one is refused.
+    /// The service's name: any text, identical on all nodes. Nodes and data directories of other
+    /// services are refused.
     pub cluster_id: String,
     /// This node's number, from 1; one of `nodes`.
     pub node: u32,
     /// Every node, this one included, with `host:port` where the others reach it. The same on all nodes.
     pub nodes: Vec<(u32, String)>,
-    /// Directory that holds everything the node must not forget. Of one node only.
+    /// The directory for the node's durable state. Nodes must not share it.
     pub dir: PathBuf,
-    /// Whether an empty `dir` may be made into this node's: true while the service is new. When false, an empty `dir` means
-    /// that the disk was lost, and the node takes part again once the others have sent it all they have.
+    /// Whether to initialize an empty `dir` as a founder. Set it while the service is new. When
+    /// false, an empty `dir` means a lost disk, and the node rejoins once its peers have sent it
+    /// their state.
     pub bootstrap: bool,
     /// Where to listen for the other nodes, if not at this node's own address in `nodes`.
     pub listen_peer: Option<SocketAddr>,
-    /// The protocol that agrees on the order of commands: the same on all nodes, for ever.
+    /// The consensus engine. It must be the same on all nodes and can never change.
     pub engine: Engine,
-    /// How links between nodes are encrypted. Without it they are not.
+    /// TLS settings for links between nodes. Links are unencrypted if unset.
     pub tls: Option<TlsConfig>,
-    /// `Some(false)`: the node listens beyond loopback also without encryption.
+    /// `Some(false)` lets the node listen beyond loopback without TLS.
     pub protected_mode: Option<bool>,
-    /// Bytes of log after which a snapshot is made and the log is cut.
+    /// The log size in bytes that triggers a snapshot and log truncation.
     pub log_bytes_max: u64,
     /// How long a command may take before its outcome counts as unknown.
     pub deadline: Duration,
@@ -64,7 +66,7 @@ impl Config {
             resp: String::new(),
             joined: false,
         };
-        // What concerns Redis clients only is not used.
+        // The settings for Redis clients are unused.
         let no_port = SocketAddr::from(([127, 0, 0, 1], 0));
         let config = NodeConfig {
             cluster_id: self.cluster_id.clone(),
@@ -96,7 +98,8 @@ impl Config {
             sharding: None,
         };
         config.check().map_err(|error| error.to_string())?;
-        // No node of the key/value store takes part, or opens the directory, whatever it is called.
+        // The prefix keeps key/value nodes from joining the service or opening its directory,
+        // whatever their cluster is called.
         Ok(NodeConfig { cluster_id: format!("service {}", self.cluster_id), ..config })
     }
 

@@ -33,10 +33,10 @@ use tokio::sync::{
 pub use crate::config::{Engine, TlsConfig, TlsMode};
 use calls::Order;
 
-/// The longest command, encoded: 16 MiB.
+/// The maximum size of an encoded command: 16 MiB.
 pub const COMMAND_BYTES_MAX: usize = 16 << 20;
 
-/// Why a service has no answer.
+/// Why a service call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
     /// The command had no effect, and will have none. The text says why, and what to do.
@@ -59,10 +59,11 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// A running node of a service. Clones are the same node, which stops when the last of them is dropped.
+/// A handle to a running service node. Clones share the node, which stops when the last clone is
+/// dropped.
 pub struct Service<M: StateMachine> {
     orders: UnboundedSender<Order<M>>,
-    /// Why the node runs no more.
+    /// Why the node stopped.
     ended: Arc<OnceLock<String>>,
 }
 
@@ -73,9 +74,9 @@ impl<M: StateMachine> Clone for Service<M> {
 }
 
 impl<M: StateMachine> Service<M> {
-    /// Starts a node on threads of its own, and waits until its state has been recovered from the disk. The other nodes
-    /// need not run for that, unless this one has lost its disk: then they send it all they have. `empty` makes a machine
-    /// to which nothing has been applied.
+    /// Starts a node on its own threads, and waits until it has recovered its state from disk. The
+    /// other nodes need not be running, unless this node has lost its disk and needs their state.
+    /// `empty` creates a state machine in its initial state.
     ///
     /// # Errors
     /// [`Error::Stopped`], if the node cannot start.
@@ -96,11 +97,11 @@ impl<M: StateMachine> Service<M> {
         }
     }
 
-    /// Has a command applied, once, on every node, and answers what the machine has replied. Commands of one handle are
-    /// applied in the order in which they are submitted, also when several are under way.
+    /// Applies a command once on every node, and returns the state machine's reply. Commands from
+    /// one handle are applied in submission order, even when several are in flight.
     ///
     /// # Errors
-    /// All of [`Error`]. Only after [`Error::Unknown`] the command may have taken effect.
+    /// Any [`Error`]. The command may have taken effect only after [`Error::Unknown`].
     pub async fn submit(&self, command: M::Command) -> Result<M::Reply, Error> {
         check(&command).map_err(Error::Refused)?;
         let (reply, outcome) = oneshot::channel();
@@ -115,11 +116,11 @@ impl<M: StateMachine> Service<M> {
         }
     }
 
-    /// Answers a command that changes nothing ([`StateMachine::is_read`]), from a state that has everything in it that was
-    /// answered anywhere before this call.
+    /// Executes a read-only command ([`StateMachine::is_read`]). The read sees every command that
+    /// completed on any node before this call.
     ///
     /// # Errors
-    /// [`Error::Refused`], also if the command would change something, or [`Error::Stopped`].
+    /// [`Error::Refused`] or [`Error::Stopped`]. A command that is not read-only is refused.
     pub async fn read(&self, query: M::Command) -> Result<M::Reply, Error> {
         match M::is_read(&query) {
             true => self.submit(query).await,
@@ -127,11 +128,12 @@ impl<M: StateMachine> Service<M> {
         }
     }
 
-    /// Stops the node, and waits until its directory and its port are free. What is under way ends as
-    /// [`Error::Unknown`].
+    /// Stops the node, and waits until its directory and port are free. Commands in flight fail
+    /// with [`Error::Unknown`].
     pub async fn stop(&self) {
         let (released, is_released) = oneshot::channel();
-        // If nobody takes it, the node has stopped. Nothing is ever sent: the sender is dropped at the end.
+        // A failed send means that the node has already stopped. The node signals completion by
+        // dropping the sender.
         let _ = self.orders.send(Order::Stop(released));
         let _ = is_released.await;
     }
@@ -142,7 +144,7 @@ impl<M: StateMachine> Service<M> {
     }
 }
 
-/// Whether a command can stand in the log: one that no node can read would stop all of them, for good.
+/// Checks that a command is safe to log. An undecodable command would stop all nodes permanently.
 fn check<C: Serialize + DeserializeOwned>(command: &C) -> Result<(), String> {
     let bytes = rmp_serde::to_vec(command);
     let bytes = bytes.map_err(|error| format!("the command cannot be encoded: {error}"))?;

@@ -32,13 +32,14 @@ use crate::{
     resources::{Resources, open, random},
 };
 
-/// How often it is looked whether the state has been recovered.
+/// The poll interval while waiting for recovery.
 const LOOK: Duration = Duration::from_millis(2);
 
-/// The replica of the service on this node, once there is one: a node that has lost its disk has to be taken in first.
+/// The service's local replica, once started. A node that lost its disk must be readmitted first.
 type Replica<M> = Arc<OnceLock<Group<M>>>;
 
-/// Runs a node until it is told to stop, no handle of it is left, or it cannot go on; then `ended` says why.
+/// Runs a node until it is stopped, all handles are dropped, or it fails. Stores the reason in
+/// `ended`.
 pub(super) fn run<M: StateMachine>(
     config: &Config,
     empty: Empty<M>,
@@ -56,16 +57,16 @@ pub(super) fn run<M: StateMachine>(
             (why, None)
         }
     };
-    // Nobody else sets it.
+    // This is the only writer.
     let _ = ended.set(why);
     // This closes its sockets before the end is reported.
     drop(system);
 }
 
-/// Returns the waiter for the end.
+/// Runs the node. Returns the sender of the stop request, if any.
 ///
 /// # Errors
-/// Why the node could not start, or go on.
+/// The node could not start or continue.
 async fn serve<M: StateMachine>(
     config: &Config,
     empty: Empty<M>,
@@ -78,20 +79,20 @@ async fn serve<M: StateMachine>(
     let gate = Arc::new(OnceLock::<Gate>::new());
     let own = gate.clone();
     let host = Host::start(&resources, move |fatal: Fatal| {
-        // The program goes on, and the node must not say another word.
+        // The host program keeps running, so the failed node must be prevented from sending.
         own.get().into_iter().for_each(Gate::close);
-        // Nobody listens only if the node ends already.
+        // The receiver is gone only during shutdown.
         let _ = failed.send(fatal.to_string());
     })?;
-    // Nobody else sets it.
+    // This is the only writer.
     let _ = gate.set(host.node.gate().clone());
-    // Nobody listens only if the node ends already.
+    // The receiver is gone only during shutdown.
     let gone = Sender::from_fn(move |_, (_, why): (GroupId, String)| _ = gone.send(why));
     let work = async {
         let replica = begin(&resources, &host, empty, &gone)?;
         let me = Name::of_node(resources.me.node, Role::Outside);
         let Some(rsm) = ready(&replica, me, orders).await else { return Ok(None) };
-        // Nobody waits only if the handle is gone already.
+        // The receiver is gone only if the handle was dropped.
         started.take().into_iter().for_each(|started| _ = started.send(()));
         let calls = Calls { me, rsm, client_id: random()?, deadline: config.deadline };
         Ok(calls.serve(orders).await)
