@@ -95,7 +95,7 @@ fn make(args: Args) -> Done {
         ),
     };
     say(&text).map_err(|error| {
-        Failure::new(Kind::Refused, format!("done, but it cannot be said: {error}"))
+        Failure::new(Kind::Refused, format!("done, but the result cannot be printed: {error}"))
     })
 }
 
@@ -177,7 +177,7 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<Open>), Miss> {
         }
     }
     if replicas.is_empty() {
-        let text = format!("{}; --debug or --dir say where to look", silent.join("; "));
+        let text = format!("{}; specify the nodes with --debug or --dir", silent.join("; "));
         return Err(Miss::Passing(Failure::new(Kind::Unreachable, text)));
     }
     // Open the streams concurrently, so that fewer shards move between the captures.
@@ -187,7 +187,7 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<Open>), Miss> {
             .map(|(group, urls)| (*group, scope.spawn(move || open(*group, urls))))
             .collect();
         let joined = asked.into_iter().map(|(group, thread)| {
-            (group, thread.join().unwrap_or_else(|_| Err("it cannot be asked".into())))
+            (group, thread.join().unwrap_or_else(|_| Err("the request failed".into())))
         });
         joined.collect()
     });
@@ -217,7 +217,7 @@ fn open(group: u32, urls: &[&String]) -> Result<Open, String> {
     for url in urls {
         let opened = http::stream(url, &format!("/debug/backup?group={group}"));
         let begun = opened.and_then(|stream| {
-            Decoder::begin(stream).map_err(|error| format!("what {url} sends: {error}"))
+            Decoder::begin(stream).map_err(|error| format!("the stream from {url}: {error}"))
         });
         match begun {
             Ok((decoder, heading)) => {
@@ -288,7 +288,7 @@ fn read(open: Open, send: &SyncSender<Result<Block, String>>) {
             Ok(Some(block)) => Ok(block),
             Ok(None) => return,
             Err(error) => Err(format!(
-                "what {url} sends breaks off: {error}; is the node still there? Make the backup again"
+                "the stream from {url} was interrupted: {error}; check that the node is running, then run the backup again"
             )),
         };
         let ends = next.is_err();
@@ -303,7 +303,7 @@ pub(crate) fn open_file(path: &Path) -> Result<(Decoder<io::BufReader<File>>, He
     let named = |error: String| format!("{}: {error}", path.display());
     let file = File::open(path).map_err(|error| named(error.to_string()))?;
     if fs::metadata(path).is_ok_and(|metadata| metadata.is_dir()) {
-        return Err(named("a directory, and no backup".into()));
+        return Err(named("a directory, not a backup".into()));
     }
     let reader = io::BufReader::with_capacity(1 << 20, file);
     Decoder::begin(reader).map_err(|error| named(error.to_string()))

@@ -69,7 +69,7 @@ pub(crate) fn run(args: Args) -> Done {
 fn measure(args: Args) -> Result<Report, Failure> {
     let Args { node: nodes, pipeline, history, load } = args;
     if history.is_some() && load.fill {
-        return Err(Failure::usage("--fill is not for --history: its keys begin as absent ones"));
+        return Err(Failure::usage("--fill cannot be used with --history, which needs keys that start out absent"));
     }
     let history = history.map(|path| History::create(&path)).transpose().map_err(Failure::usage)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -122,7 +122,7 @@ fn fill(node: &str, load: &Load) -> Result<(), String> {
                 Value::Error(text) => {
                     return Err(format!("{node}: {}", String::from_utf8_lossy(&text)));
                 }
-                other => return Err(format!("{node} has answered {other:?} to SET")),
+                other => return Err(format!("{node} replied {other:?} to SET")),
             }
         }
     }

@@ -117,10 +117,10 @@ fn told(dir: &Path, nodes: &[Node], days: u32) -> String {
     let number = nodes[0].number;
     let names: Vec<String> = nodes.iter().map(|node| format!("n{}", node.number)).collect();
     format!(
-        "{} has certificates for {}, which hold for {days} days.\n\
+        "{} has certificates for {}, valid for {days} days.\n\
          \n\
-         Copy ca.crt, n{number}.crt and n{number}.key to the machine of node {number}, and so on. Keep ca.key to \
-         yourself: whoever has it can make himself a node.\n\
+         Copy ca.crt, n{number}.crt and n{number}.key to the machine of node {number}, and so on. Keep ca.key \
+         secret: anyone who has it can impersonate a node.\n\
          \n\
          Then add to each node.toml:\n\
          \n\
@@ -142,7 +142,7 @@ fn authority(dir: &Path) -> Result<Authority, Failure> {
     let (certificate, key) = (dir.join("ca.crt"), dir.join("ca.key"));
     match (certificate.exists(), fs::read_to_string(&key)) {
         (true, Ok(text)) => Authority::of_key(&text)
-            .map_err(|error| Failure::usage(format!("{} is no key: {error}", key.display()))),
+            .map_err(|error| Failure::usage(format!("{} is not a valid key: {error}", key.display()))),
         (false, Err(error)) if error.kind() == io::ErrorKind::NotFound => {
             let (authority, kept) =
                 Authority::new().map_err(|error| Failure::new(Kind::Refused, error))?;
@@ -151,7 +151,7 @@ fn authority(dir: &Path) -> Result<Authority, Failure> {
         }
         (_, Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(unusable(&key, &error)),
         _ => Err(Failure::usage(format!(
-            "{} has only one of ca.crt and ca.key: bring the other one back, or name another --dir",
+            "{} has only one of ca.crt and ca.key: restore the missing file, or choose another --dir",
             dir.display()
         ))),
     }

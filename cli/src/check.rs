@@ -60,7 +60,7 @@ fn judge(args: &Args) -> Done {
     let history = load(&args.file)?;
     let operations = history.ops.len() as u64;
     if operations == 0 {
-        let text = format!("{} holds no operation: nothing to judge", args.file.display());
+        let text = format!("{} holds no operation: nothing to check", args.file.display());
         return Err(Failure::usage(text));
     }
     let verdict = watch(&history, args);
@@ -110,7 +110,7 @@ fn draw(window: &Window, path: &Path) -> Result<(), String> {
 
 /// Suggests how to get a verdict.
 fn advice(reason: Reason, args: &Args) -> String {
-    let values = "histories in which every value is written once are far easier to judge";
+    let values = "histories in which every value is written once are far easier to check";
     match reason {
         Reason::Steps | Reason::Stopped => {
             format!("try --budget {}, or record less: {values}", u64::from(args.budget) * 10)
@@ -173,16 +173,16 @@ fn load(path: &Path) -> Result<History, Failure> {
 fn explain(name: &str, error: &ReadError) -> String {
     match error {
         ReadError::CutOff { line } if *line > 1 => format!(
-            "{name} is cut off in line {line}: its writer was interrupted. What stands \
-             before is a history: head -n {} {name}",
+            "{name} is cut off in line {line}: its writer was interrupted. The earlier lines \
+             are a valid history: head -n {} {name}",
             line - 1
         ),
-        ReadError::Io { source, .. } => format!("{name} cannot be read on: {source}"),
+        ReadError::Io { source, .. } => format!("{name} cannot be read to the end: {source}"),
         ReadError::CutOff { line: 1 } | ReadError::Malformed { line: 1, .. } => {
-            format!("{name} is not a history: {error} (docs/history.md shows what is)")
+            format!("{name} is not a history: {error} (docs/history.md describes the format)")
         }
         _ => format!(
-            "{name} is damaged: {error} (docs/history.md shows how a line looks); nothing was judged"
+            "{name} is damaged: {error} (docs/history.md describes the format); nothing was judged"
         ),
     }
 }

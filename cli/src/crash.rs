@@ -28,7 +28,7 @@ pub(crate) fn run(args: Args) -> Done {
     match answer.status {
         200..300 => {
             let line = json!({ "actor": actor, "crashed": true }).to_string();
-            let text = format!("{actor} has been told to crash");
+            let text = format!("{actor} was asked to crash");
             let _ = output::say(if json { &line } else { &text });
             Ok(())
         }

@@ -24,7 +24,7 @@ use crate::exit::{Done, Failure, Kind};
 use crate::{discovery, encryption, output};
 
 /// What the exit codes mean, for --help.
-pub(crate) const HELP: &str = "Exit codes: 0 nothing is wrong, though something may deserve a look; \
+pub(crate) const HELP: &str = "Exit codes: 0 nothing is wrong, though there may be warnings; \
     1 something is wrong; 2 usage, or there is nothing to examine";
 
 /// Where packages put the configuration.

@@ -16,9 +16,9 @@ pub(crate) const HELP: &str = "Exit codes: 0 done; 1 an error answer, definitely
 /// The exit codes of `quorate node`, for --help.
 pub(crate) const NODE_HELP: &str = "Exit codes: 0 stopped when asked to; 1 could not start; \
     2 usage or configuration; 3 (with --join) it is not known whether the cluster expects the node: \
-    run the same command again; 4 (with --join) nobody was reached; \
-    70 could not go on (the last lines on standard error say why); \
-    71 is a member no more: it was removed, or another has taken its place";
+    run the same command again; 4 (with --join) no node was reached; \
+    70 fatal error (the last lines on standard error say why); \
+    71 no longer a member: the node was removed or replaced";
 
 /// The kind of a failure. The discriminants are the exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

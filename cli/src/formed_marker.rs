@@ -85,9 +85,9 @@ pub(crate) fn check(config_file: &Path, config: &NodeConfig) -> Result<(), Failu
         return Ok(());
     }
     let text = format!(
-        "{} holds no data, and may be on another disk than the data that this node has had there. Is its disk mounted? Then \
-         start the node again. If the data is lost, take `bootstrap = true` (or `initial = true`) out of {}, and the other nodes take this one \
-         in again. To form a new and empty cluster, remove {}",
+        "{} holds no data, and may be on another disk than this node's earlier data. Is its disk mounted? Mount it, then \
+         start the node again. If the data is lost, take `bootstrap = true` (or `initial = true`) out of {}, and the other nodes readmit \
+         this node. To form a new and empty cluster, remove {}",
         config.dir.display(),
         config_file.display(),
         path(config_file).display()
@@ -114,8 +114,8 @@ pub(crate) fn remember(config_file: &Path, config: &NodeConfig) -> Option<String
     };
     let error = written().err()?;
     Some(format!(
-        "the cluster is formed: take `bootstrap = true` (or `initial = true`) out of {}. While it stands there, a disk that is not mounted is \
-         taken for a new one, since {} cannot be written: {error}",
+        "the cluster is formed: take `bootstrap = true` (or `initial = true`) out of {}. While it is set, an unmounted disk is \
+         mistaken for a new one, since {} cannot be written: {error}",
         config_file.display(),
         path(config_file).display()
     ))

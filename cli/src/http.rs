@@ -49,7 +49,7 @@ pub(crate) fn request(method: &str, base: &str, path: &str) -> Result<Answer, St
     stream.write_all(head.as_bytes()).map_err(fail)?;
     let mut bytes = Vec::new();
     stream.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes).map_err(fail)?;
-    parse(&bytes).ok_or_else(|| format!("{host} does not answer as the debug endpoints do"))
+    parse(&bytes).ok_or_else(|| format!("{host} does not look like a debug endpoint"))
 }
 
 /// Requests `path` from `base` and returns the body as a stream.
@@ -74,11 +74,11 @@ pub(crate) fn stream(base: &str, path: &str) -> Result<Stream, String> {
         let room = HEAD_BYTES_MAX - before as u64;
         input.by_ref().take(room).read_until(b'\n', &mut head).map_err(fail)?;
         if head.len() == before {
-            return Err(format!("{host} does not answer as the debug endpoints do"));
+            return Err(format!("{host} does not look like a debug endpoint"));
         }
     }
     let (status, is_chunked) = parse_head(&head)
-        .ok_or_else(|| format!("{host} does not answer as the debug endpoints do"))?;
+        .ok_or_else(|| format!("{host} does not look like a debug endpoint"))?;
     if status == 200 && is_chunked {
         return Ok(Stream { input, left: 0, is_first: true, ended: false });
     }
@@ -87,7 +87,7 @@ pub(crate) fn stream(base: &str, path: &str) -> Result<Stream, String> {
     let _ = input.take(HEAD_BYTES_MAX).read_to_string(&mut body);
     let told = serde_json::from_str(&body).ok();
     let told = told.and_then(|told: serde_json::Value| Some(told["error"].as_str()?.to_string()));
-    let told = told.unwrap_or_else(|| format!("it has answered {status}"));
+    let told = told.unwrap_or_else(|| format!("the node replied {status}"));
     Err(format!("{host}: {told}"))
 }
 
@@ -104,7 +104,7 @@ pub(crate) struct Stream {
 impl Stream {
     /// Reads the end of the previous chunk and the size line of the next.
     fn begin_chunk(&mut self) -> io::Result<()> {
-        let bad = || io::Error::new(io::ErrorKind::InvalidData, "no chunk where one must be");
+        let bad = || io::Error::new(io::ErrorKind::InvalidData, "invalid chunked encoding");
         let mut line = vec![];
         if !std::mem::replace(&mut self.is_first, false) {
             self.input.by_ref().take(2).read_to_end(&mut line)?;
@@ -149,7 +149,7 @@ fn host(base: &str) -> Result<&str, String> {
     let host = rest.split('/').next().unwrap_or_default();
     match host.rsplit_once(':') {
         Some((name, port)) if !name.is_empty() && port.parse::<u16>().is_ok() => Ok(host),
-        _ => Err(format!("{base:?} is no debug URL, such as http://127.0.0.1:7101")),
+        _ => Err(format!("{base:?} is not a debug URL, such as http://127.0.0.1:7101")),
     }
 }
 

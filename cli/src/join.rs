@@ -151,7 +151,7 @@ pub(crate) fn join(args: &Join) -> Result<Joined, Failure> {
     };
     config
         .check()
-        .map_err(|error| refused(format!("{via} gave settings that do not fit: {error}")))?;
+        .map_err(|error| refused(format!("{via} sent invalid settings: {error}")))?;
     let text = config.to_toml().map_err(|error| refused(error.to_string()))?;
     write(&file, text.as_bytes())?;
     // The file is never read again, so a failed removal is harmless.
@@ -172,7 +172,7 @@ fn with_files(tls: TlsConfig, certs: &Path, number: i64, host: &str) -> Result<T
     };
     let (ca, certificate, key) = files().map_err(|_: io::Error| {
         refused(format!(
-            "the cluster encrypts, and this is its node {number}: run `quorate certs {number}={host}` where the \
+            "the cluster uses TLS, and this is its node {number}: run `quorate certs {number}={host}` where the \
              cluster's ca.key is, copy ca.crt, n{number}.crt and n{number}.key to {}, and run this command again",
             certs.display()
         ))
@@ -253,7 +253,7 @@ fn moved(
             ports.push(port);
         }
     }
-    let mut note = format!("node {} goes on in {}", config.node, dir.display());
+    let mut note = format!("node {} resumes in {}", config.node, dir.display());
     let has_moved =
         (next.listen_resp, next.listen_peer) != (config.listen_resp, config.listen_peer);
     if has_moved || args.advertise.is_some() {
@@ -293,7 +293,7 @@ fn locate(via: &str, node: u32, peer: &str, resp: &str) -> Result<(), Failure> {
                 ));
             }
             Ok(Value::Error(text)) => refusal = String::from_utf8_lossy(&text).into_owned(),
-            Ok(other) => refusal = format!("{via} has answered {other:?}"),
+            Ok(other) => refusal = format!("{via} replied {other:?}"),
             Err(Trouble::Unreachable(text)) => return Err(Failure::new(Kind::Unreachable, text)),
             Err(Trouble::Refused(text)) => return Err(Failure::new(Kind::Refused, text)),
             Err(Trouble::NoAnswer(text)) => {
@@ -304,14 +304,14 @@ fn locate(via: &str, node: u32, peer: &str, resp: &str) -> Result<(), Failure> {
             }
         }
     }
-    Err(refused(format!("the others cannot be told where node {node} is now: {refusal}")))
+    Err(refused(format!("cannot announce the new address of node {node}: {refusal}")))
 }
 
 /// Binds a requested address before it is announced.
 fn bind(flag: &str, address: SocketAddr) -> Result<TcpListener, Failure> {
     TcpListener::bind(address).map_err(|error| {
         refused(format!(
-            "{flag} {address} cannot be used: {error}. Nobody was told of it: run the same command with another \
+            "{flag} {address} cannot be used: {error}. The address was not announced: run the same command with another \
              {flag}"
         ))
     })
@@ -326,7 +326,7 @@ fn same_cluster(via: &str, config: &NodeConfig, dir: &Path) -> Result<(), Failur
     match id.len() == own.len() && id[..8] != own.as_bytes()[..8] {
         false => Ok(()),
         true => Err(refused(format!(
-            "{} is of a node of cluster {}, and {via} belongs to another one: name another --dir",
+            "{} belongs to cluster {}, but {via} belongs to another one: name another --dir",
             dir.display(),
             config.cluster_id
         ))),
@@ -449,11 +449,11 @@ fn ask(args: &Join, via: &str, joining: &Joining) -> Result<(i64, NodeConfig), F
             [Value::Integer(number), Value::Bulk(settings)] => {
                 let text = String::from_utf8_lossy(settings);
                 let settings = NodeConfig::of_toml(&text).map_err(|error| {
-                    refused(format!("{via} gave settings of another version: {error}"))
+                    refused(format!("{via} sent settings of another version: {error}"))
                 })?;
                 Ok((*number, settings))
             }
-            other => Err(refused(format!("{via} has answered {other:?} to MEMBERS JOIN"))),
+            other => Err(refused(format!("{via} replied {other:?} to MEMBERS JOIN"))),
         },
         Ok(Value::Error(text)) => {
             let text = String::from_utf8_lossy(&text).into_owned();
@@ -462,7 +462,7 @@ fn ask(args: &Join, via: &str, joining: &Joining) -> Result<(i64, NodeConfig), F
                 false => Err(refused(text)),
             }
         }
-        Ok(other) => Err(refused(format!("{via} has answered {other:?} to MEMBERS JOIN"))),
+        Ok(other) => Err(refused(format!("{via} replied {other:?} to MEMBERS JOIN"))),
         Err(Trouble::Unreachable(text)) => Err(Failure::new(Kind::Unreachable, text)),
         Err(Trouble::Refused(text)) => Err(Failure::new(Kind::Refused, text)),
         Err(Trouble::NoAnswer(text)) => Err(Failure::new(

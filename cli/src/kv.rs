@@ -146,7 +146,7 @@ fn get_collection(key: &[u8], with_version: bool, target: &Target) -> Done {
         other => return Err(target.strange(&other, Effect::Read)),
     };
     let Some(request) = collection::request(&kind, key) else {
-        let text = format!("the key has just changed, and is of type {kind} now: ask again");
+        let text = format!("the key has just changed, and is of type {kind} now: try again");
         return Err(Failure::new(Kind::Refused, text).in_json(target.json));
     };
     let version = match with_version {
@@ -269,14 +269,14 @@ impl Target {
     /// Returns the failure for a reply of an unexpected type.
     pub(crate) fn strange(&self, value: &Value, effect: Effect) -> Failure {
         let kind = if effect == Effect::Write { Kind::Unknown } else { Kind::Refused };
-        let text = format!("{} is no Quorate node? It has answered {value:?}", self.node);
+        let text = format!("{} may not be a Quorate node: it replied {value:?}", self.node);
         Failure::new(kind, text).in_json(self.json)
     }
 
     pub(crate) fn say(&self, answer: &Json, text: &str) -> Done {
         let line = if self.json { &answer.to_string() } else { text };
         output::say(line).map_err(|error| {
-            Failure::new(Kind::Refused, format!("done, but it cannot be said: {error}"))
+            Failure::new(Kind::Refused, format!("done, but the result cannot be printed: {error}"))
         })
     }
 }

@@ -40,7 +40,7 @@ const SOON: Duration = Duration::from_millis(20);
 const LATER: Duration = Duration::from_secs(1);
 /// The message shown when all nodes of the directory were removed.
 const ELSEWHERE: &str =
-    "none of these nodes is a member any more: the cluster runs elsewhere, if it does";
+    "none of these nodes is a member any more: the cluster may be running elsewhere";
 /// The maximum number of attempts to choose ports, when other programs bind them first.
 const ATTEMPTS: u32 = 5;
 
@@ -100,7 +100,7 @@ fn redirect(text: &str) -> Result<Redirect, String> {
     match text {
         "never" => Ok(Redirect::Never),
         "always" => Ok(Redirect::Always),
-        _ => Err("there are never and always".into()),
+        _ => Err("expected never or always".into()),
     }
 }
 
@@ -310,7 +310,7 @@ impl<'a> Cluster<'a> {
             };
             if is_held {
                 screen
-                    .note(&format!("node {node} runs already: it is left alone, also at the end"));
+                    .note(&format!("node {node} is already running: it is left alone, and is not stopped on exit"));
             }
             let (is_ready, is_blank, is_removed) = (is_held, false, false);
             nodes.push(Node { ports, process, is_held, is_ready, is_blank, is_removed });
@@ -461,8 +461,8 @@ impl<'a> Cluster<'a> {
         let silent = silent.map(|((node, _), number)| {
             let at = reached(node.ports.resp);
             format!(
-                "n{number} at {at} does not answer yet; the others do not need it. It goes on by itself when it can: \
-                 what it logs, and `quorate members list --node {at}`, say what it waits for"
+                "n{number} at {at} does not answer yet; the others do not need it. It recovers automatically: \
+                 its log and `quorate members list --node {at}` show what it is waiting for"
             )
         });
         let missing = seen.missing.iter().map(|member| {
@@ -494,8 +494,8 @@ impl<'a> Cluster<'a> {
             None => "no majority of the members is there, and reads and writes",
         };
         format!(
-            "{what} are not answered: {}. That ends by itself when enough of them are back with their directories. \
-             If those are lost for good, `quorate recover --help` says what one survivor can save",
+            "{what} are not answered: {}. Service resumes when enough nodes are back with their directories. \
+             If those are lost for good, `quorate recover --help` explains how to recover from a survivor",
             states.join(", ")
         )
     }

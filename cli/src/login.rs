@@ -29,8 +29,8 @@ pub(crate) fn check(node: &str, answer: &Value) -> Result<(), String> {
         Value::Error(text) if text.starts_with(b"ERR AUTH <password> called without") => Ok(()),
         Value::Error(text) => {
             let text = String::from_utf8_lossy(text);
-            Err(format!("{node} does not take {USER} and {PASSWORD}: {text}"))
+            Err(format!("{node} rejected {USER} and {PASSWORD}: {text}"))
         }
-        other => Err(format!("{node} has answered {other:?} to AUTH")),
+        other => Err(format!("{node} replied {other:?} to AUTH")),
     }
 }

@@ -94,7 +94,7 @@ pub(crate) fn parse(text: &str) -> Result<Targets, String> {
     let parsed = parts.parse().ok().filter(|_| parts.split(',').all(is_plain));
     parsed.ok_or_else(|| {
         format!(
-            "`log` = {text:?} is no filter: write a level (error, warn, info, debug or trace), or levels for parts of \
+            "`log` = {text:?} is not a valid filter: write a level (error, warn, info, debug or trace), or levels for parts of \
              the program, such as \"info,quorate_cluster=debug\""
         )
     })
@@ -122,7 +122,7 @@ impl Logs {
             std::thread::Builder::new().name("hang-up".into()).spawn(obey)
         });
         if let Err(error) = listening {
-            tracing::warn!("SIGHUP will not open the log anew: {error}");
+            tracing::warn!("SIGHUP will not reopen the log: {error}");
         }
     }
 
@@ -131,7 +131,7 @@ impl Logs {
         let place = match &self.file {
             Some(file) => {
                 file.reopen();
-                format!("the log goes to {}, opened anew", file.path().display())
+                format!("the log goes to {}, reopened", file.path().display())
             }
             None => "the log goes to standard error".into(),
         };
@@ -140,7 +140,7 @@ impl Logs {
             Ok((filter, text)) => {
                 // This fails only while the process is exiting.
                 let _ = self.filter.reload(filter);
-                tracing::info!("SIGHUP: {place}, and has {text}");
+                tracing::info!("SIGHUP: {place}, with filter {text}");
             }
             Err(why) => tracing::warn!("SIGHUP: {place}; `log` stays as it was: {why}"),
         }
@@ -162,7 +162,7 @@ mod tests {
         let several = parse("info, quorate_raft=trace").unwrap();
         assert!(several.would_enable("quorate_raft::leader", &Level::TRACE));
         for wrong in ["inof", "", "info,loud", "quorate=loud"] {
-            assert!(parse(wrong).is_err_and(|why| why.contains("is no filter")), "{wrong}");
+            assert!(parse(wrong).is_err_and(|why| why.contains("is not a valid filter")), "{wrong}");
         }
     }
 }

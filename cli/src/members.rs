@@ -91,7 +91,7 @@ fn manage(args: Args) -> Done {
         What::Remove { number } => {
             words.extend(["REMOVE".into(), number.clone()]);
             format!(
-                "{} is a member no more: it is told so, and stops; then its directory is of no use",
+                "{} is a member no more: it is notified and stops; its directory is then no longer needed",
                 named(number)
             )
         }
@@ -104,11 +104,12 @@ fn manage(args: Args) -> Done {
                 Some(peer) => format!(
                     "the others look for {named} at {peer} now: have it listen there (`listen_peer`). If it has only \
                      moved, start it with its directory; if that is lost, with an empty one and without `bootstrap = true` (or `initial = true`), \
-                     and the group takes it in by itself"
+                     and the \
+                     group admits it automatically"
                 ),
                 None => format!(
                     "{named} may be started with an empty directory and without `bootstrap = true` (or `initial = true`), if its own is lost: the \
-                     group takes it in by itself"
+                     group admits it automatically"
                 ),
             }
         }
@@ -134,7 +135,7 @@ fn manage(args: Args) -> Done {
 }
 
 fn strange(answer: &Value) -> Failure {
-    Failure::new(Kind::Refused, format!("a strange answer: {answer:?}"))
+    Failure::new(Kind::Refused, format!("unexpected reply: {answer:?}"))
 }
 
 fn ask(node: &str, limit: Duration, words: &[String]) -> Result<Value, Failure> {
@@ -154,7 +155,7 @@ fn ask(node: &str, limit: Duration, words: &[String]) -> Result<Value, Failure> 
         Err(Trouble::Refused(text)) => Err(Failure::new(Kind::Refused, text)),
         Err(Trouble::NoAnswer(text)) => Err(Failure::new(
             Kind::Unknown,
-            format!("{text}; `quorate members list` shows what is"),
+            format!("{text}; `quorate members list` shows the current state"),
         )),
     }
 }

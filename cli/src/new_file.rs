@@ -26,7 +26,7 @@ impl NewFile {
             _ => PathBuf::from("."),
         };
         if !dir.is_dir() {
-            let text = format!("{} is no directory: make it first", dir.display());
+            let text = format!("{} is not a directory: create it first", dir.display());
             return Err(Failure::usage(text));
         }
         Ok(NewFile { path: path.to_path_buf(), dir })
@@ -40,7 +40,7 @@ impl NewFile {
     ) -> Result<(T, u64), Failure> {
         let failed = |error: io::Error| {
             let path = self.path.display();
-            let text = format!("{path} cannot be written: {error}; nothing is left of it");
+            let text = format!("{path} cannot be written: {error}; no partial file remains");
             Failure::new(Kind::Refused, text)
         };
         let begun = Begun::new(&self.dir).map_err(failed)?;

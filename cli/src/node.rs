@@ -158,8 +158,8 @@ fn tell_when_member(node: u32, mut resp: SocketAddr, json: bool) {
             if begun.elapsed() >= WAITS && !std::mem::replace(&mut is_told, true) {
                 let _ = writeln!(
                     io::stderr(),
-                    "quorate: node {node} waits to be taken in by its group. `quorate members list --node {resp}` shows \
-                     whom it can reach: a majority of the members must run with their data. If this cluster is new \
+                    "quorate: node {node} is waiting to be admitted by its group. `quorate members list --node {resp}` shows \
+                     which nodes it can reach: a majority of the members must run with their data. If this cluster is new \
                      and none of its nodes has ever had data, start all of them with `bootstrap = true`"
                 );
             }
@@ -189,7 +189,7 @@ fn watch_stdin(stop: oneshot::Sender<()>) -> io::Result<()> {
         // The node may have ended already.
         let _ = stop.send(());
         clock::pause(STOP);
-        let _ = writeln!(io::stderr(), "quorate: the node did not stop in {STOP:?} and is ended");
+        let _ = writeln!(io::stderr(), "quorate: the node did not stop in {STOP:?} and is terminated");
         exit(process::EXIT_FATAL);
     };
     std::thread::Builder::new().name("stdin".into()).spawn(watch).map(|_| ())

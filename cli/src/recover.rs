@@ -50,16 +50,16 @@ pub(crate) fn run(args: Args) -> Done {
 }
 
 /// Warns that the backup may lack acknowledged writes and include unacknowledged ones.
-const WARNING: &str = "other nodes than those named are not asked. A write that was acknowledged while these were \
-    down or lagged is not in it. The last writes in it may never have been acknowledged to anybody. Never \
+const WARNING: &str = "only the named directories are read. A write that was acknowledged while these nodes were \
+    down or lagging is not in the backup. Its last writes may never have been acknowledged. Never \
     start the old nodes again: there would be two histories";
 
 fn recover(args: Args) -> Done {
     let Args { from, force_new_group, out, json } = args;
     if let (Some(_), false) = (&out, force_new_group) {
         let text = format!(
-            "this is for when a majority of the nodes is lost for good; while it can come back, start it \
-             instead. If it is: {WARNING}. Say --force-new-group if that is what you want"
+            "use this only when a majority of the nodes is lost for good; if it can come back, start it \
+             instead. Warning: {WARNING}. Pass --force-new-group to confirm"
         );
         return Err(Failure::usage(text));
     }
@@ -105,11 +105,11 @@ fn recover(args: Args) -> Done {
     let (plan, missing, old) = rescue(&headings);
     lines.extend(shards(
         &missing,
-        "are with groups that no survivor had a replica of: they are lost",
+        "belong to groups that no survivor had a replica of: they are lost",
     ));
     lines.extend(shards(
         &old,
-        "are as they were before they moved to a group that the survivors knew less of",
+        "are as they were before they moved to a group for which the survivors have older data",
     ));
     let heading = plan.heading(&headings);
     let Some(target) = target else {
@@ -180,7 +180,7 @@ fn of_one_cluster(survivors: &[Survivor]) -> Done {
 fn told(answer: &Json, lines: &[String], json: bool) -> Done {
     let text = if json { answer.to_string() } else { lines.join("\n") };
     say(&text).map_err(|error| {
-        Failure::new(Kind::Refused, format!("done, but it cannot be said: {error}"))
+        Failure::new(Kind::Refused, format!("done, but the result cannot be printed: {error}"))
     })
 }
 
@@ -202,11 +202,11 @@ fn line(remains: &Remains, survivors: &[Survivor]) -> String {
         thousands(machine.store().len()),
     );
     if *holes > 0 {
-        text += &format!("; {holes} places of the log before that are not here, and lost");
+        text += &format!("; {holes} earlier log entries are lost");
     }
     if let Some((file, offset)) = torn {
         text += &format!(
-            "; {} ends at offset {offset} in a write that nobody was told of",
+            "; {} ends at offset {offset} in an unacknowledged write",
             file.display()
         );
     }

@@ -95,7 +95,7 @@ impl Client {
             encryption::wrap(node, socket.try_clone()?)
         };
         let stream = encrypted().map_err(|error| {
-            Trouble::Unreachable(format!("{node} gives no encrypted connection: {error}"))
+            Trouble::Unreachable(format!("cannot open an encrypted connection to {node}: {error}"))
         })?;
         let decoder = AnswerDecoder::new();
         let mut client = Client { node: node.to_string(), stream, socket, decoder, timeout };

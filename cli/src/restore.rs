@@ -106,8 +106,8 @@ fn restore(args: Args) -> Done {
     let (restored, took) = (sender.restored, begun.elapsed());
     if others.count > 0 {
         let text = format!(
-            "{} keys hold something else than the backup and were left as they are ({}); the other {} are \
-             restored. Who else writes to this cluster?",
+            "{} keys differ from the backup and were left as they are ({}); the other {} are \
+             restored. Check whether another client writes to this cluster",
             thousands(others.count),
             others.named.join(", "),
             thousands(restored)
@@ -131,7 +131,7 @@ fn restore(args: Args) -> Done {
         ),
     };
     say(&text).map_err(|error| {
-        Failure::new(Kind::Refused, format!("done, but it cannot be said: {error}"))
+        Failure::new(Kind::Refused, format!("done, but the result cannot be printed: {error}"))
     })
 }
 
@@ -185,7 +185,7 @@ fn said(answer: &Value) -> PairResult {
                 _ => PairResult::Never(text),
             }
         }
-        other => PairResult::Never(format!("it has answered {other:?}; is it a node of Quorate?")),
+        other => PairResult::Never(format!("the node replied {other:?}; is it a node of Quorate?")),
     }
 }
 
@@ -202,7 +202,7 @@ impl Sender {
     fn count(&mut self) -> Result<u64, Failure> {
         match self.ask(&[b"DBSIZE"])? {
             Value::Integer(count) => Ok(count.unsigned_abs()),
-            answer => Err(Failure::new(Kind::Refused, format!("{answer:?} is no number of keys"))),
+            answer => Err(Failure::new(Kind::Refused, format!("{answer:?} is not a key count"))),
         }
     }
 
@@ -334,8 +334,8 @@ impl Sender {
 
     fn stopped(&self, why: &str) -> Failure {
         let text = format!(
-            "not all is restored: {} keys are stored for certain, some more may be: {why}. When the cluster is \
-             well, run the same command with --continue",
+            "the restore is incomplete: {} keys are stored for certain, some more may be: {why}. When the cluster is \
+             healthy, run the same command with --continue",
             thousands(self.restored)
         );
         Failure::new(Kind::Unknown, text)

@@ -154,7 +154,7 @@ fn ask(node: &str, words: &[String]) -> Result<Value, Failure> {
         Err(Trouble::Refused(text)) => Err(Failure::new(Kind::Refused, text)),
         Err(Trouble::NoAnswer(text)) => Err(Failure::new(
             Kind::Unknown,
-            format!("{text}; `quorate shards query` shows what is"),
+            format!("{text}; `quorate shards query` shows the current state"),
         )),
     }
 }
@@ -217,7 +217,7 @@ fn watch(args: &Args, number: u64) -> Result<Option<bool>, Failure> {
             endpoints.iter().filter_map(|endpoint| endpoint.ask().ok()).collect();
         if nodes.is_empty() {
             let text =
-                "the shards move; no debug endpoint answers that would show it (--debug, --dir)";
+                "the shards are moving, but no debug endpoint answers to show progress (--debug, --dir)";
             let _ = writeln!(io::stderr(), "{text}");
             return Ok(None);
         }
@@ -230,7 +230,7 @@ fn watch(args: &Args, number: u64) -> Result<Option<bool>, Failure> {
         let bytes = match now.total {
             0 => String::new(),
             total => format!(
-                ", {} of {} bytes of those under way",
+                ", {} of {} bytes of the active transfers",
                 output::thousands(now.bytes),
                 output::thousands(total)
             ),
@@ -254,7 +254,7 @@ fn watch(args: &Args, number: u64) -> Result<Option<bool>, Failure> {
 
 /// Prints a configuration returned by SHARDS QUERY.
 fn show(configuration: &Value, json: bool) -> Done {
-    let strange = || Failure::new(Kind::Refused, format!("a strange answer: {configuration:?}"));
+    let strange = || Failure::new(Kind::Refused, format!("unexpected reply: {configuration:?}"));
     let read = read(configuration).ok_or_else(strange)?;
     if json {
         let _ = output::say(&read.to_string());
@@ -279,7 +279,7 @@ fn show(configuration: &Value, json: bool) -> Done {
     text += &output::table(&["group", "nodes", "shards", "which"], &rows);
     let nobodys = ranges(&json!(0));
     if !nobodys.is_empty() {
-        text += &format!("\nnobody serves {nobodys}: `quorate shards join` a group\n");
+        text += &format!("\nno group serves {nobodys}: `quorate shards join` a group\n");
     }
     let _ = output::say(text.trim_end());
     Ok(())

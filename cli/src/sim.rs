@@ -23,9 +23,9 @@ use crate::exit::{Done, Failure, Kind};
 use crate::output::{say, thousands};
 
 /// What the exit codes mean, for --help.
-pub(crate) const HELP: &str = "Exit codes: 0 no violation; 1 violation: what to do next is said; \
+pub(crate) const HELP: &str = "Exit codes: 0 no violation; 1 violation: the output says what to do next; \
     2 usage, or FILE is not a schedule; 3 the history was too hard to judge. docs/testing.md explains the faults, the rules that are \
-    held, and how to go on from a violation";
+    checked, and how to investigate a violation";
 
 /// The time limit for shrinking a failing run.
 const SHRINK: Duration = Duration::from_secs(120);
@@ -82,13 +82,13 @@ pub(crate) struct Args {
 }
 
 fn faults_help() -> String {
-    format!("What may fail: {}", Profile::HELP)
+    format!("The faults to inject: {}", Profile::HELP)
 }
 
 fn minutes(text: &str) -> Result<Duration, String> {
-    let minutes: f64 = text.parse().map_err(|_| "write a number of minutes".to_string())?;
+    let minutes: f64 = text.parse().map_err(|_| "expected a number of minutes".to_string())?;
     if !(minutes > 0.0 && minutes <= 1e6) {
-        return Err("write a number of minutes above 0, and at most a million".into());
+        return Err("expected a number of minutes above 0, and at most a million".into());
     }
     Ok(Duration::from_secs_f64(minutes * 60.0))
 }
@@ -252,7 +252,7 @@ fn soak(args: &Args) -> Done {
     let drawn = || OsRng.try_next_u64().map_or(1, |number| 1 + number % (1 << 40));
     let first = args.seed.unwrap_or_else(|| if args.soak.is_some() { drawn() } else { 1 });
     if args.soak.is_some() {
-        let _ = writeln!(io::stderr(), "begins with seed {first}");
+        let _ = writeln!(io::stderr(), "starting with seed {first}");
     }
     let failed = std::sync::Mutex::new(None::<(Schedule, Failed)>);
     let is_over = |run: u64| {
@@ -331,7 +331,7 @@ fn unjudged(args: &Args, schedule: &Schedule, history: &[u8], name: &str) -> Str
         Err(error) => format!("{} cannot be written: {error}", file.display()),
     };
     format!(
-        "{name}: nothing was found, but its history was too hard to judge in a few seconds: {next}"
+        "{name}: no violation was found, but its history was too hard to judge in a few seconds: {next}"
     )
 }
 

@@ -102,7 +102,7 @@ pub(crate) fn run(args: Args) -> Done {
     };
     let _ = output::say(text.trim_end());
     if rows.iter().all(|row| row.answer.is_err()) {
-        let text = "no node answers; --debug, --node or --dir say where to look";
+        let text = "no node answers; specify the nodes with --debug, --node or --dir";
         let failure = Failure::new(Kind::Unreachable, text);
         return Err(if json { failure.silent() } else { failure });
     }
@@ -145,8 +145,8 @@ pub(crate) fn ask(url: &str) -> Result<Status, String> {
     let answer = http::request("GET", url, "/debug/status")?;
     match answer.status {
         200 => serde_json::from_str(&answer.body)
-            .map_err(|error| format!("{url} has answered something else: {error}")),
-        status => Err(format!("{url} has answered {status}")),
+            .map_err(|error| format!("{url} sent an unexpected response: {error}")),
+        status => Err(format!("{url} replied {status}")),
     }
 }
 
@@ -155,7 +155,7 @@ fn ping(address: &str) -> Result<(), String> {
     match answer.map_err(|trouble| trouble.to_string())? {
         Value::Simple(text) if text == "PONG" => Ok(()),
         Value::Error(text) => Err(String::from_utf8_lossy(&text).into_owned()),
-        other => Err(format!("{address} has answered {other:?} to PING")),
+        other => Err(format!("{address} replied {other:?} to PING")),
     }
 }
 
@@ -174,7 +174,7 @@ fn show(rows: &[Row]) -> String {
     }
     text += &feature_level(rows);
     if rows.iter().any(|row| row.lacks_majority(rows)) {
-        text += "\nWithout a majority reads and writes are not answered: start those that are down. If their \
+        text += "\nWithout a majority reads and writes are not answered: start the nodes that are down. If their \
                  directories are lost for good, see `quorate recover --help`";
     }
     text

@@ -19,7 +19,7 @@ use crate::output::{say, thousands};
 use crate::progress::Progress;
 
 /// What the exit codes mean, for --help.
-pub(crate) const HELP: &str = "Exit codes: 0 all is right; 1 something is damaged or cannot be read; \
+pub(crate) const HELP: &str = "Exit codes: 0 no damage; 1 something is damaged or cannot be read; \
     2 usage, or a directory that is in use";
 
 /// `quorate verify`.
@@ -63,7 +63,7 @@ fn verify(args: &Args) -> Done {
         ),
     };
     say(&text).map_err(|error| {
-        Failure::new(Kind::Refused, format!("all is right, but it cannot be said: {error}"))
+        Failure::new(Kind::Refused, format!("verification passed, but the result cannot be printed: {error}"))
     })
 }
 
@@ -74,7 +74,7 @@ fn directory(path: &Path, json: bool) -> Done {
         Ok(peek) => peek,
         Err(LayoutError::InUse { path }) => {
             let text = format!(
-                "{} is in use by a node: what is being written could be taken for damage. Stop the node, \
+                "{} is in use by a node: writes in progress could look like damage. Stop the node, \
                  which checks its files by itself while it runs, or verify a copy",
                 path.display()
             );
@@ -82,8 +82,8 @@ fn directory(path: &Path, json: bool) -> Done {
         }
         Err(LayoutError::NoIdentity { path, .. } | LayoutError::NotADirectory { path }) => {
             let text = format!(
-                "{} is no data directory of a node: it has no identity. Of a `quorate local --dir DIR` that of \
-                 the first node is DIR/n1/data",
+                "{} is not a node's data directory: it has no identity. With `quorate local --dir DIR`, \
+                 the first node uses DIR/n1/data",
                 path.display()
             );
             return Err(Failure::usage(text));
@@ -138,7 +138,7 @@ fn directory(path: &Path, json: bool) -> Done {
         }
     };
     say(&text).map_err(|error| {
-        Failure::new(Kind::Refused, format!("it is checked, but it cannot be said: {error}"))
+        Failure::new(Kind::Refused, format!("verification finished, but the result cannot be printed: {error}"))
     })?;
     match found.is_right() {
         true => Ok(()),
@@ -176,7 +176,7 @@ impl Findings {
         let mut said = Vec::new();
         if damaged > 0 {
             said.push(format!(
-                "{damaged} {} damaged: set the directory aside, and let the node join anew",
+                "{damaged} {} damaged: set the directory aside, and let the node rejoin",
                 is_are(damaged)
             ));
         }
@@ -184,7 +184,7 @@ impl Findings {
             let text = format!("{unread} could not be read, which does not mean damage");
             said.push(match self.forbidden.is_empty() {
                 false => format!("{text}: {}", as_whom(dir)),
-                true => format!("{text}: keep the directory, and see to what is said above"),
+                true => format!("{text}: keep the directory, and fix the errors above"),
             });
         }
         match said.is_empty() {
@@ -209,7 +209,7 @@ fn is_forbidden(path: &Path) -> bool {
 fn as_whom(dir: &Path) -> String {
     match fs::metadata(dir) {
         Ok(found) => format!(
-            "try again as the user that the node runs as, to whom the directory belongs (user id {}), or as root",
+            "try again as the user that the node runs as, who owns the directory (user id {}), or as root",
             found.uid()
         ),
         Err(_) => "try again as the user that the node runs as, or as root".into(),

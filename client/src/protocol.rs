@@ -62,7 +62,7 @@ impl Value {
 
 /// Returns the error for a reply of an unexpected type.
 pub(crate) fn unexpected() -> Error {
-    Error::Unknown("the node gave an answer of another kind than the command has".into())
+    Error::Unknown("the node sent a reply of an unexpected type".into())
 }
 
 /// Appends a command to `out`.
@@ -131,7 +131,7 @@ async fn line(input: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Vec<u8>> {
     match line.strip_suffix(b"\r\n") {
         Some(text) => Ok(text.to_vec()),
         None if line.len() as u64 == LINE_BYTES_MAX => Err(broken("a long line")),
-        None if line.ends_with(b"\n") => Err(broken("a line that ends otherwise")),
+        None if line.ends_with(b"\n") => Err(broken("a line without CRLF")),
         None => Err(ended()),
     }
 }
@@ -152,7 +152,7 @@ async fn bytes(input: &mut (impl AsyncBufRead + Unpin), length: usize) -> io::Re
 
 fn number(text: &[u8]) -> io::Result<i64> {
     let number = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-    number.ok_or_else(|| broken("no number where there should be one"))
+    number.ok_or_else(|| broken("an invalid number"))
 }
 
 #[cfg(test)]

@@ -109,7 +109,7 @@ impl Client {
             match self.try_transaction(&way, &keys, &mut change).await {
                 Ok(Some(answers)) => return Ok(answers),
                 Ok(None) if way.left().is_zero() => {
-                    return Err(Error::Refused("the keys have changed each time".into()));
+                    return Err(Error::Refused("the watched keys changed on every attempt".into()));
                 }
                 Ok(None) => {}
                 Err(Failure::Final(error)) => return Err(error),

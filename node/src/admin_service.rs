@@ -150,7 +150,7 @@ impl AdminService {
         let under_way = std::rc::Rc::new(());
         while let Some((call, reply)) = calls.recv().await {
             if std::rc::Rc::strong_count(&under_way) > CALLS_MAX {
-                let why = format!("{CALLS_MAX} calls about the members are under way: try again");
+                let why = format!("{CALLS_MAX} membership requests are in progress: try again");
                 reply.send(self.me, Managed::Refused(why));
                 continue;
             }
@@ -176,7 +176,7 @@ impl AdminService {
         }
         if self.config.sharding.is_some() {
             return Managed::Refused(
-                "this store is divided: in this version its groups keep the nodes that they were given"
+                "this store is divided: in this version the members of its groups cannot change"
                     .into(),
             );
         }
@@ -230,13 +230,13 @@ impl AdminService {
                     Err(Managed::AlreadySo(now.to_string()))
                 }
                 Some(member) => refused(format!(
-                    "{member} is a member already, at {}; `replace` says that it is elsewhere",
+                    "{member} is a member already, at {}; use `replace` to change its address",
                     peer_directory.address(*node)
                 )),
                 None => Ok(Change::Locate(*node, address.clone())),
             },
             Manage::Replace(node, address) => match (now.member_at(*node), address) {
-                (None, _) => refused(format!("{node} is no member: `add` it")),
+                (None, _) => refused(format!("{node} is not a member: `add` it")),
                 // The group admits the node on its own request, without operator action.
                 (Some(_), None) => Err(Managed::AlreadySo(now.to_string())),
                 (Some(_), Some(address)) => Ok(Change::Locate(*node, address.clone())),

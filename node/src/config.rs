@@ -59,7 +59,7 @@ impl FromStr for Engine {
         match text {
             "paxos" => Ok(Engine::Paxos),
             "raft" => Ok(Engine::Raft),
-            _ => Err(format!("`{text}` is not an engine; there are paxos and raft")),
+            _ => Err(format!("`{text}` is not an engine; expected paxos or raft")),
         }
     }
 }
@@ -104,7 +104,7 @@ impl FromStr for LogFormat {
         match text {
             "text" => Ok(LogFormat::Text),
             "json" => Ok(LogFormat::Json),
-            _ => Err("there are text and json".into()),
+            _ => Err("expected text or json".into()),
         }
     }
 }
@@ -325,7 +325,7 @@ impl Sharding {
         let mut groups = BTreeSet::new();
         for GroupSpec { group, nodes } in &self.groups {
             if *group == 0 || !groups.insert(*group) {
-                return invalid(format!("group {group} twice, or 0; each has its own from 1 on"));
+                return invalid(format!("group {group} is listed twice, or is 0; give each group a unique number from 1"));
             }
             check_members(&format!("group {group}"), nodes, numbers)?;
         }
@@ -406,7 +406,7 @@ impl NodeConfig {
         let invalid = |text: String| Err(ConfigError::Invalid(text));
         let numbers: BTreeSet<u32> = self.nodes.iter().map(|peer| peer.node).collect();
         if numbers.len() != self.nodes.len() {
-            return invalid("two entries of `nodes` have one number; each node has its own".into());
+            return invalid("two entries of `nodes` have the same number; give each node its own".into());
         }
         if numbers.contains(&0) {
             return invalid("node 0 in `nodes`; numbers begin at 1".into());
@@ -417,11 +417,11 @@ impl NodeConfig {
         }
         if self.nodes.iter().all(|peer| peer.joined) {
             return invalid(
-                "all `nodes` have joined; those that formed the cluster are needed too".into(),
+                "all `nodes` have joined; list the nodes that formed the cluster too".into(),
             );
         }
         if self.bootstrap && self.nodes.iter().any(|peer| peer.joined && peer.node == self.node) {
-            return invalid(format!("node {} has joined: take `bootstrap = true` away", self.node));
+            return invalid(format!("node {} has joined: remove `bootstrap = true`", self.node));
         }
         if self.sharding.is_some() && self.nodes.iter().any(|peer| peer.joined) {
             return invalid("no node can join a store that is divided in this version".into());

@@ -88,7 +88,7 @@ pub fn fork(config: &NodeConfig) -> Result<String, String> {
         .cluster_id;
     if former == config.cluster() {
         return Err(format!(
-            "{path} belongs to cluster `{}` already. To set it apart, first write a new `cluster_id` into the configuration",
+            "{path} belongs to cluster `{}` already. To fork it, first write a new `cluster_id` into the configuration",
             config.cluster_id
         ));
     }

@@ -18,13 +18,13 @@ pub(crate) fn say(text: &str) {
 pub(crate) fn heal(disk: &dyn Disk, dir: &Path, damage: &str) -> Result<String, String> {
     let aside = set_aside(disk, dir).map_err(|error| {
         format!(
-            "{damage}; and the directory cannot be set aside: {error}. Move what is in it elsewhere, and start \
+            "{damage}; and the directory cannot be set aside: {error}. Move its contents elsewhere, and start \
              the node without `bootstrap = true` (or `initial = true`)"
         )
     })?;
     Ok(format!(
-        "{damage}. The directory is kept as {}; with an empty one the node is taken in again by its groups. \
-         Should they have no majority, see `quorate recover --help`",
+        "{damage}. The directory is kept as {}; with an empty one the node rejoins its groups. \
+         If they have no majority, see `quorate recover --help`",
         aside.display()
     ))
 }

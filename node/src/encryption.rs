@@ -38,7 +38,7 @@ fn read(config: &TlsConfig) -> Result<Credentials, String> {
 /// The files are unreadable or invalid.
 pub(crate) fn start(config: &NodeConfig) -> Result<Option<Encryptions>, String> {
     let Some(files) = config.tls.clone() else { return Ok(None) };
-    let named = |error: String| format!("encryption cannot begin ([tls]): {error}");
+    let named = |error: String| format!("cannot set up encryption ([tls]): {error}");
     let tls = read(&files).and_then(|credentials| Tls::new(NodeId(config.node), credentials));
     let tls = tls.map_err(named)?;
     let of = |mode: TlsMode| {
@@ -62,7 +62,7 @@ async fn renew(files: TlsConfig, tls: Tls) {
         match read(&files).and_then(|credentials| tls.renew(credentials)) {
             Ok(is_new) => {
                 if is_new {
-                    tracing::info!("new connections use the certificate that was renewed");
+                    tracing::info!("new connections use the renewed certificate");
                 }
                 told.clear();
             }

@@ -138,7 +138,7 @@ fn files(
         let pending = PendingActor::<FilesActor>::new(&node, Name::of_node(node.id(), Role::Files));
         let mailbox = pending.mailbox();
         let report = Sender::from_fn(move |from, damage: Damage| {
-            node.fatal(from, format!("{damage}. Keep the directory for a look at it"));
+            node.fatal(from, format!("{damage}. Keep the directory for inspection"));
         });
         pending.spawn(move |_| {
             let scrub = Scrub::new(&dir, SCRUB_PAUSE, report.clone());

@@ -83,7 +83,7 @@ pub fn run(
 ) -> Result<(), Ended> {
     if Handle::try_current().is_ok() {
         let text =
-            "a node takes a thread for itself: in async code, run it in `std::thread::spawn`";
+            "a node blocks its thread: in async code, run it in `std::thread::spawn`";
         return Err(Ended::Failed(text.into()));
     }
     config.check().map_err(|error| error.to_string())?;
@@ -179,7 +179,7 @@ async fn wait_for_end(
     let (why, removed) = tokio::select! {
         biased;
         signal = signals.next() => (signal, None),
-        () = stop => ("it was told to", None),
+        () = stop => ("a stop was requested", None),
         Some(why) = removed.recv() => ("it is a member no more", Some(why)),
     };
     tracing::info!("the node stops: {why}");

@@ -57,13 +57,13 @@ fn openings(config: &NodeConfig) -> Vec<String> {
     if is_open(config.listen_peer) && !encrypts {
         openings.push(format!(
             "any program that reaches listen_peer {} can take part as a node: encrypt the links, [tls] with nodes = \"require\" \
-             (`quorate certs` makes what that needs)",
+             (`quorate certs` creates the certificates)",
             config.listen_peer
         ));
     }
     if is_open(config.listen_debug) && config.debug_token.is_none() {
         openings.push(format!(
-            "any program that reaches listen_debug {} can read all that is stored: set `debug_token`, or listen on loopback",
+            "any program that reaches listen_debug {} can read all stored data: set `debug_token`, or listen on loopback",
             config.listen_debug
         ));
     }

@@ -66,8 +66,8 @@ impl Survivor {
     pub fn open(disk: &dyn Disk, dir: &Path) -> Result<Survivor, String> {
         let peek = peek(disk, dir).map_err(|error| match error {
             LayoutError::NoIdentity { path, .. } | LayoutError::NotADirectory { path } => format!(
-                "{} is no data directory of a node: it has no identity. Of a `quorate local --dir DIR` that \
-                 of the first node is DIR/n1/data",
+                "{} is not a node's data directory: it has no identity. With `quorate local --dir DIR`, \
+                 the first node uses DIR/n1/data",
                 path.display()
             ),
             LayoutError::InUse { path } => format!(
@@ -170,7 +170,7 @@ pub fn gather(disk: &dyn Disk, survivors: &[Survivor], group: GroupId) -> Result
     let parts: Vec<Part<'_>> =
         having.map(|survivor| survivor.part(disk, group)).collect::<Result<_, _>>()?;
     let best = parts.iter().max_by_key(|part| part.reach());
-    let best = best.ok_or_else(|| format!("nobody here had a replica of {group}"))?;
+    let best = best.ok_or_else(|| format!("no survivor had a replica of {group}"))?;
     let votes = votes(&parts);
     let engine = match &best.log {
         _ if !votes.is_empty() => Some(Engine::Paxos),
@@ -269,7 +269,7 @@ fn restore(
     }
     reader.finish(me).map_err(named)?;
     let restored = found.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
-    restored.ok_or_else(|| named("nothing came of it".into()))
+    restored.ok_or_else(|| named("reading it produced no result".into()))
 }
 
 fn decoded<T: DeserializeOwned>(records: &[Bytes]) -> Result<Vec<T>, String> {
@@ -322,7 +322,7 @@ fn reaches(next: Index, first: Index) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "the log begins at {first}, and the newest checkpoint ends before {next}: what is between is in a \
+        "the log begins at {first}, and the newest checkpoint ends before {next}: the entries between are in a \
          checkpoint that is gone. Choose another survivor, or an older copy of this directory"
     ))
 }

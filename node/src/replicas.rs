@@ -247,9 +247,9 @@ impl Replicas {
 fn captured(outcome: Outcome<Reply>) -> Captured {
     match outcome {
         Outcome::Done(Reply::Captured(capture)) => Captured::Done(capture),
-        Outcome::Busy => Captured::Refused("too much is under way; ask again".into()),
-        Outcome::Stopped => Captured::Refused("the node stops; ask another one".into()),
-        _ => Captured::Refused("it has not been carried out; ask again".into()),
+        Outcome::Busy => Captured::Refused("too many requests are in progress; try again".into()),
+        Outcome::Stopped => Captured::Refused("the node is stopping; try another node".into()),
+        _ => Captured::Refused("the request was not executed; try again".into()),
     }
 }
 

@@ -151,7 +151,7 @@ impl Report {
     pub(crate) fn nothing_done(&self) -> Option<String> {
         let errors: Vec<String> =
             self.errors.iter().map(|(what, count)| format!("{what} ({count} times)")).collect();
-        (self.ops() == 0).then(|| format!("no operation was done: {}", errors.join(", ")))
+        (self.ops() == 0).then(|| format!("no operation completed: {}", errors.join(", ")))
     }
 
     /// Formats the report as JSON. Latencies are in microseconds.

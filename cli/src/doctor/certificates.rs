@@ -34,7 +34,7 @@ pub(super) fn examine(config: &NodeConfig, tls: &TlsConfig) -> Vec<Finding> {
         Err(why) => vec![Finding::wrong(
             ABOUT,
             why,
-            "correct [tls] in the configuration, or make the files anew: `quorate certs`",
+            "correct [tls] in the configuration, or recreate the files: `quorate certs`",
         )],
     }
 }
@@ -68,29 +68,29 @@ fn gather(config: &NodeConfig, tls: &TlsConfig) -> Result<Facts, String> {
 
 fn judge(facts: &Facts) -> Vec<Finding> {
     let renew =
-        "make another with `quorate certs`, and copy it here: the node takes it within a minute";
+        "create a new one with `quorate certs`, and copy it here: the node loads it within a minute";
     let days = facts.until.saturating_sub(facts.now) / DAY;
     let mut findings = vec![match days {
         _ if facts.until <= facts.now => {
-            Finding::wrong(ABOUT, "that of the node has expired: others refuse it", renew)
+            Finding::wrong(ABOUT, "the node's certificate has expired: others refuse it", renew)
         }
         ..EARLY_DAYS => {
-            Finding::look(ABOUT, format!("that of the node expires in {days} days"), renew)
+            Finding::look(ABOUT, format!("the node's certificate expires in {days} days"), renew)
         }
-        _ => Finding::well(ABOUT, format!("that of the node holds for {days} days")),
+        _ => Finding::well(ABOUT, format!("the node's certificate is valid for {days} days")),
     }];
     if let Some(host) = &facts.unnamed {
         findings.push(Finding::look(
             ABOUT,
             format!(
-                "that of the node does not name {host}, where clients reach it: they may refuse it"
+                "the node's certificate does not name {host}, where clients reach it: they may refuse it"
             ),
-            "make another that does: `quorate certs NODE=HOST`",
+            "create a certificate for that host: `quorate certs NODE=HOST`",
         ));
     }
     if facts.is_key_public {
         let text = "every user of this machine can read the key";
-        findings.push(Finding::look(ABOUT, text, "take that right away: `chmod o-r` the file"));
+        findings.push(Finding::look(ABOUT, text, "restrict access: run `chmod o-r` on the file"));
     }
     findings
 }

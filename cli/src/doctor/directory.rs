@@ -79,7 +79,7 @@ fn content(dir: &Path) -> Content {
     match (fs::metadata(dir), Identity::read(&RealDisk, dir)) {
         (Err(error), _) if error.kind() == io::ErrorKind::NotFound => Content::Missing,
         (Err(error), _) => Content::Unreadable(error.to_string()),
-        (Ok(found), _) if !found.is_dir() => Content::Unreadable("it is no directory".into()),
+        (Ok(found), _) if !found.is_dir() => Content::Unreadable("it is not a directory".into()),
         (Ok(_), Ok(Some(identity))) => Content::Of(identity.node, identity.cluster_id),
         (Ok(_), Ok(None)) => Content::Empty,
         (Ok(_), Err(error)) => Content::Unreadable(error.to_string()),
@@ -140,8 +140,8 @@ fn judge(facts: &Facts) -> Vec<Finding> {
     if let Some(foreign) = &facts.foreign {
         findings.push(Finding::wrong(
             DATA,
-            format!("{} belongs to another user than the rest", foreign.display()),
-            "give all of it to the user of the node: `chown -R USER DIR`. The node may have been started as root once",
+            format!("{} has a different owner than the other files", foreign.display()),
+            "make the node's user the owner: `chown -R USER DIR`. The node may have been started as root once",
         ));
     }
     findings.extend(facts.free.map(|free| judge_room(free, facts)));
@@ -153,13 +153,13 @@ fn judge_content(facts: &Facts) -> Finding {
     let dir = facts.dir.display();
     let nothing = match &facts.content {
         Content::Of(node, cluster) => {
-            let text = format!("{dir} is that of node {node} of {cluster}");
+            let text = format!("{dir} belongs to node {node} of {cluster}");
             return match (*node, cluster) == (facts.expected.0, &facts.expected.1) {
                 true => Finding::well(DATA, text),
                 false => Finding::wrong(
                     DATA,
                     format!(
-                        "{text}, and the configuration is of node {} of {}",
+                        "{text}, and the configuration is for node {} of {}",
                         facts.expected.0, facts.expected.1
                     ),
                     "write the directory of this node into its configuration (`dir`)",
@@ -173,7 +173,7 @@ fn judge_content(facts: &Facts) -> Finding {
                 "examine it as root (`sudo quorate doctor`); if that can read it, give it to the user of the node",
             );
         }
-        Content::Missing => format!("{dir} is not there"),
+        Content::Missing => format!("{dir} does not exist"),
         Content::Empty => format!("{dir} is empty"),
     };
     match (facts.is_on_its_disk, facts.bootstrap) {
@@ -197,12 +197,12 @@ fn judge_room(free: u64, facts: &Facts) -> Finding {
         ..ROOM_MIN => Finding::wrong(
             DISK,
             format!("{shown}: writes are refused"),
-            "make room, or delete keys: DEL is answered",
+            "free disk space, or delete keys: DEL still works",
         ),
         _ if free < facts.used + facts.log_bytes_max => Finding::look(
             DISK,
             format!("{shown}: the next snapshot may not fit"),
-            "leave as much room as the data takes",
+            "keep as much space free as the data uses",
         ),
         _ => Finding::well(DISK, shown),
     }
@@ -222,7 +222,7 @@ fn judge_sync(facts: &Facts) -> Finding {
             return Finding::wrong(
                 DISK,
                 format!("nothing can be written: {why}"),
-                "see whether it is mounted to be written (`mount`), and what the system says of it (`dmesg`)",
+                "check that the disk is mounted read-write (`mount`), and read the kernel log (`dmesg`)",
             );
         }
     };
@@ -230,8 +230,8 @@ fn judge_sync(facts: &Facts) -> Finding {
     match sync {
         _ if sync * SYNCS_OF_A_WRITE > facts.deadline => Finding::wrong(
             DISK,
-            format!("{shown}, and a write up to six of them: it may be answered -INDETERMINATE"),
-            "take a faster disk, or raise `request_deadline_ms`",
+            format!("{shown}, and a write needs up to six: it may fail with -INDETERMINATE"),
+            "use a faster disk, or raise `request_deadline_ms`",
         ),
         _ if sync >= SYNC_SLOW => Finding::look(
             DISK,

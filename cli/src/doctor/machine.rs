@@ -57,7 +57,7 @@ fn judge_memory(rooms: &[Room]) -> Finding {
     // Find the tightest limit among the machine and the node's control groups.
     let tightest = rooms.iter().enumerate().min_by_key(|(_, room)| (!room.is_short(), room.left));
     let Some((at, room)) = tightest else {
-        return Finding::well(MEMORY, "this system does not tell how much is left");
+        return Finding::well(MEMORY, "this system does not report available memory");
     };
     let of = if at == 0 { "the machine" } else { "the control group" };
     let text = format!("{} of {} MiB of {of} are left", room.left >> 20, room.all >> 20);
@@ -65,7 +65,7 @@ fn judge_memory(rooms: &[Room]) -> Finding {
         false => Finding::well(MEMORY, text),
         true => Finding::wrong(
             MEMORY,
-            format!("{text}: clients get OOM for writes that take more"),
+            format!("{text}: clients get OOM for writes that need more memory"),
             "end other programs, give the node more (MemoryMax= of its service), or `CONFIG SET maxmemory`",
         ),
     }
@@ -88,9 +88,9 @@ fn judge_clock(is_synchronised: Option<bool>) -> Finding {
         Some(false) => Finding::look(
             CLOCK,
             "it is not synchronised",
-            "have chrony or systemd-timesyncd keep it right. No data depends on it, but logs and certificates do",
+            "synchronise it with chrony or systemd-timesyncd. No data depends on it, but logs and certificates do",
         ),
-        None => Finding::well(CLOCK, "this system does not tell whether it is synchronised"),
+        None => Finding::well(CLOCK, "this system does not report whether it is synchronised"),
     }
 }
 

@@ -87,7 +87,7 @@ pub(super) fn ask(client: &str) -> Result<Answer, String> {
     };
     let info = match ask(&[b"INFO", b"server"])? {
         Value::Bulk(text) | Value::Verbatim(text) => String::from_utf8_lossy(&text).into_owned(),
-        other => return Err(format!("{client} has answered {other:?} to INFO")),
+        other => return Err(format!("{client} replied {other:?} to INFO")),
     };
     let begun = clock::wall_ms();
     let time = ask(&[b"TIME"])?;
@@ -96,7 +96,7 @@ pub(super) fn ask(client: &str) -> Result<Answer, String> {
         Value::Array(parts) => parts.iter().find_map(number),
         _ => None,
     };
-    let theirs = theirs.ok_or_else(|| format!("{client} has answered {time:?} to TIME"))?;
+    let theirs = theirs.ok_or_else(|| format!("{client} replied {time:?} to TIME"))?;
     let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
     Ok(Answer {
         version: field("quorate_version:").unwrap_or("unknown").into(),
@@ -145,7 +145,7 @@ fn judge_reached(machines: &[Machine], groups: &[Group]) -> Vec<Finding> {
         Finding::wrong(
             NODES,
             format!("n{node} does not answer at {peer}: {why}"),
-            "run `quorate doctor` on its machine. If it runs, a firewall may keep that port from this one",
+            "run `quorate doctor` on its machine. If the node is running, a firewall may be blocking the port",
         )
     };
     let mut findings: Vec<Finding> = down.into_iter().map(lost).collect();
@@ -180,7 +180,7 @@ fn judge_majority(machines: &[Machine], groups: &[Group]) -> Finding {
         false => Finding::wrong(
             MAJORITY,
             format!("{text}: reads and writes are not answered"),
-            "start those that are down. If their data is lost for good, see `quorate recover --help`",
+            "start the nodes that are down. If their data is lost for good, see `quorate recover --help`",
         ),
     }
 }
@@ -216,13 +216,13 @@ fn judge_lag(groups: &[Group]) -> Vec<Finding> {
         if member.role != "voter" {
             findings.push(Finding::look(
                 NODES,
-                format!("{name} is no full member: {}", member.role),
-                "one that joins becomes a voter when it has all data; `quorate members list` shows how far it is",
+                format!("{name} is not a full member: {}", member.role),
+                "a joining node becomes a voter when it has all data; `quorate members list` shows its progress",
             ));
         }
     }
     if findings.is_empty() && !groups.is_empty() {
-        findings.push(Finding::well(LAG, "nobody is far behind"));
+        findings.push(Finding::well(LAG, "no replica is far behind"));
     }
     findings
 }
@@ -236,8 +236,8 @@ fn judge_answers(machines: &[Machine]) -> Vec<Finding> {
     if let Some((node, why)) = reached.find_map(|it| Some((it.node, it.answer.as_ref().err()?))) {
         findings.push(Finding::look(
             VERSIONS,
-            format!("n{node} tells nothing to clients: {why}"),
-            "with QUORATE_PASSWORD, and QUORATE_USER if need be, more is examined",
+            format!("n{node} does not answer client requests: {why}"),
+            "set QUORATE_PASSWORD, and QUORATE_USER if needed, to run more checks",
         ));
     }
     let versions: BTreeSet<&str> = answers().map(|(_, answer)| answer.version.as_str()).collect();
@@ -248,7 +248,7 @@ fn judge_answers(machines: &[Machine]) -> Vec<Finding> {
         _ => findings.push(Finding::look(
             VERSIONS,
             format!("they differ: {shown}"),
-            "finish the upgrade: the page on upgrading tells how",
+            "finish the upgrade: see docs/upgrading.md",
         )),
     }
     let wrong: Vec<_> = answers().filter(|(_, answer)| answer.ahead_ms.abs() > CLOCKS_MS).collect();
@@ -257,12 +257,12 @@ fn judge_answers(machines: &[Machine]) -> Vec<Finding> {
             (answer.ahead_ms.abs() / 1000, if answer.ahead_ms > 0 { "ahead" } else { "behind" });
         Finding::look(
             CLOCKS,
-            format!("that of n{node} is {by} s {way}, compared with this machine"),
-            "have chrony or systemd-timesyncd keep both right",
+            format!("the clock of n{node} is {by} s {way}, compared with this machine"),
+            "synchronise both clocks with chrony or systemd-timesyncd",
         )
     }));
     if wrong.is_empty() && answers().count() > 1 {
-        findings.push(Finding::well(CLOCKS, "those of the nodes agree"));
+        findings.push(Finding::well(CLOCKS, "the nodes' clocks agree"));
     }
     findings
 }

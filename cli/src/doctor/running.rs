@@ -46,18 +46,18 @@ pub(super) fn judge(node: &Running) -> Finding {
         ),
         Err(why) => Finding::look(
             ABOUT,
-            format!("it runs{process}, and its debug endpoints say nothing: {why}"),
+            format!("it runs{process}, but its debug endpoints do not answer: {why}"),
             "it may be starting: try again in a moment, then look at its log",
         ),
         Ok(status) if status.full => Finding::wrong(
             ABOUT,
             format!("it runs{process}, and refuses writes: disks are full"),
-            "make room on the disks; DEL is answered",
+            "free disk space; DEL still works",
         ),
         Ok(status) if !status.ready => Finding::look(
             ABOUT,
             format!("it runs{process}, and is not ready yet"),
-            "it may read its data, or wait for the other nodes: see below",
+            "it may be loading its data or waiting for the other nodes: see below",
         ),
         Ok(_) => Finding::well(ABOUT, format!("it runs{process} and is ready")),
     }

@@ -59,13 +59,13 @@ fn judge(config: &NodeConfig, is_forgotten: bool) -> Vec<Finding> {
     if config.bootstrap && is_forgotten {
         findings.push(look(
             "it has `bootstrap = true`, and the cluster is formed".into(),
-            "take that line away: it would make a disk that is not mounted into a new and empty cluster",
+            "remove that line: with an unmounted disk it would form a new, empty cluster",
         ));
     }
     if config.nodes.len() == 2 {
         findings.push(look(
             "the cluster has two nodes, and stops when one does".into(),
-            "add a third one: three go on when one stops",
+            "add a third node: three nodes tolerate one failure",
         ));
     }
     let own = config.nodes.iter().find(|peer| peer.node == config.node);
@@ -77,7 +77,7 @@ fn judge(config: &NodeConfig, is_forgotten: bool) -> Vec<Finding> {
         ));
     }
     if findings.is_empty() {
-        findings.push(Finding::well(CONFIGURATION, "it is in order"));
+        findings.push(Finding::well(CONFIGURATION, "it is valid"));
     }
     findings
 }
@@ -103,7 +103,7 @@ fn judge_ports(ports: &[Port], is_up: bool) -> Vec<Finding> {
                 ));
             }
             (Some(io::ErrorKind::AddrInUse), false) => (
-                format!("another program has {key} {address}"),
+                format!("another program uses {key} {address}"),
                 format!(
                     "stop it, or choose another port: `ss -ltnp 'sport = :{}'` shows it",
                     address.port()
@@ -111,7 +111,7 @@ fn judge_ports(ports: &[Port], is_up: bool) -> Vec<Finding> {
             ),
             (Some(io::ErrorKind::AddrNotAvailable), _) => (
                 format!("this machine does not have the address of {key} {address}"),
-                "write one of its own, or 0.0.0.0 for all of them: `ip address` shows them".into(),
+                "use a local address, or 0.0.0.0 for all of them: `ip address` shows them".into(),
             ),
             (Some(io::ErrorKind::PermissionDenied), _) => (
                 format!("this user may not listen at {key} {address}"),

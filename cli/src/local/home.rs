@@ -421,7 +421,7 @@ fn read(path: &Path) -> Result<Option<Identity>, String> {
     let file = path.join(IDENTITY);
     match fs::read(&file) {
         Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| {
-            format!("{} cannot be understood: {error}; choose another --dir", file.display())
+            format!("{} cannot be parsed: {error}; choose another --dir", file.display())
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(refused(&file, &error)),
@@ -446,14 +446,14 @@ fn fits(path: &Path, found: Identity, options: &HomeOptions) -> Result<Identity,
     if let Some(nodes) = options.nodes.filter(|&nodes| nodes != found.nodes) {
         let found = found.nodes;
         return Err(format!(
-            "{path} holds a cluster of {found} nodes, not {nodes}: leave --nodes away, or choose \
+            "{path} holds a cluster of {found} nodes, not {nodes}: omit --nodes, or choose \
              another --dir"
         ));
     }
     if let Some(engine) = options.engine.filter(|&engine| engine != found.engine) {
         let found = found.engine;
         return Err(format!(
-            "{path} holds a cluster on {found}, not {engine}: leave --engine away, or choose \
+            "{path} holds a cluster on {found}, not {engine}: omit --engine, or choose \
              another --dir"
         ));
     }
@@ -467,7 +467,7 @@ fn fits(path: &Path, found: Identity, options: &HomeOptions) -> Result<Identity,
             None => "no shards".into(),
         };
         return Err(format!(
-            "{path} holds a cluster with {is}: leave --groups and --shards away, or choose another \
+            "{path} holds a cluster with {is}: omit --groups and --shards, or choose another \
              --dir"
         ));
     }

@@ -100,7 +100,7 @@ pub(crate) fn settle(
             (_, _, Some(told)) if reached(ports.peer) != told => match is_free(told) {
                 true => ports.peer = told,
                 false => notes.push(format!(
-                    "the other nodes look for n{node} at {told}, where it cannot listen now. If it is to stay at {}, \
+                    "the other nodes look for n{node} at {told}, where it cannot listen now. To keep it at {}, \
                      tell them: quorate members replace {node} {}",
                     ports.peer, ports.peer
                 )),
@@ -159,7 +159,7 @@ fn choose(
     }
     let wanted = base.unwrap_or(BASE);
     if wanted.checked_add(PEER + nodes).is_none() {
-        return Err(format!("--port {wanted} is too high for {nodes} nodes; below 65000 it fits"));
+        return Err(format!("--port {wanted} is too high for {nodes} nodes; use a port below 65000"));
     }
     let taken = |base: u16| (1..=nodes).map(|i| base + i).find(|&port| !is_free(port));
     let Some(in_use) = taken(wanted) else {
@@ -191,7 +191,7 @@ fn start() -> u16 {
 }
 
 fn none_left() -> String {
-    "no free ports are left on loopback; stop what uses them, or name some with --port".into()
+    "no free ports are left on loopback; free some, or choose ports with --port".into()
 }
 
 /// Allocates free ports, each at most once.

@@ -74,7 +74,7 @@ fn complain(path: &Path, error: &io::Error) {
     let path = path.display();
     let _ = writeln!(
         io::stderr(),
-        "quorate: the log file {path} cannot be opened: {error}. What it does not take goes here; SIGHUP tries again"
+        "quorate: the log file {path} cannot be opened: {error}. Unwritten lines go to standard error; SIGHUP tries again"
     );
 }
 

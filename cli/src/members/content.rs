@@ -6,7 +6,7 @@ use super::{Group, LIMIT, Member, ask, name};
 
 /// What to do when replicas differ.
 pub(crate) const REMEDY: &str = "keep copies of all data directories, and find out which replica has the right data. \
-    Then start each node that has not with an empty directory, one at a time";
+    Then start each node that has wrong data with an empty directory, one at a time";
 
 /// Returns a log index and the member's checksum at that index.
 fn checksum(member: &Member, group: i64, index: Option<i64>) -> Option<(i64, i64)> {

@@ -88,7 +88,7 @@ impl<M: StateMachine> Calls<M> {
 }
 
 fn too_many<R>() -> Result<R, Error> {
-    Err(Error::Refused("too many commands are under way at this node; try again".into()))
+    Err(Error::Refused("too many commands are in flight at this node; try again".into()))
 }
 
 /// Extracts the result of the single submitted command.
@@ -101,7 +101,7 @@ fn outcome<R>(answers: Answers<R>) -> Result<R, Error> {
         Some(Outcome::Full) => {
             refused("the disks of a majority of the nodes have no room to spare; make room")
         }
-        Some(Outcome::Early | Outcome::NotPlaced) => refused("its turn has not come; try again"),
+        Some(Outcome::Early | Outcome::NotPlaced) => refused("the command could not be applied yet; try again"),
         Some(Outcome::Forgotten | Outcome::Displaced) => unknown("its answer is lost"),
         Some(Outcome::Stopped) | None => unknown("the node stops"),
     }

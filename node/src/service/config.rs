@@ -110,6 +110,6 @@ impl Config {
         let own = self.nodes.iter().find(|(node, _)| *node == self.node);
         let (_, own) =
             own.ok_or_else(|| format!("node {} is not in `nodes`; add it", self.node))?;
-        own.parse().map_err(|_| format!("`{own}` is no address to listen at; set `listen_peer`"))
+        own.parse().map_err(|_| format!("`{own}` is not a valid listen address; set `listen_peer`"))
     }
 }

@@ -50,8 +50,8 @@ pub enum Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::Refused(why) => write!(f, "not carried out: {why}"),
-            Error::Unknown(why) => write!(f, "it is not known whether this was carried out: {why}"),
+            Error::Refused(why) => write!(f, "not executed: {why}"),
+            Error::Unknown(why) => write!(f, "it is not known whether the command was executed: {why}"),
             Error::Stopped(why) => write!(f, "the node does not run: {why}"),
         }
     }
@@ -124,7 +124,7 @@ impl<M: StateMachine> Service<M> {
     pub async fn read(&self, query: M::Command) -> Result<M::Reply, Error> {
         match M::is_read(&query) {
             true => self.submit(query).await,
-            false => Err(Error::Refused("this command changes something: submit it".into())),
+            false => Err(Error::Refused("this command is not read-only: submit it".into())),
         }
     }
 
@@ -154,7 +154,7 @@ fn check<C: Serialize + DeserializeOwned>(command: &C) -> Result<(), String> {
     }
     quorate_protocol::decode::<C>(&bytes).map(drop).map_err(|error| {
         format!(
-            "the command cannot be read again: {error}. Derive Serialize and Deserialize for it"
+            "the command cannot be decoded: {error}. Derive Serialize and Deserialize for it"
         )
     })
 }
