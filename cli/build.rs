@@ -11,12 +11,12 @@ fn main() {
     if env::var("PROFILE").is_ok_and(|profile| profile == "release") && Path::new(LOG).exists() {
         println!("cargo:rerun-if-changed={LOG}");
         let described = Command::new("git").args(["describe", "--always", "--dirty"]).output();
-        if let Ok(told) = described
-            && told.status.success()
+        if let Ok(result) = described
+            && result.status.success()
         {
             println!(
                 "cargo:rustc-env=QUORATE_COMMIT={}",
-                String::from_utf8_lossy(&told.stdout).trim()
+                String::from_utf8_lossy(&result.stdout).trim()
             );
         }
     }

@@ -25,7 +25,7 @@ use crate::progress::Progress;
 use crate::{clock, discovery, http, status};
 
 /// The delay between attempts.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long to retry before printing the reason for the wait.
 const SILENCE: Duration = Duration::from_secs(1);
 /// The maximum number of blocks queued for writing, across all groups. They take a few megabytes.
@@ -124,7 +124,7 @@ pub(crate) fn groups_of(heading: &Heading) -> String {
 }
 
 /// A group's stream whose heading has been read.
-struct Open {
+struct GroupStream {
     url: String,
     heading: Heading,
     decoder: Decoder<Stream>,
@@ -132,14 +132,18 @@ struct Open {
 
 /// Polls all groups until their captures form a complete backup. Prints the reason for waiting to
 /// standard error, unless `json` is set and there is no terminal.
-fn look(urls: &[String], patience: Duration, json: bool) -> Result<(Plan, Vec<Open>), Failure> {
+fn look(
+    urls: &[String],
+    patience: Duration,
+    json: bool,
+) -> Result<(Plan, Vec<GroupStream>), Failure> {
     let begun = clock::now();
     let mut is_quiet = json && !io::stderr().is_terminal();
     loop {
         let why = match attempt(urls) {
             Ok(found) => return Ok(found),
-            Err(Miss::Final(failure)) => return Err(failure),
-            Err(Miss::Passing(failure)) => failure,
+            Err(AttemptError::Final(failure)) => return Err(failure),
+            Err(AttemptError::Transient(failure)) => failure,
         };
         if begun.elapsed() >= patience {
             let text =
@@ -151,18 +155,18 @@ fn look(urls: &[String], patience: Duration, json: bool) -> Result<(Plan, Vec<Op
             let text = format!("{}; trying again for {limit:.0} s (--wait-ms)", why.text);
             let _ = writeln!(io::stderr(), "quorate: {text}");
         }
-        clock::pause(AGAIN);
+        clock::pause(RETRY_DELAY);
     }
 }
 
 /// Why a backup attempt failed.
-enum Miss {
+enum AttemptError {
     /// A transient failure: a retry may succeed.
-    Passing(Failure),
+    Transient(Failure),
     Final(Failure),
 }
 
-fn attempt(urls: &[String]) -> Result<(Plan, Vec<Open>), Miss> {
+fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
     let mut replicas: BTreeMap<u32, Vec<&String>> = BTreeMap::new();
     let mut silent = vec![];
     for url in urls {
@@ -178,10 +182,10 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<Open>), Miss> {
     }
     if replicas.is_empty() {
         let text = format!("{}; specify the nodes with --debug or --dir", silent.join("; "));
-        return Err(Miss::Passing(Failure::new(Kind::Unreachable, text)));
+        return Err(AttemptError::Transient(Failure::new(Kind::Unreachable, text)));
     }
     // Open the streams concurrently, so that fewer shards move between the captures.
-    let opened: Vec<(u32, Result<Open, String>)> = std::thread::scope(|scope| {
+    let opened: Vec<(u32, Result<GroupStream, String>)> = std::thread::scope(|scope| {
         let asked: Vec<_> = replicas
             .iter()
             .map(|(group, urls)| (*group, scope.spawn(move || open(*group, urls))))
@@ -206,13 +210,17 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<Open>), Miss> {
             failures.extend(silent);
             failures.push(why.to_string());
             let failure = Failure::new(Kind::Refused, failures.join("; "));
-            Err(if is_passing { Miss::Passing(failure) } else { Miss::Final(failure) })
+            Err(if is_passing {
+                AttemptError::Transient(failure)
+            } else {
+                AttemptError::Final(failure)
+            })
         }
     }
 }
 
 /// Opens a group's stream on the first node that provides it.
-fn open(group: u32, urls: &[&String]) -> Result<Open, String> {
+fn open(group: u32, urls: &[&String]) -> Result<GroupStream, String> {
     let mut failures = vec![];
     for url in urls {
         let opened = http::stream(url, &format!("/debug/backup?group={group}"));
@@ -221,7 +229,7 @@ fn open(group: u32, urls: &[&String]) -> Result<Open, String> {
         });
         match begun {
             Ok((decoder, heading)) => {
-                return Ok(Open { url: (*url).clone(), heading, decoder });
+                return Ok(GroupStream { url: (*url).clone(), heading, decoder });
             }
             Err(error) => failures.push(error),
         }
@@ -233,7 +241,7 @@ fn open(group: u32, urls: &[&String]) -> Result<Open, String> {
 fn join(
     plan: &Plan,
     heading: &Heading,
-    streams: Vec<Open>,
+    streams: Vec<GroupStream>,
     file: &mut impl Write,
     progress: &mut Progress,
 ) -> Result<End, Failure> {
@@ -281,8 +289,8 @@ pub(crate) fn write(
     }
 }
 
-fn read(open: Open, send: &SyncSender<Result<Block, String>>) {
-    let Open { url, mut decoder, .. } = open;
+fn read(open: GroupStream, send: &SyncSender<Result<Block, String>>) {
+    let GroupStream { url, mut decoder, .. } = open;
     loop {
         let next = match decoder.next_block() {
             Ok(Some(block)) => Ok(block),

@@ -69,7 +69,9 @@ pub(crate) fn run(args: Args) -> Done {
 fn measure(args: Args) -> Result<Report, Failure> {
     let Args { node: nodes, pipeline, history, load } = args;
     if history.is_some() && load.fill {
-        return Err(Failure::usage("--fill cannot be used with --history, which needs keys that start out absent"));
+        return Err(Failure::usage(
+            "--fill cannot be used with --history, which needs keys that start out absent",
+        ));
     }
     let history = history.map(|path| History::create(&path)).transpose().map_err(Failure::usage)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -91,7 +91,7 @@ fn make(args: Args) -> Done {
             let nodes: Vec<_> = nodes.iter().zip(&files).map(node).collect();
             json!({ "ca": ca, "nodes": nodes, "days": days }).to_string()
         }
-        false => told(&dir, &nodes, days),
+        false => instructions(&dir, &nodes, days),
     };
     // The files are written, even if the output is closed.
     let _ = say(&text);
@@ -113,7 +113,7 @@ pub(crate) fn of_local(dir: &Path, nodes: u16) -> Result<(), Failure> {
     Ok(())
 }
 
-fn told(dir: &Path, nodes: &[Node], days: u32) -> String {
+fn instructions(dir: &Path, nodes: &[Node], days: u32) -> String {
     let number = nodes[0].number;
     let names: Vec<String> = nodes.iter().map(|node| format!("n{}", node.number)).collect();
     format!(
@@ -141,8 +141,9 @@ fn unusable(path: &Path, error: &io::Error) -> Failure {
 fn authority(dir: &Path) -> Result<Authority, Failure> {
     let (certificate, key) = (dir.join("ca.crt"), dir.join("ca.key"));
     match (certificate.exists(), fs::read_to_string(&key)) {
-        (true, Ok(text)) => Authority::of_key(&text)
-            .map_err(|error| Failure::usage(format!("{} is not a valid key: {error}", key.display()))),
+        (true, Ok(text)) => Authority::of_key(&text).map_err(|error| {
+            Failure::usage(format!("{} is not a valid key: {error}", key.display()))
+        }),
         (false, Err(error)) if error.kind() == io::ErrorKind::NotFound => {
             let (authority, kept) =
                 Authority::new().map_err(|error| Failure::new(Kind::Refused, error))?;

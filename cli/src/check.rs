@@ -94,8 +94,8 @@ fn judge(args: &Args) -> Done {
         (Verdict::Violation(window), Some(path)) => draw(window, path),
         _ => Ok(()),
     };
-    let said = if args.json { answer.to_string() } else { text };
-    let _ = say(said.trim_end());
+    let report_text = if args.json { answer.to_string() } else { text };
+    let _ = say(report_text.trim_end());
     if let Err(text) = drawn {
         // The verdict is already printed and determines the exit code.
         let _ = writeln!(io::stderr(), "quorate: {text}");
@@ -163,7 +163,7 @@ fn load(path: &Path) -> Result<History, Failure> {
         return Err(Failure::usage(format!("{name} is a directory; give the path of a history")));
     }
     let bar = bar(meta.len(), "reading");
-    let counted = Counted { file, bar: bar.clone() };
+    let counted = ProgressReader { file, bar: bar.clone() };
     let history = read(BufReader::with_capacity(1 << 20, counted));
     bar.finish_and_clear();
     history.map_err(|error| Failure::usage(explain(&name.to_string(), &error)))
@@ -188,12 +188,12 @@ fn explain(name: &str, error: &ReadError) -> String {
 }
 
 /// A file reader that advances a progress bar.
-struct Counted {
+struct ProgressReader {
     file: File,
     bar: ProgressBar,
 }
 
-impl Read for Counted {
+impl Read for ProgressReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read(buffer)?;
         self.bar.inc(count as u64);

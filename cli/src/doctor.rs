@@ -19,7 +19,7 @@ use clap::Args as ClapArgs;
 use quorate_node::config::{NodeConfig, Peer};
 
 use self::finding::{Section, show, to_json};
-use self::running::Running;
+use self::running::NodeState;
 use crate::exit::{Done, Failure, Kind};
 use crate::{discovery, encryption, output};
 
@@ -95,7 +95,7 @@ fn examine(named: Option<&Path>) -> Result<Vec<Section>, Failure> {
 }
 
 /// Examines one node on this machine.
-fn examine_node(file: &Path, config: &NodeConfig, node: &Running) -> Section {
+fn examine_node(file: &Path, config: &NodeConfig, node: &NodeState) -> Section {
     let mut findings = vec![running::judge(node)];
     findings.extend(settings::examine(file, config, node.is_up));
     findings.extend(directory::examine(file, config));

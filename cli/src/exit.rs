@@ -54,12 +54,12 @@ pub(crate) struct Failure {
     pub(crate) kind: Kind,
     /// What happened, and what to do next.
     pub(crate) text: String,
-    how: How,
+    how: OutputMode,
 }
 
 /// How a failure is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum How {
+enum OutputMode {
     /// As text on standard error.
     Text,
     /// As JSON on standard output.
@@ -74,7 +74,7 @@ pub(crate) type Done = Result<(), Failure>;
 impl Failure {
     /// Creates a failure that prints as text.
     pub(crate) fn new(kind: Kind, text: impl Into<String>) -> Failure {
-        Failure { kind, text: text.into(), how: How::Text }
+        Failure { kind, text: text.into(), how: OutputMode::Text }
     }
 
     /// A usage or configuration error.
@@ -84,29 +84,29 @@ impl Failure {
 
     /// Selects JSON output if `json` is set, unless the failure is silent.
     pub(crate) fn in_json(mut self, json: bool) -> Failure {
-        if json && self.how == How::Text {
-            self.how = How::Json;
+        if json && self.how == OutputMode::Text {
+            self.how = OutputMode::Json;
         }
         self
     }
 
     /// Suppresses the message and keeps the exit code.
     pub(crate) fn silent(mut self) -> Failure {
-        self.how = How::Silent;
+        self.how = OutputMode::Silent;
         self
     }
 
     /// Prints the failure, and returns the exit code even if the output is closed.
     pub(crate) fn report(&self) -> ExitCode {
         match self.how {
-            How::Text => {
+            OutputMode::Text => {
                 let _ = writeln!(std::io::stderr(), "quorate: {self}");
             }
-            How::Json => {
+            OutputMode::Json => {
                 let line = json!({ "error": self.text, "kind": self.kind.word() });
                 let _ = say(&line.to_string());
             }
-            How::Silent => {}
+            OutputMode::Silent => {}
         }
         ExitCode::from(self.kind as u8)
     }

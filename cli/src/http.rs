@@ -77,18 +77,19 @@ pub(crate) fn stream(base: &str, path: &str) -> Result<Stream, String> {
             return Err(format!("{host} does not look like a debug endpoint"));
         }
     }
-    let (status, is_chunked) = parse_head(&head)
-        .ok_or_else(|| format!("{host} does not look like a debug endpoint"))?;
+    let (status, is_chunked) =
+        parse_head(&head).ok_or_else(|| format!("{host} does not look like a debug endpoint"))?;
     if status == 200 && is_chunked {
         return Ok(Stream { input, left: 0, is_first: true, ended: false });
     }
     let mut body = String::new();
     // Report the HTTP error even if its body is unreadable.
     let _ = input.take(HEAD_BYTES_MAX).read_to_string(&mut body);
-    let told = serde_json::from_str(&body).ok();
-    let told = told.and_then(|told: serde_json::Value| Some(told["error"].as_str()?.to_string()));
-    let told = told.unwrap_or_else(|| format!("the node replied {status}"));
-    Err(format!("{host}: {told}"))
+    let message = serde_json::from_str(&body).ok();
+    let message =
+        message.and_then(|message: serde_json::Value| Some(message["error"].as_str()?.to_string()));
+    let message = message.unwrap_or_else(|| format!("the node replied {status}"));
+    Err(format!("{host}: {message}"))
 }
 
 /// A chunked response body. A truncated body is an error.

@@ -24,7 +24,7 @@ use tempfile::NamedTempFile;
 
 use crate::encryption;
 use crate::exit::{Failure, Kind};
-use crate::resp::{Client, Trouble, connect};
+use crate::resp::{Client, RequestError, connect};
 
 const LOCK: &str = "lock";
 const JOINING: &str = "joining.json";
@@ -75,7 +75,7 @@ pub(crate) struct Join {
 }
 
 /// A node that is ready to start.
-pub(crate) struct Joined {
+pub(crate) struct PreparedNode {
     /// Its configuration.
     pub(crate) config: NodeConfig,
     /// The path of the configuration file.
@@ -112,7 +112,7 @@ fn disk(path: &Path, error: &io::Error) -> Failure {
 ///
 /// # Errors
 /// The node cannot join. The message explains the fix.
-pub(crate) fn join(args: &Join) -> Result<Joined, Failure> {
+pub(crate) fn join(args: &Join) -> Result<PreparedNode, Failure> {
     let Some(via) = &args.join else { return Err(Failure::usage("--join names no node")) };
     let (dir, lock) = match &args.dir {
         Some(dir) => match take(dir)? {
@@ -131,7 +131,7 @@ pub(crate) fn join(args: &Join) -> Result<Joined, Failure> {
         let config = NodeConfig::read(&file).map_err(|error| Failure::usage(error.to_string()))?;
         same_cluster(via, &config, &dir)?;
         let (config, note, ports) = moved(args, via, config, (&dir, &file))?;
-        return Ok(Joined { config, file, note: Some(note), lock, ports });
+        return Ok(PreparedNode { config, file, note: Some(note), lock, ports });
     }
     let certs = args.certs.clone().unwrap_or_else(|| dir.join(CERTS));
     let ca = certs.join("ca.crt");
@@ -149,15 +149,13 @@ pub(crate) fn join(args: &Join) -> Result<Joined, Failure> {
         listen_debug: joining.listen_debug,
         ..settings
     };
-    config
-        .check()
-        .map_err(|error| refused(format!("{via} sent invalid settings: {error}")))?;
+    config.check().map_err(|error| refused(format!("{via} sent invalid settings: {error}")))?;
     let text = config.to_toml().map_err(|error| refused(error.to_string()))?;
     write(&file, text.as_bytes())?;
     // The file is never read again, so a failed removal is harmless.
     let _ = fs::remove_file(dir.join(JOINING));
     let note = format!("joins {} as node {number}, in {}", config.cluster_id, dir.display());
-    Ok(Joined { config, file, note: Some(note), lock, ports })
+    Ok(PreparedNode { config, file, note: Some(note), lock, ports })
 }
 
 /// Combines the cluster's TLS settings with this node's certificates.
@@ -294,9 +292,11 @@ fn locate(via: &str, node: u32, peer: &str, resp: &str) -> Result<(), Failure> {
             }
             Ok(Value::Error(text)) => refusal = String::from_utf8_lossy(&text).into_owned(),
             Ok(other) => refusal = format!("{via} replied {other:?}"),
-            Err(Trouble::Unreachable(text)) => return Err(Failure::new(Kind::Unreachable, text)),
-            Err(Trouble::Refused(text)) => return Err(Failure::new(Kind::Refused, text)),
-            Err(Trouble::NoAnswer(text)) => {
+            Err(RequestError::Unreachable(text)) => {
+                return Err(Failure::new(Kind::Unreachable, text));
+            }
+            Err(RequestError::Refused(text)) => return Err(Failure::new(Kind::Refused, text)),
+            Err(RequestError::NoAnswer(text)) => {
                 return Err(Failure::new(
                     Kind::Unknown,
                     format!("{text}; run the same command again"),
@@ -463,9 +463,9 @@ fn ask(args: &Join, via: &str, joining: &Joining) -> Result<(i64, NodeConfig), F
             }
         }
         Ok(other) => Err(refused(format!("{via} replied {other:?} to MEMBERS JOIN"))),
-        Err(Trouble::Unreachable(text)) => Err(Failure::new(Kind::Unreachable, text)),
-        Err(Trouble::Refused(text)) => Err(Failure::new(Kind::Refused, text)),
-        Err(Trouble::NoAnswer(text)) => Err(Failure::new(
+        Err(RequestError::Unreachable(text)) => Err(Failure::new(Kind::Unreachable, text)),
+        Err(RequestError::Refused(text)) => Err(Failure::new(Kind::Refused, text)),
+        Err(RequestError::NoAnswer(text)) => Err(Failure::new(
             Kind::Unknown,
             format!("{text}; is {via} a node's address for clients? If so, {again}"),
         )),

@@ -12,7 +12,7 @@ use quorate_gateway::resp::Value;
 use serde_json::{Value as Json, json};
 
 use crate::exit::{Done, Failure, Kind};
-use crate::resp::{Client, Trouble};
+use crate::resp::{Client, RequestError};
 use crate::{collection, output};
 
 /// Connection and output options.
@@ -296,12 +296,14 @@ fn refused(text: &str, effect: Effect) -> Failure {
 }
 
 /// Converts a connection error to a failure.
-fn troubled(trouble: &Trouble, effect: Effect) -> Failure {
+fn troubled(trouble: &RequestError, effect: Effect) -> Failure {
     match (trouble, effect) {
-        (Trouble::Unreachable(text), _) => Failure::new(Kind::Unreachable, text.clone()),
-        (Trouble::Refused(text), _) => Failure::new(Kind::Refused, text.clone()),
-        (Trouble::NoAnswer(text), Effect::Read) => Failure::new(Kind::Unreachable, text.clone()),
-        (Trouble::NoAnswer(text), Effect::Write) => {
+        (RequestError::Unreachable(text), _) => Failure::new(Kind::Unreachable, text.clone()),
+        (RequestError::Refused(text), _) => Failure::new(Kind::Refused, text.clone()),
+        (RequestError::NoAnswer(text), Effect::Read) => {
+            Failure::new(Kind::Unreachable, text.clone())
+        }
+        (RequestError::NoAnswer(text), Effect::Write) => {
             let text = format!("outcome unknown: {text}; read the key before sending it again");
             Failure::new(Kind::Unknown, text)
         }
@@ -326,8 +328,8 @@ mod tests {
 
     #[test]
     fn only_a_write_that_left_is_unknown() {
-        let lost = Trouble::NoAnswer("lost".into());
-        let nobody = Trouble::Unreachable("nobody".into());
+        let lost = RequestError::NoAnswer("lost".into());
+        let nobody = RequestError::Unreachable("nobody".into());
         assert_eq!(troubled(&lost, Effect::Write).kind, Kind::Unknown);
         assert_eq!(troubled(&lost, Effect::Read).kind, Kind::Unreachable);
         assert_eq!(troubled(&nobody, Effect::Write).kind, Kind::Unreachable);

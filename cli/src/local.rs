@@ -242,7 +242,7 @@ struct Node {
     /// `None` if the process has exited or is not a child.
     process: Option<Process>,
     /// The node was already running, and is not a child of this process.
-    is_held: bool,
+    is_external: bool,
     is_ready: bool,
     /// The node lost its directory and has not been readmitted yet.
     is_blank: bool,
@@ -251,7 +251,7 @@ struct Node {
 }
 
 /// A pending check of whether the cluster is available.
-struct Doubt {
+struct AvailabilityCheck {
     since: Instant,
     /// The time of the next probe; `None` while a probe is in flight.
     next: Option<tokio::time::Instant>,
@@ -260,13 +260,13 @@ struct Doubt {
     /// When the cluster became available, while some nodes are still awaited.
     served: Option<Instant>,
     /// The outage has been reported to the user.
-    is_told: bool,
+    is_reported: bool,
 }
 
-impl Doubt {
-    fn new(since: Instant) -> Doubt {
+impl AvailabilityCheck {
+    fn new(since: Instant) -> AvailabilityCheck {
         let next = Some(tokio::time::Instant::now());
-        Doubt { since, next, is_stale: false, served: None, is_told: false }
+        AvailabilityCheck { since, next, is_stale: false, served: None, is_reported: false }
     }
 }
 
@@ -278,10 +278,10 @@ struct Cluster<'a> {
     is_first: bool,
     nodes: Vec<Node>,
     events: mpsc::Receiver<Event>,
-    seen: mpsc::Receiver<ClusterView>,
-    eyes: mpsc::Sender<ClusterView>,
+    view: mpsc::Receiver<ClusterView>,
+    view_sender: mpsc::Sender<ClusterView>,
     /// `None` if the last probe succeeded and nothing has happened since.
-    doubt: Option<Doubt>,
+    pending_check: Option<AvailabilityCheck>,
     /// The cluster has been available at least once since startup.
     is_ready: bool,
 }
@@ -295,11 +295,11 @@ impl<'a> Cluster<'a> {
         (begun, is_first): (Instant, bool),
     ) -> Result<Cluster<'a>, Failure> {
         let (sender, events) = mpsc::channel(1024);
-        let (eyes, seen) = mpsc::channel(1);
+        let (view_sender, view) = mpsc::channel(1);
         let mut nodes = Vec::new();
         for (ports, node) in ports.into_iter().zip(1..) {
-            let is_held = home.is_held(node);
-            let process = match is_held {
+            let is_external = home.is_external(node);
+            let process = match is_external {
                 true => None,
                 false => {
                     let process = child::start(node, program, &home.node_config(node), &sender);
@@ -308,15 +308,26 @@ impl<'a> Cluster<'a> {
                     })?)
                 }
             };
-            if is_held {
-                screen
-                    .note(&format!("node {node} is already running: it is left alone, and is not stopped on exit"));
+            if is_external {
+                screen.note(&format!(
+                    "node {node} is already running: it is left alone, and is not stopped on exit"
+                ));
             }
-            let (is_ready, is_blank, is_removed) = (is_held, false, false);
-            nodes.push(Node { ports, process, is_held, is_ready, is_blank, is_removed });
+            let (is_ready, is_blank, is_removed) = (is_external, false, false);
+            nodes.push(Node { ports, process, is_external, is_ready, is_blank, is_removed });
         }
-        let doubt = Some(Doubt::new(clock::now()));
-        Ok(Cluster { screen, begun, is_first, nodes, events, seen, eyes, doubt, is_ready: false })
+        let pending_check = Some(AvailabilityCheck::new(clock::now()));
+        Ok(Cluster {
+            screen,
+            begun,
+            is_first,
+            nodes,
+            events,
+            view,
+            view_sender,
+            pending_check,
+            is_ready: false,
+        })
     }
 
     /// Runs until the cluster stops and all child processes have exited.
@@ -348,7 +359,7 @@ impl<'a> Cluster<'a> {
                 () = signals.next() => return Ok(End::Wanted),
                 () = tokio::time::sleep_until(next.unwrap_or_else(tokio::time::Instant::now)),
                     if next.is_some() => self.look(),
-                Some(seen) = self.seen.recv() => self.on_seen(&seen, home)?,
+                Some(view) = self.view.recv() => self.on_view(&view, home)?,
                 Some(event) = self.events.recv() => match event {
                     Event::Log { node, line } => self.screen.log(node, &line),
                     Event::Ready { node, is_blank } => {
@@ -385,62 +396,64 @@ impl<'a> Cluster<'a> {
                 false => format!("{running} of {all} nodes run: the cluster cannot start"),
             }));
         }
-        let doubt = self.doubt.get_or_insert_with(|| Doubt::new(clock::now()));
-        doubt.is_stale = doubt.next.is_none();
+        let pending_check =
+            self.pending_check.get_or_insert_with(|| AvailabilityCheck::new(clock::now()));
+        pending_check.is_stale = pending_check.next.is_none();
         Ok(false)
     }
 
     /// Returns the nodes known to be running. Others may be running too.
     fn running(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.iter().filter(|node| node.process.is_some() || node.is_held)
+        self.nodes.iter().filter(|node| node.process.is_some() || node.is_external)
     }
 
     /// Returns the time of the next probe. It waits until all nodes are ready or the grace period
     /// ends.
     fn next_look(&self) -> Option<tokio::time::Instant> {
-        let doubt = self.doubt.as_ref()?;
-        let next = doubt.next?;
+        let pending_check = self.pending_check.as_ref()?;
+        let next = pending_check.next?;
         match self.running().all(|node| node.is_ready) {
             true => Some(next),
-            false => Some(next.max((doubt.since + GRACE).into())),
+            false => Some(next.max((pending_check.since + GRACE).into())),
         }
     }
 
     /// Probes the nodes in the background.
     fn look(&mut self) {
-        let Some(doubt) = &mut self.doubt else { return };
-        doubt.next = None;
+        let Some(pending_check) = &mut self.pending_check else { return };
+        pending_check.next = None;
         // One successful test write is enough.
-        let writes = !self.is_ready && doubt.served.is_none();
+        let writes = !self.is_ready && pending_check.served.is_none();
         let nodes = self.nodes.iter().map(|node| reached(node.ports.resp).to_string());
-        let (nodes, eyes) = (nodes.collect::<Vec<_>>(), self.eyes.clone());
+        let (nodes, view_sender) = (nodes.collect::<Vec<_>>(), self.view_sender.clone());
         // The receiver is gone once the cluster stops.
-        tokio::task::spawn_blocking(move || eyes.blocking_send(look(&nodes, writes)));
+        tokio::task::spawn_blocking(move || view_sender.blocking_send(look(&nodes, writes)));
     }
 
-    fn on_seen(&mut self, seen: &ClusterView, home: &mut Home) -> Result<(), Failure> {
-        let Some(doubt) = &mut self.doubt else { return Ok(()) };
-        let was_long = doubt.since.elapsed() >= GRACE;
-        doubt.next = Some(tokio::time::Instant::now() + if was_long { LATER } else { SOON });
-        if std::mem::take(&mut doubt.is_stale) {
+    fn on_view(&mut self, view: &ClusterView, home: &mut Home) -> Result<(), Failure> {
+        let Some(pending_check) = &mut self.pending_check else { return Ok(()) };
+        let was_long = pending_check.since.elapsed() >= GRACE;
+        pending_check.next =
+            Some(tokio::time::Instant::now() + if was_long { LATER } else { SOON });
+        if std::mem::take(&mut pending_check.is_stale) {
             return Ok(());
         }
-        if !seen.serves() {
-            doubt.served = None;
-            if was_long && !std::mem::replace(&mut doubt.is_told, true) {
-                self.screen.note(&self.plight(seen, home));
+        if !view.serves() {
+            pending_check.served = None;
+            if was_long && !std::mem::replace(&mut pending_check.is_reported, true) {
+                self.screen.note(&self.describe_outage(view, home));
             }
             return Ok(());
         }
-        let was_told = doubt.is_told;
-        let served = *doubt.served.get_or_insert_with(clock::now);
+        let was_reported = pending_check.is_reported;
+        let served = *pending_check.served.get_or_insert_with(clock::now);
         if self.is_ready {
-            self.screen.note(match was_told {
+            self.screen.note(match was_reported {
                 true => "a majority is back: reads and writes are answered again",
                 false => "the others go on: reads and writes are answered",
             });
         } else {
-            let absent = self.absent(seen);
+            let absent = self.absent(view);
             if !absent.is_empty() && served.elapsed() < GRACE {
                 return Ok(());
             }
@@ -448,15 +461,15 @@ impl<'a> Cluster<'a> {
             self.is_ready = true;
             self.screen.ready(&self.shown(home), self.begun.elapsed(), &absent);
         }
-        self.doubt = None;
+        self.pending_check = None;
         Ok(())
     }
 
     /// Describes the nodes that do not answer although a majority does, with advice.
-    fn absent(&self, seen: &ClusterView) -> Vec<String> {
-        let nodes = self.nodes.iter().zip(&seen.answers).zip(1..);
+    fn absent(&self, view: &ClusterView) -> Vec<String> {
+        let nodes = self.nodes.iter().zip(&view.answers).zip(1..);
         let silent = nodes.filter(|((node, answer), _)| {
-            **answer != Answer::Serves && (node.process.is_some() || node.is_held)
+            **answer != Answer::Serves && (node.process.is_some() || node.is_external)
         });
         let silent = silent.map(|((node, _), number)| {
             let at = reached(node.ports.resp);
@@ -465,7 +478,7 @@ impl<'a> Cluster<'a> {
                  its log and `quorate members list --node {at}` show what it is waiting for"
             )
         });
-        let missing = seen.missing.iter().map(|member| {
+        let missing = view.missing.iter().map(|member| {
             format!(
                 "{member} is a member too, and cannot be reached: start it as it was started before, or remove it \
                  with `quorate members remove`"
@@ -475,8 +488,8 @@ impl<'a> Cluster<'a> {
     }
 
     /// Explains why the cluster is unavailable, with advice.
-    fn plight(&self, seen: &ClusterView, home: &Home) -> String {
-        let nodes = self.nodes.iter().zip(&seen.answers).zip(1..);
+    fn describe_outage(&self, view: &ClusterView, home: &Home) -> String {
+        let nodes = self.nodes.iter().zip(&view.answers).zip(1..);
         let nodes = nodes.filter(|((node, _), _)| !node.is_removed);
         let state = |((node, answer), number): ((&Node, &Answer), u16)| match answer {
             Answer::Silent if node.process.is_none() => format!("n{number} does not run"),
@@ -484,7 +497,7 @@ impl<'a> Cluster<'a> {
             _ if node.is_blank => format!("n{number} has an empty directory"),
             _ => format!("n{number} runs"),
         };
-        let missing = seen.missing.iter().map(|member| format!("{member} cannot be reached"));
+        let missing = view.missing.iter().map(|member| format!("{member} cannot be reached"));
         let states: Vec<String> = nodes.map(state).chain(missing).collect();
         if states.is_empty() {
             return ELSEWHERE.into();
@@ -504,7 +517,7 @@ impl<'a> Cluster<'a> {
         let shown = |(node, number): (&Node, u16)| NodeRow {
             node: number,
             pid: node.process.as_ref().map(|process| process.pid),
-            is_held: node.is_held,
+            is_external: node.is_external,
             ports: node.ports,
             dir: home.node_dir(number),
             config: home.node_config(number),

@@ -162,7 +162,10 @@ mod tests {
         let several = parse("info, quorate_raft=trace").unwrap();
         assert!(several.would_enable("quorate_raft::leader", &Level::TRACE));
         for wrong in ["inof", "", "info,loud", "quorate=loud"] {
-            assert!(parse(wrong).is_err_and(|why| why.contains("is not a valid filter")), "{wrong}");
+            assert!(
+                parse(wrong).is_err_and(|why| why.contains("is not a valid filter")),
+                "{wrong}"
+            );
         }
     }
 }

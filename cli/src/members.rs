@@ -10,7 +10,7 @@ use serde_json::{Value as Json, json};
 
 use crate::exit::{Done, Failure, Kind};
 use crate::output;
-use crate::resp::{Client, Trouble};
+use crate::resp::{Client, RequestError};
 
 /// The reply timeout. The node's own deadline expires first.
 const LIMIT: Duration = Duration::from_secs(12);
@@ -21,7 +21,7 @@ const LOOK: Duration = Duration::from_secs(2);
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    what: What,
+    what: Action,
     /// Client address of a node
     #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:7001")]
     node: String,
@@ -31,7 +31,7 @@ pub(crate) struct Args {
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Action {
     /// Show the members of each group, their progress, and whether they hold the same data
     List,
     /// Register a manually configured node, which becomes a member when it starts (`quorate node
@@ -75,11 +75,11 @@ fn manage(args: Args) -> Done {
         false => format!("n{number}"),
     };
     let done = match &args.what {
-        What::List => {
+        Action::List => {
             words.push("LIST".into());
             String::new()
         }
-        What::Add { number, peer, client } => {
+        Action::Add { number, peer, client } => {
             words.extend(["ADD".into(), number.clone(), peer.clone()]);
             words.extend(client.clone());
             format!(
@@ -88,14 +88,14 @@ fn manage(args: Args) -> Done {
                 named(number)
             )
         }
-        What::Remove { number } => {
+        Action::Remove { number } => {
             words.extend(["REMOVE".into(), number.clone()]);
             format!(
                 "{} is a member no more: it is notified and stops; its directory is then no longer needed",
                 named(number)
             )
         }
-        What::Replace { number, peer, client } => {
+        Action::Replace { number, peer, client } => {
             words.extend(["REPLACE".into(), number.clone()]);
             words.extend(peer.clone());
             words.extend(client.clone());
@@ -115,7 +115,7 @@ fn manage(args: Args) -> Done {
         }
     };
     match (ask(&args.node, LIMIT, &words)?, &args.what) {
-        (answer, What::List) => list(&args, &answer),
+        (answer, Action::List) => list(&args, &answer),
         (Value::Array(parts), _) => {
             let text = |at: usize| match parts.get(at) {
                 Some(Value::Bulk(text)) => String::from_utf8_lossy(text).into_owned(),
@@ -151,9 +151,9 @@ fn ask(node: &str, limit: Duration, words: &[String]) -> Result<Value, Failure> 
             Err(Failure::new(kind, text))
         }
         Ok(answer) => Ok(answer),
-        Err(Trouble::Unreachable(text)) => Err(Failure::new(Kind::Unreachable, text)),
-        Err(Trouble::Refused(text)) => Err(Failure::new(Kind::Refused, text)),
-        Err(Trouble::NoAnswer(text)) => Err(Failure::new(
+        Err(RequestError::Unreachable(text)) => Err(Failure::new(Kind::Unreachable, text)),
+        Err(RequestError::Refused(text)) => Err(Failure::new(Kind::Refused, text)),
+        Err(RequestError::NoAnswer(text)) => Err(Failure::new(
             Kind::Unknown,
             format!("{text}; `quorate members list` shows the current state"),
         )),
@@ -255,12 +255,12 @@ fn look(groups: &mut [Group]) {
         })
     });
     let threads: Vec<_> = threads.collect();
-    let told = threads.into_iter().filter_map(|thread| thread.join().ok().flatten()).flatten();
-    for told in told.collect::<Vec<Group>>() {
-        let known = groups.iter_mut().filter(|group| group.group == told.group);
+    let reported = threads.into_iter().filter_map(|thread| thread.join().ok().flatten()).flatten();
+    for reported in reported.collect::<Vec<Group>>() {
+        let known = groups.iter_mut().filter(|group| group.group == reported.group);
         for member in known.flat_map(|group| &mut group.members) {
-            if member.number == told.node {
-                member.applied = Some(told.applied);
+            if member.number == reported.node {
+                member.applied = Some(reported.applied);
             }
         }
     }
@@ -271,10 +271,10 @@ fn look(groups: &mut [Group]) {
 /// # Errors
 /// The request failed, or the reply is malformed.
 pub(crate) fn groups(node: &str) -> Result<Vec<Group>, Failure> {
-    told(&ask(node, LIMIT, &["MEMBERS".to_string(), "LIST".to_string()])?)
+    parse_and_query(&ask(node, LIMIT, &["MEMBERS".to_string(), "LIST".to_string()])?)
 }
 
-fn told(answer: &Value) -> Result<Vec<Group>, Failure> {
+fn parse_and_query(answer: &Value) -> Result<Vec<Group>, Failure> {
     let mut groups = read(answer).ok_or_else(|| strange(answer))?;
     look(&mut groups);
     groups.iter_mut().for_each(content::compare);
@@ -282,7 +282,7 @@ fn told(answer: &Value) -> Result<Vec<Group>, Failure> {
 }
 
 fn list(args: &Args, answer: &Value) -> Done {
-    let groups = told(answer)?;
+    let groups = parse_and_query(answer)?;
     let text = match args.json {
         true => json!({ "groups": groups.iter().map(to_json).collect::<Vec<_>>() }).to_string(),
         false => show(&groups),

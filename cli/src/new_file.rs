@@ -43,7 +43,7 @@ impl NewFile {
             let text = format!("{path} cannot be written: {error}; no partial file remains");
             Failure::new(Kind::Refused, text)
         };
-        let begun = Begun::new(&self.dir).map_err(failed)?;
+        let begun = PendingFile::new(&self.dir).map_err(failed)?;
         let mut file = BufWriter::with_capacity(1 << 20, begun.file());
         let done = fill(&mut file)?;
         file.flush().map_err(failed)?;
@@ -57,33 +57,37 @@ impl NewFile {
 }
 
 /// A file that is being written.
-enum Begun {
+enum PendingFile {
     /// An unnamed file, which leaves nothing behind however the process exits.
     Nameless(File),
     /// The fallback for file systems without unnamed files. A killed process leaves it behind.
     Named(NamedTempFile),
 }
 
-impl Begun {
-    fn new(dir: &Path) -> io::Result<Begun> {
+impl PendingFile {
+    fn new(dir: &Path) -> io::Result<PendingFile> {
         match nameless(dir) {
-            Some(file) => Ok(Begun::Nameless(file)),
-            None => tempfile::Builder::new().prefix(".tmp-").tempfile_in(dir).map(Begun::Named),
+            Some(file) => Ok(PendingFile::Nameless(file)),
+            None => {
+                tempfile::Builder::new().prefix(".tmp-").tempfile_in(dir).map(PendingFile::Named)
+            }
         }
     }
 
     fn file(&self) -> &File {
         match self {
-            Begun::Nameless(file) => file,
-            Begun::Named(file) => file.as_file(),
+            PendingFile::Nameless(file) => file,
+            PendingFile::Named(file) => file.as_file(),
         }
     }
 
     /// Links the file to `path`. It never replaces a file that was created there in the meantime.
     fn persist(self, path: &Path) -> io::Result<()> {
         match self {
-            Begun::Nameless(file) => name(&file, path),
-            Begun::Named(file) => file.persist_noclobber(path).map(drop).map_err(|why| why.error),
+            PendingFile::Nameless(file) => name(&file, path),
+            PendingFile::Named(file) => {
+                file.persist_noclobber(path).map(drop).map_err(|why| why.error)
+            }
         }
     }
 }

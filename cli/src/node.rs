@@ -153,9 +153,9 @@ fn tell_when_member(node: u32, mut resp: SocketAddr, json: bool) {
     }
     let look = move || {
         let begun = clock::now();
-        let mut is_told = false;
+        let mut is_reported = false;
         while !members::is_member(&resp.to_string(), node) {
-            if begun.elapsed() >= WAITS && !std::mem::replace(&mut is_told, true) {
+            if begun.elapsed() >= WAITS && !std::mem::replace(&mut is_reported, true) {
                 let _ = writeln!(
                     io::stderr(),
                     "quorate: node {node} is waiting to be admitted by its group. `quorate members list --node {resp}` shows \
@@ -189,7 +189,8 @@ fn watch_stdin(stop: oneshot::Sender<()>) -> io::Result<()> {
         // The node may have ended already.
         let _ = stop.send(());
         clock::pause(STOP);
-        let _ = writeln!(io::stderr(), "quorate: the node did not stop in {STOP:?} and is terminated");
+        let _ =
+            writeln!(io::stderr(), "quorate: the node did not stop in {STOP:?} and is terminated");
         exit(process::EXIT_FATAL);
     };
     std::thread::Builder::new().name("stdin".into()).spawn(watch).map(|_| ())

@@ -17,7 +17,7 @@ pub(crate) struct Progress {
     bar: Option<ProgressBar>,
     is_quiet: bool,
     total: u64,
-    said: Instant,
+    last_print: Instant,
 }
 
 impl Progress {
@@ -33,7 +33,7 @@ impl Progress {
             }
             bar
         });
-        Progress { doing, bar, is_quiet: json && !is_terminal, total, said: clock::now() }
+        Progress { doing, bar, is_quiet: json && !is_terminal, total, last_print: clock::now() }
     }
 
     /// Sets the number of keys processed.
@@ -47,9 +47,9 @@ impl Progress {
                 bar.set_position(keys.min(self.total.max(1)));
                 bar.set_message(text(self.doing, self.total));
             }
-            None if self.is_quiet || self.said.elapsed() < LINE => {}
+            None if self.is_quiet || self.last_print.elapsed() < LINE => {}
             None => {
-                self.said = clock::now();
+                self.last_print = clock::now();
                 let _ = writeln!(io::stderr(), "{}", text(self.doing, self.total));
             }
         }

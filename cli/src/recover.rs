@@ -113,7 +113,7 @@ fn recover(args: Args) -> Done {
     ));
     let heading = plan.heading(&headings);
     let Some(target) = target else {
-        return told(&json!({ "groups": groups, "written": false }), &lines, json);
+        return print_result(&json!({ "groups": groups, "written": false }), &lines, json);
     };
     let mut progress = Progress::new("saved", 0, json);
     let (end, bytes) = target.write(|file| {
@@ -153,7 +153,7 @@ fn recover(args: Args) -> Done {
     answer["warning"] = json!(WARNING);
     answer["shards_lost"] = json!(missing.iter().map(|shard| shard.0).collect::<Vec<_>>());
     answer["shards_old"] = json!(old.iter().map(|shard| shard.0).collect::<Vec<_>>());
-    told(&answer, &lines, json)
+    print_result(&answer, &lines, json)
 }
 
 /// Checks that the survivors are distinct nodes of the same cluster.
@@ -177,7 +177,7 @@ fn of_one_cluster(survivors: &[Survivor]) -> Done {
     Ok(())
 }
 
-fn told(answer: &Json, lines: &[String], json: bool) -> Done {
+fn print_result(answer: &Json, lines: &[String], json: bool) -> Done {
     let text = if json { answer.to_string() } else { lines.join("\n") };
     say(&text).map_err(|error| {
         Failure::new(Kind::Refused, format!("done, but the result cannot be printed: {error}"))
@@ -205,10 +205,7 @@ fn line(remains: &Remains, survivors: &[Survivor]) -> String {
         text += &format!("; {holes} earlier log entries are lost");
     }
     if let Some((file, offset)) = torn {
-        text += &format!(
-            "; {} ends at offset {offset} in an unacknowledged write",
-            file.display()
-        );
+        text += &format!("; {} ends at offset {offset} in an unacknowledged write", file.display());
     }
     text
 }

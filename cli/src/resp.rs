@@ -23,7 +23,7 @@ const MOVE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Why a request got no reply.
 #[derive(Debug)]
-pub(crate) enum Trouble {
+pub(crate) enum RequestError {
     /// Connecting failed, so the request was not sent.
     Unreachable(String),
     /// The node rejected the password, so the request was not sent.
@@ -32,12 +32,12 @@ pub(crate) enum Trouble {
     NoAnswer(String),
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for RequestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Trouble::Unreachable(text) | Trouble::Refused(text) | Trouble::NoAnswer(text) => {
-                f.write_str(text)
-            }
+            RequestError::Unreachable(text)
+            | RequestError::Refused(text)
+            | RequestError::NoAnswer(text) => f.write_str(text),
         }
     }
 }
@@ -81,10 +81,10 @@ impl Client {
     /// Connects to `host:port`; each answer must come within `timeout`.
     ///
     /// # Errors
-    /// [`Trouble::Unreachable`].
-    pub(crate) fn connect(node: &str, timeout: Duration) -> Result<Client, Trouble> {
+    /// [`RequestError::Unreachable`].
+    pub(crate) fn connect(node: &str, timeout: Duration) -> Result<Client, RequestError> {
         let socket = connect(node, CONNECT.min(timeout)).map_err(|error| {
-            Trouble::Unreachable(format!(
+            RequestError::Unreachable(format!(
                 "{node} cannot be reached: {error}; is a node running there? (--node names another)"
             ))
         })?;
@@ -95,14 +95,17 @@ impl Client {
             encryption::wrap(node, socket.try_clone()?)
         };
         let stream = encrypted().map_err(|error| {
-            Trouble::Unreachable(format!("cannot open an encrypted connection to {node}: {error}"))
+            RequestError::Unreachable(format!(
+                "cannot open an encrypted connection to {node}: {error}"
+            ))
         })?;
         let decoder = AnswerDecoder::new();
         let mut client = Client { node: node.to_string(), stream, socket, decoder, timeout };
         if let Some(words) = login::words() {
             let words: Vec<&[u8]> = words.iter().map(|word| &word[..]).collect();
-            let answer = client.ask(&words).map_err(|why| Trouble::Unreachable(why.to_string()))?;
-            login::check(node, &answer).map_err(Trouble::Refused)?;
+            let answer =
+                client.ask(&words).map_err(|why| RequestError::Unreachable(why.to_string()))?;
+            login::check(node, &answer).map_err(RequestError::Refused)?;
         }
         Ok(client)
     }
@@ -110,8 +113,8 @@ impl Client {
     /// Executes a request at most once. It follows MOVED, since a redirected request had no effect.
     ///
     /// # Errors
-    /// [`Trouble::NoAnswer`]: the request may have been executed.
-    pub(crate) fn ask(&mut self, args: &[&[u8]]) -> Result<Value, Trouble> {
+    /// [`RequestError::NoAnswer`]: the request may have been executed.
+    pub(crate) fn ask(&mut self, args: &[&[u8]]) -> Result<Value, RequestError> {
         for moves in 0..MOVES_MAX {
             let answer = self.ask_here(args)?;
             let Some(node) = moved_to(&answer) else { return Ok(answer) };
@@ -121,14 +124,14 @@ impl Client {
         self.ask_here(args)
     }
 
-    fn ask_here(&mut self, args: &[&[u8]]) -> Result<Value, Trouble> {
+    fn ask_here(&mut self, args: &[&[u8]]) -> Result<Value, RequestError> {
         let node = self.node.clone();
         let answer = self.exchange(args).map(|answer| match answer {
             Value::Error(text) if text.starts_with(b"NOAUTH") => Value::Error(login::NEEDED.into()),
             answer => answer,
         });
         answer.map_err(|error| {
-            Trouble::NoAnswer(match error.kind() {
+            RequestError::NoAnswer(match error.kind() {
                 io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
                     format!("{node} has not answered within {} ms", self.timeout.as_millis())
                 }
@@ -141,8 +144,12 @@ impl Client {
     /// requests are sent.
     ///
     /// # Errors
-    /// [`Trouble::NoAnswer`]: any of the requests may have been executed.
-    pub(crate) fn ask_all(&mut self, requests: &[u8], count: usize) -> Result<Vec<Value>, Trouble> {
+    /// [`RequestError::NoAnswer`]: any of the requests may have been executed.
+    pub(crate) fn ask_all(
+        &mut self,
+        requests: &[u8],
+        count: usize,
+    ) -> Result<Vec<Value>, RequestError> {
         let node = self.node.clone();
         let mut ask = || -> io::Result<Vec<Value>> {
             self.socket.set_write_timeout(Some(self.timeout))?;
@@ -150,7 +157,7 @@ impl Client {
             (0..count).map(|_| self.answer()).collect()
         };
         ask().map_err(|error| {
-            Trouble::NoAnswer(format!("the connection to {node} was lost: {error}"))
+            RequestError::NoAnswer(format!("the connection to {node} was lost: {error}"))
         })
     }
 

@@ -17,7 +17,7 @@ use crate::backup::{described, groups_of, open_file};
 use crate::exit::{Done, Failure, Kind};
 use crate::output::{bytes as shown, say, thousands};
 use crate::progress::Progress;
-use crate::resp::{Client, Trouble, moved_to};
+use crate::resp::{Client, RequestError, moved_to};
 use crate::{clock, verify};
 
 /// The maximum pairs and bytes per batch. The last pair may exceed the byte limit.
@@ -26,7 +26,7 @@ const BYTES: usize = 1 << 20;
 /// The reply timeout for a batch. The node's own deadline expires first.
 const LIMIT: Duration = Duration::from_secs(15);
 /// The delay before a retry.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The maximum number of conflicting keys listed in the error.
 const NAMED: usize = 5;
 
@@ -80,8 +80,8 @@ fn restore(args: Args) -> Done {
         sender.load(library)?;
     }
     let mut progress = Progress::new("restored", end.keys, json);
-    let mut lot = Lot::default();
-    let mut others = Others::default();
+    let mut batch = Batch::default();
+    let mut others = Conflicts::default();
     loop {
         let block = decoder.next_block().map_err(|error| {
             // The file passed verification a moment ago.
@@ -90,10 +90,10 @@ fn restore(args: Args) -> Done {
         })?;
         let is_last = block.is_none();
         for pair in block.into_iter().flat_map(|block| block.pairs) {
-            lot.bytes += pair.key.len() + pair.value.len();
-            lot.pairs.push(pair);
-            if lot.pairs.len() >= PAIRS || lot.bytes >= BYTES {
-                sender.send(std::mem::take(&mut lot), &mut others)?;
+            batch.bytes += pair.key.len() + pair.value.len();
+            batch.pairs.push(pair);
+            if batch.pairs.len() >= PAIRS || batch.bytes >= BYTES {
+                sender.send(std::mem::take(&mut batch), &mut others)?;
                 progress.at(sender.restored);
             }
         }
@@ -101,7 +101,7 @@ fn restore(args: Args) -> Done {
             break;
         }
     }
-    sender.send(lot, &mut others)?;
+    sender.send(batch, &mut others)?;
     drop(progress);
     let (restored, took) = (sender.restored, begun.elapsed());
     if others.count > 0 {
@@ -137,14 +137,14 @@ fn restore(args: Args) -> Done {
 
 /// Pairs that are sent together.
 #[derive(Default)]
-struct Lot {
+struct Batch {
     pairs: Vec<Pair>,
     bytes: usize,
 }
 
 /// Keys whose stored value differs from the backup.
 #[derive(Default)]
-struct Others {
+struct Conflicts {
     count: u64,
     named: Vec<String>,
 }
@@ -170,7 +170,7 @@ enum PairResult {
     Never(String),
 }
 
-fn said(answer: &Value) -> PairResult {
+fn classify(answer: &Value) -> PairResult {
     match answer {
         Value::Integer(_) => PairResult::Stored,
         Value::Error(text) => {
@@ -190,7 +190,7 @@ fn said(answer: &Value) -> PairResult {
 }
 
 impl Sender {
-    fn client(&mut self) -> Result<&mut Client, Trouble> {
+    fn client(&mut self) -> Result<&mut Client, RequestError> {
         let client = match self.client.take() {
             Some(client) => client,
             None => Client::connect(&self.node, LIMIT)?,
@@ -220,7 +220,7 @@ impl Sender {
         loop {
             let answer = self.client().and_then(|client| client.ask(command));
             let (why, kind) = match answer {
-                Ok(answer @ Value::Error(_)) => match said(&answer) {
+                Ok(answer @ Value::Error(_)) => match classify(&answer) {
                     PairResult::Again(text) => (text, Kind::Refused),
                     PairResult::Never(text) => return Err(Failure::new(Kind::Refused, text)),
                     PairResult::Stored | PairResult::Other => {
@@ -236,13 +236,13 @@ impl Sender {
             if begun.elapsed() >= self.patience || kind == Kind::Unreachable {
                 return Err(Failure::new(kind, why));
             }
-            clock::pause(AGAIN);
+            clock::pause(RETRY_DELAY);
         }
     }
 
     /// Sends a batch until every pair is stored or known to conflict.
-    fn send(&mut self, lot: Lot, others: &mut Others) -> Done {
-        let mut pairs = lot.pairs;
+    fn send(&mut self, batch: Batch, others: &mut Conflicts) -> Done {
+        let mut pairs = batch.pairs;
         let mut moved = clock::now();
         while !pairs.is_empty() {
             let mut requests = BytesMut::new();
@@ -290,7 +290,7 @@ impl Sender {
                             open.push(pair);
                             continue;
                         }
-                        match said(&answer) {
+                        match classify(&answer) {
                             PairResult::Stored => {
                                 let is_whole = pair.extras.part.is_none_or(|part| part.is_last);
                                 self.restored += u64::from(is_whole);
@@ -327,7 +327,7 @@ impl Sender {
                     continue;
                 }
             }
-            clock::pause(AGAIN);
+            clock::pause(RETRY_DELAY);
         }
         Ok(())
     }
@@ -349,16 +349,16 @@ mod tests {
     #[test]
     fn only_what_may_be_otherwise_later_is_sent_again() {
         let error = |text: &str| Value::Error(text.to_string().into());
-        assert!(matches!(said(&Value::Integer(3)), PairResult::Stored));
-        assert!(matches!(said(&error("VERSION stored version is 2")), PairResult::Other));
+        assert!(matches!(classify(&Value::Integer(3)), PairResult::Stored));
+        assert!(matches!(classify(&error("VERSION stored version is 2")), PairResult::Other));
         let early = "ERR the command needs feature level 1, which is reached once all nodes run it";
-        assert!(matches!(said(&error(early)), PairResult::Again(_)));
+        assert!(matches!(classify(&error(early)), PairResult::Again(_)));
         for text in ["TRYAGAIN busy", "CLUSTERDOWN none", "LOADING", "INDETERMINATE who knows"] {
-            assert!(matches!(said(&error(text)), PairResult::Again(_)), "{text}");
+            assert!(matches!(classify(&error(text)), PairResult::Again(_)), "{text}");
         }
         for text in ["ERR unknown command", "MOVED 7 127.0.0.1:1", ""] {
-            assert!(matches!(said(&error(text)), PairResult::Never(_)), "{text}");
+            assert!(matches!(classify(&error(text)), PairResult::Never(_)), "{text}");
         }
-        assert!(matches!(said(&Value::Null), PairResult::Never(_)));
+        assert!(matches!(classify(&Value::Null), PairResult::Never(_)));
     }
 }

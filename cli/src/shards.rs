@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::discovery::{self, Endpoint};
 use crate::exit::{Done, Failure, Kind};
-use crate::resp::{Client, Trouble};
+use crate::resp::{Client, RequestError};
 use crate::{clock, output, status};
 
 /// The reply timeout. The node's own deadline expires first.
@@ -29,7 +29,7 @@ const LINE: Duration = Duration::from_secs(2);
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    what: What,
+    what: Action,
     /// Client address of a node
     #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:7001")]
     node: String,
@@ -49,7 +49,7 @@ pub(crate) struct Args {
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Action {
     /// Show which group serves which shards
     Query {
         /// The number of a configuration [default: the newest]
@@ -90,23 +90,23 @@ pub(crate) fn run(args: Args) -> Done {
 fn change(args: Args) -> Done {
     let mut words: Vec<String> = vec!["SHARDS".into()];
     match &args.what {
-        What::Query { number } => {
+        Action::Query { number } => {
             words.push("QUERY".into());
             words.extend(number.map(|number| number.to_string()));
         }
-        What::Join { groups } => {
+        Action::Join { groups } => {
             words.push("JOIN".into());
             words.extend(groups.clone());
         }
-        What::Leave { groups, even_the_last } => {
+        Action::Leave { groups, even_the_last } => {
             words.push("LEAVE".into());
             words.extend(groups.clone());
             words.extend(even_the_last.then(|| "EVENTHELAST".into()));
         }
-        What::Move { shard, group } => {
+        Action::Move { shard, group } => {
             words.extend(["MOVE".into(), shard.clone(), group.clone()]);
         }
-        What::Rebalance => words.push("REBALANCE".into()),
+        Action::Rebalance => words.push("REBALANCE".into()),
     }
     let begun = clock::now();
     let answer = ask(&args.node, &words)?;
@@ -150,9 +150,9 @@ fn ask(node: &str, words: &[String]) -> Result<Value, Failure> {
             Err(Failure::new(kind, text))
         }
         Ok(answer) => Ok(answer),
-        Err(Trouble::Unreachable(text)) => Err(Failure::new(Kind::Unreachable, text)),
-        Err(Trouble::Refused(text)) => Err(Failure::new(Kind::Refused, text)),
-        Err(Trouble::NoAnswer(text)) => Err(Failure::new(
+        Err(RequestError::Unreachable(text)) => Err(Failure::new(Kind::Unreachable, text)),
+        Err(RequestError::Refused(text)) => Err(Failure::new(Kind::Refused, text)),
+        Err(RequestError::NoAnswer(text)) => Err(Failure::new(
             Kind::Unknown,
             format!("{text}; `quorate shards query` shows the current state"),
         )),
@@ -211,13 +211,12 @@ fn watch(args: &Args, number: u64) -> Result<Option<bool>, Failure> {
     {
         bar.set_style(style);
     }
-    let (mut most, mut said) = (0, clock::now());
+    let (mut most, mut last_print) = (0, clock::now());
     loop {
         let nodes: Vec<status::Status> =
             endpoints.iter().filter_map(|endpoint| endpoint.ask().ok()).collect();
         if nodes.is_empty() {
-            let text =
-                "the shards are moving, but no debug endpoint answers to show progress (--debug, --dir)";
+            let text = "the shards are moving, but no debug endpoint answers to show progress (--debug, --dir)";
             let _ = writeln!(io::stderr(), "{text}");
             return Ok(None);
         }
@@ -242,9 +241,9 @@ fn watch(args: &Args, number: u64) -> Result<Option<bool>, Failure> {
                 bar.set_position(most - now.moving as u64);
                 bar.set_message(text);
             }
-            None if said.elapsed() >= LINE && !args.json => {
+            None if last_print.elapsed() >= LINE && !args.json => {
                 let _ = writeln!(io::stderr(), "{text}");
-                said = clock::now();
+                last_print = clock::now();
             }
             None => {}
         }

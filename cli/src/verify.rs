@@ -63,7 +63,10 @@ fn verify(args: &Args) -> Done {
         ),
     };
     say(&text).map_err(|error| {
-        Failure::new(Kind::Refused, format!("verification passed, but the result cannot be printed: {error}"))
+        Failure::new(
+            Kind::Refused,
+            format!("verification passed, but the result cannot be printed: {error}"),
+        )
     })
 }
 
@@ -138,7 +141,10 @@ fn directory(path: &Path, json: bool) -> Done {
         }
     };
     say(&text).map_err(|error| {
-        Failure::new(Kind::Refused, format!("verification finished, but the result cannot be printed: {error}"))
+        Failure::new(
+            Kind::Refused,
+            format!("verification finished, but the result cannot be printed: {error}"),
+        )
     })?;
     match found.is_right() {
         true => Ok(()),
@@ -173,23 +179,23 @@ impl Findings {
     fn verdict(&self, dir: &Path) -> String {
         let is_are = |many: usize| if many == 1 { "is" } else { "are" };
         let (damaged, unread) = (self.damaged().len(), self.unread().len());
-        let mut said = Vec::new();
+        let mut parts = Vec::new();
         if damaged > 0 {
-            said.push(format!(
+            parts.push(format!(
                 "{damaged} {} damaged: set the directory aside, and let the node rejoin",
                 is_are(damaged)
             ));
         }
         if unread > 0 {
             let text = format!("{unread} could not be read, which does not mean damage");
-            said.push(match self.forbidden.is_empty() {
+            parts.push(match self.forbidden.is_empty() {
                 false => format!("{text}: {}", as_whom(dir)),
                 true => format!("{text}: keep the directory, and fix the errors above"),
             });
         }
-        match said.is_empty() {
+        match parts.is_empty() {
             true => "all right".into(),
-            false => said.join("; "),
+            false => parts.join("; "),
         }
     }
 }

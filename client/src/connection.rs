@@ -21,7 +21,7 @@ const BATCH_MAX: usize = 256;
 
 /// Why a command got no reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum RequestError {
     /// The node denied access, so the command was not sent.
     Barred(String),
     /// The command never left this process.
@@ -30,7 +30,7 @@ pub(crate) enum Trouble {
     Lost(String),
 }
 
-type Reply = oneshot::Sender<Result<Value, Trouble>>;
+type Reply = oneshot::Sender<Result<Value, RequestError>>;
 
 struct Request {
     command: Arc<[u8]>,
@@ -38,15 +38,15 @@ struct Request {
 }
 
 /// A pending reply.
-pub(crate) struct Awaited(oneshot::Receiver<Result<Value, Trouble>>);
+pub(crate) struct PendingReply(oneshot::Receiver<Result<Value, RequestError>>);
 
-impl Awaited {
+impl PendingReply {
     /// Waits up to `limit` for the reply.
-    pub(crate) async fn within(self, limit: Duration) -> Result<Value, Trouble> {
+    pub(crate) async fn within(self, limit: Duration) -> Result<Value, RequestError> {
         match tokio::time::timeout(limit, self.0).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err(Trouble::Lost("the connection has ended".into())),
-            Err(_) => Err(Trouble::Lost(format!("no answer within {limit:?}"))),
+            Ok(Err(_)) => Err(RequestError::Lost("the connection has ended".into())),
+            Err(_) => Err(RequestError::Lost(format!("no answer within {limit:?}"))),
         }
     }
 }
@@ -78,11 +78,11 @@ impl Connection {
     }
 
     /// Queues a command after all earlier ones.
-    pub(crate) async fn send(&self, command: Arc<[u8]>) -> Result<Awaited, Trouble> {
+    pub(crate) async fn send(&self, command: Arc<[u8]>) -> Result<PendingReply, RequestError> {
         let (reply, awaited) = oneshot::channel();
         let sent = self.0.send_timeout(Request { command, reply }, QUEUE_TIME).await;
-        sent.map_err(|_| Trouble::NotSent("the connection has ended, or is stuck".into()))?;
-        Ok(Awaited(awaited))
+        sent.map_err(|_| RequestError::NotSent("the connection has ended, or is stuck".into()))?;
+        Ok(PendingReply(awaited))
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -128,7 +128,7 @@ async fn write<S: AsyncWrite>(
 
 fn refuse(reply: Reply) {
     // The caller may be gone.
-    let _ = reply.send(Err(Trouble::NotSent("the connection has ended".into())));
+    let _ = reply.send(Err(RequestError::NotSent("the connection has ended".into())));
 }
 
 /// Reads answers, and passes them to their callers.
@@ -149,7 +149,7 @@ async fn read<S: AsyncRead>(
         let answer = protocol::read(&mut input).await;
         let is_over = answer.is_err();
         // The caller may be gone.
-        let _ = reply.send(answer.map_err(|error| Trouble::Lost(error.to_string())));
+        let _ = reply.send(answer.map_err(|error| RequestError::Lost(error.to_string())));
         if is_over {
             return;
         }
@@ -167,7 +167,7 @@ mod tests {
         (Connection::over(ours), theirs)
     }
 
-    async fn send(connection: &Connection, command: &str) -> Awaited {
+    async fn send(connection: &Connection, command: &str) -> PendingReply {
         connection.send(command.as_bytes().into()).await.unwrap()
     }
 
@@ -197,12 +197,12 @@ mod tests {
         node.write_all(b":1\r\n:").await.unwrap();
         drop(node);
         assert_eq!(one.within(LONG).await, Ok(Value::Integer(1)));
-        assert!(matches!(two.within(LONG).await, Err(Trouble::Lost(_))));
+        assert!(matches!(two.within(LONG).await, Err(RequestError::Lost(_))));
         let late = match connection.send((*b"late").into()).await {
             Ok(awaited) => awaited.within(LONG).await,
             Err(trouble) => Err(trouble),
         };
-        assert!(matches!(late, Err(Trouble::NotSent(_))), "{late:?}");
+        assert!(matches!(late, Err(RequestError::NotSent(_))), "{late:?}");
     }
 
     #[tokio::test]

@@ -62,7 +62,7 @@ impl Meaning {
 
 /// Converts a final error reply to the caller's error. `is_open` means that an earlier attempt may
 /// have taken effect.
-pub(crate) fn told(meaning: Meaning, error: String, is_open: bool) -> Error {
+pub(crate) fn final_error(meaning: Meaning, error: String, is_open: bool) -> Error {
     let is_full = error.starts_with("MISCONF") || error.starts_with("OOM");
     match meaning {
         Meaning::Perhaps | Meaning::Settled => Error::Unknown(error),
@@ -79,12 +79,15 @@ mod tests {
 
     #[test]
     fn errors_tell_what_became_of_the_command() {
-        let told =
-            |error: &str, is_open| match super::told(Meaning::of(error), error.into(), is_open) {
-                Error::Refused(_) => "refused",
-                Error::Unknown(_) => "unknown",
-                Error::Wrong(_) => "wrong",
-            };
+        let final_error = |error: &str, is_open| match super::final_error(
+            Meaning::of(error),
+            error.into(),
+            is_open,
+        ) {
+            Error::Refused(_) => "refused",
+            Error::Unknown(_) => "unknown",
+            Error::Wrong(_) => "wrong",
+        };
         for (error, first, again) in [
             ("TRYAGAIN busy", "refused", "unknown"),
             ("OOM command not allowed", "refused", "unknown"),
@@ -96,7 +99,11 @@ mod tests {
             ("MYERROR of a script", "wrong", "wrong"),
             ("", "wrong", "wrong"),
         ] {
-            assert_eq!((told(error, false), told(error, true)), (first, again), "{error}");
+            assert_eq!(
+                (final_error(error, false), final_error(error, true)),
+                (first, again),
+                "{error}"
+            );
         }
     }
 }

@@ -21,7 +21,7 @@ const RENEW: &str = "if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end 
                      return redis.call('PEXPIRE', KEYS[1], ARGV[2])";
 
 /// The retry interval while another client holds the lock.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A held lock. It is renewed until it is released or dropped.
 ///
@@ -34,18 +34,18 @@ pub struct Lock {
     key: Vec<u8>,
     holder: String,
     token: u64,
-    term: Arc<Term>,
+    term: Arc<Lease>,
     renewal: AbortHandle,
     is_released: bool,
 }
 
 /// The guaranteed end of the lease, on the monotonic clock.
-struct Term {
+struct Lease {
     end: Mutex<Instant>,
     ended: Notify,
 }
 
-impl Term {
+impl Lease {
     fn end(&self) -> Instant {
         *self.end.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -88,7 +88,7 @@ impl Client {
             Value::Null => return Ok(None),
             version => version.count()?,
         };
-        let term = Term { end: Mutex::new(begun + reliable(lease)), ended: Notify::new() };
+        let term = Lease { end: Mutex::new(begun + reliable(lease)), ended: Notify::new() };
         let term = Arc::new(term);
         let renewal = renew(self.clone(), key.clone(), holder.clone(), lease, term.clone());
         let renewal = tokio::spawn(renewal).abort_handle();
@@ -108,13 +108,13 @@ impl Client {
             if let Some(lock) = self.try_lock(key, lease).await? {
                 return Ok(lock);
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }
 
 /// Renews a lock three times within each lease.
-async fn renew(client: Client, key: Vec<u8>, holder: String, lease: Duration, term: Arc<Term>) {
+async fn renew(client: Client, key: Vec<u8>, holder: String, lease: Duration, term: Arc<Lease>) {
     let ttl = millis(lease);
     let args = [holder.as_bytes(), ttl.as_bytes()];
     loop {

@@ -16,8 +16,8 @@ use tokio_rustls::TlsConnector;
 
 use crate::{
     Error, Result, Value,
-    connection::{Connection, Trouble},
-    error::{Meaning, told},
+    connection::{Connection, RequestError},
+    error::{Meaning, final_error},
     protocol::encode,
     session::random,
 };
@@ -75,14 +75,14 @@ impl Nodes {
 
     /// Waits until a node accepts a connection.
     pub(crate) async fn reach(&self) -> Result<()> {
-        let mut way = self.way();
+        let mut retry_state = self.retry_state();
         loop {
-            let why = match self.connection(way.at).await {
+            let why = match self.connection(retry_state.at).await {
                 Ok(_) => return Ok(()),
-                Err(Trouble::Barred(why)) => return Err(Error::Wrong(why)),
-                Err(Trouble::NotSent(why) | Trouble::Lost(why)) => why,
+                Err(RequestError::Barred(why)) => return Err(Error::Wrong(why)),
+                Err(RequestError::NotSent(why) | RequestError::Lost(why)) => why,
             };
-            if !way.go_on(&why).await {
+            if !retry_state.go_on(&why).await {
                 return Err(Error::Refused(why));
             }
         }
@@ -93,34 +93,36 @@ impl Nodes {
         let mut command = vec![];
         encode(args, &mut command);
         let command: Arc<[u8]> = command.into();
-        let mut way = self.way();
+        let mut retry_state = self.retry_state();
         // Whether an earlier attempt may have taken effect, or may still do so.
         let mut is_open = false;
         loop {
             let limit = match kind {
-                Kind::Single => way.left(),
-                _ => way.patience(command.len()),
+                Kind::Single => retry_state.left(),
+                _ => retry_state.patience(command.len()),
             };
-            let why = match self.ask_one(way.at, &command, limit).await {
+            let why = match self.ask_one(retry_state.at, &command, limit).await {
                 Ok(Value::Error(error)) => match Meaning::of(&error) {
                     Meaning::NotNow => error,
                     Meaning::Perhaps if kind != Kind::Single => {
                         is_open |= kind == Kind::Named;
                         error
                     }
-                    meaning => return Err(told(meaning, error, is_open)),
+                    meaning => return Err(final_error(meaning, error, is_open)),
                 },
                 Ok(value) => return Ok(value),
-                Err(Trouble::Barred(why)) if is_open => return Err(Error::Unknown(why)),
-                Err(Trouble::Barred(why)) => return Err(Error::Wrong(why)),
-                Err(Trouble::Lost(why)) if kind == Kind::Single => return Err(Error::Unknown(why)),
-                Err(Trouble::Lost(why)) => {
+                Err(RequestError::Barred(why)) if is_open => return Err(Error::Unknown(why)),
+                Err(RequestError::Barred(why)) => return Err(Error::Wrong(why)),
+                Err(RequestError::Lost(why)) if kind == Kind::Single => {
+                    return Err(Error::Unknown(why));
+                }
+                Err(RequestError::Lost(why)) => {
                     is_open |= kind == Kind::Named;
                     why
                 }
-                Err(Trouble::NotSent(why)) => why,
+                Err(RequestError::NotSent(why)) => why,
             };
-            if !way.go_on(&why).await {
+            if !retry_state.go_on(&why).await {
                 return Err(if is_open { Error::Unknown(why) } else { Error::Refused(why) });
             }
         }
@@ -131,19 +133,19 @@ impl Nodes {
         at: usize,
         command: &Arc<[u8]>,
         limit: Duration,
-    ) -> Result<Value, Trouble> {
+    ) -> Result<Value, RequestError> {
         let connection = self.connection(at).await?;
         connection.send(command.clone()).await?.within(limit).await
     }
 
     /// Returns the shared connection to a node.
-    async fn connection(&self, at: usize) -> Result<Connection, Trouble> {
+    async fn connection(&self, at: usize) -> Result<Connection, RequestError> {
         let node = &self.nodes[at];
         let shared = timeout(CONNECT_TIME, self.shared(node));
         shared.await.unwrap_or_else(|_| Err(out_of_reach(&node.address)))
     }
 
-    async fn shared(&self, node: &Node) -> Result<Connection, Trouble> {
+    async fn shared(&self, node: &Node) -> Result<Connection, RequestError> {
         let mut shared = node.connection.lock().await;
         if let Some(open) = shared.as_ref().filter(|connection| connection.is_open()) {
             return Ok(open.clone());
@@ -152,21 +154,21 @@ impl Nodes {
     }
 
     /// Opens a dedicated connection to a node.
-    pub(crate) async fn own_connection(&self, at: usize) -> Result<Connection, Trouble> {
+    pub(crate) async fn own_connection(&self, at: usize) -> Result<Connection, RequestError> {
         let address = &self.nodes[at].address;
         let own = timeout(CONNECT_TIME, self.log_in(address));
         own.await.unwrap_or_else(|_| Err(out_of_reach(address)))
     }
 
-    async fn log_in(&self, address: &str) -> Result<Connection, Trouble> {
-        let not_sent = |why: String| Trouble::NotSent(format!("{address}: {why}"));
+    async fn log_in(&self, address: &str) -> Result<Connection, RequestError> {
+        let not_sent = |why: String| RequestError::NotSent(format!("{address}: {why}"));
         let connection = Connection::open(address, self.settings.tls.as_ref()).await;
         let connection = connection.map_err(|error| not_sent(error.to_string()))?;
         if let Some((user, password)) = &self.settings.login {
             let words: [&[u8]; 3] = [b"AUTH", user.as_bytes(), password.as_bytes()];
             if let Some(error) = first_words(&connection, &words).await.map_err(not_sent)? {
                 return Err(match error.starts_with("WRONGPASS") {
-                    true => Trouble::Barred(error),
+                    true => RequestError::Barred(error),
                     false => not_sent(error),
                 });
             }
@@ -175,7 +177,7 @@ impl Nodes {
         // fresh.
         match first_words(&connection, &[b"READONLY"]).await.map_err(not_sent)? {
             Some(error) if error.starts_with("NOAUTH") || error.starts_with("DENIED") => {
-                Err(Trouble::Barred(error))
+                Err(RequestError::Barred(error))
             }
             // Tolerate NOPERM: without READONLY, reads are only slower.
             Some(error) if !error.starts_with("NOPERM") => Err(not_sent(error)),
@@ -184,9 +186,9 @@ impl Nodes {
     }
 
     /// Returns the retry state for a command that starts now.
-    pub(crate) fn way(&self) -> Way<'_> {
+    pub(crate) fn retry_state(&self) -> RetryState<'_> {
         let end = Instant::now() + self.settings.deadline;
-        Way { nodes: self, at: self.first.load(Relaxed), tries: 0, end }
+        RetryState { nodes: self, at: self.first.load(Relaxed), tries: 0, end }
     }
 }
 
@@ -201,16 +203,18 @@ async fn first_words(connection: &Connection, words: &[&[u8]]) -> Result<Option<
     match answer {
         Ok(Value::Error(error)) => Ok(Some(error)),
         Ok(_) => Ok(None),
-        Err(Trouble::NotSent(why) | Trouble::Lost(why) | Trouble::Barred(why)) => Err(why),
+        Err(RequestError::NotSent(why) | RequestError::Lost(why) | RequestError::Barred(why)) => {
+            Err(why)
+        }
     }
 }
 
-fn out_of_reach(address: &str) -> Trouble {
-    Trouble::NotSent(format!("{address}: no connection within {CONNECT_TIME:?}"))
+fn out_of_reach(address: &str) -> RequestError {
+    RequestError::NotSent(format!("{address}: no connection within {CONNECT_TIME:?}"))
 }
 
 /// The retry state of one command.
-pub(crate) struct Way<'a> {
+pub(crate) struct RetryState<'a> {
     nodes: &'a Nodes,
     /// The index of the current node.
     pub(crate) at: usize,
@@ -218,7 +222,7 @@ pub(crate) struct Way<'a> {
     end: Instant,
 }
 
-impl Way<'_> {
+impl RetryState<'_> {
     /// Returns the time left until the deadline.
     pub(crate) fn left(&self) -> Duration {
         self.end.saturating_duration_since(Instant::now())

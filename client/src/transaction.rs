@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::{
     Client, Error, Result, Value,
-    connection::{Awaited, Connection, Trouble},
-    error::{Meaning, told},
-    nodes::Way,
+    connection::{Connection, PendingReply, RequestError},
+    error::{Meaning, final_error},
+    nodes::RetryState,
     protocol::encode,
 };
 
@@ -63,15 +63,15 @@ impl Failure {
     fn of_error(error: String) -> Failure {
         match Meaning::of(&error) {
             Meaning::NotNow => Failure::NotNow(error),
-            meaning => Failure::Final(told(meaning, error, false)),
+            meaning => Failure::Final(final_error(meaning, error, false)),
         }
     }
 
     /// Classifies a connection error that occurred before anything could take effect.
-    fn of_trouble(trouble: Trouble) -> Failure {
+    fn of_trouble(trouble: RequestError) -> Failure {
         match trouble {
-            Trouble::Barred(why) => Failure::Final(Error::Wrong(why)),
-            Trouble::NotSent(why) | Trouble::Lost(why) => Failure::NotNow(why),
+            RequestError::Barred(why) => Failure::Final(Error::Wrong(why)),
+            RequestError::NotSent(why) | RequestError::Lost(why) => Failure::NotNow(why),
         }
     }
 }
@@ -104,17 +104,17 @@ impl Client {
         mut change: impl FnMut(&[Option<Vec<u8>>], &mut Commands),
     ) -> Result<Vec<Value>> {
         let keys: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).collect();
-        let mut way = self.nodes().way();
+        let mut retry_state = self.nodes().retry_state();
         loop {
-            match self.try_transaction(&way, &keys, &mut change).await {
+            match self.try_transaction(&retry_state, &keys, &mut change).await {
                 Ok(Some(answers)) => return Ok(answers),
-                Ok(None) if way.left().is_zero() => {
+                Ok(None) if retry_state.left().is_zero() => {
                     return Err(Error::Refused("the watched keys changed on every attempt".into()));
                 }
                 Ok(None) => {}
                 Err(Failure::Final(error)) => return Err(error),
                 Err(Failure::NotNow(why)) => {
-                    if !way.go_on(&why).await {
+                    if !retry_state.go_on(&why).await {
                         return Err(Error::Refused(why));
                     }
                 }
@@ -125,35 +125,37 @@ impl Client {
     /// Makes one attempt. Returns `None` if a watched key changed.
     async fn try_transaction(
         &self,
-        way: &Way<'_>,
+        retry_state: &RetryState<'_>,
         keys: &[&[u8]],
         change: &mut impl FnMut(&[Option<Vec<u8>>], &mut Commands),
     ) -> Result<Option<Vec<Value>>, Failure> {
-        let connection = match self.spares().take(way.at) {
+        let connection = match self.spares().take(retry_state.at) {
             Some(spare) => spare,
-            None => self.nodes().own_connection(way.at).await.map_err(Failure::of_trouble)?,
+            None => {
+                self.nodes().own_connection(retry_state.at).await.map_err(Failure::of_trouble)?
+            }
         };
-        let values = watch(&connection, way, keys).await?;
+        let values = watch(&connection, retry_state, keys).await?;
         let mut commands = Commands::default();
         change(&values, &mut commands);
         let answers = match commands.0.is_empty() {
-            true => unwatch(&connection, way).await.map(|()| Some(vec![])),
-            false => execute(&connection, way, commands.0).await,
+            true => unwatch(&connection, retry_state).await.map(|()| Some(vec![])),
+            false => execute(&connection, retry_state, commands.0).await,
         };
         if answers.is_ok() {
-            self.spares().put(way.at, connection);
+            self.spares().put(retry_state.at, connection);
         }
         answers
     }
 }
 
-async fn send(connection: &Connection, command: Arc<[u8]>) -> Result<Awaited, Failure> {
+async fn send(connection: &Connection, command: Arc<[u8]>) -> Result<PendingReply, Failure> {
     connection.send(command).await.map_err(Failure::of_trouble)
 }
 
 /// Waits for a reply at a stage where nothing can have taken effect.
-async fn harmless(awaited: Awaited, way: &Way<'_>) -> Result<Value, Failure> {
-    match awaited.within(way.patience(0)).await {
+async fn harmless(awaited: PendingReply, retry_state: &RetryState<'_>) -> Result<Value, Failure> {
+    match awaited.within(retry_state.patience(0)).await {
         Ok(Value::Error(error)) => Err(Failure::of_error(error)),
         Ok(value) => Ok(value),
         Err(trouble) => Err(Failure::of_trouble(trouble)),
@@ -163,7 +165,7 @@ async fn harmless(awaited: Awaited, way: &Way<'_>) -> Result<Value, Failure> {
 /// Watches keys and returns their values.
 async fn watch(
     connection: &Connection,
-    way: &Way<'_>,
+    retry_state: &RetryState<'_>,
     keys: &[&[u8]],
 ) -> Result<Vec<Option<Vec<u8>>>, Failure> {
     if keys.is_empty() {
@@ -172,18 +174,18 @@ async fn watch(
     let with_keys = |name: &'static [u8]| encoded(&[&[name][..], keys].concat());
     let watched = send(connection, with_keys(b"WATCH")).await?;
     let values = send(connection, with_keys(b"MGET")).await?;
-    harmless(watched, way).await?;
-    let values = harmless(values, way).await?.array().map_err(Failure::Final)?;
+    harmless(watched, retry_state).await?;
+    let values = harmless(values, retry_state).await?.array().map_err(Failure::Final)?;
     values.into_iter().map(|value| value.bytes().map_err(Failure::Final)).collect()
 }
 
-async fn unwatch(connection: &Connection, way: &Way<'_>) -> Result<(), Failure> {
-    harmless(send(connection, encoded(&[b"UNWATCH"])).await?, way).await.map(drop)
+async fn unwatch(connection: &Connection, retry_state: &RetryState<'_>) -> Result<(), Failure> {
+    harmless(send(connection, encoded(&[b"UNWATCH"])).await?, retry_state).await.map(drop)
 }
 
 async fn execute(
     connection: &Connection,
-    way: &Way<'_>,
+    retry_state: &RetryState<'_>,
     commands: Vec<Arc<[u8]>>,
 ) -> Result<Option<Vec<Value>>, Failure> {
     let mut queued = vec![send(connection, encoded(&[b"MULTI"])).await?];
@@ -193,13 +195,13 @@ async fn execute(
     let executed = send(connection, encoded(&[b"EXEC"])).await?;
     let mut refused = None;
     for awaited in queued {
-        match awaited.within(way.left()).await {
+        match awaited.within(retry_state.left()).await {
             Ok(Value::Error(error)) => refused = refused.or(Some(error)),
             Ok(_) => {}
             Err(trouble) => return Err(after_exec(trouble)),
         }
     }
-    match (executed.within(way.left()).await, refused) {
+    match (executed.within(retry_state.left()).await, refused) {
         // The earlier rejection explains why EXEC failed.
         (Ok(Value::Error(_)), Some(refused)) => Err(Failure::of_error(refused)),
         (Ok(Value::Error(error)), None) => Err(Failure::of_error(error)),
@@ -210,9 +212,9 @@ async fn execute(
 }
 
 /// Classifies a connection error once the node may have received EXEC.
-fn after_exec(trouble: Trouble) -> Failure {
+fn after_exec(trouble: RequestError) -> Failure {
     match trouble {
-        Trouble::Lost(why) => Failure::Final(Error::Unknown(why)),
+        RequestError::Lost(why) => Failure::Final(Error::Unknown(why)),
         trouble => Failure::of_trouble(trouble),
     }
 }

@@ -63,8 +63,8 @@ pub(crate) struct Subscribers {
 pub(crate) struct Shared(Arc<(Mutex<PeerDirectory>, Subscribers)>);
 
 impl Shared {
-    pub(crate) fn new(peer_directory: PeerDirectory, told: Subscribers) -> Self {
-        Shared(Arc::new((Mutex::new(peer_directory), told)))
+    pub(crate) fn new(peer_directory: PeerDirectory, subscribers: Subscribers) -> Self {
+        Shared(Arc::new((Mutex::new(peer_directory), subscribers)))
     }
 
     /// Locks and returns the peer directory.

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 /// Creates a one-shot reply channel. No reply arrives if the actor crashes while handling the
 /// request.
 pub(crate) fn answer<A: Send + 'static>() -> (Sender<A>, oneshot::Receiver<A>) {
-    let (tell, told) = oneshot::channel();
+    let (tell, receiver) = oneshot::channel();
     let tell = Mutex::new(Some(tell));
     let reply = Sender::from_fn(move |_, answer| {
         let tell = tell.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
@@ -17,13 +17,13 @@ pub(crate) fn answer<A: Send + 'static>() -> (Sender<A>, oneshot::Receiver<A>) {
             let _ = tell.send(answer);
         }
     });
-    (reply, told)
+    (reply, receiver)
 }
 
 /// Sends a request to an actor and waits for the reply. Returns `None` if the actor crashes while
 /// handling it.
 pub(crate) async fn ask<A: Send + 'static>(question: impl FnOnce(Sender<A>)) -> Option<A> {
-    let (reply, told) = answer();
+    let (reply, receiver) = answer();
     question(reply);
-    told.await.ok()
+    receiver.await.ok()
 }

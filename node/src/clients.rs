@@ -67,9 +67,9 @@ pub(crate) fn node_info(peer_directory: &PeerDirectory, describe: &Describe) -> 
 
 /// The latest shard configuration that the clerk has seen, cached for a restarted gateway.
 #[derive(Clone, Default)]
-pub(crate) struct Newest(Arc<Mutex<Option<Arc<Configuration>>>>);
+pub(crate) struct ConfigurationCache(Arc<Mutex<Option<Arc<Configuration>>>>);
 
-impl Newest {
+impl ConfigurationCache {
     pub(crate) fn set(&self, configuration: Arc<Configuration>) {
         *self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = Some(configuration);
     }
@@ -122,7 +122,7 @@ pub(crate) fn changes(replicas: &Replicas, gateway: &Mailbox<ToGateway>, me: Nam
 /// Returns a sender that collects the replicas' status for the gateway.
 pub(crate) fn look(
     replicas: &Replicas,
-    newest: &Newest,
+    newest: &ConfigurationCache,
     gateway: &Mailbox<ToGateway>,
     (me, shared): (Name, &Shared),
 ) -> Sender<()> {

@@ -325,7 +325,9 @@ impl Sharding {
         let mut groups = BTreeSet::new();
         for GroupSpec { group, nodes } in &self.groups {
             if *group == 0 || !groups.insert(*group) {
-                return invalid(format!("group {group} is listed twice, or is 0; give each group a unique number from 1"));
+                return invalid(format!(
+                    "group {group} is listed twice, or is 0; give each group a unique number from 1"
+                ));
             }
             check_members(&format!("group {group}"), nodes, numbers)?;
         }
@@ -406,7 +408,9 @@ impl NodeConfig {
         let invalid = |text: String| Err(ConfigError::Invalid(text));
         let numbers: BTreeSet<u32> = self.nodes.iter().map(|peer| peer.node).collect();
         if numbers.len() != self.nodes.len() {
-            return invalid("two entries of `nodes` have the same number; give each node its own".into());
+            return invalid(
+                "two entries of `nodes` have the same number; give each node its own".into(),
+            );
         }
         if numbers.contains(&0) {
             return invalid("node 0 in `nodes`; numbers begin at 1".into());

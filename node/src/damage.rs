@@ -34,8 +34,8 @@ pub(crate) fn heal(disk: &dyn Disk, dir: &Path, damage: &str) -> Result<String, 
 pub(crate) fn heal_if_damaged(disk: &dyn Disk, dir: &Path, expulsion: Option<&String>) {
     let Some(damage) = expulsion.cloned().or_else(|| damage(disk, dir)) else { return };
     match heal(disk, dir, &damage) {
-        Ok(said) => say(&format!("{said}. Start the node again")),
-        Err(said) => say(&said),
+        Ok(message) => say(&format!("{message}. Start the node again")),
+        Err(message) => say(&message),
     }
 }
 

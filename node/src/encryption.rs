@@ -53,7 +53,7 @@ pub(crate) fn start(config: &NodeConfig) -> Result<Option<Encryptions>, String> 
 /// Reloads the files periodically and on SIGHUP.
 async fn renew(files: TlsConfig, tls: Tls) {
     let Ok(mut hang_up) = signal(SignalKind::hangup()) else { return };
-    let mut told = String::new();
+    let mut last_error = String::new();
     loop {
         tokio::select! {
             _ = hang_up.recv() => {}
@@ -64,11 +64,11 @@ async fn renew(files: TlsConfig, tls: Tls) {
                 if is_new {
                     tracing::info!("new connections use the renewed certificate");
                 }
-                told.clear();
+                last_error.clear();
             }
-            Err(error) if error != told => {
+            Err(error) if error != last_error => {
                 tracing::warn!("the former certificate stays in use: {error}");
-                told = error;
+                last_error = error;
             }
             Err(_) => {}
         }

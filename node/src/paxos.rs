@@ -102,10 +102,10 @@ fn roles(
     };
     let formation = Configuration::of(config.nodes.iter().copied());
     // A member that joined later learns earlier configurations from the log or a checkpoint.
-    let told = config.admitted.clone().unwrap_or_else(|| formation.clone());
+    let initial = config.admitted.clone().unwrap_or_else(|| formation.clone());
     let (timing, me) = (config.learner_timing, config.me);
     aborts.push(learner_actor.spawn(move |_| {
-        let core = Learner::new(me.node, told.clone(), mode, timing);
+        let core = Learner::new(me.node, initial.clone(), mode, timing);
         LearnerActor::new(core, wiring.clone())
     }));
 

@@ -77,7 +77,7 @@ pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Configuration>, Strin
 pub(crate) struct PeerDirectory {
     me: NodeId,
     /// The addresses from the node's configuration file.
-    told: BTreeMap<NodeId, Address>,
+    configured: BTreeMap<NodeId, Address>,
     founders: BTreeSet<NodeId>,
     /// The latest known configuration.
     newest: Configuration,
@@ -92,11 +92,11 @@ impl PeerDirectory {
             peer: peer.peer.clone(),
             client: peer.resp.clone(),
         };
-        let told = config.nodes.iter().map(|peer| (NodeId(peer.node), address(peer)));
+        let configured = config.nodes.iter().map(|peer| (NodeId(peer.node), address(peer)));
         let founders = config.nodes.iter().filter(|peer| !peer.joined);
         PeerDirectory {
             me: NodeId(config.node),
-            told: told.collect(),
+            configured: configured.collect(),
             founders: founders.map(|peer| NodeId(peer.node)).collect(),
             newest: remembered.unwrap_or_default(),
             foreign: vec![],
@@ -111,9 +111,9 @@ impl PeerDirectory {
     /// Records a chosen configuration. Returns false if it is not newer. A starting engine replays
     /// old configurations, and peers may lag on the latest change.
     pub(crate) fn learn(&mut self, configuration: &Configuration) -> bool {
-        let (known, told) = (self.newest.changes(), configuration.changes());
+        let (known, incoming) = (self.newest.changes(), configuration.changes());
         let is_under_way = configuration.is_joint() && !self.newest.is_joint();
-        let is_news = (told > known || told == known && !is_under_way)
+        let is_news = (incoming > known || incoming == known && !is_under_way)
             && !configuration.voters.is_empty()
             && *configuration != self.newest;
         if is_news {
@@ -143,16 +143,16 @@ impl PeerDirectory {
 
     /// Returns a machine's addresses.
     pub(crate) fn address(&self, machine: NodeId) -> Address {
-        let told = self.told.get(&machine).cloned().unwrap_or_default();
+        let configured = self.configured.get(&machine).cloned().unwrap_or_default();
         let life = self.newest.lives.get(&machine);
         let address = life.and_then(|life| life.address.clone());
         match address.filter(|address| !self.foreign.contains(&address.peer)) {
             // The client address may be known only to the machine itself.
             Some(Address { peer, client }) if client.is_empty() => {
-                Address { peer, client: told.client }
+                Address { peer, client: configured.client }
             }
             Some(address) => address,
-            None => told,
+            None => configured,
         }
     }
 
@@ -160,7 +160,12 @@ impl PeerDirectory {
     fn all(&self) -> BTreeSet<NodeId> {
         let located = self.newest.lives.iter().filter(|(_, life)| life.address.is_some());
         let members = self.newest.members().into_iter().map(NodeId::home);
-        self.told.keys().copied().chain(located.map(|(node, _)| *node)).chain(members).collect()
+        self.configured
+            .keys()
+            .copied()
+            .chain(located.map(|(node, _)| *node))
+            .chain(members)
+            .collect()
     }
 
     /// Whether a machine is a member or is expected to join.
@@ -185,9 +190,9 @@ impl PeerDirectory {
     pub(crate) fn peers(&self) -> Vec<Peer> {
         let others = self.all().into_iter().filter(|node| *node != self.me);
         let peer = |node| {
-            let told = self.told.get(&node).map(|address| address.peer.clone());
+            let configured = self.configured.get(&node).map(|address| address.peer.clone());
             let mut addresses = vec![self.address(node).peer];
-            addresses.extend(told);
+            addresses.extend(configured);
             addresses.retain(|address| !address.is_empty());
             addresses.dedup();
             Peer { node, addresses, removed: !self.is_here(node) }

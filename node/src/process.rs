@@ -82,8 +82,7 @@ pub fn run(
     stop: impl Future<Output = ()> + 'static,
 ) -> Result<(), Ended> {
     if Handle::try_current().is_ok() {
-        let text =
-            "a node blocks its thread: in async code, run it in `std::thread::spawn`";
+        let text = "a node blocks its thread: in async code, run it in `std::thread::spawn`";
         return Err(Ended::Failed(text.into()));
     }
     config.check().map_err(|error| error.to_string())?;

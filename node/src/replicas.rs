@@ -25,10 +25,10 @@ use crate::{
 
 /// The replicas of a node. More start as groups admit the node.
 #[derive(Clone, Default)]
-pub(crate) struct Replicas(Arc<Mutex<All>>);
+pub(crate) struct Replicas(Arc<Mutex<ReplicaSet>>);
 
 #[derive(Default)]
-struct All {
+struct ReplicaSet {
     stores: BTreeMap<GroupId, KvGroup>,
     master: Option<Group<ShardMaster>>,
     /// Groups that have not admitted the node yet.
@@ -65,7 +65,12 @@ impl Replicas {
             .collect();
         let memberships =
             replicas.iter().map(|replica| (replica.group(), replica.view())).collect();
-        Replicas(Arc::new(Mutex::new(All { threads, awaited, memberships, ..All::default() })))
+        Replicas(Arc::new(Mutex::new(ReplicaSet {
+            threads,
+            awaited,
+            memberships,
+            ..ReplicaSet::default()
+        })))
     }
 
     /// Returns the groups that have not admitted the node yet.
@@ -78,7 +83,7 @@ impl Replicas {
         self.all().memberships.iter().map(|(group, view)| (*group, view.members())).collect()
     }
 
-    fn all(&self) -> MutexGuard<'_, All> {
+    fn all(&self) -> MutexGuard<'_, ReplicaSet> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -217,7 +222,7 @@ impl Replicas {
             };
             let groups = all.awaited.iter().map(nobody).collect();
             let memberships = all.memberships.clone();
-            let gathering = Gathering { missing, groups, memberships, reply };
+            let gathering = StatusCollector { missing, groups, memberships, reply };
             let gathering = Arc::new(Mutex::new(gathering));
             settle(&gathering, me);
             let status = |group: u32| {
@@ -254,14 +259,14 @@ fn captured(outcome: Outcome<Reply>) -> Captured {
 }
 
 /// Collects the replicas' status replies.
-struct Gathering {
+struct StatusCollector {
     missing: usize,
     groups: BTreeMap<u32, GroupStatus>,
     memberships: BTreeMap<GroupId, MembershipView>,
     reply: Sender<Vec<GroupStatus>>,
 }
 
-fn take(of: &Mutex<Gathering>, me: Name, group: u32, note: impl FnOnce(&mut GroupStatus)) {
+fn take(of: &Mutex<StatusCollector>, me: Name, group: u32, note: impl FnOnce(&mut GroupStatus)) {
     let mut gathering = of.lock().unwrap_or_else(PoisonError::into_inner);
     let new = || GroupStatus { group, ..GroupStatus::default() };
     note(gathering.groups.entry(group).or_insert_with(new));
@@ -271,7 +276,7 @@ fn take(of: &Mutex<Gathering>, me: Name, group: u32, note: impl FnOnce(&mut Grou
 }
 
 /// Sends the result once all replies have arrived.
-fn settle(gathering: &Mutex<Gathering>, me: Name) {
+fn settle(gathering: &Mutex<StatusCollector>, me: Name) {
     let mut gathering = gathering.lock().unwrap_or_else(PoisonError::into_inner);
     if gathering.missing == 0 {
         let memberships = std::mem::take(&mut gathering.memberships);

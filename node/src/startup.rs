@@ -27,7 +27,7 @@ use tokio::sync::mpsc::unbounded_channel;
 use crate::{
     admin_service::{self, AdminService, Shared, Subscribers},
     ask::ask,
-    clients::{Newest, changes, describe, look, node_info},
+    clients::{ConfigurationCache, changes, describe, look, node_info},
     config::{NodeConfig, Redirect},
     group::{Directories, Services},
     group_config::GroupConfig,
@@ -188,7 +188,7 @@ impl<'a> Wiring<'a> {
 impl<'a> Groups<'a> {
     fn start_frontend(self, actors: PendingActors) -> Result<Frontend<'a>, String> {
         let Wiring { host, clerk, gateway, monitor, links, shared, inboxes, .. } = &self.wiring;
-        let (newest, counts) = (Newest::default(), Rc::new(Counts::default()));
+        let (newest, counts) = (ConfigurationCache::default(), Rc::new(Counts::default()));
         self.start_clerk(actors.clerk, &newest);
         self.start_gateway(actors.gateway, &newest, &counts)?;
         let meters = Meters {
@@ -208,7 +208,7 @@ impl<'a> Groups<'a> {
         Ok(Frontend { groups: self, counts })
     }
 
-    fn start_clerk(&self, actor: PendingActor<Clerk>, newest: &Newest) {
+    fn start_clerk(&self, actor: PendingActor<Clerk>, newest: &ConfigurationCache) {
         let Wiring { resources, gateway, shared, .. } = &self.wiring;
         let (me, directories) = (resources.me.node, self.directories.clone());
         let clerk_config = ClerkConfig {
@@ -253,7 +253,7 @@ impl<'a> Groups<'a> {
     fn start_gateway(
         &self,
         actor: PendingActor<Gateway>,
-        newest: &Newest,
+        newest: &ConfigurationCache,
         counts: &Rc<Counts>,
     ) -> Result<(), String> {
         let Groups { wiring, directories, replicas, .. } = self;

@@ -137,7 +137,7 @@ impl Client {
             self.ask();
             stream.write_all(&self.out).await.map_err(|_| "connection lost")?;
             stream.flush().await.map_err(|_| "connection lost")?;
-            let has_errors = self.hear(&mut stream, &mut decoder, begun).await?;
+            let has_errors = self.read_replies(&mut stream, &mut decoder, begun).await?;
             if has_errors {
                 tokio::time::sleep(PAUSE).await;
             }
@@ -168,7 +168,7 @@ impl Client {
     }
 
     /// Waits for the replies to the batch. Returns whether any was an error.
-    async fn hear(
+    async fn read_replies(
         &mut self,
         stream: &mut (impl AsyncRead + Unpin),
         decoder: &mut AnswerDecoder,

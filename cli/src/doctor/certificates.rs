@@ -67,8 +67,7 @@ fn gather(config: &NodeConfig, tls: &TlsConfig) -> Result<Facts, String> {
 }
 
 fn judge(facts: &Facts) -> Vec<Finding> {
-    let renew =
-        "create a new one with `quorate certs`, and copy it here: the node loads it within a minute";
+    let renew = "create a new one with `quorate certs`, and copy it here: the node loads it within a minute";
     let days = facts.until.saturating_sub(facts.now) / DAY;
     let mut findings = vec![match days {
         _ if facts.until <= facts.now => {
@@ -143,8 +142,9 @@ mod tests {
         };
         let findings = of(1, "10.0.0.1");
         // The clock may have advanced to the next second.
-        let is_told = |days: u32| findings[0].text.ends_with(&format!("expires in {days} days"));
-        assert!(is_told(20) || is_told(19), "{findings:?}");
+        let is_reported =
+            |days: u32| findings[0].text.ends_with(&format!("expires in {days} days"));
+        assert!(is_reported(20) || is_reported(19), "{findings:?}");
         assert!(of(1, "10.0.0.2")[1].text.contains("does not name 10.0.0.2"));
         assert_eq!(of(2, "10.0.0.1")[0].state, State::Wrong, "it is that of another node");
     }

@@ -58,7 +58,7 @@ enum Content {
 
 pub(super) fn examine(file: &Path, config: &NodeConfig) -> Vec<Finding> {
     let dir = &config.dir;
-    let mut used = Used { owner: owner(&dir.join("identity")), ..Used::default() };
+    let mut used = DirUsage { owner: owner(&dir.join("identity")), ..DirUsage::default() };
     used.add(dir);
     judge(&Facts {
         dir: dir.clone(),
@@ -92,13 +92,13 @@ fn owner(path: &Path) -> Option<u32> {
 
 /// The size and ownership of a directory tree.
 #[derive(Default)]
-struct Used {
+struct DirUsage {
     owner: Option<u32>,
     bytes: u64,
     foreign: Option<PathBuf>,
 }
 
-impl Used {
+impl DirUsage {
     fn add(&mut self, dir: &Path) {
         for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             // A running node may have just removed the file.

@@ -14,7 +14,7 @@ use crate::status::{self, Status};
 const ABOUT: &str = "node";
 
 /// The runtime state of the configured node.
-pub(super) struct Running {
+pub(super) struct NodeState {
     /// Whether a process holds the node's directory lock or answers as the node.
     pub(super) is_up: bool,
     /// The node's pid, if known.
@@ -23,7 +23,7 @@ pub(super) struct Running {
     status: Result<Status, String>,
 }
 
-pub(super) fn gather(config: &NodeConfig) -> Running {
+pub(super) fn gather(config: &NodeConfig) -> NodeState {
     let address = reached(config.listen_debug);
     let is_own = |status: &Status| {
         status.node == config.node
@@ -32,10 +32,10 @@ pub(super) fn gather(config: &NodeConfig) -> Running {
     let status = status::ask(&format!("http://{address}"))
         .and_then(|status| is_own(&status).then_some(status).ok_or("another node answers".into()));
     let is_held = matches!(peek(&RealDisk, &config.dir), Err(LayoutError::InUse { .. }));
-    Running { is_up: is_held || status.is_ok(), process: holder(&config.dir), status }
+    NodeState { is_up: is_held || status.is_ok(), process: holder(&config.dir), status }
 }
 
-pub(super) fn judge(node: &Running) -> Finding {
+pub(super) fn judge(node: &NodeState) -> Finding {
     let process = node.process.map_or_else(String::new, |process| format!(" (process {process})"));
     match &node.status {
         _ if !node.is_up => Finding::wrong(
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn a_node_that_is_down_is_wrong_and_one_that_starts_is_not() {
         let status = |text: &str| Ok(serde_json::from_str(text).unwrap());
-        let state = |is_up, status| judge(&Running { is_up, process: Some(7), status }).state;
+        let state = |is_up, status| judge(&NodeState { is_up, process: Some(7), status }).state;
         assert_eq!(state(false, Err("refused".into())), State::Wrong);
         assert_eq!(state(true, Err("refused".into())), State::Look);
         assert_eq!(state(true, status(r#"{"node":1,"ready":false}"#)), State::Look);

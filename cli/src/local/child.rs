@@ -18,7 +18,7 @@ use super::screen::Ended;
 /// How long a node may take to stop.
 const STOP: Duration = Duration::from_secs(3);
 /// How long to wait for remaining output after the process exits.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// An event from a node's process.
 #[derive(Debug)]
@@ -80,7 +80,7 @@ pub(crate) fn start(
     let pid = child.id().unwrap_or_default();
     let out = child.stdout.take().map(|out| {
         let events = events.clone();
-        tokio::spawn(async move { listen(out, |line| heard(node, line), &events).await })
+        tokio::spawn(async move { listen(out, |line| parse_event(node, line), &events).await })
     });
     let err = child.stderr.take().map(|err| {
         let events = events.clone();
@@ -89,12 +89,12 @@ pub(crate) fn start(
         })
     });
     let (stop, stopped) = oneshot::channel();
-    tokio::spawn(tend(node, pid, child, [out, err], stopped, events.clone()));
+    tokio::spawn(supervise(node, pid, child, [out, err], stopped, events.clone()));
     Ok(Process { pid, _stop: stop })
 }
 
 /// Parses a line of the node's standard output.
-fn heard(node: u16, line: &str) -> Option<Event> {
+fn parse_event(node: u16, line: &str) -> Option<Event> {
     let Ok(event) = serde_json::from_str::<Json>(line) else {
         return Some(Event::Log { node, line: line.into() });
     };
@@ -138,7 +138,7 @@ async fn listen(
 }
 
 /// Waits until the process exits, by itself or on request.
-async fn tend(
+async fn supervise(
     node: u16,
     pid: u32,
     mut child: Child,
@@ -162,7 +162,7 @@ async fn tend(
     let status = child.wait().await.ok();
     let mut reason = String::new();
     for listener in listeners.into_iter().flatten() {
-        let last = tokio::time::timeout(LAST_WORDS, listener).await;
+        let last = tokio::time::timeout(FLUSH_TIMEOUT, listener).await;
         if let Ok(Ok(last)) = last
             && !last.is_empty()
         {
@@ -182,13 +182,13 @@ mod tests {
     #[test]
     fn lines_of_a_node_are_understood() {
         let ready = r#"{"event":"ready","node":2,"new":true}"#;
-        assert!(matches!(heard(2, ready), Some(Event::Ready { node: 2, is_blank: false })));
+        assert!(matches!(parse_event(2, ready), Some(Event::Ready { node: 2, is_blank: false })));
         let blank = r#"{"event":"ready","node":2,"new":true,"awaited":[1]}"#;
-        assert!(matches!(heard(2, blank), Some(Event::Ready { node: 2, is_blank: true })));
-        assert!(matches!(heard(2, r#"{"event":"member"}"#), Some(Event::Member { node: 2 })));
-        assert!(heard(2, r#"{"event":"stopped","node":2}"#).is_none());
-        let error = heard(2, r#"{"error":"no room","kind":"refused"}"#);
+        assert!(matches!(parse_event(2, blank), Some(Event::Ready { node: 2, is_blank: true })));
+        assert!(matches!(parse_event(2, r#"{"event":"member"}"#), Some(Event::Member { node: 2 })));
+        assert!(parse_event(2, r#"{"event":"stopped","node":2}"#).is_none());
+        let error = parse_event(2, r#"{"error":"no room","kind":"refused"}"#);
         assert!(matches!(error, Some(Event::Log { line, .. }) if line == "no room"));
-        assert!(matches!(heard(2, "hm"), Some(Event::Log { line, .. }) if line == "hm"));
+        assert!(matches!(parse_event(2, "hm"), Some(Event::Log { line, .. }) if line == "hm"));
     }
 }

@@ -28,14 +28,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tempfile::{NamedTempFile, TempDir};
 
-use super::ports::{Former, Ports, reached};
+use super::ports::{Ports, PreviousState, reached};
 use crate::clock;
 
 const IDENTITY: &str = "local.json";
 const LOCK: &str = "lock";
 /// How long to wait for the nodes of a previous `quorate local`. They are forced to exit after
 /// three seconds.
-const LAST_ONES: Duration = Duration::from_secs(4);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The content of `DIR/local.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -206,7 +206,7 @@ impl Home {
     }
 
     /// Whether the node was started manually and is already running.
-    pub(crate) fn is_held(&self, node: u16) -> bool {
+    pub(crate) fn is_external(&self, node: u16) -> bool {
         self.held.contains(&node)
     }
 
@@ -239,7 +239,7 @@ impl Home {
         let begun = clock::now();
         let held = loop {
             let held = self.running();
-            if held.is_empty() || begun.elapsed() > LAST_ONES {
+            if held.is_empty() || begun.elapsed() > EXIT_TIMEOUT {
                 break held;
             }
             clock::pause(Duration::from_millis(50));
@@ -248,23 +248,23 @@ impl Home {
     }
 
     /// Returns the nodes' previous addresses.
-    pub(crate) fn former(&self) -> Vec<Former> {
+    pub(crate) fn former(&self) -> Vec<PreviousState> {
         let members =
             |node| peer_directory::read(&RealDisk, &self.data(node).join("members")).ok().flatten();
         let newest = (1..=self.nodes()).filter_map(members).max_by_key(|known| known.changes());
-        let told = |node: u16| -> Option<SocketAddr> {
+        let announced = |node: u16| -> Option<SocketAddr> {
             let mut lives = newest.as_ref()?.lives.iter();
             let (_, life) = lives.find(|(machine, _)| machine.0 == u32::from(node))?;
             life.address.as_ref()?.peer.parse().ok()
         };
-        let former = |node| Former {
+        let former = |node| PreviousState {
             ports: self.config(node).map(|config| Ports {
                 resp: config.listen_resp,
                 debug: config.listen_debug,
                 peer: config.listen_peer,
             }),
-            told: told(node),
-            is_held: self.is_held(node),
+            announced: announced(node),
+            is_external: self.is_external(node),
         };
         (1..=self.nodes()).map(former).collect()
     }
@@ -284,7 +284,7 @@ impl Home {
                 joined: false,
             })
             .collect();
-        for (ports, node) in ports.iter().zip(1..).filter(|(_, node)| !self.is_held(*node)) {
+        for (ports, node) in ports.iter().zip(1..).filter(|(_, node)| !self.is_external(*node)) {
             // Deserialize from JSON, so that omitted keys get the same defaults as in a file.
             let mut config = json!({
                 "cluster_id": self.identity.cluster_id,
@@ -354,9 +354,11 @@ impl Home {
         let mut founders: BTreeSet<u16> =
             nodes.clone().filter(|node| self.has_begun(*node)).collect();
         // A node that a peer has pinned once had a directory, even if it is gone now.
-        let heard = |node| read_pins(&RealDisk, &self.data(node).join("peers")).unwrap_or_default();
-        let heard = nodes.clone().flat_map(heard).filter_map(|pin| u16::try_from(pin.node.0).ok());
-        founders.extend(heard.filter(|node| nodes.contains(node)));
+        let pinned =
+            |node| read_pins(&RealDisk, &self.data(node).join("peers")).unwrap_or_default();
+        let pinned =
+            nodes.clone().flat_map(pinned).filter_map(|pin| u16::try_from(pin.node.0).ok());
+        founders.extend(pinned.filter(|node| nodes.contains(node)));
         founders.extend(&self.identity.founders);
         if founders != self.identity.founders {
             self.identity.formed = founders.len() == usize::from(self.nodes());

@@ -41,14 +41,14 @@ impl Ports {
 
 /// A node's addresses and state before startup.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Former {
+pub(crate) struct PreviousState {
     /// The listen addresses in the node's configuration.
     pub(crate) ports: Option<Ports>,
     /// The peer address that an operator announced, if any. It is stored in the log and overrides
     /// all configuration files.
-    pub(crate) told: Option<SocketAddr>,
+    pub(crate) announced: Option<SocketAddr>,
     /// The node is already running, and this process did not start it.
-    pub(crate) is_held: bool,
+    pub(crate) is_external: bool,
 }
 
 /// The address of a port on loopback.
@@ -77,16 +77,17 @@ pub(crate) fn is_free(address: SocketAddr) -> bool {
 /// Requested ports are in use. The message suggests free ones.
 pub(crate) fn settle(
     base: Option<u16>,
-    former: &[Former],
+    former: &[PreviousState],
     is_free: &dyn Fn(SocketAddr) -> bool,
 ) -> Result<(Vec<Ports>, Vec<String>), String> {
-    let held = former.iter().filter(|former| former.is_held).filter_map(|former| former.ports);
+    let held = former.iter().filter(|former| former.is_external).filter_map(|former| former.ports);
     let mut taken: BTreeSet<u16> =
         held.flat_map(|ports| [ports.resp, ports.debug, ports.peer]).map(|at| at.port()).collect();
-    taken.extend(former.iter().filter_map(|former| former.told).map(|at| at.port()));
+    taken.extend(former.iter().filter_map(|former| former.announced).map(|at| at.port()));
     let is_open = |port: u16| !taken.contains(&port) && is_free(on_loopback(port));
-    let goes_on =
-        |former: &Former| former.is_held || former.ports.is_some_and(|ports| is_free(ports.resp));
+    let goes_on = |former: &PreviousState| {
+        former.is_external || former.ports.is_some_and(|ports| is_free(ports.resp))
+    };
     let (mut ports, mut notes) = match base.is_none() && former.iter().any(goes_on) {
         true => keep(former, is_free, &is_open).ok_or_else(none_left)?,
         false => {
@@ -95,12 +96,12 @@ pub(crate) fn settle(
         }
     };
     for ((ports, former), node) in ports.iter_mut().zip(former).zip(1..) {
-        match (former.is_held, former.ports, former.told) {
+        match (former.is_external, former.ports, former.announced) {
             (true, Some(own), _) => *ports = own,
-            (_, _, Some(told)) if reached(ports.peer) != told => match is_free(told) {
-                true => ports.peer = told,
+            (_, _, Some(announced)) if reached(ports.peer) != announced => match is_free(announced) {
+                true => ports.peer = announced,
                 false => notes.push(format!(
-                    "the other nodes look for n{node} at {told}, where it cannot listen now. To keep it at {}, \
+                    "the other nodes look for n{node} at {announced}, where it cannot listen now. To keep it at {}, \
                      tell them: quorate members replace {node} {}",
                     ports.peer, ports.peer
                 )),
@@ -113,13 +114,13 @@ pub(crate) fn settle(
 
 /// Keeps each node's previous ports, and replaces those that are in use.
 fn keep(
-    former: &[Former],
+    former: &[PreviousState],
     is_free: &dyn Fn(SocketAddr) -> bool,
     is_open: &dyn Fn(u16) -> bool,
 ) -> Option<(Vec<Ports>, Vec<String>)> {
     let known = former.iter().filter_map(|former| former.ports);
     let used = known.flat_map(|ports| [ports.resp, ports.debug, ports.peer]).map(|at| at.port());
-    let mut free = Free { is_free: is_open, used: used.collect(), next: start() };
+    let mut free = PortAllocator { is_free: is_open, used: used.collect(), next: start() };
     let mut notes = Vec::new();
     let mut all = Vec::new();
     for (former, node) in former.iter().zip(1..) {
@@ -127,7 +128,7 @@ fn keep(
             all.push(free.anywhere()?);
             continue;
         };
-        let mut or_any = |own: SocketAddr| match former.is_held || is_free(own) {
+        let mut or_any = |own: SocketAddr| match former.is_external || is_free(own) {
             true => Some(own),
             false => free.any().map(on_loopback),
         };
@@ -152,14 +153,16 @@ fn choose(
     nodes: u16,
     is_free: &dyn Fn(u16) -> bool,
 ) -> Result<(Vec<Ports>, Option<String>), String> {
-    let mut free = Free { is_free, used: BTreeSet::new(), next: start() };
+    let mut free = PortAllocator { is_free, used: BTreeSet::new(), next: start() };
     if base == Some(0) {
         let ports = (0..nodes).map(|_| free.anywhere()).collect::<Option<Vec<_>>>();
         return ports.map(|ports| (ports, None)).ok_or_else(none_left);
     }
     let wanted = base.unwrap_or(BASE);
     if wanted.checked_add(PEER + nodes).is_none() {
-        return Err(format!("--port {wanted} is too high for {nodes} nodes; use a port below 65000"));
+        return Err(format!(
+            "--port {wanted} is too high for {nodes} nodes; use a port below 65000"
+        ));
     }
     let taken = |base: u16| (1..=nodes).map(|i| base + i).find(|&port| !is_free(port));
     let Some(in_use) = taken(wanted) else {
@@ -195,13 +198,13 @@ fn none_left() -> String {
 }
 
 /// Allocates free ports, each at most once.
-struct Free<'a> {
+struct PortAllocator<'a> {
     is_free: &'a dyn Fn(u16) -> bool,
     used: BTreeSet<u16>,
     next: u16,
 }
 
-impl Free<'_> {
+impl PortAllocator<'_> {
     /// Allocates each node's ports after `base`, at the usual offsets if those are free.
     fn after(&mut self, base: u16, nodes: u16) -> Option<Vec<Ports>> {
         self.used.extend((1..=nodes).map(|i| base + i));
@@ -291,9 +294,9 @@ mod tests {
     #[test]
     fn nodes_stay_where_they_were_and_are_where_the_others_look_for_them() {
         let was = |resp: u16| Some(Ports::local(resp, resp + 100, resp + 200));
-        let mut former =
-            [7001, 7002, 7003].map(|resp| Former { ports: was(resp), ..Former::default() });
-        former[2].told = Some(on_loopback(9000));
+        let mut former = [7001, 7002, 7003]
+            .map(|resp| PreviousState { ports: was(resp), ..PreviousState::default() });
+        former[2].announced = Some(on_loopback(9000));
         let free = |taken: &'static [u16]| move |at: SocketAddr| !taken.contains(&at.port());
         let (ports, notes) = settle(None, &former, &free(&[])).unwrap();
         assert_eq!(ports[..2], [was(7001).unwrap(), was(7002).unwrap()]);
@@ -308,7 +311,7 @@ mod tests {
         let (_, notes) = settle(None, &former, &free(&[9000])).unwrap();
         assert!(notes[0].contains("members replace 3 127.0.0.1:7203"), "{notes:?}");
         // A running node keeps its ports. The others use the requested base.
-        former[0].is_held = true;
+        former[0].is_external = true;
         let (ports, _) = settle(Some(8000), &former, &free(&[7001, 7101, 7201])).unwrap();
         assert_eq!(resp(&ports), [7001, 8002, 8003]);
     }

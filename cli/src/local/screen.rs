@@ -29,7 +29,7 @@ pub(crate) struct NodeRow {
     /// `None` if the process has exited or is not a child.
     pub(crate) pid: Option<u32>,
     /// The node is running, but this process did not start it.
-    pub(crate) is_held: bool,
+    pub(crate) is_external: bool,
     pub(crate) ports: Ports,
     pub(crate) dir: PathBuf,
     pub(crate) config: PathBuf,
@@ -137,7 +137,7 @@ impl Screen {
     /// Returns example commands to try next.
     fn next(&self, nodes: &[NodeRow]) -> String {
         let program = &self.program;
-        let mut alive = nodes.iter().filter(|node| node.pid.is_some() || node.is_held);
+        let mut alive = nodes.iter().filter(|node| node.pid.is_some() || node.is_external);
         let Some(first) = alive.next() else { return String::new() };
         let last = alive.next_back().unwrap_or(first);
         let address = |node: &NodeRow| reached(node.ports.resp);
@@ -159,7 +159,7 @@ impl Screen {
         for line in lines {
             text += &format!("  {line}\n");
         }
-        let which = match nodes.iter().any(|node| node.is_held) {
+        let which = match nodes.iter().any(|node| node.is_external) {
             true => "the nodes that were started here",
             false => "all nodes",
         };
@@ -196,7 +196,7 @@ impl NodeRow {
             self.node.to_string(),
             match self.pid {
                 Some(pid) => pid.to_string(),
-                None if self.is_held => "runs".into(),
+                None if self.is_external => "runs".into(),
                 None => "ended".into(),
             },
             reached(self.ports.resp).to_string(),
@@ -218,7 +218,7 @@ mod tests {
         let ports = Ports::local(7000 + node, 7100 + node, 7200 + node);
         let dir = PathBuf::from(format!("/d/n{node}"));
         let (pid, config) = (Some(40 + u32::from(node)), dir.join("node.toml"));
-        NodeRow { node, pid, is_held: false, ports, config, dir }
+        NodeRow { node, pid, is_external: false, ports, config, dir }
     }
 
     #[test]

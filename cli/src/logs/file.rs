@@ -18,7 +18,7 @@ use tracing_subscriber::fmt::MakeWriter;
 const LINES_MAX: usize = 4096;
 
 /// How long to wait for an error line to be written, since the node may be about to exit.
-const LAST_WORDS: Duration = Duration::from_millis(200);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A request to the writer thread.
 enum Order {
@@ -65,7 +65,7 @@ impl LogFile {
     fn finish(&self) {
         let (answer, answered) = sync_channel(1);
         if self.orders.try_send(Order::Answer(answer)).is_ok() {
-            let _ = answered.recv_timeout(LAST_WORDS);
+            let _ = answered.recv_timeout(FLUSH_TIMEOUT);
         }
     }
 }

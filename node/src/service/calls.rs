@@ -101,7 +101,9 @@ fn outcome<R>(answers: Answers<R>) -> Result<R, Error> {
         Some(Outcome::Full) => {
             refused("the disks of a majority of the nodes have no room to spare; make room")
         }
-        Some(Outcome::Early | Outcome::NotPlaced) => refused("the command could not be applied yet; try again"),
+        Some(Outcome::Early | Outcome::NotPlaced) => {
+            refused("the command could not be applied yet; try again")
+        }
         Some(Outcome::Forgotten | Outcome::Displaced) => unknown("its answer is lost"),
         Some(Outcome::Stopped) | None => unknown("the node stops"),
     }

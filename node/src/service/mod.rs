@@ -51,7 +51,9 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Error::Refused(why) => write!(f, "not executed: {why}"),
-            Error::Unknown(why) => write!(f, "it is not known whether the command was executed: {why}"),
+            Error::Unknown(why) => {
+                write!(f, "it is not known whether the command was executed: {why}")
+            }
             Error::Stopped(why) => write!(f, "the node does not run: {why}"),
         }
     }
@@ -153,8 +155,6 @@ fn check<C: Serialize + DeserializeOwned>(command: &C) -> Result<(), String> {
         return Err(format!("the command has {length} bytes; at most {COMMAND_BYTES_MAX}"));
     }
     quorate_protocol::decode::<C>(&bytes).map(drop).map_err(|error| {
-        format!(
-            "the command cannot be decoded: {error}. Derive Serialize and Deserialize for it"
-        )
+        format!("the command cannot be decoded: {error}. Derive Serialize and Deserialize for it")
     })
 }
