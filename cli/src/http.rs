@@ -88,7 +88,7 @@ pub(crate) fn stream(base: &str, path: &str) -> Result<Stream, String> {
     let message = serde_json::from_str(&body).ok();
     let message =
         message.and_then(|message: serde_json::Value| Some(message["error"].as_str()?.to_string()));
-    let message = message.unwrap_or_else(|| format!("the node replied {status}"));
+    let message = message.unwrap_or_else(|| format!("the node answered {status}"));
     Err(format!("{host}: {message}"))
 }
 

@@ -251,7 +251,7 @@ fn moved(
             ports.push(port);
         }
     }
-    let mut note = format!("node {} resumes in {}", config.node, dir.display());
+    let mut note = format!("node {} goes on in {}", config.node, dir.display());
     let has_moved =
         (next.listen_resp, next.listen_peer) != (config.listen_resp, config.listen_peer);
     if has_moved || args.advertise.is_some() {

@@ -140,7 +140,7 @@ impl Logs {
             Ok((filter, text)) => {
                 // This fails only while the process is exiting.
                 let _ = self.filter.reload(filter);
-                tracing::info!("SIGHUP: {place}, with filter {text}");
+                tracing::info!("SIGHUP: {place}, and has {text}");
             }
             Err(why) => tracing::warn!("SIGHUP: {place}; `log` stays as it was: {why}"),
         }

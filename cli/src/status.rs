@@ -146,7 +146,7 @@ pub(crate) fn ask(url: &str) -> Result<Status, String> {
     match answer.status {
         200 => serde_json::from_str(&answer.body)
             .map_err(|error| format!("{url} sent an unexpected response: {error}")),
-        status => Err(format!("{url} replied {status}")),
+        status => Err(format!("{url} answered {status}")),
     }
 }
 

@@ -173,7 +173,7 @@ fn judge_content(facts: &Facts) -> Finding {
                 "examine it as root (`sudo quorate doctor`); if that can read it, give it to the user of the node",
             );
         }
-        Content::Missing => format!("{dir} does not exist"),
+        Content::Missing => format!("{dir} is not there"),
         Content::Empty => format!("{dir} is empty"),
     };
     match (facts.is_on_its_disk, facts.bootstrap) {
