@@ -1,10 +1,10 @@
-//! The judge: is there one order of all operations, in keeping with time, that explains every
-//! answer? Each key is judged by itself, which Herlihy & Wing (1990, theorem 1) allow.
+//! The linearizability checker. It searches for an order of all operations that respects real time
+//! and explains every reply. It checks each key separately (Herlihy & Wing 1990, theorem 1).
 //!
-//! Values are compared by fingerprint while searching. An order that was found is then replayed
-//! with the bytes themselves, so *linearizable* never rests on a fingerprint. That two of the
-//! configurations a search remembers share one, and a good history is called wrong for it, has a
-//! chance far below that of the memory having failed.
+//! The search compares values by fingerprint. The checker then replays the order on the actual
+//! bytes, so the verdict *linearizable* never depends on a fingerprint. A collision between two
+//! memoized configurations could reject a correct history, but is far less likely than a memory
+//! fault.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -16,18 +16,18 @@ use crate::plan::{Plan, State};
 use crate::search::{Meter, Search, SearchResult};
 use crate::window::{self, Window};
 
-/// What a judgement may cost.
+/// Resource limits of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
-    /// Attempts to let an operation take effect, over all keys; a good history needs little more
-    /// than one per write. A second of one core makes two to ten millions.
+    /// Maximum attempts to linearize an operation, over all keys. A correct history needs little
+    /// more than one per write. One core makes two to ten million per second.
     pub steps: u64,
-    /// Dead ends that are remembered, per key, at up to 43 bytes each.
+    /// Maximum memoized dead ends per key, at up to 43 bytes each.
     pub configurations: usize,
 }
 
 impl Default for Budget {
-    /// Some ten to twenty seconds of one core, and 200 MiB.
+    /// About ten to twenty seconds on one core, and 200 MiB.
     fn default() -> Self {
         Budget { steps: 50_000_000, configurations: 4_000_000 }
     }
@@ -36,13 +36,13 @@ impl Default for Budget {
 /// Why there is no verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// The steps of the budget ran out.
+    /// The step budget ran out.
     Steps,
-    /// The configurations of the budget ran out.
+    /// The configuration budget ran out.
     Configurations,
-    /// The caller said to stop.
+    /// The caller stopped the check.
     Stopped,
-    /// Two different values have one fingerprint.
+    /// Two different values have the same fingerprint.
     Collision,
 }
 
@@ -57,18 +57,18 @@ impl fmt::Display for Reason {
     }
 }
 
-/// What the judge says.
+/// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// There is an order that explains every answer.
     Linearizable,
-    /// There is none, and here is where.
+    /// No such order exists. The window shows the violation.
     Violation(Window),
     /// No violation was found, and at least one key was too hard for the budget.
     Unknown {
         /// The first such key.
         key: Blob,
-        /// Why.
+        /// Why its check did not finish.
         reason: Reason,
     },
 }
@@ -85,7 +85,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// What became of one key.
+/// The result of checking one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Judgement {
     Linearizable,
@@ -93,32 +93,32 @@ pub(crate) enum Judgement {
     Unknown(Reason),
 }
 
-/// Judges a history within the default budget.
+/// Checks a history within the default budget.
 pub fn check(history: &History) -> Verdict {
     check_within(history, Budget::default())
 }
 
-/// Judges a history within a budget.
+/// Checks a history within a budget.
 pub fn check_within(history: &History, budget: Budget) -> Verdict {
     check_while(history, budget, &mut || true)
 }
 
-/// Judges a history within a budget. It calls `go_on` every few thousand steps, which may look at a clock.
+/// Checks a history within a budget. Calls `go_on` every few thousand steps, so the caller can
+/// enforce a deadline.
 pub fn check_while(history: &History, budget: Budget, go_on: &mut dyn FnMut() -> bool) -> Verdict {
     check_watched(history, budget, &mut |_| go_on())
 }
 
-/// How far a check is.
+/// The progress of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// How many keys have a verdict, or have been put off as too hard for a first round.
+    /// Number of keys that have a verdict or were deferred as too hard for the first round.
     pub keys_seen: usize,
-    /// How many there are.
+    /// Total number of keys.
     pub keys: usize,
 }
 
-/// As [`check_while`], and tells the caller how far it is: every few thousand steps and after every
-/// key.
+/// Like [`check_while`], but reports progress every few thousand steps and after every key.
 pub fn check_watched(
     history: &History,
     budget: Budget,
@@ -133,7 +133,8 @@ pub fn check_watched(
     let (steps, configurations) = (budget.steps, budget.configurations);
     let mut meter = Meter { steps, configurations, go_on: &mut tell };
     let mut doubts: Vec<(&[u8], Reason)> = Vec::new();
-    // A first round in which no hard key can use up what the others need, then a second.
+    // The first round limits each key, so that a hard key cannot starve the others. The second
+    // retries the hard keys.
     let share = (budget.steps / 2) / (by_key.len() as u64).max(1);
     let mut stopped = None;
     for (key, ops) in &by_key {
@@ -172,7 +173,7 @@ pub fn check_watched(
     unknown.unwrap_or(Verdict::Linearizable)
 }
 
-/// Judges a key with no more than its share of the steps.
+/// Checks a key in at most `share` steps.
 fn judge_with_share(ops: &[&Operation], share: u64, meter: &mut Meter<'_>) -> Judgement {
     let share = share.min(meter.steps);
     let saved = meter.steps - share;
@@ -182,7 +183,7 @@ fn judge_with_share(ops: &[&Operation], share: u64, meter: &mut Meter<'_>) -> Ju
     judgement
 }
 
-/// Judges one key that begins with a value and version, or absent.
+/// Checks one key that begins with a value and version, or absent.
 pub(crate) fn judge(
     ops: &[&Operation],
     initial: Option<&(Blob, u64)>,
@@ -208,7 +209,7 @@ fn initial_state(initial: Option<&(Blob, u64)>) -> State {
     }
 }
 
-/// Applies the operations in that order to real bytes; whether every answer is the one given.
+/// Replays the operations in `order` on the actual bytes. Returns whether every reply matches.
 fn replay(plan: &Plan<'_>, order: &[u32], initial: Option<&(Blob, u64)>) -> bool {
     let mut stored = initial.map(|(value, version)| (value.to_vec(), *version));
     order.iter().all(|op| {
@@ -217,7 +218,7 @@ fn replay(plan: &Plan<'_>, order: &[u32], initial: Option<&(Blob, u64)>) -> bool
     })
 }
 
-/// Applies one operation; whether that answer is the right one. No answer is always right.
+/// Applies one operation and returns whether `output` is correct. A missing output always is.
 fn apply(stored: &mut Option<(Vec<u8>, u64)>, input: &Input, output: Option<&Output>) -> bool {
     let version = stored.as_ref().map_or(0, |(_, version)| *version);
     match input {

@@ -1,15 +1,15 @@
-//! Queues and sorted sets: what clients saw of them, judged.
+//! A linearizability checker for queues and sorted sets.
 //!
-//! Registers have a judge that knows them (`check`). This one tries every order that the times allow, one answer after
-//! the other (Lowe, *Testing for Linearizability*, 2017, section 3), and says so when those are too many: it is meant for the
-//! short histories of simulated runs.
+//! Registers have a specialized checker (`check`). This one tries every order that real time
+//! allows, reply by reply (Lowe, *Testing for Linearizability*, 2017, section 3). It reports when
+//! there are too many orders, and is meant for the short histories of simulated runs.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
 use crate::operation::{Blob, ValueDisplay};
 
-/// What a client asked of one key.
+/// A client's request on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ask {
     /// Puts an element at the end of a queue.
@@ -18,11 +18,11 @@ pub enum Ask {
     Pop,
     /// Gives a member of a sorted set a score.
     Score(Blob, i64),
-    /// Takes the member with the lowest score; of several, the first one by its bytes.
+    /// Removes the member with the lowest score. Byte order breaks ties.
     PopLowest,
 }
 
-/// What the store answered.
+/// The store's reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// To [`Ask::Push`]: how many elements there are now.
@@ -35,16 +35,17 @@ pub enum Answer {
     Lowest(Option<(Blob, i64)>),
 }
 
-/// One question of one client.
+/// A client's request and its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
     /// The client that asked.
     pub client: u64,
-    /// What was asked.
+    /// The request.
     pub ask: Ask,
-    /// When.
+    /// The invocation time.
     pub invoked: u64,
-    /// When the answer came, and what it was. `None`: nobody knows whether it took effect, or will.
+    /// The time and content of the reply. `None` if the outcome is unknown: the call may still take
+    /// effect.
     pub returned: Option<(u64, Answer)>,
 }
 
@@ -72,7 +73,7 @@ impl fmt::Display for Call {
     }
 }
 
-/// What is stored at one key. It is one of the two: nobody asks both kinds of things of a key.
+/// The value of one key. A key is used as a queue or as a sorted set, never as both.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Stored {
     queue: VecDeque<Blob>,
@@ -102,7 +103,7 @@ impl Stored {
     }
 }
 
-/// One way in which all could have happened so far.
+/// The state after one possible order of the calls so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Way {
     /// Calls that have taken effect before their answers came.
@@ -110,23 +111,23 @@ struct Way {
     stored: Stored,
 }
 
-/// The most ways that are tried between two answers.
+/// Maximum number of states to explore between two replies.
 const WAYS_MAX: usize = 100_000;
 
-/// What can be said of the calls of one key.
+/// The result of checking one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// Each seems to have taken effect at one moment between its question and its answer.
+    /// Each call appears to take effect at one instant between its invocation and its reply.
     Linearizable,
-    /// There is no such order. The first answer that fits in none, by its place.
+    /// No such order exists. Holds the index of the first call whose reply fits no order.
     Violation(usize),
     /// There are too many orders to try.
     Unknown,
 }
 
-/// Judges the calls of one key, at which nothing was stored before.
+/// Checks the calls on one key that is initially absent.
 pub fn judge(calls: &[Call]) -> Finding {
-    // Questions come before answers of the same moment: those are concurrent.
+    // Invocations sort before replies with the same timestamp, which makes them concurrent.
     let questions = calls.iter().enumerate().map(|(place, call)| (call.invoked, false, place));
     let answers = calls.iter().enumerate().filter_map(|(place, call)| {
         let (at, _) = call.returned.as_ref()?;
@@ -151,7 +152,8 @@ pub fn judge(calls: &[Call]) -> Finding {
     Finding::Linearizable
 }
 
-/// All ways on from these in which a call has taken effect; `None` if there are too many.
+/// Returns all reachable states in which call `place` has taken effect, or `None` if there are too
+/// many.
 fn with_effect(
     calls: &[Call],
     open: &BTreeSet<usize>,
@@ -171,7 +173,7 @@ fn with_effect(
             let answer = further.stored.take(&calls[*one].ask);
             let fits = match &calls[*one].returned {
                 Some((_, told)) => *told == answer,
-                // What changes nothing need not have happened.
+                // A call with an unknown outcome matters only if it changes the state.
                 None => further.stored != way.stored,
             };
             further.early.insert(*one);
@@ -219,7 +221,7 @@ mod tests {
     fn elements_come_in_their_order() {
         let calls = [push("a", 0, 10, 1), push("b", 11, 20, 2), pop(21, 30, Some("b"))];
         assert_eq!(judge(&calls), Finding::Violation(2));
-        // Pushed at one time, they may stand in either order.
+        // Concurrent pushes may take effect in either order.
         let calls = [push("a", 0, 10, 2), push("b", 5, 20, 1), pop(21, 30, Some("b"))];
         assert_eq!(judge(&calls), Finding::Linearizable);
     }
@@ -240,7 +242,7 @@ mod tests {
         assert_eq!(judge(&calls), Finding::Linearizable);
         let calls = [push("a", 0, 10, 1), lost(Ask::Pop), pop(100, 110, None)];
         assert_eq!(judge(&calls), Finding::Linearizable);
-        // One that is lost takes one element.
+        // A pop with an unknown outcome removes at most one element.
         let both = [push("a", 0, 10, 1), push("b", 11, 20, 2), lost(Ask::Pop), pop(30, 40, None)];
         assert_eq!(judge(&both), Finding::Violation(3));
     }

@@ -1,7 +1,6 @@
-//! Windows drawn: a row per client, time to the right.
+//! Renders windows with one row per client and time running to the right.
 //!
-//! Time is not to scale. Each moment at which something begins or ends has its place, in order, far
-//! enough from the others that every operation can hold its label.
+//! Time is not to scale. Invocations and returns appear in order, spaced so that every label fits.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,30 +8,30 @@ use std::fmt::Write;
 use crate::operation::{Operation, ValueDisplay};
 use crate::window::Window;
 
-/// The places of a window's operations.
+/// The positions of a window's operations.
 struct Layout {
-    /// The client of each row, from the top; a client that asks twice at a time has two rows.
+    /// The client of each row, from the top. A client with two concurrent requests has two rows.
     rows: Vec<u64>,
     bars: Vec<Bar>,
-    /// Columns in all.
+    /// Total number of columns.
     width: usize,
 }
 
-/// One operation in its place.
+/// The position and label of one operation.
 struct Bar {
-    /// Its place in the window.
+    /// The operation's index in the window.
     place: usize,
     row: usize,
-    /// The first and last column; no last one when nobody knows.
+    /// The first and last column. `end` is `None` if the outcome is unknown.
     start: usize,
     end: Option<usize>,
     label: String,
 }
 
-/// Columns between two moments, at least.
+/// Minimum number of columns between two events.
 const MOMENT_COLUMNS_MIN: usize = 2;
 
-/// Columns that stand around a label: a mark and a blank on each side.
+/// Columns around a label: a mark and a space on each side.
 const LABEL_MARGIN: usize = 4;
 
 impl Layout {
@@ -71,7 +70,7 @@ impl Layout {
     }
 }
 
-/// A column for each moment; of one moment, what begins stands before what ends.
+/// Assigns a column to each event. At equal times, invocations come before returns.
 fn columns(ops: &[Operation]) -> BTreeMap<(u64, bool), usize> {
     let mut starts: BTreeMap<(u64, bool), Vec<(u64, usize)>> = BTreeMap::new();
     for op in ops {
@@ -93,7 +92,7 @@ fn columns(ops: &[Operation]) -> BTreeMap<(u64, bool), usize> {
     columns
 }
 
-/// The first line: what the key held before, and how we know.
+/// The first line: the key's initial value and the operation that shows it.
 fn beginning(window: &Window) -> String {
     let key = ValueDisplay(&window.key);
     let held = match &window.initial {
@@ -107,7 +106,7 @@ fn beginning(window: &Window) -> String {
     }
 }
 
-/// An operation in words: what, whose, when.
+/// Describes an operation with its client and time span.
 fn named(op: &Operation) -> String {
     let at = op.returned().map_or("?".into(), |at| at.to_string());
     format!("{op} of client {} ({}..{at} us)", op.client, op.invoked)
@@ -121,7 +120,7 @@ fn conclusion(window: &Window) -> String {
     }
 }
 
-/// Draws with letters. The culprit stands between `!`, an unknown outcome runs out in `~`.
+/// Renders as text. `!` encloses the culprit, and an unknown outcome ends in `~`.
 pub(crate) fn text(window: &Window) -> String {
     let layout = Layout::of(window);
     let mut rows = vec![vec![' '; layout.width]; layout.rows.len()];
@@ -161,13 +160,13 @@ const COLUMN: usize = 8;
 const ROW: usize = 34;
 const BORDER: usize = 12;
 
-/// What the colours mean: the culprit is red, an unknown outcome is hatched by a dashed border.
+/// The culprit is red, and an unknown outcome has a dashed border.
 const STYLE: &str = "text{font:13px ui-monospace,monospace;fill:#1b1b1f}\
     .client{fill:#5b5b66}.bar{fill:#dfe9f7;stroke:#47719f}.unknown{fill:#f1f1ee;stroke:#8a8a80;\
     stroke-dasharray:4 3}.culprit{fill:#fbdcd9;stroke:#b3261e;stroke-width:2}\
     .lane{stroke:#d5d5da}";
 
-/// Draws as a picture that needs nothing but itself.
+/// Renders as a self-contained SVG image.
 pub(crate) fn svg(window: &Window) -> String {
     let layout = Layout::of(window);
     let title = beginning(window);
@@ -223,7 +222,7 @@ fn line(svg: &mut String, left: usize, right: usize, y: usize) {
     );
 }
 
-/// One line of text; the letters that mean something to XML are escaped.
+/// Adds a line of text, escaped for XML.
 fn add_text(svg: &mut String, class: &str, x: usize, y: usize, text: &str) {
     let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     push(svg, format_args!("<text class=\"{class}\" x=\"{x}\" y=\"{y}\">{text}</text>\n"));

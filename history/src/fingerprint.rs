@@ -7,7 +7,7 @@
 /// A Mersenne prime: reducing modulo it is a shift and an addition.
 const MODULUS: u64 = (1 << 61) - 1;
 
-/// The point at which the polynomial is taken; any large number will do.
+/// The point at which the polynomial is evaluated; any large number will do.
 const BASE: u64 = 0x0b5a_d4ec_eda1_ce2a;
 
 /// Powers of the base, for eight bytes at a time.
@@ -30,7 +30,7 @@ const fn multiply(a: u64, b: u64) -> u64 {
     reduce(a as u128 * b as u128)
 }
 
-/// The hash of a string, given the hash of what comes before these bytes.
+/// Extends the hash of a prefix with `bytes`.
 fn extend(hash: u64, bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
     let mut hash = hash;
@@ -62,7 +62,7 @@ impl Print {
         Print::default().then(bytes)
     }
 
-    /// The fingerprint of this string with those bytes after it.
+    /// The fingerprint of this string with `bytes` appended.
     pub(crate) fn then(self, bytes: &[u8]) -> Self {
         Print { len: self.len + bytes.len() as u64, hash: extend(self.hash, bytes) }
     }
@@ -78,13 +78,13 @@ impl Print {
         prints
     }
 
-    /// Both numbers in one, for the memo.
+    /// Combines hash and length into one number for the memo.
     pub(crate) fn folded(self) -> u64 {
         self.hash ^ self.len.rotate_left(48)
     }
 }
 
-/// The fingerprint of something to append, with what appending it needs.
+/// The fingerprint of a suffix, with the precomputed power needed to append it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Suffix {
     print: Print,
@@ -117,8 +117,8 @@ impl Suffix {
         Print { len: head.len + self.print.len, hash: reduce(wide) }
     }
 
-    /// The fingerprint of what stands between the end of a prefix and the end of a longer one, when
-    /// that is as long as this suffix.
+    /// The fingerprint of the bytes between the ends of `head` and `whole`. They must be as long as
+    /// this suffix.
     pub(crate) fn part(&self, head: Print, whole: Print) -> Print {
         let before = multiply(head.hash, self.power);
         let hash = reduce(u128::from(whole.hash) + u128::from(MODULUS - before));
@@ -136,7 +136,7 @@ pub(crate) struct Prefixes {
 }
 
 impl Prefixes {
-    /// Prepares a string.
+    /// Builds the table for `bytes`.
     pub(crate) fn of(bytes: &[u8]) -> Self {
         let mut hashes = vec![0];
         let mut hash = 0;
@@ -147,7 +147,7 @@ impl Prefixes {
         Prefixes { hashes: hashes.into() }
     }
 
-    /// Whether a string is a prefix of the one that was prepared, which is given once more.
+    /// Whether `prefix` is a prefix of `bytes`, the string that this table was built from.
     pub(crate) fn begins_with(&self, bytes: &[u8], prefix: Print) -> bool {
         let len = prefix.len as usize;
         if len > bytes.len() {
@@ -158,7 +158,7 @@ impl Prefixes {
     }
 }
 
-/// A number that looks random and depends on nothing but its index (SplitMix64).
+/// A pseudorandom number that depends only on `index` (SplitMix64).
 pub(crate) const fn scatter(index: u64) -> u64 {
     let mut x = index.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -166,7 +166,7 @@ pub(crate) const fn scatter(index: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// Two such numbers side by side.
+/// The 128-bit variant of `scatter`.
 pub(crate) const fn scatter_wide(index: u64) -> u128 {
     (scatter(index.wrapping_mul(2)) as u128) << 64 | scatter(index.wrapping_mul(2) + 1) as u128
 }

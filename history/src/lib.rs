@@ -1,9 +1,10 @@
-//! Histories: what clients saw, written down, and judged.
+//! Records client histories and checks them for linearizability.
 //!
-//! Quorate promises linearizability: every operation seems to take effect at one moment between its invocation and its
-//! answer (Herlihy & Wing, *Linearizability: A Correctness Condition for Concurrent Objects*, 1990). This crate holds
-//! the promise against what clients really saw. It knows nothing of the cluster, of Paxos or of Raft; a violation shows
-//! here, whatever its cause.
+//! Quorate promises linearizability: every operation seems to take effect at one moment between its
+//! invocation and its answer (Herlihy & Wing, *Linearizability: A Correctness Condition for
+//! Concurrent Objects*, 1990). This crate checks that promise against the replies that clients
+//! received. It knows nothing of the cluster, of Paxos or of Raft; a violation shows here, whatever
+//! its cause.
 //!
 //! ```text
 //!   clients ──▶ Recorder ──▶ file, one JSON line per event ──▶ read ──▶ History
@@ -12,13 +13,14 @@
 //! ```
 //!
 //! - [`record`]: the format of the file, its writer and its reader.
-//! - [`operation`]: the same in memory, as tests build it.
-//! - [`check`](mod@check): the judge. Each key is judged by itself, which locality allows (Herlihy
-//!   & Wing, theorem 1). The search is that of Wing & Gong (*Testing and Verifying Concurrent
-//!   Objects*, 1993) with Lowe's just-in-time order and his memory of configurations (*Testing for
-//!   Linearizability*, 2017).
-//! - [`collections`]: queues and sorted sets, with a judge of their own.
-//! - [`window`]: of a violation, the smallest part that is still one, drawn as text and as SVG.
+//! - [`operation`]: the in-memory form of a history, which tests build directly.
+//! - [`check`](mod@check): the checker. It checks each key separately, which locality allows
+//!   (Herlihy & Wing, theorem 1). The search is that of Wing & Gong (*Testing and Verifying
+//!   Concurrent Objects*, 1993) with Lowe's just-in-time order and memoization of configurations
+//!   (*Testing for Linearizability*, 2017).
+//! - [`collections`]: a separate checker for queues and sorted sets.
+//! - [`window`]: the smallest part of a history that still shows a violation, rendered as text and
+//!   as SVG.
 //!
 //! ```
 //! use quorate_history::{History, Input, Operation, Outcome, Output, Verdict, check};
@@ -40,33 +42,37 @@
 //!
 //! A key is absent, or holds a value and a version. Put, Append, and a versioned Put that finds its
 //! version store a value and add 1 to the version; creation gives version 1. Delete removes the key
-//! and forgets the version. A versioned Put at version 0 creates the key; above 0 it answers
+//! and forgets the version. A versioned Put at version 0 creates the key; above 0 it returns
 //! ErrNoKey when the key is absent; otherwise a wrong version is ErrVersion.
 //!
 //! # Invariants
 //! HISTORY-1. The verdict *linearizable* needs an order that was replayed on the actual bytes.
-//! HISTORY-2. The verdict *violation* means that no order exists. Every operation of its window is from the history,
-//!     and each omission could only make an order easier to find.
-//! HISTORY-3. An operation of unknown outcome may take effect at any time after its invocation, or never.
-//! HISTORY-4. The verdict depends on the history and the budget alone: no clock, no chance.
-//! HISTORY-5. Steps and memory are bounded by the budget. What lies beyond is *unknown*, never a guess.
+//! HISTORY-2. The verdict *violation* means that no order exists. Every operation of its window is
+//! from the history, and each omission could only make an order easier to find.
+//! HISTORY-3. An operation of unknown outcome may take effect at any time after its invocation, or
+//! never.
+//! HISTORY-4. The verdict depends on the history and the budget alone: no clock, no randomness.
+//! HISTORY-5. Steps and memory are bounded by the budget. Beyond the budget the verdict is
+//! *unknown*, never a guess.
 //!
-//! # How hard it is
+//! # Complexity
 //! In general the question is NP-complete. With values and appended tokens that are unique, and
-//! appends that tell no lengths, 64 clients on one key are no trouble; a thousand operations cost
-//! milliseconds. What makes it hard is doubt: repeated values, deletes next to many unknown
-//! outcomes, and lengths or versions where most writes are never read. Suites should write unique
-//! values. `examples/million.rs` measures.
+//! appends that return no lengths, 64 clients on one key are no trouble; a thousand operations cost
+//! milliseconds. Ambiguity makes it hard: repeated values, deletes next to many unknown outcomes,
+//! and lengths or versions where most writes are never read. Suites should write unique values.
+//! `examples/million.rs` measures the cost.
 //!
 //! # Deviations
 //! - Configurations are remembered as 128-bit fingerprints rather than as bit sets with a state
 //!   (Lowe keeps both whole): a key with a million operations would need a million bits for each.
-//! - The search follows rules that the answers imply (SEARCH-1 to SEARCH-7 in `search`). The papers' algorithms
-//!   know nothing of registers and appends; without the rules a hot key of 64 clients is hopeless.
+//! - The search follows rules that the answers imply (SEARCH-1 to SEARCH-7 in `search`). The
+//!   papers' algorithms know nothing of registers and appends; without the rules a hot key of 64
+//!   clients is intractable.
 //!
 //! # Deliberately missing
 //! - Operations on several keys (MGET, MSET, a transaction): locality would be lost.
-//! - Weaker conditions (sequential consistency, session guarantees) and other objects (hashes, streams).
+//! - Weaker conditions (sequential consistency, session guarantees) and other objects (hashes,
+//!   streams).
 //! - Clocks and threads: the caller passes timestamps in, and may stop a check that takes too long.
 
 pub mod check;

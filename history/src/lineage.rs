@@ -1,11 +1,14 @@
-//! What the values that were read tell about appends.
+//! Derives constraints on appends from the values that were read.
 //!
-//! Reads of one family whose values are prefixes of one string make a group. That string is taken
-//! apart in every way that begins with a root of the family (or with what was there at first) and
-//! goes on with values that someone appended. An append that stands in no way of any group was
-//! never seen. An append that stands in every way, and has no other like it, is pinned: whenever it
-//! took effect, the value was exactly what stands before it. A root that no way begins with is no
-//! root. Where there is one way only, a version that was read tells the versions along it.
+//! A group is a set of reads in one family whose values are prefixes of one string. This module
+//! finds every decomposition of that string into a root of the family (or the initial value)
+//! followed by appended values.
+//!
+//! - An append that occurs in no decomposition of any group was never observed.
+//! - A unique append that occurs in every decomposition is pinned: when it took effect, the value
+//!   was exactly the prefix before it.
+//! - A root that starts no decomposition is dropped.
+//! - If the decomposition is unique, one observed version determines all versions along it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,9 +19,9 @@ use crate::plan::{ABSENT, Change, Observation, Plan, Role};
 /// Reads of prefixes of one string.
 #[derive(Clone, Debug)]
 pub(crate) struct Group {
-    /// The reads, those of longer values first.
+    /// The reads, longest value first.
     pub(crate) reads: Vec<u32>,
-    /// Tokens that may stand in the string.
+    /// Tokens that may occur in the string.
     pub(crate) tokens: Vec<u32>,
 }
 
@@ -27,19 +30,19 @@ pub(crate) struct Group {
 struct Token {
     suffix: Suffix,
     name: u32,
-    /// How many appends.
+    /// The number of appends.
     writers: u32,
-    /// The last of them.
+    /// The last of these appends.
     writer: u32,
 }
 
-/// Places times lengths of tokens that are looked at, over one key.
+/// Maximum work per key, counted as positions times token lengths.
 const WORK_MAX: usize = 20_000_000;
 
-/// How many strings of a family a value is compared with, to find one that it begins.
+/// Maximum number of a family's strings to test for having a value as their prefix.
 const STRINGS_MAX: usize = 8;
 
-/// One token at one place of a string.
+/// An occurrence of a token in a string.
 struct Edge {
     from: usize,
     to: usize,
@@ -109,7 +112,7 @@ fn value<'a>(plan: &Plan<'a>, read: u32) -> &'a [u8] {
     }
 }
 
-/// Splits a family into groups. One that saw the key absent needs none.
+/// Splits a family into groups. Reads that found the key absent need no group.
 fn split(plan: &Plan<'_>, family: usize) -> Vec<Vec<u32>> {
     let mut groups: Vec<(Prefixes, Vec<u32>)> = Vec::new();
     for read in &plan.families[family].reads {
@@ -126,8 +129,8 @@ fn split(plan: &Plan<'_>, family: usize) -> Vec<Vec<u32>> {
     groups.into_iter().map(|(_, reads)| reads).collect()
 }
 
-/// Takes a group's string apart and pins what can be pinned. Returns where the ways through it
-/// begin, and the tokens that stand in it.
+/// Decomposes a group's string and pins appends where possible. Returns the start offsets of the
+/// decompositions and the tokens in them.
 fn take_apart(
     plan: &mut Plan<'_>,
     family: usize,
@@ -138,7 +141,7 @@ fn take_apart(
     let prefixes = Print::of_prefixes(value(plan, reads[0]));
     let starts = starts(plan, family, &prefixes);
     let edges = edges(&prefixes, &starts, tokens, lengths);
-    // From the end: what leads to the end of a value that was read.
+    // Walk backwards to find the edges that lead to the end of a value that was read.
     let mut leads = vec![false; prefixes.len()];
     for read in reads {
         leads[value(plan, *read).len()] = true;
@@ -150,7 +153,7 @@ fn take_apart(
             useful.push(edge);
         }
     }
-    // How many edges lie over each byte, and how many bytes before it have more than one.
+    // Count the edges that cover each byte, and the earlier bytes that have more than one.
     let mut over = vec![0_i64; prefixes.len() + 1];
     for edge in &useful {
         over[edge.from] += 1;
@@ -184,12 +187,12 @@ fn take_apart(
         useful.reverse();
         tell_versions(plan, (family, start), reads, &useful, tokens);
     }
-    // Nothing appended can be seen anywhere, so it can never be called unseen.
+    // An empty append may occur anywhere, so it never counts as unobserved.
     here.extend(empty.map(|token| token.name));
     (useful_starts, here.into_iter().collect())
 }
 
-/// Along the one way through a string, each append adds one to the version.
+/// Infers versions along the only decomposition of a string. Each append adds one.
 fn tell_versions(
     plan: &mut Plan<'_>,
     (family, start): (usize, usize),
@@ -212,7 +215,7 @@ fn tell_versions(
             plan.steps[token.writer as usize].target = Some(version);
         }
     }
-    // What was there at first, or nothing at all, may be the root instead.
+    // The root may instead be the initial value or an absent key.
     let is_start = |root: &&u32| plan.classes[**root as usize].length == start as u64;
     let mut roots = plan.families[family].roots.iter().filter(is_start);
     if let (Some(root), None) = (roots.next(), roots.next())
@@ -224,7 +227,7 @@ fn tell_versions(
     }
 }
 
-/// Where in the string appends may begin, in order.
+/// The offsets in the string at which appends may begin, in order.
 fn starts(plan: &Plan<'_>, family: usize, prefixes: &[Print]) -> Vec<usize> {
     let mut starts = BTreeSet::new();
     for root in &plan.families[family].roots {
@@ -240,7 +243,7 @@ fn starts(plan: &Plan<'_>, family: usize, prefixes: &[Print]) -> Vec<usize> {
     starts.into_iter().collect()
 }
 
-/// Every token at every place that can be reached, by place.
+/// Every occurrence of a token at a reachable offset, sorted by offset.
 fn edges(
     prefixes: &[Print],
     starts: &[usize],

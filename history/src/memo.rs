@@ -1,6 +1,6 @@
-//! A set of 128-bit numbers that only grows: open addressing, no hasher, the same order always.
+//! A deterministic, insert-only set of 128-bit numbers, with open addressing and no hasher.
 
-/// Slots of an empty memo. Most keys are judged without a single entry.
+/// Initial number of slots. Most keys need no entry at all.
 const SLOTS_MIN: usize = 16;
 
 /// The set. Its numbers must look random; 0 stands for an empty slot and is never inserted.
@@ -11,17 +11,14 @@ pub(crate) struct Memo {
 }
 
 impl Memo {
-    /// How many numbers are in it.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether a number is in it.
     pub(crate) fn contains(&self, number: u128) -> bool {
         !self.slots.is_empty() && self.slots[self.place(number)] == number
     }
 
-    /// Adds a number.
     pub(crate) fn insert(&mut self, number: u128) {
         if self.len * 4 >= self.slots.len() * 3 {
             self.grow();
@@ -33,7 +30,7 @@ impl Memo {
         }
     }
 
-    /// Where a number is, or would be.
+    /// The slot that holds `number`, or the empty slot for it.
     fn place(&self, number: u128) -> usize {
         let mask = self.slots.len() - 1;
         let mut place = number as usize & mask;

@@ -4,29 +4,29 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-/// Bytes of a key or a value; copies share them.
+/// The bytes of a key or value, shared between clones.
 pub type Blob = Arc<[u8]>;
 
-/// What a client asked of one key.
+/// A client's request on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
     /// Reads the value.
     Get,
-    /// Stores a value, whatever was there.
+    /// Stores a value unconditionally.
     Put {
-        /// What to store.
+        /// The value to store.
         value: Blob,
     },
-    /// Appends to the value, which is made when absent.
+    /// Appends to the value, and creates the key if it is absent.
     Append {
-        /// What to append; empty still counts as a change.
+        /// The bytes to append. An empty append still counts as a change.
         value: Blob,
     },
     /// Removes the key.
     Delete,
     /// The versioned Put: stores a value only at this version.
     Cas {
-        /// What to store.
+        /// The value to store.
         value: Blob,
         /// The version that must be stored; 0 means absent.
         version: u64,
@@ -40,19 +40,19 @@ impl Input {
     }
 }
 
-/// What the store answered.
+/// The store's reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// To a Get: the key is present.
     Value {
-        /// What it holds.
+        /// The stored value.
         value: Blob,
-        /// Its version from 1, when the client was told.
+        /// The version, starting at 1, if the reply included it.
         version: Option<u64>,
     },
     /// To a Get: the key is absent.
     Absent,
-    /// To a Put, or to an Append whose client was told nothing else.
+    /// To a Put, or to an Append whose reply has no length.
     Done,
     /// To an Append: how long the value is now, in bytes.
     Length(u64),
@@ -72,17 +72,17 @@ pub enum Output {
     ErrNoKey,
 }
 
-/// What became of an operation.
+/// The outcome of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// It took effect between its invocation and this answer.
     Returned {
-        /// When the client had the answer; not before the invocation.
+        /// When the client received the reply. Never before the invocation.
         at: u64,
         /// The answer.
         output: Output,
     },
-    /// Nobody knows: it took effect at one moment after its invocation, however late, or never.
+    /// The operation may take effect at any one instant after its invocation, or never.
     Unknown,
 }
 
@@ -91,18 +91,18 @@ pub enum Outcome {
 pub struct Operation {
     /// The client that asked.
     pub client: u64,
-    /// On which key.
+    /// The key.
     pub key: Blob,
-    /// What was asked.
+    /// The request.
     pub input: Input,
-    /// When, in microseconds since the start.
+    /// The invocation time, in microseconds since the start.
     pub invoked: u64,
-    /// What became of it.
+    /// The outcome of an operation.
     pub outcome: Outcome,
 }
 
 impl Operation {
-    /// When the answer came. An answer before its question counts as come at once.
+    /// The time of the reply, clamped to be no earlier than the invocation.
     pub fn returned(&self) -> Option<u64> {
         match &self.outcome {
             Outcome::Returned { at, .. } => Some((*at).max(self.invoked)),
@@ -118,7 +118,7 @@ impl Operation {
         }
     }
 
-    /// Whether the version is part of the question or of the answer.
+    /// Whether the request or the reply includes a version.
     pub(crate) fn speaks_of_versions(&self) -> bool {
         matches!(self.input, Input::Cas { .. })
             || matches!(self.output(), Some(Output::Value { version: Some(_), .. }))
@@ -146,13 +146,13 @@ pub struct History {
 }
 
 impl History {
-    /// How many keys the history names.
+    /// The number of distinct keys in the history.
     pub fn keys(&self) -> usize {
         self.ops.iter().map(|op| &op.key).collect::<BTreeSet<_>>().len()
     }
 }
 
-/// A value in print: quoted, escaped, its middle left out when it is long.
+/// Displays a value quoted and escaped. Elides the middle of a long value.
 pub(crate) struct ValueDisplay<'a>(pub(crate) &'a [u8]);
 
 /// How many bytes of a long value are shown, half of them from its end.
@@ -199,7 +199,7 @@ impl fmt::Display for Output {
     }
 }
 
-/// What was asked and what was answered; `?` when nobody knows.
+/// Shows the request and the reply, or `?` if the outcome is unknown.
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.output() {

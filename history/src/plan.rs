@@ -1,5 +1,5 @@
-//! One key's operations prepared for the search: values become fingerprints, moments become places
-//! in one sequence of events, and what every read tells about the writes is worked out once.
+//! Prepares one key's operations for the search. Values become fingerprints, and timestamps become
+//! indices into one sequence of events. The constraints that reads put on writes are computed once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,18 +7,18 @@ use crate::fingerprint::{Prefixes, Print, Suffix};
 use crate::lineage::{self, Group};
 use crate::operation::{Input, Operation, Output};
 
-/// What a key holds, as far as the search must know.
+/// The part of a key's state that the search needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct State {
     /// Whether the key is there.
     pub(crate) is_present: bool,
-    /// Its version; 0 when absent, or when no operation of the history speaks of versions.
+    /// The version. It is 0 if the key is absent or the history uses no versions.
     pub(crate) version: u64,
-    /// Its value.
+    /// The fingerprint of the value.
     pub(crate) print: Print,
 }
 
-/// What a completed operation that changes nothing saw.
+/// The state observed by a completed operation that changed nothing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Observation {
     /// A value, and perhaps its version.
@@ -38,40 +38,41 @@ pub(crate) enum Change {
     Cas { print: Print, version: u64 },
 }
 
-/// The part that an operation plays.
+/// How the search treats an operation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Role {
-    /// Changes nothing and saw something.
+    /// Observes the state without changing it.
     Read(Observation),
     /// Changes the key.
     Write(Change),
-    /// Got an answer that its question cannot have.
+    /// The reply is impossible for this request.
     Impossible,
 }
 
-/// An operation in the plan. Operations are named by their place in order of invocation.
+/// An operation in the plan, identified by its index in invocation order.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Step {
     pub(crate) role: Role,
     /// The event of its return; [`NEVER`] when its outcome is unknown.
     pub(crate) returned: u32,
-    /// A write that fixes the whole state: its class.
+    /// The class, for a write that overwrites the whole state.
     pub(crate) class: Option<u32>,
-    /// A read of a value or of absence: its family, and its place in it.
+    /// The family and the index in it, for a read of a value or of an absent key.
     pub(crate) family: Option<(u32, u32)>,
-    /// An operation of unknown outcome: the one before it that is just the same.
+    /// The previous identical operation, for an operation with an unknown outcome.
     pub(crate) twin: Option<u32>,
-    /// A write whose value was read with a version that nothing else explains: that version.
+    /// The version that this write must produce, if a read observed a version that only it
+    /// explains.
     pub(crate) target: Option<u64>,
-    /// A write that alone explains some reads: the first event at which one of them returns, and
-    /// which. By then the write must have taken effect.
+    /// For a write that alone explains some reads: the earliest return event among them, and its
+    /// read. The write must take effect by then.
     pub(crate) due: Option<(u32, u32)>,
-    /// The same: the last event at which one of them is invoked, and which. Until then no other
-    /// write may fix the state.
+    /// The latest invocation event among the same reads, and its read. Until then no other write
+    /// may overwrite the state.
     pub(crate) holds_until: Option<(u32, u32)>,
-    /// A read of a value, when there are appends: its group, and its place in it.
+    /// The group and the index in it, for a read of a value when the key has appends.
     pub(crate) group: Option<(u32, u32)>,
-    /// An append: its token.
+    /// The token, for an append.
     pub(crate) token: Option<u32>,
     /// An append that every value of a group beyond some length must contain: the group, and the
     /// length of the value that it was appended to.
@@ -84,19 +85,19 @@ pub(crate) const NEVER: u32 = u32::MAX;
 /// The class of the writes that leave the key absent.
 pub(crate) const ABSENT: u32 = 0;
 
-/// What happens at one place in the sequence.
+/// An invocation or a return in the sequence of events.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Event {
     Invoke(u32),
     Return(u32),
 }
 
-/// Writes that fix the whole state and leave the same value behind.
+/// Writes that overwrite the whole state with the same value.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Class {
-    /// How many writes.
+    /// The number of writes.
     pub(crate) writers: u32,
-    /// The last of them.
+    /// The last of these writes.
     pub(crate) writer: u32,
     /// The length of the value.
     pub(crate) length: u64,
@@ -109,7 +110,7 @@ pub(crate) struct Class {
 #[derive(Clone, Debug)]
 pub(crate) struct Family {
     pub(crate) roots: Vec<u32>,
-    /// The reads, those of longer values first.
+    /// The reads, longest value first.
     pub(crate) reads: Vec<u32>,
 }
 
@@ -122,31 +123,31 @@ pub(crate) struct Plan<'a> {
     pub(crate) events: Vec<Event>,
     pub(crate) classes: Vec<Class>,
     pub(crate) families: Vec<Family>,
-    /// With appends: what the values that were read tell about them.
+    /// The groups of reads that constrain the appends, if there are any.
     pub(crate) groups: Vec<Group>,
     /// How many different values are appended.
     pub(crate) tokens: usize,
-    /// Whether some values were too much work to take apart: any append may be in them.
+    /// Whether some values were too expensive to decompose. They may contain any append.
     pub(crate) is_opaque: bool,
     /// Which write leads to a version, where that is certain.
     pub(crate) owners: BTreeMap<u64, u32>,
-    /// Where the key begins.
+    /// The key's initial state.
     pub(crate) initial: State,
     /// Whether versions are part of the state.
     pub(crate) has_versions: bool,
     pub(crate) has_appends: bool,
-    /// Whether an append told the length of the value.
+    /// Whether any append returned the length of the value.
     pub(crate) has_lengths: bool,
-    /// Whether only Gets observe anything, and only values, and nothing is deleted: then a Put that
-    /// no read descends from, or an append that no read contains, can happen just before any Put.
+    /// Whether the only observations are values read by Gets, and nothing is deleted. Then a Put
+    /// that no read descends from, or an append that no read contains, can happen just before any
+    /// Put.
     pub(crate) is_blind: bool,
-    /// Whether an answer does not fit its question.
+    /// Whether some reply is impossible for its request.
     pub(crate) is_impossible: bool,
     /// With appends: the reads of values in order of return, each with its event.
     pub(crate) value_returns: Vec<(u32, u32)>,
 }
 
-/// The part that an operation plays.
 fn role(op: &Operation) -> Role {
     let print = |value: &[u8]| Print::of(value);
     match (&op.input, op.output()) {
@@ -188,7 +189,7 @@ fn role(op: &Operation) -> Role {
 }
 
 impl<'a> Plan<'a> {
-    /// Prepares the operations of one key that begins in a state.
+    /// Prepares the operations on one key, starting from `initial`.
     pub(crate) fn new(ops: impl Iterator<Item = &'a Operation>, initial: State) -> Self {
         let mut source: Vec<&Operation> =
             ops.filter(|op| !op.input.is_read() || op.output().is_some()).collect();
@@ -250,7 +251,7 @@ impl<'a> Plan<'a> {
         plan
     }
 
-    /// Puts invocations and returns in order; at one moment invocations come first.
+    /// Sorts invocations and returns by time. At equal times, invocations come first.
     fn order_events(&mut self) {
         let mut moments: Vec<(u64, bool, u32)> = Vec::with_capacity(self.steps.len() * 2);
         for (place, op) in self.source.iter().enumerate() {
@@ -291,7 +292,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Gives each write that fixes the state its class. Returns the classes by value.
+    /// Assigns a class to each write that overwrites the state. Returns the classes by value.
     fn find_classes(&mut self) -> BTreeMap<Print, u32> {
         let mut by_print = BTreeMap::new();
         for (place, step) in self.steps.iter_mut().enumerate() {
@@ -347,7 +348,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// The classes whose value begins this one, in order. Without appends: whose value this is.
+    /// The classes whose value is a prefix of this one, in order. Without appends the values must
+    /// be equal.
     fn roots(
         &self,
         place: usize,
@@ -361,7 +363,7 @@ impl<'a> Plan<'a> {
         let Some(Output::Value { value, .. }) = self.source[place].output() else {
             return Vec::new();
         };
-        // Appends make a value out of nothing too.
+        // An append can also create an absent key.
         let mut roots =
             if self.classes[ABSENT as usize].writers > 0 { vec![ABSENT] } else { Vec::new() };
         let mut prefix = Print::default();
@@ -395,7 +397,7 @@ impl<'a> Plan<'a> {
                 }
             }
         }
-        // Deletion forgets the version: only without it does each version come once.
+        // A delete resets the version, so versions are unique only without deletes.
         if self.classes[ABSENT as usize].writers > 0 {
             return;
         }
@@ -422,7 +424,7 @@ impl<'a> Plan<'a> {
         invoked
     }
 
-    /// Works out how long each write can wait, and how long its value must stand.
+    /// Computes each write's deadline and how long its value must remain.
     fn find_dues(&mut self, invoked: &[u32]) {
         for family in &self.families {
             let [root] = family.roots[..] else { continue };
@@ -441,7 +443,7 @@ impl<'a> Plan<'a> {
         self.find_dues_of_pinned(invoked);
     }
 
-    /// The same for appends that every longer value of a group contains.
+    /// Computes the same bounds for pinned appends, which every longer value of a group contains.
     fn find_dues_of_pinned(&mut self, invoked: &[u32]) {
         let mut pinned: BTreeMap<u32, Vec<(u64, u32)>> = BTreeMap::new();
         for (place, step) in self.steps.iter().enumerate() {
@@ -450,7 +452,8 @@ impl<'a> Plan<'a> {
             }
         }
         for (group, mut appends) in pinned {
-            // Both from the longest on: what a read demands, it demands of all before it.
+            // Walk both lists longest first. A read's constraint on an append also applies to all
+            // earlier appends.
             appends.sort_unstable_by(|a, b| b.cmp(a));
             let mut reads = self.groups[group as usize].reads.iter().peekable();
             let (mut due, mut holds_until): (Option<(u32, u32)>, _) = (None, None);
@@ -470,10 +473,10 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Whether a value must stand while another write must happen. From the moment a write is due
-    /// to its last read is its zone (Gibbons & Korach, *Testing Shared Memories*, 1997): no other
-    /// write that fixes the state fits inside, and without appends no two zones overlap. A search
-    /// would find out as well, having tried every order of what came before.
+    /// Whether a write must happen while another write's value must remain. A write's zone runs
+    /// from its deadline to its last read (Gibbons & Korach, *Testing Shared Memories*, 1997). No
+    /// other overwrite fits inside a zone, and without appends no two zones overlap. The search
+    /// would find this too, but only after trying every order of the earlier operations.
     fn zones_clash(&self, invoked: &[u32]) -> bool {
         let is_initial = |place: usize| {
             let class = self.steps[place].class.map(|class| &self.classes[class as usize]);
@@ -481,7 +484,7 @@ impl<'a> Plan<'a> {
                 self.initial.is_present && class.length == self.initial.print.len
             })
         };
-        // Whether the reads that give a write its due are its own and nothing else's.
+        // Whether only this write can explain the reads that set its deadline.
         let is_certain = |place: usize| {
             self.steps[place].pin.is_some() || !self.has_appends && !is_initial(place)
         };
@@ -489,7 +492,7 @@ impl<'a> Plan<'a> {
             Some((due, _)) if is_certain(place) => due.min(self.steps[place].returned),
             _ => self.steps[place].returned,
         };
-        // The earliest due of all writes that are invoked at this place or later.
+        // The earliest deadline of the writes at this index or later.
         let mut earliest = vec![NEVER; self.steps.len() + 1];
         for place in (0..self.steps.len()).rev() {
             let fixes = self.steps[place].class.is_some();
@@ -511,12 +514,12 @@ impl<'a> Plan<'a> {
         zones.windows(2).any(|pair| pair[1].0 < pair[0].1)
     }
 
-    /// How long the value is that an operation read.
+    /// The length of the value that an operation read.
     pub(crate) fn value_length(&self, read: u32) -> u64 {
         self.source[read as usize].output().map_or(0, value_length) as u64
     }
 
-    /// The state that a write leaves behind; none when its answer forbids it to happen here.
+    /// The state after a write, or `None` if its reply rules it out in `state`.
     pub(crate) fn after(&self, op: u32, state: State) -> Option<State> {
         let step = &self.steps[op as usize];
         let Role::Write(change) = step.role else { return None };
@@ -543,7 +546,7 @@ impl<'a> Plan<'a> {
 }
 
 impl Observation {
-    /// Whether this would be seen in a state.
+    /// Whether this observation is consistent with `state`.
     pub(crate) fn matches(&self, state: State) -> bool {
         match *self {
             Observation::Value { print, version } => {
@@ -557,7 +560,6 @@ impl Observation {
     }
 }
 
-/// How long the value is that was read.
 fn value_length(output: &Output) -> usize {
     match output {
         Output::Value { value, .. } => value.len(),
@@ -565,14 +567,14 @@ fn value_length(output: &Output) -> usize {
     }
 }
 
-/// Tables of the prefixes of values that were read, made when first asked for.
+/// Lazily built prefix tables for the values that were read.
 #[derive(Debug, Default)]
 pub(crate) struct Tables {
     by_read: BTreeMap<u32, Prefixes>,
 }
 
 impl Tables {
-    /// Whether a value begins the one that was read.
+    /// Whether the value that `read` returned starts with `prefix`.
     pub(crate) fn begins(&mut self, plan: &Plan<'_>, read: u32, prefix: Print) -> bool {
         match plan.source[read as usize].output() {
             Some(Output::Value { value, .. }) => {

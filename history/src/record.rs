@@ -3,23 +3,23 @@
 //! | field | in | holds |
 //! |---|---|---|
 //! | `t` | every line | microseconds since the start; never less than on the line before |
-//! | `client` | every line | who asks (u64) |
-//! | `op` | every line | the client's name for the operation (u64), never used twice by it |
+//! | `client` | every line | the client id (u64) |
+//! | `op` | every line | the client's id for the operation (u64), never used twice by it |
 //! | `e` | every line | `invoke`, then at most one of `ok`, `fail`, `unknown` |
 //! | `f` | `invoke` | `get`, `put`, `append`, `delete`, `cas` |
 //! | `key` | `invoke` | bytes |
 //! | `value` | `invoke` of put, append, cas | bytes |
 //! | `version` | `invoke` of cas | the version that must be stored, 0 for absent |
 //! | `value` | `ok` of get | bytes, or `null` for absent |
-//! | `version` | `ok` of get | the version, when the client was told |
-//! | `length` | `ok` of append | the length of the value, when the client was told |
+//! | `version` | `ok` of get | the version, if the reply included it |
+//! | `length` | `ok` of append | the length of the value, if the reply included it |
 //! | `present` | `ok` of delete | whether the key was there |
 //! | `version` | `ok` of cas | the new version |
 //! | `err` | `ok` of cas | `ErrVersion` or `ErrNoKey`, in place of `version` |
 //!
 //! Bytes are a string when they are UTF-8, otherwise `{"hex": "00ff"}`. `fail` says that the
 //! operation certainly did not happen. `unknown` says that it may have happened at any time after
-//! the invocation, or never; so does the absence of a completion. Empty lines mean nothing.
+//! the invocation, or never; so does the absence of a completion. Empty lines are ignored.
 //!
 //! ```text
 //! {"t":10,"client":1,"op":1,"e":"invoke","f":"put","key":"a","value":"1"}
@@ -28,9 +28,10 @@
 //! {"t":40,"client":2,"op":1,"e":"ok","value":"1","version":1}
 //! ```
 //!
-//! Two lines with the same `t` count as concurrent. A [`Recorder`] therefore uses each moment once, and moves a later
-//! line of the same microsecond on by one: the order of the file is the order of time. Clients that share a recorder
-//! must write `invoke` before the request leaves and the completion after the answer came.
+//! Two lines with the same `t` count as concurrent. A [`Recorder`] therefore uses each timestamp
+//! once, and moves a later line of the same microsecond on by one: the order of the file is the
+//! order of time. Clients that share a recorder must write `invoke` before the request is sent, and
+//! the completion after the reply arrives.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -42,10 +43,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::operation::{Blob, History, Input, Operation, Outcome, Output};
 
-/// The longest line that is read: 256 MiB, far above what the store takes in one operation.
+/// Maximum line length: 256 MiB, far above the store's limit for one operation.
 pub const LINE_BYTES_MAX: usize = 256 << 20;
 
-/// Bytes as they stand in a line.
+/// The JSON encoding of bytes.
 #[derive(Clone, Debug)]
 struct Data(Blob);
 
@@ -104,7 +105,7 @@ fn unhex(hex: &str) -> Option<Vec<u8>> {
     rest.is_empty().then(|| pairs.iter().map(|[high, low]| high << 4 | low).collect())
 }
 
-/// Which of a line's four kinds it is.
+/// The kind of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Event {
@@ -132,7 +133,7 @@ enum CasError {
     ErrNoKey,
 }
 
-/// One line, every field that one may have.
+/// One line, with every possible field.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
@@ -144,7 +145,7 @@ struct Line {
     f: Option<Function>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key: Option<Data>,
-    /// Missing, null, or bytes: an absent key must say so.
+    /// Missing, null or bytes. An absent key needs an explicit null.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "null_is_said")]
     value: Option<Option<Data>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -212,7 +213,8 @@ impl Line {
         }
     }
 
-    /// The invocation in this line. Each field is taken, so that one left over can be named.
+    /// Parses the invocation. Takes each field that it uses, so that leftover fields can be
+    /// reported.
     fn take_input(&mut self) -> Result<(Blob, Input), String> {
         let function = self.f.take().ok_or("an invocation needs \"f\"")?;
         let key = self.key.take().ok_or("an invocation needs \"key\"")?.0;
@@ -237,7 +239,7 @@ impl Line {
         }
     }
 
-    /// The answer in this line to that question.
+    /// Parses the reply to `input`.
     fn take_output(&mut self, input: &Input) -> Result<Output, String> {
         match input {
             Input::Get => match self.value.take() {
@@ -262,7 +264,7 @@ impl Line {
         }
     }
 
-    /// Refuses what the kind of line has no use for: it was meant for something.
+    /// Rejects fields that this kind of line does not use, since they indicate a mistake.
     fn refuse_rest(&self) -> Result<(), String> {
         let rest = [
             ("f", self.f.is_some()),
@@ -280,15 +282,15 @@ impl Line {
     }
 }
 
-/// The moments of a history. Each is used once: things at one moment would count as concurrent.
+/// Allocates unique timestamps. Events with equal timestamps would count as concurrent.
 #[derive(Debug, Default)]
 pub struct Moments {
-    /// The first one that nothing has happened at.
+    /// The first unused timestamp.
     free: u64,
 }
 
 impl Moments {
-    /// A moment for what happens now.
+    /// Returns an unused timestamp at or after `now`.
     pub fn take(&mut self, now: u64) -> u64 {
         let moment = now.max(self.free);
         self.free = moment + 1;
@@ -296,7 +298,7 @@ impl Moments {
     }
 }
 
-/// Writes a history while it happens. Reads no clock: the caller says when.
+/// Writes a history as it happens. The caller supplies the timestamps.
 #[derive(Debug)]
 pub struct Recorder<W: Write> {
     out: W,
@@ -304,12 +306,13 @@ pub struct Recorder<W: Write> {
 }
 
 impl<W: Write> Recorder<W> {
-    /// A recorder at the beginning of a file. Each line is one write: buffer as you wish.
+    /// Creates a recorder for a new file. Each line is one write, and buffering is up to the
+    /// caller.
     pub fn new(out: W) -> Self {
         Recorder { out, moments: Moments::default() }
     }
 
-    /// A client is about to ask. Call it before the request leaves.
+    /// Records an invocation. Call it before sending the request.
     pub fn invoke(
         &mut self,
         t: u64,
@@ -323,7 +326,7 @@ impl<W: Write> Recorder<W> {
         self.write(line)
     }
 
-    /// The answer came. Call it after the answer is there.
+    /// Records a reply. Call it after receiving the reply.
     pub fn ok(&mut self, t: u64, client: u64, op: u64, output: &Output) -> io::Result<()> {
         let mut line = Line::new(t, client, op, Event::Ok);
         line.set_output(output);
@@ -340,12 +343,12 @@ impl<W: Write> Recorder<W> {
         self.write(Line::new(t, client, op, Event::Unknown))
     }
 
-    /// Writes out what the writer holds back.
+    /// Flushes the writer.
     pub fn flush(&mut self) -> io::Result<()> {
         self.out.flush()
     }
 
-    /// The writer, not flushed.
+    /// Returns the writer without flushing it.
     pub fn into_inner(self) -> W {
         self.out
     }
@@ -358,32 +361,32 @@ impl<W: Write> Recorder<W> {
     }
 }
 
-/// What is wrong with a history file.
+/// An error from reading a history file.
 #[derive(Debug)]
 pub enum ReadError {
     /// The file could not be read.
     Io {
-        /// The line that was expected, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The last line is incomplete, since its writer was interrupted. The lines before it are a history of their own,
-    /// in which what was not answered is unknown.
+    /// The last line is incomplete because its writer was interrupted. The earlier lines form a
+    /// valid history, in which unanswered operations have an unknown outcome.
     CutOff {
-        /// Which line, from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
     /// A line is longer than [`LINE_BYTES_MAX`].
     TooLong {
-        /// Which line, from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
-    /// A line is not of the format, or contradicts the lines before it.
+    /// A line has the wrong format or contradicts earlier lines.
     Malformed {
-        /// Which line, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// In which way.
+        /// A description of the problem.
         problem: String,
     },
 }
@@ -412,7 +415,7 @@ impl std::error::Error for ReadError {
     }
 }
 
-/// An operation while its file is read.
+/// An operation whose completion may not have been parsed yet.
 struct Draft {
     op: Operation,
     /// Whether its completion was read.
@@ -421,11 +424,11 @@ struct Draft {
     is_void: bool,
 }
 
-/// What has been read so far.
+/// The state of the parser.
 #[derive(Default)]
 struct Reader {
     drafts: Vec<Draft>,
-    /// Client and op of each draft, to its place.
+    /// Maps client and op to an index into `drafts`.
     places: BTreeMap<(u64, u64), usize>,
     last: u64,
 }
@@ -476,7 +479,7 @@ impl Reader {
     }
 }
 
-/// Takes away what an editor has put before the first line, or says what it has made of the whole file.
+/// Strips a byte order mark from the first line. Rejects UTF-16 and pretty-printed JSON.
 fn begin(text: &mut Vec<u8>) -> Result<(), String> {
     const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
     if text.starts_with(BYTE_ORDER_MARK) {
@@ -486,7 +489,7 @@ fn begin(text: &mut Vec<u8>) -> Result<(), String> {
         return Err("the file is in UTF-16: save it as UTF-8".into());
     }
     match text.trim_ascii() {
-        // Without an end it is a line that was cut off.
+        // Without the newline this is a truncated line.
         b"{" | b"[" if text.ends_with(b"\n") => {
             let what = "the file is one JSON document over several lines: a history has an object in each \
                         line, as `jq -c .` writes them";
@@ -499,7 +502,7 @@ fn begin(text: &mut Vec<u8>) -> Result<(), String> {
 /// Reads a history. Operations that failed are left out; those without a completion are unknown.
 ///
 /// # Errors
-/// The first line that is not as it should be, by its number.
+/// Reports the first invalid line and its number.
 pub fn read<R: BufRead>(mut input: R) -> Result<History, ReadError> {
     let mut reader = Reader::default();
     let mut text = Vec::new();
@@ -524,7 +527,7 @@ pub fn read<R: BufRead>(mut input: R) -> Result<History, ReadError> {
             if error.is_eof() && text.last() != Some(&b'\n') {
                 return ReadError::CutOff { line: number };
             }
-            // The number that the error has is that of the only line it was given.
+            // The JSON parser sees one line at a time, so its line number is always 1.
             let what = error.to_string();
             let what = what.split(" at line 1 ").next().unwrap_or_default();
             let problem = format!("{what} (column {})", error.column());
@@ -537,10 +540,10 @@ pub fn read<R: BufRead>(mut input: R) -> Result<History, ReadError> {
     Ok(History { ops: drafts.filter(|draft| !draft.is_void).map(|draft| draft.op).collect() })
 }
 
-/// Writes a whole history, each operation named by its place in `ops`. Moments that several
-/// operations share are moved apart, and what was concurrent stays so.
+/// Writes a whole history. Each operation's id is its index in `ops`. Equal timestamps are made
+/// unique, and concurrent operations stay concurrent.
 pub fn write<W: Write>(history: &History, out: W) -> io::Result<()> {
-    // At one moment invocations come first: what meets at a moment is concurrent.
+    // Invocations sort before replies with the same timestamp, which makes them concurrent.
     let mut moments: Vec<(u64, bool, usize)> = Vec::with_capacity(history.ops.len() * 2);
     for (place, op) in history.ops.iter().enumerate() {
         moments.push((op.invoked, false, place));

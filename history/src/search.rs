@@ -2,26 +2,28 @@
 //!
 //! Wing & Gong (1993) with Lowe's just-in-time order (2017): walk along the events; only when an
 //! operation returns that has not yet taken effect, choose pending operations to take effect, the
-//! last of them the one that returns. A configuration - which operations took effect, and the
-//! state - that led nowhere is never tried again. The stack is explicit; going back undoes a trail.
+//! last of them the one that returns. A configuration - which operations took effect, and the state
+//! - that led nowhere is never tried again. The stack is explicit; backtracking undoes a trail.
 //!
-//! Most histories would still be hopeless without what the answers say in advance. The rules, each
-//! of which keeps at least one linearization if there is one:
+//! Most histories would still be intractable without pruning based on the replies. Each rule
+//! preserves at least one linearization if there is one:
 //!
 //! SEARCH-1. A read takes effect as soon as the state agrees: it changes nothing.
-//! SEARCH-2. When no write is left that could begin the string a read saw, the state must be a prefix of
-//!     that string until the read has taken effect (equal to it, when the key has no appends).
+//! SEARCH-2. When no write is left that could begin the string a read saw, the state must be a
+//! prefix of that string until the read has taken effect (equal to it, when the key has no
+//! appends).
 //! SEARCH-3. A write whose version is known from answers happens at that version and no other does.
-//! SEARCH-4. A write that alone explains some reads waits for all others that fix the state, and appends
-//!     that no read contains, which are due before the last of those reads is invoked: in between,
-//!     there is no room for them.
-//! SEARCH-5. Where only Gets observe, and only values, and nothing is deleted: a Put that no remaining read can descend
-//!     from, or an append that none can contain, happens just before the next Put, where no read sees it.
-//! SEARCH-6. Without versions, an operation of unknown outcome that a later write hides, unobserved, did
-//!     not happen. Of two that are the same, the older happens first. Without lengths, one that no
-//!     remaining read can show happens only to an absent key, which it makes present.
-//! SEARCH-7. An append that stands at one place in every way to explain a read waits for that place. Once
-//!     it took effect, rule SEARCH-2 holds for that read too.
+//! SEARCH-4. A write that alone explains some reads waits for all other overwrites, and all appends
+//! that no read contains, whose deadline is before the last of those reads is invoked. They cannot
+//! happen between the write and its reads.
+//! SEARCH-5. If the only observations are values read by Gets, and nothing is deleted: a Put that
+//! no remaining read can descend from, or an append that none can contain, happens just before the
+//! next Put, where no read sees it.
+//! SEARCH-6. Without versions, an operation of unknown outcome that a later write hides,
+//! unobserved, did not happen. Of two identical ones, the older happens first. Without lengths, one
+//! that no remaining read can show happens only to an absent key, which it makes present.
+//! SEARCH-7. An append that has the same offset in every decomposition of a read's value waits for
+//! that offset. Once it took effect, rule SEARCH-2 holds for that read too.
 
 use std::collections::BTreeSet;
 
@@ -29,13 +31,13 @@ use crate::fingerprint::{scatter, scatter_wide};
 use crate::memo::Memo;
 use crate::plan::{Change, Event, NEVER, Observation, Plan, Role, State, Step, Tables};
 
-/// What one key may still cost.
+/// The remaining budget for one key.
 pub(crate) struct Meter<'m> {
-    /// Attempts to let an operation take effect.
+    /// Remaining attempts to linearize an operation.
     pub(crate) steps: u64,
-    /// Configurations that may be remembered.
+    /// Maximum number of memoized configurations.
     pub(crate) configurations: usize,
-    /// Asked now and then whether to go on.
+    /// Polled periodically. The search stops when it returns false.
     pub(crate) go_on: &'m mut dyn FnMut() -> bool,
 }
 
@@ -46,18 +48,18 @@ pub(crate) enum SearchResult {
     Order(Vec<u32>),
     /// There is no such order.
     Nothing,
-    /// The steps ran out.
+    /// The step budget ran out.
     OutOfSteps,
     /// The memory ran out.
     OutOfMemory,
-    /// The caller had enough.
+    /// The caller stopped the check.
     Stopped,
 }
 
-/// How many steps lie between two questions whether to go on.
+/// Number of steps between two calls of `go_on`.
 const STEPS_BETWEEN_QUESTIONS: u64 = 1 << 12;
 
-/// How many of the next reads are looked at for one that has not taken effect.
+/// Maximum number of upcoming reads to scan for one that has not taken effect.
 const GUIDES_MAX: usize = 64;
 
 /// The three lists of operations that are pending and have not taken effect.
@@ -66,7 +68,7 @@ const KNOWN: usize = 1;
 const UNKNOWN: usize = 2;
 const LISTS: usize = 3;
 
-/// Something that going back must undo.
+/// An entry in the undo log for backtracking.
 #[derive(Clone, Copy)]
 enum Mark {
     Invoked(u32),
@@ -74,7 +76,7 @@ enum Mark {
     Wrote(u32),
 }
 
-/// A return at which a choice is open.
+/// A choice point at a return event.
 struct Frame {
     /// The operation that must take effect here.
     required: u32,
@@ -82,13 +84,13 @@ struct Frame {
     trail: usize,
     /// The configuration, for the memo.
     memo: u128,
-    /// What is tried first, if anything stood out.
+    /// The candidate to try first, if any.
     preferred: Option<u32>,
-    /// The other candidates, worked out when the first was not the one; the next is last.
+    /// The other candidates, computed after the first one fails. The next to try is last.
     candidates: Option<Vec<u32>>,
 }
 
-/// A search under way.
+/// The state of a search.
 pub(crate) struct Search<'p, 'a> {
     plan: &'p Plan<'a>,
     state: State,
@@ -97,13 +99,13 @@ pub(crate) struct Search<'p, 'a> {
     /// The next event.
     event: usize,
     has_effect: Vec<bool>,
-    /// How many writes that fix the state took effect.
+    /// The number of overwrites that have taken effect.
     fixes: u32,
     /// A fingerprint of `has_effect`.
     effects: u128,
     lists: Lists,
     trail: Vec<Mark>,
-    /// The state and looseness before each write of the trail.
+    /// `state` and `is_loose` before each write of the trail.
     states: Vec<(State, bool)>,
     frames: Vec<Frame>,
     memo: Memo,
@@ -117,9 +119,9 @@ pub(crate) struct Search<'p, 'a> {
     /// Per group: reads still to come; all reads before this rank have taken effect.
     remaining_in_group: Vec<u32>,
     group_cursor: Vec<u32>,
-    /// Per group: the places of its pinned appends that took effect.
+    /// Per group: the offsets of its pinned appends that took effect.
     places_taken: Vec<Vec<u64>>,
-    /// Groups with such a place and some reads still to come.
+    /// Groups that have such an offset and remaining reads.
     bound_groups: BTreeSet<u32>,
     /// Per token: groups with reads still to come that may contain it.
     live_tokens: Vec<u32>,
@@ -129,7 +131,6 @@ pub(crate) struct Search<'p, 'a> {
 }
 
 impl<'p, 'a> Search<'p, 'a> {
-    /// A search at the beginning.
     pub(crate) fn new(plan: &'p Plan<'a>) -> Self {
         let writers = |class: &u32| plan.classes[*class as usize].writers;
         let open: Vec<u32> =
@@ -213,7 +214,7 @@ impl<'p, 'a> Search<'p, 'a> {
         }
     }
 
-    /// Opens a choice, unless the configuration is known to lead nowhere.
+    /// Pushes a choice point. A known dead end gets no candidates.
     fn push_frame(&mut self, required: u32) {
         let memo = self.configuration();
         let is_known = self.memo.contains(memo);
@@ -228,7 +229,7 @@ impl<'p, 'a> Search<'p, 'a> {
         });
     }
 
-    /// Takes the next choice that is possible, going back as far as needed.
+    /// Takes the next possible choice, backtracking as far as needed.
     fn choose(&mut self, meter: &mut Meter<'_>) -> Option<SearchResult> {
         while let Some(frame) = self.frames.last_mut() {
             let (trail, event, required) = (frame.trail, frame.event, frame.required);
@@ -279,7 +280,8 @@ impl<'p, 'a> Search<'p, 'a> {
         let is_unknown = step.returned == NEVER;
         let mut is_loose = self.is_loose;
         match step.role {
-            // Whatever happened unobserved before this need not have happened (SEARCH-6).
+            // This write hides an unobserved operation, which then need not have happened
+            // (SEARCH-6).
             Role::Write(Change::Put { .. }) if is_loose => return false,
             Role::Write(Change::Delete) if is_loose && is_unknown => return false,
             Role::Write(Change::Delete | Change::Append { length: Some(_), .. }) => {
@@ -298,7 +300,7 @@ impl<'p, 'a> Search<'p, 'a> {
         self.is_bound_kept()
     }
 
-    /// Rule SEARCH-5: what nobody will see happens where nobody looks.
+    /// Rule SEARCH-5: linearizes writes that no read observes just before a Put that hides them.
     fn take_dead(&mut self, except: u32) {
         let mut next = self.lists.first(KNOWN);
         while let Some(op) = next {
@@ -375,7 +377,7 @@ impl<'p, 'a> Search<'p, 'a> {
         !self.plan.has_versions && !self.plan.has_lengths && self.is_dead(op)
     }
 
-    /// Rule SEARCH-7: whether an append is where it must be, if it must be somewhere.
+    /// Rule SEARCH-7: whether a pinned append is at its offset. True for all other operations.
     fn is_in_place(&mut self, op: u32) -> bool {
         let plan = self.plan;
         let Some((group, length)) = plan.steps[op as usize].pin else { return true };
@@ -385,18 +387,19 @@ impl<'p, 'a> Search<'p, 'a> {
         let reads = &plan.groups[group as usize].reads;
         let cursor = &mut self.group_cursor[group as usize];
         let longest = first_without_effect(reads, cursor, &self.has_effect);
-        // A value that ends before this place need not contain the append.
+        // A value that ends before this offset need not contain the append.
         plan.value_length(longest) <= length
             || (self.state.print.len == length
                 && self.tables.begins(plan, longest, self.state.print))
     }
 
-    /// Rule SEARCH-4: the first write to be due among those that this one leaves no room for.
+    /// Rule SEARCH-4: of the writes that must precede `op`, returns the one with the earliest
+    /// deadline.
     fn squeezed_out(&self, op: u32) -> Option<u32> {
         let step = &self.plan.steps[op as usize];
         let (holds_until, last_read) = step.holds_until?;
-        // What was there at first may explain the reads of a Put as well, and did explain those
-        // that have taken effect. The reads of a pinned append wait for it.
+        // The initial value may also explain a Put's reads, and did explain the reads that have
+        // taken effect. The reads of a pinned append wait for it.
         let is_certain = |step: &Step| step.pin.is_some() || self.fixes > 0;
         if !is_certain(step) || self.has_effect[last_read as usize] {
             return None;
@@ -426,7 +429,7 @@ impl<'p, 'a> Search<'p, 'a> {
         first.map(|(_, other)| other)
     }
 
-    /// What to try first at a return: a guess that the answers to come make likely.
+    /// Guesses from later replies which operation to try first at a return.
     fn preferred(&mut self, required: u32) -> Option<u32> {
         let Role::Write(change) = self.plan.steps[required as usize].role else { return None };
         if self.plan.has_appends
@@ -488,7 +491,8 @@ impl<'p, 'a> Search<'p, 'a> {
         }
     }
 
-    /// All that may take effect before `required` or is it, the best guess last.
+    /// Returns the candidates, `required` and the operations that may precede it, with the best
+    /// guess last.
     fn candidates(&mut self, required: u32) -> Vec<u32> {
         let plan = self.plan;
         let mut ranked = Vec::new();
@@ -514,7 +518,7 @@ impl<'p, 'a> Search<'p, 'a> {
         ranked.into_iter().map(|(_, _, op)| op).collect()
     }
 
-    /// How far a candidate is from what is required: lower is better.
+    /// Ranks a candidate by its distance from `required`. Lower is better.
     fn rank(&mut self, op: u32, required: u32) -> u8 {
         let plan = self.plan;
         let Role::Read(seen) = plan.steps[required as usize].role else {
@@ -576,7 +580,7 @@ impl<'p, 'a> Search<'p, 'a> {
         }
     }
 
-    /// Goes back to an earlier moment of the search.
+    /// Backtracks to an earlier point of the search.
     fn undo_to(&mut self, trail: usize, event: usize) {
         while self.trail.len() > trail {
             match self.trail.pop() {
@@ -642,7 +646,8 @@ impl<'p, 'a> Search<'p, 'a> {
         }
     }
 
-    /// Which operations took effect, and the state: everything that the future depends on.
+    /// A fingerprint of the linearized operations and the state, which determine the rest of the
+    /// search.
     fn configuration(&self) -> u128 {
         let State { is_present, version, print } = self.state;
         let flags = version << 2 | u64::from(is_present) << 1 | u64::from(self.is_loose);
@@ -662,7 +667,8 @@ impl<'p, 'a> Search<'p, 'a> {
     }
 }
 
-/// The first of these reads that has not taken effect; there is one. All before the cursor have.
+/// Returns the first read that has not taken effect, which must exist. All reads before `cursor`
+/// have taken effect.
 fn first_without_effect(reads: &[u32], cursor: &mut u32, has_effect: &[bool]) -> u32 {
     while has_effect[reads[*cursor as usize] as usize] {
         *cursor += 1;
@@ -684,7 +690,7 @@ struct Lists {
 
 impl Lists {
     fn new(operations: usize) -> Self {
-        // The heads stand behind the operations; an empty list is a head linked to itself.
+        // The heads are stored after the operations; an empty list is a head linked to itself.
         let links: Vec<u32> = (0..(operations + LISTS) as u32).collect();
         Lists { previous: links.clone(), following: links, operations }
     }

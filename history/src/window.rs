@@ -1,19 +1,20 @@
-//! A violation made small enough to look at.
+//! Shrinks a violation until it is small enough to read.
 //!
-//! Leaving out an operation must not create a violation that was not there: a Get of a value whose
-//! Put was left out proves nothing. Only these steps are taken, and each keeps the proof whole - if
-//! what is left is wrong, so was the history:
+//! Removing an operation must not create a new violation: a Get of a value whose Put was removed
+//! proves nothing. Shrinking uses only the following steps. Each guarantees that a violation in the
+//! result implies one in the original history.
 //!
-//! WINDOW-1. The end is cut off. What had not returned by then has an unknown outcome.
-//! WINDOW-2. The beginning is cut off at an operation that tells what the key held when it took effect,
-//!     which becomes the initial state. What had returned before it was invoked is left out. What
-//!     was concurrent with it may have come before or after: its outcome becomes unknown.
-//! WINDOW-3. An operation that changed nothing is left out: it only makes demands.
-//! WINDOW-4. Where only Gets observe, and only values: a Put is left out with all Gets of values that
-//!     begin with its own; an Append with all Gets of values that contain its own; without appends,
-//!     a Delete of unknown outcome with all that found the key absent.
-//! WINDOW-5. What answers tell besides values is forgotten: the versions that Gets saw, lengths, and
-//!     whether a Delete that succeeded took place at all.
+//! WINDOW-1. The end is cut off. Operations that had not returned by then get an unknown outcome.
+//! WINDOW-2. The beginning is cut off at an operation that reveals the key's state when it took
+//! effect, which becomes the initial state. Operations that returned before its invocation are
+//! removed. Concurrent operations may have come before or after it, so their outcome becomes
+//! unknown.
+//! WINDOW-3. An operation that changed nothing is removed, since it only adds constraints.
+//! WINDOW-4. If the only observations are values read by Gets: a Put is removed with all Gets of
+//! values that begin with its own; an Append with all Gets of values that contain its own; without
+//! appends, a Delete of unknown outcome with all operations that found the key absent.
+//! WINDOW-5. Replies are reduced to their values. This drops the versions that Gets saw, lengths,
+//! and whether a successful Delete took place at all.
 
 use crate::check::{Judgement, judge};
 use crate::draw;
@@ -25,13 +26,14 @@ use crate::search::Meter;
 pub struct Window {
     /// The key.
     pub key: Blob,
-    /// What it held before: value and version, the version 0 when nobody speaks of versions.
+    /// The initial value and version. The version is 0 if the history uses no versions.
     pub initial: Option<(Blob, u64)>,
-    /// Which operation tells that, when the window does not begin where the history does.
+    /// The operation that reveals `initial`, if the window starts later than the history.
     pub told_by: Option<Operation>,
     /// The operations, in order of invocation.
     pub ops: Vec<Operation>,
-    /// Which of them no order explains: the last to return. Without its answer there is an order.
+    /// The index of the operation that no order explains, the last to return. Without its reply an
+    /// order exists.
     pub culprit: usize,
 }
 
@@ -47,13 +49,13 @@ impl Window {
     }
 }
 
-/// Steps that all the trimming of one window may take.
+/// Maximum number of steps for shrinking one window.
 const STEPS_MAX: u64 = 20_000_000;
 
-/// Dead ends that one trial may remember.
+/// Maximum number of memoized dead ends per trial.
 const CONFIGURATIONS_MAX: usize = 200_000;
 
-/// What the trimming may still cost. A trial costs a step per operation besides its search.
+/// The remaining budget for shrinking. A trial costs one step per operation, plus its search.
 struct Effort {
     steps: u64,
 }
@@ -70,7 +72,7 @@ impl Effort {
     }
 }
 
-/// Makes a violation small.
+/// Shrinks a violation to a window.
 pub(crate) fn find(ops: &[&Operation]) -> Window {
     let mut ops: Vec<Operation> = ops.iter().map(|op| (*op).clone()).collect();
     ops.sort_by_key(|op| op.invoked);
@@ -81,7 +83,7 @@ pub(crate) fn find(ops: &[&Operation]) -> Window {
     cut_beginning(&mut window, &mut effort);
     leave_out(&mut window, &mut effort);
     forget(&mut window, &mut effort);
-    // What is left may be wrong earlier than the whole was, and then need less.
+    // The remainder may fail earlier than the whole did, and then shrink further.
     loop {
         let before = window.ops.len();
         leave_out(&mut window, &mut effort);
@@ -95,7 +97,7 @@ pub(crate) fn find(ops: &[&Operation]) -> Window {
     window
 }
 
-/// What was known at a moment (WINDOW-1). Reads that had not returned say nothing.
+/// The history as of `moment` (WINDOW-1). Pending reads carry no information.
 fn known_at(ops: &[Operation], moment: u64) -> Vec<Operation> {
     let mut known: Vec<Operation> = ops.iter().filter(|op| op.invoked <= moment).cloned().collect();
     for op in &mut known {
@@ -107,8 +109,8 @@ fn known_at(ops: &[Operation], moment: u64) -> Vec<Operation> {
     known
 }
 
-/// WINDOW-1: cuts after the first return that makes the history wrong. A longer history is never less
-/// wrong, so that moment is found by halving.
+/// WINDOW-1: cuts after the first return that causes a violation. Extending a history never removes
+/// a violation, so binary search finds that return.
 fn cut_end(window: &mut Window, effort: &mut Effort) {
     let mut returns: Vec<u64> = window.ops.iter().filter_map(Operation::returned).collect();
     returns.sort_unstable();
@@ -130,7 +132,7 @@ fn cut_end(window: &mut Window, effort: &mut Effort) {
     }
 }
 
-/// What the key held just after an operation took effect, if its answer tells: value and version.
+/// The key's value and version just after an operation, if its reply reveals them.
 fn tells(op: &Operation, has_versions: bool) -> Option<Option<(Blob, u64)>> {
     match (&op.input, op.output()?) {
         (_, Output::Absent | Output::ErrNoKey | Output::Deleted { .. }) => Some(None),
@@ -160,7 +162,7 @@ fn since(ops: &[Operation], first: &Operation) -> Vec<Operation> {
     }
     rest.retain(|op| !op.input.is_read() || op.output().is_some());
     if !ops.iter().any(|op| matches!(op.input, Input::Delete)) {
-        // Versions only grow: what waits for one that is gone can no longer happen.
+        // Versions only grow, so a write that expects an older version can no longer happen.
         let version = match first.output() {
             Some(Output::Value { version: Some(version), .. } | Output::Stored { version }) => {
                 *version
@@ -174,8 +176,8 @@ fn since(ops: &[Operation], first: &Operation) -> Vec<Operation> {
     rest
 }
 
-/// WINDOW-2: cuts at the latest beginning that keeps the violation. The latest are all tried, those
-/// further back ever more sparsely.
+/// WINDOW-2: cuts at the latest start that keeps the violation. Tries all recent starts, and
+/// earlier ones at growing intervals.
 fn cut_beginning(window: &mut Window, effort: &mut Effort) {
     let has_versions = window.ops.iter().any(Operation::speaks_of_versions);
     let mut firsts: Vec<usize> = (0..window.ops.len()).collect();
@@ -196,7 +198,7 @@ fn cut_beginning(window: &mut Window, effort: &mut Effort) {
     }
 }
 
-/// WINDOW-5: forgets what answers tell besides values, if values alone are wrong.
+/// WINDOW-5: reduces replies to their values, if the values alone show the violation.
 fn forget(window: &mut Window, effort: &mut Effort) {
     if window.ops.iter().any(|op| matches!(op.input, Input::Cas { .. })) {
         return;
@@ -219,7 +221,8 @@ fn forget(window: &mut Window, effort: &mut Effort) {
     }
 }
 
-/// WINDOW-3 and WINDOW-4: leaves out as many as possible, by halves, quarters and so on down to single ones.
+/// WINDOW-3 and WINDOW-4: removes as many operations as possible, by halves, quarters and so on
+/// down to single ones.
 fn leave_out(window: &mut Window, effort: &mut Effort) {
     let mut size = window.ops.len().div_ceil(2);
     while size > 0 && effort.steps > 0 {
@@ -236,7 +239,7 @@ fn leave_out(window: &mut Window, effort: &mut Effort) {
     }
 }
 
-/// The operations without those of a range that may be left out, and without what goes with them.
+/// Returns `ops` without the removable operations in `range` and the reads that depend on them.
 fn without(ops: &[Operation], range: std::ops::Range<usize>) -> Vec<Operation> {
     let is_blind = !ops.iter().any(|op| {
         op.speaks_of_versions()
@@ -262,7 +265,7 @@ fn without(ops: &[Operation], range: std::ops::Range<usize>) -> Vec<Operation> {
     ops.iter().zip(&stays).filter(|(_, stays)| **stays).map(|(op, _)| op.clone()).collect()
 }
 
-/// Whether an operation may have seen what a write left behind, appends after it included.
+/// Whether `read` may have observed the result of `write`, possibly after further appends.
 fn may_see(read: &Operation, write: &Input) -> bool {
     match (read.output(), write) {
         (Some(Output::Value { value: seen, .. }), Input::Put { value }) => seen.starts_with(value),

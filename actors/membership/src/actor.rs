@@ -17,7 +17,7 @@ use crate::{
 pub struct Wiring {
     /// The membership actors of its group on the other nodes.
     pub peers: Directory<Message>,
-    /// The files of its node.
+    /// The node's files actor.
     pub files: Mailbox<FilesMessage>,
     /// The file that says which member this node is, and where to report that it is durable.
     pub record: (PathBuf, Sender<FileEvent>),
@@ -27,11 +27,11 @@ pub struct Wiring {
     pub begin: Sender<(GroupId, NodeId, Configuration)>,
     /// Gets the members as other nodes report them.
     pub heard: Sender<Configuration>,
-    /// Gets the reason when the node is a member no more.
+    /// Receives the reason when the node is no longer a member.
     pub gone: Sender<(GroupId, String)>,
 }
 
-/// Where the files report that the record of a membership is durable.
+/// Returns the sender on which the files actor reports that the membership record is durable.
 pub fn recorded(membership: &Mailbox<Message>) -> Sender<FileEvent> {
     let to = membership.clone();
     Sender::from_fn(move |from, event| {

@@ -19,21 +19,21 @@ use crate::{
     pending_change::{PendingChange, RemovalNotices},
 };
 
-/// How often a member that nobody answers asks whether it still is one.
+/// Maximum number of unanswered requests by which a founder checks that it is still a member.
 const QUESTIONS_MAX: u32 = 8;
 
-/// What a membership actor knows from the start.
+/// The startup configuration of a membership actor.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Its machine, and the directory of that.
+    /// This machine and the incarnation of its data directory.
     pub me: Member,
-    /// The machines of the group, as far as the node was told.
+    /// The machines of the group that the node knows at startup.
     pub nodes: Vec<NodeId>,
     /// How long to wait for an answer before asking again.
     pub retry: Duration,
     /// The highest feature level that its node supports.
     pub supports: FeatureLevel,
-    /// Drawn at random: which life of the process this is.
+    /// A random number that identifies this run of the process.
     pub life: u64,
 }
 
@@ -42,9 +42,9 @@ pub struct Config {
 pub enum MembershipState {
     /// Not a member.
     Blank,
-    /// The group has taken it in as this member, which is not durable here yet.
+    /// The group has admitted the node under this id, but the id is not yet durable locally.
     Named(NodeId, Configuration),
-    /// This member.
+    /// A member with this id.
     Member(NodeId),
     /// Removed, or replaced by another directory.
     Gone,
@@ -53,7 +53,7 @@ pub enum MembershipState {
 /// The timers of a membership actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
-    /// Ask again.
+    /// Retry the join request.
     Again,
     /// Repeat the changes that operators have asked for.
     PendingChanges,
@@ -61,7 +61,7 @@ pub enum Timer {
     RemovalNotices,
     /// Forget reports of full disks that were not repeated.
     Room,
-    /// Repeat what this node supports.
+    /// Report the supported feature level again.
     Level,
 }
 
@@ -72,19 +72,19 @@ pub enum Outbound {
     Peers(Vec<NodeId>, Message),
     /// To the engine of this node.
     Engine(Sender<Request>, Request),
-    /// To the rsm of this node: whether there is room for writes.
+    /// To the local rsm: whether there is disk space for writes.
     Room(Sender<Room>, Room),
-    /// To the rsm of this node: at which feature level is the group? It should be at this one.
+    /// To the local rsm: report the group's feature level, and raise it to this one if it is lower.
     Raise(Sender<Raise>, FeatureLevel),
-    /// To the files: save this member's name and configuration.
+    /// To the files actor: save this member's id and configuration.
     Record(NodeId, Configuration),
-    /// To the node: begin as this member.
+    /// To the node: start the replica as this member.
     Begin(NodeId, Configuration),
-    /// To the node: the group has no place for this directory any more, and why.
+    /// To the node: this directory is no longer a member, for the given reason.
     Gone(String),
-    /// To the node: something that its operator should know.
+    /// To the node: a warning for the operator.
     Warn(String),
-    /// To the node: others say that these are the members, which is chosen.
+    /// To the node: a chosen configuration that a peer has reported.
     Reported(Configuration),
     /// To an operator.
     ChangeOutcome(Sender<ChangeOutcome>, ChangeOutcome),
@@ -98,42 +98,42 @@ pub struct Membership {
     pub(crate) replica: Option<Replica>,
     /// The newest configuration that this node knows to be chosen.
     pub(crate) configuration: Configuration,
-    /// Our engine has said so, and not only others.
+    /// Whether the local engine has reported a configuration. Reports from peers do not count.
     pub(crate) sure: bool,
-    /// Machines that others have said to be members.
+    /// Machines that peers have reported as members.
     heard: BTreeSet<NodeId>,
-    /// By machine, the last configuration that it has reported to rule alone.
+    /// The last non-joint configuration that each machine has reported.
     told: BTreeMap<NodeId, Configuration>,
     /// Which machines can be reached.
     pub(crate) up: BTreeSet<NodeId>,
-    /// Which machines have no room to spare, and whether they have said so since that was looked at last.
+    /// Machines with a full disk, and whether each has reported that since the last expiry check.
     pub(crate) short: BTreeMap<NodeId, bool>,
     /// Changes that operators wait for.
     pub(crate) pending_changes: Vec<PendingChange>,
     /// Removed machines that may not know it.
     pub(crate) removal_notices: RemovalNotices,
-    /// By machine, what it has testified for others, while nobody takes us in.
+    /// The testimony of each machine, collected while this node waits for admission.
     pub(crate) testimonies: BTreeMap<NodeId, Testimony>,
     /// The voters that the local engine has reported to ignore.
     pub(crate) fenced: Fenced,
-    /// Machines that have asked to be taken in, with the last directory that has.
+    /// Machines that have asked to join, with the incarnation in their latest request.
     pub(crate) newcomers: BTreeMap<NodeId, Incarnation>,
-    /// Nothing is to be asked for: we are a voter, or have been heard to be a member.
+    /// Whether join requests can stop: this node is a voter, or its membership is confirmed.
     settled: bool,
     pub(crate) questions: u32,
     pub(crate) warned: bool,
-    /// The last life of our machine that we have heard of.
+    /// The latest known generation of this machine.
     pub(crate) last_life: u16,
-    /// The feature level of the group, as far as our rsm has said.
+    /// The group's feature level, as last reported by the local rsm.
     pub(crate) level: FeatureLevel,
-    /// By machine, what it supports, and whether it has said so since that was looked at last.
+    /// The latest feature level report of each machine.
     pub(crate) supported: BTreeMap<NodeId, Support>,
-    /// The last question for that. Those of another life have other numbers.
+    /// The id of the latest `AskSupport`. Each run of the process uses different ids.
     pub(crate) support_question: u64,
 }
 
 impl Membership {
-    /// For a node that is a member already, or is to become one.
+    /// Creates the core for a node that is a member or wants to join.
     pub fn new(config: Config, state: MembershipState) -> Self {
         let support_question = config.life;
         Membership {
@@ -161,8 +161,8 @@ impl Membership {
         }
     }
 
-    /// Takes over what the actor knew before it crashed: its replica, the members, and the machines that
-    /// can be reached.
+    /// Restores the state from before an actor crash: the replica, the members and the reachable
+    /// machines.
     pub fn knowing(
         self,
         replica: Option<Replica>,
@@ -182,15 +182,15 @@ impl Membership {
         &self.state
     }
 
-    /// Begins: asks for the members, and reports room and feature level.
+    /// Asks peers for the members, and reports disk space and feature level.
     pub fn start(&mut self, out: &mut Out<Self>) {
         self.ask(out);
-        // A former life may have said that there is none.
+        // The actor may have reported a full disk before it restarted.
         self.tell_room(out);
         self.tell_support(out);
     }
 
-    /// Whether the directory has got, or wants, its name from the group.
+    /// Whether the directory has joined, or wants to join, after the group was formed.
     fn is_later(&self) -> bool {
         match self.state {
             MembershipState::Blank | MembershipState::Named(..) => true,
@@ -215,7 +215,7 @@ impl Membership {
         let wants = self.is_later().then_some(self.last_life);
         self.questions += 1;
         if wants.is_none() && self.questions > QUESTIONS_MAX {
-            // A member whose group is silent: there is nothing to know.
+            // No peer answers, so the founder stops checking its membership.
             return;
         }
         let incarnation = self.config.me.incarnation;
@@ -243,7 +243,7 @@ impl Membership {
             Some(_) if self.configuration.member_at(from).is_some() => {
                 self.newcomers.insert(from, incarnation);
             }
-            // It has its old directory, perhaps again.
+            // The machine has its old directory, possibly restored.
             _ => _ = self.newcomers.remove(&from),
         }
         if let (Some(life), Some(replica)) = (wants, &self.replica) {
@@ -265,7 +265,7 @@ impl Membership {
         out.send(Outbound::Peers(vec![from], Message::Members { configuration }));
     }
 
-    /// A node, perhaps this one, reports the members that its engine knows.
+    /// Records the configuration that a node's engine reports. The node may be this one.
     fn note(&mut self, machine: NodeId, configuration: &Configuration) {
         if !configuration.is_joint() {
             self.told.insert(machine.home(), configuration.clone());
@@ -281,7 +281,7 @@ impl Membership {
             && now.has_quorum(|node| self.told.get(&node.home()).is_some_and(knows))
     }
 
-    /// Reacts to a configuration.
+    /// Updates the membership state from a chosen configuration.
     fn on_configuration(&mut self, configuration: &Configuration, out: &mut Out<Self>) {
         let me = self.config.me;
         let last = configuration.last_life(me.node);
@@ -306,7 +306,8 @@ impl Membership {
                         me.node
                     )));
                 } else if is_news {
-                    // A former directory of the machine was given that one, and is lost as well.
+                    // That generation went to an earlier directory of this machine, which is also
+                    // lost.
                     self.ask(out);
                 }
             }
@@ -357,7 +358,7 @@ impl Core for Membership {
                 self.on_join_request(from.node, incarnation, wants, out);
             }
             Message::Members { configuration } => {
-                // Among those may be the one that leads, of which nobody has told us.
+                // The leader may be a member that this node did not know yet.
                 let members = configuration.members().into_iter().map(NodeId::home);
                 self.heard = members.collect();
                 self.note(from.node, &configuration);
@@ -369,7 +370,7 @@ impl Core for Membership {
                 }
             }
             Message::Configured(configuration) => {
-                // A replica that is taken in knows nobody until it has caught up.
+                // A newly admitted replica knows no voters until it has caught up.
                 if !configuration.voters.is_empty() {
                     self.note(self.config.me.node, &configuration);
                     self.on_configuration(&configuration, out);
@@ -377,7 +378,7 @@ impl Core for Membership {
                     if std::mem::replace(&mut self.sure, true) {
                         self.notify_removed(&former, out);
                     } else {
-                        // Nodes that were linked earlier have not been told.
+                        // Peers that connected earlier have not received the configuration.
                         self.tell_members(self.up.iter().copied().collect(), out);
                         self.tell_support(out);
                     }
@@ -420,7 +421,7 @@ impl Core for Membership {
     fn on_timer(&mut self, timer: Timer, out: &mut Out<Self>) {
         match timer {
             Timer::Again => {
-                // There may have been no room for its name.
+                // Saving the record may have failed on a full disk.
                 if let MembershipState::Named(node, configuration) = &self.state {
                     out.send(Outbound::Record(*node, configuration.clone()));
                 }

@@ -1,4 +1,4 @@
-//! Whether a majority of the members has room on its disks.
+//! Tracks whether a majority of the members has free disk space.
 
 use std::time::Duration;
 
@@ -10,11 +10,12 @@ use crate::{
     messages::Message,
 };
 
-/// A full journal reports so every second. After this time without a report, the node has room or is down.
+/// A full journal reports every second. After this time without a report, the node has free space
+/// or is down.
 const KNOWN: Duration = Duration::from_secs(4);
 
 impl Membership {
-    /// Our own journal says whether it has room. Others need to know.
+    /// Handles the local journal's disk space report and forwards it to the peers.
     pub(crate) fn on_room(&mut self, room: Room, out: &mut Out<Self>) {
         let short = room == Room::Full;
         out.send(Outbound::Peers(self.others(), Message::Short { short }));
@@ -41,8 +42,8 @@ impl Membership {
         self.tell_room(out);
     }
 
-    /// Tells the rsm whether what it proposes finds room on a majority. Said again whenever somebody
-    /// speaks of room: the rsm may have started anew.
+    /// Tells the rsm whether a majority has disk space for its proposals. Every disk space report
+    /// repeats this, because the rsm may have restarted.
     pub(crate) fn tell_room(&self, out: &mut Out<Self>) {
         let Some(replica) = &self.replica else { return };
         // Nodes that do not answer count as full: without them a majority needs the full ones.

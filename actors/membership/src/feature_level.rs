@@ -17,24 +17,24 @@ use crate::{
     messages::Message,
 };
 
-/// How often a node says what it supports, while the group is below that.
+/// Interval between reports of the supported level, while the group's level is lower.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// What another member has said that it supports.
+/// Another member's report of its supported feature level.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Support {
     level: FeatureLevel,
-    /// Which life of its process says so.
+    /// Identifies the run of the reporting process.
     life: u64,
-    /// Since the last look.
+    /// Whether a report has arrived since the last expiry check.
     is_new: bool,
-    /// The last question that this process has answered after it had said so.
+    /// The id of the last `AskSupport` that this process answered after its first report.
     answered: u64,
 }
 
 impl Membership {
-    /// Tells the others what this node supports, if that is more than the group has, and has the level
-    /// raised if everybody supports it.
+    /// Reports the supported level to the peers if it is above the group's level. Requests a raise
+    /// if all members support it.
     pub(crate) fn tell_support(&mut self, out: &mut Out<Self>) {
         if self.config.supports <= self.level {
             return self.supported.clear();
@@ -48,13 +48,13 @@ impl Membership {
         out.set_timer(Timer::Level, AGAIN, AGAIN * 5 / 4);
     }
 
-    /// What this node supports, in answer to a question, or unasked (0).
+    /// Builds this node's report. `question` is the id of the request, or 0 if there was none.
     fn supports(&self, question: u64) -> Message {
         let (level, life) = (self.config.supports, self.config.life);
         Message::Supports { level, life, question }
     }
 
-    /// Another node says what it supports.
+    /// Handles a peer's report of its supported level.
     pub(crate) fn on_supports(
         &mut self,
         node: NodeId,
@@ -80,20 +80,20 @@ impl Membership {
         if known.is_none() {
             self.ask_support(out);
         } else if known.is_some_and(|known| known.answered != answered) {
-            // It may be the last one.
+            // This may be the last missing reply.
             self.ask_level(out);
         }
     }
 
-    /// Tells one machine at once what this node supports, if that is more than the group has.
+    /// Reports the supported level to one machine now, if it is above the group's level.
     pub(crate) fn tell_support_to(&self, machine: NodeId, question: u64, out: &mut Out<Self>) {
         if self.sure && self.config.supports > self.level {
             out.send(Outbound::Peers(vec![machine], self.supports(question)));
         }
     }
 
-    /// Puts a new question to all others, if all of them have said that they support more and the level is raised from
-    /// here. Former answers are void.
+    /// Asks all peers to confirm their support, if all have reported a higher level and this node
+    /// is the one that raises it. Invalidates earlier replies.
     fn ask_support(&mut self, out: &mut Out<Self>) {
         self.support_question += 1;
         let others = self.other_members();
@@ -104,7 +104,8 @@ impl Membership {
         }
     }
 
-    /// Asks the rsm for the level of the group, and has it raised if everybody supports more.
+    /// Asks the rsm for the group's level, and requests a raise if all members support a higher
+    /// one.
     fn ask_level(&self, out: &mut Out<Self>) {
         if let Some(replica) = &self.replica {
             let common = self.common_level(&self.other_members());
@@ -117,12 +118,12 @@ impl Membership {
         members.filter(|node| *node != self.config.me.node.home()).collect()
     }
 
-    /// Whether the level is raised from here: one member does so, and the log gets one entry for it.
+    /// Whether this node raises the level. Only one member does, so the log gets a single entry.
     fn raises(&self, others: &[NodeId]) -> bool {
         others.iter().all(|node| *node > self.config.me.node.home())
     }
 
-    /// The level that this node is to ask for.
+    /// The level that this node should request.
     fn common_level(&self, others: &[NodeId]) -> FeatureLevel {
         if !self.raises(others) {
             return FeatureLevel::FIRST;

@@ -13,15 +13,16 @@ use serde::{Deserialize, Serialize};
 /// The actors of a running replica that the membership actor of its node sends to.
 #[derive(Clone, Debug)]
 pub struct Replica {
-    /// Its engine takes requests here.
+    /// Sends requests to the engine.
     pub engine: Sender<Request>,
-    /// Its rsm takes writes as long as there is room for them.
+    /// Reports disk space to the rsm, which accepts writes only while there is space.
     pub room: Sender<Room>,
-    /// Its rsm says at which feature level the group is, and has it raised.
+    /// Asks the rsm to report and raise the group's feature level.
     pub raise: Sender<Raise>,
 }
 
-/// To an rsm: have the group raised to this feature level, if it is lower; say where it is.
+/// A request to an rsm: raise the group to this feature level if it is lower, and report the
+/// current level.
 pub type Raise = (FeatureLevel, Sender<FeatureLevel>);
 
 /// A message to the membership actor of a group on a node.
@@ -30,7 +31,7 @@ pub enum Message {
     /// From another node: it asks for the members, and may ask to join them. Answered by Members.
     #[serde(rename = "Petition")]
     JoinRequest {
-        /// The directory that asks.
+        /// The incarnation of the sender's data directory.
         incarnation: Incarnation,
         /// `None` only asks for the members. Otherwise the directory wants to replace its machine's member, and this is
         /// the last generation that it knows. The request is stale if the group knows a later one.
@@ -39,16 +40,16 @@ pub enum Message {
     /// The answer to JoinRequest: the last configuration that the sender knows to be chosen.
     #[serde(rename = "Told")]
     Members {
-        /// That configuration.
+        /// The chosen configuration.
         configuration: Configuration,
     },
     /// From the local engine: the current members.
     #[serde(skip)]
     Configured(Configuration),
-    /// From the node: the replica has begun.
+    /// From the node: the replica has started.
     #[serde(skip)]
     Begun(Replica),
-    /// From the files: our name is on the disk.
+    /// From the files actor: the membership record is durable.
     #[serde(skip)]
     Recorded,
     /// From an operator: change the members, and answer with the outcome.
@@ -56,52 +57,56 @@ pub enum Message {
     Manage {
         /// The change.
         change: Change,
-        /// Gets one answer. None if this actor crashes meanwhile: then the change may have been made.
+        /// Receives one reply, or none if this actor crashes first. In that case the change may
+        /// have been made.
         reply: Sender<ChangeOutcome>,
     },
-    /// From the cluster: a machine can be reached, or cannot.
+    /// From the cluster: whether a machine is reachable.
     #[serde(skip)]
     Reached(NodeId, bool),
-    /// From another node, for its operator: change the members, if your engine leads. Repeated until the
-    /// change is in Configured.
+    /// From another node: an operator's change, which the receiver proposes if it is the leader.
+    /// The sender retries until `Configured` includes the change.
     #[serde(rename = "Wish")]
     ChangeRequest {
         /// The change.
         change: Change,
     },
-    /// From a machine that has lost its disk and cannot join yet: write down what you know, for the members
-    /// that you cannot reach. Answered by Testimony, or not at all.
+    /// From a machine that has lost its disk and cannot join yet: requests a testimony for the
+    /// members that the receiver cannot reach. The reply, if any, is `Testimony`.
     Testify {
-        /// Which directory asks.
+        /// The incarnation of the sender's data directory.
         incarnation: Incarnation,
-        /// The last life of its machine that it knows of.
+        /// The latest generation of its machine that the sender knows.
         life: u16,
     },
-    /// What a voter knows: to the newcomer in the place of another one, and from that to the third.
+    /// A voter's state. The voter sends it to the newcomer that replaces a lost voter, and the
+    /// newcomer relays it to the third voter.
     Testimony(Testimony),
-    /// From the engine of this node, for a newcomer.
+    /// From the local engine: a testimony to send to a newcomer.
     #[serde(skip)]
     Testified(Testimony),
-    /// From the journal of this node: whether it has room; while it has none, again every second.
+    /// From the local journal: whether the disk has free space. Repeated every second while it is
+    /// full.
     #[serde(skip)]
     Room(Room),
-    /// From another node: whether its disk has room.
+    /// From another node: whether its disk is full.
     Short {
-        /// Whether it has none left.
+        /// True if the disk is full.
         short: bool,
     },
-    /// From another node: what it supports.
+    /// From another node: the feature level that it supports.
     Supports {
         /// The highest feature level.
         level: FeatureLevel,
-        /// Which life of its process says so.
+        /// Identifies the run of the reporting process.
         life: u64,
-        /// Of the AskSupport that this answers; 0: it was not asked.
+        /// The id of the `AskSupport` that this answers, or 0 for an unsolicited report.
         question: u64,
     },
-    /// From another node, which may have the level raised: do you still support more? Answered by Supports.
+    /// From the node that raises the level: asks whether the receiver still supports a higher one.
+    /// The reply is `Supports`.
     AskSupport {
-        /// Comes back with the answer.
+        /// The request id, echoed in the reply.
         question: u64,
     },
     /// From the rsm of this node: the feature level of the group.
@@ -124,9 +129,9 @@ impl From<Room> for Message {
 /// The outcome of a change that an operator has asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeOutcome {
-    /// The change is made, and a majority has agreed on it: these are the members.
+    /// A majority has agreed on the change. Holds the new configuration.
     Done(Configuration),
-    /// It had been made before: these are the members.
+    /// The change was already in effect. Holds the current configuration.
     AlreadySo(Configuration),
     /// It was not made and will not be, for this reason.
     Refused(String),

@@ -9,11 +9,11 @@ use crate::{
     pending_change::PendingChange,
 };
 
-/// Changes under way at one time for the operators of one node.
+/// Maximum number of pending operator changes per node.
 const CHANGES_MAX: usize = 16;
-/// How often a change is asked for before its outcome is given up.
+/// Maximum number of attempts before a change's outcome is reported as unknown.
 const CHANGE_TRIES_MAX: u32 = 60;
-/// How often a removed member that still answers is notified.
+/// Maximum number of notices to a removed member that is still reachable.
 const REMOVAL_NOTICES_MAX: u32 = 8;
 
 impl Membership {
@@ -35,7 +35,8 @@ impl Membership {
         }
     }
 
-    /// What there is to be said of a change at once; `None` if it has to be made.
+    /// Returns the outcome of a change if it is known immediately, or `None` if the change must be
+    /// proposed.
     fn judge(&self, change: &Change) -> Option<ChangeOutcome> {
         let now = &self.configuration;
         let refused = |text: String| Some(ChangeOutcome::Refused(text));
@@ -56,15 +57,15 @@ impl Membership {
                 "{CHANGES_MAX} changes are under way: try again when they are made"
             )),
             Ok(_) => None,
-            // MEMBERSHIP-3. It has to be heard from the others whether it may go.
+            // MEMBERSHIP-3. The remaining members must first confirm the removal.
             Err(Unchanged::AlreadySo) if self.awaits_removal_notice(change, now) => None,
             Err(Unchanged::AlreadySo) => Some(ChangeOutcome::AlreadySo(now.clone())),
             Err(Unchanged::Impossible(why)) => refused(why.into()),
         }
     }
 
-    /// Why a machine must not be removed now: the nodes that answer are no majority of the remaining members, or of the
-    /// current ones.
+    /// Returns why removing a machine is unsafe now: the reachable nodes are not a majority of the
+    /// remaining members, or of the current ones.
     fn danger_without(&self, machine: NodeId) -> Option<String> {
         let now = &self.configuration;
         let me = self.config.me.node.home();
@@ -72,7 +73,7 @@ impl Membership {
         let rest = now.voters.iter().copied().filter(|node| node.home() != machine);
         let rest = Configuration::of(rest);
         if rest.voters.is_empty() || now.member_at(machine).is_none() {
-            // There is more to be said of the last one.
+            // Removing the last voter has a more specific error.
             return None;
         }
         let silent: Vec<String> =
@@ -96,7 +97,7 @@ impl Membership {
         }
     }
 
-    /// Has our engine asked for a change, if that is one as far as is known here.
+    /// Passes a change to the local engine if it applies to the known configuration.
     pub(crate) fn pass_on(&self, change: &Change, out: &mut Out<Self>) {
         if let Some(replica) = self.replica.as_ref().filter(|_| self.sure)
             && self.configuration.after(change).is_ok()
@@ -106,7 +107,7 @@ impl Membership {
         }
     }
 
-    /// Another node asks for a change, for its operator, and waits until it is made.
+    /// Handles an operator's change that a peer has forwarded. The peer waits until it is made.
     pub(crate) fn on_change_request(&mut self, from: NodeId, change: &Change, out: &mut Out<Self>) {
         self.pass_on(change, out);
         let now = &self.configuration;
@@ -116,18 +117,19 @@ impl Membership {
         }
     }
 
-    /// Whether a machine was to be removed, and is, and may be needed still.
+    /// Whether the change removes a machine that the group may still need.
     fn awaits_removal_notice(&self, change: &Change, now: &Configuration) -> bool {
         matches!(change, Change::Remove(node) if !self.is_dispensable(*node, now))
     }
 
-    /// Answers those whose change has been made, or cannot be any more.
+    /// Replies to the pending changes that have completed or become impossible.
     pub(crate) fn settle_changes(&mut self, now: &Configuration, out: &mut Out<Self>) {
         for pending in std::mem::take(&mut self.pending_changes) {
             let outcome = match now.after(&pending.change) {
-                // What is under way is not made.
+                // A joint configuration means that the change is still in progress.
                 _ if now.is_joint() => None,
-                // MEMBERSHIP-3. The operator may end the machine at once.
+                // MEMBERSHIP-3. The operator may shut the machine down as soon as the reply
+                // arrives.
                 Err(Unchanged::AlreadySo) if self.awaits_removal_notice(&pending.change, now) => {
                     None
                 }

@@ -15,5 +15,5 @@ pub(crate) struct PendingChange {
     pub(crate) tries: u32,
 }
 
-/// How often each removed machine was told so.
+/// The number of notices sent to each removed machine.
 pub(crate) type RemovalNotices = BTreeMap<NodeId, u32>;

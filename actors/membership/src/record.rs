@@ -1,4 +1,4 @@
-//! What a directory that was not there when its group was formed knows of itself.
+//! The durable identity of a directory that joined after its group was formed.
 
 use quorate_protocol::{Configuration, NodeId};
 use serde::{Deserialize, Serialize};
@@ -6,26 +6,26 @@ use serde::{Deserialize, Serialize};
 /// The format that this version writes, and the newest that it reads.
 const FORMAT: u32 = 1;
 
-/// Which member a directory holds, by what its group has said.
+/// The member identity that the group has assigned to a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipRecord {
     format: u32,
-    /// The member: this machine, in the life that was given to this directory.
+    /// The member id: this machine, in the generation assigned to this directory.
     pub node: NodeId,
     /// The members when it joined, itself included.
     pub configuration: Configuration,
 }
 
 impl MembershipRecord {
-    /// The directory holds `node`.
+    /// Creates the record for a directory that holds `node`.
     pub fn new(node: NodeId, configuration: Configuration) -> Self {
         MembershipRecord { format: FORMAT, node, configuration }
     }
 
-    /// From the bytes of its file.
+    /// Decodes a record from the contents of its file.
     ///
     /// # Errors
-    /// What is wrong with them, and what to do.
+    /// Returns a message that describes the problem and what to do.
     pub fn decode(bytes: &[u8]) -> Result<MembershipRecord, String> {
         let found: MembershipRecord = quorate_protocol::decode(bytes)
             .map_err(|error| format!("no membership can be read from it: {error}"))?;
@@ -38,7 +38,7 @@ impl MembershipRecord {
         }
     }
 
-    /// Its bytes.
+    /// Encodes the record for its file.
     pub fn encode(&self) -> Vec<u8> {
         quorate_protocol::encode(self).into()
     }

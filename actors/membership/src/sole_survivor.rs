@@ -1,8 +1,8 @@
-//! What one member knows, carried to another one that it cannot reach.
+//! Relays a testimony, the state of one voter, to another voter that it cannot reach.
 //!
-//! When one of three nodes has lost its disk, its newcomer may meet the other two only at different times. After
-//! waiting a while, it asks each for a testimony and carries it to the other. With that, one of them can continue alone
-//! and take the newcomer in.
+//! When one of three nodes has lost its disk, its newcomer may meet the other two only at different
+//! times. After waiting a while, it asks each for a testimony and carries it to the other. With
+//! that, one of them can continue alone and admit the newcomer.
 
 use quorate_protocol::{
     Change, Incarnation, Member, NodeId, Out,
@@ -14,13 +14,15 @@ use crate::{
     messages::Message,
 };
 
-/// So many questions without a place in the group, and somebody has to testify.
+/// Number of unsuccessful join requests after which the newcomer asks for testimonies.
 const FIRST_AFTER: u32 = 8;
-/// So many, and everybody has to do so again: the others may have met since, for too short a time.
+/// Number of join requests after which it asks again. The other two may have been in contact since,
+/// but too briefly.
 const AGAIN_AFTER: u32 = 128;
 
 impl Membership {
-    /// We have asked to be taken in, and want to be.
+    /// Relays the collected testimonies and periodically requests new ones. Called after each join
+    /// request.
     pub(crate) fn seek_testimony(&mut self, others: &[NodeId], out: &mut Out<Self>) {
         for (by, testimony) in &self.testimonies {
             let others = others.iter().copied().filter(|node| node != by).collect();
@@ -33,16 +35,16 @@ impl Membership {
         }
     }
 
-    /// A machine that nobody takes in wants to know what we do.
+    /// Handles a request for a testimony from a machine that cannot get admitted.
     pub(crate) fn on_testify(&mut self, member: Member, out: &mut Out<Self>) {
         let now = &self.configuration;
         let voters = now.voters.union(&now.outgoing).copied();
         let lost = voters.filter(|node| node.home() == member.node.home()).min();
-        // Of a directory that is lost as well it comes too late, as a join_request does.
+        // A request from a directory that was lost since is stale, like its join request.
         let takes_its_place =
             now.after(&Change::Replace(member)).is_ok() && now.admitted(member) != lost;
-        // Where another one has lost its disk too, nobody could go on: all that helps is that one of
-        // these is found again, and then it has to be heard.
+        // If a second machine has lost its disk too, no voter can continue. Only recovering one of
+        // the disks helps, so neither may be fenced.
         let is_blank = |(node, incarnation): (&NodeId, &Incarnation)| {
             let other = Member { node: *node, incarnation: *incarnation };
             let is_missed = *node != member.node.home() && now.member_at(*node).is_some();
@@ -57,8 +59,8 @@ impl Membership {
         }
     }
 
-    /// A member asks whether it still is one. If we have testified that it is gone, its directory has
-    /// come back.
+    /// Warns if a join request comes from a member that this node has testified to be lost. Its
+    /// directory has reappeared.
     pub(crate) fn warn_of_fenced(&mut self, member: Member, is_founder: bool, out: &mut Out<Self>) {
         let node = match is_founder {
             true => Some(member.node),
@@ -75,7 +77,8 @@ impl Membership {
         }
     }
 
-    /// A member has testified: to us, whose former life it is about, or by way of its newcomer.
+    /// Stores a testimony about this machine's previous generation. Passes any other, which a
+    /// newcomer has relayed, to the engine.
     pub(crate) fn on_testimony(&mut self, testimony: Testimony, out: &mut Out<Self>) {
         let me = self.config.me.node.home();
         if testimony.lost.home() == me {

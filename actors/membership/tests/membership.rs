@@ -1,4 +1,4 @@
-//! The promises of membership: MEMBERSHIP-1 to MEMBERSHIP-3 of `src/lib.rs`, one step at a time.
+//! Step-by-step tests of MEMBERSHIP-1 to MEMBERSHIP-3 in `src/lib.rs`.
 
 use std::{
     sync::{Arc, Mutex},
@@ -33,14 +33,14 @@ fn replaced(incarnation: u64) -> Configuration {
     formed().after(&Change::Replace(member(3, incarnation))).unwrap()
 }
 
-/// The machine n3 in this incarnation, after that life.
+/// The change that replaces the given generation of n3 with this incarnation.
 fn in_place_of(life: u16, incarnation: u64) -> Change {
     Change::Replace(Member { node: NodeId(3).in_life(life), ..member(3, incarnation) })
 }
 
 fn membership(me: Member, state: MembershipState) -> Membership {
     let nodes = [1, 2, 3].map(NodeId).to_vec();
-    // Most of what is here is said at every feature level.
+    // Most of the tested messages exist at every feature level.
     let (retry, supports) = (Duration::from_millis(100), FeatureLevel::FIRST);
     Membership::new(Config { me, nodes, retry, supports, life: LIFE }, state)
 }
@@ -66,7 +66,7 @@ fn step(
     run(membership, &mut out);
     membership.invariants();
     assert!(out.records.is_empty() && out.alarms.is_empty());
-    // Every Told is passed on to the node, which looks for who is in it.
+    // Ignore the report that the node gets for every `Members` message.
     out.sends.into_iter().filter(|said| !matches!(said, Outbound::Reported(_))).collect()
 }
 
@@ -84,7 +84,7 @@ fn told(configuration: Configuration) -> Message {
     Message::Members { configuration }
 }
 
-/// MEMBERSHIP-1, MEMBERSHIP-2. The name is on the disk before anything begins under it.
+/// MEMBERSHIP-1, MEMBERSHIP-2. The name is durable before the replica starts under it.
 #[test]
 fn a_blank_node_begins_under_the_name_that_it_was_given_once_that_is_written_down() {
     let mut blank = membership(member(3, 7), MembershipState::Blank);
@@ -161,13 +161,12 @@ fn a_member_passes_on_what_is_open_and_answers_what_is_chosen() {
         panic!("nothing is open: {said:?}")
     };
     assert_eq!(*configuration, replaced(7));
-    // A machine that is no member is not let in by asking.
+    // A join request alone does not admit an unknown machine.
     assert!(matches!(&hear(&mut one, 9, join_request(true))[..], [Outbound::Peers(..)]));
 }
 
-/// MEMBERSHIP-2. A machine has lost two directories. The join_request of the first one is long under way: it takes
-///     the place
-/// of nobody who was taken in since, whoever passes it on.
+/// MEMBERSHIP-2. A machine has lost two directories. A delayed join request from the first must not
+/// replace a member admitted since, whichever node forwards it.
 #[test]
 fn a_join_request_of_a_lost_directory_comes_too_late() {
     let mut one = membership(member(1, 1), MembershipState::Member(NodeId(1)));
@@ -177,7 +176,7 @@ fn a_join_request_of_a_lost_directory_comes_too_late() {
     let said = hear(&mut one, 3, late);
     assert!(matches!(&said[..], [Outbound::Peers(..)]), "only told who the members are: {said:?}");
     assert!(replaced(8).after(&in_place_of(0, 7)).is_err(), "nor is a wish that has passed one");
-    // Who lives asks for what is so now, as soon as it knows.
+    // The current directory retries as soon as it learns the latest generation.
     let mut blank = membership(member(3, 9), MembershipState::Blank);
     step(&mut blank, Membership::start);
     let said = hear(&mut blank, 1, told(replaced(8)));
@@ -223,7 +222,7 @@ fn a_node_that_was_never_a_member_is_told_to_be_added_once() {
     assert!(hear(&mut stranger, 2, told(formed())).is_empty(), "once");
 }
 
-/// A founder has nothing to ask for; only whether it is too late.
+/// A founder does not ask to join. It only checks that it is still a member.
 #[test]
 fn a_founder_asks_a_few_times_whether_it_is_a_member_still() {
     let mut founder = membership(member(1, 1), MembershipState::Member(NodeId(1)));
@@ -265,7 +264,7 @@ fn join(ticket: u64) -> Change {
     Change::Join { ticket: Incarnation(ticket), address: address(4) }
 }
 
-/// MEMBERSHIP-4. Who joins is expected by the log before it may ask to be taken in.
+/// MEMBERSHIP-4. The log must expect a machine before it can request admission.
 #[test]
 fn a_machine_that_is_expected_is_taken_in_when_it_asks() {
     let expecting = formed().after(&join(7)).unwrap();
@@ -282,13 +281,13 @@ fn a_machine_that_is_expected_is_taken_in_when_it_asks() {
     );
     let said = hear(&mut one, 5, join_request(7));
     assert!(matches!(&said[..], [Outbound::Peers(..)]), "another number: {said:?}");
-    // From before it was removed.
+    // A stale request from before the removal.
     let removed = expecting.after(&Change::Add(member(4, 7))).unwrap();
     let removed = removed.after(&Change::Remove(NodeId(4))).unwrap();
     hear(&mut one, 1, Message::Configured(removed.clone()));
     let said = hear(&mut one, 4, join_request(7));
     assert!(matches!(&said[..], [Outbound::Peers(..)]), "{said:?}");
-    // Added once more, it is expected in its next life.
+    // When it is added again, it is expected in its next generation.
     let back = removed.after(&Change::Locate(NodeId(4), address(9))).unwrap();
     hear(&mut one, 1, Message::Configured(back.clone()));
     let mut blank = membership(member(4, 70), MembershipState::Blank);
@@ -328,7 +327,7 @@ fn an_operator_is_told_when_a_change_is_chosen_and_otherwise_that_it_is_not_know
         matches!(&said[..], [Outbound::ChangeOutcome(_, outcome)] if *outcome == so),
         "{said:?}"
     );
-    // Nobody leads.
+    // There is no leader.
     manage(&mut one, Change::Remove(NodeId(3)));
     let mut asked = 0;
     let unknown = loop {
@@ -363,7 +362,8 @@ fn nobody_is_removed_who_is_a_stranger_the_last_one_or_needed() {
     refused(manage(&mut blank, join(8)), "ask another one");
 }
 
-/// MEMBERSHIP-3. Its vote may be needed until the new configuration rules alone; then those who stay tell it.
+/// MEMBERSHIP-3. A removed member's vote may be needed until the joint configuration ends. Then the
+/// remaining members notify it.
 #[test]
 fn who_is_removed_stays_until_that_is_chosen_and_is_told_by_the_others() {
     let without = formed().after(&Change::Remove(NodeId(3))).unwrap();
@@ -381,19 +381,19 @@ fn who_is_removed_stays_until_that_is_chosen_and_is_told_by_the_others() {
     assert!(hear(&mut three, 1, told.clone()).is_empty(), "the other one may still need it");
     let said = hear(&mut three, 2, told.clone());
     assert!(matches!(&said[..], [Outbound::Gone(why)] if why.contains("was removed")), "{said:?}");
-    // What is said may be lost, so it is said again, for as long as the node is there.
+    // The notice may be lost, so it is repeated while the node is reachable.
     let said = step(&mut one, |one, out| one.on_timer(Timer::RemovalNotices, out));
     assert!(matches!(&said[..], [Outbound::Peers(..)]), "{said:?}");
     hear(&mut one, 1, Message::Reached(NodeId(3), false));
     assert!(step(&mut one, |one, out| one.on_timer(Timer::RemovalNotices, out)).is_empty());
-    // And when it comes back.
+    // It is also sent when the node reconnects.
     let said = hear(&mut one, 1, Message::Reached(NodeId(3), true));
     assert!(matches!(&said[..], [Outbound::Peers(to, _)] if to[..] == [NodeId(3)]), "{said:?}");
     let said = hear(&mut knowing(1, &formed()), 1, Message::Reached(NodeId(2), true));
     assert!(said.is_empty(), "there is nothing that it was not told at first: {said:?}");
 }
 
-/// A node whose configuration names none of those that are left but one learns of the others from that one.
+/// A node that knows only one of the remaining members learns the others from it.
 #[test]
 fn who_is_told_of_others_passes_it_on_and_asks_them_too() {
     let expecting = formed().after(&join(7)).unwrap();
@@ -412,7 +412,7 @@ fn who_is_told_of_others_passes_it_on_and_asks_them_too() {
     assert!(to.contains(&NodeId(4)), "who may lead: {to:?}");
 }
 
-/// The operator of a node that is removed is answered by that node.
+/// A node that removes itself still replies to its operator.
 #[test]
 fn a_node_that_removes_itself_says_that_it_is_done_before_it_goes() {
     let mut three = knowing(3, &formed());
@@ -426,7 +426,7 @@ fn a_node_that_removes_itself_says_that_it_is_done_before_it_goes() {
     assert_eq!(*outcome, ChangeOutcome::Done(without));
 }
 
-/// MEMBERSHIP-3. The operator may end the machine as soon as he is told that it is removed.
+/// MEMBERSHIP-3. The operator may shut the machine down as soon as the removal is reported.
 #[test]
 fn a_removal_is_done_when_a_majority_of_those_who_stay_says_so() {
     let (mut one, mut two) = (knowing(1, &formed()), knowing(2, &formed()));
@@ -452,7 +452,7 @@ fn a_removal_is_done_when_a_majority_of_those_who_stay_says_so() {
     );
 }
 
-/// What the rsm is told last, and what others are.
+/// Returns the last disk space report to the rsm, and the report to the peers.
 fn rooms(said: &[Outbound]) -> (Option<Room>, Option<bool>) {
     let room = said.iter().rev().find_map(|said| match said {
         Outbound::Room(_, room) => Some(*room),
@@ -473,7 +473,7 @@ fn writes_are_refused_when_no_majority_has_room() {
     assert_eq!(rooms(&said), (Some(Room::Free), Some(true)), "the others have room");
     assert_eq!(rooms(&hear(&mut one, 2, short(true))).0, Some(Room::Full));
     assert_eq!(rooms(&hear(&mut one, 2, short(false))).0, Some(Room::Free));
-    // Also on the one that has room; and who is silent is not taken to be short for ever.
+    // A node with free space refuses writes too. A report expires unless it is repeated.
     let mut three = knowing(3, &formed());
     hear(&mut three, 1, short(true));
     assert_eq!(rooms(&hear(&mut three, 2, short(true))).0, Some(Room::Full));
@@ -485,17 +485,17 @@ fn writes_are_refused_when_no_majority_has_room() {
     assert_eq!(look(&mut three), Some(Room::Free));
     let said = hear(&mut one, 1, Message::Room(Room::Free));
     assert_eq!(rooms(&said), (Some(Room::Free), Some(false)));
-    // What is left of a majority is needed when somebody is down.
+    // With one node down, a majority needs both others.
     hear(&mut one, 2, short(true));
     assert_eq!(rooms(&hear(&mut one, 1, Message::Reached(NodeId(3), false))).0, Some(Room::Full));
     assert_eq!(rooms(&hear(&mut one, 1, Message::Reached(NodeId(3), true))).0, Some(Room::Free));
-    // A node that starts anew may have found room.
+    // A restarted node may have free space again.
     hear(&mut one, 3, short(true));
     assert_eq!(rooms(&hear(&mut one, 2, short(true))).0, Some(Room::Full));
     assert_eq!(rooms(&hear(&mut one, 1, Message::Reached(NodeId(2), true))).0, Some(Room::Free));
 }
 
-/// MEMBERSHIP-3. Who asks once more is not told that it is done before it is.
+/// MEMBERSHIP-3. A repeated request also waits until the removal is confirmed.
 #[test]
 fn a_removal_that_is_asked_for_again_waits_too() {
     let without = formed().after(&Change::Remove(NodeId(3))).unwrap();
@@ -516,8 +516,8 @@ fn a_removal_that_is_asked_for_again_waits_too() {
     );
 }
 
-/// MEMBERSHIP-3. A node that was removed while it was away needs to hear it from each of two, also from one that
-///     begins later.
+/// MEMBERSHIP-3. A node that was removed while down needs a notice from both remaining members,
+/// including one that starts later.
 #[test]
 fn who_was_reached_before_the_members_were_known_is_told_once_they_are() {
     let without = formed().after(&Change::Remove(NodeId(3))).unwrap();
@@ -528,7 +528,7 @@ fn who_was_reached_before_the_members_were_known_is_told_once_they_are() {
     assert_eq!(to[..], [NodeId(3)]);
 }
 
-/// What the membership actor asks of its engine, besides changes of the members.
+/// Returns the requests to the engine, except for membership changes.
 fn asked(said: &[Outbound]) -> Vec<Request> {
     let requests = said.iter().filter_map(|said| match said {
         Outbound::Engine(_, request @ (Request::Testify { .. } | Request::TakeTestimony(_))) => {
@@ -564,11 +564,11 @@ fn a_newcomer_that_nobody_takes_in_carries_testimonies() {
     let said = again(&mut blank);
     let [(to, Message::Testimony(carried))] = &said[..] else { panic!("{said:?}") };
     assert_eq!((&to[..], carried), (&[NodeId(2)][..], &testimony));
-    // The other one has its engine hear of it.
+    // The other voter passes it to its engine.
     let mut two = knowing(2, &formed());
     let said = hear(&mut two, 3, Message::Testimony(testimony.clone()));
     assert_eq!(asked(&said), [Request::TakeTestimony(testimony)]);
-    // Once it has a vote it has nothing more to carry.
+    // The newcomer stops relaying once it is a voter.
     hear(&mut blank, 1, told(replaced(7)));
     hear(&mut blank, 3, Message::Recorded);
     hear(&mut blank, 3, Message::Configured(replaced(7)));
@@ -594,7 +594,7 @@ fn nobody_testifies_of_a_member_that_lives() {
     let removed = formed().after(&Change::Remove(NodeId(2))).unwrap();
     hear(&mut one, 1, Message::Configured(removed));
     assert_eq!(asked(&hear(&mut one, 3, testify(7, 0))), lost(0), "nobody misses it");
-    // It has been taken in, and the former configuration rules still.
+    // The newcomer is admitted, but the configuration is still joint.
     let joint = Configuration { outgoing: formed().voters, ..replaced(7) };
     let mut one = knowing(1, &joint);
     assert_eq!(asked(&hear(&mut one, 3, testify(7, 1))), lost(0));
@@ -623,7 +623,7 @@ fn a_directory_that_comes_back_after_a_testimony_is_named() {
     assert!(!warned(&hear(&mut one, 3, join_request())), "once");
 }
 
-/// What the membership actor asks of its rsm, whom it asks what they support, and by which question.
+/// Returns the level requested from the rsm, and the recipients and id of an `AskSupport`.
 fn raised(said: &[Outbound]) -> (Option<u32>, Option<(Vec<NodeId>, u64)>) {
     let raise = said.iter().find_map(|said| match said {
         Outbound::Raise(_, level) => Some(level.0),
@@ -636,7 +636,7 @@ fn raised(said: &[Outbound]) -> (Option<u32>, Option<(Vec<NodeId>, u64)>) {
     (raise, question)
 }
 
-/// The same, at its next turn.
+/// Fires the level timer and applies `raised` to the output.
 fn turn(membership: &mut Membership) -> (Option<u32>, Option<(Vec<NodeId>, u64)>) {
     raised(&step(membership, |membership, out| membership.on_timer(Timer::Level, out)))
 }
@@ -666,17 +666,17 @@ fn the_feature_level_rises_when_all_members_support_more_at_one_moment() {
     assert_eq!(turn(&mut one), (None, None), "there is nothing to be raised");
 }
 
-/// What it has said before may come late, over a slow link.
+/// A report from before the downgrade may arrive late over a slow link.
 #[test]
 fn a_node_that_has_gone_back_to_an_older_version_does_not_count() {
     let mut one = supporting(1, 1);
     hear(&mut one, 2, supports(1, 20, 0));
     let (_, question) = raised(&hear(&mut one, 3, supports(1, 30, 0)));
     let (_, question) = question.expect("all have said so");
-    // The older version says nothing.
+    // The older version does not reply.
     assert_eq!(raised(&hear(&mut one, 2, supports(1, 20, question))).0, Some(0));
     assert_eq!(raised(&hear(&mut one, 3, supports(1, 30, 0))).0, None, "it says nothing new");
-    // One that has been upgraded meanwhile has not answered as the process that had said so before.
+    // After another upgrade, the reply comes from a different process than the earlier report.
     let (raise, anew) = raised(&hear(&mut one, 3, supports(1, 31, question)));
     assert_eq!((raise, anew.map(|(_, question)| question)), (None, Some(question + 1)));
 }

@@ -48,7 +48,7 @@ pub(crate) struct KeyValue {
 pub(crate) struct Etcd(Grpc<Channel>);
 
 impl Etcd {
-    /// A member at a channel.
+    /// Creates a client for the member behind `channel`.
     pub(crate) fn new(channel: Channel) -> Etcd {
         Etcd(Grpc::new(channel))
     }

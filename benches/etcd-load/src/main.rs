@@ -1,5 +1,5 @@
-//! `etcd-load`: the load of `quorate bench`, against etcd. Same options, same keys, same
-//! histogram, same JSON: pace, plan, report and progress are the very files of the bench.
+//! `etcd-load` runs the workload of `quorate bench` against etcd. It has the same options, keys,
+//! histogram and JSON, because it shares the pace, plan, report and progress modules.
 
 #[path = "../../../cli/src/clock.rs"]
 #[allow(dead_code)]
@@ -32,9 +32,9 @@ use crate::pace::Pace;
 use crate::plan::{Kind, Load, Source, key};
 use crate::report::{Report, Tally};
 
-/// How long answers may take that are still missing when the time is over.
+/// How long to wait for pending replies after the run ends.
 const GRACE: Duration = Duration::from_secs(12);
-/// How many keys are under way at a time before anything is measured.
+/// Number of concurrent writes while the keys are preloaded.
 const FILL: u64 = 64;
 /// How long a client waits after an error.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -119,7 +119,7 @@ fn connect(node: &str) -> Result<Channel, String> {
     Ok(endpoint.connect_lazy())
 }
 
-/// One client, which goes on to the next member whenever one fails.
+/// Runs one client, which switches to the next member after each failure.
 async fn client(
     members: Vec<Etcd>,
     number: u64,
@@ -155,7 +155,7 @@ async fn client(
     }
 }
 
-/// Answers whether there was something to read.
+/// Executes one operation. Returns whether a read found a value.
 async fn once(
     member: &mut Etcd,
     kind: Kind,

@@ -1,4 +1,4 @@
-//! The judge against a checker that cannot be wrong, on random small histories.
+//! Compares the checker with a brute-force checker on small random histories.
 
 use crate::random::{Mix, Rng};
 use quorate_history::{
@@ -73,7 +73,7 @@ fn spoil(rng: &mut Rng, history: &mut History) {
     }
 }
 
-/// Both verdicts on one history; true when it is linearizable.
+/// Asserts that both checkers agree on one history. Returns whether it is linearizable.
 fn agree(seed: u64) -> bool {
     let history = random_history(seed);
     let expected = crate::brute::is_linearizable(&history);
@@ -88,8 +88,7 @@ fn agree(seed: u64) -> bool {
     expected
 }
 
-/// Whether a window proves itself: after Puts that bring the key to where it begins, no order
-/// explains it.
+/// Whether a window is a violation by itself, after Puts that set up its initial state.
 fn is_wrong(window: &Window) -> bool {
     let mut ops = window.ops.clone();
     let (value, version) = window.initial.clone().unwrap_or_default();
@@ -115,8 +114,8 @@ fn agrees_with_brute_force_on_ten_thousand_small_histories() {
     assert!((3_000..=7_000).contains(&good), "{good} of 10000 are linearizable");
 }
 
-/// Histories of one key that many ask at once, too large for brute force. They are linearizable by
-/// construction, and must be judged so with little effort.
+/// Highly concurrent histories of one key, too large for brute force. They are linearizable by
+/// construction, and the checker must confirm that on a small budget.
 #[test]
 fn hot_keys_are_judged_with_little_effort() {
     let mixes = [

@@ -1,4 +1,4 @@
-//! Fingerprints of strings that are put together.
+//! Fingerprints of concatenated strings.
 
 #[expect(dead_code, reason = "the search needs more of it")]
 #[path = "../../src/fingerprint.rs"]

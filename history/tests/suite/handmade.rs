@@ -4,7 +4,7 @@
 use crate::notation::history;
 use quorate_history::{Verdict, check};
 
-/// What is expected, why, and the drawing.
+/// The expected verdict, its reason, and the drawing.
 type Case = (bool, &'static str, &'static str);
 
 const GOOD: bool = true;

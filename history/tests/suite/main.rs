@@ -1,4 +1,4 @@
-//! The suites of this crate, in one program: what they call is compiled and linked once.
+//! This crate's test suites, in one binary so that their dependencies are compiled and linked once.
 
 mod agreement;
 mod brute;

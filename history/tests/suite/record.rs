@@ -1,4 +1,4 @@
-//! Histories written and read back, and what is said about files that are no histories.
+//! Round trips of history files, and the errors for invalid files.
 
 use crate::random::{Mix, Rng};
 use quorate_history::{
@@ -81,7 +81,7 @@ fn random_histories_survive_the_file() {
             tells_more: seed % 2 == 0,
         };
         let mut history = crate::random::linearizable(&mut rng, mix);
-        // Moments of their own: the file would move shared ones apart.
+        // Use unique timestamps, because the writer would change equal ones.
         let mut moments: Vec<(u64, usize, bool)> = Vec::new();
         for (place, op) in history.ops.iter().enumerate() {
             moments.push((op.invoked, place, false));
@@ -218,7 +218,7 @@ fn a_file_that_is_cut_off_anywhere_says_so_or_is_a_shorter_history() {
     assert!(cut_off > 100 && shorter >= 10, "{cut_off} and {shorter}");
 }
 
-/// As editors on Windows save a file, and as formatters print JSON.
+/// Covers files saved by Windows editors and pretty-printed JSON.
 #[test]
 fn what_an_editor_has_made_of_a_history_is_read_or_named() {
     let line = r#"{"t":1,"client":1,"op":1,"e":"invoke","f":"get","key":"k"}"#;

@@ -7,8 +7,8 @@ use quorate_history::{
     check_within,
 };
 
-/// A key that no checker can judge quickly: many appends of the same few values, all at once, and
-/// a value in the end that they cannot make.
+/// A history that is expensive to check: many concurrent appends of a few values, then a read of a
+/// value that they cannot produce.
 fn hard() -> History {
     let mut drawing = String::new();
     for client in 0..22 {
@@ -58,7 +58,7 @@ fn the_caller_is_told_how_far_the_check_is() {
     assert_eq!(seen, [(1, 3), (2, 3)]);
     let Verdict::Unknown { key, reason: Reason::Stopped } = verdict else { panic!("{verdict}") };
     assert_eq!(&key[..], b"c", "the first key that nobody looked at");
-    // Told to stop when everything is known already: then it is known.
+    // Stopping after the last key still gives a verdict.
     let verdict = check_watched(&history, Budget::default(), &mut |p| p.keys_seen < p.keys);
     assert_eq!(verdict, Verdict::Linearizable);
 }
@@ -130,7 +130,7 @@ no order explains get → \"a\" of client 4 (11..17 us)
 
 #[test]
 fn a_window_does_not_blame_a_get_for_a_put_that_was_left_out() {
-    // The put of a is what makes the first get innocent; the append that came twice is to blame.
+    // The put explains the first get. The violation is the duplicated append.
     let window = window("1: [put a] [get a] [append b] [get ab] [get abb] [put c]");
     assert_eq!(labels(&window).last().unwrap(), "get → \"abb\"");
     assert_eq!(window.ops.len(), 1);
@@ -152,7 +152,7 @@ fn a_large_violation_has_a_small_window() {
             tells_more: false,
         };
         let mut history = crate::random::linearizable(&mut rng, mix);
-        // A late get is told what an early one was told.
+        // A late get returns the reply of an early one.
         let gets: Vec<usize> =
             (0..history.ops.len()).filter(|at| history.ops[*at].input.is_read()).collect();
         let (early, late) = (gets[gets.len() / 4], gets[gets.len() / 2]);

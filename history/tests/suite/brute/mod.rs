@@ -1,11 +1,11 @@
-//! A checker that cannot be wrong: it tries every order of all operations on all keys at once, with
-//! the bytes themselves. It shares nothing with the crate but the types.
+//! A brute-force reference checker. It tries every order of all operations on all keys, on the
+//! actual bytes. It shares only types with the crate.
 
 use std::collections::BTreeMap;
 
 use quorate_history::{Blob, History, Input, Operation, Output};
 
-/// What the store holds: value and version of each key that is present.
+/// The value and version of each key that is present.
 type Store = BTreeMap<Blob, (Vec<u8>, u64)>;
 
 /// Whether some order explains every answer.
@@ -13,7 +13,7 @@ pub(crate) fn is_linearizable(history: &History) -> bool {
     extend(&history.ops, 0, &Store::new())
 }
 
-/// Whether the operations outside the set can follow, given what the store holds.
+/// Whether the operations not in `done` can be linearized, starting from `store`.
 fn extend(ops: &[Operation], done: u32, store: &Store) -> bool {
     let waits = |place: usize| done >> place & 1 == 0;
     if (0..ops.len()).all(|place| !waits(place) || ops[place].returned().is_none()) {

@@ -13,7 +13,7 @@
 
 use quorate_history::{Blob, History, Input, Operation, Outcome, Output};
 
-/// Reads a drawing.
+/// Parses a drawing.
 pub(crate) fn history(drawing: &str) -> History {
     let mut ops = Vec::new();
     for row in drawing.lines().filter(|row| !row.trim().is_empty()) {

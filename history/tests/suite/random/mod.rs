@@ -24,7 +24,7 @@ impl Rng {
     }
 }
 
-/// What a history is made of.
+/// The parameters of a random history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mix {
     pub(crate) clients: u64,
@@ -32,18 +32,18 @@ pub(crate) struct Mix {
     pub(crate) keys: u64,
     /// Weights of get, put, append, delete, cas.
     pub(crate) weights: [u64; 5],
-    /// Different values; 0 makes every value unique.
+    /// The number of distinct values; 0 makes every value unique.
     pub(crate) values: u64,
-    /// Of 100 writes, how many stay unknown.
+    /// The percentage of writes with an unknown outcome.
     pub(crate) unknown: u64,
-    /// Whether gets tell versions, and appends lengths.
+    /// Whether gets return versions and appends return lengths.
     pub(crate) tells_more: bool,
 }
 
-/// Which client does what at a moment of the simulation.
+/// The state of a simulated client.
 enum Phase {
     Idle,
-    /// Asked, and has not taken effect; the operation's place.
+    /// The operation with this index is invoked and has not taken effect.
     Asked(usize),
     /// Took effect; the answer is on its way.
     Answered(usize, Output),
