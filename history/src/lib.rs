@@ -48,12 +48,12 @@
 //! # Invariants
 //! HISTORY-1. The verdict *linearizable* needs an order that was replayed on the actual bytes.
 //! HISTORY-2. The verdict *violation* means that no order exists. Every operation of its window is
-//! from the history, and each omission could only make an order easier to find.
+//!     from the history, and each omission could only make an order easier to find.
 //! HISTORY-3. An operation of unknown outcome may take effect at any time after its invocation, or
-//! never.
+//!     never.
 //! HISTORY-4. The verdict depends on the history and the budget alone: no clock, no randomness.
 //! HISTORY-5. Steps and memory are bounded by the budget. Beyond the budget the verdict is
-//! *unknown*, never a guess.
+//!     *unknown*, never a guess.
 //!
 //! # Complexity
 //! In general the question is NP-complete. With values and appended tokens that are unique, and

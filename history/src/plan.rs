@@ -142,7 +142,7 @@ pub(crate) struct Plan<'a> {
     /// that no read descends from, or an append that no read contains, can happen just before any
     /// Put.
     pub(crate) is_blind: bool,
-    /// Whether some reply is impossible for its request.
+    /// Whether planning already found a violation: an impossible reply, or zones that clash.
     pub(crate) is_impossible: bool,
     /// With appends: the reads of values in order of return, each with its event.
     pub(crate) value_returns: Vec<(u32, u32)>,

@@ -10,20 +10,20 @@
 //!
 //! SEARCH-1. A read takes effect as soon as the state agrees: it changes nothing.
 //! SEARCH-2. When no write is left that could begin the string a read saw, the state must be a
-//! prefix of that string until the read has taken effect (equal to it, when the key has no
-//! appends).
+//!     prefix of that string until the read has taken effect (equal to it, when the key has no
+//!     appends).
 //! SEARCH-3. A write whose version is known from answers happens at that version and no other does.
 //! SEARCH-4. A write that alone explains some reads waits for all other overwrites, and all appends
-//! that no read contains, whose deadline is before the last of those reads is invoked. They cannot
-//! happen between the write and its reads.
+//!     that no read contains, whose deadline is before the last of those reads is invoked. They
+//!     cannot happen between the write and its reads.
 //! SEARCH-5. If the only observations are values read by Gets, and nothing is deleted: a Put that
-//! no remaining read can descend from, or an append that none can contain, happens just before the
-//! next Put, where no read sees it.
+//!     no remaining read can descend from, or an append that none can contain, happens just before
+//!     the next Put, where no read sees it.
 //! SEARCH-6. Without versions, an operation of unknown outcome that a later write hides,
-//! unobserved, did not happen. Of two identical ones, the older happens first. Without lengths, one
-//! that no remaining read can show happens only to an absent key, which it makes present.
+//!     unobserved, did not happen. Of two identical ones, the older happens first. Without lengths,
+//!     one that no remaining read can show happens only to an absent key, which it makes present.
 //! SEARCH-7. An append that has the same offset in every decomposition of a read's value waits for
-//! that offset. Once it took effect, rule SEARCH-2 holds for that read too.
+//!     that offset. Once it took effect, rule SEARCH-2 holds for that read too.
 
 use std::collections::BTreeSet;
 

@@ -29,27 +29,29 @@ use crate::{
 
 /// How long a clerk with a session waits before it asks the next server.
 const RETRY: Duration = Duration::from_millis(150);
-/// The same over TCP, where nothing is lost but connections.
+/// The retry timeout over TCP, which loses only whole connections.
 const RETRY_TCP: Duration = Duration::from_millis(500);
-/// One without: an election must fit in, since what is sent again may end as ErrMaybe ...
+/// The retry timeout without a session. It must outlast an election, since a retry may end in
+/// ErrMaybe.
 const RETRY_SESSIONLESS: Duration = Duration::from_millis(800);
-/// ... but where messages are lost. There the labs' clerks are told at once.
+/// The retry timeout without a session on a lossy network, where the labs' clerks learn of a loss
+/// immediately.
 const RETRY_LOSSY: Duration = Duration::from_millis(100);
-/// How long a client waits that was told of a full disk.
+/// How long a client waits after a disk-full error.
 const FULL_PAUSE: Duration = Duration::from_millis(50);
 
-/// Why a versioned Put has not been carried out (6.5840 2026, Lab 2).
+/// The error of a versioned Put (6.5840 2026, Lab 2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PutError {
     /// ErrVersion: another version is stored.
     Version,
     /// ErrNoKey: the key is absent, and the version was not 0.
     NoKey,
-    /// ErrMaybe: it was carried out, or another version was stored.
+    /// ErrMaybe: either the Put was executed, or another version was stored.
     Maybe,
 }
 
-/// A clerk on a node of its own; every message of it crosses the network.
+/// A clerk on its own node, so that all its messages cross the network.
 #[derive(Clone)]
 pub struct Client {
     ctx: Node,
@@ -58,12 +60,12 @@ pub struct Client {
 }
 
 impl Client {
-    /// A clerk that asks these servers in turn, for ever.
+    /// Creates a clerk that tries these servers in turn, forever.
     pub fn new(world: &World, servers: Vec<NodeId>) -> Self {
         Client::of_kind(world, servers, true)
     }
 
-    /// The same without a session: the clerk of 6.5840 2026, whose Puts are versioned.
+    /// Creates a clerk without a session, like that of 6.5840 2026, whose Puts are versioned.
     pub fn sessionless(world: &World, servers: Vec<NodeId>) -> Self {
         Client::of_kind(world, servers, false)
     }
@@ -102,13 +104,13 @@ impl Client {
         Client { ctx, clerk, abort }
     }
 
-    /// Ends its clerk, which nobody must wait for.
+    /// Stops the clerk. No caller may still be waiting for it.
     pub fn end(self, world: &World) {
         world.net.unplug(self.ctx.id());
         self.abort.abort();
     }
 
-    /// The runtime of its clerk: to crash it, to look into its mailbox.
+    /// The clerk's runtime, for crashing it or inspecting its mailbox.
     pub fn ctx(&self) -> &Node {
         &self.ctx
     }
@@ -118,8 +120,8 @@ impl Client {
         &self.clerk
     }
 
-    /// Carries out an operation; blocks until there is an outcome. What a full disk or a full store has refused had
-    /// no effect, and is asked for again.
+    /// Executes an operation and waits for its outcome. Retries after a full disk or a full store,
+    /// since those refusals have no effect.
     ///
     /// # Panics
     /// If the clerk crashes meanwhile.
@@ -136,8 +138,8 @@ impl Client {
         }
     }
 
-    /// Carries out an operation. `None`: the clerk crashed meanwhile, and nobody can say what has
-    /// become, or will become, of it.
+    /// Executes an operation. Returns `None` if the clerk crashed, in which case the outcome is
+    /// unknown.
     pub async fn attempt(&self, op: Op) -> Option<Outcome> {
         let (done, outcome) = oneshot::channel();
         let done = Mutex::new(Some(done));
@@ -153,7 +155,8 @@ impl Client {
         outcome.await.ok()
     }
 
-    /// Sends operations at one time; their outcomes, in this order. `None`: the clerk crashed meanwhile.
+    /// Sends operations together and returns their outcomes in order, or `None` if the clerk
+    /// crashed.
     pub async fn pipeline(&self, ops: Vec<Op>) -> Option<Vec<Outcome>> {
         let (tell, mut told) = unbounded_channel();
         let reply = Sender::from_fn(move |_, outcomes: quorate_clerk::Outcomes| {
@@ -217,7 +220,7 @@ impl Client {
         }
     }
 
-    /// Asks the shardmaster. `None`: the clerk crashed meanwhile.
+    /// Sends a command to the shardmaster. Returns `None` if the clerk crashed.
     pub async fn call(&self, command: Command) -> Option<Outcome<Answer>> {
         let outcomes: Administered = ask(|reply| {
             let calls = vec![(0, command)];
@@ -240,7 +243,7 @@ impl Client {
         assert_eq!(self.done(put).await, Reply::Redis(Value::OK));
     }
 
-    /// Carries out a command of Redis. `None` as long as the group is below the feature level that it needs.
+    /// Executes a Redis command. Returns `None` if the group's feature level is too low.
     pub async fn redis(&self, args: &[&[u8]], unix_us: u64) -> Option<Value> {
         let args = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
         let call = RedisCall { unix_us, ..RedisCall::new(args) };
@@ -251,15 +254,16 @@ impl Client {
         }
     }
 
-    /// Bounds what the nodes may hold, where the store is not divided; 0: nothing bounds it. Does nothing as long as
-    /// the group is below the feature level that it needs.
+    /// Sets the memory limit of an unsharded store; 0 means no limit. Does nothing if the group's
+    /// feature level is too low.
     pub async fn limit_memory(&self, bytes: u64) {
         let bytes = bytes.to_string();
         let answer = self.redis(&[b"config", b"set", b"maxmemory", bytes.as_bytes()], 0).await;
         assert!(matches!(answer, None | Some(Value::Simple(_))), "{answer:?}");
     }
 
-    /// Carries out several operations at one moment. `None` as above.
+    /// Executes several operations atomically. Returns `None` if the group's feature level is too
+    /// low.
     pub async fn atomic(&self, ops: Vec<Op>) -> Option<Vec<Reply>> {
         match self.done(Op::Atomic { conditions: vec![], ops }).await {
             Reply::Each(replies) => Some(replies),
@@ -274,11 +278,12 @@ impl Client {
         assert!(matches!(reply, Reply::Redis(Value::Integer(_))), "{reply:?}");
     }
 
-    /// Append(key, value) under a name, so that it can be sent again: the new length. `None`: it had no effect, because
-    /// the store is full or the group below the feature level that it needs.
+    /// Append(key, value) with a request id, which makes retries safe. Returns the new length, or
+    /// `None` if it had no effect because the store is full or the group's feature level is too
+    /// low.
     ///
     /// # Panics
-    /// If there is another answer.
+    /// On any other reply.
     pub async fn append_named(&self, key: &str, value: &str, name: u64) -> Option<u64> {
         let append = Op::command(["append", key, value].map(str::to_owned));
         let op = Op::Once { client_id: name, serial: 1, op: Box::new(append) };
@@ -296,7 +301,7 @@ impl Client {
         }
     }
 
-    /// Delete(key): whether it was there.
+    /// Delete(key). Returns whether the key existed.
     pub async fn delete(&self, key: &str) -> bool {
         match self.done(Op::command(["del".to_owned(), key.to_owned()])).await {
             Reply::Redis(Value::Integer(count)) => count > 0,
@@ -304,8 +309,8 @@ impl Client {
         }
     }
 
-    /// Deletes a key if it holds this value: whether it did. False, too, as long as the group is below the
-    /// feature level that it needs.
+    /// Deletes a key if it holds `value`, and returns whether it did. Also returns false if the
+    /// group's feature level is too low.
     pub async fn delete_if(&self, key: &str, value: &[u8]) -> bool {
         let op = Op::command([b"delifeq", key.as_bytes(), value].map(<[u8]>::to_vec));
         match self.done(op).await {
@@ -326,14 +331,14 @@ impl Client {
         versioned(&self.done(Op::command(["vget".to_owned(), key.to_owned()])).await)
     }
 
-    /// The versioned Put, as the labs have it.
+    /// The versioned Put, as the labs define it.
     ///
     /// # Errors
     /// The labs' errors; anything else fails the test.
     pub async fn put_at(&self, key: &str, value: &str, version: u64) -> Result<(), PutError> {
         match self.put_version(key, value, version).await {
             Outcome::Done(Reply::Redis(Value::Integer(now))) => {
-                // A new key begins above all versions that were lost.
+                // A new key starts above the versions of all deleted keys.
                 let now = now.unsigned_abs();
                 let is_next = now == version + 1 || version == 0 && now > 0;
                 assert!(is_next, "Put({key}, {version}): {now}");
@@ -357,10 +362,10 @@ impl Client {
     }
 }
 
-/// What VGET has answered.
+/// Parses a VGET reply.
 ///
 /// # Panics
-/// If it is no answer to that.
+/// If it is not a VGET reply.
 pub fn versioned(reply: &Reply) -> Option<Versioned> {
     match reply {
         Reply::Redis(Value::NullArray) => None,

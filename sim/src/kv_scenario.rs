@@ -1,6 +1,6 @@
 //! The scenario that most rows of the labs' fault-tolerant key/value suites share (6.824 2016-20,
-//! Lab 3; 6.5840 2026, Lab 4): clients at work while the network falls in two and all servers are
-//! killed and started again.
+//! Lab 3; 6.5840 2026, Lab 4): clients run while the network is partitioned and all servers are
+//! killed and restarted.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
@@ -9,28 +9,28 @@ use crate::{
     world::{ENGINES, Options, World, run},
 };
 
-/// How long an envelope takes here, in milliseconds. The labs' networks add nothing to what their
-/// machines need; with a few milliseconds a client gets as much done as theirs do.
+/// The range of network latency in milliseconds. The labs' networks add no delay to real processing
+/// time. A few milliseconds give clients a similar throughput.
 const DELAY_MS: (u64, u64) = (1, 5);
-/// A row must end so long after it has begun, as in the labs.
+/// The time limit for one row, as in the labs.
 const ROW_MAX: Duration = Duration::from_secs(120);
-/// A server that has restarted has heard from its leader after so long: an election and a heartbeat.
+/// Time for a restarted server to hear from its leader: an election and a heartbeat.
 const HEARS: Duration = Duration::from_secs(2);
 
-/// What the labs' tables say of a row.
+/// The parameters of one test, a row in the labs' tables.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Row {
-    /// Its name.
+    /// The name of the test.
     pub name: &'static str,
-    /// How many clients work at a time.
+    /// The number of concurrent clients.
     pub clerks: usize,
-    /// How many servers there are.
+    /// The number of servers.
     pub servers: u32,
     /// Whether the network loses requests and answers.
     pub is_unreliable: bool,
     /// Whether all servers are killed and started again.
     pub has_restarts: bool,
-    /// Whether the network falls in two, another way every second.
+    /// Whether the network splits in two, differently every second.
     pub has_partitions: bool,
     /// Bytes of log at which a snapshot is due; `None` for never.
     pub maxraftstate: Option<u64>,
@@ -41,8 +41,8 @@ pub struct Row {
 }
 
 impl Row {
-    /// Runs a test of this row in a world of its own, with every engine and seed. Reads wait for
-    /// barriers with odd seeds, and go through the log, as the labs describe them, with even ones.
+    /// Runs `test` for this row in a new world for every engine and seed. With odd seeds, reads use
+    /// barriers. With even seeds they go through the log, as in the labs.
     pub fn run(self, test: impl AsyncFn(World)) {
         for_each_seed(self.name, 2, |seed| {
             for engine in ENGINES {
@@ -66,11 +66,11 @@ impl Row {
         });
     }
 
-    /// One iteration: every client works until it is told to stop, and then ends what it has under
-    /// way. `clerk` gets its number and a flag that says stop.
+    /// Runs one iteration. Each client works until the stop flag is set, then finishes its pending
+    /// operation. `clerk` receives the client's number and the flag.
     ///
     /// # Panics
-    /// When a client does.
+    /// If a client panics.
     pub async fn iterate<T: 'static, F: Future<Output = T> + 'static>(
         &self,
         world: &World,
@@ -91,7 +91,7 @@ impl Row {
         ended.set(true);
         if let Some(partitioner) = partitioner {
             partitioner.await.expect("it only waits");
-            // A client may have asked a minority: that is answered once its servers hear more.
+            // A request sent to a minority completes only after its servers reconnect.
             world.sleep_ms(1000).await;
         }
         if self.has_restarts {
@@ -104,8 +104,8 @@ impl Row {
         results
     }
 
-    /// The labs' bounds on what the servers keep: the log has at most 8 times (2 times, where the row
-    /// is strict) the bytes at which a snapshot is due, and without snapshots there is none.
+    /// Checks the labs' size bounds. The log is at most 8 times the snapshot threshold, or 2 times
+    /// for a strict row. If snapshots are disabled, none may exist.
     ///
     /// # Panics
     /// If a bound is broken.
@@ -113,8 +113,8 @@ impl Row {
         match self.maxraftstate {
             Some(max) => {
                 let times = if self.is_strict { 2 } else { 8 };
-                // One that has just restarted may hold what it was handed at one go, and has yet to hear that it is
-                // committed.
+                // A restarted server may hold a large batch of entries that it does not yet know to
+                // be committed.
                 let restarted = tokio::time::Instant::now();
                 let mut size = world.log_size().await;
                 while self.has_restarts && size > times * max && restarted.elapsed() < HEARS {

@@ -11,22 +11,22 @@ use crate::world::Options;
 
 /// The one group of a world without shards.
 pub(crate) const GROUP: GroupId = GroupId(1);
-/// The shardmaster's.
+/// The shardmaster's group.
 pub(crate) const MASTERS: GroupId = GroupId(0);
 
-/// How a world is divided.
+/// The layout of a sharded world.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sharding {
-    /// Shards.
+    /// The number of shards.
     pub shards: u16,
-    /// Groups.
+    /// The number of groups.
     pub groups: u32,
-    /// Number of the first one.
+    /// The id of the first group.
     pub first: u32,
-    /// Servers of each group, and of the shardmaster.
+    /// The number of replicas of each group and of the shardmaster.
     pub replicas: u32,
-    /// Whether each of them has servers of its own, the shardmaster the first ones; otherwise all are on
-    /// the same.
+    /// Whether each group has its own servers, with the shardmaster on the first ones. Otherwise
+    /// all groups share the same servers.
     pub apart: bool,
 }
 
@@ -35,7 +35,7 @@ impl Sharding {
     pub const LABS: Sharding =
         Sharding { shards: 10, groups: 3, first: 100, replicas: 3, apart: true };
 
-    /// The servers that a world of this kind has.
+    /// The number of servers that this layout needs.
     pub fn servers(self) -> u32 {
         if self.apart { (self.groups + 1) * self.replicas } else { self.replicas }
     }
@@ -61,12 +61,12 @@ pub(crate) fn members(options: &Options) -> BTreeMap<GroupId, Vec<NodeId>> {
 /// The data directory of every server, on its disk.
 pub(crate) const DATA: &str = "/data";
 
-/// Where all of a group lies on every disk.
+/// A group's directory on every disk.
 pub(crate) fn group_dir(group: GroupId) -> PathBuf {
     Path::new(DATA).join("groups").join(group.to_string())
 }
 
-/// Where a group's checkpoints lie on every disk.
+/// A group's checkpoint directory on every disk.
 pub(crate) fn checkpoints(group: GroupId) -> PathBuf {
     group_dir(group).join("checkpoint")
 }

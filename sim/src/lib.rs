@@ -2,26 +2,27 @@
 //!
 //! ```text
 //!   World ── nodes ── the actors of `node`, unchanged
-//!        ├── net   ── every envelope between nodes: delay, loss, cuts, deafness, as the seed says
-//!        ├── disks ── lose what was not synced when a node is killed, or everything
-//!        └── trace ── what every actor has handled, or a hash of it, where somebody reads that
+//!        ├── net   ── every envelope between nodes: delay, loss, cuts, deafness, drawn from the seed
+//!        ├── disks ── lose unsynced writes when a node is killed, or everything
+//!        └── trace ── every handled message, or a hash of them, if enabled
 //! ```
 //!
-//! # What always holds
-//! - One seed, one run: the same trace hash in every process. Rng comes from the seed only,
+//! # Invariants
+//! - One seed, one run: the same trace hash in every process. Randomness comes from the seed only,
 //!   time from the paused runtime, and nothing iterates over an unordered map.
 //! - Time passes only when every actor waits, so that ten minutes of waiting cost seconds.
 //!
-//! - A panic that was not injected, or an actor's alarm that a peer broke the rules, fails the test.
+//! - A panic that was not injected, or an actor's alarm that a peer broke the rules, fails the
+//!   test.
 //!
 //! # Seeds and traces
 //! `QUORATE_SEEDS=100` runs every test with 100 seeds (the soak), `QUORATE_SEED=n` with that one,
-//! and `QUORATE_TRACE=file` writes everything that was handled in a failed world to that file.
+//! and `QUORATE_TRACE=file` writes the trace of a failed world to that file.
 //!
 //! # The labs' networks
-//! A message is one way here, while the labs speak of a request with its reply. So a server that
-//! is *unreliable* loses 10 % of the requests that come to it and, of those that it has handled,
-//! 20 % of its answers: together 28 %, as there. A *deaf* server hears answers only.
+//! A message is one way here, while the labs speak of a request with its reply. So a server that is
+//! *unreliable* loses 10 % of the requests that it receives and, of those that it has handled, 20 %
+//! of its answers: together 28 %, as in the labs. A *deaf* server receives only answers.
 //!
 //! The network of the Raft labs is *lossy* as a whole: requests take 0 to 26 ms longer, and one in
 //! ten of them is lost, as is one in ten answers.

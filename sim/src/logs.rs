@@ -5,8 +5,8 @@
 //!        <─ applied by n1, n2, n3: checked to be the same, in order, without gaps
 //! ```
 //!
-//! The application above each engine is a list of what was applied. It takes snapshots if the test
-//! wants them, and keeps them as the labs' persister does: at once, and safe from any crash.
+//! The application above each engine is a list of applied commands. It optionally takes snapshots
+//! and stores them like the labs' persister: instantly, and safe from any crash.
 
 use std::{
     cell::RefCell,
@@ -33,28 +33,28 @@ use tokio::{
 
 use crate::{layout::GROUP, world::World};
 
-/// What a test offers: the labs use numbers.
+/// A command in the log. The labs use numbers.
 pub type Command = u64;
 
-/// What an application keeps when it takes a snapshot: everything applied so far.
+/// An application's snapshot: all commands applied so far.
 #[derive(Clone)]
 struct Snapshot {
     position: Position,
     applied: BTreeMap<Index, Command>,
 }
 
-/// One server's application, over all lives of the server.
+/// One server's application. It outlives restarts of the server.
 #[derive(Default)]
 struct App {
-    /// Events of former lives are not for this one.
+    /// Identifies the current run of the server. Events from earlier runs are ignored.
     life: u64,
     next: Index,
     applied: BTreeMap<Index, Command>,
     saved: Option<Snapshot>,
     offers: BTreeMap<u64, oneshot::Sender<Option<(Index, u64)>>>,
-    /// Offers that had a place and have lost it.
+    /// The number of offers that were assigned an index and then lost it.
     dropped: u64,
-    /// What was proposed here and has not been applied.
+    /// Local proposals that are not yet applied.
     open: BTreeMap<ProposalId, Bytes>,
     barriers: BTreeMap<u64, oneshot::Sender<Index>>,
     leader: Option<NodeId>,
@@ -66,9 +66,9 @@ struct App {
 #[derive(Default)]
 struct Apps {
     servers: BTreeMap<NodeId, App>,
-    /// What any server has ever applied.
+    /// Every command that any server has applied.
     log: BTreeMap<Index, Command>,
-    /// Whether a snapshot is taken when an index `i` with 10 | i + 1 was applied.
+    /// Whether to take a snapshot after each index `i` where `i + 1` is a multiple of 10.
     snapshots: bool,
     seed: u64,
     /// Requests for snapshots.
@@ -144,12 +144,12 @@ impl Logs {
         logs
     }
 
-    /// The world they live in.
+    /// The simulated world.
     pub fn world(&self) -> &World {
         &self.world
     }
 
-    /// Starts a server from what it had made durable.
+    /// Starts a server from its durable state.
     ///
     /// # Panics
     /// If it runs already.
@@ -186,7 +186,7 @@ impl Logs {
         let engine = engine(&ctx, &config, &transport, &journal, events);
         let (proposals, log) = (engine.proposals.clone(), engine.log.clone());
         *lock(&senders) = Some(EngineInboxes { proposals, log });
-        // It asks for a subscription when it starts.
+        // The engine requests a subscription when it starts.
         aborts.extend(engine.aborts.iter().cloned());
         self.world.net.plug_in(Some(node), engine.inboxes.clone());
         let server = Server { ctx, engine, aborts };
@@ -194,7 +194,7 @@ impl Logs {
         assert!(former.is_none(), "{node} runs already");
     }
 
-    /// Kills a server; its disk loses what was not synced.
+    /// Kills a server; its disk loses unsynced writes.
     ///
     /// # Panics
     /// If it does not run.
@@ -237,7 +237,7 @@ impl Logs {
         self.world.net.disconnect(node);
     }
 
-    /// Lets a server speak to all others that are connected.
+    /// Reconnects a server to all other connected servers.
     pub fn connect(&self, node: NodeId) {
         self.connected.borrow_mut().insert(node);
         self.world.net.connect(node);
@@ -257,8 +257,8 @@ impl Logs {
         Name::of_node(node, Role::Outside)
     }
 
-    /// The labs' Start: where the command will stand if it is chosen, and in which term that was
-    /// said; `None` if this server does not lead, or does not run.
+    /// The labs' Start. Returns the index that the command will have if it is chosen, and the
+    /// current term. Returns `None` if the server is not the leader or is down.
     pub async fn offer(&self, node: NodeId, command: Command) -> Option<(Index, u64)> {
         self.offer_of(node, command, size_of::<Command>()).await
     }
@@ -280,11 +280,11 @@ impl Logs {
             server.engine.proposals.send(self.outside(node), offer);
             answered
         };
-        // An engine that crashes over it does not answer.
+        // An engine that crashes on the request does not reply.
         timeout(Duration::from_millis(100), answered).await.ok()?.ok()?
     }
 
-    /// Has a command chosen, wherever it must be sent and however often: a server that is killed
+    /// Proposes a command, which is forwarded and retried until it is chosen. A killed server
     /// forgets it.
     pub fn propose(&self, node: NodeId, command: Command) {
         *self.offers.borrow_mut() += 1;
@@ -297,13 +297,13 @@ impl Logs {
         }
     }
 
-    /// How many proposals of a server are not applied there.
+    /// The number of a server's proposals that it has not yet applied.
     pub fn open(&self, node: NodeId) -> usize {
         lock(&self.apps).servers.get(&node).map_or(0, |app| app.open.len())
     }
 
-    /// First index that a read need not wait for that is asked for at a server now; never answered
-    /// where no majority is heard.
+    /// Requests a read barrier and returns the first index that the read need not wait for. Never
+    /// returns if the server cannot reach a majority.
     ///
     /// # Panics
     /// If the server does not run, or is killed meanwhile.
@@ -321,12 +321,12 @@ impl Logs {
         answered.await.expect("the server is not killed")
     }
 
-    /// How many offers of a server have lost their places.
+    /// The number of a server's offers that have lost their index.
     pub fn dropped(&self, node: NodeId) -> u64 {
         lock(&self.apps).servers.get(&node).map_or(0, |app| app.dropped)
     }
 
-    /// A server's peer, seen from outside; `None` if it does not run.
+    /// The status of a server's Raft peer, or `None` if it is down.
     ///
     /// # Panics
     /// If its engine is not Raft.
@@ -349,12 +349,12 @@ impl Logs {
         timeout(Duration::from_millis(100), told).await.ok()?.ok()
     }
 
-    /// The leader, as a server believes.
+    /// The leader according to `node`.
     pub fn leader_of(&self, node: NodeId) -> Option<NodeId> {
         lock(&self.apps).servers.get(&node)?.leader
     }
 
-    /// How many servers have applied something at `index`, and what.
+    /// Returns how many servers have applied `index`, and its command.
     ///
     /// # Panics
     /// When anything was applied out of order, twice, or differently by two servers.
@@ -366,7 +366,7 @@ impl Logs {
         (found.len(), found.first().copied())
     }
 
-    /// What a server has applied, by index.
+    /// The commands that a server has applied, by index.
     pub fn applied(&self, node: NodeId) -> BTreeMap<Index, Command> {
         let apps = lock(&self.apps);
         assert!(apps.wrong.is_empty(), "{}", apps.wrong[0]);
@@ -384,7 +384,8 @@ impl Logs {
     }
 
     /// The labs' `one`: offers a command to the connected servers until at least `wanted` of them
-    /// have applied it, for 10 s; without `again` it must not lose its place once it has one.
+    /// have applied it, for 10 s. Without `again`, the command must be applied at the first index
+    /// that it gets.
     ///
     /// # Panics
     /// When it is not applied in time.
@@ -392,10 +393,10 @@ impl Logs {
         self.agree_of(command, size_of::<Command>(), wanted, again).await
     }
 
-    /// As [`Logs::agree`], about a command of `bytes` bytes.
+    /// Like [`Logs::agree`], with a command of `bytes` bytes.
     ///
     /// # Panics
-    /// As that.
+    /// If it is not applied in time.
     pub async fn agree_of(
         &self,
         command: Command,
@@ -436,11 +437,11 @@ impl Logs {
         panic!("no agreement about {command} within 10 s\n{}", self.world.trace.tail(60));
     }
 
-    /// The labs' `wait`: until `wanted` servers have applied something at `index`; 30 polls, 10 ms
-    /// apart and doubling to 1280 ms.
+    /// The labs' `wait`: waits until `wanted` servers have applied something at `index`; 30 polls,
+    /// 10 ms apart and doubling to 1280 ms.
     ///
     /// # Panics
-    /// When fewer have after that.
+    /// If too few servers have applied it by then.
     pub async fn wait(&self, index: Index, wanted: usize) -> Command {
         let mut pause = 10;
         for _ in 0..30 {
@@ -456,8 +457,8 @@ impl Logs {
         panic!("only {count} of {wanted} have applied index {index}");
     }
 
-    /// Brings snapshots to servers that are behind: a stand-in for the rsm and its snapshot transfer, which
-    /// the suites of higher layers use.
+    /// Delivers snapshots to lagging servers. Stands in for the rsm and its snapshot transfer,
+    /// which higher-level suites use.
     async fn carry_snapshots(self) {
         loop {
             self.fetch.notified().await;
@@ -480,7 +481,7 @@ impl Logs {
 }
 
 impl Apps {
-    /// What the engine of a server is told when it starts, or starts anew.
+    /// The requests to send to a server's engine when it starts or restarts.
     fn subscription(&mut self, node: NodeId) -> Vec<Request> {
         let app = self.servers.entry(node).or_default();
         let forget = app.saved.as_ref().map(|saved| Request::Forget {
@@ -490,7 +491,7 @@ impl Apps {
         forget.into_iter().chain([Request::Subscribe { from: app.next }]).collect()
     }
 
-    /// What has to be told to the engine in return.
+    /// Handles an engine event and returns the requests to send back.
     fn on_event(&mut self, node: NodeId, life: u64, event: Event) -> Vec<Request> {
         let app = self.servers.entry(node).or_default();
         if app.life != life {
@@ -498,7 +499,7 @@ impl Apps {
         }
         match event {
             Event::Chosen { entries, position } => self.apply(node, entries, position),
-            // Nobody is taken in here.
+            // No node joins in these tests.
             Event::Save | Event::Testified(_) => vec![],
             Event::Offered { id, at } => {
                 if let Some(answer) = app.offers.remove(&id.seq) {
@@ -551,7 +552,7 @@ impl Apps {
         let mut due = false;
         for Chosen { index, proposal } in entries {
             if index < app.next && app.installed > 0 {
-                // Was under way when the snapshot came.
+                // This entry was in flight when the snapshot arrived.
                 continue;
             }
             if index != app.next {

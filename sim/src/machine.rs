@@ -5,9 +5,9 @@
 //!        ── crash(n1, Role::Rsm, ..), kill(n2), start(n2) ──>
 //! ```
 //!
-//! [`Replicas::call`] plays the service and its client in one: it asks again, under the same client
-//! and serial, until there is an answer. So every command takes effect once, whatever is crashed or
-//! killed meanwhile, and a test only has to count.
+//! [`Replicas::call`] acts as both service and client. It retries with the same client id and
+//! serial until it gets a reply. Every command therefore takes effect once despite crashes and
+//! kills, and a test only has to count.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
 
@@ -26,18 +26,18 @@ use crate::{
     world::{Options, World, ask, run},
 };
 
-/// How long a call waits for its answer before it asks again.
+/// The timeout before a call retries.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long it asks at all, in virtual time: whatever takes longer will not end.
+/// The overall timeout of a call, in virtual time. A call that takes longer is stuck.
 const CALL_MAX: Duration = Duration::from_secs(600);
-/// How long it waits when the answer is that there is none.
+/// The delay before retrying a refused or lost request.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Runs `test` on a cluster of `servers` replicas of a machine, each of which begins as `empty`, in
-/// a world of its own: one thread, seeded chance, virtual time.
+/// Runs `test` on `servers` replicas of a machine whose initial state is `empty`. Each call has its
+/// own world: one thread, seeded randomness, virtual time.
 ///
 /// # Panics
-/// As [`run`]: when the test does, or when an actor panicked by itself.
+/// Like [`run`]: if the test panics, or an actor has a panic that was not injected.
 pub fn run_machine<M: StateMachine, T>(
     seed: u64,
     servers: u32,
@@ -47,7 +47,7 @@ pub fn run_machine<M: StateMachine, T>(
     run_machine_with(seed, Options::servers(servers), empty, test)
 }
 
-/// The same, in a world that is made as `options` say.
+/// Like `run_machine`, with custom `options`.
 ///
 /// # Panics
 /// As [`run`].
@@ -87,19 +87,18 @@ impl<M: StateMachine> Clone for Replicas<M> {
 }
 
 impl<M: StateMachine> Replicas<M> {
-    /// The world they live in: its network, its disks, its time.
+    /// The simulated world, with its network, disks and time.
     pub fn world(&self) -> &World {
         &self.world
     }
 
-    /// Has a command carried out by the replica on `node`, once, and answers its reply. Waits for
-    /// ten minutes of virtual time, so that a node may be away.
+    /// Executes a command exactly once through the replica on `node` and returns its reply. Waits
+    /// up to ten minutes of virtual time, so the node may be down for a while.
     ///
     /// # Panics
-    /// If there is no reply by then, or it has been dropped by the replicas, which keep it until the
-    /// client has it.
+    /// If no reply arrives in time, or the replicas drop the reply before the client has it.
     pub async fn call(&self, node: NodeId, command: M::Command) -> M::Reply {
-        // A client for each command: the serial says all there is to say.
+        // Each command uses a new client id, so the serial is always 1.
         let client_id = self.world.below(u64::MAX);
         let began = Instant::now();
         while began.elapsed() < CALL_MAX {
@@ -118,7 +117,7 @@ impl<M: StateMachine> Replicas<M> {
             match outcome.and_then(|answers| answers.into_iter().next()) {
                 Some((_, Outcome::Done(reply))) => return reply,
                 Some((_, Outcome::Forgotten)) => panic!("a reply that is waited for was dropped"),
-                // Refused, or lost with an actor: the same serial again.
+                // The request was refused, or lost in a crash. Retry with the same serial.
                 Some(_) | None => {
                     tokio::time::sleep(PAUSE).await;
                 }
@@ -127,8 +126,9 @@ impl<M: StateMachine> Replicas<M> {
         panic!("{command:?} at {node} has no answer after {CALL_MAX:?}; set QUORATE_TRACE=file");
     }
 
-    /// The labs' `submit` (6.5840 2026, Lab 4A): has a command placed by the replica on `node`, once,
-    /// if it leads. `None`: the replica is gone, and the command may still be carried out.
+    /// The labs' `submit` (6.5840 2026, Lab 4A). The replica on `node` proposes the command once,
+    /// if it is the leader. Returns `None` if the replica is gone; the command may still be
+    /// executed.
     pub async fn submit(&self, node: NodeId, command: M::Command) -> Option<Outcome<M::Reply>> {
         let client_id = self.world.below(u64::MAX);
         let request = Request { client_id, serial: 1, acked_below: 1, after: 0, command };
@@ -139,7 +139,7 @@ impl<M: StateMachine> Replicas<M> {
         answers.await?.into_iter().next().map(|(_, outcome)| outcome)
     }
 
-    /// Has the replica on `node` answer all waiters, as when a node stops.
+    /// Makes the replica on `node` answer all waiters, as when a node stops.
     pub fn stop(&self, node: NodeId) {
         if let Some(replica) = self.running.borrow().get(&node) {
             let stop = Message::Stop;
@@ -174,7 +174,7 @@ impl<M: StateMachine> Replicas<M> {
         most
     }
 
-    /// Where the replica on `node` stands; `None` if it does not run.
+    /// The status of the replica on `node`, or `None` if it is down.
     pub async fn status(&self, node: NodeId) -> Option<Status> {
         self.ask(node, Message::AskStatus).await
     }
@@ -188,10 +188,10 @@ impl<M: StateMachine> Replicas<M> {
         ask(|reply| rsm.send(Name::of_node(node, Role::Outside), question(reply))).await
     }
 
-    /// Crashes an actor of the group on `node`; it restarts in place, from what is durable.
+    /// Crashes an actor of the group on `node`; it restarts in place, from its durable state.
     ///
     /// # Panics
-    /// If there is none of that role.
+    /// If no actor has that role.
     pub fn crash(&self, node: NodeId, role: Role, mode: CrashMode) {
         let running = self.running.borrow();
         let crashed = running.get(&node).map(|on| on.ctx.crash(Name::new(node, GROUP, role), mode));
@@ -218,8 +218,8 @@ impl<M: StateMachine> Replicas<M> {
         assert!(former.is_none(), "{node} runs already");
     }
 
-    /// Kills the replica on `node`: its actors end where they are, its disk loses what was not
-    /// synced.
+    /// Kills the replica on `node`. Its actors stop immediately, and its disk loses unsynced
+    /// writes.
     ///
     /// # Panics
     /// If it does not run.

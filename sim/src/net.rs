@@ -21,19 +21,18 @@ const REQUEST_LOSS: u64 = 100;
 /// An answer of an unreliable server is lost with this probability: 20 % of the other 90 %.
 const ANSWER_LOSS: u64 = 200;
 
-/// On the unreliable network of the Raft labs this many of a thousand requests are lost, and as
-/// many answers.
+/// The loss rate per thousand, for both requests and answers, on the Raft labs' unreliable network.
 const LOSS: u64 = 100;
-/// There a request takes 0 to 26 ms longer.
+/// The maximum extra delay of a request on that network.
 const REQUEST_DELAY_MAX: Duration = Duration::from_millis(26);
-/// With long reordering this many of a thousand answers are held back ...
+/// With long reordering, the number of answers per thousand that are held back.
 const HELD: u64 = 667;
-/// ... by so much ...
+/// The minimum delay of a held answer.
 const HELD_AT_LEAST: Duration = Duration::from_millis(200);
-/// ... and then below a bound that is itself drawn below this one.
+/// A held answer's extra delay is drawn below a bound, which is itself drawn below this value.
 const HELD_BOUND_MAX_MS: u64 = 2000;
 
-/// Sets of nodes that hear each other; a server in none of them is alone.
+/// Sets of nodes that can reach each other. A server in no set is isolated.
 pub type Partition = Vec<Vec<NodeId>>;
 
 struct UnderWay {
@@ -62,7 +61,7 @@ impl Ord for UnderWay {
     }
 }
 
-/// May change an envelope before it is on its way.
+/// A hook that may change an envelope before it is sent.
 type Tamper = Box<dyn FnMut(&mut Envelope) + Send>;
 
 struct State {
@@ -83,21 +82,21 @@ struct State {
     cut: BTreeSet<(NodeId, NodeId)>,
     /// Links whose handshake fails. Healing does not help them.
     refused: BTreeSet<(NodeId, NodeId)>,
-    /// What an envelope from the one to the other takes longer.
+    /// The extra latency of each directed link.
     slow: BTreeMap<(NodeId, NodeId), Duration>,
-    /// What a link carries in a millisecond, and how long each is busy.
+    /// The bandwidth of a link, and the time until which each link is busy.
     bytes_per_ms: Option<u64>,
     busy: BTreeMap<(NodeId, NodeId), Instant>,
-    /// No envelope is longer.
+    /// The maximum size of an envelope.
     envelope_bytes_max: usize,
-    /// Of a thousand envelopes between any two nodes, so many are lost.
+    /// The loss rate per thousand envelopes, on all links.
     loss_permille: u64,
     disconnected: BTreeSet<NodeId>,
     duplicate_permille: u64,
-    /// Requests of servers that came over the network and were handed over.
+    /// The number of requests from other servers delivered to each server.
     received: BTreeMap<NodeId, u64>,
     sent: u64,
-    /// Of requests that were sent and answers that were handed over.
+    /// The total bytes of sent requests and delivered answers.
     bytes: u64,
     by_kind: BTreeMap<&'static str, u64>,
     tamper: Option<Tamper>,
@@ -148,13 +147,13 @@ impl Net {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Carries envelopes until the world ends.
+    /// Delivers envelopes until the simulation ends.
     pub(crate) async fn run(self) {
         loop {
             let next = self.state().heap.peek().map(|Reverse(first)| first.at);
             match next {
                 None => self.wake.notified().await,
-                // Woken early when something earlier has come.
+                // An envelope with an earlier delivery time ends the wait.
                 Some(at) => drop(timeout_at(at, self.wake.notified()).await),
             }
             while let Some((inbox, envelope)) = self.next_due() {
@@ -200,12 +199,12 @@ impl Net {
         self.state().unreliable = nodes.into_iter().collect();
     }
 
-    /// The newest protocol that a server speaks: nothing newer reaches it.
+    /// Sets the newest protocol that a server supports. It receives no newer messages.
     pub(crate) fn set_protocol(&self, node: NodeId, protocol: Protocol) {
         self.state().protocols.insert(node, protocol);
     }
 
-    /// The labs' deaf servers: nobody can open an exchange with them.
+    /// Sets the labs' deaf servers, which receive only answers.
     pub fn set_deaf(&self, nodes: impl IntoIterator<Item = NodeId>) {
         self.state().deaf = nodes.into_iter().collect();
     }
@@ -216,7 +215,7 @@ impl Net {
         self.state().is_lossy = is_lossy;
     }
 
-    /// Whether it is that network.
+    /// Whether the network is in the Raft labs' unreliable mode.
     pub fn is_lossy(&self) -> bool {
         self.state().is_lossy
     }
@@ -226,25 +225,25 @@ impl Net {
         self.state().is_reordering = is_reordering;
     }
 
-    /// Nothing passes between a server and the others. Clients reach it.
+    /// Cuts a server off from all other servers. Clients can still reach it.
     pub fn disconnect(&self, node: NodeId) {
         self.trace.note(format_args!("disconnect {node}"));
         self.state().disconnected.insert(node);
     }
 
-    /// Ends what `disconnect` has begun.
+    /// Undoes `disconnect`.
     pub fn connect(&self, node: NodeId) {
         self.trace.note(format_args!("connect {node}"));
         self.state().disconnected.remove(&node);
     }
 
-    /// Only servers in one set hear each other. What is under way arrives. Clients reach everybody.
+    /// Partitions the servers. Envelopes in flight still arrive, and clients can reach all servers.
     pub fn partition(&self, partition: Partition) {
         self.trace.note(format_args!("partition {partition:?}"));
         self.state().partition = Some(partition);
     }
 
-    /// Everybody hears everybody.
+    /// Removes all partitions, cuts and disconnections.
     pub fn heal(&self) {
         self.trace.note(format_args!("heal"));
         let mut state = self.state();
@@ -253,79 +252,79 @@ impl Net {
         state.disconnected.clear();
     }
 
-    /// Nothing passes from one node to the other; the way back is not touched.
+    /// Cuts the link from `from` to `to`. The reverse direction is unaffected.
     pub fn cut(&self, from: NodeId, to: NodeId) {
         self.state().cut.insert((from, to));
     }
 
-    /// Nothing passes from the first to the second of each of these pairs; any other cut ends.
+    /// Replaces the set of cut links. Each pair is (sender, receiver).
     pub fn set_cuts(&self, cuts: BTreeSet<(NodeId, NodeId)>) {
         self.state().cut = cuts;
     }
 
-    /// The handshakes of these links fail, and no others.
+    /// Replaces the set of links whose handshake fails.
     pub(crate) fn set_refused(&self, links: BTreeSet<(NodeId, NodeId)>) {
         let mut state = self.state();
-        // What was under way has ended with its connection.
+        // Envelopes in flight are lost with their connection.
         state.heap.retain(|Reverse(UnderWay { envelope, .. })| {
             !links.contains(&(envelope.from.node.home(), envelope.to.node.home()))
         });
         state.refused = links;
     }
 
-    /// From the first to the second of each pair an envelope takes so much longer; any other link is
-    /// as quick as usual.
+    /// Sets the extra latency of each (sender, receiver) link. All other links have none.
     pub fn set_slow(&self, slow: BTreeMap<(NodeId, NodeId), Duration>) {
         self.state().slow = slow;
     }
 
-    /// Links carry as many bytes in a millisecond, one envelope after the other; `None`: as many as one likes.
+    /// Sets the bandwidth of each link, which then carries one envelope at a time. `None` means
+    /// unlimited.
     pub fn set_bandwidth(&self, bytes_per_ms: Option<u64>) {
         self.state().bytes_per_ms = bytes_per_ms;
     }
 
-    /// An envelope that is longer breaks a rule.
+    /// Sets the maximum envelope size. A longer envelope is a violation.
     pub fn set_envelope_bytes_max(&self, bytes: usize) {
         self.state().envelope_bytes_max = bytes;
     }
 
-    /// How many of a thousand envelopes are lost, on all links.
+    /// Sets the loss rate per thousand envelopes, on all links.
     pub fn set_loss(&self, permille: u64) {
         self.state().loss_permille = permille;
     }
 
-    /// How long an envelope takes.
+    /// Sets the range of the network latency.
     pub fn set_delay(&self, at_least: Duration, at_most: Duration) {
         self.state().delay = (at_least, at_most);
     }
 
-    /// How many envelopes of a thousand arrive twice.
+    /// Sets the duplication rate per thousand envelopes.
     pub fn set_duplicates(&self, permille: u64) {
         self.state().duplicate_permille = permille;
     }
 
-    /// Shows every envelope to this before it is sent, to be looked at or changed. What it makes of one
-    /// must be a message still: bytes that are none never pass a real link's checksums.
+    /// Installs a hook that can inspect or change every envelope before it is sent. The result must
+    /// still be a valid message, since corrupt bytes never pass a real link's checksums.
     pub fn set_tamper(&self, tamper: impl FnMut(&mut Envelope) + Send + 'static) {
         self.state().tamper = Some(Box::new(tamper));
     }
 
-    /// Requests between servers that have come over the network so far, in all.
+    /// The total number of requests delivered between servers.
     pub fn received(&self) -> u64 {
         self.state().received.values().sum()
     }
 
-    /// Requests of other servers that have come to this one so far.
+    /// The number of requests that `node` has received from other servers.
     pub fn received_by(&self, node: NodeId) -> u64 {
         self.state().received.get(&node).copied().unwrap_or_default()
     }
 
-    /// Bytes of all requests that were sent so far and of all answers that have arrived.
+    /// The total bytes of sent requests and delivered answers.
     pub fn bytes(&self) -> u64 {
         self.state().bytes
     }
 
-    /// Envelopes sent so far, whatever became of them.
+    /// The number of envelopes sent, delivered or not.
     pub fn sent(&self) -> u64 {
         self.state().sent
     }
@@ -373,7 +372,7 @@ impl State {
 }
 
 impl State {
-    /// How long an envelope takes.
+    /// Draws the latency of an envelope.
     fn delay(&mut self, envelope: &Envelope) -> Duration {
         let (at_least, at_most) = self.delay;
         let mut delay = self.rng.within(at_least, at_most);
@@ -391,8 +390,8 @@ impl State {
         self.transfer(envelope, delay)
     }
 
-    /// The same where a link carries only so much: one envelope after the other, in their order, but for those that are
-    /// urgent.
+    /// The latency with limited bandwidth. A link carries envelopes one at a time and in order,
+    /// except for urgent ones.
     fn transfer(&mut self, envelope: &Envelope, delay: Duration) -> Duration {
         let link = (envelope.from.node.home(), envelope.to.node.home());
         let Some(bytes_per_ms) = self.bytes_per_ms.filter(|_| link.0 != link.1) else {

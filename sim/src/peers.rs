@@ -105,7 +105,7 @@ impl Peer {
         self.view(seq).await.fate
     }
 
-    /// What was decided, if it is known here.
+    /// The decided value, if this peer knows it.
     pub async fn decided(&self, seq: u64) -> Option<Bytes> {
         match self.status(seq).await {
             Fate::Decided(value) => Some(value.expect("the library leaves holes open").command),
@@ -113,13 +113,13 @@ impl Peer {
         }
     }
 
-    /// done(seq): the application here needs nothing at or below.
+    /// done(seq): this peer's application no longer needs instances up to and including `seq`.
     pub fn done(&self, seq: u64) {
         let done = ToLearner::Library(Library::Done(Slot(seq)));
         self.with_library(|library| library.learner.send(self.outside(), done));
     }
 
-    /// max(): the highest instance ever heard of here, -1 at first.
+    /// max(): the highest instance that this peer knows, initially -1.
     pub async fn max(&self) -> i64 {
         self.view(0).await.bound.0 as i64 - 1
     }

@@ -1,4 +1,4 @@
-//! Clients whose operations are recorded, and the judgement of what they saw.
+//! Records client operations and checks the history for linearizability.
 
 use std::{
     cell::RefCell,
@@ -25,17 +25,17 @@ use crate::{
 
 #[derive(Default)]
 struct State {
-    /// What was asked, in this order; `None` where it has certainly not taken effect.
+    /// The operations in invocation order. `None` marks one that certainly had no effect.
     ops: Vec<Option<Operation>>,
     moments: Moments,
     clients: u64,
-    /// What was asked of queues and sorted sets, by key; `None` as above.
+    /// The calls on queues and sorted sets, by key. `None` marks one that had no effect.
     collections: BTreeMap<String, Vec<Option<Call>>>,
     /// Values of versioned Puts that ended as ErrMaybe. No two clients put the same value.
     maybes: BTreeSet<Blob>,
 }
 
-/// What the recorded clients of a world have asked and heard.
+/// The requests and replies of a world's recorded clients.
 #[derive(Clone)]
 pub struct Record {
     world: World,
@@ -43,12 +43,12 @@ pub struct Record {
 }
 
 impl Record {
-    /// Nothing yet.
+    /// Creates an empty record.
     pub fn new(world: &World) -> Self {
         Record { world: world.clone(), state: Rc::default() }
     }
 
-    /// Records what is asked through this client from now on.
+    /// Wraps a client so that its operations are recorded.
     pub fn client(&self, client: Client) -> Recorded {
         self.state.borrow_mut().clients += 1;
         let name = self.state.borrow().clients;
@@ -59,7 +59,7 @@ impl Record {
         self.world.elapsed().as_micros() as u64
     }
 
-    /// A client is about to ask. Answers the number of the operation, from 1.
+    /// Records an invocation. Returns the operation's number, starting at 1.
     fn invoke(&self, client: u64, key: &str, input: &Input) -> usize {
         let mut state = self.state.borrow_mut();
         let invoked = state.moments.take(self.now());
@@ -80,22 +80,22 @@ impl Record {
         op.outcome = Outcome::Returned { at, output: output.clone() };
     }
 
-    /// It has certainly not taken effect.
+    /// Records that an operation certainly had no effect.
     fn failed(&self, client: u64, number: usize) {
         self.world.trace.note(format_args!("client {client} hears #{number}: no effect"));
         self.state.borrow_mut().ops[number - 1] = None;
     }
 
-    /// Judges everything that was recorded so far.
+    /// Checks the history recorded so far.
     ///
     /// # Errors
-    /// If it is not linearizable, or if that cannot be found out within the checker's budget (ten
-    /// to twenty seconds of one core).
+    /// If it is not linearizable, or if that cannot be decided within the checker's budget (ten to
+    /// twenty seconds of one core).
     pub fn verdict(&self) -> Result<(), Violation> {
         let state = self.state.borrow();
         for (key, calls) in &state.collections {
             let calls: Vec<Call> = calls.iter().flatten().cloned().collect();
-            // Of what is too hard to judge nothing is said: a run has many others.
+            // Skip a key that is too hard to check. A run has many others.
             if let Finding::Violation(place) = judge(&calls) {
                 let before = calls.iter().take(place + 1).map(|call| format!("\n  {call}"));
                 let text = format!(
@@ -124,10 +124,10 @@ impl Record {
         }
     }
 
-    /// The same.
+    /// Asserts that the history is linearizable.
     ///
     /// # Panics
-    /// Where [`Record::verdict`] has an error.
+    /// If [`Record::verdict`] returns an error.
     pub fn check(&self) {
         if let Err(violation) = self.verdict() {
             panic!("{violation}");
@@ -135,9 +135,9 @@ impl Record {
     }
 }
 
-/// New keys begin above all versions that were lost in their hash slot, of which a history of one key knows
-/// nothing. So where something was removed no version is judged, and a versioned Put counts as one without
-/// condition.
+/// Drops the versions of keys that have a Delete, and treats their versioned Puts as unconditional.
+/// A new key starts above all deleted versions in its hash slot, which a single-key history cannot
+/// know.
 fn leave_out_versions(history: &mut History) {
     let removals = history.ops.iter().filter(|op| matches!(op.input, Input::Delete));
     let removed: BTreeSet<Blob> = removals.map(|op| op.key.clone()).collect();
@@ -191,20 +191,20 @@ pub fn resolve_maybes(history: &mut History, maybes: &BTreeSet<Blob>) {
         let made = makers.get(&(op.key.clone(), version + 1));
         match made.filter(|_| !removed.contains(&op.key)) {
             Some(made) if made == value => *output = Output::Stored { version: version + 1 },
-            // As it was recorded: refused for its version.
+            // Keep the recorded outcome, a version mismatch.
             Some(_) => {}
             None => op.outcome = Outcome::Unknown,
         }
     }
 }
 
-/// The time of day that clients tell, where it makes no difference.
+/// The wall-clock time that clients send when its value does not matter.
 const ANY_TIME: u64 = 1 << 50;
 
 const PUT_FIELD_FOR: &[u8] = b"redis.call('HSET', KEYS[1], 'field', ARGV[1]) \
     return redis.call('HPEXPIRE', KEYS[1], ARGV[2], 'FIELDS', '1', 'field')";
 
-/// How the names of queues begin that are streams, of which one group takes each entry once.
+/// The key prefix of queues that are streams. One consumer group reads each entry once.
 pub(crate) const STREAM: &str = "x";
 const PUSH_TO_STREAM: &[u8] =
     b"redis.call('XADD', KEYS[1], '*', 'element', ARGV[1]) return redis.call('XLEN', KEYS[1])";
@@ -218,10 +218,10 @@ const POP_FROM_STREAM: &[u8] = b"
     redis.call('XDEL', KEYS[1], id)
     return fields[2]";
 
-/// A program sends something again after so long at most.
+/// Maximum delay before an application resends a request.
 const LOST_ANSWER_MS_MAX: u64 = 400;
 
-/// Keys that are written together. They lie in one shard.
+/// Keys that are written together. They are in the same shard.
 fn keys_of(pair: u64) -> [String; 3] {
     ["one", "other", "third"].map(|name| format!("{{p{pair}}}{name}"))
 }
@@ -272,15 +272,15 @@ impl Recorded {
         self.record.returned(self.name, op, &Output::Done);
     }
 
-    /// Puts a value that lives for so long. That it goes is recorded as a Delete of which nobody knows whether it took
-    /// effect, from the first moment on when it may.
+    /// Puts a value with a time to live. Records the expiry as a Delete with an unknown outcome,
+    /// invoked at the earliest possible expiry time.
     pub async fn put_for(&self, key: &str, value: &str, lives: Duration) {
         let lives_ms = lives.as_millis().to_string();
         let args = [b"set", key.as_bytes(), value.as_bytes(), b"px", lives_ms.as_bytes()];
         self.ask_to_put_for(key, value, lives, &args).await;
     }
 
-    /// The same, of the field of a hash that belongs to the key. Then reads the field.
+    /// Like `put_for`, for a field of a hash derived from the key. Then reads the field.
     pub async fn put_field_for(&self, key: &str, value: &str, lives: Duration) {
         let (key, lives_ms) = (format!("{key}:hash"), lives.as_millis().to_string());
         let [hash, text, ms] = [&key[..], value, &lives_ms].map(str::as_bytes);
@@ -300,7 +300,7 @@ impl Recorded {
         let input = Input::Put { value: value.as_bytes().into() };
         let op = self.record.invoke(self.name, key, &input);
         let (record, gone) = (self.record.clone(), key.to_string());
-        // It goes whether or not the client lives to hear that it is stored.
+        // The value expires even if the client dies before the reply.
         let goes = self.record.world.spawn(async move {
             tokio::time::sleep(lives).await;
             record.state.borrow_mut().clients += 1;
@@ -318,8 +318,8 @@ impl Recorded {
         self.record.failed(self.name, op);
     }
 
-    /// Appends the same to two keys at one moment, by a transaction or a script. The script leaves a random number
-    /// behind, too, by which replicas would differ. Only the first key is judged with the history.
+    /// Atomically appends a value to two keys, with a transaction or a script. The script also
+    /// stores a random number, to expose diverging replicas. The history covers only the first key.
     pub async fn append_together(&self, pair: u64, value: &str, by_script: bool) {
         const SCRIPT: &[u8] =
             b"redis.call('append', KEYS[1], ARGV[1]) redis.call('append', KEYS[2], ARGV[1]) \
@@ -349,10 +349,10 @@ impl Recorded {
         }
     }
 
-    /// Reads both keys at one moment.
+    /// Reads both keys atomically.
     ///
     /// # Panics
-    /// If one of them lacks what was appended to both.
+    /// If their values differ.
     pub async fn get_together(&self, pair: u64) {
         let [first, second, _] = keys_of(pair);
         let op = self.record.invoke(self.name, &first, &Input::Get);
@@ -376,7 +376,8 @@ impl Recorded {
         self.record.returned(self.name, op, &Output::Done);
     }
 
-    /// Append(key, value) by a program that has lost the answer and asks another node: it is sent twice, under one name.
+    /// Append(key, value) sent twice with the same request id, as by an application that loses the
+    /// reply and retries on another node.
     ///
     /// # Panics
     /// If the answers differ.
@@ -401,8 +402,8 @@ impl Recorded {
         }
     }
 
-    /// Carries out VGET, APPEND or SET without options. `None`: the clerk crashed meanwhile,
-    /// and nobody can say what has become, or will become, of it.
+    /// Executes VGET, APPEND or SET without options. Returns `None` if the clerk crashed, in which
+    /// case the outcome is unknown.
     ///
     /// # Panics
     /// If it is another operation.
@@ -429,7 +430,7 @@ impl Recorded {
                     None => Output::Absent,
                 }
             }
-            // Carried out, perhaps, and nobody knows when.
+            // The outcome stays unknown.
             _ => return outcome,
         };
         self.record.returned(self.name, number, &output);
@@ -443,10 +444,11 @@ impl Recorded {
         self.record.returned(self.name, op, &Output::Deleted { present });
     }
 
-    /// Asks something of a queue or a sorted set. A queue whose name begins with `x` is a stream.
+    /// Executes a request on a queue or a sorted set. A queue whose name begins with `x` is a
+    /// stream.
     ///
     /// # Panics
-    /// If the answer is none to that.
+    /// If the reply does not fit the request.
     pub async fn ask_collection(&self, key: &str, ask: Ask) {
         let record = &self.record;
         record.world.trace.note(format_args!("client {} asks {key}: {ask:?}", self.name));
@@ -476,7 +478,7 @@ impl Recorded {
         };
         let answer = self.client.redis(&args, ANY_TIME).await;
         let is_refused = |answer: &Value| match answer {
-            // While the store is full nothing is added, and no group is made.
+            // A full store refuses new entries and new consumer groups.
             Value::Error(text) if key.starts_with(STREAM) => {
                 [&b"OOM "[..], b"NOGROUP "].iter().any(|word| text.starts_with(word))
             }
@@ -502,28 +504,28 @@ impl Recorded {
         }
     }
 
-    /// Its client, for keys that no other one uses.
+    /// The underlying client, for keys that no other client uses.
     pub(crate) fn unrecorded(&self) -> &Client {
         &self.client
     }
 
-    /// Whether every server has what the newest version has.
+    /// Whether every server supports the newest feature level.
     pub fn has_newest(&self) -> bool {
         let world = &self.record.world;
         world.servers().into_iter().all(|node| world.supports(node) >= FeatureLevel::NEWEST)
     }
 
-    /// Puts a value and asks for it, both at one time, as a pipeline does. Nobody else uses the key.
+    /// Pipelines a Put and a Get of a key that no other client uses.
     ///
     /// # Panics
-    /// If anything else is read.
+    /// If the Get returns another value.
     pub async fn reads_its_write(&self, value: &str) {
         let key = Bytes::from(format!("own{}", self.name));
         let read = Op::command([Bytes::from("get"), key.clone()]);
         let put = Op::command([Bytes::from("set"), key, value.to_owned().into()]);
         let read = Op::Atomic { conditions: vec![], ops: vec![read] };
         let Some(outcomes) = self.client.pipeline(vec![put, read]).await else { return };
-        // Below the feature level, or on a full disk, there is nothing to see.
+        // There is nothing to check if the feature level is too low or the disk is full.
         if let [ClerkOutcome::Done(Reply::Redis(Value::Simple(_))), ClerkOutcome::Done(read)] =
             &outcomes[..]
             && let Reply::Each(read) = read
@@ -536,8 +538,8 @@ impl Recorded {
         }
     }
 
-    /// Has an operator fill the store for so long: what would take more memory is refused, and has no effect. Not in a
-    /// divided store, whose shards may move meanwhile.
+    /// Lowers the memory limit for `lasts`, so that writes that need more memory are refused
+    /// without effect. Does nothing in a sharded store, whose shards may move meanwhile.
     pub fn fill_store(&self, lasts: Duration) {
         let world = self.record.world.clone();
         if world.options.sharding.is_none() {
@@ -550,8 +552,8 @@ impl Recorded {
         }
     }
 
-    /// Deletes a key that holds this value. Recorded as a Delete if it did, and otherwise as nothing: that the
-    /// value was another one is for the tests of the store.
+    /// Deletes a key if it holds `value`. Records a Delete on success and nothing otherwise. The
+    /// store's own tests cover the comparison.
     pub async fn delete_if(&self, key: &str, value: &[u8]) {
         let op = self.record.invoke(self.name, key, &Input::Delete);
         if self.client.delete_if(key, value).await {
@@ -582,8 +584,8 @@ impl Recorded {
         put
     }
 
-    /// The labs' PutAtLeastOnce: at this version, or at the next one at which it succeeds. Gives the
-    /// version that it has made.
+    /// The labs' PutAtLeastOnce. Tries `version`, then each later one until the Put succeeds.
+    /// Returns the new version.
     pub async fn put_at_least_once(&self, key: &str, value: &str, mut version: u64) -> u64 {
         while let Err(error) = self.put_at(key, value, version).await {
             assert_ne!(error, PutError::NoKey, "Put({key}, {version})");

@@ -22,7 +22,7 @@ pub fn seeds(few: u64) -> Vec<u64> {
 /// Runs a test with each of its seeds, and names the seed of a failure.
 ///
 /// # Panics
-/// When the test does, after saying how to replay it.
+/// If the test panics. Prints how to replay it first.
 pub fn for_each_seed(name: &str, few: u64, mut test: impl FnMut(u64)) {
     struct Say<'a>(&'a str, u64);
     impl Drop for Say<'_> {

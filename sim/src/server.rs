@@ -1,9 +1,9 @@
-//! A server of a world: it starts as the process of a node does, is killed, and loses its disk.
+//! Starts, kills and wipes simulated servers. A server starts like a real node's process.
 //!
 //! ```text
-//!   World ── start ──> a membership actor for each group ── member ──> the replica begins
-//!                                               └─ blank  ──> ... when its group has taken it in
-//!         ── wipe  ──> an empty disk, in a new incarnation, and no founder's
+//!   World ── start ──> a membership actor for each group ── member ──> the replica starts
+//!                                               └─ blank  ──> ... when its group has admitted it
+//!         ── wipe  ──> an empty disk, in a new incarnation, no longer a founder
 //! ```
 
 use std::{cell::RefCell, collections::BTreeMap, path::PathBuf, rc::Rc, sync::Arc, time::Duration};
@@ -32,7 +32,7 @@ use crate::{
 
 /// A running server.
 pub struct SimNode {
-    /// Its runtime: mailboxes to look into, actors to crash.
+    /// The server's runtime, for inspecting mailboxes and crashing actors.
     pub ctx: Node,
     /// The labs' library, if it runs instead of a replica.
     pub library: Option<Library>,
@@ -49,22 +49,23 @@ struct Replicas {
 }
 
 impl SimNode {
-    /// The replicas of the store that have begun.
+    /// The replicas of the store that have started.
     pub fn groups(&self) -> BTreeMap<GroupId, Rc<KvGroup>> {
         self.replicas.borrow().groups.clone()
     }
 
-    /// The replica of the shardmaster, if it has begun.
+    /// The replica of the shardmaster, if it has started.
     pub fn master(&self) -> Option<Rc<Group<ShardMaster>>> {
         self.replicas.borrow().master.clone()
     }
 
-    /// The replica, if it has begun; of several, the first group's.
+    /// The replica of the first group that has started, if any.
     pub fn replica(&self) -> Option<Rc<KvGroup>> {
         self.replicas.borrow().groups.values().next().cloned()
     }
 
-    /// The name of an actor of a group here. One of an engine is named after its life.
+    /// The name of a group's actor on this server. An engine actor's name includes the member's
+    /// generation.
     pub fn actor(&self, group: GroupId, role: Role) -> Option<Name> {
         let mailboxes = self.ctx.mailboxes().into_iter().map(|mailbox| mailbox.name());
         mailboxes.filter(|name| (name.group, name.role) == (group, role)).max()
@@ -72,7 +73,7 @@ impl SimNode {
 }
 
 impl World {
-    /// The directory that a server has now: another one after each loss of its disk.
+    /// The current incarnation of a server's directory. It changes with each lost disk.
     pub fn incarnation(&self, node: NodeId) -> Incarnation {
         let lost = self.lost.borrow().get(&node).copied().unwrap_or_default();
         Incarnation(lost << 32 | u64::from(node.0))
@@ -83,7 +84,7 @@ impl World {
         !self.lost.borrow().contains_key(&node)
     }
 
-    /// Takes the disk of a server away, which does not run: it starts with an empty one, as nobody.
+    /// Wipes the disk of a stopped server. The server next starts as a blank node.
     ///
     /// # Panics
     /// If it runs.
@@ -96,7 +97,7 @@ impl World {
         self.disks.borrow_mut().insert(node, disk);
     }
 
-    /// Whether a server holds, on its disk, all that it has said as a voter of a group.
+    /// Whether a server's disk holds everything that it has acknowledged as a voter of a group.
     pub fn is_intact(&self, node: NodeId, group: GroupId) -> bool {
         self.trace.is_intact(node, group)
     }
@@ -116,7 +117,7 @@ impl World {
         self.versions.borrow().get(&node).copied().unwrap_or_default()
     }
 
-    /// From its next start on a server runs a version that supports this feature level.
+    /// Installs a version that supports `level`, effective from the server's next start.
     pub fn install(&self, node: NodeId, level: FeatureLevel) {
         self.trace.note(format_args!("install {node} level={level}"));
         self.versions.borrow_mut().insert(node, level);
@@ -124,8 +125,8 @@ impl World {
         self.net.set_protocol(node, protocol);
     }
 
-    /// Whether a server may run a version that supports no more than this. There is a way back as long as another
-    /// one has not come that far: so the feature level cannot have risen.
+    /// Whether a server may run a version that supports only `level`. A downgrade is allowed while
+    /// another server supports no higher level, because the group's level then cannot have risen.
     pub fn may_run(&self, node: NodeId, level: FeatureLevel) -> bool {
         let others = self.servers().into_iter().filter(|other| *other != node);
         level >= self.supports(node)
@@ -155,7 +156,7 @@ impl World {
         config
     }
 
-    /// The journal of a server that starts.
+    /// Starts a server's journal actor.
     pub(crate) fn journal(
         &self,
         ctx: &Node,
@@ -176,12 +177,12 @@ impl World {
         journal
     }
 
-    /// The files of a server that starts.
+    /// Starts a server's files actor.
     pub(crate) fn files(&self, ctx: &Node, aborts: &mut Vec<AbortHandle>) -> Mailbox<FilesMessage> {
         let pending = PendingActor::<FilesActor>::new(ctx, Name::of_node(ctx.id(), Role::Files));
         let files = pending.mailbox();
         let disk: Arc<dyn Disk> = Arc::new(self.disk(ctx.id()));
-        // As a data directory does when it is opened. A disk that fails here fails below as well.
+        // Clean up as opening a real data directory does. A disk that fails here fails below too.
         for group in self.groups_on(ctx.id()) {
             let _ = remove_leftovers(disk.as_ref(), &checkpoints(group));
             if !self.is_founder(ctx.id()) {
@@ -195,8 +196,8 @@ impl World {
         files
     }
 
-    /// Starts a server: its replicas, each when its group has taken the server in, or the labs' library
-    /// alone.
+    /// Starts a server. Each replica starts once its group has admitted the server. With
+    /// `library_only`, only the labs' library starts.
     ///
     /// # Panics
     /// If it runs already.
@@ -235,7 +236,7 @@ impl World {
         }
     }
 
-    /// Begins the replicas of a server, or waits with them until they are taken in.
+    /// Starts a server's replicas, each as soon as it is admitted.
     fn take_places(&self, running: &Rc<SimNode>, services: Services) -> Result<(), String> {
         let node = running.ctx.id();
         let configs = self.groups_on(node).into_iter().map(|group| self.config_of(node, group));
@@ -260,7 +261,7 @@ impl World {
         Ok(())
     }
 
-    /// A replica begins. Answers the actors that its membership actor sends to.
+    /// Starts a replica. Returns the actors that its membership actor sends to.
     fn replicate(&self, running: &SimNode, services: &Services, config: &GroupConfig) -> Replica {
         let mut replicas = running.replicas.borrow_mut();
         let (inboxes, aborts, replica) = if config.group == MASTERS {
@@ -287,8 +288,8 @@ impl World {
         }
     }
 
-    /// Kills a server as a loss of power does: its actors end where they are, its disk loses what
-    /// was not synced.
+    /// Simulates a power loss. The server's actors stop immediately, and its disk loses unsynced
+    /// writes.
     ///
     /// # Panics
     /// If it does not run.
@@ -303,8 +304,8 @@ impl World {
         }
     }
 
-    /// Kills the process of a server: its actors end where they are, what it has written stays,
-    /// also what was not synced.
+    /// Kills the process of a server. Its actors stop immediately. Its writes survive, synced or
+    /// not.
     ///
     /// # Panics
     /// If it does not run.
@@ -327,7 +328,7 @@ impl World {
         }
     }
 
-    /// Ends the actors of a server, and its disk loses what was not synced.
+    /// Stops a server's actors. Its disk loses unsynced writes.
     pub(crate) fn end(&self, node: NodeId, aborts: &[AbortHandle]) {
         self.trace.note(format_args!("kill {node}"));
         self.abort(node, aborts);

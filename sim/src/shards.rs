@@ -1,4 +1,4 @@
-//! Worlds of several groups: what is with each, and what each keeps.
+//! Inspects the shards and logs of each group in a sharded world.
 
 use quorate_kvserver::{Command, Machine, Reply, View};
 use quorate_protocol::{GroupId, Name, NodeId, Role};
@@ -13,8 +13,8 @@ impl World {
         on.groups().get(&group).map(|replica| replica.group.rsm.clone())
     }
 
-    /// Which shards are with a group, as its replica on a running server has applied it. `None` if
-    /// there is no such replica, or its rsm crashes over the question.
+    /// A group's shards, according to its replica on a running server. Returns `None` if there is
+    /// no such replica or its rsm crashes before it replies.
     pub async fn view(&self, node: NodeId, group: GroupId) -> Option<View> {
         let rsm = self.rsm_of(node, group)?;
         let peek = |reply| ToRsm::Peek { commands: vec![(0, Command::View)], reply };
@@ -25,8 +25,8 @@ impl World {
         }
     }
 
-    /// Puts a command into the log of a group, through its replica on a running server, as a client of
-    /// its own, and waits for what becomes of it. `None` as above.
+    /// Submits a command as a new client to a group's replica on a running server, and waits for
+    /// the outcome. Returns `None` in the same cases as `view`.
     pub async fn submit(
         &self,
         node: NodeId,
@@ -42,8 +42,8 @@ impl World {
         answers.into_iter().next().map(|(_, outcome)| outcome)
     }
 
-    /// Bytes of log that a group's replica on a server keeps. One that is down counts with the files of
-    /// the server's journals, which hold a little more.
+    /// The log size in bytes of a group's replica on a server. If it is down, returns the size of
+    /// the server's journal files, which is slightly larger.
     pub async fn log_bytes_of(&self, node: NodeId, group: GroupId) -> u64 {
         let on = self.runs(node).then(|| self.node(node));
         let replica = on.and_then(|on| on.groups().remove(&group));

@@ -1,4 +1,4 @@
-//! What happened, as one number.
+//! The trace of a run, and its hash.
 
 use std::{
     any::Any,
@@ -17,7 +17,7 @@ use crate::{
     world::Options,
 };
 
-/// FNV-1a, 64 bits: fixed in every process.
+/// 64-bit FNV-1a, which is stable across processes.
 struct Hash(u64);
 
 impl Hash {
@@ -28,11 +28,11 @@ impl Hash {
     }
 }
 
-/// More events than this at one instant: actors answer each other for ever, and time stands still.
+/// Maximum number of events at one instant. More indicate a livelock that stops virtual time.
 const EVENTS_PER_INSTANT_MAX: u64 = 1_000_000;
 
 struct State {
-    /// Of all lines, if it is wanted.
+    /// The hash of all lines, if enabled.
     hash: Option<Hash>,
     events: u64,
     /// The last instant, and how many events it has seen.
@@ -44,14 +44,14 @@ struct State {
     violation: Option<Violation>,
 }
 
-/// Something that happened.
+/// One event of the trace.
 #[derive(Clone, Debug)]
 pub struct Line {
-    /// When, since the world began.
+    /// The time since the start of the simulation.
     pub at: Duration,
     /// The sender and the receiver, if it was a message.
     pub way: Option<(Name, Name)>,
-    /// What.
+    /// A description of the event.
     pub text: String,
 }
 
@@ -65,8 +65,8 @@ impl fmt::Display for Line {
     }
 }
 
-/// The rules that hold after every step and, if wanted, a line for everything that any actor has
-/// handled, or a running hash of all lines. In most worlds nobody reads them: there none is written.
+/// Runs the checkers after every step. Optionally keeps a line for every message that an actor
+/// handles, or a running hash of those lines. Most worlds need neither and format no lines.
 pub struct Trace {
     base: Instant,
     state: Mutex<State>,
@@ -141,8 +141,8 @@ impl Trace {
         self.state().events
     }
 
-    /// The first rule that was broken, if any was. A panic that nobody injected breaks one, and so
-    /// does an alarm about a peer: all peers are our own here.
+    /// The first violation, if any. A panic that was not injected is a violation. So is an alarm
+    /// about a peer, since all simulated peers run this code.
     pub fn violation(&self) -> Option<Violation> {
         self.state().violation.clone()
     }
@@ -157,34 +157,35 @@ impl Trace {
         }
     }
 
-    /// Says that a rule was broken. Only the first counts: others follow from it.
+    /// Reports a violation. Only the first is kept, since later ones follow from it.
     pub fn accuse(&self, violation: Violation) {
         self.note(format_args!("VIOLATION {violation}"));
         self.state().violation.get_or_insert(violation);
         self.violated.notify_one();
     }
 
-    /// A server starts with what is on its disk.
+    /// Records that all actors of a server recover from disk.
     pub(crate) fn on_start(&self, node: NodeId) {
         self.state().checkers.on_start(node);
     }
 
-    /// A server has lost power: its newest checkpoint is of this index.
+    /// Checks after a power loss that the server has discarded no entry above `saved`, the index of
+    /// its newest checkpoint.
     pub(crate) fn on_power_lost(&self, node: NodeId, group: GroupId, saved: Index) {
         self.hold(|checkers| checkers.on_power_lost(node, group, saved));
     }
 
-    /// No fault comes any more.
+    /// Records that no more faults will occur.
     pub(crate) fn on_healed(&self) {
         self.state().checkers.on_healed();
     }
 
-    /// A server has an older copy of its disk, until that is wiped.
+    /// Records that a server runs on an older copy of its disk until the next wipe.
     pub(crate) fn on_outdated(&self, node: NodeId) {
         self.state().checkers.on_outdated(node);
     }
 
-    /// A server has another disk than before.
+    /// Records that a server's disk was swapped. Its earlier messages no longer bind it.
     pub(crate) fn on_other_disk(&self, node: NodeId) {
         self.state().checkers.on_other_disk(node);
     }
@@ -206,7 +207,7 @@ impl Trace {
         }
     }
 
-    /// What was kept.
+    /// The stored lines.
     pub fn lines(&self) -> Vec<Line> {
         self.state().kept.clone().unwrap_or_default()
     }

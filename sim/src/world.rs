@@ -1,4 +1,4 @@
-//! A cluster, and what can be done to it.
+//! A simulated cluster and the operations on it.
 
 use std::{
     cell::{Cell, RefCell},
@@ -32,45 +32,44 @@ use crate::{
     trace::Trace,
 };
 
-/// Every engine: what holds for one must hold for all.
+/// All engines. Every test must pass with each.
 pub const ENGINES: [Engine; 2] = Engine::ALL;
 
-/// What a world is made with.
+/// The configuration of a world.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// Number of servers: n1, n2, ...
     pub servers: u32,
-    /// What agrees on their log.
+    /// The consensus engine.
     pub engine: Engine,
     /// Whether lines of the trace are kept.
     pub keep_trace: bool,
-    /// Whether there is a hash of them, which tells one run from another.
+    /// Whether to hash the trace, so that runs can be compared.
     pub hash_trace: bool,
     /// Bytes of log after which a checkpoint is made.
     pub log_bytes_max: u64,
     /// Whether every read goes through the log.
     pub reads_in_log: bool,
-    /// Whether the actors expect that single messages are lost, as on the labs' networks, or have
-    /// the patience that they have over TCP.
+    /// Whether actors use the short timeouts for the labs' lossy networks instead of those for TCP.
     pub expects_loss: bool,
-    /// How long a sync takes at most.
+    /// The maximum duration of a sync.
     pub sync_delay_max: Duration,
-    /// Bytes of a file that are written or read at one go.
+    /// Bytes of a file to write or read in one step.
     pub step_bytes: u64,
-    /// Bytes of a checkpoint that travel in one message.
+    /// Bytes of a checkpoint per message.
     pub part_bytes: usize,
-    /// Bytes of a state from which on its checkpoints are cut into images, and of one image, about.
+    /// The state size in bytes from which checkpoints are split into images.
     pub inline_bytes_max: u64,
-    /// See there.
+    /// The approximate size of one image in bytes.
     pub image_bytes_max: u64,
-    /// Bytes of a shard that travel in one message, about.
+    /// Approximate bytes of a shard per message.
     pub piece_bytes: u32,
-    /// How the store is divided, if it is.
+    /// The sharding of the store, if any.
     pub sharding: Option<Sharding>,
 }
 
 impl Options {
-    /// So many servers, and the usual.
+    /// Default options with the given number of servers.
     pub fn servers(servers: u32) -> Self {
         Options {
             servers,
@@ -91,13 +90,13 @@ impl Options {
         }
     }
 
-    /// A store that is divided.
+    /// Default options for a sharded store.
     pub fn sharded(sharding: Sharding) -> Self {
         Options { sharding: Some(sharding), ..Options::servers(sharding.servers()) }
     }
 }
 
-/// One world. Cheap to clone; all clones are the same world.
+/// A simulated cluster. Clones are cheap and share the same state.
 #[derive(Clone)]
 pub struct World {
     /// Its seed.
@@ -115,9 +114,9 @@ pub struct World {
     pub(crate) lost: Rc<RefCell<BTreeMap<NodeId, u64>>>,
     /// Which feature level the version of each server supports.
     pub(crate) versions: Rc<RefCell<BTreeMap<NodeId, FeatureLevel>>>,
-    /// Servers whose disk is made to fail: they may end themselves.
+    /// Servers that may exit because a disk fault was injected.
     excused: Arc<Mutex<BTreeSet<NodeId>>>,
-    /// Servers that have ended themselves, or lost their disk, and must be killed.
+    /// Servers that have exited or whose disk has stopped, and that must be killed.
     struck: Arc<Mutex<Vec<NodeId>>>,
     striking: Arc<Notify>,
     clients: Rc<RefCell<u32>>,
@@ -126,7 +125,7 @@ pub struct World {
     starts: Rc<RefCell<u64>>,
 }
 
-/// Where the checkpoints of the group lie on every disk.
+/// The checkpoint directory of group 1 on every disk.
 pub const CHECKPOINTS: &str = "/data/groups/g1/checkpoint";
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -136,8 +135,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Runs a test in a world of its own: one thread, virtual time from 0.
 ///
 /// # Panics
-/// When the test does; when a rule was broken (see [`Violation`]), a node ended itself, an actor
-/// panicked by itself, or one said that a peer broke the rules.
+/// If the test panics or a rule is broken (see [`Violation`]). That includes an unexpected node
+/// exit, an actor panic that was not injected, and an alarm about a peer.
 pub fn run<T>(seed: u64, options: Options, test: impl AsyncFnOnce(World) -> T) -> T {
     let (result, violation) = judge(seed, options, test);
     if let Some(violation) = violation {
@@ -146,10 +145,10 @@ pub fn run<T>(seed: u64, options: Options, test: impl AsyncFnOnce(World) -> T) -
     result
 }
 
-/// The same, and answers which rule was broken as the first, if one was.
+/// Like `run`, but returns the first violation, if any.
 ///
 /// # Panics
-/// When the test does, or when a message could not be read.
+/// If the test panics or a message cannot be decoded.
 pub(crate) fn judge<T>(
     seed: u64,
     options: Options,
@@ -163,7 +162,7 @@ pub(crate) fn judge<T>(
     (result.expect("the test has ended"), violation)
 }
 
-/// A test of any kind: what runs it is compiled once, and not for each of them again.
+/// A type-erased test, so that the runner is compiled only once.
 type AnyTest<'a> = Box<dyn FnOnce(World) -> Pin<Box<dyn Future<Output = ()> + 'a>> + 'a>;
 
 fn judge_any(seed: u64, options: Options, test: AnyTest<'_>) -> Option<Violation> {
@@ -187,7 +186,7 @@ fn judge_any(seed: u64, options: Options, test: AnyTest<'_>) -> Option<Violation
     violation
 }
 
-/// Names the file to which the lines of a world are written that ends in a panic.
+/// The environment variable that names the file for the trace of a world that panics.
 const TRACE_FILE: &str = "QUORATE_TRACE";
 
 struct WriteTrace(Arc<Trace>);
@@ -203,7 +202,7 @@ impl Drop for WriteTrace {
     }
 }
 
-/// Asks an actor something and waits for the answer; `None` if it crashes over the question.
+/// Sends a request to an actor and waits for the reply. Returns `None` if the actor crashes first.
 pub(crate) async fn ask<A: Send + 'static>(question: impl FnOnce(Sender<A>)) -> Option<A> {
     let (tell, told) = oneshot::channel();
     let tell = Mutex::new(Some(tell));
@@ -257,12 +256,12 @@ impl World {
         tokio::time::Instant::now().duration_since(self.epoch)
     }
 
-    /// Lets time pass.
+    /// Sleeps in virtual time.
     pub async fn sleep_ms(&self, ms: u64) {
         tokio::time::sleep(Duration::from_millis(ms)).await;
     }
 
-    /// Does something beside.
+    /// Spawns a background task.
     pub fn spawn<T: 'static>(
         &self,
         task: impl Future<Output = T> + 'static,
@@ -300,7 +299,7 @@ impl World {
         sets
     }
 
-    /// All servers in an order of chance: the labs' shuffled list.
+    /// All servers in random order: the labs' shuffled list.
     pub fn shuffled(&self) -> Vec<NodeId> {
         let mut nodes = self.servers();
         for i in (1..nodes.len()).rev() {
@@ -347,8 +346,8 @@ impl World {
         None
     }
 
-    /// The labs' RaftSize: bytes of the log that a server keeps, of the one that keeps most. One that
-    /// is down counts with the files of its journal, which hold a little more.
+    /// The labs' RaftSize: the largest log of any server, in bytes. A server that is down counts
+    /// with its journal files, which are slightly larger.
     pub async fn log_size(&self) -> u64 {
         let mut most = 0;
         for node in self.servers() {
@@ -366,15 +365,15 @@ impl World {
         paths.iter().filter_map(|path| disk.peek(path)).map(|content| content.len() as u64).sum()
     }
 
-    /// What stands in the newest checkpoint of a server: its manifest, and the images that it names.
+    /// The contents of a server's newest checkpoint: the manifest and its images.
     pub fn newest_checkpoint(&self, node: NodeId) -> Option<Vec<u8>> {
         self.newest_checkpoint_of(node, GROUP)
     }
 
-    /// The same, of a group's replica.
+    /// The contents of the newest checkpoint of a group's replica.
     ///
     /// # Panics
-    /// If an image is not there that it names.
+    /// If an image in the manifest is missing.
     pub fn newest_checkpoint_of(&self, node: NodeId, group: GroupId) -> Option<Vec<u8>> {
         let (_, path) = self.newest_saved(node, group)?;
         let disk = self.disk(node);
@@ -392,7 +391,7 @@ impl World {
         Some(all)
     }
 
-    /// Its index, and where it lies.
+    /// The index and path of a replica's newest checkpoint.
     pub(crate) fn newest_saved(&self, node: NodeId, group: GroupId) -> Option<(u64, PathBuf)> {
         let dir = checkpoints(group);
         let index = |path: &PathBuf| {
@@ -403,7 +402,7 @@ impl World {
         self.disk(node).files().iter().filter_map(index).max()
     }
 
-    /// The labs' SnapshotSize: bytes of the newest checkpoint, of the server where it is longest.
+    /// The labs' SnapshotSize: the size in bytes of the largest of the servers' newest checkpoints.
     pub fn snapshot_size(&self) -> u64 {
         let newest = |node| self.newest_checkpoint(node).map(|content| content.len() as u64);
         self.servers().into_iter().filter_map(newest).max().unwrap_or_default()
@@ -428,7 +427,7 @@ impl World {
         self.mount(node, disk)
     }
 
-    /// Makes a disk ready to be a server's.
+    /// Prepares a disk for use by a server.
     pub(crate) fn mount(&self, node: NodeId, disk: SimDisk) -> SimDisk {
         disk.set_sync_delay(Duration::ZERO..=self.options.sync_delay_max);
         let (struck, striking) = (self.struck.clone(), self.striking.clone());
@@ -439,7 +438,7 @@ impl World {
         disk
     }
 
-    /// Gives a server that does not run the content of another disk.
+    /// Replaces a stopped server's disk with a copy of `content`.
     pub fn replace_disk(&self, node: NodeId, content: &SimDisk) {
         assert!(!self.runs(node), "{node} runs");
         self.trace.on_other_disk(node);
@@ -452,8 +451,8 @@ impl World {
         disks.values().map(|disk| disk.counters().bytes_stored).sum()
     }
 
-    /// Bytes of this process's memory that all disks take, see [`SimDisk::memory_bytes`]: a real
-    /// disk takes none.
+    /// The process memory in bytes that all simulated disks use, see [`SimDisk::memory_bytes`]. A
+    /// real disk uses none.
     pub fn disk_memory(&self) -> u64 {
         self.disks.borrow().values().map(SimDisk::memory_bytes).sum()
     }
@@ -468,7 +467,7 @@ impl World {
         let own = gate.clone();
         let on_fatal = move |fatal: Fatal| {
             trace.note(format_args!("{fatal}"));
-            // A process that ends itself says nothing more.
+            // A process that exits sends nothing more.
             own.get().into_iter().for_each(Gate::close);
             let has_to = disk.as_ref().is_some_and(SimDisk::is_stopped);
             if has_to || lock(&excused).contains(&node) {
@@ -481,12 +480,12 @@ impl World {
         let wall_ms = self.elapsed().as_millis() as u64;
         let observer = Some(self.trace.clone() as Arc<dyn Observer>);
         let ctx = Node::new(node, wall_ms, seed, Limits::default(), on_fatal, observer);
-        // Nobody else sets it.
+        // This is the only place that sets the gate.
         let _ = gate.set(ctx.gate().clone());
         ctx
     }
 
-    /// Where a server is told that its group has no place for it any more: its process ends itself.
+    /// Returns the sender that tells a server that it is no longer a member. The server then exits.
     pub(crate) fn gone(&self, ctx: &Node) -> Sender<(GroupId, String)> {
         let (node, gate, trace) = (ctx.id(), ctx.gate().clone(), self.trace.clone());
         let (struck, striking) = (self.struck.clone(), self.striking.clone());
@@ -498,17 +497,17 @@ impl World {
         })
     }
 
-    /// Lets a server end itself: its disk is about to fail. Until it starts again.
+    /// Allows a server to exit, until its next start, because its disk is about to fail.
     pub fn excuse(&self, node: NodeId) {
         lock(&self.excused).insert(node);
     }
 
-    /// Whether a server has ended itself, or its disk has stopped, and nobody has taken it up.
+    /// Whether a server has exited or its disk has stopped, and `struck` has not yet returned it.
     pub(crate) fn is_struck(&self, node: NodeId) -> bool {
         lock(&self.struck).contains(&node)
     }
 
-    /// Waits for servers that have ended themselves, or whose disk has stopped: they must be killed.
+    /// Waits for servers that have exited or whose disk has stopped. The caller must kill them.
     pub async fn struck(&self) -> Vec<NodeId> {
         loop {
             let struck = std::mem::take(&mut *lock(&self.struck));
@@ -519,21 +518,22 @@ impl World {
         }
     }
 
-    /// A server starts.
+    /// Records the start of a server.
     pub(crate) fn begin(&self, node: NodeId) {
         self.trace.note(format_args!("start {node}"));
         self.trace.on_start(node);
         lock(&self.excused).remove(&node);
     }
 
-    /// Where the replica on a running server stands; `None` if its rsm crashes over the question.
+    /// The status of the replica on a running server, or `None` if its rsm crashes before it
+    /// replies.
     pub async fn status(&self, node: NodeId) -> Option<Status> {
         let rsm = self.node(node).replica()?.group.rsm.clone();
         ask(|reply| rsm.send(rsm.name(), ToRsm::AskStatus(reply))).await
     }
 
-    /// Bytes of log that the engine of a running server keeps; of several groups, the first one's.
-    /// `None` if it crashes over the question.
+    /// The log size in bytes of the first group on a running server, or `None` if its engine
+    /// crashes before it replies.
     pub async fn log_bytes(&self, node: NodeId) -> Option<u64> {
         let log_bytes = self.node(node).replica()?.group.log_bytes.clone();
         ask(|reply| log_bytes.send(Name::of_node(node, Role::Outside), reply)).await

@@ -1,11 +1,9 @@
-//! Small worlds in which every run of the cores is explored: the very cores that serve, not a
-//! description of them.
+//! Model checks that explore every run of the production cores in small worlds.
 //!
-//! Each test explores one world, of which `explore` says what happens in it: whatever was sent
-//! arrives at any time, again and again or never; timers run out in any order; a crash loses what
-//! is not on the disk. A world that is too large for a test is explored as far as
-//! `QUORATE_MODEL_STATES` goes, the shortest runs first; `docs/testing.md` says how to explore all
-//! of it.
+//! Each test explores one world, as defined in `explore`. A message arrives at any time, repeatedly
+//! or never. Timers fire in any order. A crash loses unsynced records. A world that is too large
+//! for a test is explored up to `QUORATE_MODEL_STATES`, shortest runs first. `docs/testing.md`
+//! explains how to explore it fully.
 
 mod exactly_once;
 mod explore;
@@ -29,19 +27,18 @@ use quorate_raft::Timer as RaftTimer;
 use stateright::{Checker, HasDiscoveries, Model};
 use transcripts::Stage;
 
-/// How many steps from a state to a state are explored of a world, unless
-/// `QUORATE_MODEL_STATES` says otherwise.
+/// The number of transitions to explore per world, unless `QUORATE_MODEL_STATES` overrides it.
 const STATES: usize = 40_000;
-/// And of one with a planted error, which is found long before.
+/// The limit for a world with a planted error, which is found much earlier.
 const STATES_PLANTED: usize = 1_000_000;
 
-/// How far to go; beyond the usual the order is another, which needs less memory.
+/// The exploration limit. A non-default limit selects depth-first search, which needs less memory.
 fn states_max() -> usize {
     let asked = std::env::var("QUORATE_MODEL_STATES").ok();
     asked.map_or(STATES, |text| text.parse().expect("QUORATE_MODEL_STATES is a number"))
 }
 
-/// Explores a world, and holds that nothing breaks in it and that some run reaches each goal.
+/// Explores a world. Asserts that no invariant breaks and that some run reaches each goal.
 fn explore<E: Engine>(name: &str, world: World<E>, goals: &[&'static str]) -> usize {
     let max = states_max();
     let builder = world.checker().target_state_count(max);
@@ -51,7 +48,7 @@ fn explore<E: Engine>(name: &str, world: World<E>, goals: &[&'static str]) -> us
     }
 }
 
-/// Explores all of a world that is small enough for that in every run of the tests.
+/// Explores a world exhaustively. It must be small enough for every test run.
 fn explore_whole<E: Engine>(name: &str, world: World<E>, goals: &[&'static str]) -> usize {
     let max = STATES_PLANTED;
     let checker = world.checker().target_state_count(max).threads(2).spawn_dfs().join();
@@ -73,7 +70,7 @@ fn judge<E: Engine>(
     if let Some(path) = checker.discovery(NOTHING_BROKEN) {
         panic!("a run that must not be:\n{}", checker.model().tell(path));
     }
-    // A part that is explored the long runs first may reach the goals late.
+    // A partial depth-first search may not reach the goals.
     let goals = if max == STATES || steps < max { goals } else { &[] };
     for goal in goals {
         assert!(checker.discovery(goal).is_some(), "no run reaches this: {goal}");
@@ -81,7 +78,7 @@ fn judge<E: Engine>(
     states
 }
 
-/// Explores a world with a planted error, and answers what breaks in the run that shows it.
+/// Explores a world with a planted error and returns the violation.
 fn find<E: Engine>(world: World<E>) -> String {
     let checker = world
         .checker()
@@ -107,7 +104,7 @@ fn read(node: u32, seq: u64) -> (NodeId, Input) {
     (NodeId(node), Input::Read(id(node, seq)))
 }
 
-/// Two nodes that never hear each other.
+/// Cuts the link between two nodes in both directions.
 fn cut(one: u32, other: u32) -> BTreeSet<(NodeId, NodeId)> {
     BTreeSet::from([(NodeId(one), NodeId(other)), (NodeId(other), NodeId(one))])
 }
@@ -134,7 +131,8 @@ fn world(engine: Paxos, inputs: Vec<(NodeId, Input)>) -> World<Paxos> {
     World { nodes, engine, inputs, timers: 0, crashes: 0, copies, cut, mortal, slow_disks }
 }
 
-/// Three peers, of which those in `campaigns` grow impatient, each as often as the world lets it.
+/// Three peers. The election timer may fire on the peers in `campaigns`, within the world's timer
+/// budget.
 fn raft(campaigns: &[u32], terms_max: u64) -> Raft {
     let nodes: Vec<NodeId> = (1..=3).map(NodeId).collect();
     let timers = campaigns.iter().map(|node| (NodeId(*node), RaftTimer::Election)).collect();
@@ -153,7 +151,7 @@ fn raft(campaigns: &[u32], terms_max: u64) -> Raft {
 fn raft_world(engine: Raft, timers: u32, inputs: Vec<(NodeId, Input)>) -> World<Raft> {
     let nodes = engine.nodes.clone();
     let (mortal, slow_disks) = (set([]), set([]));
-    // A leader numbers its rounds, and takes a copy of an answer for a reason to begin one.
+    // A leader numbers its rounds, and a duplicate reply may start a new one.
     let (cut, copies) = (BTreeSet::new(), Some(2));
     World { nodes, engine, inputs, timers, crashes: 0, copies, cut, mortal, slow_disks }
 }
@@ -163,7 +161,7 @@ fn one_proposer_puts_and_reads() {
     let goals = [CHOSEN, ALL_CHOSEN, READ, APPLIED];
     let world = || world(paxos(&[1], 1), vec![put(1, 1), read(1, 2)]);
     let states = explore("one proposer", world(), &goals);
-    // The same world has the same runs.
+    // Exploration is deterministic.
     assert_eq!(explore("one proposer, again", world(), &goals), states);
     assert!(states > 1_000, "{states} states: little happens here");
 }
@@ -174,7 +172,7 @@ fn two_proposers_want_the_same_slot() {
     explore("two proposers", world, &[CHOSEN, ALL_CHOSEN, APPLIED, CHOSEN_TWICE]);
 }
 
-/// Explored whole in every run of the tests: whatever is sent arrives at any time, once or never.
+/// Always explored exhaustively. Each message arrives at any time, at most once.
 #[test]
 fn two_proposers_whose_messages_arrive_once() {
     let world = world(paxos(&[1, 2], 1), vec![put(1, 1), put(2, 1)]);
@@ -308,19 +306,20 @@ fn wiped(naive: bool) -> World<Wiped> {
     }
 }
 
-/// Explored whole in every run of the tests: what the dead life said may arrive at any time, and whatever
-/// is said to it arrives at the new one too.
+/// Always explored exhaustively. Messages from the old generation may arrive at any time, and
+/// messages to it also reach the new one.
 #[test]
 fn a_lost_disk_comes_back_as_nobody_who_counts() {
     let goals = [wiped::CHOSEN, wiped::CHOSEN_AFTER];
     explore_whole("a lost disk", wiped(false), &goals);
 }
 
-/// The same, whose newcomer lets the other two go on, who never hear each other.
+/// Like `wiped`, but the newcomer relays testimonies between the other two, which cannot reach each
+/// other.
 fn carried(carries: Carries) -> World<Wiped> {
     let world = wiped(false);
     let engine = Wiped { carries: Some(carries), ..world.engine };
-    // Something is chosen, and the next is not.
+    // One value is chosen, and the next is not.
     let inputs = vec![(NodeId(1), id(1, 1)), (NodeId(1), id(1, 2)), (NodeId(2), id(2, 1))];
     World { engine, inputs, ..world }
 }
@@ -349,8 +348,7 @@ fn a_raft_leader_puts_and_reads() {
     explore("a Raft leader", world, &[raft::COMMITTED, raft::READ]);
 }
 
-/// Small enough to be explored whole in every run of the tests: each order of two campaigns in one
-/// term, with whatever is lost.
+/// Always explored exhaustively: every order of two campaigns in one term, with any message loss.
 #[test]
 fn two_raft_peers_campaign_in_one_term() {
     let engine = Raft { places_max: 1, ..raft(&[1, 2], 1) };
@@ -359,7 +357,7 @@ fn two_raft_peers_campaign_in_one_term() {
     assert!(states > 30_000, "{states} states: little happens here");
 }
 
-/// Likewise: a leader, and all that may become of what it commits.
+/// Always explored exhaustively: every run in which one leader tries to commit a command.
 #[test]
 fn a_raft_leader_commits() {
     let engine = Raft { places_max: 2, ..raft(&[1], 1) };
@@ -397,7 +395,8 @@ fn lost_raft_disk(planted: Option<RaftPlanted>) -> World<Raft> {
     World { copies: Some(1), crashes: 1, mortal: set([3]), cut: cut(1, 2), ..world }
 }
 
-/// What the dead life said may arrive at any time, and whatever is said to it arrives at the new one too.
+/// Messages from the old generation may arrive at any time, and messages to it also reach the new
+/// one.
 #[test]
 fn a_lost_raft_disk_comes_back_as_nobody_who_counts() {
     explore_whole("a lost disk on Raft", lost_raft_disk(None), &[raft::LED_AFTER]);
@@ -409,12 +408,12 @@ fn a_raft_peer_that_keeps_its_name_without_its_disk_is_found() {
     assert!(broken.contains("votes for"), "{broken}");
 }
 
-/// A voter loses its disk, and its newcomer carries between the others what they testify, who never
-/// hear each other.
+/// A voter loses its disk. Its newcomer relays testimonies between the other two, which cannot
+/// reach each other.
 fn carried_on_raft(planted: Option<RaftPlanted>) -> World<Raft> {
     let world = lost_raft_disk(planted);
     let mut engine = Raft { carries: true, terms_max: 4, ..world.engine };
-    // Whoever has led finds out that nobody answers.
+    // The leader notices that it has lost its quorum.
     engine.timers.push((NodeId(1), RaftTimer::Quorum));
     World { timers: 5, engine, ..world }
 }
@@ -430,8 +429,8 @@ fn a_testimony_that_hides_the_log_is_found() {
     assert!(broken.contains("committed"), "{broken}");
 }
 
-/// Entries count before they are synced. One node has what another commits, loses power, and hears a third
-/// that has never heard of it.
+/// Entries count before they are synced. A node acknowledges an entry that the leader commits,
+/// loses power, and is then contacted by a third node that lacks the entry.
 fn unsynced_on_raft(planted: Option<RaftPlanted>) -> World<Raft> {
     let engine = Raft { places_max: 1, counts_unsynced: true, planted, ..raft(&[1, 3], 2) };
     let world = raft_world(engine, 3, vec![]);

@@ -26,24 +26,24 @@
 //!
 //! # Invariants
 //! MEMBERSHIP-1. An engine starts only under a name that its group has given to this directory, and
-//! only after the name is on disk. A directory that was created when the group was formed uses the
-//! plain node number.
+//!     only after the name is on disk. A directory that was created when the group was formed uses
+//!     the plain node number.
 //! MEMBERSHIP-2. A directory that crashes before it saves its name gets the same name again, and no
-//! other directory ever gets it. A join request names the generation that it replaces, as far as it
-//! knows. So a delayed request from a directory that was lost too replaces no member.
+//!     other directory ever gets it. A join request names the generation that it replaces, as far
+//!     as it knows. So a delayed request from a directory that was lost too replaces no member.
 //! MEMBERSHIP-3. A member whose generation has ended is notified, and its node stops. This waits
-//! until the removal is chosen and the configuration is no longer joint, since its vote may be
-//! needed until then. A machine that is removed without a replacement also waits, as does its
-//! operator, until a majority of the remaining members confirms. Each confirms once everything
-//! agreed with the machine's vote is durable there (Paxos: LEARNER-7; Raft: a node that commits the
-//! removal has the log before it).
+//!     until the removal is chosen and the configuration is no longer joint, since its vote may be
+//!     needed until then. A machine that is removed without a replacement also waits, as does its
+//!     operator, until a majority of the remaining members confirms. Each confirms once everything
+//!     agreed with the machine's vote is durable there (Paxos: LEARNER-7; Raft: a node that commits
+//!     the removal has the log before it).
 //! MEMBERSHIP-4. A machine that is not a member becomes one only if the log expects it.
 //! MEMBERSHIP-5. A change is reported as made when a majority has agreed on it. It is reported as
-//! not made when it was never proposed or is impossible. Otherwise its outcome is reported as
-//! unknown.
+//!     not made when it was never proposed or is impossible. Otherwise its outcome is reported as
+//!     unknown.
 //!
 //! MEMBERSHIP-6. The feature level of the group is raised only to a level that every member has
-//! reported as supported within the last few seconds: see `feature_level.rs`.
+//!     reported as supported within the last few seconds: see `feature_level.rs`.
 //!
 //! When one of three members loses its disk, the other two may never be up at the same time. The
 //! newcomer then relays the state of one to the other, which can continue with it: see

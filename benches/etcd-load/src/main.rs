@@ -155,7 +155,7 @@ async fn client(
     }
 }
 
-/// Executes one operation. Returns whether a read found a value.
+/// Executes one operation. Returns false if a read found no value.
 async fn once(
     member: &mut Etcd,
     kind: Kind,

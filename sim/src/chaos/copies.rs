@@ -1,7 +1,7 @@
-//! Operators copy disks, put old copies back, and start copies elsewhere.
+//! Simulates operators who copy disks, restore old copies, and start copies elsewhere.
 //!
-//! The simulated network has no connections. So the handshakes are made here, by the rules of the real links and with
-//! the commits of the real journals.
+//! The simulated network has no connections. This module therefore performs the handshakes, using
+//! the rules of the real links and the commits of the real journals.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,13 +33,14 @@ pub(super) struct Image {
     commits: u64,
 }
 
-/// What the links of all servers know of each other.
+/// The handshake state of all servers.
 pub(super) struct Copies {
     world: World,
     lineages: BTreeMap<Member, Lineage>,
-    /// The commits of the second that the first has heard of, whatever its lineage makes of them.
+    /// For each (observer, peer), the commit count that the peer has reported, independent of the
+    /// observer's lineage.
     heard: BTreeMap<(Member, Member), u64>,
-    /// The directory that was replaced by an older copy last.
+    /// The directory most recently replaced by an older copy.
     outdated: Option<Member>,
     processes: u64,
 }
@@ -80,14 +81,14 @@ impl Copies {
         Image { member, disk, lineage, commits }
     }
 
-    /// The same, on which a process has begun a run.
+    /// Returns an image of the disk whose lineage records a new process start.
     fn opened(&mut self, node: NodeId) -> Image {
         let image = self.image(node);
         self.processes += 1;
         Image { lineage: image.lineage.opened_by(self.processes).with_run(image.commits), ..image }
     }
 
-    /// These servers have started, and have said nothing yet.
+    /// Registers servers that have just started and have sent nothing yet.
     pub(super) fn on_start(&mut self, nodes: &[NodeId]) {
         for node in nodes {
             let Image { member, lineage, .. } = self.opened(*node);
@@ -124,7 +125,8 @@ impl Copies {
         expelled
     }
 
-    /// Whether all other servers can know that an image is old, and can do without its server.
+    /// Whether all other servers can detect that the image is stale, and can continue without its
+    /// server.
     pub(super) fn may_put_back(&self, image: &Image) -> bool {
         let node = image.member.node;
         let knows = |other: NodeId| {
@@ -137,7 +139,7 @@ impl Copies {
             && self.world.servers().into_iter().all(knows)
     }
 
-    /// An image replaces the disk of its server, which does not run.
+    /// Replaces the disk of a stopped server with an image.
     pub(super) fn put_back(&mut self, image: Image) {
         let (world, node) = (&self.world, image.member.node);
         world.trace.note(format_args!("put back {node}"));
@@ -147,8 +149,9 @@ impl Copies {
         self.outdated = Some(image.member);
     }
 
-    /// Runs copies of all disks in a world of their own, with a client that writes. The copies also call the original of
-    /// one server, whose address their log has. Gives the copy of that server as it is in the end.
+    /// Runs copies of all disks in a separate world, with a client that writes. The copies also
+    /// contact the original of `called`, whose address is in their log. Returns the final state of
+    /// that server's copy.
     pub(super) fn run_elsewhere(
         &mut self,
         called: NodeId,
@@ -184,7 +187,7 @@ impl Copies {
                     elsewhere.sleep_ms(WRITE_PAUSE_MS).await;
                 }
             };
-            // It ends in no other way.
+            // Only the timeout ends the writer.
             let _ = timeout(lasts, write).await;
             client.end(&elsewhere);
             elsewhere.servers().into_iter().for_each(|node| elsewhere.kill_process(node));

@@ -1,4 +1,4 @@
-//! What may fail.
+//! The faults that a run can inject.
 
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
@@ -6,193 +6,194 @@ use quorate_protocol::{FeatureLevel, NodeId, Role};
 use quorate_runtime::{CrashMode, Rng};
 use serde::{Deserialize, Serialize};
 
-/// One fault. It ends by itself, and those with `ms` after that time.
+/// One fault. Every fault ends by itself, after `ms` if it has that field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
-    /// Of a thousand envelopes so many are lost.
+    /// The network drops a fraction of the envelopes.
     Loss {
-        /// In parts of a thousand.
+        /// The probability, in parts per thousand.
         permille: u64,
-        /// For so long.
+        /// The duration in milliseconds.
         ms: u64,
     },
-    /// Of a thousand envelopes so many arrive twice.
+    /// The network delivers a fraction of the envelopes twice.
     Duplicates {
-        /// In parts of a thousand.
+        /// The probability, in parts per thousand.
         permille: u64,
-        /// For so long.
+        /// The duration in milliseconds.
         ms: u64,
     },
-    /// Each envelope takes up to so long, and so they overtake each other.
+    /// The network delays envelopes at random, which reorders them.
     Delays {
-        /// The most that one takes, in milliseconds.
+        /// The maximum delay in milliseconds.
         up_to_ms: u64,
-        /// For so long.
+        /// The duration in milliseconds.
         ms: u64,
     },
-    /// From one server to another everything takes longer.
+    /// One direction of a link has extra latency.
     SlowLink {
-        /// From here ...
+        /// The sender.
         from: NodeId,
-        /// ... to there.
+        /// The receiver.
         to: NodeId,
-        /// Longer by so much, in milliseconds.
+        /// The extra latency in milliseconds.
         by_ms: u64,
-        /// For so long.
+        /// The duration in milliseconds.
         ms: u64,
     },
-    /// Servers of different sets do not hear each other.
+    /// Servers in different sets cannot reach each other.
     Partition {
-        /// Each server is in one of them.
+        /// The sides of the partition. Each server is in one.
         sets: Vec<Vec<NodeId>>,
-        /// For so long.
+        /// The duration in milliseconds.
         ms: u64,
     },
-    /// Nothing passes from one server to another, or in both directions.
+    /// A link drops all envelopes in one or both directions.
     Cut {
-        /// From here ...
+        /// The sender.
         from: NodeId,
-        /// ... to there.
+        /// The receiver.
         to: NodeId,
-        /// Whether nothing comes back either.
+        /// Whether the reverse direction is cut too.
         both: bool,
-        /// For so long.
+        /// The duration in milliseconds.
         ms: u64,
     },
-    /// An actor of a server crashes, and starts anew from what is durable.
+    /// An actor crashes and restarts from its durable state.
     Crash {
-        /// On this server.
+        /// The affected server.
         node: NodeId,
-        /// This one; nothing happens where there is none.
+        /// The actor's role. The fault has no effect if the server has no such actor.
         role: Role,
-        /// When exactly.
+        /// The point at which the actor crashes.
         mode: CrashMode,
     },
-    /// Processes are killed: what they have written stays, synced or not.
+    /// Processes are killed. Their writes survive, synced or not.
     Kill {
-        /// Of these servers.
+        /// The affected servers.
         nodes: Vec<NodeId>,
-        /// They start again after so long.
+        /// The time until the restart, in milliseconds.
         down_ms: u64,
     },
-    /// Servers lose power: what is not synced is lost, kept or torn.
+    /// Servers lose power. Unsynced writes are lost, kept or torn.
     Power {
-        /// These.
+        /// The affected servers.
         nodes: Vec<NodeId>,
-        /// They start again after so long.
+        /// The time until the restart, in milliseconds.
         down_ms: u64,
     },
-    /// A server loses its disk, and comes back with an empty one. Nothing happens if a group would be left
-    /// without a majority of voters that have theirs.
+    /// A server loses its disk and restarts with an empty one. Skipped if a group would lose its
+    /// majority of intact voters.
     Wipe {
-        /// This one.
+        /// The affected server.
         node: NodeId,
-        /// It starts again after so long.
+        /// The time until the restart, in milliseconds.
         down_ms: u64,
     },
-    /// A server loses power in the midst of an operation of its disk.
+    /// A server loses power during a disk operation.
     PowerAt {
-        /// This one.
+        /// The affected server.
         node: NodeId,
-        /// After so many more operations of its disk.
+        /// The number of disk operations before the fault.
         operations: u64,
-        /// It starts again after so long.
+        /// The time until the restart, in milliseconds.
         down_ms: u64,
     },
-    /// An operation of a disk fails: the server ends itself.
+    /// A disk operation fails, and the server exits.
     DiskError {
-        /// On this server.
+        /// The affected server.
         node: NodeId,
-        /// After so many more operations.
+        /// The number of disk operations before the fault.
         operations: u64,
     },
-    /// A sync fails, and some of what it covered is lost.
+    /// A sync fails and loses some of its writes.
     SyncError {
-        /// On this server.
+        /// The affected server.
         node: NodeId,
-        /// After so many more syncs.
+        /// The number of syncs before the fault.
         syncs: u64,
     },
-    /// A disk has little room left.
+    /// A disk is nearly full.
     DiskFull {
-        /// On this server.
+        /// The affected server.
         node: NodeId,
-        /// Bytes of room.
+        /// The free space in bytes.
         room: u64,
-        /// For so long.
+        /// The duration in milliseconds.
         ms: u64,
     },
-    /// Each sync takes up to so long.
+    /// A disk syncs slowly.
     SlowDisk {
-        /// On this server.
+        /// The affected server.
         node: NodeId,
-        /// In milliseconds.
+        /// The maximum duration of a sync, in milliseconds.
         sync_ms: u64,
-        /// For so long.
+        /// The duration in milliseconds.
         ms: u64,
     },
-    /// A process is stopped, and goes on.
+    /// A process is suspended and later resumed.
     Pause {
-        /// On this server.
+        /// The affected server.
         node: NodeId,
-        /// After so long.
+        /// The duration in milliseconds.
         ms: u64,
     },
-    /// The time of day is set.
+    /// The wall clock jumps.
     Clock {
-        /// On this server.
+        /// The affected server.
         node: NodeId,
-        /// By so many milliseconds.
+        /// The offset in milliseconds.
         by_ms: i64,
     },
-    /// A client is gone in the midst of what it does; another one takes its place.
+    /// A client disappears during an operation, and a new client replaces it.
     Vanish {
-        /// This one.
+        /// The index of the client.
         client: usize,
     },
-    /// A server makes a checkpoint. Nothing fails, but much may while it does.
+    /// A server takes a checkpoint. This is not a failure, but other faults may interrupt it.
     Checkpoint {
-        /// This one.
+        /// The affected server.
         node: NodeId,
     },
-    /// A server is stopped, and started in another version. Nothing happens if that is an older one and the
-    /// feature level may have risen: then there is no way back.
+    /// A server restarts with another version. A downgrade is skipped if the feature level may have
+    /// risen.
     Upgrade {
-        /// This one.
+        /// The affected server.
         node: NodeId,
         /// The highest feature level that the version supports.
         level: FeatureLevel,
-        /// It starts again after so long.
+        /// The time until the restart, in milliseconds.
         down_ms: u64,
     },
-    /// A server's disk is copied, and the copy is put back later. That is left out if another server cannot know that
-    /// the copy is old, or if the server could not lose its disk.
+    /// A server's disk is copied and later restored. The restore is skipped if another server
+    /// cannot detect that the copy is stale, or if the cluster cannot afford to lose the disk.
     OldCopy {
-        /// This one.
+        /// The affected server.
         node: NodeId,
-        /// After so long.
+        /// The time until the restore, in milliseconds.
         ms: u64,
     },
-    /// Copies of all disks run elsewhere, and call a server of the original. Then its copy is put back, as above.
+    /// Copies of all disks run elsewhere and contact one original server. That server's copy is
+    /// then restored, as in `OldCopy`.
     CopyElsewhere {
-        /// This one.
+        /// The affected server.
         node: NodeId,
-        /// For so long.
+        /// The duration in milliseconds.
         ms: u64,
     },
-    /// A client subscribes to the changes of keys, so the replicas of one server note them.
+    /// A client subscribes to key changes, so the replicas of one server track them.
     Subscribe {
-        /// This one.
+        /// The server that the copies contact.
         node: NodeId,
-        /// For so long.
+        /// The duration in milliseconds.
         ms: u64,
     },
-    /// A client stands still in the midst of what it does.
+    /// A client is suspended during an operation.
     PauseClient {
-        /// This one.
+        /// The index of the client.
         client: usize,
-        /// For so long.
+        /// The duration in milliseconds.
         ms: u64,
     },
 }
@@ -239,9 +240,9 @@ pub enum Kind {
     Wipes,
     /// [`Fault::Upgrade`].
     Upgrades,
-    /// Much to carry, and little to carry it with: [`super::schedule::Load`]. It is no fault by itself.
+    /// Heavy traffic with limited bandwidth: [`super::schedule::Load`]. Not a fault by itself.
     Loads,
-    /// The newest version from the start, and clients that use what it has. It is no fault either.
+    /// Servers start on the newest version, and clients use its features. Not a fault by itself.
     Newest,
     /// [`Fault::OldCopy`] and [`Fault::CopyElsewhere`].
     Copies,
@@ -276,7 +277,8 @@ const KINDS: [(Kind, &str); 23] = [
 ];
 
 impl Kind {
-    /// Kinds that are drawn apart from the others: a seed is the same run with and without them, but for that.
+    /// Whether this kind is drawn from a separate generator, so that it leaves the rest of a seed's
+    /// schedule unchanged.
     fn is_apart(self) -> bool {
         self >= Kind::Upgrades
     }
@@ -292,21 +294,21 @@ impl fmt::Display for Kind {
 /// Which kinds of faults a run may have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Profile {
-    /// Each kind with even chances: every seed has a choice of its own. A run with all faults at
-    /// once hides what a few of them do together (swarm testing: Groce et al., 2012).
+    /// Each seed enables a random subset of the kinds. A run with all faults at once hides the
+    /// interactions of a few (swarm testing: Groce et al., 2012).
     Swarm,
-    /// These.
+    /// Exactly these kinds.
     Kinds(BTreeSet<Kind>),
 }
 
 impl Profile {
-    /// What there is to write.
+    /// Help text that lists the accepted values.
     pub const HELP: &str = "swarm (each seed draws its own), all, none, network, process, disk, or \
         any of loss, duplicates, delays, slow-links, partitions, cuts, crashes, kills, power, \
         power-points, disk-errors, full-disks, slow-disks, pauses, clocks, vanish, checkpoints, \
         wipes, upgrades, loads, newest, copies, waits, with commas between";
 
-    /// The kinds of a run.
+    /// Draws the fault kinds for a run.
     pub fn draw(&self, rng: &mut Rng) -> BTreeSet<Kind> {
         match self {
             Profile::Swarm => {
@@ -319,7 +321,7 @@ impl Profile {
         }
     }
 
-    /// Whether a run has this kind, which is drawn apart.
+    /// Whether a run includes `kind`, one of the separately drawn kinds.
     pub(super) fn has(&self, kind: Kind, rng: &mut Rng) -> bool {
         match self {
             Profile::Swarm => rng.permille(match kind {
@@ -394,13 +396,13 @@ const ROLES: [Role; 12] = [
     Role::Membership,
 ];
 
-/// A number that is mostly small, and now and then almost `most`.
+/// A random number below `most`, skewed towards small values.
 fn skewed(rng: &mut Rng, most: u64) -> u64 {
     let bound = 1 + rng.below(most);
     rng.below(bound)
 }
 
-/// Draws a fault of a kind, for a cluster of these servers and so many clients.
+/// Draws a fault of `kind` for the given servers and number of clients.
 pub(super) fn draw(rng: &mut Rng, kind: Kind, servers: &[NodeId], clients: usize) -> Fault {
     let ms = 20 + skewed(rng, 6000);
     let any = |rng: &mut Rng| servers[rng.below(servers.len() as u64) as usize];
@@ -409,7 +411,7 @@ pub(super) fn draw(rng: &mut Rng, kind: Kind, servers: &[NodeId], clients: usize
         let step = 1 + rng.below(servers.len().max(2) as u64 - 1) as usize;
         (servers[from], servers[(from + step) % servers.len()])
     };
-    // Mostly one; now and then several, up to all.
+    // Usually one server, sometimes several or all.
     let several = |rng: &mut Rng| {
         let most = if rng.permille(700) { 1 } else { servers.len() as u64 };
         let count = 1 + rng.below(most) as usize;
@@ -463,7 +465,7 @@ pub(super) fn draw(rng: &mut Rng, kind: Kind, servers: &[NodeId], clients: usize
             Fault::Clock { node, by_ms: rng.below(2 * most) as i64 - most as i64 }
         }
         Kind::Vanish => Fault::Vanish { client: rng.below(clients.max(1) as u64) as usize },
-        // Where there is much, a checkpoint takes its time.
+        // A checkpoint of a large state takes a while.
         Kind::Checkpoints | Kind::Loads | Kind::Newest => Fault::Checkpoint { node },
         Kind::Wipes => Fault::Wipe { node, down_ms },
         Kind::Copies if rng.permille(300) => Fault::CopyElsewhere { node, ms },
@@ -471,7 +473,7 @@ pub(super) fn draw(rng: &mut Rng, kind: Kind, servers: &[NodeId], clients: usize
         Kind::Waits if rng.permille(500) => Fault::Subscribe { node, ms },
         Kind::Waits => Fault::PauseClient { client: rng.below(clients.max(1) as u64) as usize, ms },
         Kind::Upgrades => {
-            // Mostly forward: only where all have arrived the level rises.
+            // Mostly upgrade, because the level rises only when all servers support it.
             let FeatureLevel(newest) = FeatureLevel::NEWEST;
             let level = if rng.permille(850) { newest } else { rng.below(newest.into()) as u32 };
             let level = FeatureLevel(level);

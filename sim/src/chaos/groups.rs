@@ -1,5 +1,4 @@
-//! Runs of a store that is divided: groups that join and leave, shards that move, and where all of that
-//! must end.
+//! Runs of a sharded store: groups join and leave, shards move, and the assignment must converge.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -18,27 +17,28 @@ use crate::{
     world::{World, ask},
 };
 
-/// How a run's store is divided.
+/// The sharding of a run's store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Divided {
-    /// Groups: g1, g2, ... Each has a replica on every server, and so has the shardmaster.
+    /// The number of groups: g1, g2, ... Each group and the shardmaster have a replica on every
+    /// server.
     pub groups: u32,
-    /// Shards.
+    /// The number of shards.
     pub shards: u16,
 }
 
-/// What the shardmaster is asked for. What cannot be done is refused, which is fine.
+/// A request to the shardmaster. It may refuse impossible requests, which is not a failure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Change {
-    /// A group serves too.
+    /// A group starts serving shards.
     Join(u32),
-    /// A group does not serve any more.
+    /// A group stops serving shards.
     Leave(u32),
-    /// A shard goes to a group.
+    /// A shard moves to a group.
     Move(u16, u32),
-    /// Shards are balanced anew.
+    /// The shards are rebalanced.
     Rebalance,
 }
 
@@ -72,13 +72,13 @@ impl fmt::Display for Change {
     }
 }
 
-/// Agrees on the shards, and lets the first group have them.
+/// Creates the shards and assigns them to the first group.
 pub(super) async fn form(world: &World, admin: &Client, divided: Divided) {
     admin.administer(Command::Form { shards: divided.shards }).await;
     admin.administer(Change::Join(1).command(world)).await;
 }
 
-/// Where the replica of a group on a server stands.
+/// The status of a group's replica on a server.
 pub(super) async fn status(world: &World, node: NodeId, group: GroupId) -> Option<Status> {
     let running = world.node(node);
     ask(|reply| match (group, running.master(), running.groups().get(&group)) {
@@ -92,7 +92,7 @@ pub(super) async fn status(world: &World, node: NodeId, group: GroupId) -> Optio
     .await
 }
 
-/// What the replica of a group on a server has applied about its shards.
+/// The applied shard state of a group's replica on a server.
 async fn view(world: &World, node: NodeId, group: GroupId) -> Option<View> {
     let running = world.node(node);
     let rsm = running.groups().get(&group)?.group.rsm.clone();
@@ -106,7 +106,7 @@ async fn view(world: &World, node: NodeId, group: GroupId) -> Option<View> {
     }
 }
 
-/// Has every replica of every group learn what is chosen: each is asked for a read of its own.
+/// Sends a read to every replica of every group, so that each learns all chosen entries.
 async fn learn(world: &World) -> Result<(), Violation> {
     for (node, group) in world
         .servers()
@@ -145,7 +145,7 @@ async fn learn(world: &World) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Has every replica of a server make a checkpoint.
+/// Asks every replica on a server to take a checkpoint.
 pub(super) fn take_checkpoints(world: &World, node: NodeId) {
     let (running, me) = (world.node(node), Name::of_node(node, Role::Outside));
     for replica in running.groups().values() {
@@ -156,8 +156,8 @@ pub(super) fn take_checkpoints(world: &World, node: NodeId) {
     }
 }
 
-/// All is healed: every shard is with the group that the newest configuration names, and nothing is on
-/// its way.
+/// Checks, after healing, that every shard reaches its group in the newest configuration and no
+/// migration remains.
 pub(super) async fn settle(world: &World, admin: &Client) -> Result<(), Violation> {
     learn(world).await?;
     let stuck = |text: String| Err(Violation::new("shards-arrive", text));
@@ -188,7 +188,7 @@ pub(super) async fn settle(world: &World, admin: &Client) -> Result<(), Violatio
                 && owns == usize::from(view.serving)
         };
         if views.len() == groups.len() && views.iter().all(there) {
-            // The last steps have to be known everywhere.
+            // Every replica must learn the last steps.
             return learn(world).await;
         }
         if begun.elapsed() > CONVERGE_MAX {

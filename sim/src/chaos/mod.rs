@@ -1,23 +1,26 @@
-//! Runs in which anything may fail: drawn from a seed, judged at every step, shrunk when they fail.
+//! Randomized fault injection. Each run is generated from a seed, checked at every step, and shrunk
+//! if it fails.
 //!
 //! ```text
-//!   seed ── draw ──▶ Schedule ── play ──▶ Played: what was done
+//!   seed ── draw ──▶ Schedule ── play ──▶ Played: statistics
 //!                       ▲          │
 //!                       │          └────▶ Violation ── shrink ──▶ a short Schedule, a transcript
 //!                     JSON                                            │ JSON: a regression test
 //! ```
 //!
-//! - [`fault`]: what may fail, and which of it a profile allows.
-//! - [`schedule`]: everything that is done to a world, as data.
-//! - [`play`](mod@play): does it, heals, and holds that the cluster then converges and serves.
-//! - [`shrink`](mod@shrink): the same violation with fewer steps.
-//! - [`transcript`](mod@transcript): what happened, in space and time.
+//! - [`fault`]: the faults, and the profiles that select them.
+//! - [`schedule`]: all actions of a run, as data.
+//! - [`play`](mod@play): executes a schedule, heals the cluster, and checks that the cluster then
+//!   converges and serves.
+//! - [`shrink`](mod@shrink): reproduces a violation with fewer steps.
+//! - [`transcript`](mod@transcript): draws a run as a space-time diagram.
 //!
-//! # What always holds
+//! # Invariants
 //! CHAOS-1. A schedule is the whole run: the same schedule gives the same trace in every process.
 //! CHAOS-2. Each fault ends by itself, so that any subset of a schedule's steps is a schedule.
-//! CHAOS-3. After the last step everything is healed. Then every client is answered, every server serves
-//!     and holds the same state within [`play::CONVERGE_MAX`], and what clients saw is linearizable.
+//! CHAOS-3. After the last step everything is healed. Then every client is answered, every server
+//!     serves and holds the same state within [`play::CONVERGE_MAX`], and the client history is
+//!     linearizable.
 
 mod copies;
 pub mod fault;

@@ -1,4 +1,4 @@
-//! Does what a schedule says, heals, and judges.
+//! Executes a schedule, heals the cluster, and checks the result.
 
 use std::{
     any::Any,
@@ -36,18 +36,18 @@ use crate::{
     world::{Options, World, judge},
 };
 
-/// How long after the last fault anything may take.
+/// Maximum time to converge after the last fault.
 pub const CONVERGE_MAX: Duration = Duration::from_secs(60);
 /// How often servers tell each other their commits, in runs with copies.
 const HANDSHAKE_MS: u64 = 300;
-/// A server that has ended itself is started again after so long.
+/// Delay before restarting a server that has exited.
 const RESTART: Duration = Duration::from_millis(500);
-/// A message has so many bytes at most, and a large value: those that are longer are cut where they are made.
+/// Maximum message size, not counting one large value. Senders split longer messages.
 const PARCEL_BYTES_MAX: usize = 1024 * 1024 + 256 * 1024;
-/// More messages than this do not wait for one actor.
+/// Maximum number of messages queued for one actor.
 const DEPTH_MAX: u64 = 20_000;
 
-/// A run without violation.
+/// Statistics of a run without a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Played {
     /// Operations that were answered.
@@ -56,20 +56,20 @@ pub struct Played {
     pub unanswered: u64,
     /// Faults that had an effect.
     pub faults: u64,
-    /// How long it took, in virtual time.
+    /// The duration in virtual time.
     pub simulated: Duration,
-    /// How much happened ...
+    /// The number of trace events.
     pub events: u64,
-    /// ... and the hash of it all, if that was asked for.
+    /// The hash of the trace, if requested.
     pub hash: Option<u64>,
 }
 
 /// A run in which a rule was broken.
 #[derive(Clone, Debug)]
 pub struct Failed {
-    /// Which one.
+    /// The broken rule.
     pub violation: Violation,
-    /// When, since the world began.
+    /// The time since the start of the simulation.
     pub at: Duration,
 }
 
@@ -81,7 +81,7 @@ pub fn play(schedule: &Schedule) -> Result<Played, Failed> {
     play_in(schedule, Options::servers(schedule.servers)).0
 }
 
-/// The same, with the hash of everything that happened. It takes longer.
+/// Like `play`, but also hashes the trace, which is slower.
 ///
 /// # Errors
 /// The first rule that was broken.
@@ -90,7 +90,7 @@ pub fn play_hashed(schedule: &Schedule) -> Result<Played, Failed> {
     play_in(schedule, options).0
 }
 
-/// The same, with everything that happened.
+/// Like `play`, but also returns the trace.
 pub fn play_traced(schedule: &Schedule) -> (Result<Played, Failed>, Vec<Line>) {
     let servers = Options::servers(schedule.servers);
     play_in(schedule, Options { hash_trace: true, keep_trace: true, ..servers })
@@ -148,7 +148,7 @@ thread_local! {
     static QUIET: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs something whose panics are an answer, and says nothing of them on standard error.
+/// Runs `run` and returns a panic as an error, without printing it to stderr.
 fn quietly<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -165,18 +165,18 @@ fn quietly<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     done.map_err(|thrown| words(&*thrown))
 }
 
-/// What a panic says.
+/// Extracts the message from a panic payload.
 fn words(thrown: &(dyn Any + Send)) -> String {
     let text = thrown.downcast_ref::<String>().cloned();
     let text = text.or_else(|| thrown.downcast_ref::<&str>().map(|text| (*text).to_string()));
     text.unwrap_or_else(|| "a panic without words".into())
 }
 
-/// One client, or those that took its place.
+/// The state of one client of the schedule, or of its replacement.
 struct Worker {
     queue: Rc<RefCell<VecDeque<Ask>>>,
     wake: Rc<Notify>,
-    /// How many operations are under way.
+    /// The number of operations in flight.
     busy: Rc<Cell<u64>>,
     client: Client,
     tasks: Vec<AbortHandle>,
@@ -192,15 +192,15 @@ struct Player {
     answered: Rc<Cell<u64>>,
     unanswered: Cell<u64>,
     faults: Cell<u64>,
-    /// Faults that last, under numbers.
+    /// The active faults, by id.
     active: RefCell<BTreeMap<u64, Fault>>,
     numbers: Cell<u64>,
-    /// Servers that are down on purpose, and for how long they stay so if they die by themselves.
+    /// Servers that are down on purpose, and the downtime of servers that exit by themselves.
     down: RefCell<BTreeSet<NodeId>>,
     down_for: RefCell<BTreeMap<NodeId, Duration>>,
     healed: Cell<bool>,
     sync_delay_max: Duration,
-    /// In runs in which disks are copied.
+    /// Present only in runs that copy disks.
     copies: Option<RefCell<Copies>>,
 }
 
@@ -351,7 +351,7 @@ impl Player {
         Worker { queue, wake, busy, client: made, tasks }
     }
 
-    /// Kills servers that have ended themselves or lost their disk, and starts them again.
+    /// Kills and restarts servers that have exited or whose disk has stopped.
     async fn reap(self: Rc<Self>) {
         loop {
             for node in self.world.struck().await {
@@ -394,7 +394,7 @@ impl Player {
         }
     }
 
-    /// Has a fault strike.
+    /// Injects a fault.
     fn strike(self: Rc<Self>, fault: &Fault) {
         let world = &self.world;
         let ms = Duration::from_millis;
@@ -556,7 +556,8 @@ impl Player {
         }
     }
 
-    /// Has the replicas of a server note their changes for a while. False if it has none.
+    /// Subscribes to changes on a server's replicas for a while. Returns false if it has no
+    /// replicas.
     fn subscribe(&self, node: NodeId, lasts: Duration) -> bool {
         let groups = self.world.node(node).groups();
         for rsm in groups.values().map(|replica| replica.group.rsm.clone()) {
@@ -569,7 +570,7 @@ impl Player {
         !groups.is_empty()
     }
 
-    /// A fault lasts for a while.
+    /// Activates a fault for the given duration.
     fn last(self: Rc<Self>, fault: &Fault, lasts: Duration) {
         let number = self.numbers.get();
         self.numbers.set(number + 1);
@@ -584,7 +585,7 @@ impl Player {
         });
     }
 
-    /// Network, disks and processes are as the faults that last have them, all together.
+    /// Applies the combined effect of all active faults to the network, disks and processes.
     fn set_conditions(&self) {
         let (world, active) = (&self.world, self.active.borrow());
         let servers = world.servers();
@@ -653,7 +654,7 @@ impl Player {
                 let gate = running.ctx.gate();
                 match (paused.contains(&node), gate.is_closed()) {
                     (true, false) => gate.close(),
-                    // One that has ended itself stays so.
+                    // A server that has exited must not resume.
                     (false, true) if !world.is_struck(node) => gate.open(),
                     _ => {}
                 }
@@ -677,7 +678,7 @@ impl Player {
         }
     }
 
-    /// No actor has more to do than it can do.
+    /// Checks that no actor's mailbox exceeds its bound.
     fn check_queues(&self) -> Result<(), Violation> {
         for node in self.world.servers().into_iter().filter(|node| self.world.runs(*node)) {
             let running = self.world.node(node);
@@ -695,7 +696,7 @@ impl Player {
         Ok(())
     }
 
-    /// Every client is answered, and every server serves.
+    /// Checks that every client gets its replies and every server serves requests.
     async fn converge(&self, keys: u64) -> Result<(), Violation> {
         let stuck = |text: String| Err(Violation::new("all-converge", text));
         let healed = Instant::now();
@@ -718,7 +719,7 @@ impl Player {
             }
             self.world.sleep_ms(10).await;
         }
-        // What they say is judged with the history.
+        // These reads are checked as part of the history.
         for server in self.world.servers() {
             let client = self.record.client(Client::new(&self.world, vec![server]));
             for key in 0..keys {

@@ -1,4 +1,4 @@
-//! Everything that is done to a world, as data.
+//! All actions of a run, as data.
 
 use std::fmt;
 
@@ -12,39 +12,39 @@ use super::{
     groups::{Change, Divided},
 };
 
-/// The format that is written and read.
+/// The version of the schedule file format.
 pub const FORMAT: u32 = 1;
 
-/// From what a schedule is drawn.
+/// The parameters for generating a schedule.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The engine.
     pub engine: Engine,
-    /// The seed of everything that chance decides.
+    /// The seed for all random decisions.
     pub seed: u64,
-    /// How many steps: operations of clients and faults together.
+    /// The number of steps, counting both client operations and faults.
     pub steps: usize,
-    /// What may fail.
+    /// The allowed kinds of faults.
     pub faults: Profile,
-    /// How many servers; `None`: three or five, as the seed has it.
+    /// The number of servers. With `None` the seed picks three or five.
     pub servers: Option<u32>,
-    /// How many groups the store is divided among; 0: it is not.
+    /// The number of groups, or 0 for an unsharded store.
     pub groups: u32,
 }
 
-/// Much to carry, and little to carry it with.
+/// Heavy traffic with limited bandwidth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Load {
-    /// Bytes of each second value that is put; the others are as short as in any run.
+    /// The size in bytes of every second value that is put. The others have the usual size.
     pub large_bytes: u64,
-    /// How many operations a client has under way at one time.
+    /// The number of operations that each client has in flight.
     pub pipeline: u64,
-    /// What a link and a disk take in a millisecond.
+    /// The bandwidth of each link and disk.
     pub bytes_per_ms: u64,
 }
 
-/// What a client asks for.
+/// The kind of a client operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Op {
@@ -58,59 +58,62 @@ pub enum Op {
     Delete,
     /// A Put at the version that the client knows.
     PutAt,
-    /// A Delete if the key holds what the client has read. A Get until all servers have it.
+    /// A Delete if the key still holds the value that the client read. A Get until all servers
+    /// support it.
     DeleteIf,
-    /// A Put of a value that lives for a while. A Put until all servers have it.
+    /// A Put with a time to live. A plain Put until all servers support it.
     PutFor,
-    /// The same, of a field of a hash, which is read then. Nothing until all servers have it.
+    /// Sets a hash field with a time to live, then reads it. Skipped until all servers support it.
     PutFieldFor,
-    /// Changes two keys at one moment, or reads both. Nothing until all servers have it.
+    /// Changes or reads two keys atomically. Skipped until all servers support it.
     Together,
-    /// An Append that is sent twice under one name. An Append until all servers have it.
+    /// An Append that is sent twice with the same request id. A plain Append until all servers
+    /// support it.
     AppendOnce,
-    /// Pushes to a queue, or pops from it. Nothing until all servers have it.
+    /// Pushes to a queue, or pops from it. Skipped until all servers support it.
     Queue,
-    /// Gives a member of a sorted set a score, or takes the lowest one. Nothing until all servers have it.
+    /// Gives a member of a sorted set a score, or takes the lowest one. Skipped until all servers
+    /// support it.
     SortedSet,
-    /// Waits for an element of a list while it pushes one. Nothing until all servers have it.
+    /// Waits for an element of a list while it pushes one. Skipped until all servers support it.
     Wait,
 }
 
 /// One operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ask {
-    /// The client. Each has one request at a time.
+    /// The index of the client. Without a `Load`, each has one request in flight.
     pub client: usize,
-    /// Of which key.
+    /// The number of the key.
     pub key: u64,
-    /// What.
+    /// The kind of operation.
     pub op: Op,
-    /// Which operation: what is written says so, so that nothing is written twice.
+    /// The operation's number. Written values include it, which makes them unique.
     pub number: u64,
 }
 
-/// What is done.
+/// The action of a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
-    /// A client asks.
+    /// A client sends a request.
     Ask(Ask),
-    /// Something fails.
+    /// A fault occurs.
     Fault(Fault),
     /// Groups join or leave, a shard moves.
     Change(Change),
 }
 
-/// What is done at one moment.
+/// An action and its time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
-    /// Milliseconds since the world began.
+    /// Milliseconds since the start of the simulation.
     pub at_ms: u64,
-    /// What.
+    /// The action.
     pub action: Action,
 }
 
-/// A run, from its first to its last moment.
+/// The complete description of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Schedule {
@@ -118,37 +121,37 @@ pub struct Schedule {
     pub format: u32,
     /// The engine.
     pub engine: Engine,
-    /// Seeds the network, the disks and the chance of the actors.
+    /// Seeds the network, the disks and the actors' random numbers.
     pub seed: u64,
     /// Servers: n1, n2, ...
     pub servers: u32,
-    /// Per client, whether it has a session; one without only reads and puts at versions.
+    /// Whether each client has a session. A client without one sends only reads and versioned Puts.
     pub clients: Vec<bool>,
     /// Keys: k0, k1, ...
     pub keys: u64,
-    /// Bytes that is written at one go, at least. What is longer than a sector of a disk can be torn.
+    /// The minimum size of a written value in bytes. A write longer than a disk sector can be torn.
     #[serde(default)]
     pub value_bytes: u64,
     /// Bytes of log after which a checkpoint is due; `None` for never.
     pub log_bytes_max: Option<u64>,
     /// Whether every read goes through the log.
     pub reads_in_log: bool,
-    /// Whether the actors expect that single messages are lost, or have the patience that they have
-    /// over TCP. Whatever they expect, messages are lost: safety rests on no patience.
+    /// Whether actors use the short timeouts for a lossy network instead of those for TCP. Messages
+    /// are lost either way, since safety does not depend on timeouts.
     #[serde(default = "yes")]
     pub expects_loss: bool,
     /// Whether the servers run the newest version from the start, and not the first one.
     #[serde(default, skip_serializing_if = "is_no")]
     pub newest: bool,
-    /// How long a sync takes at most, in milliseconds.
+    /// The maximum duration of a sync, in milliseconds.
     pub sync_ms_max: u64,
-    /// How the store is divided, if it is.
+    /// The sharding of the store, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub divided: Option<Divided>,
-    /// What there is to carry, if that is much.
+    /// The settings for heavy traffic, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<Load>,
-    /// What is done, in order.
+    /// The steps, in order.
     pub steps: Vec<Step>,
 }
 
@@ -160,7 +163,7 @@ fn is_no(value: &bool) -> bool {
     !value
 }
 
-/// Why a text is not a schedule.
+/// An error from parsing a schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScheduleError(pub String);
 
@@ -172,16 +175,16 @@ impl fmt::Display for ScheduleError {
 
 impl std::error::Error for ScheduleError {}
 
-/// The most steps of a schedule. For more, draw more schedules.
+/// Maximum number of steps in a schedule. To test more, generate more schedules.
 const STEPS_MAX: usize = 1_000_000;
 const SERVERS_MAX: u32 = 9;
 const CLIENTS_MAX: usize = 256;
 const GROUPS_MAX: u32 = 16;
-/// A year, in milliseconds: nothing lasts longer.
+/// The maximum of any duration: one year in milliseconds.
 const MS_MAX: u64 = 365 * 24 * 3_600_000;
 
 impl Schedule {
-    /// Draws a run.
+    /// Generates a schedule from a plan.
     pub fn draw(plan: &Plan) -> Schedule {
         let engine = match plan.engine {
             Engine::Paxos => 0x7061,
@@ -190,8 +193,8 @@ impl Schedule {
         let rng = &mut Rng::new(plan.seed ^ engine << 48);
         let pick = |rng: &mut Rng, of: &[u64]| of[rng.below(of.len() as u64) as usize];
         let servers = plan.servers.unwrap_or(if rng.permille(300) { 5 } else { 3 });
-        // Clients without sessions lean on versions and on a network that repeats nothing (see
-        // `quorate_kvserver`): they have worlds of their own, without Deletes and duplicates.
+        // Clients without sessions rely on versions and on a network without duplicates (see
+        // `quorate_kvserver`). Their runs have no Deletes and no duplicates.
         let sessionless = rng.permille(300);
         let clients: Vec<bool> =
             (0..2 + rng.below(5)).map(|i| i == 0 || !sessionless || rng.permille(500)).collect();
@@ -203,8 +206,8 @@ impl Schedule {
         };
         let mut kinds: Vec<Kind> = plan.faults.draw(rng).into_iter().collect();
         kinds.retain(|kind| !(sessionless && *kind == Kind::Duplicates));
-        // A Delete makes versions begin anew. Next to operations of which nobody knows whether they
-        // took effect that leaves the judge more possibilities than it can look through.
+        // A Delete resets the version. Combined with unknown outcomes, that gives the checker too
+        // many orders to search.
         let deletes = !sessionless && !kinds.contains(&Kind::Vanish);
         let mut schedule = Schedule {
             format: FORMAT,
@@ -227,7 +230,7 @@ impl Schedule {
             steps: Vec::with_capacity(plan.steps),
         };
         let nodes: Vec<NodeId> = (1..=servers).map(NodeId).collect();
-        // Some runs are dense, some sparse, and some have much trouble, some little.
+        // Vary the density of steps and the fault rate between runs.
         let gap_ms = pick(rng, &[2, 20, 60, 200]);
         let faults = pick(rng, &[20, 100, 250]);
         let changes = schedule.divided.map_or(0, |_| pick(rng, &[10, 50, 150]));
@@ -271,9 +274,9 @@ impl Schedule {
                 pipeline: pick(apart, &[1, 1, 2]),
                 bytes_per_ms: pick(apart, &[5_000, 20_000, 100_000]),
             });
-            // Where single messages are lost, timers are too short for much.
+            // The timeouts for a lossy network are too short for heavy traffic.
             schedule.expects_loss = false;
-            // What is kept of a log is no matter of a few large values.
+            // A few large values must not exceed the log limit.
             schedule.log_bytes_max = Some(4 * 1024 * 1024);
         }
         let apart = &mut Rng::new(plan.seed ^ 0x636f_7079);
@@ -289,7 +292,7 @@ impl Schedule {
         schedule
     }
 
-    /// Has clients wait for elements in the place of some reads.
+    /// Replaces some reads with blocking waits for list elements.
     fn ask_to_wait(&mut self, rng: &mut Rng) {
         for step in &mut self.steps {
             if let Action::Ask(ask) = &mut step.action
@@ -302,7 +305,7 @@ impl Schedule {
         }
     }
 
-    /// Has servers upgraded meanwhile, and clients ask for what only the newer version has.
+    /// Adds server upgrades, and operations that only the newer version supports.
     fn upgrade(&mut self, nodes: &[NodeId], deletes: bool, rng: &mut Rng) {
         for step in &mut self.steps {
             if let Action::Ask(ask) = &mut step.action
@@ -317,25 +320,25 @@ impl Schedule {
         self.add_faults(Kind::Upgrades, 3 * nodes.len(), nodes, rng);
     }
 
-    /// Adds so many faults of a kind.
+    /// Adds `count` faults of one kind.
     fn add_faults(&mut self, kind: Kind, count: usize, nodes: &[NodeId], rng: &mut Rng) {
         let end = self.steps.last().map_or(0, |step| step.at_ms);
         for _ in 0..count {
             let fault = fault::draw(rng, kind, nodes, self.clients.len());
-            // The last ones have some time left.
+            // Leave some time after the last fault.
             let at_ms = rng.below(end * 3 / 4 + 1);
             self.steps.push(Step { at_ms, action: Action::Fault(fault) });
         }
         self.steps.sort_by_key(|step| step.at_ms);
     }
 
-    /// Has clients ask for times to live, for transactions and scripts, for what they can send again, and for collections.
+    /// Mixes in times to live, transactions, scripts, retryable requests and collections.
     fn ask_for_newest(&mut self, deletes: bool, rng: &mut Rng) {
         for step in &mut self.steps {
             let Action::Ask(ask) = &mut step.action else { continue };
             ask.op = match ask.op {
                 _ if !self.clients[ask.client] => continue,
-                // As a Delete, it leaves the judge many possibilities.
+                // Expiry, like a Delete, gives the checker many orders to search.
                 Op::Put if deletes && rng.permille(200) => match ask.number % 2 {
                     0 => Op::PutFor,
                     _ => Op::PutFieldFor,
@@ -354,10 +357,10 @@ impl Schedule {
         }
     }
 
-    /// A schedule out of its JSON.
+    /// Parses a schedule from JSON.
     ///
     /// # Errors
-    /// What is wrong with it: it is not JSON, of another format, or asks for what cannot be.
+    /// The text is not JSON, has another format version, or contains invalid values.
     pub fn parse(text: &str) -> Result<Schedule, ScheduleError> {
         let schedule: Schedule = serde_json::from_str(text).map_err(|error| {
             ScheduleError(format!("not a schedule: {error}; `quorate sim` writes them"))
@@ -421,7 +424,7 @@ impl Schedule {
         Ok(())
     }
 
-    /// Its JSON, a line per step.
+    /// Serializes the schedule as JSON, one line per step.
     pub fn to_json(&self) -> String {
         let head = Schedule { steps: vec![], ..self.clone() };
         let head = line(&head);
@@ -431,13 +434,13 @@ impl Schedule {
         format!("{head}[\n{}\n]}}\n", steps.join(",\n"))
     }
 
-    /// How many faults it has.
+    /// The number of faults in the schedule.
     pub fn faults(&self) -> usize {
         self.steps.iter().filter(|step| matches!(step.action, Action::Fault(_))).count()
     }
 }
 
-/// Draws what the shardmaster is asked for.
+/// Draws a request to the shardmaster.
 fn draw_change(rng: &mut Rng, divided: Divided) -> Change {
     let group = 1 + rng.below(divided.groups.into()) as u32;
     match rng.below(10) {
@@ -453,7 +456,7 @@ fn line(value: &impl Serialize) -> String {
 }
 
 impl Fault {
-    /// The servers that it names.
+    /// The servers that the fault refers to.
     fn nodes(&self) -> Vec<NodeId> {
         match self {
             Fault::Loss { .. } | Fault::Duplicates { .. } | Fault::Delays { .. } => vec![],
@@ -478,7 +481,7 @@ impl Fault {
         }
     }
 
-    /// The times in milliseconds that it names.
+    /// The fault's durations in milliseconds.
     fn times(&self) -> Vec<u64> {
         match self {
             Fault::Loss { ms, .. }

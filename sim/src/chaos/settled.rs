@@ -1,4 +1,4 @@
-//! What holds of a group once all is healed and answered.
+//! Checks a group after all faults are healed and all requests are answered.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,17 +8,19 @@ use tokio::time::Instant;
 use super::{groups, play::CONVERGE_MAX, schedule::Schedule};
 use crate::{checkers::Violation, world::World};
 
-/// Replicas without a checkpoint of all that is applied are asked for one again after so long.
+/// Retry interval for replicas whose checkpoint does not cover all applied entries.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// After all has settled and a checkpoint was made, the log has at most so many times the bytes at
-/// which one is due (the labs' bound) ...
+/// Maximum log size after the final checkpoint, as a multiple of the checkpoint threshold (the
+/// labs' bound).
 const LOG_TIMES_MAX: u64 = 8;
-/// ... or this, if that is more: what the last batches take ...
+/// The log may always have this many bytes, to hold the last batches.
 const LOG_BYTES_MAX: u64 = 64 * 1024;
-/// ... and what a replica that lags is handed at one go, with no checkpoint in between.
+/// Extra allowance for the entries that a lagging replica receives at once, with no checkpoint in
+/// between.
 const LOG_ENTRIES_MAX: u64 = 512;
 
-/// Replicas that have applied the same are the same, to the byte, sessions included; and what they keep is bounded.
+/// Checks that replicas at the same index are byte-identical, sessions included, and that their
+/// logs are bounded.
 pub(super) async fn check_group(
     world: &World,
     schedule: &Schedule,
@@ -26,7 +28,7 @@ pub(super) async fn check_group(
 ) -> Result<(), Violation> {
     let members = world.members(group);
     let settled = Instant::now();
-    // A replica that is writing a checkpoint makes no other one: it is asked again.
+    // A replica ignores the request while it writes a checkpoint, so retry.
     let mut asked: Option<(u64, Instant)> = None;
     loop {
         if settled.elapsed() > CONVERGE_MAX {

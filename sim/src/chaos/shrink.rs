@@ -1,25 +1,25 @@
-//! The same violation with fewer steps.
+//! Shrinks a failing schedule to fewer steps with the same violation.
 
 use super::{play, schedule::Schedule};
 use crate::Violation;
 
-/// What is left out shifts all that chance decides after it. So a part that does not fail by itself
-/// gets a few more chances.
+/// Seeds to try per candidate. Removing a step shifts all later random decisions, so a candidate
+/// may fail only with another seed.
 const SEEDS: u64 = 5;
 
-/// Leaves out steps as long as the same rule is broken: halves first, then ever smaller parts, down
-/// to single steps (delta debugging: Zeller & Hildebrandt, *Simplifying and Isolating
-/// Failure-Inducing Input*, 2002). `rule` is what the schedule breaks; `go_on` is told, before each
-/// attempt, how many steps are left, and says whether there is time for it.
+/// Removes steps as long as the same rule is broken: halves first, then ever smaller parts, down to
+/// single steps (delta debugging: Zeller & Hildebrandt, *Simplifying and Isolating Failure-Inducing
+/// Input*, 2002). `rule` is the rule that the schedule breaks. Before each attempt, `go_on`
+/// receives the number of remaining steps and returns whether to continue.
 pub fn shrink(schedule: &Schedule, rule: &str, mut go_on: impl FnMut(usize) -> bool) -> Schedule {
     let mut best = schedule.clone();
-    // `None`: there is no time for more.
+    // Returns `None` when time is up.
     let mut fails = |candidate: &mut Schedule, left: usize| {
         for _ in 0..SEEDS {
             if !go_on(left) {
                 return None;
             }
-            // A history that is too hard to judge breaks nothing.
+            // A history that is too hard to check does not count as a violation.
             let breaks =
                 |violation: &Violation| violation.rule == rule && violation.unjudged.is_none();
             if play(candidate).is_err_and(|failed| breaks(&failed.violation)) {
@@ -46,7 +46,7 @@ pub fn shrink(schedule: &Schedule, rule: &str, mut go_on: impl FnMut(usize) -> b
                 None => return best,
             }
         }
-        // Single steps again, as long as one of them can go: each may have needed another.
+        // Repeat single steps while any can be removed, since one removal may enable another.
         part = if part == 1 && has_shrunk { 1 } else { part / 2 };
     }
     for mut candidate in simpler(&best) {
@@ -59,7 +59,7 @@ pub fn shrink(schedule: &Schedule, rule: &str, mut go_on: impl FnMut(usize) -> b
     best
 }
 
-/// The same with clients that are not needed left out.
+/// Variants of the schedule without unused clients.
 fn simpler(schedule: &Schedule) -> Vec<Schedule> {
     use super::{Fault, schedule::Action};
     let uses = |client: usize| {

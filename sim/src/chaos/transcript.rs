@@ -1,6 +1,6 @@
-//! What happened, in space and time: a column per node, a line per message that crosses to another
-//! one, time going down (the diagrams of Lamport, *Time, Clocks, and the Ordering of Events*, 1978,
-//! turned).
+//! Draws a run as a space-time diagram, with a column per node and a line per message between
+//! nodes. Time runs downwards (the diagrams of Lamport, *Time, Clocks, and the Ordering of Events*,
+//! 1978, flipped).
 //!
 //! ```text
 //!     time    n1     n2     n3     c1
@@ -20,15 +20,15 @@ const CLIENTS: u32 = 1000;
 /// How wide a column is.
 const WIDTH: usize = 7;
 
-/// Draws at most about `lines_max` lines that are worth it: messages between nodes, and what happens
-/// to nodes. If there are more, some are left out in the middle.
+/// Draws the messages between nodes and the events of nodes. Elides the middle if there are more
+/// than about `lines_max` lines.
 pub fn transcript(lines: &[Line], servers: u32, lines_max: usize) -> String {
     let crosses = |line: &Line| match line.way {
         Some((from, to)) => from.node.home() != to.node.home(),
         None => true,
     };
     let worth: Vec<&Line> = lines.iter().filter(|line| crosses(line)).collect();
-    // How it begins and how it ends says most.
+    // The start and the end are the most informative.
     let (first, last) = match worth.len() > lines_max {
         true => (lines_max / 2, worth.len() - lines_max / 2),
         false => (0, 0),
@@ -69,12 +69,12 @@ fn head(columns: &[NodeId]) -> String {
     format!("{:>11}  {}\n", "time", titles.collect::<String>()).replace("  \n", "\n")
 }
 
-/// The role that hears, and what.
+/// Formats a message with its sender and the receiving role.
 fn said(line: &Line, from: Name, to: Name) -> String {
     format!("{}→{} {}", title(from.node), to.role, line.text)
 }
 
-/// Which nodes are down after a line.
+/// Updates the set of down nodes from a trace line.
 fn update(down: &mut BTreeSet<NodeId>, line: &Line) {
     if line.way.is_some() {
         return;

@@ -1,4 +1,4 @@
-//! What clients of a run do, each thing when its time has come.
+//! The client tasks that execute a schedule's operations.
 
 use std::{
     cell::{Cell, RefCell},
@@ -20,21 +20,21 @@ use crate::{
     world::World,
 };
 
-/// Members of a sorted set, and scores that they get: so few that they often meet.
+/// The numbers of sorted set members and scores. They are small so that collisions are frequent.
 const MEMBERS: u64 = 5;
 const SCORES: u64 = 7;
 /// How long a store is full.
 const FULL: Duration = Duration::from_millis(300);
 /// A client waits for less than this before its element is pushed.
 const PUSH_AFTER_MS_MAX: u64 = 900;
-/// How long values live that are put for a while.
+/// The times to live of expiring values.
 const LIVES_MS: [u64; 3] = [50, 600, 4_000];
 
 pub(super) type Orders = (Rc<RefCell<VecDeque<Ask>>>, Rc<Notify>, Rc<Cell<u64>>);
 
 pub(super) type Changes = (Rc<RefCell<VecDeque<Change>>>, Rc<Notify>, Rc<Cell<bool>>);
 
-/// Asks the shardmaster for one change after the other.
+/// Sends the queued changes to the shardmaster, one at a time.
 pub(super) async fn administer(world: World, admin: Client, (queue, wake, busy): Changes) {
     loop {
         let next = queue.borrow_mut().pop_front();
@@ -49,7 +49,7 @@ pub(super) async fn administer(world: World, admin: Client, (queue, wake, busy):
     }
 }
 
-/// Asks one thing after the other.
+/// Executes the queued operations, one at a time.
 pub(super) async fn work(
     client: Recorded,
     (queue, wake, busy): Orders,

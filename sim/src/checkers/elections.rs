@@ -1,12 +1,13 @@
-//! Once all is healed, elections come to an end.
+//! Checks that elections terminate after all faults are healed.
 //!
-//! Candidates that depose each other mostly stop by luck, long before a client gives up. So the rule counts their campaigns.
+//! Dueling candidates usually stop by chance, long before a client gives up. The check therefore
+//! counts campaigns.
 
 use quorate_protocol::log::Index;
 
 use super::{Checked, broken};
 
-/// Campaigns of a healed group without a new entry in between.
+/// Maximum number of campaigns in a healed group without a new entry.
 const CAMPAIGNS_MAX: u32 = 16;
 
 /// The campaigns of one group.
@@ -15,7 +16,7 @@ pub(super) struct Elections {
     is_healed: bool,
     /// The highest term, or round of a ballot.
     round: u64,
-    /// The highest index that any replica was handed.
+    /// The highest index delivered to any replica.
     handed: Index,
     campaigns: u32,
 }

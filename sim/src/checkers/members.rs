@@ -8,12 +8,12 @@ use quorate_raft::{LogIndex, Term};
 
 use super::{Checked, broken};
 
-/// More than half of the voters, and of the outgoing ones too.
+/// Whether a majority of the voters agrees, and a majority of the outgoing voters too.
 pub(super) fn has_majority(of: &Configuration, agrees: impl Fn(NodeId) -> bool) -> bool {
     has_majority_or(of, agrees, |_| false)
 }
 
-/// The same, or any node that may decide among some voters.
+/// Like `has_majority`, but a set of voters also passes if `may` accepts it.
 pub(super) fn has_majority_or(
     of: &Configuration,
     agrees: impl Fn(NodeId) -> bool,
@@ -50,18 +50,19 @@ impl<T: Ord> Testimonies<T> {
     }
 }
 
-/// The members of a group, by what its log says.
+/// The members of a group according to its log.
 pub(super) struct Members {
     /// The newest configuration that is chosen.
     newest: Configuration,
     /// The directory that got each generation.
     given: BTreeMap<NodeId, Incarnation>,
-    /// Where, and by the leader of which term, the first configuration was chosen that a member is not in.
+    /// For each former member, the log index and leader's term of the first chosen configuration
+    /// without it.
     ended: BTreeMap<NodeId, (LogIndex, Term)>,
 }
 
 impl Members {
-    /// Of a group that was formed by these.
+    /// Creates the checker for a group with these founders.
     pub(super) fn new(founders: &[NodeId]) -> Self {
         let newest = Configuration::of(founders.iter().copied());
         Members { newest, given: BTreeMap::new(), ended: BTreeMap::new() }
@@ -96,7 +97,7 @@ impl Members {
         Ok(())
     }
 
-    /// Somebody says that these are the members.
+    /// Checks a configuration that `node` reports.
     pub(super) fn on_told(&self, node: NodeId, told: &Configuration) -> Checked {
         for (machine, life) in &told.lives {
             let name = machine.in_life(life.number);
@@ -108,7 +109,8 @@ impl Members {
         Ok(())
     }
 
-    /// A member acts, on a directory of this incarnation; `None` for that of a founder.
+    /// Checks that a directory may act as `node`. `incarnation` is `None` for a founder's
+    /// directory.
     pub(super) fn on_act(&self, node: NodeId, incarnation: Option<Incarnation>) -> Checked {
         let right = match (node.life(), incarnation) {
             (0, None) => true,
@@ -125,17 +127,18 @@ impl Members {
         Ok(())
     }
 
-    /// Whether the word of a member counts for what is chosen there: it is not known to be dead.
+    /// Whether a member counts towards a quorum at this index: it was not removed earlier.
     pub(super) fn counts_at(&self, node: NodeId, at: LogIndex) -> bool {
         self.ended.get(&node).is_none_or(|(end, _)| at <= *end)
     }
 
-    /// Whether its vote counts in a term.
+    /// Whether a member's vote counts in a term.
     pub(super) fn counts_in(&self, node: NodeId, term: Term) -> bool {
         self.ended.get(&node).is_none_or(|(_, end)| term < *end)
     }
 
-    /// Whether a machine, with a directory of this incarnation, is a voter whatever rules now.
+    /// Whether a machine with this incarnation is a voter in every configuration that may be in
+    /// force.
     pub(super) fn is_intact(&self, machine: NodeId, incarnation: Option<Incarnation>) -> bool {
         let node = match incarnation {
             None => Some(machine),

@@ -1,22 +1,23 @@
-//! What must hold after every step of every core, whatever the faults.
+//! Checks safety invariants after every step of every core, under any faults.
 //!
-//! Nothing here asks an actor. The runtime shows each core after each of its steps, and each word of
-//! it as it leaves; out of those words the checkers work out for themselves what is chosen, and
-//! hold the cores against that.
+//! The checkers never query an actor. The runtime shows them each core after each step, and each
+//! message that the core sends. They derive the chosen values from the messages and compare the
+//! cores with the result.
 //!
 //! | | Paxos | Raft |
 //! |---|---|---|
-//! | agreement | one value per slot; no proposal against what is chosen | one entry per log index; logs that share an entry share what is before it |
-//! | order | promises never fall | terms and commit never fall; one vote per term; one leader per term, whom a majority has elected; leaders hold all that is committed |
-//! | durability | what an acceptor has said it remembers after any crash; what it has forgotten is in a checkpoint | likewise votes, terms and entries |
-//! | evidence | nothing is proposed in a ballot that no majority has promised, or announced or handed over that none has said to hold; a proposer counts what was said | likewise; no entry of an older term is committed by counting; no round is answered that was not begun; a leader counts what was said in its term |
+//! | agreement | one value per slot; no proposal against a chosen value | one entry per log index; logs that share an entry share all earlier entries |
+//! | order | promises never decrease | terms and commit never decrease; one vote per term; one leader per term, elected by a majority; leaders hold all committed entries |
+//! | durability | an acceptor's reported promises and votes survive any crash; a checkpoint covers the slots that it has discarded | likewise votes, terms and entries |
+//! | evidence | nothing is proposed in a ballot that no majority has promised, or announced or delivered before a majority acknowledges it; a proposer counts only replies that were sent | likewise; no entry of an older term is committed by counting; no round is answered that was not begun; a leader counts only replies sent in its term |
 //!
-//! For members: a generation is given once, to one directory. No actor uses a name that the log has not given to its
-//! directory. No configuration revives an ended generation, and no vote of one counts.
+//! For members: a generation is given once, to one directory. No actor uses a name that the log has
+//! not given to its directory. No configuration revives an ended generation, and no vote of one
+//! counts.
 //!
-//! Of shards: at most one group carries out operations on a shard, at any time.
+//! For shards: at most one group executes operations on a shard, at any time.
 //!
-//! Of elections: once all is healed, few campaigns go by without a new entry.
+//! For elections: after healing, only a few campaigns may pass without a new entry.
 //!
 //! Memory is bounded: only the newest [`WINDOW`] entries are remembered.
 
@@ -38,17 +39,18 @@ use quorate_protocol::{
 };
 use quorate_raft as raft_peer;
 
-/// So many of the newest slots, entries, rounds and terms are remembered.
+/// The number of recent slots, entries, rounds and terms that the checkers keep.
 const WINDOW: usize = 4096;
 
 /// A rule that was broken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which rule, by a short name that stays the same from run to run.
+    /// The rule's short name, which is stable across runs.
     pub rule: String,
     /// Which actor broke it, and how.
     pub text: String,
-    /// A history that was too hard to judge, as a file of histories has it: then nothing is known to be wrong.
+    /// The history in its file format, if it was too hard to check. In that case no violation is
+    /// proven.
     pub unjudged: Option<Vec<u8>>,
 }
 
@@ -66,12 +68,12 @@ impl fmt::Display for Violation {
 
 type Checked = Result<(), Violation>;
 
-/// A break of `rule`.
+/// Returns a violation of `rule`.
 fn broken(rule: &str, text: String) -> Checked {
     Err(Violation::new(rule, text))
 }
 
-/// A map that forgets what has the lowest keys.
+/// A bounded map that evicts its lowest keys.
 struct Window<K, V>(BTreeMap<K, V>);
 
 impl<K, V> Default for Window<K, V> {
@@ -90,7 +92,7 @@ impl<K: Ord + Copy, V> Window<K, V> {
         self.trim();
     }
 
-    /// Whether a key is so low that it would be forgotten at once.
+    /// Whether a key is so low that it would be evicted immediately.
     fn is_beyond(&self, key: &K) -> bool {
         self.0.len() >= WINDOW && self.0.first_key_value().is_some_and(|(first, _)| key < first)
     }
@@ -110,7 +112,7 @@ impl<K: Ord + Copy, V> Window<K, V> {
     }
 }
 
-/// What two replicas of a group were handed at one index.
+/// The proposal delivered at each index, to compare a group's replicas.
 #[derive(Default)]
 struct Delivered(Window<Index, Option<ProposalId>>);
 
@@ -141,7 +143,7 @@ impl Delivered {
     }
 }
 
-/// A proposal's identity, for people.
+/// Formats a proposal id for messages.
 fn s(id: Option<ProposalId>) -> String {
     id.map_or_else(|| "a no-op".into(), |id| id.to_string())
 }
@@ -169,22 +171,22 @@ impl Group {
 /// All rules, over all groups of a world.
 pub(crate) struct Checkers {
     groups: BTreeMap<GroupId, Group>,
-    /// Which directory a machine has that has lost its disk.
+    /// The current incarnation of each machine that has lost its disk.
     incarnations: BTreeMap<NodeId, Incarnation>,
     shards: shards::Checker,
-    /// The machine that runs on an older copy of its disk. What it says must count for nothing.
+    /// The machine that runs on an older copy of its disk. Its messages must have no effect.
     outdated: Option<NodeId>,
 }
 
 impl Checkers {
-    /// For groups of these servers.
+    /// Creates the checkers for the given groups and their servers.
     pub(crate) fn new(members: &BTreeMap<GroupId, Vec<NodeId>>) -> Self {
         let groups = members.iter().map(|(group, nodes)| (*group, Group::new(nodes))).collect();
         let (incarnations, shards) = (BTreeMap::new(), shards::Checker::default());
         Checkers { groups, incarnations, shards, outdated: None }
     }
 
-    /// A core has taken a step.
+    /// Checks a core after a step.
     pub(crate) fn on_step(&mut self, actor: Name, core: &dyn Any) -> Checked {
         if self.outdated == Some(actor.node.home()) {
             return Ok(());
@@ -204,7 +206,7 @@ impl Checkers {
         }
     }
 
-    /// A core says something.
+    /// Checks a message that a core sends.
     pub(crate) fn on_say(&mut self, actor: Name, said: &dyn Any) -> Checked {
         if self.outdated == Some(actor.node.home()) {
             return Ok(());
@@ -289,7 +291,7 @@ impl Checkers {
         }
     }
 
-    /// An actor recovers from what is durable.
+    /// Records that an actor recovers from its durable state.
     pub(crate) fn on_restart(&mut self, actor: Name) {
         let Some(group) = self.groups.get_mut(&actor.group) else { return };
         match actor.role {
@@ -299,7 +301,7 @@ impl Checkers {
         }
     }
 
-    /// All actors of a server recover from what is durable.
+    /// Records that all actors of a server recover from disk.
     pub(crate) fn on_start(&mut self, node: NodeId) {
         for group in self.groups.values_mut() {
             group.paxos.on_start(node);
@@ -307,8 +309,8 @@ impl Checkers {
         }
     }
 
-    /// A server has lost power: its newest checkpoint is of this index, so that nothing above may be
-    /// forgotten there.
+    /// Checks after a power loss that the server has discarded no entry above `saved`, the index of
+    /// its newest checkpoint.
     pub(crate) fn on_power_lost(&self, node: NodeId, group: GroupId, saved: Index) -> Checked {
         if let Some(group) = self.groups.get(&group).filter(|_| self.outdated != Some(node)) {
             let forgotten = group.paxos.forgotten(node).max(group.raft.forgotten(node));
@@ -323,17 +325,17 @@ impl Checkers {
         Ok(())
     }
 
-    /// No fault comes any more.
+    /// Records that no more faults will occur.
     pub(crate) fn on_healed(&mut self) {
         self.groups.values_mut().for_each(|group| group.elections.on_healed());
     }
 
-    /// A server has an older copy of its disk, until that is wiped.
+    /// Records that a server runs on an older copy of its disk until the next wipe.
     pub(crate) fn on_outdated(&mut self, node: NodeId) {
         self.outdated = Some(node);
     }
 
-    /// A server has another disk than before: what it said binds nobody any more.
+    /// Records that a server's disk was swapped. Its earlier messages no longer bind it.
     pub(crate) fn on_other_disk(&mut self, node: NodeId) {
         for group in self.groups.values_mut() {
             group.paxos.on_other_disk(node);
@@ -341,7 +343,8 @@ impl Checkers {
         }
     }
 
-    /// A server has lost its disk, and gets an empty one in this incarnation. What it has said stays said.
+    /// Records that a server has lost its disk and gets an empty one with this incarnation. Its
+    /// earlier messages still count.
     pub(crate) fn on_wiped(&mut self, node: NodeId, incarnation: Incarnation) {
         self.incarnations.insert(node, incarnation);
         self.outdated.take_if(|outdated| *outdated == node);

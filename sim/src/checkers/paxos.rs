@@ -20,7 +20,8 @@ use super::{
     s,
 };
 
-/// So many of a proposer's newest rounds are looked at after each step: more than are under way.
+/// The number of a proposer's newest rounds to check after each step. It exceeds the number in
+/// flight.
 const ROUNDS_LOOKED_AT: usize = 8;
 
 /// Above every ballot.
@@ -32,14 +33,14 @@ fn id(value: &Value) -> Id {
     value.as_ref().map(|proposal| proposal.id)
 }
 
-/// What an acceptor has said, which it must remember.
+/// The promise and votes that an acceptor has reported and must remember.
 #[derive(Default)]
 struct Commitments {
     promised: Ballot,
     votes: Window<Slot, Ballot>,
 }
 
-/// What an acceptor knew after its last step.
+/// An acceptor's state after its last step.
 #[derive(Default)]
 struct Observation {
     promised: Ballot,
@@ -53,15 +54,16 @@ pub(super) struct Checker {
     seen: BTreeMap<NodeId, Observation>,
     /// The acceptors that have promised each ballot.
     promises: Window<Ballot, BTreeSet<NodeId>>,
-    /// The acceptors that have answered a round with a vote, or with what makes a vote needless.
+    /// The acceptors that have answered each round with a vote, or with a reply that makes a vote
+    /// unnecessary.
     answered: Window<(Ballot, Round), BTreeSet<NodeId>>,
     /// The acceptors that have reported each vote.
     voters: Window<(Slot, Ballot), BTreeSet<NodeId>>,
     proposed: Window<(Slot, Ballot), Id>,
     chosen: Window<Slot, (Id, Ballot)>,
-    /// Every slot ever chosen lies below.
+    /// An exclusive upper bound on all chosen slots.
     bound: Slot,
-    /// The configurations that the chosen values give.
+    /// The configurations derived from the chosen values.
     membership: Membership,
     /// Configurations that are chosen, and that `membership` does not know.
     configurations: BTreeMap<Slot, Value>,
@@ -69,7 +71,7 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    /// Of a group that was formed so.
+    /// Creates the checker for a group with this initial configuration.
     pub(super) fn new(formed: Configuration) -> Self {
         Checker {
             said: BTreeMap::new(),
@@ -106,7 +108,8 @@ impl Checker {
             let slot = membership.known();
             match membership.learn(&value) {
                 Err(error) => return broken("configurations-can-be-read", error.to_string()),
-                // One that does not rule yet shows as joint, until the slots before are chosen too.
+                // A configuration that is not yet in force appears as joint until the earlier slots
+                // are chosen too.
                 Ok(is_new) if is_new || members.newest().is_joint() => {
                     let newest = membership.newest().configuration;
                     members.on_chosen(&newest, (LogIndex(slot.0), Term::default()))?;
@@ -121,7 +124,7 @@ impl Checker {
         self.seen.entry(node).or_default().recovers = true;
     }
 
-    /// A machine starts, in whatever life it is.
+    /// Records that a machine starts, in any generation.
     pub(super) fn on_start(&mut self, machine: NodeId) {
         let here = self.seen.keys().copied().filter(|node| node.home() == machine);
         for node in here.collect::<Vec<_>>() {
@@ -139,7 +142,7 @@ impl Checker {
         self.seen.remove(&node);
     }
 
-    /// Through which slot a server has forgotten its votes.
+    /// The last slot whose votes a server has discarded.
     pub(super) fn forgotten(&self, machine: NodeId) -> Index {
         let here = self.seen.iter().filter(|(node, _)| node.home() == machine);
         let first = here.map(|(_, seen)| seen.forgotten.0).max().unwrap_or_default();
@@ -150,7 +153,7 @@ impl Checker {
         let seen = self.seen.entry(node).or_default();
         let (promised, forgotten) = (core.promised(), core.forgotten());
         if std::mem::take(&mut seen.recovers) {
-            // Only what it said counts; what it knew may not have become durable.
+            // Only sent messages count. Other state may not have become durable.
             if let Some(said) = self.said.get(&node) {
                 recovered(node, core, said)?;
             }
@@ -321,7 +324,7 @@ impl Checker {
         Ok(())
     }
 
-    /// Whether somebody has chosen a value alone, as a testimony lets it.
+    /// The ballot in which `node` has chosen the value alone, if a testimony allowed that.
     fn is_chosen_alone(&self, node: NodeId, slot: Slot, value: Id) -> Option<Ballot> {
         let configuration = self.voters(slot);
         let own = self.voters.0.range((slot, Ballot::NONE)..=(slot, LAST));
@@ -366,9 +369,9 @@ impl Checker {
         Ok(())
     }
 
-    /// Whether a machine's acceptor counts: on one that was taken in later it waits until it has what
-    /// was chosen before (ACCEPTOR-5). Of a group on Raft, which has its newcomers catch up first, nothing was
-    /// chosen here.
+    /// Whether a machine's acceptor counts. An acceptor that joined later waits until it has all
+    /// previously chosen values (ACCEPTOR-5). Always true for a Raft group: its newcomers catch up
+    /// first, and this checker sees no chosen slot.
     pub(super) fn counts(&self, machine: NodeId) -> bool {
         let mut here = self.seen.iter().filter(|(node, _)| node.home() == machine);
         self.bound == Slot::default() || here.next_back().is_some_and(|(_, seen)| !seen.waits)
@@ -378,7 +381,7 @@ impl Checker {
         let Event::Chosen { entries, .. } = event else { return Ok(()) };
         for entry in entries {
             let (slot, value) = (Slot(entry.index.0), entry.proposal.as_ref().map(|p| p.id));
-            // What is the engine's own is not for the machine.
+            // The engine's internal entries do not reach the state machine.
             let for_machine = |known: Id| known.filter(|id| !is_own(*id));
             let known = self.chosen.get(&slot).map(|(known, _)| for_machine(*known));
             if known.is_some_and(|known| known != value) {
@@ -396,7 +399,7 @@ impl Checker {
     }
 }
 
-/// An acceptor that recovers holds to what it has said.
+/// Checks that a recovered acceptor has the promise and votes that it reported.
 fn recovered(node: NodeId, core: &Acceptor, said: &Commitments) -> Checked {
     let promised = core.promised();
     if promised < said.promised {

@@ -24,16 +24,16 @@ fn id(entry: &Entry) -> Id {
     }
 }
 
-/// What a peer has said, which it must remember.
+/// The term, votes and entries that a peer has reported and must remember.
 #[derive(Default)]
 struct Commitments {
     term: Term,
     votes: Window<Term, NodeId>,
-    /// Through which log index it holds the log of the leader of a term.
+    /// The last log index that it has acknowledged to each term's leader.
     holds: Window<Term, LogIndex>,
 }
 
-/// What a peer knew after its last step.
+/// A peer's state after its last step.
 #[derive(Default)]
 struct Observation {
     term: Term,
@@ -72,7 +72,7 @@ impl Checker {
         *seen = Observation { recovers: true, ..Observation::default() };
     }
 
-    /// A machine starts, in whatever life it is.
+    /// Records that a machine starts, in any generation.
     pub(super) fn on_start(&mut self, machine: NodeId) {
         let here = self.seen.keys().copied().filter(|node| node.home() == machine);
         for node in here.collect::<Vec<_>>() {
@@ -90,7 +90,7 @@ impl Checker {
         self.seen.remove(&node);
     }
 
-    /// Through which index a server has forgotten its log.
+    /// The last log index that a server has discarded.
     pub(super) fn forgotten(&self, machine: NodeId) -> Index {
         let here = self.seen.iter().filter(|(node, _)| node.home() == machine);
         here.map(|(_, seen)| seen.base).max().unwrap_or_default()
@@ -169,7 +169,7 @@ impl Checker {
             _ => self.leaders.insert(term, node),
         }
         let voted = |voter: NodeId| {
-            // What a founder has said that was given another disk is not known.
+            // The votes of a founder whose disk was swapped are unknown.
             let said = self.said.get(&voter);
             said.map_or(voter.life() == 0, |said| said.votes.get(&term) == Some(&node))
                 && members.counts_in(voter, term)
@@ -192,7 +192,7 @@ impl Checker {
         Ok(())
     }
 
-    /// Somebody says, as the first of all, that its log is committed so far.
+    /// Checks a commit index that no peer has reached before.
     fn on_committed(&mut self, node: NodeId, peer: &Peer, members: &mut Members) -> Checked {
         let (term, commit, log) = (peer.term(), peer.commit(), peer.log());
         let holds = |voter: NodeId| {
@@ -279,7 +279,7 @@ impl Checker {
         Ok(())
     }
 
-    /// A follower says to its leader what it holds.
+    /// Checks a follower's reply to its leader.
     fn on_answer(
         &mut self,
         node: NodeId,
@@ -311,7 +311,7 @@ impl Checker {
     }
 }
 
-/// Log Matching: downwards from the last entry, until one that was there before.
+/// Checks Log Matching, backwards from the last entry to one that was already checked.
 fn matching(
     node: NodeId,
     peer: &Peer,
@@ -335,7 +335,7 @@ fn matching(
     Ok(())
 }
 
-/// A peer that recovers holds to what it has said.
+/// Checks that a recovered peer has the term, vote and entries that it reported.
 fn recovered(
     node: NodeId,
     peer: &Peer,

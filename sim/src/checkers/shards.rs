@@ -1,7 +1,7 @@
 //! Checks that at most one group serves a shard.
 //!
-//! A replica that lags may still believe that it serves what its group has given up; it finds out before
-//! it answers. So of each group the replica counts that has applied most.
+//! A lagging replica may still believe that it serves a shard that its group has given up, but
+//! finds out before it replies. Only the most advanced replica of each group therefore counts.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use quorate_shardmaster::ShardId;
 
 use super::{Checked, broken};
 
-/// What the furthest replica of a group has applied.
+/// The shard state of a group's most advanced replica.
 #[derive(Default)]
 struct Furthest {
-    /// Changes of its shards.
+    /// The number of shard changes that it has applied.
     changes: u64,
     number: u64,
     served: Vec<ShardId>,
@@ -30,7 +30,7 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    /// A replica of a group has applied something that changes its shards.
+    /// Checks a replica after it has applied a change to its shards.
     pub(super) fn on_machine(&mut self, group: GroupId, machine: &Machine) -> Checked {
         let Some(configuration) = machine.configuration() else { return Ok(()) };
         let known = self.groups.entry(group).or_default();

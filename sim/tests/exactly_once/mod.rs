@@ -26,9 +26,9 @@ use quorate_rsm::{
 use quorate_shardmaster::ShardId;
 
 const SHARD: ShardId = ShardId(0);
-/// Attempts of both writes together.
+/// Maximum number of attempts, over both writes.
 const ATTEMPTS_MAX: u64 = 3;
-/// How often a node numbers its batches anew.
+/// Maximum number of times that a node renumbers its batches.
 const EPOCHS_MAX: u64 = 1;
 
 /// The serials of the writes that took effect, in order. A write returns its position.
@@ -123,7 +123,7 @@ impl State {
         }
     }
 
-    /// All that decides the future. The length of the log does not.
+    /// Identifies a state by everything that affects later steps, which excludes the log length.
     fn key(&self) -> String {
         let State { open, outcomes, nodes, proposals, answers, replica, attempts, .. } = self;
         let origins: Vec<u64> =

@@ -1,7 +1,7 @@
-//! A core as its driver holds it (`runtime::Driver`), without an actor around it.
+//! Drives a core like `runtime::Driver`, but without an actor.
 //!
-//! The sends of a step leave when its records, and all before them, are durable. Here that moment
-//! is an event of its own, so that a crash can come between.
+//! A step's messages are sent once its records and all earlier ones are durable. The sync is a
+//! separate event here, so a crash can precede it.
 
 use std::{
     collections::BTreeSet,
@@ -10,31 +10,31 @@ use std::{
 
 use quorate_protocol::{Core, Out, TimerRequest};
 
-/// What a core must be so that it can be explored: copied, and told from other states of itself by
-/// what it shows.
+/// A core that can be explored. It can be cloned, and its `Debug` output identifies its state.
 pub trait Explored:
     Core<Timer: Debug, Record: Clone + Debug, Outbound: Clone + Debug> + Clone + Debug
 {
-    /// What these records amount to, for a core that recovers from them and from more that follow.
+    /// Summarizes the effect of these records on recovery, even if more records follow.
     fn memory(records: &[Self::Record]) -> String;
 }
 
-/// A core, its disk, and what waits for it.
+/// A core, its disk, and the messages that wait for a sync.
 pub struct DrivenCore<C: Core> {
     /// The core.
     pub core: C,
-    /// What a crash leaves.
+    /// The records that survive a crash.
     durable: Vec<C::Record>,
-    /// How many of these, the last ones, have been written and not synced: a loss of power takes them.
+    /// The number of records at the end of `durable` that are written but not synced. A power loss
+    /// may drop them.
     written: usize,
-    /// What a crash may lose.
+    /// The records that a crash may lose.
     unsynced: Vec<C::Record>,
-    /// What is said once everything is durable.
+    /// The messages to send once all records are durable.
     parked: Vec<C::Outbound>,
     timers: BTreeSet<C::Timer>,
     /// Whether the core has asked for `on_drained`.
     drain: bool,
-    /// What a correct peer never causes.
+    /// Alarms that the core has raised. A correct peer causes none.
     pub alarms: Vec<String>,
 }
 
@@ -54,12 +54,12 @@ impl<C: Explored> DrivenCore<C> {
         }
     }
 
-    /// One step of the core. Answers what may be said at once.
+    /// Runs one step of the core. Returns the messages that may be sent immediately.
     pub fn step(&mut self, step: impl FnOnce(&mut C, &mut Out<C>)) -> Vec<C::Outbound> {
         let mut out = Out { is_syncing: !self.unsynced.is_empty(), ..Out::default() };
         step(&mut self.core, &mut out);
         self.core.invariants();
-        // Every field by name: whatever a step can ask for must be carried out here.
+        // Destructure every field, so that no effect of a step is missed.
         let Out {
             records,
             sends,
@@ -83,7 +83,7 @@ impl<C: Explored> DrivenCore<C> {
             said.extend(sends);
             return said;
         }
-        // What waits already is not put in line again: the network delivers it as often as it likes.
+        // Skip messages that are already queued. The network duplicates them anyway.
         for send in sends {
             let shown = format!("{send:?}");
             if self.parked.iter().all(|parked| format!("{parked:?}") != shown) {
@@ -98,24 +98,24 @@ impl<C: Explored> DrivenCore<C> {
         self.drain
     }
 
-    /// What had arrived has been handled.
+    /// Tells the core that its mailbox is empty.
     pub fn drained(&mut self) -> Vec<C::Outbound> {
         self.drain = false;
         self.step(|core, out| core.on_drained(out))
     }
 
-    /// The timers that may run out.
+    /// The timers that may fire.
     pub fn timers(&self) -> impl Iterator<Item = &C::Timer> {
         self.timers.iter()
     }
 
-    /// A timer runs out.
+    /// Fires a timer.
     pub fn fire(&mut self, timer: C::Timer) -> Vec<C::Outbound> {
         self.timers.remove(&timer);
         self.step(|core, out| core.on_timer(timer, out))
     }
 
-    /// What is on its way to the disk.
+    /// The records that are not yet durable.
     pub fn waits_for(&self) -> impl Iterator<Item = &C::Record> {
         self.unsynced.iter()
     }
@@ -125,7 +125,7 @@ impl<C: Explored> DrivenCore<C> {
         self.unsynced.len()
     }
 
-    /// Everything becomes durable. Answers the records, and what waited for them.
+    /// Makes all records durable. Returns them and the messages that waited for them.
     pub fn sync(&mut self) -> (Vec<C::Record>, Vec<C::Outbound>) {
         self.written = 0;
         self.write_down()
@@ -137,35 +137,35 @@ impl<C: Explored> DrivenCore<C> {
         (records, std::mem::take(&mut self.parked))
     }
 
-    /// Everything is written, which counts as if it were durable.
+    /// Writes all records without a sync, but treats them as durable.
     pub fn write(&mut self) -> (Vec<C::Record>, Vec<C::Outbound>) {
         self.written += self.unsynced.len();
         self.write_down()
     }
 
-    /// How many records a loss of power may take.
+    /// The number of records that a power loss may drop.
     pub fn written(&self) -> usize {
         self.written
     }
 
-    /// The power goes: of what was written and not synced the first `survive` records are there.
+    /// Simulates a power loss that keeps the first `survive` of the written but unsynced records.
     pub fn lose_power(mut self, survive: usize) -> Vec<C::Record> {
         self.durable.truncate(self.durable.len() - self.written + survive);
         self.durable
     }
 
-    /// There are no crashes here: what is on the disk makes no difference.
+    /// Clears the disk, whose contents do not matter in a model without crashes.
     pub fn forget_disk(&mut self) {
         self.durable.clear();
     }
 
-    /// The error that a driver must not make: what waits is said, whatever is durable.
+    /// A planted driver bug: releases the queued messages before their records are durable.
     pub fn speak_early(&mut self) -> Vec<C::Outbound> {
         std::mem::take(&mut self.parked)
     }
 
-    /// A crash: of what was on its way to the disk the first `survive` records have arrived.
-    /// Answers everything that the disk has now, and which records are new on it.
+    /// Simulates a crash that keeps the first `survive` unsynced records. Returns all records on
+    /// disk, and the new ones among them.
     pub fn crash(mut self, survive: usize) -> (Vec<C::Record>, Vec<C::Record>) {
         self.unsynced.truncate(survive);
         self.durable.extend(self.unsynced.iter().cloned());
@@ -188,8 +188,8 @@ impl<C: Core<Timer: Clone, Record: Clone, Outbound: Clone> + Clone> Clone for Dr
     }
 }
 
-/// Two driven_cores that are shown alike behave alike: the records of the disk, of which there are ever
-/// more, are shown as what they amount to.
+/// Equal output implies equal behaviour. The records on disk grow without bound, so only their
+/// summary is shown.
 impl<C: Explored> Debug for DrivenCore<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut shown = f.debug_struct("Seat");

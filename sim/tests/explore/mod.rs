@@ -1,15 +1,15 @@
-//! Exhaustive exploration of the cores themselves, with stateright.
+//! Exhaustive model checking of the real cores, with stateright.
 //!
 //! ```text
-//!   world   nodes, a network, a disk per node, clients, a nemesis: every interleaving of them
-//!   place    one core as its driver holds it: records first, then sends; timers that may run out
-//!   paxos   acceptor, proposer and learner of a node, wired together, and what must hold of them
-//!   raft    the same of a peer
-//!   wiped   acceptors of which one loses its disk, and comes back as somebody else or as if nothing were
+//!   world        nodes, a network, a disk per node, clients, a nemesis: every interleaving
+//!   driven_core  one core and its driver: records first, then sends; timers that may fire
+//!   paxos        a node's acceptor, proposer and learner, wired together, and their invariants
+//!   raft         the same for a Raft peer
+//!   wiped        an acceptor loses its disk, and returns under a new or its old identity
 //! ```
 //!
-//! Another engine joins by an [`Engine`](world::Engine) of its own: its cores sit in driven_cores, and it
-//! says what its messages are and what must hold.
+//! To add an engine, implement [`Engine`](world::Engine): wrap its cores in `DrivenCore`, and
+//! define its messages and invariants.
 
 #![allow(dead_code, unreachable_pub, reason = "what a second engine needs is kept whole")]
 

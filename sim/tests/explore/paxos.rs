@@ -1,7 +1,7 @@
-//! Paxos in a world: the acceptor, the proposer and the learner of each node, wired as `node` wires
-//! them, with as much of an rsm as asks and applies.
+//! The Paxos model: each node's acceptor, proposer and learner, wired as in `node`, with a minimal
+//! rsm that proposes and applies.
 //!
-//! What passes between the actors of one node is handled within the step that caused it.
+//! Messages between the actors of one node are handled within the step that caused them.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -57,29 +57,29 @@ pub enum Planted {
     PromisesForgotten,
     /// Sends do not wait for the disk.
     SpokenEarly,
-    /// The proposer counts a vote for whoever has cast it and for the next node too.
+    /// The proposer counts each vote for the voter and for the next node.
     VoteCountedTwice,
-    /// The proposer leads by its own promise alone: it takes it for that of the next node too.
+    /// The proposer counts its own promise for the next node too, and leads with that alone.
     PromiseCountedTwice,
-    /// The votes that come with a promise are overlooked.
+    /// The proposer ignores the votes in a promise.
     VotesOverlooked,
-    /// A read is answered without a confirmation of the ballot: one's own counts as a majority.
+    /// The leader answers a read without confirming its ballot: its own confirmation counts as a
+    /// majority.
     ReadUnconfirmed,
 }
 
 /// Three Paxos nodes, or as many as the world has.
 pub struct Paxos {
     pub nodes: Vec<NodeId>,
-    /// Nodes of which only the acceptor is awake. What it says is heard; nothing is said to the
-    /// others, as if all of it were lost.
+    /// Nodes that run only an acceptor. Messages to their other actors are dropped.
     pub acceptor_only: BTreeSet<NodeId>,
-    /// Highest round of a ballot that a run goes into.
+    /// The highest ballot round to explore.
     pub rounds_max: u64,
-    /// Which timers run out.
+    /// The timers that may fire.
     pub timers: Vec<Timer>,
-    /// What crashes.
+    /// The parts that may crash.
     pub parts: Vec<Part>,
-    /// Accept messages under way at one time.
+    /// Maximum number of Accept messages in flight.
     pub rounds_in_flight_max: usize,
     pub planted: Option<Planted>,
 }
@@ -91,7 +91,7 @@ pub struct Node {
     acceptor: Known<DrivenCore<Acceptor>>,
     proposer: Known<DrivenCore<Proposer>>,
     learner: Known<DrivenCore<Learner>>,
-    /// The rsm: what it wants chosen, which read waits, what it has applied.
+    /// The rsm's state: pending proposals, the pending read, and applied entries.
     wanted: BTreeMap<ProposalId, Proposal>,
     reading: Option<ProposalId>,
     applied: Vec<Option<ProposalId>>,
@@ -133,21 +133,21 @@ pub enum Part {
     Learner,
 }
 
-/// The incarnation of whoever has lost its disk.
+/// The incarnation of a node after it loses its disk.
 const WIPED: Incarnation = Incarnation(2);
 
-/// What a client asks, or an operator.
+/// A request from a client or an operator.
 #[derive(Clone, Copy, Debug)]
 pub enum Input {
     Put(ProposalId),
     Read(ProposalId),
-    /// A machine is to be a member no more.
+    /// Remove a machine from the group.
     Remove(NodeId),
-    /// A member has come back with an empty disk, and is to be one again.
+    /// Readmit a member that has returned with an empty disk.
     Replace(NodeId),
 }
 
-/// What the membership of a group is asked, if it is.
+/// The membership change that an input requests, if any.
 pub fn change(input: Input) -> Option<Change> {
     match input {
         Input::Put(_) | Input::Read(_) => None,
@@ -156,18 +156,18 @@ pub fn change(input: Input) -> Option<Change> {
     }
 }
 
-/// What a step tells the judge.
+/// An event that a step reports to the checker.
 pub enum News {
     Durable(Record),
     Applied(Index, Option<ProposalId>),
-    /// Everything below need be applied before the read.
+    /// A read barrier: all lower slots must be applied before the read.
     Answered(ProposalId, Slot),
 }
 
-/// The votes of one slot: per ballot, what for and whose.
+/// The votes for one slot: the value and the voters of each ballot.
 type Votes = BTreeMap<Ballot, (Option<ProposalId>, BTreeSet<NodeId>)>;
 
-/// What has happened so far.
+/// The checker's record of the run so far.
 #[derive(Clone, Debug, Default)]
 pub struct Judge {
     asked: BTreeSet<ProposalId>,
@@ -176,15 +176,15 @@ pub struct Judge {
     chosen: BTreeMap<Slot, Option<ProposalId>>,
     /// The highest promise that was ever durable.
     promised: BTreeMap<NodeId, Ballot>,
-    /// The first slot above all that anybody has applied: it may have been answered.
+    /// The first slot that no node has applied. Clients may have replies for all lower slots.
     applied: Slot,
-    /// Of each read that was asked, what that was then.
+    /// The value of `applied` when each read was requested.
     reads: BTreeMap<ProposalId, Slot>,
-    /// Whether a read was answered that has to see something.
+    /// Whether a read that must observe a write was answered.
     has_read: bool,
 }
 
-/// The name of an input, by the node that it is asked at.
+/// The id of an input that is submitted at `node`.
 pub fn id(node: u32, seq: u64) -> ProposalId {
     ProposalId { node: NodeId(node), life: 1, seq }
 }
@@ -193,7 +193,7 @@ fn name(node: NodeId) -> Name {
     Name::new(node, GroupId(1), Role::Outside)
 }
 
-/// The values are small: what counts is which is which.
+/// A proposal with an empty command. Only its id matters.
 fn proposal(id: ProposalId) -> Proposal {
     Proposal::new(id, Bytes::new())
 }
@@ -204,7 +204,7 @@ pub fn id_of(value: &Value) -> Option<ProposalId> {
 
 impl Paxos {
     fn proposer(&self, me: NodeId) -> Proposer {
-        // How long is the world's business: it wakes whenever it likes.
+        // Durations do not matter, since the model fires timers at any time.
         let ms = Duration::from_millis(1);
         let timing =
             Timing { retry: ms, campaign: ms, backoff_max: ms, linger: ms, resend: ms, hurry: ms };
@@ -240,7 +240,7 @@ impl Paxos {
         self.nodes.len() / 2 + 1
     }
 
-    /// First words of the actors, as their `started` has them.
+    /// Runs the actors' startup steps, as their `started` methods do.
     fn start(&self, node: &mut Node, parts: &[Part], fx: &mut Effects<Self>) {
         let mut run = Run::new(self, node.me, fx);
         if !self.acceptor_only.contains(&node.me) {
@@ -262,7 +262,7 @@ impl Paxos {
     }
 }
 
-/// What passes within a node during one step.
+/// Routes the messages within a node during one step.
 struct Run<'a> {
     paxos: &'a Paxos,
     me: NodeId,
@@ -295,7 +295,7 @@ impl<'a> Run<'a> {
                 AcceptorSays::Report(report) => {
                     self.to(self.me, Wire::Learner(ToLearner::Report(report)));
                 }
-                // For whoever looks: nobody does here.
+                // The model does not track log sizes.
                 AcceptorSays::Bytes(..) => {}
             }
         }
@@ -330,7 +330,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Until the mailboxes are empty and nobody waits for that.
+    /// Runs until the mailboxes are empty and no core waits for `on_drained`.
     fn go(&mut self, node: &mut Node) {
         loop {
             while let Some((from, wire)) = self.queue.pop_front() {
@@ -384,7 +384,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Whether this answer is to be taken for one of the next node too.
+    /// Whether the planted bug counts this answer for the next node too.
     fn planted(&self, message: &ToProposer) -> bool {
         use quorate_acceptor::Answer;
         matches!(
@@ -404,7 +404,7 @@ impl<'a> Run<'a> {
         message
     }
 
-    /// The rsm hears from its engine.
+    /// Handles an engine event in the rsm.
     fn on_event(&mut self, node: &mut Node, event: Event) {
         match event {
             Event::Chosen { entries, position } => {
@@ -536,7 +536,7 @@ impl Engine for Paxos {
     fn crashes(&self, node: &Node) -> Vec<(Part, usize)> {
         let survive = |part: &Part| match part {
             Part::Node => node.acceptor.unsynced(),
-            // The journal is another actor: what it was given gets to the disk.
+            // The journal is a separate actor, so its pending records still reach the disk.
             _ => 0,
         };
         self.parts.iter().map(|part| (*part, survive(part))).collect()
@@ -561,7 +561,8 @@ impl Engine for Paxos {
             node.proposer = Known::new(DrivenCore::new(self.proposer(me), vec![]));
         }
         if *part == Part::Node {
-            // Whoever waited has lost the connection, and the machine is built anew from the log.
+            // Waiting clients lose their connections, and the state machine is rebuilt from the
+            // log.
             node.wanted.clear();
             node.reading = None;
             node.applied.clear();
@@ -636,7 +637,7 @@ impl Engine for Paxos {
                 }
             }
             News::Applied(index, id) => {
-                // What an engine has put into the log is nothing to an rsm.
+                // The rsm does not see the engine's internal entries.
                 let chosen = judge.chosen.get(&Slot(index.0));
                 if chosen.map(|id| id.filter(|id| !is_own(*id))) != Some(id) {
                     return Err(format!("{node} applies {id:?} at {index}, which is not chosen"));
@@ -658,7 +659,7 @@ impl Engine for Paxos {
 
     fn judge(&self, judge: &Judge, node: NodeId, now: &Node) -> Result<(), String> {
         let promised = now.acceptor.core.promised();
-        // Whoever has lost its disk has promised nothing, and has no vote.
+        // A node that has lost its disk has no promise and no vote.
         let durable = judge.promised.get(&node).filter(|_| now.me == node);
         let durable = durable.copied().unwrap_or_default();
         if promised < durable {
@@ -705,7 +706,7 @@ impl Engine for Paxos {
     }
 }
 
-/// What some run reaches.
+/// Goals that at least one run must reach.
 pub const CHOSEN: &str = "something is chosen";
 pub const ALL_CHOSEN: &str = "everything that was asked is chosen";
 pub const CHOSEN_TWICE: &str = "a value is chosen again in a higher ballot";
@@ -714,7 +715,7 @@ pub const APPLIED: &str = "everybody has applied all that is chosen";
 pub const AFTER_A_CRASH: &str = "something is chosen, and something has crashed";
 
 impl Paxos {
-    /// A durable vote. One value per slot, and what is chosen stays chosen (PMS, P2).
+    /// Checks a durable vote: one value per slot, and a chosen value stays chosen (PMS, P2).
     fn vote(
         &self,
         judge: &mut Judge,

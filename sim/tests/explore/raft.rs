@@ -1,4 +1,4 @@
-//! Raft in a world: a peer on each node, with as much of an rsm as asks and applies.
+//! The Raft model: a peer on each node, with a minimal rsm that proposes and applies.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -25,7 +25,7 @@ use super::{
 };
 
 fn config(me: NodeId, nodes: &[NodeId]) -> Config {
-    // How long is the world's business: it wakes whenever it likes.
+    // Durations do not matter, since the model fires timers at any time.
     let ms = Duration::from_millis(1);
     let timing = Timing {
         heartbeat: ms,
@@ -41,7 +41,7 @@ fn config(me: NodeId, nodes: &[NodeId]) -> Config {
 
 impl Explored for Peer {
     fn memory(records: &[Record]) -> String {
-        // Who it is, and with whom, makes no difference to what it remembers.
+        // The node id and the peers do not affect the recovered state.
         format!("{:?}", Peer::recover(config(NodeId(0), &[]), records.to_vec()))
     }
 }
@@ -49,37 +49,38 @@ impl Explored for Peer {
 /// An error planted on purpose: the model must find each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
-    /// The term is on the disk, and not who was voted for in it.
+    /// The term is persisted, but the vote is not.
     VotesForgotten,
     /// Sends do not wait for the disk.
     SpokenEarly,
-    /// A vote counts for whoever has cast it and for the next node too.
+    /// Each vote counts for the voter and for the next node.
     VoteCountedTwice,
-    /// What a follower has appended, the next node has appended too.
+    /// A follower's acknowledgement counts for the next node too.
     AppendedCountedTwice,
-    /// Whoever has lost its disk begins anew under the name that it had, in the term that others tell it.
+    /// A node that has lost its disk restarts under its old name, in the term that its peers
+    /// report.
     LostDiskKeepsItsName,
-    /// So does whoever counted entries that were written and not synced, and has lost power.
+    /// A node keeps its name after a power loss, although it acknowledged unsynced entries.
     LostEntriesKeepTheName,
-    /// A testimony is carried as if the log had been empty.
+    /// A relayed testimony claims an empty log.
     LogNotTestified,
-    /// A testimony is carried as if a term had been entered that nobody has ever been in.
+    /// A relayed testimony claims a term that no node has entered.
     TermNotTestified,
 }
 
 /// A group of Raft peers.
 pub struct Raft {
     pub nodes: Vec<NodeId>,
-    /// Highest term that a run goes into.
+    /// The highest term to explore.
     pub terms_max: u64,
-    /// Longest log.
+    /// The maximum log length.
     pub places_max: u64,
-    /// Which timers run out, and on which nodes.
+    /// The timers that may fire, and their nodes.
     pub timers: Vec<(NodeId, Timer)>,
-    /// Whether a crash takes the disk with it: then the machine comes back as another member, which
-    /// nobody has taken in yet.
+    /// Whether a crash destroys the disk. The machine then returns as a new member that is not yet
+    /// admitted.
     pub loses_disk: bool,
-    /// Whether it has the others testify then, and carries that to the third.
+    /// Whether that machine then relays testimonies between the other two.
     pub carries: bool,
     /// Whether entries count once they are written, before they are synced. Terms and votes are synced.
     /// A crash is a loss of power then, after which the machine comes back as another member.
@@ -92,18 +93,18 @@ pub struct Raft {
 pub struct Node {
     me: NodeId,
     peer: Known<DrivenCore<Peer>>,
-    /// The rsm: what it wants chosen, which read waits, what it has applied.
+    /// The rsm's state: pending proposals, the pending read, and applied entries.
     wanted: BTreeMap<ProposalId, Proposal>,
     reading: Option<ProposalId>,
     applied: Vec<ProposalId>,
 }
 
-/// A message between machines, in which life it was said, or to the node's own rsm.
+/// A message to a peer, with the sender's generation, or an event for the local rsm.
 #[derive(Clone, Debug)]
 pub enum Wire {
     Peer(NodeId, Message),
     Log(Event),
-    /// From a newcomer: what do you know?
+    /// A newcomer's request for a testimony.
     Testify(NodeId),
     Testimony(Testimony),
 }
@@ -111,7 +112,7 @@ pub enum Wire {
 impl fmt::Display for Wire {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            // The machine is known by the way that it came.
+            // The route already identifies the machine.
             Wire::Peer(from, message) if from.life() == 0 => message.fmt(f),
             Wire::Peer(from, message) => write!(f, "({from}) {message}"),
             Wire::Log(event) => write!(f, "{event:?}"),
@@ -121,32 +122,32 @@ impl fmt::Display for Wire {
     }
 }
 
-/// What a step tells the judge.
+/// An event that a step reports to the checker.
 pub enum News {
     Durable(NodeId, Record),
     Leads(NodeId, Term),
-    /// A peer takes this for committed.
+    /// A peer considers this entry committed.
     Committed(LogIndex, Term, Option<ProposalId>),
     Applied(Index, ProposalId),
     Answered(ProposalId, Index),
 }
 
-/// What has happened so far.
+/// The checker's record of the run so far.
 #[derive(Clone, Debug, Default)]
 pub struct Judge {
     asked: BTreeSet<ProposalId>,
-    /// Who leads, or led.
+    /// The leader of each term.
     leaders: BTreeMap<Term, NodeId>,
     /// The vote of each node in each term, once it is durable.
     votes: BTreeMap<(NodeId, Term), NodeId>,
     /// The highest term that was ever durable.
     terms: BTreeMap<NodeId, Term>,
-    /// What is on the disk of each node.
+    /// The durable log of each node.
     logs: BTreeMap<NodeId, Vec<(Term, Option<ProposalId>)>>,
-    /// What anybody ever took for committed.
+    /// Every entry that any node has considered committed.
     committed: BTreeMap<LogIndex, (Term, Option<ProposalId>)>,
     applied: BTreeMap<Index, ProposalId>,
-    /// Of each read that was asked, what anybody had applied then.
+    /// How far any node had applied when each read was requested.
     reads: BTreeMap<ProposalId, Index>,
     has_read: bool,
 }
@@ -176,7 +177,7 @@ impl<'a> Run<'a> {
                 Outbound::Peers(nodes, message) => {
                     for node in nodes {
                         let wire = Wire::Peer(self.me, message.clone());
-                        // Whatever is said to a life of a machine arrives at whatever life it has.
+                        // A message to any generation of a machine reaches its current generation.
                         match node.home() == self.me.home() {
                             true => self.queue.push_back((self.me, wire)),
                             false => self.fx.sends.push((node.home(), wire)),
@@ -189,8 +190,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Until the mailbox is empty and nobody waits for that; then tells the judge where the peer
-    /// stands.
+    /// Runs until the mailbox is empty and the core does not wait for `on_drained`. Then reports
+    /// the peer's state to the checker.
     fn go(&mut self, node: &mut Node) {
         loop {
             while let Some((_, wire)) = self.queue.pop_front() {
@@ -251,7 +252,7 @@ impl<'a> Run<'a> {
         self.queue.push_back((self.me, Wire::Peer(self.me, Message::Log(request))));
     }
 
-    /// The rsm hears from its engine.
+    /// Handles an engine event in the rsm.
     fn on_event(&mut self, node: &mut Node, event: Event) {
         match event {
             Event::Chosen { entries, position } => {
@@ -308,7 +309,7 @@ impl Raft {
         let core = Peer::recover(config(node.me, &self.nodes), disk.clone());
         let core = core.unwrap_or_else(|error| panic!("the disk cannot be read: {error}"));
         node.peer = Known::new(DrivenCore::new(core, disk));
-        // Whoever waited has lost the connection, and the machine is built anew from the log.
+        // Waiting clients lose their connections, and the state machine is rebuilt from the log.
         node.wanted.clear();
         node.reading = None;
         node.applied.clear();
@@ -493,7 +494,7 @@ impl Engine for Raft {
                     log.get(log_index.0 as usize - 1) == Some(&(term, id))
                 };
                 let holders = judge.logs.values().filter(|log| has(log)).count();
-                // Whoever goes on alone needs nobody else.
+                // A sole survivor needs no majority.
                 if holders <= self.nodes.len() / 2 && !(self.carries && holders > 0) {
                     return Err(format!(
                         "{node} takes {log_index} for committed, {holders} have it"
@@ -558,7 +559,8 @@ impl Engine for Raft {
     }
 }
 
-/// One vote in each term, one entry for each place and term, terms that do not go back.
+/// Checks a durable record: one vote per term, one entry per index and term, and no decreasing
+/// term.
 fn durable(judge: &mut Judge, node: NodeId, record: Record) -> Result<(), String> {
     match record {
         Record::Voted { term, voted_for } => {
@@ -591,7 +593,7 @@ fn durable(judge: &mut Judge, node: NodeId, record: Record) -> Result<(), String
     Ok(())
 }
 
-/// What some run reaches.
+/// Goals that at least one run must reach.
 pub const LED_AFTER: &str = "somebody leads, and something has crashed";
 pub const COMMITTED: &str = "a command is committed";
 pub const NEXT_LEADER: &str = "one leader follows another";

@@ -1,7 +1,7 @@
-//! Acceptors and proposers of Paxos in a world in which a disk is lost: the very cores, whose learners
-//! know nothing. The machine that has lost its disk comes back as another member, whose answers must
-//! not count; or, to be found, as the same one, with the highest promise that all others report. It may
-//! carry between the others what they testify, too.
+//! A model of disk loss with the real Paxos acceptor and proposer cores, whose learners know
+//! nothing. The machine that loses its disk returns as a new member, whose answers must not count.
+//! As a planted bug, it returns as the same member, with the highest promise that its peers report.
+//! It may also relay testimonies between its peers.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -33,34 +33,35 @@ use super::{
 /// Machines of which one may lose its disk.
 pub struct Wiped {
     pub nodes: Vec<NodeId>,
-    /// Whether it comes back as if nothing had happened, once all others have told what they promised.
+    /// Whether the wiped machine resumes its old identity once all peers have reported their
+    /// promises.
     pub naive: bool,
-    /// Whether it has the others testify, and how it carries that to the third.
+    /// Whether and how the wiped machine relays testimonies between the other two.
     pub carries: Option<Carries>,
 }
 
-/// How testimonies are carried.
+/// How testimonies are relayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Carries {
-    /// As they are.
+    /// Unchanged.
     All,
-    /// To be found: without the votes.
+    /// A planted bug: without the votes.
     NoVotes,
 }
 
 /// A machine.
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// Who it is, in which life.
+    /// The node id, including its generation.
     me: NodeId,
     acceptor: Known<DrivenCore<Acceptor>>,
     proposer: Known<DrivenCore<Proposer>>,
-    /// Who has not told yet what it promised, and the highest promise so far.
+    /// The peers that have not yet reported their promise, and the highest promise so far.
     asks: BTreeSet<NodeId>,
     reported: Ballot,
 }
 
-/// What is said between machines, in which lives.
+/// A message between machines, with the sender's generation.
 #[derive(Clone, Debug)]
 pub struct Wire {
     from: NodeId,
@@ -71,13 +72,13 @@ pub struct Wire {
 enum What {
     Acceptor(ToAcceptor),
     Proposer(ToProposer),
-    /// What have you promised?
+    /// Requests the receiver's promised ballot.
     Ask,
-    /// This.
+    /// The reply to `Ask`.
     Report(Ballot),
-    /// Nobody takes me in: what do you know?
+    /// A newcomer's request for a testimony.
     Testify,
-    /// This.
+    /// The reply to `Testify`.
     Testimony(Testimony),
 }
 
@@ -99,14 +100,14 @@ impl fmt::Display for Wire {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Disk;
 
-/// What a proposer says to be chosen.
+/// The values that a proposer announces as chosen.
 pub struct News(Vec<(Slot, Option<ProposalId>)>);
 
-/// What was said to be chosen, by everybody.
+/// All values that any proposer has announced as chosen.
 #[derive(Clone, Debug, Default)]
 pub struct Judge(BTreeMap<Slot, Option<ProposalId>>);
 
-/// What some run reaches.
+/// Goals that at least one run must reach.
 pub const CHOSEN: &str = "something is chosen";
 pub const CHOSEN_AFTER: &str = "something is chosen, and a disk was lost";
 
@@ -132,7 +133,7 @@ impl Wiped {
         Configuration::of(self.nodes.iter().copied())
     }
 
-    /// A message, and whatever follows from it within the machine.
+    /// Handles a message and all local messages that it causes.
     fn hear(&self, node: &mut Node, from: NodeId, what: What, fx: &mut Effects<Self>) {
         let mut queue = VecDeque::from([(from, what)]);
         loop {
@@ -145,13 +146,13 @@ impl Wiped {
                 continue;
             };
             match what {
-                // It does not know yet what it would promise.
+                // The acceptor has not yet recovered its promise.
                 What::Acceptor(_) if !node.asks.is_empty() => {}
                 What::Acceptor(message) => {
                     let acceptor = node.acceptor.change();
                     let mut said =
                         acceptor.step(|core, out| core.on_message(name(from), message, out));
-                    // The disk is as fast as the machine: here it is there or lost.
+                    // Syncs are instant in this model. A disk is either intact or lost.
                     said.extend(acceptor.sync().1);
                     acceptor.forget_disk();
                     for said in said {
@@ -171,7 +172,7 @@ impl Wiped {
                     self.say(node, from, What::Report(promised), &mut queue, fx);
                 }
                 What::Testify => {
-                    // It has waited in vain.
+                    // Let the proposer time out first.
                     let proposer = node.proposer.change();
                     let said = proposer.step(|core, out| core.on_timer(Timer::Resend, out));
                     self.proposer_says(node, said, &mut queue, fx);
@@ -240,7 +241,7 @@ impl Wiped {
         }
     }
 
-    /// Whatever is said to a life of a machine arrives at whatever life it has.
+    /// A message to any generation of a machine reaches its current generation.
     fn say(
         &self,
         node: &Node,

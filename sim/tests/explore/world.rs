@@ -1,10 +1,9 @@
-//! A small world around the cores of an engine, every run of which is explored.
+//! A small model around an engine's cores, whose runs are explored exhaustively.
 //!
-//! The network keeps whatever was ever sent, and delivers any of it at any moment, again and again
-//! or never: loss, delay, reordering and duplication in one. Timers that are set run out in any
-//! order. A disk syncs at a moment of its own; a crash before it keeps some of the records that
-//! were on their way. Timers and crashes are bounded by a budget, ballots or terms by the engine,
-//! so that the world is finite.
+//! The network keeps every message and may deliver it at any time, repeatedly or never. This covers
+//! loss, delay, reordering and duplication. Timers fire in any order. A sync is a separate event,
+//! and a crash before it keeps some of the pending records. The model is finite: a budget bounds
+//! timers and crashes, and the engine bounds ballots or terms.
 
 use std::{
     collections::BTreeSet,
@@ -18,15 +17,15 @@ use std::{
 use quorate_protocol::NodeId;
 use stateright::{Model, Path, Property};
 
-/// Plain data that can be told apart by how it is shown.
+/// Plain data that is identified by its `Debug` output.
 pub trait Data: Clone + Debug + Send + Sync + 'static {}
 impl<T: Clone + Debug + Send + Sync + 'static> Data for T {}
 
-/// What a step does outside of its node.
+/// The effects of a step outside its node.
 pub struct Effects<E: Engine> {
     /// Messages to other nodes.
     pub sends: Vec<(NodeId, E::Wire)>,
-    /// What is worth knowing to whoever judges.
+    /// Events for the checker.
     pub news: Vec<E::News>,
 }
 
@@ -36,26 +35,26 @@ impl<E: Engine> Default for Effects<E> {
     }
 }
 
-/// An engine, as a world sees it: how its cores are wired on a node, and what must hold.
+/// An engine's model: the wiring of its cores on a node, and its invariants.
 pub trait Engine: Sized + Send + Sync + 'static {
-    /// The cores of a node, in their driven_cores.
+    /// The cores of a node, each in a `DrivenCore`.
     type Node: Data;
-    /// What crosses the network.
+    /// A network message.
     type Wire: Data + fmt::Display;
     /// A timer of one of the node's cores.
     type Timer: Data + PartialEq;
-    /// What clients ask, once each.
+    /// A client request. Each is submitted at most once.
     type Input: Data;
     /// Which part of a node crashes.
     type Part: Data + PartialEq;
-    /// What a step tells the judge.
+    /// An event that a step reports to the checker.
     type News;
-    /// What the judge remembers of a run.
+    /// The checker's record of the run so far.
     type Judge: Data + Default;
 
     /// A node that starts for the first time.
     fn boot(&self, node: NodeId, fx: &mut Effects<Self>) -> Self::Node;
-    /// A message of another node arrives.
+    /// Delivers a message from another node.
     fn deliver(
         &self,
         node: &mut Self::Node,
@@ -63,19 +62,19 @@ pub trait Engine: Sized + Send + Sync + 'static {
         wire: &Self::Wire,
         fx: &mut Effects<Self>,
     );
-    /// A client asks.
+    /// Submits a client request.
     fn ask(&self, node: &mut Self::Node, input: &Self::Input, fx: &mut Effects<Self>);
-    /// The timers that may run out.
+    /// The timers that may fire.
     fn timers(&self, node: &Self::Node) -> Vec<Self::Timer>;
-    /// One does.
+    /// Fires a timer.
     fn fire(&self, node: &mut Self::Node, timer: &Self::Timer, fx: &mut Effects<Self>);
-    /// How many records are on their way to the disk.
+    /// The number of records that are not yet durable.
     fn unsynced(&self, node: &Self::Node) -> usize;
-    /// They arrive.
+    /// Makes all records durable.
     fn sync(&self, node: &mut Self::Node, fx: &mut Effects<Self>);
-    /// What may crash, and how many of the unsynced records may survive that.
+    /// The parts that may crash, and how many unsynced records may survive each crash.
     fn crashes(&self, node: &Self::Node) -> Vec<(Self::Part, usize)>;
-    /// It does, and starts again.
+    /// Crashes and restarts a part of a node.
     fn crash(
         &self,
         node: &mut Self::Node,
@@ -83,52 +82,51 @@ pub trait Engine: Sized + Send + Sync + 'static {
         survive: usize,
         fx: &mut Effects<Self>,
     );
-    /// The machine ends, and comes back with an empty disk.
+    /// Restarts the machine with an empty disk.
     fn wipe(&self, _node: &mut Self::Node, _fx: &mut Effects<Self>) {
         panic!("disks last in this world");
     }
-    /// How a node stands, for people.
+    /// A readable summary of a node's state.
     fn summary(&self, node: &Self::Node) -> String {
         format!("{node:?}")
     }
-    /// The step is over: what is kept as [`Known`] in the node has changed as much as it will.
+    /// Updates the hash of each [`Known`] in the node at the end of a step.
     fn settle(&self, node: &mut Self::Node);
-    /// Whether a run may go on through this.
+    /// Whether a node's state is within the bounds of the model.
     fn within(&self, node: &Self::Node) -> bool;
 
-    /// Takes a step's news.
+    /// Records and checks an event of a step.
     ///
     /// # Errors
-    /// What must never be.
+    /// Describes the broken invariant.
     fn learn(&self, judge: &mut Self::Judge, node: NodeId, news: Self::News) -> Result<(), String>;
-    /// A client is about to ask.
+    /// Records a client request before it is submitted.
     fn asked(&self, judge: &mut Self::Judge, input: &Self::Input);
-    /// Holds a node against what is known of the run.
+    /// Checks a node against the record of the run.
     ///
     /// # Errors
-    /// What must never be.
+    /// Describes the broken invariant.
     fn judge(&self, judge: &Self::Judge, node: NodeId, now: &Self::Node) -> Result<(), String>;
-    /// What some run is to reach: a world in which nothing happens proves nothing.
+    /// Goals that at least one run must reach. A model in which nothing happens proves nothing.
     fn goals(&self) -> Vec<Property<World<Self>>>;
 }
 
-/// Something that states share until one of them changes it, and the hash of how it is shown, by
-/// which states are told apart.
+/// A copy-on-write value that states share. The hash of its `Debug` output distinguishes states.
 pub struct Known<T> {
-    /// 0 while it is being changed.
+    /// The hash, or 0 while the value is being changed.
     print: u64,
     what: Arc<T>,
 }
 
 impl<T: Debug> Known<T> {
-    /// Something that will not change for a while.
+    /// Wraps and hashes a value.
     pub fn new(what: T) -> Self {
         let mut known = Known { print: 0, what: Arc::new(what) };
         known.settle();
         known
     }
 
-    /// It has changed as much as it will in this step.
+    /// Recomputes the hash if the value has changed.
     pub fn settle(&mut self) {
         if self.print == 0 {
             let mut shown = String::with_capacity(4096);
@@ -146,7 +144,7 @@ impl<T: Debug> Known<T> {
 }
 
 impl<T: Clone> Known<T> {
-    /// It, to be changed.
+    /// Returns the value for mutation and invalidates the hash.
     pub fn change(&mut self) -> &mut T {
         self.print = 0;
         Arc::make_mut(&mut self.what)
@@ -173,7 +171,7 @@ impl<T: Debug> PartialEq for Known<T> {
     }
 }
 
-/// In short by its hash, at length (`{:#?}`) by itself.
+/// Prints the hash, or the value with `{:#?}`.
 impl<T: Debug> Debug for Known<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match f.alternate() {
@@ -194,14 +192,14 @@ pub struct Sent<W> {
 /// A world at one moment.
 pub struct State<E: Engine> {
     pub nodes: Vec<Known<E::Node>>,
-    /// Whatever was ever sent, by its hash, and how often it has arrived if that is counted.
+    /// Every message ever sent, sorted by hash, with its delivery count if deliveries are limited.
     network: Vec<(Known<Sent<E::Wire>>, u8)>,
-    /// Which inputs have been asked.
+    /// The inputs that have been submitted.
     asked: u32,
     timers_left: u32,
     crashes_left: u32,
     pub judge: Known<E::Judge>,
-    /// What must never be, and is. Nothing follows.
+    /// The broken invariant, if any. Such a state has no successors.
     pub broken: Option<Arc<str>>,
 }
 
@@ -262,18 +260,18 @@ impl<E: Engine> Debug for State<E> {
     }
 }
 
-/// What happens next.
+/// A transition of the model.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step<T, P> {
-    /// This message of the network, by its place, arrives.
+    /// The message with this index arrives.
     Deliver(usize),
-    /// A client asks, by the place of the input.
+    /// A client submits the input with this index.
     Ask(usize),
-    /// A timer of a node, by the place of the node, runs out.
+    /// A timer fires on the node with this index.
     Fire(usize, T),
-    /// What a node has written becomes durable.
+    /// A node's pending records become durable.
     Sync(usize),
-    /// A part of a node crashes; so many of the unsynced records survive.
+    /// A part of a node crashes. The last field is the number of unsynced records that survive.
     Crash(usize, P, usize),
 }
 
@@ -281,16 +279,16 @@ pub enum Step<T, P> {
 pub struct World<E: Engine> {
     pub engine: E,
     pub nodes: Vec<NodeId>,
-    /// What clients ask, and where; each once, in any order, or never.
+    /// Client requests and their nodes. Each is submitted at most once, in any order.
     pub inputs: Vec<(NodeId, E::Input)>,
-    /// How many timers may run out in a run.
+    /// Maximum number of timers that fire in a run.
     pub timers: u32,
-    /// How many crashes there may be in a run.
+    /// Maximum number of crashes in a run.
     pub crashes: u32,
-    /// How often a message may arrive; `None` if that makes no difference to how many states there
-    /// are, as with cores that know a copy when they see one.
+    /// Maximum number of deliveries per message. Use `None` if duplicates add no states, as with
+    /// cores that detect them.
     pub copies: Option<u8>,
-    /// From whom, and to whom, nothing ever arrives.
+    /// The (sender, receiver) links that deliver nothing.
     pub cut: BTreeSet<(NodeId, NodeId)>,
     /// Which nodes may crash.
     pub mortal: BTreeSet<NodeId>,
@@ -299,7 +297,7 @@ pub struct World<E: Engine> {
 }
 
 impl<E: Engine> World<E> {
-    /// Lets one node take a step, and carries out what follows.
+    /// Runs one step on a node and applies its effects.
     fn step(
         &self,
         state: &State<E>,
@@ -310,7 +308,7 @@ impl<E: Engine> World<E> {
         let mut next = state.clone();
         let mut node = state.nodes[place].clone();
         let mut fx = Effects::default();
-        // A core whose invariant breaks panics. That ends the run, and is what we look for.
+        // A core panics when an invariant breaks. That ends the run with a violation.
         let stepped = catch_unwind(AssertUnwindSafe(|| {
             let node = node.change();
             step(node, &mut fx);
@@ -409,7 +407,7 @@ impl<E: Engine> Model for World<E> {
                 let mut next = self.step(state, self.place(sent.to), |node, fx| {
                     engine.deliver(node, sent.from, &sent.wire, fx);
                 });
-                // What makes no difference has not arrived, as far as anybody can tell.
+                // A delivery that changes nothing is not counted.
                 if self.copies.is_some() && next != *state {
                     let print = sent.print();
                     let place =
@@ -466,7 +464,7 @@ impl<E: Engine> Model for World<E> {
 }
 
 impl<E: Engine> World<E> {
-    /// A run in words, a line for each step, and what is broken in the end.
+    /// Describes a run with one line per step, followed by the violation.
     pub fn tell(&self, path: Path<State<E>, Step<E::Timer, E::Part>>) -> String {
         let mut text = String::new();
         for (state, step) in path.into_vec() {

@@ -1,20 +1,20 @@
-//! The main scenarios of each engine, told by commands and by what comes of them: one file each, in `raft/` and
+//! The main scenarios of each engine, as commands and their output. Each has a file in `raft/` or
 //! `paxos/`.
 //!
 //! ```text
-//!   put n1 7      a client of n1 wants command 7
+//!   put n1 7      a client of n1 proposes command 7
 //!   read n1 8     a client of n1 reads
-//!   fire n1 X     the timer X of n1 runs out
-//!   remove n1 n3  n1 is asked to make n3 a member no more; `replace`: to take in what n3 is now, with a new disk
-//!   deliver       everything that is under way arrives, and what is said then, until nothing is said any more
-//!   lose          what is under way is lost
-//!   cut n1        nothing comes to n1 or from it any more; `heal`: it does again
-//!   crash n1      n1 ends and starts again, from its disk; `wipe`: without it
-//!   show          how each node stands
+//!   fire n1 X     timer X of n1 fires
+//!   remove n1 n3  asks n1 to remove n3; `replace` readmits n3 with its new disk
+//!   deliver       delivers messages until none is in flight
+//!   lose          drops all messages in flight
+//!   cut n1        drops all messages to and from n1, until `heal`
+//!   crash n1      restarts n1 from its disk; `wipe` restarts it with an empty one
+//!   show          prints each node's state
 //! ```
 //!
-//! Whatever happens is judged by the rules that the models hold too. After a change that is meant, run the tests with
-//! `UPDATE_GOLDENFILES=1`, and read what has changed.
+//! Every step is checked against the invariants of the models. After an intended change, run the
+//! tests with `UPDATE_GOLDENFILES=1` and review the diff.
 
 use std::{collections::BTreeSet, error::Error, fmt::Write as _};
 
@@ -26,10 +26,10 @@ use crate::explore::{
     world::{Effects, Engine},
 };
 
-/// More messages than this, and nobody comes to an end.
+/// More messages than this indicate a livelock.
 const MESSAGES_MAX: usize = 10_000;
 
-/// Tells all scenarios of a directory.
+/// Runs all scenarios in an engine's directory.
 pub(crate) fn tell<E: Engine<Input = Input>>(engine: &str, stage: impl Fn() -> Stage<E>) {
     let dir = format!("{}/tests/transcripts/{engine}", env!("CARGO_MANIFEST_DIR"));
     let files =
@@ -43,7 +43,7 @@ pub(crate) fn tell<E: Engine<Input = Input>>(engine: &str, stage: impl Fn() -> S
     }
 }
 
-/// A group whose every step is told.
+/// A group that writes every step to a transcript.
 pub(crate) struct Stage<E: Engine> {
     engine: E,
     nodes: Vec<(NodeId, E::Node)>,
@@ -74,7 +74,7 @@ impl<E: Engine> Stage<E> {
         stage
     }
 
-    /// Lets a node take a step. Its disk is as quick as the step.
+    /// Runs one step on a node. Its disk syncs within the step.
     fn step(
         &mut self,
         node: NodeId,
