@@ -52,7 +52,7 @@ impl fmt::Display for Reason {
             Reason::Steps => write!(f, "the budget of steps ran out"),
             Reason::Configurations => write!(f, "the budget of configurations ran out"),
             Reason::Stopped => write!(f, "the check was stopped"),
-            Reason::Collision => write!(f, "two values have one fingerprint"),
+            Reason::Collision => write!(f, "two values have the same fingerprint"),
         }
     }
 }

@@ -198,7 +198,7 @@ impl Client {
     pub(crate) async fn waits_for_its_push(&self, key: &str, after: Duration) {
         let mut wait = std::pin::pin!(self.wait_for(key));
         let early = tokio::time::timeout(after, &mut wait).await;
-        assert!(early.is_err(), "{key} has an element that nobody has pushed");
+        assert!(early.is_err(), "{key} has an element that was never pushed");
         if self.redis(&[b"rpush", key.as_bytes(), b"job"], 0).await.is_some() {
             wait.await;
             let taken = self.redis(&[b"lpop", key.as_bytes()], 0).await;

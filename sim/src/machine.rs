@@ -116,7 +116,7 @@ impl<M: StateMachine> Replicas<M> {
             let outcome = timeout(PATIENCE, answers).await.ok().flatten();
             match outcome.and_then(|answers| answers.into_iter().next()) {
                 Some((_, Outcome::Done(reply))) => return reply,
-                Some((_, Outcome::Forgotten)) => panic!("a reply that is waited for was dropped"),
+                Some((_, Outcome::Forgotten)) => panic!("a pending reply was dropped"),
                 // The request was refused, or lost in a crash. Retry with the same serial.
                 Some(_) | None => {
                     tokio::time::sleep(PAUSE).await;

@@ -360,7 +360,7 @@ impl Recorded {
         let read = self.client.atomic([first, second].map(get).into()).await;
         let Some(read) = read else { return self.record.failed(self.name, op) };
         let [Reply::Redis(one), Reply::Redis(other)] = &read[..] else { panic!("{read:?}") };
-        assert!(one == other, "two keys that are written at one moment differ: {one:?}, {other:?}");
+        assert!(one == other, "two keys that are written atomically differ: {one:?}, {other:?}");
         let output = match one {
             Value::Bulk(value) => Output::Value { value: value[..].into(), version: None },
             _ => Output::Absent,
@@ -395,7 +395,7 @@ impl Recorded {
         elsewhere.end(world);
         match answers {
             (Some(one), Some(other)) if one != other => {
-                panic!("what was sent again under its name is answered {other}, not {one}")
+                panic!("a request retried under its name returned {other}, not {one}")
             }
             (None, None) => self.record.failed(self.name, op),
             _ => self.record.returned(self.name, op, &Output::Done),

@@ -105,7 +105,7 @@ impl Trace {
         state.instant = if state.instant.0 == now { (now, state.instant.1 + 1) } else { (now, 0) };
         if state.instant.1 > EVENTS_PER_INSTANT_MAX {
             // A panic would be caught, and the actor would go on.
-            eprintln!("time stands still: actors answer each other for ever, the last being");
+            eprintln!("livelock: actors exchange messages while no time passes. Last events:");
             eprintln!("{}", tail(state.kept.as_deref(), 60));
             std::process::abort();
         }

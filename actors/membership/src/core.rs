@@ -300,9 +300,9 @@ impl Membership {
                     self.warned = true;
                     let number = me.node.0;
                     out.send(Outbound::Warn(format!(
-                        "{} is no member of the group {configuration}, which has to add it first: \
+                        "{} is not a member of the group {configuration}. Add it first: \
                          `quorate members add {number} HOST:PORT`, with the address where this node \
-                         listens for others",
+                         listens for peers",
                         me.node
                     )));
                 } else if is_news {
@@ -319,8 +319,8 @@ impl Membership {
                         || self.is_dispensable(*node, configuration)) =>
             {
                 let text = format!(
-                    "{node} is a member no more: {}. Its directory is of no use to the group; set it \
-                     aside, and {} to take part again",
+                    "{node} is a member no more: {}. The group cannot use its directory; set it \
+                     aside, and {} to rejoin",
                     match configuration.member_at(*node) {
                         Some(next) => format!("{next} has taken its place"),
                         None => "it was removed".to_string(),

@@ -41,7 +41,7 @@ impl Membership {
         let now = &self.configuration;
         let refused = |text: String| Some(ChangeOutcome::Refused(text));
         if !self.sure || self.replica.is_none() || self.state == MembershipState::Gone {
-            return refused("this node is no member that has caught up: ask another one".into());
+            return refused("this node is not an up-to-date member: ask another one".into());
         }
         if let Change::Remove(node) = change {
             let is_stranger = !now.lives.contains_key(&node.home());
@@ -54,7 +54,7 @@ impl Membership {
         }
         match now.after(change) {
             Ok(_) if self.pending_changes.len() >= CHANGES_MAX => refused(format!(
-                "{CHANGES_MAX} changes are under way: try again when they are made"
+                "{CHANGES_MAX} changes are pending: try again when they complete"
             )),
             Ok(_) => None,
             // MEMBERSHIP-3. The remaining members must first confirm the removal.

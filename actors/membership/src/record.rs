@@ -28,10 +28,10 @@ impl MembershipRecord {
     /// Returns a message that describes the problem and what to do.
     pub fn decode(bytes: &[u8]) -> Result<MembershipRecord, String> {
         let found: MembershipRecord = quorate_protocol::decode(bytes)
-            .map_err(|error| format!("no membership can be read from it: {error}"))?;
+            .map_err(|error| format!("cannot decode the membership record: {error}"))?;
         match found.format {
             FORMAT if found.node.life() > 0 => Ok(found),
-            FORMAT => Err("it names no life of the node".into()),
+            FORMAT => Err("the membership record has the invalid generation 0".into()),
             newer => Err(format!(
                 "it has format {newer}, this version knows formats up to {FORMAT}: use the newer version"
             )),

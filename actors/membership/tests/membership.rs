@@ -218,7 +218,7 @@ fn whoever_lives_no_more_is_told_and_says_nothing_after() {
 fn a_node_that_was_never_a_member_is_told_to_be_added_once() {
     let mut stranger = membership(member(9, 7), MembershipState::Blank);
     let said = hear(&mut stranger, 1, told(formed()));
-    assert!(matches!(&said[..], [Outbound::Warn(text)] if text.contains("n9 is no member")));
+    assert!(matches!(&said[..], [Outbound::Warn(text)] if text.contains("n9 is not a member")));
     assert!(hear(&mut stranger, 2, told(formed())).is_empty(), "once");
 }
 

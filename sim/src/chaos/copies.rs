@@ -116,7 +116,7 @@ impl Copies {
                     refused.extend([(own.node, caller.node), (caller.node, own.node)]);
                     expelled = may_expel(running.len() - 2, servers.len()).then_some(caller.node);
                 } else {
-                    let text = format!("{own} refuses {caller}, whose disk is its own");
+                    let text = format!("{own} refuses {caller}, whose disk is not a copy");
                     self.world.trace.accuse(Violation::new("only-copies-are-refused", text));
                 }
             }

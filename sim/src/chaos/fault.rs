@@ -306,7 +306,7 @@ impl Profile {
     pub const HELP: &str = "swarm (each seed draws its own), all, none, network, process, disk, or \
         any of loss, duplicates, delays, slow-links, partitions, cuts, crashes, kills, power, \
         power-points, disk-errors, full-disks, slow-disks, pauses, clocks, vanish, checkpoints, \
-        wipes, upgrades, loads, newest, copies, waits, with commas between";
+        wipes, upgrades, loads, newest, copies, waits, separated by commas";
 
     /// Draws the fault kinds for a run.
     pub fn draw(&self, rng: &mut Rng) -> BTreeSet<Kind> {
@@ -370,7 +370,7 @@ impl FromStr for Profile {
                 _ => {
                     let known = KINDS.iter().find(|(_, name)| *name == word);
                     let kind = known.map(|(kind, _)| *kind).ok_or_else(|| {
-                        format!("`{word}` is no kind of fault; there are {}", Profile::HELP)
+                        format!("`{word}` is not a kind of fault; use {}", Profile::HELP)
                     })?;
                     kinds.insert(kind);
                 }

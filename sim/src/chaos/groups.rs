@@ -194,7 +194,7 @@ pub(super) async fn settle(world: &World, admin: &Client) -> Result<(), Violatio
         if begun.elapsed() > CONVERGE_MAX {
             let late = views.into_iter().find(|(group, view)| !there((group, view)));
             return stuck(format!(
-                "{CONVERGE_MAX:?} after all, configuration {}: {late:?}",
+                "{CONVERGE_MAX:?} after healing, configuration {}: {late:?}",
                 newest.number
             ));
         }

@@ -169,7 +169,7 @@ fn quietly<T>(run: impl FnOnce() -> T) -> Result<T, String> {
 fn words(thrown: &(dyn Any + Send)) -> String {
     let text = thrown.downcast_ref::<String>().cloned();
     let text = text.or_else(|| thrown.downcast_ref::<&str>().map(|text| (*text).to_string()));
-    text.unwrap_or_else(|| "a panic without words".into())
+    text.unwrap_or_else(|| "a panic without a message".into())
 }
 
 /// The state of one client of the schedule, or of its replacement.
@@ -297,7 +297,7 @@ impl Player {
             while busy.get() || !changes.borrow().is_empty() {
                 if healed.elapsed() > CONVERGE_MAX {
                     let text =
-                        format!("the shardmaster does not answer {CONVERGE_MAX:?} after all");
+                        format!("the shardmaster does not answer {CONVERGE_MAX:?} after healing");
                     return Err(Violation::new("all-converge", text));
                 }
                 world.sleep_ms(10).await;
@@ -706,7 +706,7 @@ impl Player {
             let waiting = self.workers.borrow().iter().position(waits);
             let Some(client) = waiting else { break };
             if healed.elapsed() > CONVERGE_MAX {
-                return stuck(format!("client {client} has no answer {CONVERGE_MAX:?} after all"));
+                return stuck(format!("client {client} has no answer {CONVERGE_MAX:?} after healing"));
             }
             self.world.sleep_ms(10).await;
         }

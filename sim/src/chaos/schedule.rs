@@ -375,7 +375,7 @@ impl Schedule {
         }
         let within = |what: &str, is: u64, least: u64, most: u64| {
             let right = (least..=most).contains(&is);
-            right.then_some(()).ok_or(format!("{is} {what}: from {least} to {most} can be"))
+            right.then_some(()).ok_or(format!("{is} {what}: must be from {least} to {most}"))
         };
         within("servers", self.servers.into(), 1, SERVERS_MAX.into())?;
         within("clients", self.clients.len() as u64, 1, CLIENTS_MAX as u64)?;
@@ -389,7 +389,7 @@ impl Schedule {
         within("ms of a sync", self.sync_ms_max, 0, 60_000)?;
         if let Some(Load { large_bytes, pipeline, bytes_per_ms }) = self.load {
             within("bytes of a large value", large_bytes, 0, 1 << 20)?;
-            within("operations at one time", pipeline, 1, 64)?;
+            within("operations in flight", pipeline, 1, 64)?;
             within("bytes in a millisecond", bytes_per_ms, 100, 1 << 30)?;
         }
         if let Some(bytes) = self.log_bytes_max {
@@ -407,7 +407,7 @@ impl Schedule {
                     within("as a key", ask.key, 0, self.keys - 1).map_err(wrong)?;
                 }
                 Action::Change(_) if self.divided.is_none() => {
-                    return Err(wrong("the store is not divided".into()));
+                    return Err(wrong("the store is not sharded".into()));
                 }
                 Action::Change(_) => {}
                 Action::Fault(fault) => {

@@ -13,7 +13,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// Maximum log size after the final checkpoint, as a multiple of the checkpoint threshold (the
 /// labs' bound).
 const LOG_TIMES_MAX: u64 = 8;
-/// The log may always have this many bytes, to hold the last batches.
+/// Together with the allowance below, the minimum of that bound. It covers the last batches.
 const LOG_BYTES_MAX: u64 = 64 * 1024;
 /// Extra allowance for the entries that a lagging replica receives at once, with no checkpoint in
 /// between.
@@ -32,7 +32,7 @@ pub(super) async fn check_group(
     let mut asked: Option<(u64, Instant)> = None;
     loop {
         if settled.elapsed() > CONVERGE_MAX {
-            let text = format!("the replicas of {group} do not come to checkpoints of one index");
+            let text = format!("the replicas of {group} do not reach checkpoints at the same index");
             return Err(Violation::new("all-converge", text));
         }
         let mut statuses = vec![];

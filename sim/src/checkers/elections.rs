@@ -37,7 +37,7 @@ impl Elections {
         self.round = self.round.max(round);
         if self.is_healed && self.campaigns > CAMPAIGNS_MAX {
             let text =
-                format!("all is healed, and {} campaigns have brought no entry", self.campaigns);
+                format!("{} campaigns after healing produced no entry", self.campaigns);
             return broken("elections-end", text);
         }
         Ok(())

@@ -403,7 +403,7 @@ impl Checker {
 fn recovered(node: NodeId, core: &Acceptor, said: &Commitments) -> Checked {
     let promised = core.promised();
     if promised < said.promised {
-        let text = format!("{node} recovers with promise {promised}, it said {}", said.promised);
+        let text = format!("{node} recovers with promise {promised}, but it reported {}", said.promised);
         return broken("what-was-said-is-remembered", text);
     }
     for (slot, ballot) in said.votes.0.range(core.forgotten()..) {
@@ -411,7 +411,7 @@ fn recovered(node: NodeId, core: &Acceptor, said: &Commitments) -> Checked {
         if held.is_none_or(|held| held < *ballot) {
             let held = held.unwrap_or_default();
             let text =
-                format!("{node} recovers with vote {held} for slot {slot}, it said {ballot}");
+                format!("{node} recovers with vote {held} for slot {slot}, but it reported {ballot}");
             return broken("what-was-said-is-remembered", text);
         }
     }

@@ -127,7 +127,7 @@ impl Checker {
             let said = said.holds.get(&term).copied().unwrap_or_default();
             if let Some(counted) = peer.match_index(*member).filter(|counted| *counted > said) {
                 let text = format!(
-                    "{node}, leader of {term}, counts {member} through {counted}, it said {said}"
+                    "{node}, leader of {term}, counts {member} through {counted}, but it reported {said}"
                 );
                 return broken("only-what-was-said-is-counted", text);
             }
@@ -345,7 +345,7 @@ fn recovered(
     let (term, log) = (peer.term(), peer.log());
     let rule = "what-was-said-is-remembered";
     if term < said.term {
-        return broken(rule, format!("{node} recovers in {term}, it spoke in {}", said.term));
+        return broken(rule, format!("{node} recovers in {term}, but sent messages in {}", said.term));
     }
     if let Some(vote) = said.votes.get(&term)
         && peer.voted_for() != Some(*vote)
@@ -358,7 +358,7 @@ fn recovered(
         let last = log.last();
         return broken(
             rule,
-            format!("{node} recovers with {last} entries of {term}, it said {log_index}"),
+            format!("{node} recovers with {last} entries of {term}, but it reported {log_index}"),
         );
     }
     for (log_index, known) in committed.0.range(log.base_place().next()..) {

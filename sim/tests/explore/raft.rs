@@ -64,7 +64,7 @@ pub enum Planted {
     LostEntriesKeepTheName,
     /// A relayed testimony claims an empty log.
     LogNotTestified,
-    /// A relayed testimony claims a term that no node has entered.
+    /// A relayed testimony claims the term `terms_max - 1`, which its author need not have entered.
     TermNotTestified,
 }
 
