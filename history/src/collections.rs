@@ -75,12 +75,12 @@ impl fmt::Display for Call {
 
 /// The value of one key. A key is used as a queue or as a sorted set, never as both.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Stored {
+struct Collection {
     queue: VecDeque<Blob>,
     scores: BTreeMap<Blob, i64>,
 }
 
-impl Stored {
+impl Collection {
     fn take(&mut self, ask: &Ask) -> Answer {
         match ask {
             Ask::Push(element) => {
@@ -105,14 +105,14 @@ impl Stored {
 
 /// The state after one possible order of the calls so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Way {
+struct Candidate {
     /// Calls that have taken effect before their answers came.
     early: BTreeSet<usize>,
-    stored: Stored,
+    stored: Collection,
 }
 
 /// Maximum number of states to explore between two replies.
-const WAYS_MAX: usize = 100_000;
+const CANDIDATES_MAX: usize = 100_000;
 
 /// The result of checking one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,7 +136,7 @@ pub fn judge(calls: &[Call]) -> Finding {
     let mut events: Vec<(u64, bool, usize)> = questions.chain(answers).collect();
     events.sort_unstable();
     let mut open = BTreeSet::new();
-    let mut ways = BTreeSet::from([Way::default()]);
+    let mut ways = BTreeSet::from([Candidate::default()]);
     for (_, is_answer, place) in events {
         if !is_answer {
             open.insert(place);
@@ -157,12 +157,12 @@ pub fn judge(calls: &[Call]) -> Finding {
 fn with_effect(
     calls: &[Call],
     open: &BTreeSet<usize>,
-    ways: BTreeSet<Way>,
+    ways: BTreeSet<Candidate>,
     place: usize,
-) -> Option<BTreeSet<Way>> {
+) -> Option<BTreeSet<Candidate>> {
     let mut next = BTreeSet::new();
     let mut seen = ways.clone();
-    let mut rest: Vec<Way> = ways.into_iter().collect();
+    let mut rest: Vec<Candidate> = ways.into_iter().collect();
     while let Some(mut way) = rest.pop() {
         if way.early.remove(&place) {
             next.insert(way);
@@ -181,7 +181,7 @@ fn with_effect(
                 rest.push(further);
             }
         }
-        if seen.len() > WAYS_MAX {
+        if seen.len() > CANDIDATES_MAX {
             return None;
         }
     }

@@ -73,7 +73,7 @@ pub(crate) fn find(plan: &mut Plan<'_>) {
             let mut here = Vec::new();
             if work <= WORK_MAX {
                 let (useful_starts, tokens_here) =
-                    take_apart(plan, family, &reads, &tokens, &lengths);
+                    decompose(plan, family, &reads, &tokens, &lengths);
                 starts.extend(useful_starts);
                 here = tokens_here;
             } else {
@@ -131,7 +131,7 @@ fn split(plan: &Plan<'_>, family: usize) -> Vec<Vec<u32>> {
 
 /// Decomposes a group's string and pins appends where possible. Returns the start offsets of the
 /// decompositions and the tokens in them.
-fn take_apart(
+fn decompose(
     plan: &mut Plan<'_>,
     family: usize,
     reads: &[u32],
@@ -185,7 +185,7 @@ fn take_apart(
         && empty.is_none()
     {
         useful.reverse();
-        tell_versions(plan, (family, start), reads, &useful, tokens);
+        infer_versions(plan, (family, start), reads, &useful, tokens);
     }
     // An empty append may occur anywhere, so it never counts as unobserved.
     here.extend(empty.map(|token| token.name));
@@ -193,7 +193,7 @@ fn take_apart(
 }
 
 /// Infers versions along the only decomposition of a string. Each append adds one.
-fn tell_versions(
+fn infer_versions(
     plan: &mut Plan<'_>,
     (family, start): (usize, usize),
     reads: &[u32],

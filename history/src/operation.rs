@@ -119,7 +119,7 @@ impl Operation {
     }
 
     /// Whether the request or the reply includes a version.
-    pub(crate) fn speaks_of_versions(&self) -> bool {
+    pub(crate) fn uses_versions(&self) -> bool {
         matches!(self.input, Input::Cas { .. })
             || matches!(self.output(), Some(Output::Value { version: Some(_), .. }))
     }

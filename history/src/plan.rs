@@ -66,7 +66,7 @@ pub(crate) struct Step {
     pub(crate) target: Option<u64>,
     /// For a write that alone explains some reads: the earliest return event among them, and its
     /// read. The write must take effect by then.
-    pub(crate) due: Option<(u32, u32)>,
+    pub(crate) deadline: Option<(u32, u32)>,
     /// The latest invocation event among the same reads, and its read. Until then no other write
     /// may overwrite the state.
     pub(crate) holds_until: Option<(u32, u32)>,
@@ -203,14 +203,14 @@ impl<'a> Plan<'a> {
                 family: None,
                 twin: None,
                 target: None,
-                due: None,
+                deadline: None,
                 holds_until: None,
                 group: None,
                 token: None,
                 pin: None,
             })
             .collect();
-        let has_versions = source.iter().any(|op| op.speaks_of_versions());
+        let has_versions = source.iter().any(|op| op.uses_versions());
         let spoils_blindness = |step: &Step| {
             let Role::Write(change) = step.role else { return false };
             matches!(change, Change::Delete | Change::Append { length: Some(_), .. })
@@ -246,7 +246,7 @@ impl<'a> Plan<'a> {
         }
         plan.find_targets();
         let invoked = plan.invocations();
-        plan.find_dues(&invoked);
+        plan.find_deadlines(&invoked);
         plan.is_impossible |= plan.zones_clash(&invoked);
         plan
     }
@@ -425,7 +425,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Computes each write's deadline and how long its value must remain.
-    fn find_dues(&mut self, invoked: &[u32]) {
+    fn find_deadlines(&mut self, invoked: &[u32]) {
         for family in &self.families {
             let [root] = family.roots[..] else { continue };
             let class = &self.classes[root as usize];
@@ -436,15 +436,16 @@ impl<'a> Plan<'a> {
                 let returned = (self.steps[*read as usize].returned, *read);
                 let asked = (invoked[*read as usize], *read);
                 let writer = &mut self.steps[class.writer as usize];
-                writer.due = Some(writer.due.map_or(returned, |due| due.min(returned)));
+                writer.deadline =
+                    Some(writer.deadline.map_or(returned, |deadline| deadline.min(returned)));
                 writer.holds_until = writer.holds_until.max(Some(asked));
             }
         }
-        self.find_dues_of_pinned(invoked);
+        self.find_pinned_deadlines(invoked);
     }
 
     /// Computes the same bounds for pinned appends, which every longer value of a group contains.
-    fn find_dues_of_pinned(&mut self, invoked: &[u32]) {
+    fn find_pinned_deadlines(&mut self, invoked: &[u32]) {
         let mut pinned: BTreeMap<u32, Vec<(u64, u32)>> = BTreeMap::new();
         for (place, step) in self.steps.iter().enumerate() {
             if let Some((group, length)) = step.pin {
@@ -456,7 +457,7 @@ impl<'a> Plan<'a> {
             // earlier appends.
             appends.sort_unstable_by(|a, b| b.cmp(a));
             let mut reads = self.groups[group as usize].reads.iter().peekable();
-            let (mut due, mut holds_until): (Option<(u32, u32)>, _) = (None, None);
+            let (mut deadline, mut holds_until): (Option<(u32, u32)>, _) = (None, None);
             for (length, append) in appends {
                 let source = &self.source;
                 let contains = |read: &&u32| {
@@ -464,11 +465,11 @@ impl<'a> Plan<'a> {
                 };
                 while let Some(read) = reads.next_if(contains) {
                     let returned = (self.steps[*read as usize].returned, *read);
-                    due = Some(due.map_or(returned, |due| due.min(returned)));
+                    deadline = Some(deadline.map_or(returned, |deadline| deadline.min(returned)));
                     holds_until = holds_until.max(Some((invoked[*read as usize], *read)));
                 }
                 let step = &mut self.steps[append as usize];
-                (step.due, step.holds_until) = (due, holds_until);
+                (step.deadline, step.holds_until) = (deadline, holds_until);
             }
         }
     }
@@ -488,20 +489,20 @@ impl<'a> Plan<'a> {
         let is_certain = |place: usize| {
             self.steps[place].pin.is_some() || !self.has_appends && !is_initial(place)
         };
-        let due = |place: usize| match self.steps[place].due {
-            Some((due, _)) if is_certain(place) => due.min(self.steps[place].returned),
+        let deadline = |place: usize| match self.steps[place].deadline {
+            Some((deadline, _)) if is_certain(place) => deadline.min(self.steps[place].returned),
             _ => self.steps[place].returned,
         };
         // The earliest deadline of the writes at this index or later.
         let mut earliest = vec![NEVER; self.steps.len() + 1];
         for place in (0..self.steps.len()).rev() {
             let fixes = self.steps[place].class.is_some();
-            earliest[place] = earliest[place + 1].min(if fixes { due(place) } else { NEVER });
+            earliest[place] = earliest[place + 1].min(if fixes { deadline(place) } else { NEVER });
         }
         let mut zones = Vec::new();
         for (place, step) in self.steps.iter().enumerate() {
             let Some((end, _)) = step.holds_until.filter(|_| is_certain(place)) else { continue };
-            let start = due(place);
+            let start = deadline(place);
             let after = invoked.partition_point(|invoked| *invoked < start);
             if earliest[after] < end {
                 return true;

@@ -395,7 +395,9 @@ impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ReadError::Io { line, source } => write!(f, "line {line}: {source}"),
-            ReadError::CutOff { line } => write!(f, "line {line}: the file ends in the middle of this line"),
+            ReadError::CutOff { line } => {
+                write!(f, "line {line}: the file ends in the middle of this line")
+            }
             ReadError::TooLong { line } => {
                 write!(f, "line {line}: longer than {LINE_BYTES_MAX} bytes")
             }

@@ -57,7 +57,7 @@ pub(crate) enum SearchResult {
 }
 
 /// Number of steps between two calls of `go_on`.
-const STEPS_BETWEEN_QUESTIONS: u64 = 1 << 12;
+const STEPS_BETWEEN_POLLS: u64 = 1 << 12;
 
 /// Maximum number of upcoming reads to scan for one that has not taken effect.
 const GUIDES_MAX: usize = 64;
@@ -259,7 +259,7 @@ impl<'p, 'a> Search<'p, 'a> {
                 return Some(SearchResult::OutOfSteps);
             }
             meter.steps -= 1;
-            if meter.steps.is_multiple_of(STEPS_BETWEEN_QUESTIONS) && !(meter.go_on)() {
+            if meter.steps.is_multiple_of(STEPS_BETWEEN_POLLS) && !(meter.go_on)() {
                 return Some(SearchResult::Stopped);
             }
             self.undo_to(trail, event);
@@ -410,19 +410,21 @@ impl<'p, 'a> Search<'p, 'a> {
             while let Some(other) = next {
                 next = self.lists.next(other);
                 let step = &self.plan.steps[other as usize];
-                let due = match step.due {
-                    Some((due, read)) if is_certain(step) && !self.has_effect[read as usize] => {
-                        due.min(step.returned)
+                let deadline = match step.deadline {
+                    Some((deadline, read))
+                        if is_certain(step) && !self.has_effect[read as usize] =>
+                    {
+                        deadline.min(step.returned)
                     }
                     _ => step.returned,
                 };
-                if other == op || due >= holds_until {
+                if other == op || deadline >= holds_until {
                     continue;
                 }
                 // Rule SEARCH-5 lets dead writes happen together with this one.
                 let is_dead = self.is_dead(other);
                 if is_dead && !self.plan.is_blind || !is_dead && step.class.is_some() {
-                    first = Some(first.map_or((due, other), |f| f.min((due, other))));
+                    first = Some(first.map_or((deadline, other), |f| f.min((deadline, other))));
                 }
             }
         }

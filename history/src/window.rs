@@ -133,7 +133,7 @@ fn cut_end(window: &mut Window, effort: &mut Effort) {
 }
 
 /// The key's value and version just after an operation, if its reply reveals them.
-fn tells(op: &Operation, has_versions: bool) -> Option<Option<(Blob, u64)>> {
+fn revealed_state(op: &Operation, has_versions: bool) -> Option<Option<(Blob, u64)>> {
     match (&op.input, op.output()?) {
         (_, Output::Absent | Output::ErrNoKey | Output::Deleted { .. }) => Some(None),
         (_, Output::Value { value, version: Some(version) }) => {
@@ -179,14 +179,14 @@ fn since(ops: &[Operation], first: &Operation) -> Vec<Operation> {
 /// WINDOW-2: cuts at the latest start that keeps the violation. Tries all recent starts, and
 /// earlier ones at growing intervals.
 fn cut_beginning(window: &mut Window, effort: &mut Effort) {
-    let has_versions = window.ops.iter().any(Operation::speaks_of_versions);
+    let has_versions = window.ops.iter().any(Operation::uses_versions);
     let mut firsts: Vec<usize> = (0..window.ops.len()).collect();
-    firsts.retain(|place| tells(&window.ops[*place], has_versions).is_some());
+    firsts.retain(|place| revealed_state(&window.ops[*place], has_versions).is_some());
     firsts.sort_by_key(|place| std::cmp::Reverse(window.ops[*place].returned()));
     let mut back = 0;
     while back < firsts.len() && effort.steps > 0 {
         let first = &window.ops[firsts[back]];
-        if let Some(initial) = tells(first, has_versions) {
+        if let Some(initial) = revealed_state(first, has_versions) {
             let rest = since(&window.ops, first);
             if effort.is_wrong(&rest, initial.as_ref()) {
                 window.told_by = Some(first.clone());
@@ -242,7 +242,7 @@ fn leave_out(window: &mut Window, effort: &mut Effort) {
 /// Returns `ops` without the removable operations in `range` and the reads that depend on them.
 fn without(ops: &[Operation], range: std::ops::Range<usize>) -> Vec<Operation> {
     let is_blind = !ops.iter().any(|op| {
-        op.speaks_of_versions()
+        op.uses_versions()
             || matches!(op.output(), Some(Output::Length(_) | Output::Deleted { present: true }))
     });
     let has_appends = ops.iter().any(|op| matches!(op.input, Input::Append { .. }));

@@ -15,7 +15,7 @@ const DELAY_MS: (u64, u64) = (1, 5);
 /// The time limit for one row, as in the labs.
 const ROW_MAX: Duration = Duration::from_secs(120);
 /// Time for a restarted server to hear from its leader: an election and a heartbeat.
-const HEARS: Duration = Duration::from_secs(2);
+const LEADER_CONTACT_MAX: Duration = Duration::from_secs(2);
 
 /// The parameters of one test, a row in the labs' tables.
 #[derive(Clone, Copy, Debug, Default)]
@@ -117,7 +117,10 @@ impl Row {
                 // be committed.
                 let restarted = tokio::time::Instant::now();
                 let mut size = world.log_size().await;
-                while self.has_restarts && size > times * max && restarted.elapsed() < HEARS {
+                while self.has_restarts
+                    && size > times * max
+                    && restarted.elapsed() < LEADER_CONTACT_MAX
+                {
                     world.sleep_ms(10).await;
                     size = world.log_size().await;
                 }

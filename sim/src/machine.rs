@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The timeout before a call retries.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The overall timeout of a call, in virtual time. A call that takes longer is stuck.
 const CALL_MAX: Duration = Duration::from_secs(600);
 /// The delay before retrying a refused or lost request.
@@ -113,7 +113,7 @@ impl<M: StateMachine> Replicas<M> {
                 let (requests, placing) = (vec![(0, request)], Placing::UntilApplied);
                 Message::Submit(Submit { requests, placing, reply })
             });
-            let outcome = timeout(PATIENCE, answers).await.ok().flatten();
+            let outcome = timeout(RETRY_TIMEOUT, answers).await.ok().flatten();
             match outcome.and_then(|answers| answers.into_iter().next()) {
                 Some((_, Outcome::Done(reply))) => return reply,
                 Some((_, Outcome::Forgotten)) => panic!("a pending reply was dropped"),

@@ -35,27 +35,27 @@ const HELD_BOUND_MAX_MS: u64 = 2000;
 /// Sets of nodes that can reach each other. A server in no set is isolated.
 pub type Partition = Vec<Vec<NodeId>>;
 
-struct UnderWay {
+struct InFlight {
     at: Instant,
     seq: u64,
     envelope: Envelope,
 }
 
-impl PartialEq for UnderWay {
+impl PartialEq for InFlight {
     fn eq(&self, other: &Self) -> bool {
         (self.at, self.seq) == (other.at, other.seq)
     }
 }
 
-impl Eq for UnderWay {}
+impl Eq for InFlight {}
 
-impl PartialOrd for UnderWay {
+impl PartialOrd for InFlight {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for UnderWay {
+impl Ord for InFlight {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (self.at, self.seq).cmp(&(other.at, other.seq))
     }
@@ -68,7 +68,7 @@ struct State {
     rng: Rng,
     inboxes: BTreeMap<Name, Arc<dyn Inbox>>,
     servers: BTreeSet<NodeId>,
-    heap: BinaryHeap<Reverse<UnderWay>>,
+    heap: BinaryHeap<Reverse<InFlight>>,
     seq: u64,
     delay: (Duration, Duration),
     unreliable: BTreeSet<NodeId>,
@@ -168,7 +168,7 @@ impl Net {
         let mut state = self.state();
         let now = Instant::now();
         while state.heap.peek().is_some_and(|Reverse(first)| first.at <= now) {
-            let Reverse(UnderWay { envelope, .. }) = state.heap.pop()?;
+            let Reverse(InFlight { envelope, .. }) = state.heap.pop()?;
             if let Some(inbox) = state.inboxes.get(&envelope.to).cloned() {
                 let server = |name: Name| state.servers.contains(&name.node.home());
                 if envelope.class == Class::Request && server(envelope.from) && server(envelope.to)
@@ -266,7 +266,7 @@ impl Net {
     pub(crate) fn set_refused(&self, links: BTreeSet<(NodeId, NodeId)>) {
         let mut state = self.state();
         // Envelopes in flight are lost with their connection.
-        state.heap.retain(|Reverse(UnderWay { envelope, .. })| {
+        state.heap.retain(|Reverse(InFlight { envelope, .. })| {
             !links.contains(&(envelope.from.node.home(), envelope.to.node.home()))
         });
         state.refused = links;
@@ -437,7 +437,7 @@ impl Transport for Net {
             state.seq += 1;
             let seq = state.seq;
             wake |= earliest.is_some_and(|earliest| at < earliest);
-            state.heap.push(Reverse(UnderWay { at, seq, envelope: envelope.clone() }));
+            state.heap.push(Reverse(InFlight { at, seq, envelope: envelope.clone() }));
         }
         drop(state);
         if wake {

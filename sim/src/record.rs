@@ -395,7 +395,7 @@ impl Recorded {
         elsewhere.end(world);
         match answers {
             (Some(one), Some(other)) if one != other => {
-                panic!("a request retried under its name returned {other}, not {one}")
+                panic!("a retry with the same request id returned {other}, not {one}")
             }
             (None, None) => self.record.failed(self.name, op),
             _ => self.record.returned(self.name, op, &Output::Done),

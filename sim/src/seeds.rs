@@ -24,8 +24,8 @@ pub fn seeds(few: u64) -> Vec<u64> {
 /// # Panics
 /// If the test panics. Prints how to replay it first.
 pub fn for_each_seed(name: &str, few: u64, mut test: impl FnMut(u64)) {
-    struct Say<'a>(&'a str, u64);
-    impl Drop for Say<'_> {
+    struct SeedReporter<'a>(&'a str, u64);
+    impl Drop for SeedReporter<'_> {
         fn drop(&mut self) {
             if std::thread::panicking() {
                 eprintln!(
@@ -36,7 +36,7 @@ pub fn for_each_seed(name: &str, few: u64, mut test: impl FnMut(u64)) {
         }
     }
     for seed in seeds(few) {
-        let _say = Say(name, seed);
+        let _say = SeedReporter(name, seed);
         test(seed);
     }
 }

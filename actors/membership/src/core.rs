@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Maximum number of unanswered requests by which a founder checks that it is still a member.
-const QUESTIONS_MAX: u32 = 8;
+const MEMBERSHIP_CHECKS_MAX: u32 = 8;
 
 /// The startup configuration of a membership actor.
 #[derive(Clone, Debug)]
@@ -99,11 +99,11 @@ pub struct Membership {
     /// The newest configuration that this node knows to be chosen.
     pub(crate) configuration: Configuration,
     /// Whether the local engine has reported a configuration. Reports from peers do not count.
-    pub(crate) sure: bool,
+    pub(crate) is_configured: bool,
     /// Machines that peers have reported as members.
-    heard: BTreeSet<NodeId>,
+    reported_members: BTreeSet<NodeId>,
     /// The last non-joint configuration that each machine has reported.
-    told: BTreeMap<NodeId, Configuration>,
+    reported: BTreeMap<NodeId, Configuration>,
     /// Which machines can be reached.
     pub(crate) up: BTreeSet<NodeId>,
     /// Machines with a full disk, and whether each has reported that since the last expiry check.
@@ -120,7 +120,7 @@ pub struct Membership {
     pub(crate) newcomers: BTreeMap<NodeId, Incarnation>,
     /// Whether join requests can stop: this node is a voter, or its membership is confirmed.
     settled: bool,
-    pub(crate) questions: u32,
+    pub(crate) join_attempts: u32,
     pub(crate) warned: bool,
     /// The latest known generation of this machine.
     pub(crate) last_life: u16,
@@ -141,9 +141,9 @@ impl Membership {
             state,
             replica: None,
             configuration: Configuration::default(),
-            sure: false,
-            heard: BTreeSet::new(),
-            told: BTreeMap::new(),
+            is_configured: false,
+            reported_members: BTreeSet::new(),
+            reported: BTreeMap::new(),
             up: BTreeSet::new(),
             short: BTreeMap::new(),
             pending_changes: vec![],
@@ -152,7 +152,7 @@ impl Membership {
             fenced: Fenced::default(),
             newcomers: BTreeMap::new(),
             settled: false,
-            questions: 0,
+            join_attempts: 0,
             warned: false,
             last_life: 0,
             level: FeatureLevel::FIRST,
@@ -169,9 +169,10 @@ impl Membership {
         configuration: Option<Configuration>,
         up: BTreeSet<NodeId>,
     ) -> Self {
-        let mut membership = Membership { replica, sure: configuration.is_some(), up, ..self };
+        let mut membership =
+            Membership { replica, is_configured: configuration.is_some(), up, ..self };
         membership.configuration = configuration.unwrap_or_default();
-        if membership.sure {
+        if membership.is_configured {
             membership.note(membership.config.me.node, &membership.configuration.clone());
         }
         membership
@@ -186,12 +187,12 @@ impl Membership {
     pub fn start(&mut self, out: &mut Out<Self>) {
         self.ask(out);
         // The actor may have reported a full disk before it restarted.
-        self.tell_room(out);
-        self.tell_support(out);
+        self.report_disk_space(out);
+        self.report_support(out);
     }
 
     /// Whether the directory has joined, or wants to join, after the group was formed.
-    fn is_later(&self) -> bool {
+    fn is_joiner(&self) -> bool {
         match self.state {
             MembershipState::Blank | MembershipState::Named(..) => true,
             MembershipState::Member(node) => node.life() > 0,
@@ -201,7 +202,8 @@ impl Membership {
 
     pub(crate) fn others(&self) -> Vec<NodeId> {
         let members = self.configuration.members();
-        let machines = self.config.nodes.iter().chain(&self.heard).copied().chain(members);
+        let machines =
+            self.config.nodes.iter().chain(&self.reported_members).copied().chain(members);
         let machines: BTreeSet<NodeId> = machines.map(NodeId::home).collect();
         let me = self.config.me.node.home();
         machines.into_iter().filter(|node| *node != me).collect()
@@ -212,9 +214,9 @@ impl Membership {
         if self.settled || self.state == MembershipState::Gone || others.is_empty() {
             return;
         }
-        let wants = self.is_later().then_some(self.last_life);
-        self.questions += 1;
-        if wants.is_none() && self.questions > QUESTIONS_MAX {
+        let wants = self.is_joiner().then_some(self.last_life);
+        self.join_attempts += 1;
+        if wants.is_none() && self.join_attempts > MEMBERSHIP_CHECKS_MAX {
             // No peer answers, so the founder stops checking its membership.
             return;
         }
@@ -224,7 +226,7 @@ impl Membership {
         if wants.is_some() {
             self.seek_testimony(&others, out);
         }
-        let shift = if wants.is_some() { 0 } else { self.questions.min(QUESTIONS_MAX) };
+        let shift = if wants.is_some() { 0 } else { self.join_attempts.min(MEMBERSHIP_CHECKS_MAX) };
         let after = self.config.retry * (1 << shift);
         out.set_timer(Timer::Again, after, after * 3 / 2);
     }
@@ -236,7 +238,7 @@ impl Membership {
         wants: Option<u16>,
         out: &mut Out<Self>,
     ) {
-        if !self.sure {
+        if !self.is_configured {
             return;
         }
         match wants {
@@ -268,17 +270,18 @@ impl Membership {
     /// Records the configuration that a node's engine reports. The node may be this one.
     fn note(&mut self, machine: NodeId, configuration: &Configuration) {
         if !configuration.is_joint() {
-            self.told.insert(machine.home(), configuration.clone());
+            self.reported.insert(machine.home(), configuration.clone());
         }
     }
 
     /// Whether a majority of the remaining members has confirmed the removal of a machine (MEMBERSHIP-3).
     pub(crate) fn is_dispensable(&self, machine: NodeId, now: &Configuration) -> bool {
-        let knows = |told: &Configuration| {
-            told.member_at(machine).is_none() && told.last_life(machine) >= now.last_life(machine)
+        let knows = |reported: &Configuration| {
+            reported.member_at(machine).is_none()
+                && reported.last_life(machine) >= now.last_life(machine)
         };
         now.member_at(machine).is_none()
-            && now.has_quorum(|node| self.told.get(&node.home()).is_some_and(knows))
+            && now.has_quorum(|node| self.reported.get(&node.home()).is_some_and(knows))
     }
 
     /// Updates the membership state from a chosen configuration.
@@ -336,7 +339,7 @@ impl Membership {
             }
             MembershipState::Member(node) => {
                 let votes = configuration.voters.contains(node) && !configuration.is_joint();
-                if votes || !self.is_later() {
+                if votes || !self.is_joiner() {
                     self.settled = true;
                     self.testimonies.clear();
                     out.cancel_timer(Timer::Again);
@@ -360,7 +363,7 @@ impl Core for Membership {
             Message::Members { configuration } => {
                 // The leader may be a member that this node did not know yet.
                 let members = configuration.members().into_iter().map(NodeId::home);
-                self.heard = members.collect();
+                self.reported_members = members.collect();
                 self.note(from.node, &configuration);
                 out.send(Outbound::Reported(configuration.clone()));
                 self.on_configuration(&configuration, out);
@@ -375,12 +378,12 @@ impl Core for Membership {
                     self.note(self.config.me.node, &configuration);
                     self.on_configuration(&configuration, out);
                     let former = std::mem::replace(&mut self.configuration, configuration);
-                    if std::mem::replace(&mut self.sure, true) {
+                    if std::mem::replace(&mut self.is_configured, true) {
                         self.notify_removed(&former, out);
                     } else {
                         // Peers that connected earlier have not received the configuration.
-                        self.tell_members(self.up.iter().copied().collect(), out);
-                        self.tell_support(out);
+                        self.send_members(self.up.iter().copied().collect(), out);
+                        self.report_support(out);
                     }
                     let now = self.configuration.clone();
                     self.settle_changes(&now, out);
@@ -405,7 +408,7 @@ impl Core for Membership {
                 self.on_supports(from.node, (level, life, question), out);
             }
             Message::AskSupport { question } => {
-                self.tell_support_to(from.node.home(), question, out);
+                self.report_support_to(from.node.home(), question, out);
             }
             Message::Level(level) => self.level = level,
             Message::Recorded => {
@@ -429,8 +432,8 @@ impl Core for Membership {
             }
             Timer::PendingChanges => self.repeat_changes(out),
             Timer::RemovalNotices => self.repeat_removal_notices(out),
-            Timer::Room => self.on_room_known(out),
-            Timer::Level => self.tell_support(out),
+            Timer::Room => self.expire_disk_reports(out),
+            Timer::Level => self.report_support(out),
         }
     }
 

@@ -12,7 +12,7 @@ use crate::{
 
 /// A full journal reports every second. After this time without a report, the node has free space
 /// or is down.
-const KNOWN: Duration = Duration::from_secs(4);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Membership {
     /// Handles the local journal's disk space report and forwards it to the peers.
@@ -25,26 +25,26 @@ impl Membership {
     pub(crate) fn on_short(&mut self, node: NodeId, short: bool, out: &mut Out<Self>) {
         if short {
             if self.short.is_empty() {
-                out.set_timer(Timer::Room, KNOWN, KNOWN);
+                out.set_timer(Timer::Room, REPORT_TIMEOUT, REPORT_TIMEOUT);
             }
             self.short.insert(node.home(), true);
         } else {
             self.short.remove(&node.home());
         }
-        self.tell_room(out);
+        self.report_disk_space(out);
     }
 
-    pub(crate) fn on_room_known(&mut self, out: &mut Out<Self>) {
+    pub(crate) fn expire_disk_reports(&mut self, out: &mut Out<Self>) {
         self.short.retain(|_, said| std::mem::take(said));
         if !self.short.is_empty() {
-            out.set_timer(Timer::Room, KNOWN, KNOWN);
+            out.set_timer(Timer::Room, REPORT_TIMEOUT, REPORT_TIMEOUT);
         }
-        self.tell_room(out);
+        self.report_disk_space(out);
     }
 
     /// Tells the rsm whether a majority has disk space for its proposals. Every disk space report
     /// repeats this, because the rsm may have restarted.
-    pub(crate) fn tell_room(&self, out: &mut Out<Self>) {
+    pub(crate) fn report_disk_space(&self, out: &mut Out<Self>) {
         let Some(replica) = &self.replica else { return };
         // Nodes that do not answer count as full: without them a majority needs the full ones.
         let (me, anybody) =

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Interval between reports of the supported level, while the group's level is lower.
-const AGAIN: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Another member's report of its supported feature level.
 #[derive(Clone, Copy, Debug)]
@@ -35,17 +35,17 @@ pub(crate) struct Support {
 impl Membership {
     /// Reports the supported level to the peers if it is above the group's level. Requests a raise
     /// if all members support it.
-    pub(crate) fn tell_support(&mut self, out: &mut Out<Self>) {
+    pub(crate) fn report_support(&mut self, out: &mut Out<Self>) {
         if self.config.supports <= self.level {
             return self.supported.clear();
         }
-        if self.sure {
+        if self.is_configured {
             self.ask_support(out);
             self.ask_level(out);
             out.send(Outbound::Peers(self.other_members(), self.supports(0)));
         }
         self.supported.retain(|_, support| std::mem::take(&mut support.is_new));
-        out.set_timer(Timer::Level, AGAIN, AGAIN * 5 / 4);
+        out.set_timer(Timer::Level, REPORT_INTERVAL, REPORT_INTERVAL * 5 / 4);
     }
 
     /// Builds this node's report. `question` is the id of the request, or 0 if there was none.
@@ -71,11 +71,11 @@ impl Membership {
         };
         let support = Support { level, life, is_new: true, answered };
         self.supported.insert(machine, support);
-        if !self.sure || self.config.supports <= self.level {
+        if !self.is_configured || self.config.supports <= self.level {
             return;
         }
         if former.is_none() {
-            self.tell_support_to(machine, 0, out);
+            self.report_support_to(machine, 0, out);
         }
         if known.is_none() {
             self.ask_support(out);
@@ -86,8 +86,8 @@ impl Membership {
     }
 
     /// Reports the supported level to one machine now, if it is above the group's level.
-    pub(crate) fn tell_support_to(&self, machine: NodeId, question: u64, out: &mut Out<Self>) {
-        if self.sure && self.config.supports > self.level {
+    pub(crate) fn report_support_to(&self, machine: NodeId, question: u64, out: &mut Out<Self>) {
+        if self.is_configured && self.config.supports > self.level {
             out.send(Outbound::Peers(vec![machine], self.supports(question)));
         }
     }

@@ -23,10 +23,10 @@ impl Membership {
         reply: Sender<ChangeOutcome>,
         out: &mut Out<Self>,
     ) {
-        match self.judge(&change) {
+        match self.immediate_outcome(&change) {
             Some(outcome) => out.send(Outbound::ChangeOutcome(reply, outcome)),
             None => {
-                self.say(&change, out);
+                self.broadcast_change(&change, out);
                 if self.pending_changes.is_empty() {
                     self.arm_changes(out);
                 }
@@ -37,10 +37,10 @@ impl Membership {
 
     /// Returns the outcome of a change if it is known immediately, or `None` if the change must be
     /// proposed.
-    fn judge(&self, change: &Change) -> Option<ChangeOutcome> {
+    fn immediate_outcome(&self, change: &Change) -> Option<ChangeOutcome> {
         let now = &self.configuration;
         let refused = |text: String| Some(ChangeOutcome::Refused(text));
-        if !self.sure || self.replica.is_none() || self.state == MembershipState::Gone {
+        if !self.is_configured || self.replica.is_none() || self.state == MembershipState::Gone {
             return refused("this node is not an up-to-date member: ask another one".into());
         }
         if let Change::Remove(node) = change {
@@ -53,9 +53,9 @@ impl Membership {
             }
         }
         match now.after(change) {
-            Ok(_) if self.pending_changes.len() >= CHANGES_MAX => refused(format!(
-                "{CHANGES_MAX} changes are pending: try again when they complete"
-            )),
+            Ok(_) if self.pending_changes.len() >= CHANGES_MAX => {
+                refused(format!("{CHANGES_MAX} changes are pending: try again when they complete"))
+            }
             Ok(_) => None,
             // MEMBERSHIP-3. The remaining members must first confirm the removal.
             Err(Unchanged::AlreadySo) if self.awaits_removal_notice(change, now) => None,
@@ -89,7 +89,7 @@ impl Membership {
     }
 
     /// Sends a change to all members. The leader makes it.
-    fn say(&self, change: &Change, out: &mut Out<Self>) {
+    fn broadcast_change(&self, change: &Change, out: &mut Out<Self>) {
         self.pass_on(change, out);
         let others = self.others();
         if !others.is_empty() {
@@ -99,7 +99,7 @@ impl Membership {
 
     /// Passes a change to the local engine if it applies to the known configuration.
     pub(crate) fn pass_on(&self, change: &Change, out: &mut Out<Self>) {
-        if let Some(replica) = self.replica.as_ref().filter(|_| self.sure)
+        if let Some(replica) = self.replica.as_ref().filter(|_| self.is_configured)
             && self.configuration.after(change).is_ok()
         {
             let request = Request::Reconfigure(change.clone());
@@ -111,7 +111,7 @@ impl Membership {
     pub(crate) fn on_change_request(&mut self, from: NodeId, change: &Change, out: &mut Out<Self>) {
         self.pass_on(change, out);
         let now = &self.configuration;
-        if self.sure && !now.is_joint() && now.after(change) == Err(Unchanged::AlreadySo) {
+        if self.is_configured && !now.is_joint() && now.after(change) == Err(Unchanged::AlreadySo) {
             let configuration = now.clone();
             out.send(Outbound::Peers(vec![from], Message::Members { configuration }));
         }
@@ -159,7 +159,7 @@ impl Membership {
                 continue;
             }
             pending.tries += 1;
-            self.say(&pending.change, out);
+            self.broadcast_change(&pending.change, out);
             self.pending_changes.push(pending);
         }
         if !self.pending_changes.is_empty() {
@@ -183,10 +183,10 @@ impl Membership {
     }
 
     pub(crate) fn repeat_removal_notices(&mut self, out: &mut Out<Self>) {
-        self.removal_notices.retain(|_, told| *told < REMOVAL_NOTICES_MAX);
+        self.removal_notices.retain(|_, notices| *notices < REMOVAL_NOTICES_MAX);
         let to: Vec<NodeId> = self.removal_notices.keys().copied().collect();
         let Some(most) = self.removal_notices.values().copied().max() else { return };
-        self.removal_notices.values_mut().for_each(|told| *told += 1);
+        self.removal_notices.values_mut().for_each(|notices| *notices += 1);
         let configuration = self.configuration.clone();
         out.send(Outbound::Peers(to, Message::Members { configuration }));
         let after = self.config.retry * (1 << most);
@@ -206,17 +206,17 @@ impl Membership {
         if !self.short.is_empty() {
             // A node that returns reports its disk space again.
             self.short.remove(&machine);
-            self.tell_room(out);
+            self.report_disk_space(out);
         }
         if up {
-            self.tell_members(vec![machine], out);
-            self.tell_support_to(machine, 0, out);
+            self.send_members(vec![machine], out);
+            self.report_support_to(machine, 0, out);
         }
     }
 
     /// Sends the configuration to machines, which may have been removed or may lack addresses.
-    pub(crate) fn tell_members(&self, machines: Vec<NodeId>, out: &mut Out<Self>) {
-        if self.sure && !self.configuration.lives.is_empty() && !machines.is_empty() {
+    pub(crate) fn send_members(&self, machines: Vec<NodeId>, out: &mut Out<Self>) {
+        if self.is_configured && !self.configuration.lives.is_empty() && !machines.is_empty() {
             let configuration = self.configuration.clone();
             out.send(Outbound::Peers(machines, Message::Members { configuration }));
         }

@@ -29,7 +29,7 @@ impl Membership {
             out.send(Outbound::Peers(others, Message::Testimony(testimony.clone())));
         }
         let after = if self.testimonies.is_empty() { FIRST_AFTER } else { AGAIN_AFTER };
-        if self.questions.is_multiple_of(after) {
+        if self.join_attempts.is_multiple_of(after) {
             let (incarnation, life) = (self.config.me.incarnation, self.last_life);
             out.send(Outbound::Peers(others.to_vec(), Message::Testify { incarnation, life }));
         }
@@ -50,7 +50,7 @@ impl Membership {
             let is_missed = *node != member.node.home() && now.member_at(*node).is_some();
             is_missed && now.admitted(other).is_none()
         };
-        if let (true, Some(lost), Some(replica)) = (self.sure, lost, &self.replica)
+        if let (true, Some(lost), Some(replica)) = (self.is_configured, lost, &self.replica)
             && takes_its_place
             && !self.newcomers.iter().any(is_blank)
         {

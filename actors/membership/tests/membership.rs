@@ -53,8 +53,8 @@ fn supporting(node: u32, level: u32) -> Membership {
         Config { me, nodes, retry, supports, life: LIFE },
         MembershipState::Member(NodeId(node)),
     );
-    hear(&mut membership, node, Message::Begun(replica()));
-    hear(&mut membership, node, Message::Configured(formed()));
+    receive(&mut membership, node, Message::Begun(replica()));
+    receive(&mut membership, node, Message::Configured(formed()));
     membership
 }
 
@@ -67,10 +67,10 @@ fn step(
     membership.invariants();
     assert!(out.records.is_empty() && out.alarms.is_empty());
     // Ignore the report that the node gets for every `Members` message.
-    out.sends.into_iter().filter(|said| !matches!(said, Outbound::Reported(_))).collect()
+    out.sends.into_iter().filter(|outbound| !matches!(outbound, Outbound::Reported(_))).collect()
 }
 
-fn hear(membership: &mut Membership, from: u32, message: Message) -> Vec<Outbound> {
+fn receive(membership: &mut Membership, from: u32, message: Message) -> Vec<Outbound> {
     let from = Name::new(NodeId(from), GROUP, Role::Membership);
     step(membership, |membership, out| membership.on_message(from, message, out))
 }
@@ -80,7 +80,7 @@ fn replica() -> Replica {
     Replica { engine, room, raise: Sender::from_fn(|_, _| {}) }
 }
 
-fn told(configuration: Configuration) -> Message {
+fn members_message(configuration: Configuration) -> Message {
     Message::Members { configuration }
 }
 
@@ -88,25 +88,26 @@ fn told(configuration: Configuration) -> Message {
 #[test]
 fn a_blank_node_begins_under_the_name_that_it_was_given_once_that_is_written_down() {
     let mut blank = membership(member(3, 7), MembershipState::Blank);
-    let said = step(&mut blank, Membership::start);
-    let [Outbound::Peers(others, Message::JoinRequest { wants: Some(0), .. })] = &said[..] else {
-        panic!("{said:?}")
+    let outbound = step(&mut blank, Membership::start);
+    let [Outbound::Peers(others, Message::JoinRequest { wants: Some(0), .. })] = &outbound[..]
+    else {
+        panic!("{outbound:?}")
     };
     assert_eq!(*others, [NodeId(1), NodeId(2)]);
-    assert!(hear(&mut blank, 1, told(formed())).is_empty(), "it is not taken in yet");
-    let said = hear(&mut blank, 1, told(replaced(8)));
-    let [Outbound::Peers(_, Message::JoinRequest { wants: Some(1), .. })] = &said[..] else {
-        panic!("another directory is, which it has to come after: {said:?}")
+    assert!(receive(&mut blank, 1, members_message(formed())).is_empty(), "it is not taken in yet");
+    let outbound = receive(&mut blank, 1, members_message(replaced(8)));
+    let [Outbound::Peers(_, Message::JoinRequest { wants: Some(1), .. })] = &outbound[..] else {
+        panic!("another directory is, which it has to come after: {outbound:?}")
     };
     let third = NodeId(3).in_life(1);
-    let said = hear(&mut blank, 2, told(replaced(7)));
-    assert!(matches!(&said[..], [Outbound::Record(node, _)] if *node == third), "{said:?}");
-    assert!(hear(&mut blank, 1, told(replaced(7))).is_empty(), "once");
+    let outbound = receive(&mut blank, 2, members_message(replaced(7)));
+    assert!(matches!(&outbound[..], [Outbound::Record(node, _)] if *node == third), "{outbound:?}");
+    assert!(receive(&mut blank, 1, members_message(replaced(7))).is_empty(), "once");
     // Its disk may have been full.
-    let said = step(&mut blank, |blank, out| blank.on_timer(Timer::Again, out));
-    assert!(matches!(&said[0], Outbound::Record(node, _) if *node == third), "{said:?}");
-    let said = hear(&mut blank, 3, Message::Recorded);
-    assert!(matches!(&said[..], [Outbound::Begin(node, _)] if *node == third), "{said:?}");
+    let outbound = step(&mut blank, |blank, out| blank.on_timer(Timer::Again, out));
+    assert!(matches!(&outbound[0], Outbound::Record(node, _) if *node == third), "{outbound:?}");
+    let outbound = receive(&mut blank, 3, Message::Recorded);
+    assert!(matches!(&outbound[..], [Outbound::Begin(node, _)] if *node == third), "{outbound:?}");
     assert_eq!(*blank.state(), MembershipState::Member(third));
 }
 
@@ -114,19 +115,19 @@ fn a_blank_node_begins_under_the_name_that_it_was_given_once_that_is_written_dow
 fn a_node_asks_until_it_has_a_vote_and_then_no_more() {
     let mut blank = membership(member(3, 7), MembershipState::Member(NodeId(3).in_life(1)));
     let asks = |membership: &mut Membership| {
-        let said = step(membership, |membership, out| membership.on_timer(Timer::Again, out));
-        matches!(said[..], [Outbound::Peers(_, Message::JoinRequest { wants: Some(_), .. })])
+        let outbound = step(membership, |membership, out| membership.on_timer(Timer::Again, out));
+        matches!(outbound[..], [Outbound::Peers(_, Message::JoinRequest { wants: Some(_), .. })])
     };
     assert!(asks(&mut blank));
     let target = replaced(7);
     let learners = [NodeId(3).in_life(1)].into();
     let half_way = Configuration { learners, lives: target.lives.clone(), ..formed() };
-    hear(&mut blank, 1, told(half_way));
+    receive(&mut blank, 1, members_message(half_way));
     assert!(asks(&mut blank), "it has no vote yet");
     let joint = Configuration { outgoing: formed().voters, ..target.clone() };
-    hear(&mut blank, 3, Message::Configured(joint));
+    receive(&mut blank, 3, Message::Configured(joint));
     assert!(asks(&mut blank), "the former configuration rules too");
-    hear(&mut blank, 3, Message::Configured(target));
+    receive(&mut blank, 3, Message::Configured(target));
     assert!(!asks(&mut blank));
 }
 
@@ -137,32 +138,32 @@ fn a_member_passes_on_what_is_open_and_answers_what_is_chosen() {
         let wants = wants.then_some(0);
         Message::JoinRequest { incarnation: Incarnation(7), wants }
     };
-    assert!(hear(&mut one, 3, join_request(true)).is_empty(), "it knows nothing for sure");
-    hear(&mut one, 1, Message::Configured(Configuration::default()));
-    assert!(hear(&mut one, 3, join_request(true)).is_empty(), "a replica that has to catch up");
-    hear(&mut one, 1, Message::Configured(formed()));
+    assert!(receive(&mut one, 3, join_request(true)).is_empty(), "it knows nothing for sure");
+    receive(&mut one, 1, Message::Configured(Configuration::default()));
+    assert!(receive(&mut one, 3, join_request(true)).is_empty(), "a replica that has to catch up");
+    receive(&mut one, 1, Message::Configured(formed()));
     let asked: Arc<Mutex<Vec<Request>>> = Arc::default();
     let keep = asked.clone();
     let engine = Sender::from_fn(move |_, request| keep.lock().unwrap().push(request));
-    hear(&mut one, 1, Message::Begun(Replica { engine, ..replica() }));
-    let said = hear(&mut one, 3, join_request(true));
+    receive(&mut one, 1, Message::Begun(Replica { engine, ..replica() }));
+    let outbound = receive(&mut one, 3, join_request(true));
     let replace = Request::Reconfigure(Change::Replace(member(3, 7)));
     let [Outbound::Engine(_, request), Outbound::Peers(to, Message::Members { configuration })] =
-        &said[..]
+        &outbound[..]
     else {
-        panic!("{said:?}")
+        panic!("{outbound:?}")
     };
     assert_eq!((request, &to[..], configuration), (&replace, &[NodeId(3)][..], &formed()));
-    let said = hear(&mut one, 3, join_request(false));
-    assert!(matches!(&said[..], [Outbound::Peers(..)]), "only asked who the members are");
-    hear(&mut one, 1, Message::Configured(replaced(7)));
-    let said = hear(&mut one, 3, join_request(true));
-    let [Outbound::Peers(_, Message::Members { configuration })] = &said[..] else {
-        panic!("nothing is open: {said:?}")
+    let outbound = receive(&mut one, 3, join_request(false));
+    assert!(matches!(&outbound[..], [Outbound::Peers(..)]), "only asked who the members are");
+    receive(&mut one, 1, Message::Configured(replaced(7)));
+    let outbound = receive(&mut one, 3, join_request(true));
+    let [Outbound::Peers(_, Message::Members { configuration })] = &outbound[..] else {
+        panic!("nothing is open: {outbound:?}")
     };
     assert_eq!(*configuration, replaced(7));
     // A join request alone does not admit an unknown machine.
-    assert!(matches!(&hear(&mut one, 9, join_request(true))[..], [Outbound::Peers(..)]));
+    assert!(matches!(&receive(&mut one, 9, join_request(true))[..], [Outbound::Peers(..)]));
 }
 
 /// MEMBERSHIP-2. A machine has lost two directories. A delayed join request from the first must not
@@ -170,24 +171,27 @@ fn a_member_passes_on_what_is_open_and_answers_what_is_chosen() {
 #[test]
 fn a_join_request_of_a_lost_directory_comes_too_late() {
     let mut one = membership(member(1, 1), MembershipState::Member(NodeId(1)));
-    hear(&mut one, 1, Message::Begun(replica()));
-    hear(&mut one, 1, Message::Configured(replaced(8)));
+    receive(&mut one, 1, Message::Begun(replica()));
+    receive(&mut one, 1, Message::Configured(replaced(8)));
     let late = Message::JoinRequest { incarnation: Incarnation(7), wants: Some(0) };
-    let said = hear(&mut one, 3, late);
-    assert!(matches!(&said[..], [Outbound::Peers(..)]), "only told who the members are: {said:?}");
+    let outbound = receive(&mut one, 3, late);
+    assert!(
+        matches!(&outbound[..], [Outbound::Peers(..)]),
+        "only told who the members are: {outbound:?}"
+    );
     assert!(replaced(8).after(&in_place_of(0, 7)).is_err(), "nor is a wish that has passed one");
     // The current directory retries as soon as it learns the latest generation.
     let mut blank = membership(member(3, 9), MembershipState::Blank);
     step(&mut blank, Membership::start);
-    let said = hear(&mut blank, 1, told(replaced(8)));
+    let outbound = receive(&mut blank, 1, members_message(replaced(8)));
     let [Outbound::Peers(_, join_request @ Message::JoinRequest { wants: Some(1), .. })] =
-        &said[..]
+        &outbound[..]
     else {
-        panic!("{said:?}")
+        panic!("{outbound:?}")
     };
-    assert!(hear(&mut blank, 2, told(replaced(8))).is_empty(), "once");
-    let said = hear(&mut one, 3, join_request.clone());
-    assert!(matches!(&said[..], [Outbound::Engine(..), Outbound::Peers(..)]), "{said:?}");
+    assert!(receive(&mut blank, 2, members_message(replaced(8))).is_empty(), "once");
+    let outbound = receive(&mut one, 3, join_request.clone());
+    assert!(matches!(&outbound[..], [Outbound::Engine(..), Outbound::Peers(..)]), "{outbound:?}");
 }
 
 /// MEMBERSHIP-3.
@@ -197,29 +201,32 @@ fn whoever_lives_no_more_is_told_and_says_nothing_after() {
     {
         let mut dead = membership(member(3, 7), state);
         let next = replaced(7).after(&in_place_of(1, 8)).unwrap();
-        let said = hear(&mut dead, 1, told(next.clone()));
-        let [Outbound::Gone(why)] = &said[..] else { panic!("{said:?}") };
+        let outbound = receive(&mut dead, 1, members_message(next.clone()));
+        let [Outbound::Gone(why)] = &outbound[..] else { panic!("{outbound:?}") };
         assert!(why.contains("n3.2 has taken its place") && why.contains("set it aside"), "{why}");
-        assert!(hear(&mut dead, 1, told(next)).is_empty());
+        assert!(receive(&mut dead, 1, members_message(next)).is_empty());
         assert!(step(&mut dead, |dead, out| dead.on_timer(Timer::Again, out)).is_empty());
     }
     let mut removed = membership(member(3, 7), MembershipState::Member(NodeId(3)));
     let without = formed().after(&Change::Remove(NodeId(3))).unwrap();
-    assert!(hear(&mut removed, 1, told(without.clone())).is_empty(), "one of two who stay");
-    assert!(hear(&mut removed, 1, told(without.clone())).is_empty(), "still one");
-    let said = hear(&mut removed, 2, told(without));
     assert!(
-        matches!(&said[..], [Outbound::Gone(why)] if why.contains("it was removed")),
-        "{said:?}"
+        receive(&mut removed, 1, members_message(without.clone())).is_empty(),
+        "one of two who stay"
+    );
+    assert!(receive(&mut removed, 1, members_message(without.clone())).is_empty(), "still one");
+    let outbound = receive(&mut removed, 2, members_message(without));
+    assert!(
+        matches!(&outbound[..], [Outbound::Gone(why)] if why.contains("it was removed")),
+        "{outbound:?}"
     );
 }
 
 #[test]
 fn a_node_that_was_never_a_member_is_told_to_be_added_once() {
     let mut stranger = membership(member(9, 7), MembershipState::Blank);
-    let said = hear(&mut stranger, 1, told(formed()));
-    assert!(matches!(&said[..], [Outbound::Warn(text)] if text.contains("n9 is not a member")));
-    assert!(hear(&mut stranger, 2, told(formed())).is_empty(), "once");
+    let outbound = receive(&mut stranger, 1, members_message(formed()));
+    assert!(matches!(&outbound[..], [Outbound::Warn(text)] if text.contains("n9 is not a member")));
+    assert!(receive(&mut stranger, 2, members_message(formed())).is_empty(), "once");
 }
 
 /// A founder does not ask to join. It only checks that it is still a member.
@@ -227,16 +234,16 @@ fn a_node_that_was_never_a_member_is_told_to_be_added_once() {
 fn a_founder_asks_a_few_times_whether_it_is_a_member_still() {
     let mut founder = membership(member(1, 1), MembershipState::Member(NodeId(1)));
     let mut asked = 0;
-    let mut said = step(&mut founder, Membership::start);
-    while let [Outbound::Peers(_, Message::JoinRequest { wants, .. })] = &said[..] {
+    let mut outbound = step(&mut founder, Membership::start);
+    while let [Outbound::Peers(_, Message::JoinRequest { wants, .. })] = &outbound[..] {
         assert_eq!(*wants, None);
         asked += 1;
-        said = step(&mut founder, |founder, out| founder.on_timer(Timer::Again, out));
+        outbound = step(&mut founder, |founder, out| founder.on_timer(Timer::Again, out));
     }
     assert!((2..20).contains(&asked), "an idle group is left alone: {asked}");
     let mut answered = membership(member(1, 1), MembershipState::Member(NodeId(1)));
     step(&mut answered, Membership::start);
-    hear(&mut answered, 2, told(formed()));
+    receive(&mut answered, 2, members_message(formed()));
     assert!(step(&mut answered, |one, out| one.on_timer(Timer::Again, out)).is_empty());
 }
 
@@ -244,16 +251,16 @@ fn a_founder_asks_a_few_times_whether_it_is_a_member_still() {
 fn knowing(node: u32, configuration: &Configuration) -> Membership {
     let mut membership =
         membership(member(node, u64::from(node)), MembershipState::Member(NodeId(node)));
-    hear(&mut membership, node, Message::Begun(replica()));
-    hear(&mut membership, node, Message::Configured(configuration.clone()));
+    receive(&mut membership, node, Message::Begun(replica()));
+    receive(&mut membership, node, Message::Configured(configuration.clone()));
     for other in [1, 2, 3, 4, 5] {
-        hear(&mut membership, node, Message::Reached(NodeId(other), true));
+        receive(&mut membership, node, Message::Reached(NodeId(other), true));
     }
     membership
 }
 
 fn manage(membership: &mut Membership, change: Change) -> Vec<Outbound> {
-    hear(membership, 1, Message::Manage { change, reply: Sender::from_fn(|_, _| {}) })
+    receive(membership, 1, Message::Manage { change, reply: Sender::from_fn(|_, _| {}) })
 }
 
 fn address(port: u16) -> Address {
@@ -273,69 +280,72 @@ fn a_machine_that_is_expected_is_taken_in_when_it_asks() {
         wants: Some(0),
     };
     let mut one = knowing(1, &expecting);
-    let said = hear(&mut one, 4, join_request(7));
+    let outbound = receive(&mut one, 4, join_request(7));
     let add = Request::Reconfigure(Change::Add(member(4, 7)));
     assert!(
-        matches!(&said[..], [Outbound::Engine(_, request), Outbound::Peers(..)] if *request == add),
-        "{said:?}"
+        matches!(&outbound[..], [Outbound::Engine(_, request), Outbound::Peers(..)] if *request == add),
+        "{outbound:?}"
     );
-    let said = hear(&mut one, 5, join_request(7));
-    assert!(matches!(&said[..], [Outbound::Peers(..)]), "another number: {said:?}");
+    let outbound = receive(&mut one, 5, join_request(7));
+    assert!(matches!(&outbound[..], [Outbound::Peers(..)]), "another number: {outbound:?}");
     // A stale request from before the removal.
     let removed = expecting.after(&Change::Add(member(4, 7))).unwrap();
     let removed = removed.after(&Change::Remove(NodeId(4))).unwrap();
-    hear(&mut one, 1, Message::Configured(removed.clone()));
-    let said = hear(&mut one, 4, join_request(7));
-    assert!(matches!(&said[..], [Outbound::Peers(..)]), "{said:?}");
+    receive(&mut one, 1, Message::Configured(removed.clone()));
+    let outbound = receive(&mut one, 4, join_request(7));
+    assert!(matches!(&outbound[..], [Outbound::Peers(..)]), "{outbound:?}");
     // When it is added again, it is expected in its next generation.
     let back = removed.after(&Change::Locate(NodeId(4), address(9))).unwrap();
-    hear(&mut one, 1, Message::Configured(back.clone()));
+    receive(&mut one, 1, Message::Configured(back.clone()));
     let mut blank = membership(member(4, 70), MembershipState::Blank);
     step(&mut blank, Membership::start);
-    let said = hear(&mut blank, 1, told(back));
-    let [Outbound::Peers(_, join_request)] = &said[..] else { panic!("{said:?}") };
-    let said = hear(&mut one, 4, join_request.clone());
-    assert!(matches!(&said[..], [Outbound::Engine(..), Outbound::Peers(..)]), "{said:?}");
+    let outbound = receive(&mut blank, 1, members_message(back));
+    let [Outbound::Peers(_, join_request)] = &outbound[..] else { panic!("{outbound:?}") };
+    let outbound = receive(&mut one, 4, join_request.clone());
+    assert!(matches!(&outbound[..], [Outbound::Engine(..), Outbound::Peers(..)]), "{outbound:?}");
 }
 
 /// MEMBERSHIP-5.
 #[test]
 fn an_operator_is_told_when_a_change_is_chosen_and_otherwise_that_it_is_not_known() {
     let mut one = knowing(1, &formed());
-    let said = manage(&mut one, join(7));
-    let [Outbound::Engine(_, request), Outbound::Peers(others, pending)] = &said[..] else {
-        panic!("{said:?}")
+    let outbound = manage(&mut one, join(7));
+    let [Outbound::Engine(_, request), Outbound::Peers(others, pending)] = &outbound[..] else {
+        panic!("{outbound:?}")
     };
     assert_eq!(
         (request, &others[..]),
         (&Request::Reconfigure(join(7)), &[NodeId(2), NodeId(3)][..])
     );
     let mut leader = knowing(2, &formed());
-    let said = hear(&mut leader, 1, pending.clone());
-    assert!(matches!(&said[..], [Outbound::Engine(..)]), "{said:?}");
-    assert!(hear(&mut one, 1, Message::Configured(formed())).is_empty());
+    let outbound = receive(&mut leader, 1, pending.clone());
+    assert!(matches!(&outbound[..], [Outbound::Engine(..)]), "{outbound:?}");
+    assert!(receive(&mut one, 1, Message::Configured(formed())).is_empty());
     let expecting = formed().after(&join(7)).unwrap();
-    let said = hear(&mut one, 1, Message::Configured(expecting.clone()));
+    let outbound = receive(&mut one, 1, Message::Configured(expecting.clone()));
     let done = ChangeOutcome::Done(expecting.clone());
     assert!(
-        matches!(&said[..], [Outbound::ChangeOutcome(_, outcome)] if *outcome == done),
-        "{said:?}"
+        matches!(&outbound[..], [Outbound::ChangeOutcome(_, outcome)] if *outcome == done),
+        "{outbound:?}"
     );
-    let said = manage(&mut one, join(7));
+    let outbound = manage(&mut one, join(7));
     let so = ChangeOutcome::AlreadySo(expecting);
     assert!(
-        matches!(&said[..], [Outbound::ChangeOutcome(_, outcome)] if *outcome == so),
-        "{said:?}"
+        matches!(&outbound[..], [Outbound::ChangeOutcome(_, outcome)] if *outcome == so),
+        "{outbound:?}"
     );
     // There is no leader.
     manage(&mut one, Change::Remove(NodeId(3)));
     let mut asked = 0;
     let unknown = loop {
-        let said = step(&mut one, |one, out| one.on_timer(Timer::PendingChanges, out));
-        if let [Outbound::ChangeOutcome(_, outcome)] = &said[..] {
+        let outbound = step(&mut one, |one, out| one.on_timer(Timer::PendingChanges, out));
+        if let [Outbound::ChangeOutcome(_, outcome)] = &outbound[..] {
             break outcome.clone();
         }
-        assert!(matches!(&said[..], [Outbound::Engine(..), Outbound::Peers(..)]), "{said:?}");
+        assert!(
+            matches!(&outbound[..], [Outbound::Engine(..), Outbound::Peers(..)]),
+            "{outbound:?}"
+        );
         asked += 1;
     };
     assert!(unknown == ChangeOutcome::Unknown && asked > 10, "{unknown:?} after {asked}");
@@ -344,18 +354,18 @@ fn an_operator_is_told_when_a_change_is_chosen_and_otherwise_that_it_is_not_know
 
 #[test]
 fn nobody_is_removed_who_is_a_stranger_the_last_one_or_needed() {
-    let refused = |said: Vec<Outbound>, part: &str| {
-        let [Outbound::ChangeOutcome(_, ChangeOutcome::Refused(why))] = &said[..] else {
-            panic!("{said:?}")
+    let refused = |outbound: Vec<Outbound>, part: &str| {
+        let [Outbound::ChangeOutcome(_, ChangeOutcome::Refused(why))] = &outbound[..] else {
+            panic!("{outbound:?}")
         };
         assert!(why.contains(part), "{why}");
     };
     let mut one = knowing(1, &formed());
     refused(manage(&mut one, Change::Remove(NodeId(9))), "n9 is no member");
-    hear(&mut one, 1, Message::Reached(NodeId(3), false));
+    receive(&mut one, 1, Message::Reached(NodeId(3), false));
     refused(manage(&mut one, Change::Remove(NodeId(2))), "n3 cannot be reached");
-    let said = manage(&mut one, Change::Remove(NodeId(3)));
-    assert!(matches!(&said[..], [Outbound::Engine(..), Outbound::Peers(..)]), "{said:?}");
+    let outbound = manage(&mut one, Change::Remove(NodeId(3)));
+    assert!(matches!(&outbound[..], [Outbound::Engine(..), Outbound::Peers(..)]), "{outbound:?}");
     let mut last = knowing(1, &Configuration::of([NodeId(1)]));
     refused(manage(&mut last, Change::Remove(NodeId(1))), "it is the last member");
     let mut blank = membership(member(3, 7), MembershipState::Blank);
@@ -370,27 +380,36 @@ fn who_is_removed_stays_until_that_is_chosen_and_is_told_by_the_others() {
     let joint = Configuration { outgoing: formed().voters, ..without.clone() };
     let (mut one, mut three) = (knowing(1, &formed()), knowing(3, &formed()));
     for membership in [&mut one, &mut three] {
-        let said = hear(membership, 1, Message::Configured(joint.clone()));
-        assert!(said.is_empty(), "{said:?}");
+        let outbound = receive(membership, 1, Message::Configured(joint.clone()));
+        assert!(outbound.is_empty(), "{outbound:?}");
     }
-    assert!(hear(&mut three, 1, told(joint)).is_empty());
-    let said = hear(&mut one, 1, Message::Configured(without.clone()));
-    let [Outbound::Peers(to, told)] = &said[..] else { panic!("{said:?}") };
+    assert!(receive(&mut three, 1, members_message(joint)).is_empty());
+    let outbound = receive(&mut one, 1, Message::Configured(without.clone()));
+    let [Outbound::Peers(to, notice)] = &outbound[..] else { panic!("{outbound:?}") };
     assert_eq!(to[..], [NodeId(3)]);
-    assert!(hear(&mut three, 3, Message::Configured(without)).is_empty(), "it has no say in that");
-    assert!(hear(&mut three, 1, told.clone()).is_empty(), "the other one may still need it");
-    let said = hear(&mut three, 2, told.clone());
-    assert!(matches!(&said[..], [Outbound::Gone(why)] if why.contains("was removed")), "{said:?}");
+    assert!(
+        receive(&mut three, 3, Message::Configured(without)).is_empty(),
+        "it has no say in that"
+    );
+    assert!(receive(&mut three, 1, notice.clone()).is_empty(), "the other one may still need it");
+    let outbound = receive(&mut three, 2, notice.clone());
+    assert!(
+        matches!(&outbound[..], [Outbound::Gone(why)] if why.contains("was removed")),
+        "{outbound:?}"
+    );
     // The notice may be lost, so it is repeated while the node is reachable.
-    let said = step(&mut one, |one, out| one.on_timer(Timer::RemovalNotices, out));
-    assert!(matches!(&said[..], [Outbound::Peers(..)]), "{said:?}");
-    hear(&mut one, 1, Message::Reached(NodeId(3), false));
+    let outbound = step(&mut one, |one, out| one.on_timer(Timer::RemovalNotices, out));
+    assert!(matches!(&outbound[..], [Outbound::Peers(..)]), "{outbound:?}");
+    receive(&mut one, 1, Message::Reached(NodeId(3), false));
     assert!(step(&mut one, |one, out| one.on_timer(Timer::RemovalNotices, out)).is_empty());
     // It is also sent when the node reconnects.
-    let said = hear(&mut one, 1, Message::Reached(NodeId(3), true));
-    assert!(matches!(&said[..], [Outbound::Peers(to, _)] if to[..] == [NodeId(3)]), "{said:?}");
-    let said = hear(&mut knowing(1, &formed()), 1, Message::Reached(NodeId(2), true));
-    assert!(said.is_empty(), "there is nothing that it was not told at first: {said:?}");
+    let outbound = receive(&mut one, 1, Message::Reached(NodeId(3), true));
+    assert!(
+        matches!(&outbound[..], [Outbound::Peers(to, _)] if to[..] == [NodeId(3)]),
+        "{outbound:?}"
+    );
+    let outbound = receive(&mut knowing(1, &formed()), 1, Message::Reached(NodeId(2), true));
+    assert!(outbound.is_empty(), "there is nothing that it was not told at first: {outbound:?}");
 }
 
 /// A node that knows only one of the remaining members learns the others from it.
@@ -400,15 +419,17 @@ fn who_is_told_of_others_passes_it_on_and_asks_them_too() {
     let four = expecting.after(&Change::Add(member(4, 7))).unwrap();
     let left = four.after(&Change::Remove(NodeId(1))).unwrap();
     let mut two = knowing(2, &left);
-    let said = hear(&mut two, 2, Message::Reached(NodeId(3), true));
-    let [Outbound::Peers(to, told)] = &said[..] else { panic!("{said:?}") };
+    let outbound = receive(&mut two, 2, Message::Reached(NodeId(3), true));
+    let [Outbound::Peers(to, notice)] = &outbound[..] else { panic!("{outbound:?}") };
     assert_eq!(to[..], [NodeId(3)]);
     let mut three = membership(member(3, 70), MembershipState::Blank);
     let mut out = Out::default();
-    three.on_message(Name::new(NodeId(2), GROUP, Role::Membership), told.clone(), &mut out);
+    three.on_message(Name::new(NodeId(2), GROUP, Role::Membership), notice.clone(), &mut out);
     assert!(matches!(&out.sends[..], [Outbound::Reported(members)] if *members == left));
-    let said = step(&mut three, |three, out| three.on_timer(Timer::Again, out));
-    let [Outbound::Peers(to, Message::JoinRequest { .. })] = &said[..] else { panic!("{said:?}") };
+    let outbound = step(&mut three, |three, out| three.on_timer(Timer::Again, out));
+    let [Outbound::Peers(to, Message::JoinRequest { .. })] = &outbound[..] else {
+        panic!("{outbound:?}")
+    };
     assert!(to.contains(&NodeId(4)), "who may lead: {to:?}");
 }
 
@@ -418,10 +439,10 @@ fn a_node_that_removes_itself_says_that_it_is_done_before_it_goes() {
     let mut three = knowing(3, &formed());
     manage(&mut three, Change::Remove(NodeId(3)));
     let without = formed().after(&Change::Remove(NodeId(3))).unwrap();
-    assert!(hear(&mut three, 1, told(without.clone())).is_empty());
-    let said = hear(&mut three, 2, told(without.clone()));
-    let [Outbound::ChangeOutcome(_, outcome), Outbound::Gone(_)] = &said[..] else {
-        panic!("{said:?}")
+    assert!(receive(&mut three, 1, members_message(without.clone())).is_empty());
+    let outbound = receive(&mut three, 2, members_message(without.clone()));
+    let [Outbound::ChangeOutcome(_, outcome), Outbound::Gone(_)] = &outbound[..] else {
+        panic!("{outbound:?}")
     };
     assert_eq!(*outcome, ChangeOutcome::Done(without));
 }
@@ -430,35 +451,40 @@ fn a_node_that_removes_itself_says_that_it_is_done_before_it_goes() {
 #[test]
 fn a_removal_is_done_when_a_majority_of_those_who_stay_says_so() {
     let (mut one, mut two) = (knowing(1, &formed()), knowing(2, &formed()));
-    let said = manage(&mut one, Change::Remove(NodeId(3)));
-    let [Outbound::Engine(..), Outbound::Peers(_, pending)] = &said[..] else { panic!("{said:?}") };
+    let outbound = manage(&mut one, Change::Remove(NodeId(3)));
+    let [Outbound::Engine(..), Outbound::Peers(_, pending)] = &outbound[..] else {
+        panic!("{outbound:?}")
+    };
     let without = formed().after(&Change::Remove(NodeId(3))).unwrap();
-    let said = hear(&mut one, 1, Message::Configured(without.clone()));
-    assert!(matches!(&said[..], [Outbound::Peers(..)]), "a farewell, and no more: {said:?}");
+    let outbound = receive(&mut one, 1, Message::Configured(without.clone()));
+    assert!(
+        matches!(&outbound[..], [Outbound::Peers(..)]),
+        "a farewell, and no more: {outbound:?}"
+    );
     let joint = Configuration { outgoing: formed().voters, ..without.clone() };
-    hear(&mut two, 2, Message::Configured(joint.clone()));
-    let said = hear(&mut two, 1, pending.clone());
-    assert!(matches!(&said[..], [Outbound::Engine(..)]), "it is under way there: {said:?}");
-    assert!(hear(&mut one, 2, told(joint)).is_empty());
-    hear(&mut two, 2, Message::Configured(without.clone()));
-    let said = hear(&mut two, 1, pending.clone());
-    let [Outbound::Peers(to, answer)] = &said[..] else { panic!("{said:?}") };
+    receive(&mut two, 2, Message::Configured(joint.clone()));
+    let outbound = receive(&mut two, 1, pending.clone());
+    assert!(matches!(&outbound[..], [Outbound::Engine(..)]), "it is under way there: {outbound:?}");
+    assert!(receive(&mut one, 2, members_message(joint)).is_empty());
+    receive(&mut two, 2, Message::Configured(without.clone()));
+    let outbound = receive(&mut two, 1, pending.clone());
+    let [Outbound::Peers(to, answer)] = &outbound[..] else { panic!("{outbound:?}") };
     assert_eq!(to[..], [NodeId(1)]);
-    let said = hear(&mut one, 2, answer.clone());
+    let outbound = receive(&mut one, 2, answer.clone());
     let done = ChangeOutcome::Done(without);
     assert!(
-        matches!(&said[..], [Outbound::ChangeOutcome(_, outcome)] if *outcome == done),
-        "{said:?}"
+        matches!(&outbound[..], [Outbound::ChangeOutcome(_, outcome)] if *outcome == done),
+        "{outbound:?}"
     );
 }
 
 /// Returns the last disk space report to the rsm, and the report to the peers.
-fn rooms(said: &[Outbound]) -> (Option<Room>, Option<bool>) {
-    let room = said.iter().rev().find_map(|said| match said {
+fn rooms(outbound: &[Outbound]) -> (Option<Room>, Option<bool>) {
+    let room = outbound.iter().rev().find_map(|outbound| match outbound {
         Outbound::Room(_, room) => Some(*room),
         _ => None,
     });
-    let short = said.iter().find_map(|said| match said {
+    let short = outbound.iter().find_map(|outbound| match outbound {
         Outbound::Peers(_, Message::Short { short }) => Some(*short),
         _ => None,
     });
@@ -469,30 +495,33 @@ fn rooms(said: &[Outbound]) -> (Option<Room>, Option<bool>) {
 fn writes_are_refused_when_no_majority_has_room() {
     let mut one = knowing(1, &formed());
     let short = |short| Message::Short { short };
-    let said = hear(&mut one, 1, Message::Room(Room::Full));
-    assert_eq!(rooms(&said), (Some(Room::Free), Some(true)), "the others have room");
-    assert_eq!(rooms(&hear(&mut one, 2, short(true))).0, Some(Room::Full));
-    assert_eq!(rooms(&hear(&mut one, 2, short(false))).0, Some(Room::Free));
+    let outbound = receive(&mut one, 1, Message::Room(Room::Full));
+    assert_eq!(rooms(&outbound), (Some(Room::Free), Some(true)), "the others have room");
+    assert_eq!(rooms(&receive(&mut one, 2, short(true))).0, Some(Room::Full));
+    assert_eq!(rooms(&receive(&mut one, 2, short(false))).0, Some(Room::Free));
     // A node with free space refuses writes too. A report expires unless it is repeated.
     let mut three = knowing(3, &formed());
-    hear(&mut three, 1, short(true));
-    assert_eq!(rooms(&hear(&mut three, 2, short(true))).0, Some(Room::Full));
+    receive(&mut three, 1, short(true));
+    assert_eq!(rooms(&receive(&mut three, 2, short(true))).0, Some(Room::Full));
     let look = |membership: &mut Membership| {
         rooms(&step(membership, |membership, out| membership.on_timer(Timer::Room, out))).0
     };
     assert_eq!(look(&mut three), Some(Room::Full));
-    hear(&mut three, 1, short(true));
+    receive(&mut three, 1, short(true));
     assert_eq!(look(&mut three), Some(Room::Free));
-    let said = hear(&mut one, 1, Message::Room(Room::Free));
-    assert_eq!(rooms(&said), (Some(Room::Free), Some(false)));
+    let outbound = receive(&mut one, 1, Message::Room(Room::Free));
+    assert_eq!(rooms(&outbound), (Some(Room::Free), Some(false)));
     // With one node down, a majority needs both others.
-    hear(&mut one, 2, short(true));
-    assert_eq!(rooms(&hear(&mut one, 1, Message::Reached(NodeId(3), false))).0, Some(Room::Full));
-    assert_eq!(rooms(&hear(&mut one, 1, Message::Reached(NodeId(3), true))).0, Some(Room::Free));
+    receive(&mut one, 2, short(true));
+    assert_eq!(
+        rooms(&receive(&mut one, 1, Message::Reached(NodeId(3), false))).0,
+        Some(Room::Full)
+    );
+    assert_eq!(rooms(&receive(&mut one, 1, Message::Reached(NodeId(3), true))).0, Some(Room::Free));
     // A restarted node may have free space again.
-    hear(&mut one, 3, short(true));
-    assert_eq!(rooms(&hear(&mut one, 2, short(true))).0, Some(Room::Full));
-    assert_eq!(rooms(&hear(&mut one, 1, Message::Reached(NodeId(2), true))).0, Some(Room::Free));
+    receive(&mut one, 3, short(true));
+    assert_eq!(rooms(&receive(&mut one, 2, short(true))).0, Some(Room::Full));
+    assert_eq!(rooms(&receive(&mut one, 1, Message::Reached(NodeId(2), true))).0, Some(Room::Free));
 }
 
 /// MEMBERSHIP-3. A repeated request also waits until the removal is confirmed.
@@ -500,19 +529,22 @@ fn writes_are_refused_when_no_majority_has_room() {
 fn a_removal_that_is_asked_for_again_waits_too() {
     let without = formed().after(&Change::Remove(NodeId(3))).unwrap();
     let mut one = knowing(1, &without);
-    let said = manage(&mut one, Change::Remove(NodeId(3)));
-    assert!(matches!(&said[..], [Outbound::Peers(_, Message::ChangeRequest { .. })]), "{said:?}");
-    let said = hear(&mut one, 2, told(without.clone()));
+    let outbound = manage(&mut one, Change::Remove(NodeId(3)));
+    assert!(
+        matches!(&outbound[..], [Outbound::Peers(_, Message::ChangeRequest { .. })]),
+        "{outbound:?}"
+    );
+    let outbound = receive(&mut one, 2, members_message(without.clone()));
     let done = ChangeOutcome::Done(without.clone());
     assert!(
-        matches!(&said[..], [Outbound::ChangeOutcome(_, outcome)] if *outcome == done),
-        "{said:?}"
+        matches!(&outbound[..], [Outbound::ChangeOutcome(_, outcome)] if *outcome == done),
+        "{outbound:?}"
     );
-    let said = manage(&mut one, Change::Remove(NodeId(3)));
+    let outbound = manage(&mut one, Change::Remove(NodeId(3)));
     let so = ChangeOutcome::AlreadySo(without);
     assert!(
-        matches!(&said[..], [Outbound::ChangeOutcome(_, outcome)] if *outcome == so),
-        "{said:?}"
+        matches!(&outbound[..], [Outbound::ChangeOutcome(_, outcome)] if *outcome == so),
+        "{outbound:?}"
     );
 }
 
@@ -522,15 +554,17 @@ fn a_removal_that_is_asked_for_again_waits_too() {
 fn who_was_reached_before_the_members_were_known_is_told_once_they_are() {
     let without = formed().after(&Change::Remove(NodeId(3))).unwrap();
     let mut two = membership(member(2, 2), MembershipState::Member(NodeId(2)));
-    assert!(hear(&mut two, 2, Message::Reached(NodeId(3), true)).is_empty(), "it knows nothing");
-    let said = hear(&mut two, 2, Message::Configured(without));
-    let [Outbound::Peers(to, Message::Members { .. })] = &said[..] else { panic!("{said:?}") };
+    assert!(receive(&mut two, 2, Message::Reached(NodeId(3), true)).is_empty(), "it knows nothing");
+    let outbound = receive(&mut two, 2, Message::Configured(without));
+    let [Outbound::Peers(to, Message::Members { .. })] = &outbound[..] else {
+        panic!("{outbound:?}")
+    };
     assert_eq!(to[..], [NodeId(3)]);
 }
 
 /// Returns the requests to the engine, except for membership changes.
-fn asked(said: &[Outbound]) -> Vec<Request> {
-    let requests = said.iter().filter_map(|said| match said {
+fn asked(outbound: &[Outbound]) -> Vec<Request> {
+    let requests = outbound.iter().filter_map(|outbound| match outbound {
         Outbound::Engine(_, request @ (Request::Testify { .. } | Request::TakeTestimony(_))) => {
             Some(request.clone())
         }
@@ -543,35 +577,35 @@ fn asked(said: &[Outbound]) -> Vec<Request> {
 fn a_newcomer_that_nobody_takes_in_carries_testimonies() {
     let mut blank = membership(member(3, 7), MembershipState::Blank);
     step(&mut blank, Membership::start);
-    hear(&mut blank, 1, told(formed()));
+    receive(&mut blank, 1, members_message(formed()));
     let again = |blank: &mut Membership| {
-        let said = step(blank, |blank, out| blank.on_timer(Timer::Again, out));
-        let other = said.into_iter().filter_map(|said| match said {
+        let outbound = step(blank, |blank, out| blank.on_timer(Timer::Again, out));
+        let other = outbound.into_iter().filter_map(|outbound| match outbound {
             Outbound::Peers(_, Message::JoinRequest { .. }) => None,
             Outbound::Peers(to, message) => Some((to, message)),
             _ => None,
         });
         other.collect::<Vec<_>>()
     };
-    let asks = (0..20).map(|_| again(&mut blank)).find(|said| !said.is_empty());
+    let asks = (0..20).map(|_| again(&mut blank)).find(|outbound| !outbound.is_empty());
     let [(to, Message::Testify { incarnation, life: 0 })] = &asks.expect("it asks")[..] else {
         panic!("it asks for something else")
     };
     assert_eq!((&to[..], *incarnation), (&[NodeId(1), NodeId(2)][..], Incarnation(7)));
     let (by, lost, known) = (NodeId(1), NodeId(3), vec![1].into());
     let testimony = Testimony { by, lost, known };
-    hear(&mut blank, 1, Message::Testimony(testimony.clone()));
-    let said = again(&mut blank);
-    let [(to, Message::Testimony(carried))] = &said[..] else { panic!("{said:?}") };
+    receive(&mut blank, 1, Message::Testimony(testimony.clone()));
+    let outbound = again(&mut blank);
+    let [(to, Message::Testimony(carried))] = &outbound[..] else { panic!("{outbound:?}") };
     assert_eq!((&to[..], carried), (&[NodeId(2)][..], &testimony));
     // The other voter passes it to its engine.
     let mut two = knowing(2, &formed());
-    let said = hear(&mut two, 3, Message::Testimony(testimony.clone()));
-    assert_eq!(asked(&said), [Request::TakeTestimony(testimony)]);
+    let outbound = receive(&mut two, 3, Message::Testimony(testimony.clone()));
+    assert_eq!(asked(&outbound), [Request::TakeTestimony(testimony)]);
     // The newcomer stops relaying once it is a voter.
-    hear(&mut blank, 1, told(replaced(7)));
-    hear(&mut blank, 3, Message::Recorded);
-    hear(&mut blank, 3, Message::Configured(replaced(7)));
+    receive(&mut blank, 1, members_message(replaced(7)));
+    receive(&mut blank, 3, Message::Recorded);
+    receive(&mut blank, 3, Message::Configured(replaced(7)));
     assert!(again(&mut blank).is_empty());
 }
 
@@ -583,53 +617,55 @@ fn nobody_testifies_of_a_member_that_lives() {
     };
     let lost = |life| [Request::Testify { lost: NodeId(3).in_life(life) }];
     let mut one = knowing(1, &formed());
-    assert_eq!(asked(&hear(&mut one, 3, testify(7, 0))), lost(0));
-    assert!(asked(&hear(&mut one, 4, testify(7, 0))).is_empty(), "it never was a member");
+    assert_eq!(asked(&receive(&mut one, 3, testify(7, 0))), lost(0));
+    assert!(asked(&receive(&mut one, 4, testify(7, 0))).is_empty(), "it never was a member");
     let join_request = |wants| Message::JoinRequest { incarnation: Incarnation(5), wants };
-    hear(&mut one, 2, join_request(Some(0)));
-    assert!(asked(&hear(&mut one, 3, testify(7, 0))).is_empty(), "n2 has lost its disk too");
-    hear(&mut one, 2, join_request(None));
-    assert_eq!(asked(&hear(&mut one, 3, testify(7, 0))), lost(0), "it is found again");
-    hear(&mut one, 2, join_request(Some(0)));
+    receive(&mut one, 2, join_request(Some(0)));
+    assert!(asked(&receive(&mut one, 3, testify(7, 0))).is_empty(), "n2 has lost its disk too");
+    receive(&mut one, 2, join_request(None));
+    assert_eq!(asked(&receive(&mut one, 3, testify(7, 0))), lost(0), "it is found again");
+    receive(&mut one, 2, join_request(Some(0)));
     let removed = formed().after(&Change::Remove(NodeId(2))).unwrap();
-    hear(&mut one, 1, Message::Configured(removed));
-    assert_eq!(asked(&hear(&mut one, 3, testify(7, 0))), lost(0), "nobody misses it");
+    receive(&mut one, 1, Message::Configured(removed));
+    assert_eq!(asked(&receive(&mut one, 3, testify(7, 0))), lost(0), "nobody misses it");
     // The newcomer is admitted, but the configuration is still joint.
     let joint = Configuration { outgoing: formed().voters, ..replaced(7) };
     let mut one = knowing(1, &joint);
-    assert_eq!(asked(&hear(&mut one, 3, testify(7, 1))), lost(0));
+    assert_eq!(asked(&receive(&mut one, 3, testify(7, 1))), lost(0));
     let mut one = knowing(1, &replaced(7));
-    assert!(asked(&hear(&mut one, 3, testify(7, 1))).is_empty(), "it is a member");
-    assert!(asked(&hear(&mut one, 3, testify(8, 0))).is_empty(), "it comes too late");
-    assert_eq!(asked(&hear(&mut one, 3, testify(8, 1))), lost(1));
+    assert!(asked(&receive(&mut one, 3, testify(7, 1))).is_empty(), "it is a member");
+    assert!(asked(&receive(&mut one, 3, testify(8, 0))).is_empty(), "it comes too late");
+    assert_eq!(asked(&receive(&mut one, 3, testify(8, 1))), lost(1));
     // As while the configuration after next is pending.
     let next = replaced(7).after(&Change::Replace(member(2, 9))).unwrap();
     let mut one = knowing(1, &Configuration { outgoing: replaced(7).voters, ..next });
-    assert!(asked(&hear(&mut one, 3, testify(7, 1))).is_empty(), "it is a member of both");
+    assert!(asked(&receive(&mut one, 3, testify(7, 1))).is_empty(), "it is a member of both");
 }
 
 #[test]
 fn a_directory_that_comes_back_after_a_testimony_is_named() {
     let mut one = knowing(1, &formed());
     let (by, lost, known) = (NodeId(1), NodeId(3), vec![1].into());
-    let said = hear(&mut one, 1, Message::Testified(Testimony { by, lost, known }));
-    assert!(matches!(&said[..], [Outbound::Peers(to, Message::Testimony(_))] if *to == [lost]));
+    let outbound = receive(&mut one, 1, Message::Testified(Testimony { by, lost, known }));
+    assert!(matches!(&outbound[..], [Outbound::Peers(to, Message::Testimony(_))] if *to == [lost]));
     let join_request = || Message::JoinRequest { incarnation: Incarnation(3), wants: None };
-    let warned = |said: &[Outbound]| said.iter().any(|said| matches!(said, Outbound::Warn(_)));
-    assert!(!warned(&hear(&mut one, 2, join_request())));
+    let warned = |outbound: &[Outbound]| {
+        outbound.iter().any(|outbound| matches!(outbound, Outbound::Warn(_)))
+    };
+    assert!(!warned(&receive(&mut one, 2, join_request())));
     let newcomer = Message::JoinRequest { incarnation: Incarnation(7), wants: Some(0) };
-    assert!(!warned(&hear(&mut one, 3, newcomer)), "its directory is another one");
-    assert!(warned(&hear(&mut one, 3, join_request())));
-    assert!(!warned(&hear(&mut one, 3, join_request())), "once");
+    assert!(!warned(&receive(&mut one, 3, newcomer)), "its directory is another one");
+    assert!(warned(&receive(&mut one, 3, join_request())));
+    assert!(!warned(&receive(&mut one, 3, join_request())), "once");
 }
 
 /// Returns the level requested from the rsm, and the recipients and id of an `AskSupport`.
-fn raised(said: &[Outbound]) -> (Option<u32>, Option<(Vec<NodeId>, u64)>) {
-    let raise = said.iter().find_map(|said| match said {
+fn raised(outbound: &[Outbound]) -> (Option<u32>, Option<(Vec<NodeId>, u64)>) {
+    let raise = outbound.iter().find_map(|outbound| match outbound {
         Outbound::Raise(_, level) => Some(level.0),
         _ => None,
     });
-    let question = said.iter().find_map(|said| match said {
+    let question = outbound.iter().find_map(|outbound| match outbound {
         Outbound::Peers(to, Message::AskSupport { question }) => Some((to.clone(), *question)),
         _ => None,
     });
@@ -650,19 +686,23 @@ fn the_feature_level_rises_when_all_members_support_more_at_one_moment() {
     let mut one = supporting(1, 3);
     assert_eq!(turn(&mut one), (Some(0), None), "nobody has said so");
     assert_eq!(
-        raised(&hear(&mut one, 2, supports(3, 20, 0))),
+        raised(&receive(&mut one, 2, supports(3, 20, 0))),
         (None, None),
         "n3 may know no levels"
     );
-    let (_, question) = raised(&hear(&mut one, 3, supports(2, 30, 0)));
+    let (_, question) = raised(&receive(&mut one, 3, supports(2, 30, 0)));
     let (others, question) = question.expect("all have said so");
     assert_eq!(others, [NodeId(2), NodeId(3)]);
-    assert_eq!(raised(&hear(&mut one, 2, supports(3, 20, question))).0, Some(0), "n3 is missing");
-    assert_eq!(raised(&hear(&mut one, 3, supports(2, 30, question))).0, Some(2));
+    assert_eq!(
+        raised(&receive(&mut one, 2, supports(3, 20, question))).0,
+        Some(0),
+        "n3 is missing"
+    );
+    assert_eq!(raised(&receive(&mut one, 3, supports(2, 30, question))).0, Some(2));
     let (raise, again) = turn(&mut one);
     assert_eq!(raise, Some(0), "answers to former questions are void");
     assert_eq!(again, Some((others, question + 1)));
-    hear(&mut one, 1, Message::Level(FeatureLevel(3)));
+    receive(&mut one, 1, Message::Level(FeatureLevel(3)));
     assert_eq!(turn(&mut one), (None, None), "there is nothing to be raised");
 }
 
@@ -670,14 +710,14 @@ fn the_feature_level_rises_when_all_members_support_more_at_one_moment() {
 #[test]
 fn a_node_that_has_gone_back_to_an_older_version_does_not_count() {
     let mut one = supporting(1, 1);
-    hear(&mut one, 2, supports(1, 20, 0));
-    let (_, question) = raised(&hear(&mut one, 3, supports(1, 30, 0)));
+    receive(&mut one, 2, supports(1, 20, 0));
+    let (_, question) = raised(&receive(&mut one, 3, supports(1, 30, 0)));
     let (_, question) = question.expect("all have said so");
     // The older version does not reply.
-    assert_eq!(raised(&hear(&mut one, 2, supports(1, 20, question))).0, Some(0));
-    assert_eq!(raised(&hear(&mut one, 3, supports(1, 30, 0))).0, None, "it says nothing new");
+    assert_eq!(raised(&receive(&mut one, 2, supports(1, 20, question))).0, Some(0));
+    assert_eq!(raised(&receive(&mut one, 3, supports(1, 30, 0))).0, None, "it says nothing new");
     // After another upgrade, the reply comes from a different process than the earlier report.
-    let (raise, anew) = raised(&hear(&mut one, 3, supports(1, 31, question)));
+    let (raise, anew) = raised(&receive(&mut one, 3, supports(1, 31, question)));
     assert_eq!((raise, anew.map(|(_, question)| question)), (None, Some(question + 1)));
 }
 
@@ -685,15 +725,15 @@ fn a_node_that_has_gone_back_to_an_older_version_does_not_count() {
 fn one_member_has_the_feature_level_raised_and_all_answer_it() {
     let mut two = supporting(2, 1);
     for node in [1, 3] {
-        let said = hear(&mut two, node, supports(1, 7, 0));
-        let told = Outbound::Peers(vec![NodeId(node)], supports(1, LIFE, 0));
-        assert_eq!(format!("{said:?}"), format!("{:?}", [told]), "once, and n1 asks");
-        assert!(hear(&mut two, node, supports(1, 7, 0)).is_empty(), "once");
+        let outbound = receive(&mut two, node, supports(1, 7, 0));
+        let expected = Outbound::Peers(vec![NodeId(node)], supports(1, LIFE, 0));
+        assert_eq!(format!("{outbound:?}"), format!("{:?}", [expected]), "once, and n1 asks");
+        assert!(receive(&mut two, node, supports(1, 7, 0)).is_empty(), "once");
     }
     assert_eq!(turn(&mut two), (Some(0), None), "n1 does");
-    let said = hear(&mut two, 1, Message::AskSupport { question: 9 });
+    let outbound = receive(&mut two, 1, Message::AskSupport { question: 9 });
     let answer = Outbound::Peers(vec![NodeId(1)], supports(1, LIFE, 9));
-    assert_eq!(format!("{said:?}"), format!("{:?}", [answer]));
+    assert_eq!(format!("{outbound:?}"), format!("{:?}", [answer]));
 }
 
 #[test]

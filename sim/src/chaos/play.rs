@@ -706,7 +706,9 @@ impl Player {
             let waiting = self.workers.borrow().iter().position(waits);
             let Some(client) = waiting else { break };
             if healed.elapsed() > CONVERGE_MAX {
-                return stuck(format!("client {client} has no answer {CONVERGE_MAX:?} after healing"));
+                return stuck(format!(
+                    "client {client} has no answer {CONVERGE_MAX:?} after healing"
+                ));
             }
             self.world.sleep_ms(10).await;
         }

@@ -32,7 +32,8 @@ pub(super) async fn check_group(
     let mut asked: Option<(u64, Instant)> = None;
     loop {
         if settled.elapsed() > CONVERGE_MAX {
-            let text = format!("the replicas of {group} do not reach checkpoints at the same index");
+            let text =
+                format!("the replicas of {group} do not reach checkpoints at the same index");
             return Err(Violation::new("all-converge", text));
         }
         let mut statuses = vec![];

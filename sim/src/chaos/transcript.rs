@@ -48,11 +48,11 @@ pub fn transcript(lines: &[Line], servers: u32, lines_max: usize) -> String {
             continue;
         }
         let time = format!("{:>4}.{:06}", line.at.as_secs(), line.at.subsec_micros());
-        let (marks, said) = match line.way {
-            Some((from, to)) => (arrow(&columns, &down, from, to), said(line, from, to)),
+        let (marks, label) = match line.way {
+            Some((from, to)) => (arrow(&columns, &down, from, to), label(line, from, to)),
             None => (event(&columns, &down, line), line.text.clone()),
         };
-        text += &format!("{time}  {marks}  {said}\n");
+        text += &format!("{time}  {marks}  {label}\n");
     }
     text
 }
@@ -70,7 +70,7 @@ fn head(columns: &[NodeId]) -> String {
 }
 
 /// Formats a message with its sender and the receiving role.
-fn said(line: &Line, from: Name, to: Name) -> String {
+fn label(line: &Line, from: Name, to: Name) -> String {
     format!("{}→{} {}", title(from.node), to.role, line.text)
 }
 

@@ -28,7 +28,7 @@ const FULL: Duration = Duration::from_millis(300);
 /// A client waits for less than this before its element is pushed.
 const PUSH_AFTER_MS_MAX: u64 = 900;
 /// The times to live of expiring values.
-const LIVES_MS: [u64; 3] = [50, 600, 4_000];
+const TTLS_MS: [u64; 3] = [50, 600, 4_000];
 
 pub(super) type Orders = (Rc<RefCell<VecDeque<Ask>>>, Rc<Notify>, Rc<Cell<u64>>);
 
@@ -69,7 +69,7 @@ pub(super) async fn work(
         let bytes = if is_put && ask.number.is_multiple_of(2) { long } else { short };
         let mut value = format!("{};", ask.number);
         value.extend(std::iter::repeat_n('.', bytes.saturating_sub(value.len())));
-        let lives = Duration::from_millis(LIVES_MS[ask.number as usize % LIVES_MS.len()]);
+        let lives = Duration::from_millis(TTLS_MS[ask.number as usize % TTLS_MS.len()]);
         match ask.op {
             Op::Get if ask.number.is_multiple_of(4) && client.has_newest() => {
                 client.reads_its_write(&value).await;

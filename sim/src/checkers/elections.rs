@@ -36,8 +36,7 @@ impl Elections {
         self.campaigns += u32::from(round > self.round);
         self.round = self.round.max(round);
         if self.is_healed && self.campaigns > CAMPAIGNS_MAX {
-            let text =
-                format!("{} campaigns after healing produced no entry", self.campaigns);
+            let text = format!("{} campaigns after healing produced no entry", self.campaigns);
             return broken("elections-end", text);
         }
         Ok(())

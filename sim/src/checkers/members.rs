@@ -42,7 +42,7 @@ impl<T: Ord> Testimonies<T> {
     }
 
     /// Whether a voter may decide alone, in this ballot or term.
-    pub(super) fn let_go(&self, node: NodeId, voters: &BTreeSet<NodeId>, at: &T) -> bool {
+    pub(super) fn may_decide_alone(&self, node: NodeId, voters: &BTreeSet<NodeId>, at: &T) -> bool {
         let others = |(by, lost, above): &(NodeId, NodeId, T)| {
             at > above && *voters == [*by, *lost, node].into()
         };
@@ -98,7 +98,7 @@ impl Members {
     }
 
     /// Checks a configuration that `node` reports.
-    pub(super) fn on_told(&self, node: NodeId, told: &Configuration) -> Checked {
+    pub(super) fn on_report(&self, node: NodeId, told: &Configuration) -> Checked {
         for (machine, life) in &told.lives {
             let name = machine.in_life(life.number);
             if self.given.get(&name) != Some(&life.incarnation) {

@@ -114,9 +114,9 @@ impl<K: Ord + Copy, V> Window<K, V> {
 
 /// The proposal delivered at each index, to compare a group's replicas.
 #[derive(Default)]
-struct Delivered(Window<Index, Option<ProposalId>>);
+struct Deliveries(Window<Index, Option<ProposalId>>);
 
-impl Delivered {
+impl Deliveries {
     fn on_event(
         &mut self,
         node: NodeId,
@@ -150,7 +150,7 @@ fn s(id: Option<ProposalId>) -> String {
 
 struct Group {
     members: members::Members,
-    delivered: Delivered,
+    delivered: Deliveries,
     elections: elections::Elections,
     paxos: paxos::Checker,
     raft: raft::Checker,
@@ -160,7 +160,7 @@ impl Group {
     fn new(founders: &[NodeId]) -> Self {
         Group {
             members: members::Members::new(founders),
-            delivered: Delivered::default(),
+            delivered: Deliveries::default(),
             elections: elections::Elections::default(),
             paxos: paxos::Checker::new(Configuration::of(founders.iter().copied())),
             raft: raft::Checker::default(),
@@ -246,7 +246,7 @@ impl Checkers {
         } else if let Some(said) = said.downcast_ref::<learner::Outbound>() {
             match said {
                 learner::Outbound::Log(Event::Configured { configuration }) => {
-                    members.on_told(node, configuration)
+                    members.on_report(node, configuration)
                 }
                 learner::Outbound::Log(event) => {
                     paxos.on_event(node, event)?;
@@ -263,7 +263,7 @@ impl Checkers {
                     raft.on_message(node, to, message)
                 }
                 raft_peer::Outbound::Log(Event::Configured { configuration }) => {
-                    members.on_told(node, configuration)
+                    members.on_report(node, configuration)
                 }
                 raft_peer::Outbound::Log(Event::Testified(testimony)) => {
                     raft.on_testified(testimony);

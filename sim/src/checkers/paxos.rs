@@ -50,8 +50,8 @@ struct Observation {
 }
 
 pub(super) struct Checker {
-    said: BTreeMap<NodeId, Commitments>,
-    seen: BTreeMap<NodeId, Observation>,
+    commitments: BTreeMap<NodeId, Commitments>,
+    observed: BTreeMap<NodeId, Observation>,
     /// The acceptors that have promised each ballot.
     promises: Window<Ballot, BTreeSet<NodeId>>,
     /// The acceptors that have answered each round with a vote, or with a reply that makes a vote
@@ -74,8 +74,8 @@ impl Checker {
     /// Creates the checker for a group with this initial configuration.
     pub(super) fn new(formed: Configuration) -> Self {
         Checker {
-            said: BTreeMap::new(),
-            seen: BTreeMap::new(),
+            commitments: BTreeMap::new(),
+            observed: BTreeMap::new(),
             promises: Window::default(),
             answered: Window::default(),
             voters: Window::default(),
@@ -121,12 +121,12 @@ impl Checker {
     }
 
     pub(super) fn on_restart(&mut self, node: NodeId) {
-        self.seen.entry(node).or_default().recovers = true;
+        self.observed.entry(node).or_default().recovers = true;
     }
 
     /// Records that a machine starts, in any generation.
     pub(super) fn on_start(&mut self, machine: NodeId) {
-        let here = self.seen.keys().copied().filter(|node| node.home() == machine);
+        let here = self.observed.keys().copied().filter(|node| node.home() == machine);
         for node in here.collect::<Vec<_>>() {
             self.on_restart(node);
         }
@@ -134,41 +134,42 @@ impl Checker {
 
     /// A machine has lost its disk.
     pub(super) fn on_wiped(&mut self, machine: NodeId) {
-        self.seen.retain(|node, _| node.home() != machine);
+        self.observed.retain(|node, _| node.home() != machine);
     }
 
     pub(super) fn on_other_disk(&mut self, node: NodeId) {
-        self.said.remove(&node);
-        self.seen.remove(&node);
+        self.commitments.remove(&node);
+        self.observed.remove(&node);
     }
 
     /// The last slot whose votes a server has discarded.
     pub(super) fn forgotten(&self, machine: NodeId) -> Index {
-        let here = self.seen.iter().filter(|(node, _)| node.home() == machine);
-        let first = here.map(|(_, seen)| seen.forgotten.0).max().unwrap_or_default();
+        let here = self.observed.iter().filter(|(node, _)| node.home() == machine);
+        let first = here.map(|(_, observed)| observed.forgotten.0).max().unwrap_or_default();
         Index(first.saturating_sub(1))
     }
 
     pub(super) fn on_acceptor(&mut self, node: NodeId, core: &Acceptor) -> Checked {
-        let seen = self.seen.entry(node).or_default();
+        let observed = self.observed.entry(node).or_default();
         let (promised, forgotten) = (core.promised(), core.forgotten());
-        if std::mem::take(&mut seen.recovers) {
+        if std::mem::take(&mut observed.recovers) {
             // Only sent messages count. Other state may not have become durable.
-            if let Some(said) = self.said.get(&node) {
-                recovered(node, core, said)?;
+            if let Some(commitments) = self.commitments.get(&node) {
+                recovered(node, core, commitments)?;
             }
         } else {
-            if promised < seen.promised {
-                let text = format!("{node} had promised {}, now {promised}", seen.promised);
+            if promised < observed.promised {
+                let text = format!("{node} had promised {}, now {promised}", observed.promised);
                 return broken("promises-never-fall", text);
             }
-            if forgotten < seen.forgotten {
+            if forgotten < observed.forgotten {
                 let text =
-                    format!("{node} had forgotten below {}, now {forgotten}", seen.forgotten);
+                    format!("{node} had forgotten below {}, now {forgotten}", observed.forgotten);
                 return broken("forgotten-stays-forgotten", text);
             }
         }
-        (seen.promised, seen.forgotten, seen.waits) = (promised, forgotten, core.waits());
+        (observed.promised, observed.forgotten, observed.waits) =
+            (promised, forgotten, core.waits());
         Ok(())
     }
 
@@ -198,9 +199,9 @@ impl Checker {
         else {
             return Ok(());
         };
-        let said = self.said.entry(node).or_default();
-        if *ballot < said.promised {
-            let text = format!("{node} says {answer}, and has promised {}", said.promised);
+        let commitments = self.commitments.entry(node).or_default();
+        if *ballot < commitments.promised {
+            let text = format!("{node} says {answer}, and has promised {}", commitments.promised);
             return broken("promises-are-kept", text);
         }
         if matches!(answer, Answer::Promise { .. }) {
@@ -208,7 +209,7 @@ impl Checker {
         }
         if !matches!(answer, Answer::Confirmed { .. }) {
             // Confirmed says that nothing higher is promised, and promises nothing.
-            said.promised = *ballot;
+            commitments.promised = *ballot;
         }
         Ok(())
     }
@@ -222,7 +223,7 @@ impl Checker {
     ) -> Checked {
         for (slot, voted) in entries {
             let value = id(voted);
-            self.said.entry(node).or_default().votes.insert(*slot, ballot);
+            self.commitments.entry(node).or_default().votes.insert(*slot, ballot);
             if let Some(known) = self.proposed.get(&(*slot, ballot))
                 && *known != value
             {
@@ -283,7 +284,7 @@ impl Checker {
             let promises = self.promises.get(ballot);
             let promised = |node| promises.is_some_and(|all| all.contains(&node));
             let alone = |voters: &BTreeSet<NodeId>| {
-                promised(node) && self.testimonies.let_go(node, voters, ballot)
+                promised(node) && self.testimonies.may_decide_alone(node, voters, ballot)
             };
             if !has_majority_or(&configuration, promised, alone) && !self.promises.is_beyond(ballot)
             {
@@ -331,7 +332,8 @@ impl Checker {
         let mut ballots = own.filter(|(_, voters)| voters.contains(&node)).map(|(key, _)| key.1);
         ballots.find(|ballot| {
             let is_own = ballot.proposer.is_some_and(|proposer| proposer.node == node);
-            let alone = |voters: &BTreeSet<NodeId>| self.testimonies.let_go(node, voters, ballot);
+            let alone =
+                |voters: &BTreeSet<NodeId>| self.testimonies.may_decide_alone(node, voters, ballot);
             self.proposed.get(&(slot, *ballot)) == Some(&value)
                 && is_own
                 && has_majority_or(&configuration, |_| false, alone)
@@ -373,8 +375,9 @@ impl Checker {
     /// previously chosen values (ACCEPTOR-5). Always true for a Raft group: its newcomers catch up
     /// first, and this checker sees no chosen slot.
     pub(super) fn counts(&self, machine: NodeId) -> bool {
-        let mut here = self.seen.iter().filter(|(node, _)| node.home() == machine);
-        self.bound == Slot::default() || here.next_back().is_some_and(|(_, seen)| !seen.waits)
+        let mut here = self.observed.iter().filter(|(node, _)| node.home() == machine);
+        self.bound == Slot::default()
+            || here.next_back().is_some_and(|(_, observed)| !observed.waits)
     }
 
     pub(super) fn on_event(&mut self, node: NodeId, event: &Event) -> Checked {
@@ -400,18 +403,22 @@ impl Checker {
 }
 
 /// Checks that a recovered acceptor has the promise and votes that it reported.
-fn recovered(node: NodeId, core: &Acceptor, said: &Commitments) -> Checked {
+fn recovered(node: NodeId, core: &Acceptor, commitments: &Commitments) -> Checked {
     let promised = core.promised();
-    if promised < said.promised {
-        let text = format!("{node} recovers with promise {promised}, but it reported {}", said.promised);
+    if promised < commitments.promised {
+        let text = format!(
+            "{node} recovers with promise {promised}, but it reported {}",
+            commitments.promised
+        );
         return broken("what-was-said-is-remembered", text);
     }
-    for (slot, ballot) in said.votes.0.range(core.forgotten()..) {
+    for (slot, ballot) in commitments.votes.0.range(core.forgotten()..) {
         let held = core.votes().get(slot).map(|vote| vote.ballot);
         if held.is_none_or(|held| held < *ballot) {
             let held = held.unwrap_or_default();
-            let text =
-                format!("{node} recovers with vote {held} for slot {slot}, but it reported {ballot}");
+            let text = format!(
+                "{node} recovers with vote {held} for slot {slot}, but it reported {ballot}"
+            );
             return broken("what-was-said-is-remembered", text);
         }
     }

@@ -53,8 +53,8 @@ struct Committed {
 
 #[derive(Default)]
 pub(super) struct Checker {
-    said: BTreeMap<NodeId, Commitments>,
-    seen: BTreeMap<NodeId, Observation>,
+    commitments: BTreeMap<NodeId, Commitments>,
+    observed: BTreeMap<NodeId, Observation>,
     leaders: Window<Term, NodeId>,
     /// The highest round that each leader has begun.
     rounds: Window<(Term, NodeId), u64>,
@@ -68,13 +68,13 @@ pub(super) struct Checker {
 
 impl Checker {
     pub(super) fn on_restart(&mut self, node: NodeId) {
-        let seen = self.seen.entry(node).or_default();
-        *seen = Observation { recovers: true, ..Observation::default() };
+        let observed = self.observed.entry(node).or_default();
+        *observed = Observation { recovers: true, ..Observation::default() };
     }
 
     /// Records that a machine starts, in any generation.
     pub(super) fn on_start(&mut self, machine: NodeId) {
-        let here = self.seen.keys().copied().filter(|node| node.home() == machine);
+        let here = self.observed.keys().copied().filter(|node| node.home() == machine);
         for node in here.collect::<Vec<_>>() {
             self.on_restart(node);
         }
@@ -82,52 +82,52 @@ impl Checker {
 
     /// A machine has lost its disk.
     pub(super) fn on_wiped(&mut self, machine: NodeId) {
-        self.seen.retain(|node, _| node.home() != machine);
+        self.observed.retain(|node, _| node.home() != machine);
     }
 
     pub(super) fn on_other_disk(&mut self, node: NodeId) {
-        self.said.remove(&node);
-        self.seen.remove(&node);
+        self.commitments.remove(&node);
+        self.observed.remove(&node);
     }
 
     /// The last log index that a server has discarded.
     pub(super) fn forgotten(&self, machine: NodeId) -> Index {
-        let here = self.seen.iter().filter(|(node, _)| node.home() == machine);
-        here.map(|(_, seen)| seen.base).max().unwrap_or_default()
+        let here = self.observed.iter().filter(|(node, _)| node.home() == machine);
+        here.map(|(_, observed)| observed.base).max().unwrap_or_default()
     }
 
     pub(super) fn on_peer(&mut self, node: NodeId, peer: &Peer, members: &mut Members) -> Checked {
-        let seen = self.seen.entry(node).or_default();
-        if std::mem::take(&mut seen.recovers)
-            && let Some(said) = self.said.get(&node)
+        let observed = self.observed.entry(node).or_default();
+        if std::mem::take(&mut observed.recovers)
+            && let Some(commitments) = self.commitments.get(&node)
         {
-            recovered(node, peer, said, &self.committed)?;
+            recovered(node, peer, commitments, &self.committed)?;
         }
         let (term, commit, log) = (peer.term(), peer.commit(), peer.log());
-        if term < seen.term {
-            let text = format!("{node} was in {}, now in {term}", seen.term);
+        if term < observed.term {
+            let text = format!("{node} was in {}, now in {term}", observed.term);
             return broken("terms-never-fall", text);
         }
-        if commit < seen.commit {
-            let text = format!("{node} had committed through {}, now {commit}", seen.commit);
+        if commit < observed.commit {
+            let text = format!("{node} had committed through {}, now {commit}", observed.commit);
             return broken("commit-never-falls", text);
         }
-        let former = std::mem::replace(&mut seen.commit, commit);
-        (seen.term, seen.base) = (term, log.base().index);
+        let former = std::mem::replace(&mut observed.commit, commit);
+        (observed.term, observed.base) = (term, log.base().index);
         let last = (log.last(), log.last_term());
-        if last != seen.last {
-            seen.last = last;
+        if last != observed.last {
+            observed.last = last;
             matching(node, peer, &mut self.entries)?;
         }
-        if peer.leads() && seen.leads != Some(term) {
-            seen.leads = Some(term);
+        if peer.leads() && observed.leads != Some(term) {
+            observed.leads = Some(term);
             self.on_leader(node, peer, members)?;
         }
-        for (member, said) in self.said.iter().filter(|_| peer.leads()) {
-            let said = said.holds.get(&term).copied().unwrap_or_default();
-            if let Some(counted) = peer.match_index(*member).filter(|counted| *counted > said) {
+        for (member, commitments) in self.commitments.iter().filter(|_| peer.leads()) {
+            let acked = commitments.holds.get(&term).copied().unwrap_or_default();
+            if let Some(counted) = peer.match_index(*member).filter(|counted| *counted > acked) {
                 let text = format!(
-                    "{node}, leader of {term}, counts {member} through {counted}, but it reported {said}"
+                    "{node}, leader of {term}, counts {member} through {counted}, but it reported {acked}"
                 );
                 return broken("only-what-was-said-is-counted", text);
             }
@@ -170,12 +170,14 @@ impl Checker {
         }
         let voted = |voter: NodeId| {
             // The votes of a founder whose disk was swapped are unknown.
-            let said = self.said.get(&voter);
-            said.map_or(voter.life() == 0, |said| said.votes.get(&term) == Some(&node))
-                && members.counts_in(voter, term)
+            let commitments = self.commitments.get(&voter);
+            commitments.map_or(voter.life() == 0, |commitments| {
+                commitments.votes.get(&term) == Some(&node)
+            }) && members.counts_in(voter, term)
         };
-        let alone =
-            |voters: &BTreeSet<NodeId>| voted(node) && self.testimonies.let_go(node, voters, &term);
+        let alone = |voters: &BTreeSet<NodeId>| {
+            voted(node) && self.testimonies.may_decide_alone(node, voters, &term)
+        };
         if !has_majority_or(log.configuration().0, voted, alone) {
             let text = format!("{node} leads {term} without the votes of a majority");
             return broken("a-majority-elects", text);
@@ -196,13 +198,15 @@ impl Checker {
     fn on_committed(&mut self, node: NodeId, peer: &Peer, members: &mut Members) -> Checked {
         let (term, commit, log) = (peer.term(), peer.commit(), peer.log());
         let holds = |voter: NodeId| {
-            let said = self.said.get(&voter);
-            said.and_then(|said| said.holds.get(&term))
+            let commitments = self.commitments.get(&voter);
+            commitments
+                .and_then(|commitments| commitments.holds.get(&term))
                 .is_some_and(|log_index| *log_index >= commit)
                 && members.counts_at(voter, commit)
         };
-        let alone =
-            |voters: &BTreeSet<NodeId>| holds(node) && self.testimonies.let_go(node, voters, &term);
+        let alone = |voters: &BTreeSet<NodeId>| {
+            holds(node) && self.testimonies.may_decide_alone(node, voters, &term)
+        };
         if !peer.leads() || !has_majority_or(log.configuration().0, holds, alone) {
             let text = format!("{node} commits entry {commit} in {term}: no majority holds it");
             return broken("a-majority-holds-what-is-committed", text);
@@ -265,17 +269,17 @@ impl Checker {
             }
             _ => return Ok(()),
         };
-        let said = self.said.entry(node).or_default();
+        let commitments = self.commitments.entry(node).or_default();
         if let Some(vote) = vote {
-            match said.votes.get(&term) {
+            match commitments.votes.get(&term) {
                 Some(former) if *former != vote => {
                     let text = format!("{node} votes for {vote} in {term}, and did for {former}");
                     return broken("one-vote-per-term", text);
                 }
-                _ => said.votes.insert(term, vote),
+                _ => commitments.votes.insert(term, vote),
             }
         }
-        said.term = said.term.max(term);
+        commitments.term = commitments.term.max(term);
         Ok(())
     }
 
@@ -295,7 +299,7 @@ impl Checker {
             return broken("answers-are-to-questions", text);
         }
         if let Match::Through(log_index) = result {
-            let holds = self.said.entry(node).or_default().holds.or_default(term);
+            let holds = self.commitments.entry(node).or_default().holds.or_default(term);
             *holds = (*holds).max(log_index);
         }
         Ok(())
@@ -339,20 +343,23 @@ fn matching(
 fn recovered(
     node: NodeId,
     peer: &Peer,
-    said: &Commitments,
+    commitments: &Commitments,
     committed: &Window<LogIndex, Committed>,
 ) -> Checked {
     let (term, log) = (peer.term(), peer.log());
     let rule = "what-was-said-is-remembered";
-    if term < said.term {
-        return broken(rule, format!("{node} recovers in {term}, but sent messages in {}", said.term));
+    if term < commitments.term {
+        return broken(
+            rule,
+            format!("{node} recovers in {term}, but sent messages in {}", commitments.term),
+        );
     }
-    if let Some(vote) = said.votes.get(&term)
+    if let Some(vote) = commitments.votes.get(&term)
         && peer.voted_for() != Some(*vote)
     {
         return broken(rule, format!("{node} recovers without its vote for {vote} in {term}"));
     }
-    if let Some(log_index) = said.holds.get(&term)
+    if let Some(log_index) = commitments.holds.get(&term)
         && log.last() < *log_index
     {
         let last = log.last();
@@ -362,8 +369,9 @@ fn recovered(
         );
     }
     for (log_index, known) in committed.0.range(log.base_place().next()..) {
-        let said_so = said.holds.get(&known.by).is_some_and(|through| through >= log_index);
-        if said_so && log.term_at(*log_index) != Some(known.term) {
+        let acknowledged =
+            commitments.holds.get(&known.by).is_some_and(|through| through >= log_index);
+        if acknowledged && log.term_at(*log_index) != Some(known.term) {
             let text = format!(
                 "{node} recovers without entry {log_index}, which is committed, and which it said in \
                  {} to hold",

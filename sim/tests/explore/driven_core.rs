@@ -63,7 +63,7 @@ impl<C: Explored> DrivenCore<C> {
         let Out {
             records,
             sends,
-            sends_at_once: mut said,
+            sends_at_once: mut outgoing,
             timers,
             alarms,
             drain,
@@ -80,8 +80,8 @@ impl<C: Explored> DrivenCore<C> {
         self.drain |= drain;
         self.unsynced.extend(records);
         if self.unsynced.is_empty() {
-            said.extend(sends);
-            return said;
+            outgoing.extend(sends);
+            return outgoing;
         }
         // Skip messages that are already queued. The network duplicates them anyway.
         for send in sends {
@@ -90,7 +90,7 @@ impl<C: Explored> DrivenCore<C> {
                 self.parked.push(send);
             }
         }
-        said
+        outgoing
     }
 
     /// Whether `on_drained` is due.

@@ -11,14 +11,14 @@ use std::{
 
 use bytes::Bytes;
 use quorate_acceptor::{
-    Acceptor, Answer, Ballot, Message as ToAcceptor, Outbound as AcceptorSays, Record, Slot, Value,
-    is_own,
+    Acceptor, Answer, Ballot, Message as ToAcceptor, Outbound as AcceptorOutbound, Record, Slot,
+    Value, is_own,
 };
 use quorate_learner::{
-    Learner, Message as ToLearner, Mode, Outbound as LearnerSays, Timer as LearnerTimer,
+    Learner, Message as ToLearner, Mode, Outbound as LearnerOutbound, Timer as LearnerTimer,
 };
 use quorate_proposer::{
-    Config, Limits, Message as ToProposer, Outbound as ProposerSays, Proposer,
+    Config, Limits, Message as ToProposer, Outbound as ProposerOutbound, Proposer,
     Timer as ProposerTimer, Timing,
 };
 use quorate_protocol::{
@@ -29,7 +29,7 @@ use stateright::Property;
 
 use super::{
     driven_core::{DrivenCore, Explored},
-    world::{Effects, Engine, Known, State, World},
+    world::{Effects, Engine, HashedCow, State, World},
 };
 
 impl Explored for Acceptor {
@@ -88,9 +88,9 @@ pub struct Paxos {
 #[derive(Clone, Debug)]
 pub struct Node {
     me: NodeId,
-    acceptor: Known<DrivenCore<Acceptor>>,
-    proposer: Known<DrivenCore<Proposer>>,
-    learner: Known<DrivenCore<Learner>>,
+    acceptor: HashedCow<DrivenCore<Acceptor>>,
+    proposer: HashedCow<DrivenCore<Proposer>>,
+    learner: HashedCow<DrivenCore<Learner>>,
     /// The rsm's state: pending proposals, the pending read, and applied entries.
     wanted: BTreeMap<ProposalId, Proposal>,
     reading: Option<ProposalId>,
@@ -247,12 +247,12 @@ impl Paxos {
             for part in parts {
                 match part {
                     Part::Learner => {
-                        let said = node.learner.change().step(Learner::start);
-                        run.learner(said);
+                        let outgoing = node.learner.change().step(Learner::start);
+                        run.learner(outgoing);
                     }
                     Part::Proposer => {
-                        let said = node.proposer.change().step(Proposer::start);
-                        run.proposer(said);
+                        let outgoing = node.proposer.change().step(Proposer::start);
+                        run.proposer(outgoing);
                     }
                     Part::Acceptor | Part::Node => {}
                 }
@@ -283,49 +283,49 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn acceptor(&mut self, said: Vec<AcceptorSays>) {
-        for outbound in said {
+    fn acceptor(&mut self, outgoing: Vec<AcceptorOutbound>) {
+        for outbound in outgoing {
             match outbound {
-                AcceptorSays::Answer(node, answer) => {
+                AcceptorOutbound::Answer(node, answer) => {
                     self.to(node, Wire::Proposer(ToProposer::Answer(answer)));
                 }
-                AcceptorSays::Heard(ballot) => {
+                AcceptorOutbound::Heard(ballot) => {
                     self.to(self.me, Wire::Proposer(ToProposer::Answer(Answer::heard(ballot))));
                 }
-                AcceptorSays::Report(report) => {
+                AcceptorOutbound::Report(report) => {
                     self.to(self.me, Wire::Learner(ToLearner::Report(report)));
                 }
                 // The model does not track log sizes.
-                AcceptorSays::Bytes(..) => {}
+                AcceptorOutbound::Bytes(..) => {}
             }
         }
     }
 
-    fn proposer(&mut self, said: Vec<ProposerSays>) {
-        for outbound in said {
+    fn proposer(&mut self, outgoing: Vec<ProposerOutbound>) {
+        for outbound in outgoing {
             match outbound {
-                ProposerSays::Acceptors(nodes, message) => {
+                ProposerOutbound::Acceptors(nodes, message) => {
                     for node in nodes {
                         self.to(node, Wire::Acceptor(message.clone()));
                     }
                 }
-                ProposerSays::Learner(node, message) => self.to(node, Wire::Learner(message)),
-                ProposerSays::Proposer(node, message) => self.to(node, Wire::Proposer(message)),
-                ProposerSays::Log(event) => self.to(self.me, Wire::Log(event)),
+                ProposerOutbound::Learner(node, message) => self.to(node, Wire::Learner(message)),
+                ProposerOutbound::Proposer(node, message) => self.to(node, Wire::Proposer(message)),
+                ProposerOutbound::Log(event) => self.to(self.me, Wire::Log(event)),
             }
         }
     }
 
-    fn learner(&mut self, said: Vec<LearnerSays>) {
-        for outbound in said {
+    fn learner(&mut self, outgoing: Vec<LearnerOutbound>) {
+        for outbound in outgoing {
             match outbound {
-                LearnerSays::Acceptor(message) => self.to(self.me, Wire::Acceptor(message)),
-                LearnerSays::Learner(node, message) => self.to(node, Wire::Learner(message)),
-                LearnerSays::Proposer(node, notice) => {
+                LearnerOutbound::Acceptor(message) => self.to(self.me, Wire::Acceptor(message)),
+                LearnerOutbound::Learner(node, message) => self.to(node, Wire::Learner(message)),
+                LearnerOutbound::Proposer(node, notice) => {
                     self.to(node, Wire::Proposer(ToProposer::Notice(notice)));
                 }
-                LearnerSays::Log(event) => self.to(self.me, Wire::Log(event)),
-                LearnerSays::Answer(..) => {}
+                LearnerOutbound::Log(event) => self.to(self.me, Wire::Log(event)),
+                LearnerOutbound::Answer(..) => {}
             }
         }
     }
@@ -337,8 +337,8 @@ impl<'a> Run<'a> {
                 self.handle(node, from, wire);
             }
             if node.proposer.drain() {
-                let said = node.proposer.change().drained();
-                self.proposer(said);
+                let outgoing = node.proposer.change().drained();
+                self.proposer(outgoing);
             } else {
                 return;
             }
@@ -350,14 +350,14 @@ impl<'a> Run<'a> {
         let asleep = self.paxos.acceptor_only.contains(&self.me);
         match wire {
             Wire::Acceptor(message) => {
-                let said = node
+                let outgoing = node
                     .acceptor
                     .change()
                     .step(|core, out| core.on_message(name(from), message, out));
-                self.acceptor(said);
+                self.acceptor(outgoing);
                 if self.paxos.planted == Some(Planted::SpokenEarly) {
-                    let said = node.acceptor.change().speak_early();
-                    self.acceptor(said);
+                    let outgoing = node.acceptor.change().speak_early();
+                    self.acceptor(outgoing);
                 }
             }
             _ if asleep => {}
@@ -366,19 +366,19 @@ impl<'a> Run<'a> {
                     self.planted(&message).then(|| (self.paxos.next(from), message.clone()));
                 let message = self.overlook(message);
                 for (from, message) in [(from, message)].into_iter().chain(as_well) {
-                    let said = node
+                    let outgoing = node
                         .proposer
                         .change()
                         .step(|core, out| core.on_message(name(from), message, out));
-                    self.proposer(said);
+                    self.proposer(outgoing);
                 }
             }
             Wire::Learner(message) => {
-                let said = node
+                let outgoing = node
                     .learner
                     .change()
                     .step(|core, out| core.on_message(name(from), message, out));
-                self.learner(said);
+                self.learner(outgoing);
             }
             Wire::Log(event) => self.on_event(node, event),
         }
@@ -461,9 +461,9 @@ impl Engine for Paxos {
     fn boot(&self, me: NodeId, fx: &mut Effects<Self>) -> Node {
         let mut node = Node {
             me,
-            acceptor: Known::new(DrivenCore::new(Acceptor::recover([]), vec![])),
-            proposer: Known::new(DrivenCore::new(self.proposer(me), vec![])),
-            learner: Known::new(DrivenCore::new(self.learner(me), vec![])),
+            acceptor: HashedCow::new(DrivenCore::new(Acceptor::recover([]), vec![])),
+            proposer: HashedCow::new(DrivenCore::new(self.proposer(me), vec![])),
+            learner: HashedCow::new(DrivenCore::new(self.learner(me), vec![])),
             wanted: BTreeMap::new(),
             reading: None,
             applied: vec![],
@@ -507,12 +507,12 @@ impl Engine for Paxos {
         let mut run = Run::new(self, node.me, fx);
         match timer {
             Timer::Proposer(timer) => {
-                let said = node.proposer.change().fire(*timer);
-                run.proposer(said);
+                let outgoing = node.proposer.change().fire(*timer);
+                run.proposer(outgoing);
             }
             Timer::Learner(timer) => {
-                let said = node.learner.change().fire(*timer);
-                run.learner(said);
+                let outgoing = node.learner.change().fire(*timer);
+                run.learner(outgoing);
             }
         }
         run.go(node);
@@ -523,13 +523,13 @@ impl Engine for Paxos {
     }
 
     fn sync(&self, node: &mut Node, fx: &mut Effects<Self>) {
-        let (records, said) = node.acceptor.change().sync();
+        let (records, outgoing) = node.acceptor.change().sync();
         fx.news.extend(records.into_iter().map(News::Durable));
         if self.parts.is_empty() {
             node.acceptor.change().forget_disk();
         }
         let mut run = Run::new(self, node.me, fx);
-        run.acceptor(said);
+        run.acceptor(outgoing);
         run.go(node);
     }
 
@@ -552,13 +552,13 @@ impl Engine for Paxos {
                 disk.retain(|record| !matches!(record, Record::Promised(_)));
             }
             node.acceptor =
-                Known::new(DrivenCore::new(Acceptor::recover(disk.iter().cloned()), disk));
+                HashedCow::new(DrivenCore::new(Acceptor::recover(disk.iter().cloned()), disk));
         }
         if matches!(part, Part::Node | Part::Learner) {
-            node.learner = Known::new(DrivenCore::new(self.learner(me), vec![]));
+            node.learner = HashedCow::new(DrivenCore::new(self.learner(me), vec![]));
         }
         if matches!(part, Part::Node | Part::Proposer) {
-            node.proposer = Known::new(DrivenCore::new(self.proposer(me), vec![]));
+            node.proposer = HashedCow::new(DrivenCore::new(self.proposer(me), vec![]));
         }
         if *part == Part::Node {
             // Waiting clients lose their connections, and the state machine is rebuilt from the
@@ -577,7 +577,7 @@ impl Engine for Paxos {
     fn wipe(&self, node: &mut Node, fx: &mut Effects<Self>) {
         let acceptor = Acceptor::recover([]).of_newcomer();
         node.me = node.me.in_life(1);
-        node.acceptor = Known::new(DrivenCore::new(acceptor, vec![]));
+        node.acceptor = HashedCow::new(DrivenCore::new(acceptor, vec![]));
         self.crash(node, &Part::Learner, 0, fx);
         self.crash(node, &Part::Proposer, 0, fx);
         node.applied.clear();
@@ -694,8 +694,9 @@ impl Engine for Paxos {
             }),
             Property::sometimes(READ, |_, state: &State<Self>| state.judge.has_read),
             Property::sometimes(APPLIED, |world: &World<Self>, state: &State<Self>| {
-                let awake = |node: &&Known<Node>| !world.engine.acceptor_only.contains(&node.me);
-                let applied = |node: &Known<Node>| node.applied.len();
+                let awake =
+                    |node: &&HashedCow<Node>| !world.engine.acceptor_only.contains(&node.me);
+                let applied = |node: &HashedCow<Node>| node.applied.len();
                 let all = state.judge.chosen.len();
                 all > 0 && state.nodes.iter().filter(awake).all(|node| applied(node) == all)
             }),

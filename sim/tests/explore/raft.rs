@@ -21,7 +21,7 @@ use stateright::Property;
 use super::{
     driven_core::{DrivenCore, Explored},
     paxos::{Input, change, id_of, shown},
-    world::{Effects, Engine, Known, State, World},
+    world::{Effects, Engine, HashedCow, State, World},
 };
 
 fn config(me: NodeId, nodes: &[NodeId]) -> Config {
@@ -92,7 +92,7 @@ pub struct Raft {
 #[derive(Clone, Debug)]
 pub struct Node {
     me: NodeId,
-    peer: Known<DrivenCore<Peer>>,
+    peer: HashedCow<DrivenCore<Peer>>,
     /// The rsm's state: pending proposals, the pending read, and applied entries.
     wanted: BTreeMap<ProposalId, Proposal>,
     reading: Option<ProposalId>,
@@ -171,8 +171,8 @@ impl<'a> Run<'a> {
         Run { raft, me, queue: VecDeque::new(), fx }
     }
 
-    fn say(&mut self, said: Vec<Outbound>) {
-        for outbound in said {
+    fn say(&mut self, outgoing: Vec<Outbound>) {
+        for outbound in outgoing {
             match outbound {
                 Outbound::Peers(nodes, message) => {
                     for node in nodes {
@@ -212,8 +212,8 @@ impl<'a> Run<'a> {
             if !node.peer.drain() {
                 break;
             }
-            let said = node.peer.change().drained();
-            self.say(said);
+            let outgoing = node.peer.change().drained();
+            self.say(outgoing);
         }
         let core = &node.peer.core;
         if core.leads() {
@@ -239,12 +239,12 @@ impl<'a> Run<'a> {
         for from in senders {
             let name = Name::new(from, GroupId(1), Role::Outside);
             let message = message.clone();
-            let said = node.peer.change().step(|core, out| core.on_message(name, message, out));
-            self.say(said);
+            let outgoing = node.peer.change().step(|core, out| core.on_message(name, message, out));
+            self.say(outgoing);
         }
         if self.raft.planted == Some(Planted::SpokenEarly) {
-            let said = node.peer.change().speak_early();
-            self.say(said);
+            let outgoing = node.peer.change().speak_early();
+            self.say(outgoing);
         }
     }
 
@@ -308,14 +308,14 @@ impl Raft {
     fn come_back(&self, node: &mut Node, disk: Vec<Record>, fx: &mut Effects<Self>) {
         let core = Peer::recover(config(node.me, &self.nodes), disk.clone());
         let core = core.unwrap_or_else(|error| panic!("the disk cannot be read: {error}"));
-        node.peer = Known::new(DrivenCore::new(core, disk));
+        node.peer = HashedCow::new(DrivenCore::new(core, disk));
         // Waiting clients lose their connections, and the state machine is rebuilt from the log.
         node.wanted.clear();
         node.reading = None;
         node.applied.clear();
         let mut run = Run::new(self, node.me, fx);
-        let said = node.peer.change().step(|core, out| core.start(out));
-        run.say(said);
+        let outgoing = node.peer.change().step(|core, out| core.start(out));
+        run.say(outgoing);
         run.go(node);
     }
 }
@@ -331,12 +331,12 @@ impl Engine for Raft {
 
     fn boot(&self, me: NodeId, fx: &mut Effects<Self>) -> Node {
         let core = Peer::recover(config(me, &self.nodes), vec![]).expect("a blank disk");
-        let peer = Known::new(DrivenCore::new(core, vec![]));
+        let peer = HashedCow::new(DrivenCore::new(core, vec![]));
         let (wanted, applied) = (BTreeMap::new(), vec![]);
         let mut node = Node { me, peer, wanted, reading: None, applied };
         let mut run = Run::new(self, me, fx);
-        let said = node.peer.change().step(|core, out| core.start(out));
-        run.say(said);
+        let outgoing = node.peer.change().step(|core, out| core.start(out));
+        run.say(outgoing);
         run.go(&mut node);
         node
     }
@@ -373,8 +373,8 @@ impl Engine for Raft {
 
     fn fire(&self, node: &mut Node, timer: &Timer, fx: &mut Effects<Self>) {
         let mut run = Run::new(self, node.me, fx);
-        let said = node.peer.change().fire(*timer);
-        run.say(said);
+        let outgoing = node.peer.change().fire(*timer);
+        run.say(outgoing);
         run.go(node);
     }
 
@@ -385,13 +385,13 @@ impl Engine for Raft {
     fn sync(&self, node: &mut Node, fx: &mut Effects<Self>) {
         let is_entry = |record: &Record| matches!(record, Record::Appended { .. });
         let peer = node.peer.change();
-        let (records, said) = match self.counts_unsynced && peer.waits_for().all(is_entry) {
+        let (records, outgoing) = match self.counts_unsynced && peer.waits_for().all(is_entry) {
             true => peer.write(),
             false => peer.sync(),
         };
         fx.news.extend(records.into_iter().map(|record| News::Durable(node.me, record)));
         let mut run = Run::new(self, node.me, fx);
-        run.say(said);
+        run.say(outgoing);
         run.go(node);
     }
 

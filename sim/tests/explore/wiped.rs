@@ -11,12 +11,12 @@ use std::{
 
 use bytes::Bytes;
 use quorate_acceptor::{
-    Acceptor, Answer, Ballot, Known as Testified, Message as ToAcceptor, Outbound as AcceptorSays,
-    Record, Slot,
+    Acceptor, Answer, Ballot, Known as Testified, Message as ToAcceptor,
+    Outbound as AcceptorOutbound, Record, Slot,
 };
 use quorate_learner::{Message as ToLearner, Mode, Notice};
 use quorate_proposer::{
-    Config, Limits, Message as ToProposer, Outbound as ProposerSays, Proposer, Timer, Timing,
+    Config, Limits, Message as ToProposer, Outbound as ProposerOutbound, Proposer, Timer, Timing,
 };
 use quorate_protocol::{
     Configuration, Core as _, Fenced, GroupId, Incarnation, Member, Name, NodeId, Role, encode,
@@ -27,7 +27,7 @@ use stateright::Property;
 use super::{
     driven_core::DrivenCore,
     paxos::id_of,
-    world::{Effects, Engine, Known, State, World},
+    world::{Effects, Engine, HashedCow, State, World},
 };
 
 /// Machines of which one may lose its disk.
@@ -54,8 +54,8 @@ pub enum Carries {
 pub struct Node {
     /// The node id, including its generation.
     me: NodeId,
-    acceptor: Known<DrivenCore<Acceptor>>,
-    proposer: Known<DrivenCore<Proposer>>,
+    acceptor: HashedCow<DrivenCore<Acceptor>>,
+    proposer: HashedCow<DrivenCore<Proposer>>,
     /// The peers that have not yet reported their promise, and the highest promise so far.
     asks: BTreeSet<NodeId>,
     reported: Ballot,
@@ -65,11 +65,11 @@ pub struct Node {
 #[derive(Clone, Debug)]
 pub struct Wire {
     from: NodeId,
-    what: What,
+    what: Body,
 }
 
 #[derive(Clone, Debug)]
-enum What {
+enum Body {
     Acceptor(ToAcceptor),
     Proposer(ToProposer),
     /// Requests the receiver's promised ballot.
@@ -86,12 +86,12 @@ impl fmt::Display for Wire {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "({}) ", self.from)?;
         match &self.what {
-            What::Acceptor(message) => message.fmt(f),
-            What::Proposer(message) => message.fmt(f),
-            What::Ask => f.write_str("what have you promised?"),
-            What::Report(ballot) => write!(f, "promised {ballot}"),
-            What::Testify => f.write_str("testify"),
-            What::Testimony(testimony) => write!(f, "{testimony}: {:?}", Testified::of(testimony)),
+            Body::Acceptor(message) => message.fmt(f),
+            Body::Proposer(message) => message.fmt(f),
+            Body::Ask => f.write_str("what have you promised?"),
+            Body::Report(ballot) => write!(f, "promised {ballot}"),
+            Body::Testify => f.write_str("testify"),
+            Body::Testimony(testimony) => write!(f, "{testimony}: {:?}", Testified::of(testimony)),
         }
     }
 }
@@ -134,67 +134,68 @@ impl Wiped {
     }
 
     /// Handles a message and all local messages that it causes.
-    fn hear(&self, node: &mut Node, from: NodeId, what: What, fx: &mut Effects<Self>) {
+    fn receive(&self, node: &mut Node, from: NodeId, what: Body, fx: &mut Effects<Self>) {
         let mut queue = VecDeque::from([(from, what)]);
         loop {
             let Some((from, what)) = queue.pop_front() else {
                 if !node.proposer.drain() {
                     return;
                 }
-                let said = node.proposer.change().drained();
-                self.proposer_says(node, said, &mut queue, fx);
+                let outgoing = node.proposer.change().drained();
+                self.proposer_says(node, outgoing, &mut queue, fx);
                 continue;
             };
             match what {
                 // The acceptor has not yet recovered its promise.
-                What::Acceptor(_) if !node.asks.is_empty() => {}
-                What::Acceptor(message) => {
+                Body::Acceptor(_) if !node.asks.is_empty() => {}
+                Body::Acceptor(message) => {
                     let acceptor = node.acceptor.change();
-                    let mut said =
+                    let mut outgoing =
                         acceptor.step(|core, out| core.on_message(name(from), message, out));
                     // Syncs are instant in this model. A disk is either intact or lost.
-                    said.extend(acceptor.sync().1);
+                    outgoing.extend(acceptor.sync().1);
                     acceptor.forget_disk();
-                    for said in said {
-                        if let AcceptorSays::Answer(to, answer) = said {
-                            let what = What::Proposer(ToProposer::Answer(answer));
+                    for outgoing in outgoing {
+                        if let AcceptorOutbound::Answer(to, answer) = outgoing {
+                            let what = Body::Proposer(ToProposer::Answer(answer));
                             self.say(node, to, what, &mut queue, fx);
                         }
                     }
                 }
-                What::Proposer(message) => {
+                Body::Proposer(message) => {
                     let proposer = node.proposer.change();
-                    let said = proposer.step(|core, out| core.on_message(name(from), message, out));
-                    self.proposer_says(node, said, &mut queue, fx);
+                    let outgoing =
+                        proposer.step(|core, out| core.on_message(name(from), message, out));
+                    self.proposer_says(node, outgoing, &mut queue, fx);
                 }
-                What::Ask => {
+                Body::Ask => {
                     let promised = node.acceptor.core.promised();
-                    self.say(node, from, What::Report(promised), &mut queue, fx);
+                    self.say(node, from, Body::Report(promised), &mut queue, fx);
                 }
-                What::Testify => {
+                Body::Testify => {
                     // Let the proposer time out first.
                     let proposer = node.proposer.change();
-                    let said = proposer.step(|core, out| core.on_timer(Timer::Resend, out));
-                    self.proposer_says(node, said, &mut queue, fx);
+                    let outgoing = proposer.step(|core, out| core.on_timer(Timer::Resend, out));
+                    self.proposer_says(node, outgoing, &mut queue, fx);
                     let request = Request::Testify { lost: from.home() };
-                    queue.push_back((node.me, What::Proposer(ToProposer::Log(request))));
+                    queue.push_back((node.me, Body::Proposer(ToProposer::Log(request))));
                 }
-                What::Testimony(testimony) if testimony.lost.home() == node.me.home() => {
+                Body::Testimony(testimony) if testimony.lost.home() == node.me.home() => {
                     let others = [testimony.by, testimony.lost];
                     let third = self.nodes.iter().find(|node| !others.contains(node));
                     let testimony = self.carried(testimony);
                     let to = *third.expect("there are three");
-                    self.say(node, to, What::Testimony(testimony), &mut queue, fx);
+                    self.say(node, to, Body::Testimony(testimony), &mut queue, fx);
                 }
-                What::Testimony(testimony) => {
-                    let hear = ToProposer::Log(Request::TakeTestimony(testimony));
-                    queue.push_back((node.me, What::Proposer(hear)));
+                Body::Testimony(testimony) => {
+                    let receive = ToProposer::Log(Request::TakeTestimony(testimony));
+                    queue.push_back((node.me, Body::Proposer(receive)));
                 }
-                What::Report(promised) => {
+                Body::Report(promised) => {
                     node.reported = node.reported.max(promised);
                     if node.asks.remove(&from) && node.asks.is_empty() {
                         let acceptor = Acceptor::recover([Record::Promised(node.reported)]);
-                        node.acceptor = Known::new(DrivenCore::new(acceptor, vec![]));
+                        node.acceptor = HashedCow::new(DrivenCore::new(acceptor, vec![]));
                     }
                 }
             }
@@ -217,26 +218,28 @@ impl Wiped {
     fn proposer_says(
         &self,
         node: &Node,
-        said: Vec<ProposerSays>,
-        queue: &mut VecDeque<(NodeId, What)>,
+        outgoing: Vec<ProposerOutbound>,
+        queue: &mut VecDeque<(NodeId, Body)>,
         fx: &mut Effects<Self>,
     ) {
-        for said in said {
-            match said {
-                ProposerSays::Acceptors(to, message) => {
+        for outgoing in outgoing {
+            match outgoing {
+                ProposerOutbound::Acceptors(to, message) => {
                     for to in to {
-                        self.say(node, to, What::Acceptor(message.clone()), queue, fx);
+                        self.say(node, to, Body::Acceptor(message.clone()), queue, fx);
                     }
                 }
-                ProposerSays::Learner(_, ToLearner::Decided { entries }) => {
+                ProposerOutbound::Learner(_, ToLearner::Decided { entries }) => {
                     let ids = entries.iter().map(|(slot, value)| (*slot, id_of(value)));
                     fx.news.push(News(ids.collect()));
                 }
-                ProposerSays::Log(Event::Testified(testimony)) => {
+                ProposerOutbound::Log(Event::Testified(testimony)) => {
                     let to = testimony.lost;
-                    self.say(node, to, What::Testimony(testimony), queue, fx);
+                    self.say(node, to, Body::Testimony(testimony), queue, fx);
                 }
-                ProposerSays::Learner(..) | ProposerSays::Proposer(..) | ProposerSays::Log(_) => {}
+                ProposerOutbound::Learner(..)
+                | ProposerOutbound::Proposer(..)
+                | ProposerOutbound::Log(_) => {}
             }
         }
     }
@@ -246,8 +249,8 @@ impl Wiped {
         &self,
         node: &Node,
         to: NodeId,
-        what: What,
-        queue: &mut VecDeque<(NodeId, What)>,
+        what: Body,
+        queue: &mut VecDeque<(NodeId, Body)>,
         fx: &mut Effects<Self>,
     ) {
         match to.home() == node.me.home() {
@@ -269,8 +272,8 @@ impl Engine for Wiped {
     fn boot(&self, me: NodeId, fx: &mut Effects<Self>) -> Node {
         let mut node = Node {
             me,
-            acceptor: Known::new(DrivenCore::new(Acceptor::recover([]), vec![])),
-            proposer: Known::new(DrivenCore::new(self.proposer(me), vec![])),
+            acceptor: HashedCow::new(DrivenCore::new(Acceptor::recover([]), vec![])),
+            proposer: HashedCow::new(DrivenCore::new(self.proposer(me), vec![])),
             asks: BTreeSet::new(),
             reported: Ballot::NONE,
         };
@@ -284,19 +287,19 @@ impl Engine for Wiped {
             ToProposer::Notice(Notice::Members(position)),
             ToProposer::Notice(Notice::Decided { slots: vec![], below, known }),
         ] {
-            self.hear(&mut node, me, What::Proposer(message), fx);
+            self.receive(&mut node, me, Body::Proposer(message), fx);
         }
         node
     }
 
     fn deliver(&self, node: &mut Node, _: NodeId, wire: &Wire, fx: &mut Effects<Self>) {
-        self.hear(node, wire.from, wire.what.clone(), fx);
+        self.receive(node, wire.from, wire.what.clone(), fx);
     }
 
     fn ask(&self, node: &mut Node, input: &ProposalId, fx: &mut Effects<Self>) {
         let proposal = Proposal::new(*input, Bytes::new());
         let message = ToProposer::Log(Request::Propose(proposal));
-        self.hear(node, node.me, What::Proposer(message), fx);
+        self.receive(node, node.me, Body::Proposer(message), fx);
     }
 
     fn timers(&self, _: &Node) -> Vec<()> {
@@ -316,17 +319,17 @@ impl Engine for Wiped {
     }
 
     fn crash(&self, node: &mut Node, Disk: &Disk, _: usize, fx: &mut Effects<Self>) {
-        node.acceptor = Known::new(DrivenCore::new(Acceptor::recover([]), vec![]));
+        node.acceptor = HashedCow::new(DrivenCore::new(Acceptor::recover([]), vec![]));
         let others = self.nodes.iter().copied().filter(|other| *other != node.me);
         if !self.naive {
             let others: Vec<NodeId> = others.filter(|_| self.carries.is_some()).collect();
             node.me = node.me.in_life(1);
             let asks =
-                others.into_iter().map(|to| (to, Wire { from: node.me, what: What::Testify }));
+                others.into_iter().map(|to| (to, Wire { from: node.me, what: Body::Testify }));
             return fx.sends.extend(asks);
         }
         node.asks = others.collect();
-        let asks = node.asks.iter().map(|to| (*to, Wire { from: node.me, what: What::Ask }));
+        let asks = node.asks.iter().map(|to| (*to, Wire { from: node.me, what: Body::Ask }));
         fx.sends.extend(asks);
     }
 

@@ -90,7 +90,7 @@ pub trait Engine: Sized + Send + Sync + 'static {
     fn summary(&self, node: &Self::Node) -> String {
         format!("{node:?}")
     }
-    /// Updates the hash of each [`Known`] in the node at the end of a step.
+    /// Updates the hash of each [`HashedCow`] in the node at the end of a step.
     fn settle(&self, node: &mut Self::Node);
     /// Whether a node's state is within the bounds of the model.
     fn within(&self, node: &Self::Node) -> bool;
@@ -112,16 +112,16 @@ pub trait Engine: Sized + Send + Sync + 'static {
 }
 
 /// A copy-on-write value that states share. The hash of its `Debug` output distinguishes states.
-pub struct Known<T> {
+pub struct HashedCow<T> {
     /// The hash, or 0 while the value is being changed.
     print: u64,
     what: Arc<T>,
 }
 
-impl<T: Debug> Known<T> {
+impl<T: Debug> HashedCow<T> {
     /// Wraps and hashes a value.
     pub fn new(what: T) -> Self {
-        let mut known = Known { print: 0, what: Arc::new(what) };
+        let mut known = HashedCow { print: 0, what: Arc::new(what) };
         known.settle();
         known
     }
@@ -143,7 +143,7 @@ impl<T: Debug> Known<T> {
     }
 }
 
-impl<T: Clone> Known<T> {
+impl<T: Clone> HashedCow<T> {
     /// Returns the value for mutation and invalidates the hash.
     pub fn change(&mut self) -> &mut T {
         self.print = 0;
@@ -151,13 +151,13 @@ impl<T: Clone> Known<T> {
     }
 }
 
-impl<T> Clone for Known<T> {
+impl<T> Clone for HashedCow<T> {
     fn clone(&self) -> Self {
-        Known { print: self.print, what: self.what.clone() }
+        HashedCow { print: self.print, what: self.what.clone() }
     }
 }
 
-impl<T> Deref for Known<T> {
+impl<T> Deref for HashedCow<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -165,14 +165,14 @@ impl<T> Deref for Known<T> {
     }
 }
 
-impl<T: Debug> PartialEq for Known<T> {
+impl<T: Debug> PartialEq for HashedCow<T> {
     fn eq(&self, other: &Self) -> bool {
         self.print() == other.print()
     }
 }
 
 /// Prints the hash, or the value with `{:#?}`.
-impl<T: Debug> Debug for Known<T> {
+impl<T: Debug> Debug for HashedCow<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match f.alternate() {
             true => self.what.fmt(f),
@@ -191,14 +191,14 @@ pub struct Sent<W> {
 
 /// A world at one moment.
 pub struct State<E: Engine> {
-    pub nodes: Vec<Known<E::Node>>,
+    pub nodes: Vec<HashedCow<E::Node>>,
     /// Every message ever sent, sorted by hash, with its delivery count if deliveries are limited.
-    network: Vec<(Known<Sent<E::Wire>>, u8)>,
+    network: Vec<(HashedCow<Sent<E::Wire>>, u8)>,
     /// The inputs that have been submitted.
     asked: u32,
     timers_left: u32,
     crashes_left: u32,
-    pub judge: Known<E::Judge>,
+    pub judge: HashedCow<E::Judge>,
     /// The broken invariant, if any. Such a state has no successors.
     pub broken: Option<Arc<str>>,
 }
@@ -210,7 +210,7 @@ impl<E: Engine> State<E> {
     }
 
     fn send(&mut self, sent: Sent<E::Wire>) {
-        let sent = Known::new(sent);
+        let sent = HashedCow::new(sent);
         let place = self.network.binary_search_by_key(&sent.print(), |(known, _)| known.print());
         if let Err(place) = place {
             self.network.insert(place, (sent, 0));
@@ -356,7 +356,7 @@ impl<E: Engine> Model for World<E> {
             let mut fx = Effects::default();
             let mut node_now = self.engine.boot(*node, &mut fx);
             self.engine.settle(&mut node_now);
-            booted.push(Known::new(node_now));
+            booted.push(HashedCow::new(node_now));
             sent.extend(fx.sends.into_iter().map(|(to, wire)| Sent { from: *node, to, wire }));
         }
         let mut state = State {
@@ -365,7 +365,7 @@ impl<E: Engine> Model for World<E> {
             asked: 0,
             timers_left: self.timers,
             crashes_left: self.crashes,
-            judge: Known::new(E::Judge::default()),
+            judge: HashedCow::new(E::Judge::default()),
             broken: None,
         };
         sent.into_iter().for_each(|sent| state.send(sent));
