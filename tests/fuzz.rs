@@ -1,9 +1,10 @@
-//! Every decoder that meets bytes from outside, on damaged input; `tests/decoders` has them.
+//! Fuzzes every decoder in `tests/decoders`.
 //!
-//! No input makes one panic or take memory out of proportion; how bytes are cut into pieces makes no
-//! difference; what is accepted can be encoded, and is accepted again as the same. The inputs are
-//! drawn from seeds: `QUORATE_FUZZ=1000000` tries that many of each target, `QUORATE_FUZZ_SEED=n`
-//! the one that has failed. `fuzz/` has libFuzzer look for others.
+//! No input may cause a panic or disproportionate memory use. Chunk boundaries must not affect the
+//! result. Accepted input must survive an encoding round trip.
+//!
+//! `QUORATE_FUZZ=1000000` sets the number of inputs per target, and `QUORATE_FUZZ_SEED=n` replays a
+//! failure. `fuzz/` runs the same targets under libFuzzer.
 
 mod damage;
 mod decoders;
@@ -17,7 +18,7 @@ use std::{
 use damage::{Bound, Target, alone, fuzz, seeds};
 use toml::{Table, Value};
 
-/// Something of the crate that runs libFuzzer.
+/// Returns a path in the `fuzz` crate.
 fn of_libfuzzer(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz").join(path)
 }
@@ -36,7 +37,7 @@ macro_rules! each_decoder {
 
 decoders::for_all!(each_decoder);
 
-/// Reads a length and as many bytes, as a decoder must not.
+/// A deliberately bad decoder that trusts its length prefix.
 fn gullible(input: &[u8]) -> Option<Vec<u8>> {
     let (length, rest) = input.split_first_chunk::<4>()?;
     let length = u32::from_le_bytes(*length) as usize & 0xfff_ffff;
@@ -66,7 +67,7 @@ fn a_decoder_that_believes_a_length_is_found() {
     assert!(found.starts_with("QUORATE_FUZZ_SEED=") && found.contains("out of range"), "{found}");
 }
 
-/// `fuzz/Cargo.toml` has a binary for each decoder, and nobody has a corpus but those.
+/// `fuzz/Cargo.toml` has a binary for each decoder, and every corpus belongs to a decoder.
 #[test]
 fn libfuzzer_has_every_decoder() {
     let _alone = alone();
@@ -83,8 +84,8 @@ fn libfuzzer_has_every_decoder() {
     }
 }
 
-/// Writes every sample into a file, for libFuzzer to begin with: set `QUORATE_FUZZ_SAMPLES` to a
-/// directory. Without it, only what a directory would be filled with is looked at.
+/// Checks the samples. If `QUORATE_FUZZ_SAMPLES` names a directory, also writes them there as a
+/// seed corpus for libFuzzer.
 #[test]
 fn every_decoder_has_samples() {
     let _alone = alone();

@@ -1,9 +1,8 @@
-//! The rows that measure memory: PX-08 (2015 Lab 3A), KV-03 (Lab 3B), and
+//! The lab tests that measure memory: PX-08 (2015 Lab 3A), KV-03 (Lab 3B) and
 //! TestMemPutManyClientsReliable (6.5840 2026, Lab 2).
 //!
-//! They have a process of their own, whose allocator counts, and wait for each other. All servers
-//! of a world live in this one process, as in the labs. The simulated disks do too, which real
-//! ones would not: what they take is subtracted.
+//! They run one at a time in a separate binary with a counting allocator. All servers share the
+//! process, as in the labs. The simulated disks also use its heap, so their size is subtracted.
 
 use std::sync::{Mutex, MutexGuard};
 
@@ -24,12 +23,11 @@ fn alone() -> MutexGuard<'static, ()> {
     ALONE.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
-/// Bytes in use now, without those of simulated disks.
+/// Returns the heap bytes in use, excluding simulated disks.
 fn heap(world: &World) -> u64 {
     (HEAP.current_usage() as u64).checked_sub(world.disk_memory()).expect("disks lie in the heap")
 }
 
-/// Bytes that look like nothing else.
 fn random_value(world: &World) -> Bytes {
     (0..VALUE_BYTES / 8).flat_map(|_| world.below(u64::MAX).to_le_bytes()).collect()
 }
@@ -67,7 +65,7 @@ fn px_08_frees_forgotten_instance_memory() {
             }
             let freed = heap(&world);
             assert!(freed <= full / 2, "{full} to {freed} bytes");
-            // Sharper than the row: less than one value is left, on all servers together.
+            // Stricter than the lab: all servers together retain less than one value.
             assert!(freed < empty + VALUE_BYTES as u64, "{empty} to {freed} bytes");
 
             let forgotten = async |when: &str| {
@@ -124,7 +122,7 @@ fn kv_03_server_frees_log_memory() {
                 let after = heap(&world);
                 let allowed = before + 3 * 10 * VALUE_BYTES as u64 * 2;
                 assert!(after <= allowed, "{before} to {after} bytes, {allowed} are allowed");
-                // Sharper than the row: hardly more than the live data, once on each server.
+                // Stricter than the lab: little more than one copy of the live data per server.
                 let live = 3 * 10 * VALUE_BYTES as u64;
                 assert!(after <= before + live * 5 / 4, "{before} to {after} bytes, {live} live");
             });
@@ -132,14 +130,14 @@ fn kv_03_server_frees_log_memory() {
     });
 }
 
-/// TestMemPutManyClientsReliable: nothing is kept of a client, nor of a value that was replaced.
+/// TestMemPutManyClientsReliable: the server retains no client state and no overwritten value.
 #[test]
 fn test_mem_put_many_clients_reliable() {
     const CLERKS: u64 = 20_000;
     let _alone = alone();
     for_each_seed("TestMemPutManyClientsReliable", 1, |seed| {
         for engine in ENGINES {
-            // What of the log is kept in memory must not hide what is kept of clients.
+            // Keep the in-memory log small, so that it cannot mask per-client memory.
             let options = Options { engine, log_bytes_max: 16 * 1024, ..Options::servers(1) };
             run(seed, options, async |world| {
                 world.start_all(false);
@@ -150,7 +148,8 @@ fn test_mem_put_many_clients_reliable() {
                     clerk.end(&world);
                     put
                 };
-                // As many clerks as later, in vain: whatever serves them has its size then.
+                // Warm up with the same number of clerks and failing puts, so that buffers reach
+                // their final size.
                 for _ in 0..CLERKS {
                     assert_eq!(put(1).await, Err(PutError::NoKey));
                 }

@@ -1,11 +1,11 @@
-//! Damaged bytes: what a decoder must bear from a stranger, a broken disk or a bad copy.
+//! A mutation fuzzer. Decoders must tolerate input from attackers, broken disks and bad copies.
 //!
-//! An input is one of the target's samples, or of its corpus, with some edits, all drawn from one
-//! seed: the same seed is the same input. Samples and words bring a decoder to where its lengths and
-//! tags are; noise alone is refused at the first byte. When an input fails, edits are taken back for
-//! as long as it still does.
+//! Each input is a sample or corpus file with random edits. The same seed always gives the same
+//! input. Samples and dictionary words let an input reach the decoder's lengths and tags; pure
+//! noise is rejected at the first byte. A failing input is shrunk by removing edits while it still
+//! fails.
 //!
-//! The crate `fuzz` has libFuzzer hold the same targets against inputs of its own.
+//! The `fuzz` crate runs the same targets under libFuzzer.
 
 #![allow(dead_code, unreachable_pub, reason = "each of the two users has its own part of this")]
 
@@ -24,11 +24,11 @@ use rand::{Rng as _, RngCore, SeedableRng, rngs::StdRng};
 #[global_allocator]
 static HEAP: PeakAlloc = PeakAlloc;
 
-/// Inputs of a target, unless `QUORATE_FUZZ` says how many.
+/// Inputs per target. `QUORATE_FUZZ` overrides it.
 const INPUTS: u64 = 20_000;
-/// Edits of one input, at most.
+/// Maximum number of edits per input.
 const EDITS_MAX: usize = 12;
-/// Numbers that lengths, counts and versions go wrong at.
+/// Boundary values for lengths, counts and versions.
 const NUMBERS: [u64; 12] = [
     0,
     1,
@@ -44,7 +44,7 @@ const NUMBERS: [u64; 12] = [
     u64::MAX,
 ];
 
-/// A source of choices.
+/// A seeded random number generator.
 pub(crate) struct Rng(StdRng);
 
 impl Rng {
@@ -60,7 +60,7 @@ impl Rng {
         &all[self.below(all.len())]
     }
 
-    /// Some bytes as they might arrive: in pieces.
+    /// Splits bytes into random chunks, as a socket might deliver them.
     pub(crate) fn pieces<'a>(&mut self, mut bytes: &'a [u8]) -> Vec<&'a [u8]> {
         let size = *self.pick(&[1, 3, 20, 300, 5000]);
         let mut pieces = vec![];
@@ -73,7 +73,7 @@ impl Rng {
     }
 }
 
-/// One change to an input. Places count modulo its length.
+/// One change to an input. Offsets are modulo the input's length.
 #[derive(Clone, Debug)]
 enum Edit {
     Flip { at: usize, bit: u8 },
@@ -139,7 +139,7 @@ impl Edit {
                 bytes.splice(range(*at, *width), number);
             }
             Edit::Digits { at, number } => {
-                // In place of the next digits there are.
+                // Replace the next run of digits.
                 let from = place(*at);
                 let is_digit = |at: &usize| bytes[*at].is_ascii_digit();
                 let start = (from..bytes.len()).find(is_digit).unwrap_or(from);
@@ -173,32 +173,31 @@ impl Edit {
     }
 }
 
-/// What a target may take of the heap at one time, besides its input.
+/// The limit on a target's peak heap usage, excluding its input.
 #[derive(Clone, Copy)]
 pub(crate) struct Bound {
-    /// However small the input is.
+    /// Bytes allowed regardless of the input size.
     pub(crate) base: usize,
-    /// For each of its bytes.
+    /// Additional bytes allowed per input byte.
     pub(crate) per_byte: usize,
 }
 
 impl Bound {
-    /// For what is read into lists of small things: a few words for each byte.
+    /// For decoders that build lists of small items: a few words per input byte.
     pub(crate) const SMALL: Bound = Bound { base: 256 << 10, per_byte: 100 };
 
-    /// serde makes room for up to a mebibyte of a list before it has seen more than its length, and
-    /// a list may lie in a list.
+    /// serde preallocates up to 1 MiB from a list's length prefix, and lists can be nested.
     pub(crate) const SERDE: Bound = Bound { base: 4 << 20, per_byte: 200 };
 }
 
-/// Takes an input, panics if a property does not hold, and answers whether it was accepted.
+/// Returns whether the decoder accepted an input. Panics if a property is violated.
 pub(crate) type Holds = dyn Fn(&[u8], &mut Rng) -> bool;
 
-/// A decoder that meets bytes from outside, and what must hold of it.
+/// A decoder of untrusted input, and the properties that it must satisfy.
 pub(crate) struct Target {
-    /// Inputs that are accepted.
+    /// Valid inputs.
     pub(crate) samples: Vec<Vec<u8>>,
-    /// Bytes that mean something to it.
+    /// A dictionary of tokens that the decoder recognizes.
     pub(crate) words: &'static [&'static [u8]],
     pub(crate) bound: Bound,
     pub(crate) holds: Box<Holds>,
@@ -214,8 +213,8 @@ impl Target {
         Target { samples, words, bound, holds: Box::new(holds) }
     }
 
-    /// Takes an input; answers whether it was accepted, or what went wrong. `seed` is for what the
-    /// property draws, as where it cuts the input.
+    /// Runs one input. Returns whether it was accepted, or the failure. `seed` drives the
+    /// property's random choices, such as where to split the input.
     pub(crate) fn try_input(&self, input: &[u8], seed: u64) -> Result<bool, String> {
         let mut rng = Rng::new(seed);
         let before = HEAP.current_usage();
@@ -231,7 +230,7 @@ impl Target {
     }
 }
 
-/// One target at a time, from when its samples are made: the allocator counts for all threads.
+/// Serializes targets, because the allocator counts all threads. Lock before building samples.
 pub(crate) fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
@@ -247,7 +246,7 @@ pub(crate) fn words_of(panic: &(dyn Any + Send)) -> String {
     text.or(panic.downcast_ref::<&str>().map(|text| (*text).to_string())).unwrap_or_default()
 }
 
-/// The files of a directory by their names, in order; none if there is no directory.
+/// Returns the name and content of each file, sorted. A missing directory counts as empty.
 fn files(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let Ok(entries) = fs::read_dir(dir) else { return vec![] };
     let read = |entry: std::io::Result<fs::DirEntry>| {
@@ -260,13 +259,13 @@ fn files(dir: &Path) -> Vec<(String, Vec<u8>)> {
     files
 }
 
-/// As many seeds as the environment says.
+/// Returns the seeds that the environment selects.
 pub(crate) fn seeds() -> Range<u64> {
     let inputs = number("QUORATE_FUZZ").unwrap_or(INPUTS);
     number("QUORATE_FUZZ_SEED").map_or(0..inputs, |seed| seed..seed + 1)
 }
 
-/// Holds a decoder against its samples and its corpus, whole and damaged. Only while it is alone.
+/// Tests a decoder on its samples and corpus, intact and mutated. The caller must hold `alone()`.
 pub(crate) fn fuzz(seeds: Range<u64>, target: &Target, corpus: &Path) {
     for (place, sample) in target.samples.iter().enumerate() {
         let whole = target.try_input(sample, 0);

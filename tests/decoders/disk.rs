@@ -1,4 +1,4 @@
-//! What a node reads from its disk: the journal, files that are replaced as a whole, checkpoints.
+//! Decoders of on-disk data: the journal, atomic files and checkpoints.
 
 use std::{
     collections::BTreeMap,
@@ -37,7 +37,7 @@ fn open(disk: &SimDisk) -> Result<Vec<Bytes>, JournalError> {
     Ok(records)
 }
 
-/// A journal of several segments; its first one is damaged, or its last.
+/// Corrupts the first or the last segment of a journal.
 pub(super) fn journal(begins: bool) -> Target {
     let disk = SimDisk::new(1);
     let (mut journal, _) =
@@ -69,7 +69,7 @@ pub(super) fn journal(begins: bool) -> Target {
             }
             Err(_) => false,
             Ok(found) => {
-                // Nothing is invented, and nothing that stands after damage is kept.
+                // Recovery invents no record and keeps none that follows the corruption.
                 assert!(
                     written.starts_with(&found) || written.ends_with(&found),
                     "{} records of {}",
@@ -109,7 +109,7 @@ pub(super) fn atomic_files() -> Target {
     })
 }
 
-/// What an identity says is damaged behind a checksum that is right: other code has written it.
+/// Corrupts an identity but keeps its checksum valid, as if other code had written it.
 pub(super) fn identities() -> Target {
     let identity = Identity {
         format: 1,
@@ -137,7 +137,7 @@ pub(super) fn identities() -> Target {
     })
 }
 
-/// The pins likewise, with their format and as they were before they had one.
+/// Does the same for pins, with and without a format number.
 pub(super) fn pins() -> Target {
     let path = Path::new("/data/peers");
     let incarnation = Incarnation(0xfeed_f00d);
@@ -195,7 +195,7 @@ pub(super) fn machines() -> Target {
         put(&mut stores[2], format!("key{number}").as_bytes(), &vec![b'v'; number as usize * 9]);
     }
     let samples: Vec<Vec<u8>> = stores.iter().map(encoded).collect();
-    // An empty store alone has a table of all hash slots.
+    // Even an empty store allocates a table of all hash slots.
     Target::new(samples, &[b"quorate-kv"], Bound { base: 8 << 20, per_byte: 100 }, |input, rng| {
         let restored = |pieces: &[&[u8]]| {
             let mut restore = Restore::new();
@@ -216,7 +216,7 @@ pub(super) fn machines() -> Target {
     })
 }
 
-/// The state that the bytes of a checkpoint hold.
+/// Decodes a checkpoint.
 fn restored(pieces: &[&[u8]]) -> Result<Restored<Machine>, String> {
     let found = Arc::new(Mutex::new(None));
     let place = found.clone();
@@ -228,7 +228,7 @@ fn restored(pieces: &[&[u8]]) -> Result<Restored<Machine>, String> {
     Ok(restored.expect("whoever wants it has it"))
 }
 
-/// A group's machine with shards in every phase of a move.
+/// A group's state machine with shards in every phase of a migration.
 fn sharded() -> Machine {
     let (one, two) = (GroupId(1), GroupId(2));
     let mut machine = Machine::of_group(one);
@@ -244,7 +244,7 @@ fn sharded() -> Machine {
     machine
 }
 
-/// What a whole replica is made of: the machine with its sessions and origins.
+/// The full state of a replica: the state machine, sessions and origins.
 pub(super) fn checkpoints() -> Target {
     fn framed(what: &impl Serialize) -> Vec<u8> {
         let encoded = rmp_serde::to_vec(what).unwrap();
@@ -255,7 +255,8 @@ pub(super) fn checkpoints() -> Target {
     let heading = framed(&(position(), 60_u64, (origins, 50_u64), scopes));
     let replies: BTreeMap<u64, Reply> = (3..).zip(replies()).collect();
     let session = |client: u64| framed(&(client, (3_u64, &replies, 50_u64)));
-    // Format 4, which is read, and what is written now: a table of images, and marks.
+    // Cover format 4, which is still readable, and the current format with its image table and
+    // marks.
     let format = 4_u32.to_le_bytes().to_vec();
     let mut samples = [Machine::whole(), sharded()].map(|machine| {
         let machine = StateMachine::snapshot(&machine).flatten().collect::<Vec<u8>>();
@@ -277,7 +278,7 @@ pub(super) fn checkpoints() -> Target {
     })
 }
 
-/// A manifest, and behind it the image of the one part that it names.
+/// A manifest, followed by the single image that it lists.
 pub(super) fn images() -> Target {
     let mut machine = Machine::whole();
     let samples = [0, 1, 40].map(|keys| {
@@ -314,7 +315,7 @@ pub(super) fn images() -> Target {
     })
 }
 
-/// All that a backup holds.
+/// Decodes and re-encodes a whole backup.
 fn backed_up(input: impl std::io::Read) -> Result<(Heading, Vec<u8>, u64), String> {
     let (mut decoder, heading) = Decoder::begin(input).map_err(|error| error.to_string())?;
     let mut encoder = Encoder::default();
@@ -329,7 +330,7 @@ fn backed_up(input: impl std::io::Read) -> Result<(Heading, Vec<u8>, u64), Strin
     Ok((heading, again, decoder.offset()))
 }
 
-/// A backup, which a person may have kept anywhere.
+/// Backup files, which may come from untrusted storage.
 pub(super) fn backups() -> Target {
     let sample = |machine: Machine| {
         let machine = Arc::new(machine.capture(Index(7)));
@@ -354,7 +355,7 @@ pub(super) fn backups() -> Target {
         assert_eq!(whole, backed_up(in_pieces), "pieces make a difference");
         let Ok((heading, again, offset)) = whole else { return false };
         assert_eq!(offset, input.len() as u64, "something follows");
-        // What a heading does not know it leaves out.
+        // Re-encoding drops unknown fields of the heading.
         let (found, same, _) = backed_up(&again[..]).expect("own bytes");
         assert_eq!((found, same), (heading, again));
         true

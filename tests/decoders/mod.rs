@@ -1,4 +1,4 @@
-//! The decoders that meet bytes from outside, and what must hold of each of them.
+//! Fuzz targets: the decoders of untrusted input, and their properties.
 
 #![allow(dead_code, unused_imports, reason = "each of the two users has its own part of this")]
 
@@ -32,7 +32,7 @@ macro_rules! names {
 }
 for_all!(names);
 
-/// The decoder of this name.
+/// Looks up a decoder by name.
 pub(crate) fn target(name: &str) -> Option<Target> {
     Some(match name {
         "requests" => redis::requests(),

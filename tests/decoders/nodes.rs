@@ -1,4 +1,4 @@
-//! What nodes tell each other: frames and handshakes, and the messages in them.
+//! Decoders of peer traffic: frames, handshakes and messages.
 
 use std::fmt::Debug;
 
@@ -43,7 +43,7 @@ fn proposal(seq: u64) -> Proposal {
     Proposal::new(id, Bytes::from_static(b"a command, of which an engine knows nothing"))
 }
 
-/// What frames can be told, without the decoder that lends them.
+/// Decodes frames into owned values that do not borrow from the decoder.
 fn frames(pieces: &[&[u8]]) -> (Vec<String>, Vec<Vec<u8>>, Option<FrameError>) {
     let (mut decoder, mut found, mut again) =
         (frame::Decoder::new(FRAME_BYTES_MAX), vec![], vec![]);
@@ -120,7 +120,7 @@ pub(super) fn frames_and_handshakes() -> Target {
         assert_eq!((&in_pieces, error_then), (&found, error.clone()), "pieces make a difference");
         for (frame, again) in found.iter().zip(again) {
             let (then, _, error) = frames(&[&again]);
-            // A reason is cut when it is written, should it be very long.
+            // Encoding truncates a very long refusal reason.
             let same = then == [frame.clone()] || (then.len() == 1 && frame.starts_with("Refuse"));
             assert!(same && error.is_none(), "{frame} becomes {then:?}, {error:?}");
         }
@@ -143,7 +143,7 @@ fn messages<M: Serialize + DeserializeOwned + Debug + 'static>(samples: Vec<M>) 
         let again: M = message(bytes).expect("its own encoding");
         assert_eq!(format!("{again:?}"), format!("{sample:?}"));
     }
-    // Lists, maps and byte strings that announce a lot.
+    // Headers of lists, maps and byte strings with huge lengths.
     let words: &[&[u8]] = &[
         &[0xdd, 0xff, 0xff, 0xff, 0xff],
         &[0xdf, 0xff, 0xff, 0xff, 0xff],
@@ -311,7 +311,7 @@ pub(super) fn snapshots() -> Target {
 fn ops() -> Vec<Op> {
     let lines = ["vget key", "mget key other", "vput key value 3", "append key value", "del key"];
     let more = ["rpush key value", "eval 0 0"];
-    // What is read knows how it was written.
+    // A decoded operation remembers its encoding.
     let read = |op: Op| decode(&encode(&op)).expect("it was just written");
     lines.into_iter().chain(more).map(|line| read(Op::command(line.split(' ')))).collect()
 }
@@ -352,7 +352,7 @@ fn known() -> Known {
     Known { promised: ballot(), forgotten: Slot(2), votes, fenced: fenced() }
 }
 
-/// What voters testify, inside of what memberships carry.
+/// A voter's testimony, which is nested in membership messages.
 pub(super) fn known_votes() -> Target {
     messages(vec![known()])
 }
@@ -396,7 +396,7 @@ pub(super) fn monitors() -> Target {
     messages(vec![ToMonitor::Ask, ToMonitor::Told(figures)])
 }
 
-// What acceptors, Raft peers and the services of a node have written, which is encoded likewise.
+// Records of acceptors, Raft peers and node services use the same encoding as messages.
 
 pub(super) fn votes() -> Target {
     messages(vec![

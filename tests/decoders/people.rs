@@ -1,4 +1,4 @@
-//! What people write: configurations, histories, scripts, and what the debug endpoints are asked.
+//! Parsers of user input: configurations, histories, scripts and debug requests.
 
 use std::rc::Rc;
 
@@ -57,7 +57,7 @@ pub(super) fn configurations() -> Target {
     };
     let sample = config.to_toml().unwrap().into_bytes();
     let words: &[&[u8]] = &[b"[[nodes]]\n", b"\"", b"'''", b"= [", b"{", b"\n"];
-    // A document as a tree, with what it looked like, before it is a configuration.
+    // The TOML parser first builds a tree that includes the document's formatting.
     let bound = Bound { base: 1 << 20, per_byte: 1000 };
     Target::new(vec![sample], words, bound, |input, _| {
         let text = String::from_utf8_lossy(input);
@@ -104,13 +104,13 @@ pub(super) fn histories() -> Target {
         quorate_history::write(&found, &mut again).unwrap();
         let again = quorate_history::read(&again[..]).expect("what was accepted");
         assert_eq!(again.ops.len(), found.ops.len());
-        // It can be judged, whatever the verdict.
+        // The checker must handle the history. The verdict does not matter.
         check_within(&found, Budget { steps: 10_000, configurations: 1_000 });
         true
     })
 }
 
-/// The lines of ACL LIST, which stand in checkpoints too.
+/// ACL LIST lines, which checkpoints also store.
 pub(super) fn users() -> Target {
     let sample = format!(
         "user default on nopass ~* &* +@all\nuser al on #{} ~a* %R~b resetchannels &n.* -@all +@read -get +select|0 (~x \
@@ -152,7 +152,7 @@ pub(super) fn faults() -> Target {
     })
 }
 
-/// Gives back what it is given.
+/// A host that returns its arguments.
 struct Echo;
 
 impl Host for Echo {
@@ -161,7 +161,7 @@ impl Host for Echo {
     }
 }
 
-/// What becomes of a script, in words, and how many steps it was from the end of its budget.
+/// Runs a script. Returns its result as text and its remaining step budget.
 fn outcome(program: &Program, libraries: &Rc<Libraries>) -> (String, u64) {
     let limits = Limits { steps: 20_000, memory: 4 << 20 };
     let mut host = Echo;
@@ -176,7 +176,7 @@ fn outcome(program: &Program, libraries: &Rc<Libraries>) -> (String, u64) {
     (words, machine.steps_left())
 }
 
-/// Scripts end within their limits, and every replica comes to the same result.
+/// Scripts terminate within their limits, with the same result on every replica.
 pub(super) fn scripts() -> Target {
     let samples: &[&[u8]] = &[
         b"local t = {} for i = 1, 9 do t[i % 4] = i .. 'x' end\nfor k, v in pairs(t) do echo.it(k, v) end return #t",
@@ -237,7 +237,7 @@ pub(super) fn scripts() -> Target {
         Rc::new(libraries)
     };
     let libraries = [libraries(), libraries()];
-    // What a script may hold, and its parts while it is compiled.
+    // Covers the script's memory limit and the compiler's allocations.
     let bound = Bound { base: 32 << 20, per_byte: 10_000 };
     let samples = samples.iter().map(|sample| sample.to_vec()).collect();
     Target::new(samples, words, bound, move |input, _| {

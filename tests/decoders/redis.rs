@@ -1,4 +1,4 @@
-//! The Redis protocol: what clients send, what servers answer, and what a connection makes of it.
+//! The Redis protocol: requests, replies and connection handling.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ fn command(args: &[&[u8]]) -> Vec<u8> {
     out.to_vec()
 }
 
-/// What is refused but does not end a connection stands as a request of its answer.
+/// Decodes requests. A non-fatal error is recorded as a request that contains the error reply.
 fn requests_in(pieces: &[&[u8]]) -> (Vec<Vec<Bytes>>, Option<ProtocolError>) {
     let (mut decoder, mut found) = (Decoder::new(), vec![]);
     for piece in pieces {
@@ -46,7 +46,7 @@ fn requests_in(pieces: &[&[u8]]) -> (Vec<Vec<Bytes>>, Option<ProtocolError>) {
     (found, None)
 }
 
-/// Values that another server has dumped. Without a checksum, so that more is found than that it is wrong.
+/// DUMP payloads from another server. The checksum is zeroed so that mutations reach the parser.
 pub(super) fn dumps() -> Target {
     let unchecked = |mut dumped: Vec<u8>| {
         let end = dumped.len() - 8;
@@ -137,7 +137,7 @@ pub(super) fn answers() -> Target {
     Target::new(samples, words, Bound::SMALL, |input, rng| {
         let (whole, error) = answers_in(&[input]);
         let in_pieces = answers_in(&rng.pieces(input));
-        // Not a number is not even equal to itself.
+        // Compare as text, because NaN is not equal to itself.
         let shown = |found: &(Vec<Value>, Option<AnswerError>)| format!("{found:?}");
         assert_eq!(shown(&in_pieces), shown(&(whole.clone(), error)), "pieces make a difference");
         for value in &whole {
@@ -152,16 +152,16 @@ pub(super) fn answers() -> Target {
     })
 }
 
-/// What a connection makes of its input: what it asks the clerk, and what it answers, in short.
+/// A summary of a connection's requests to the clerk and its replies.
 #[derive(Debug, Default, PartialEq)]
 struct Heard {
     work: Vec<Work>,
     answers: usize,
-    /// A sum over all bytes that were answered.
+    /// A checksum of all reply bytes.
     sum: u64,
 }
 
-/// A connection takes these pieces. Of every operation the outcome is unknown.
+/// Feeds chunks to a connection. Every operation completes with an unknown outcome.
 fn connected(pieces: &[&[u8]]) -> Heard {
     let member = |number: u16| {
         let (id, host, port) = (format!("{number:040x}"), "127.0.0.1".to_string(), 7000 + number);
@@ -174,7 +174,7 @@ fn connected(pieces: &[&[u8]]) -> Heard {
         peers: vec![member(2), member(3)],
         redirect: Redirect::Always,
         groups: [(GroupId(1), nodes.clone()), (GroupId(2), nodes)].into(),
-        // Half of the keys are to be asked for elsewhere.
+        // Half of the keys are redirected.
         leaders: [(GroupId(1), NodeId(1)), (GroupId(2), NodeId(2))].into(),
         ..NodeInfo::default()
     };
@@ -219,7 +219,7 @@ fn connected(pieces: &[&[u8]]) -> Heard {
     heard
 }
 
-/// Requests as a connection reads them: every command with its arguments.
+/// Command parsing in a connection: every command with its arguments.
 pub(super) fn connections() -> Target {
     let lines = [
         "SET k v NX GET|GET k|GETRANGE k 0 -1|SETNX k v|APPEND k v|STRLEN k|TYPE k",
@@ -238,7 +238,7 @@ pub(super) fn connections() -> Target {
     };
     let samples = lines.iter().map(pipeline).collect();
     let words: &[&[u8]] = &[b"$1\r\n*\r\n", b"$2\r\n-1\r\n", b"$3\r\nGET\r\n", b"[^", b"\\", b"{}"];
-    // COMMAND, seven bytes, is answered with all there is to say of every command.
+    // The 7-byte request COMMAND returns the description of every command.
     let bound = Bound { base: 2 << 20, per_byte: 80 * commands::all().len() };
     Target::new(samples, words, bound, |input, rng| {
         let heard = connected(&[input]);

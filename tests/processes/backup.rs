@@ -1,5 +1,5 @@
-//! Backups with real processes: what is saved is one moment of each group, it comes back as it was, and a
-//! file that is not whole is refused.
+//! Backups with real processes. A backup is a point-in-time copy of each group, a restore
+//! reproduces it exactly, and a damaged file is rejected.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +25,7 @@ use serde_json::Value as Json;
 /// Key, value, version.
 type Pairs = BTreeMap<Vec<u8>, (Vec<u8>, u64)>;
 
-/// Everything that is in a backup, each key once.
+/// Reads all pairs of a backup and asserts that no key appears twice.
 fn pairs_in(path: &Path) -> (Heading, Pairs) {
     let (mut decoder, heading) = Decoder::begin(fs::File::open(path).unwrap()).unwrap();
     let mut pairs = Pairs::new();
@@ -41,7 +41,7 @@ fn pairs_in(path: &Path) -> (Heading, Pairs) {
     (heading, pairs)
 }
 
-/// What the cluster answers for these keys.
+/// Reads these keys from the cluster.
 fn pairs_of<'a>(cluster: &Cluster, via: usize, keys: impl Iterator<Item = &'a Vec<u8>>) -> Pairs {
     let keys: Vec<&Vec<u8>> = keys.collect();
     let reads = keys.iter().map(|key| redis::cmd("VGET").arg(key).take());
@@ -58,7 +58,7 @@ fn debug_urls(cluster: &Cluster) -> String {
     urls.collect::<Vec<_>>().join(",")
 }
 
-/// Runs `quorate` with `--json`; answers the exit code and what it said.
+/// Runs `quorate` with `--json`. Returns the exit code and the output.
 fn quorate_json(args: &[&str]) -> (i32, Json) {
     let (code, out, err) = run(quorate().args(args).arg("--json"));
     let said = serde_json::from_str(&out);
@@ -124,7 +124,7 @@ fn a_round_trip_keeps_every_pair_and_version(engine: Engine) {
     let (code, said) = restore(&new, &path, &[]);
     assert_eq!((code, said["restored"].as_u64()), (0, Some(2004)), "{said}");
     assert_eq!(pairs_of(&new, 0, saved.keys()), saved);
-    // Again it is refused, or without effect if it is to go on; what somebody has changed stays.
+    // A second restore fails, or is a no-op with `--continue`. It keeps later changes.
     assert_eq!(restore(&new, &path, &[]).0, 1);
     assert_eq!(restore(&new, &path, &["--continue"]).0, 0);
     let mut connection = new.connect(2);
@@ -135,10 +135,10 @@ fn a_round_trip_keeps_every_pair_and_version(engine: Engine) {
     assert!(said["error"].as_str().unwrap().contains("(\"empty\")"), "{said}");
     let mut changed = saved.clone();
     changed.insert(b"empty".to_vec(), (b"now".to_vec(), 2));
-    // A version that was deleted does not come back.
+    // A deleted version is never reused.
     changed.entry(vec![]).and_modify(|(_, version)| *version += 1);
     assert_eq!(pairs_of(&new, 0, saved.keys()), changed);
-    // What was restored is in the log like anything else: it is there after a restart.
+    // Restored data goes through the log, so it survives a restart.
     (0..3).for_each(|i| new.kill(i));
     new.start_all();
     assert_eq!(pairs_of(&new, 1, saved.keys()), changed);
@@ -190,7 +190,7 @@ fn a_backup_keeps_databases_times_to_live_and_functions() {
     assert_eq!(ask("FCALL greet 0"), redis::Value::BulkString(b"hello".into()));
 }
 
-/// Some counters, each of which is raised after the one before it, until told to stop.
+/// Increments a few counters in turn until `stop` is set.
 fn count(
     address: std::net::SocketAddr,
     name: String,
@@ -216,8 +216,8 @@ fn number(pairs: &Pairs, key: &str) -> u64 {
     stored.map_or(0, |(value, _)| String::from_utf8_lossy(value).parse().expect("a counter"))
 }
 
-/// What three counters say that are raised in turns is one moment only if each is what the one before it
-/// is, or one less, and all together at most one apart.
+/// Clients increment three counters in turn. In a consistent backup no counter exceeds its
+/// predecessor, and all differ by at most one.
 #[test]
 fn a_backup_while_clients_write_is_one_moment_that_holds_all_that_was_acknowledged() {
     for engine in ENGINES {
@@ -277,7 +277,7 @@ fn a_file_that_was_cut_or_altered_is_refused_where_it_begins_to_be_wrong() {
         fs::write(&path, &bytes).unwrap();
         let (code, said) = quorate_json(&["verify", text(&path)]);
         assert_eq!(code, 1, "{what} at {at}: {said}");
-        // A block begins at most a block before the damage.
+        // The reported offset is the start of the corrupt block.
         assert!(offset_of(&said) <= at, "{what} at {at}: {said}");
         let (code, said) = quorate_json(&["restore", text(&path), "--node", &node]);
         assert_eq!(code, 1, "{what} at {at}: {said}");
@@ -290,7 +290,7 @@ fn a_file_that_was_cut_or_altered_is_refused_where_it_begins_to_be_wrong() {
     assert_eq!(redis::cmd("DBSIZE").query::<u64>(&mut connection).unwrap(), 0);
 }
 
-/// Asks for one change of the shards after the other until told to stop. Counts those that were made.
+/// Requests shard changes until `stop` is set, and counts the successful ones.
 fn change(
     nodes: Vec<std::net::SocketAddr>,
     stop: Arc<AtomicBool>,
@@ -307,14 +307,13 @@ fn change(
             let (node, begun) = (nodes[turn % nodes.len()], now());
             let done = connect(node).and_then(|mut open| command.query::<u64>(&mut open));
             made.fetch_add(u64::from(done.is_ok()), SeqCst);
-            // On a machine that is slow the groups take as much longer to follow.
+            // On a slow machine, the groups need proportionally longer to catch up.
             pause(150 + (10 * begun.elapsed().as_millis() as u64).min(1000));
         }
     })
 }
 
-/// Counters of one shard each, raised in turns like those of `count`, by a client that bears a shard's
-/// move.
+/// Each client increments counters of one shard, as in `count`, and tolerates shard migrations.
 fn a_divided_store_is_saved_once_while_its_shards_move(engine: Engine) {
     let mut old = Cluster::of(engine, 3).divided(3, 32);
     old.start_all();
@@ -336,7 +335,7 @@ fn a_divided_store_is_saved_once_while_its_shards_move(engine: Engine) {
         let before: Vec<u64> = (0..6)
             .map(|client| redis::cmd("GET").arg(last(client)).query(&mut reader).unwrap_or(0))
             .collect();
-        // What is there twice is found by whoever reads it.
+        // `pairs_in` detects duplicate keys.
         let (heading, pairs) = pairs_in(&backup(&old, &format!("{round}.backup")));
         assert_eq!((heading.shards, heading.owners.len()), (32, 32));
         assert_eq!(pairs.keys().filter(|key| !key.starts_with(b"{c")).count(), 2004);
@@ -352,7 +351,7 @@ fn a_divided_store_is_saved_once_while_its_shards_move(engine: Engine) {
     changes.join().expect("it ends");
     assert!(clients.into_iter().all(|client| client.join().expect("it ends") > 6));
 
-    // It fits into any other division, and into none.
+    // The backup restores into a different shard layout and into an unsharded store.
     let path = backup(&old, "last.backup");
     let (_, saved) = pairs_in(&path);
     assert_eq!(pairs_of(&old, 0, saved.keys()), saved);
@@ -383,7 +382,7 @@ fn a_group_without_a_majority_makes_no_backup_and_says_so() {
     let mut cluster = Cluster::started(3);
     fill(&cluster);
     cluster.kill(0);
-    // A majority is there, and the node that is not is passed over.
+    // A majority is up, and the backup skips the dead node.
     assert_eq!(pairs_in(&backup(&cluster, "two")).1.len(), 2004);
     cluster.kill(1);
     let path = cluster.dir.path().join("none");
@@ -403,7 +402,7 @@ fn a_group_without_a_majority_makes_no_backup_and_says_so() {
     assert_eq!(left.count(), 0, "something is left of a backup that was not made");
 }
 
-/// All files below a directory, with what is in them.
+/// Reads all files under a directory.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap().flatten() {
@@ -417,7 +416,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// Waits until every node has applied as much, in each of its groups.
+/// Waits until all replicas of each group have the same applied index.
 fn settled(cluster: &Cluster) {
     wait_until("all nodes have applied the same", || {
         let applied = (0..cluster.configs.len()).map(|i| {
@@ -432,7 +431,7 @@ fn settled(cluster: &Cluster) {
     });
 }
 
-/// Waits until a node has a checkpoint of all that it has applied.
+/// Waits until a node's checkpoint reaches its applied index.
 fn checkpointed(cluster: &Cluster, i: usize) {
     wait_until("a checkpoint of everything", || {
         http_post(cluster.debug(i), "/debug/checkpoint")?;
@@ -442,7 +441,7 @@ fn checkpointed(cluster: &Cluster, i: usize) {
     });
 }
 
-/// The whole way from a lost majority to a cluster that serves again.
+/// End-to-end recovery from a lost majority.
 fn what_one_survivor_has_serves_again(engine: Engine, divided: bool) {
     let mut old = Cluster::of(engine, 3);
     if divided {
@@ -454,7 +453,7 @@ fn what_one_survivor_has_serves_again(engine: Engine, divided: bool) {
     old.start_all();
     fill(&old);
     settled(&old);
-    // Some of it is in a checkpoint, and some in the log behind: too little for another one.
+    // Put some data in a checkpoint and some in the log, too little to trigger another checkpoint.
     checkpointed(&old, 2);
     let rounds = 20;
     for at in (0..rounds).flat_map(|_| 0..3) {
@@ -466,7 +465,7 @@ fn what_one_survivor_has_serves_again(engine: Engine, divided: bool) {
     let recover =
         |more: &[&str]| quorate_json(&[&["recover", "--from", text(&survivor)], more].concat());
     let all = ["--force-new-group", "--out", text(&path)];
-    // Not while it is in use.
+    // Recovery refuses a directory that is in use.
     let (code, said) = recover(&all);
     assert_eq!((code, said["kind"].as_str()), (2, Some("usage")), "{said}");
     assert_eq!(quorate_json(&["verify", text(&survivor)]).0, 2);
@@ -523,9 +522,8 @@ fn what_one_survivor_has_of_a_divided_store_serves_again() {
     }
 }
 
-/// Starts a restore, and waits until some of it is done. A leader that was cut off goes on writing, and
-/// its log is no shorter than that of the others. What they have agreed on since is saved, whatever it
-/// has in the same places.
+/// An isolated leader keeps appending, so its log is at least as long as the others'. Recovery must
+/// prefer the entries that the majority committed at the same indexes.
 fn survivors_are_put_together(engine: Engine) {
     let mut cluster = Cluster::started_on(engine, 5);
     ask::<()>(&cluster, 0, &["SET", "before", "1"]);
@@ -538,7 +536,7 @@ fn survivors_are_put_together(engine: Engine) {
     let cut = r#"{"everywhere": {"drop_permille": 1000}}"#;
     let answer = http_post_json(cluster.debug(leader), "/debug/faults", cut).expect("it answers");
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    // Nobody answers these; they are in its log.
+    // These writes reach the leader's log but are never acknowledged.
     let writes = (0..20).map(|i| {
         let address = cluster.resp(leader);
         thread::spawn(move || {
@@ -593,7 +591,7 @@ fn restoring(cluster: &Cluster, path: &Path, more: &[&str]) -> std::process::Chi
     child
 }
 
-/// A restore bears what clients bear; and one that was cut off goes on where it is told to.
+/// A restore tolerates the same failures as a client. `--continue` resumes an interrupted one.
 fn a_restore_ends_whole_whatever_dies_meanwhile(engine: Engine) {
     let old = Cluster::started_on(engine, 1);
     let mut connection = old.connect(0);
@@ -615,7 +613,7 @@ fn a_restore_ends_whole_whatever_dies_meanwhile(engine: Engine) {
     let (code, said) = restore(&new, &path, &[]);
     assert_eq!((code, said["kind"].as_str()), (1, Some("refused")), "{said}");
     let child = restoring(&new, &path, &["--continue"]);
-    // The clients' own node stays; of the others the one that leads, if it is one of them.
+    // Kill the leader, unless the restore is connected to it.
     let leader = new.leader();
     let victim = if leader == 1 { 2 } else { leader };
     new.kill(victim);
@@ -662,7 +660,7 @@ fn damage_in_a_directory_is_named_by_file_and_offset() {
     for path in whole.iter().chain([&some("/journal/")]) {
         let former = files[path].clone();
         let mut damaged = former.clone();
-        // In the header, where it cannot be a write that was interrupted.
+        // Corrupt the header, so that the damage cannot look like a torn write.
         damaged[9] ^= 1;
         fs::write(path, damaged).unwrap();
         let (code, said) = verify();

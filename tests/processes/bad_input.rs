@@ -1,4 +1,4 @@
-//! Bad input of every kind: a clear error each, and the node serves on.
+//! Every kind of bad input gets a clear error, and the node keeps serving.
 
 use std::{
     fs,
@@ -20,17 +20,17 @@ fn serves(cluster: &Cluster) {
     }
 }
 
-/// Sends bytes, and hears what comes back until the other side closes or is silent for a while.
+/// Sends bytes and drains the reply until the connection closes or times out.
 fn send(address: SocketAddr, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
-    // It may close while we still write: that is an answer too.
+    // The server may close the connection during the write.
     let _ = stream.write_all(bytes);
     let mut buffer = [0; 4096];
     while let Ok(1..) = stream.read(&mut buffer) {}
 }
 
-/// Sends bytes, and answers what comes back until it is so long or the other side closes.
+/// Sends bytes. Returns the reply, up to `length` bytes or the end of the stream.
 fn answer(address: SocketAddr, bytes: &[u8], length: usize) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -57,7 +57,7 @@ fn garbage_on_every_port_harms_nothing() {
         send(peer, &bytes);
         send(cluster.debug(0), &bytes);
     }
-    // Redis' own words for the commonest mistakes.
+    // Common mistakes get the same error text as in Redis.
     for (sent, expected) in [
         ("*1\r\n$99999999999\r\n", "-ERR Protocol error: invalid bulk length\r\n"),
         ("*99999999999\r\n", "-ERR Protocol error: invalid multibulk length\r\n"),
@@ -101,7 +101,7 @@ fn a_node_of_another_cluster_is_refused_by_name() {
         let log = cluster.log(2) + &cluster.log(0) + &cluster.log(1);
         (log.contains("elsewhere") && log.contains("test")).then_some(())
     });
-    // Two of three go on; the stranger serves nobody.
+    // Two of three nodes keep serving. The foreign node serves no client.
     for node in 0..2 {
         let mut connection = cluster.connect(node);
         redis::cmd("SET").arg("k").arg("v").exec(&mut connection).unwrap();
@@ -120,7 +120,7 @@ fn a_node_of_another_cluster_is_refused_by_name() {
 const COULD_NOT_START: i32 = 1;
 const BAD_CONFIGURATION: i32 = 2;
 
-/// Starts a node that cannot start; answers what it says.
+/// Starts a node that must fail to start, and returns its error output.
 fn refused(cluster: &Cluster, i: usize) -> String {
     let file = cluster.config_file(i);
     let (code, _, error) = run(quorate().args(["node", "--config"]).arg(file));
@@ -153,7 +153,7 @@ fn a_directory_that_is_in_use_or_of_somebody_else_is_refused() {
     second.configs[0].nodes[0].node = 2;
     assert_says(&refused(&second, 0), &["node"]);
 
-    // What no user may write to, root included.
+    // Not even root can write here.
     second.configs[0].dir = "/sys/quorate".into();
     assert_says(&refused(&second, 0), &["/sys/quorate"]);
     // A file where a directory should be.
@@ -161,7 +161,7 @@ fn a_directory_that_is_in_use_or_of_somebody_else_is_refused() {
     fs::write(&file, "x").unwrap();
     second.configs[0].dir = file;
     assert_says(&refused(&second, 0), &["directory"]);
-    // An empty directory of a cluster that was formed already: a lost disk. Its node begins as nobody.
+    // An empty directory in a formed cluster means a lost disk. The node starts blank.
     second.configs[0].dir = second.dir.path().join("lost");
     second.configs[0].bootstrap = false;
     second.start(0);

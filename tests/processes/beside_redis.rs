@@ -1,4 +1,5 @@
-//! Clients that wait and that listen, at a node and at a server of Redis: each is told the same, in the same order.
+//! Blocked clients and subscribers get the same replies, in the same order, from a node and from
+//! Redis.
 
 use std::{
     collections::BTreeMap,
@@ -21,14 +22,14 @@ pub(crate) struct Redis {
 
 impl Drop for Redis {
     fn drop(&mut self) {
-        // It may be gone already.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
 impl Redis {
-    /// `None` where it is not installed.
+    /// Returns `None` if Redis is not installed.
     pub(crate) fn start() -> Option<Redis> {
         if !installed("redis-server") {
             return None;
@@ -64,7 +65,7 @@ impl Side {
             client.set_read_timeout(Some(Duration::from_secs(20))).expect("a socket");
             client
         };
-        // One more asks whether everything is done.
+        // An extra client detects when the server is idle.
         Side((0..=CLIENTS).map(connect).collect())
     }
 
@@ -79,8 +80,8 @@ impl Side {
         bytes.escape_ascii().to_string()
     }
 
-    /// What Redis has told each client, now that nothing is under way: whoever is served is written to before the server
-    /// reads what comes next.
+    /// Returns the bytes that Redis has sent to each client. PING acts as a barrier, because Redis
+    /// writes to unblocked clients before it reads the next command.
     fn told(&mut self) -> Vec<Vec<u8>> {
         for _ in 0..3 {
             self.send(CLIENTS, &["PING".into()]);
@@ -98,7 +99,8 @@ impl Side {
     }
 }
 
-/// What a client does next. What waits, waits for one thing, so that nobody else has another claim to it.
+/// Draws a client's next command. A blocking command waits on a single key, so that it is
+/// unambiguous which client is served.
 fn words(step: usize, listens: bool, rng: &mut StdRng) -> Vec<String> {
     let queue = format!("{{t}}queue{}", rng.random_range(1..4));
     let (step, channel) = (step + 1, format!("channel{}", rng.random_range(1..4)));
@@ -117,7 +119,7 @@ fn words(step: usize, listens: bool, rng: &mut StdRng) -> Vec<String> {
         15 => format!("LRANGE {queue} 0 -1"),
         16..=19 if !listens => format!("PUBLISH {channel} {step}"),
         16 => format!("SUBSCRIBE {channel}"),
-        // In which order several patterns are told of is nobody's business.
+        // Use one pattern, because the delivery order across patterns is unspecified.
         17 => "PSUBSCRIBE channel?".into(),
         18 => format!("UNSUBSCRIBE {channel}"),
         19 => "PUNSUBSCRIBE".into(),
@@ -127,7 +129,7 @@ fn words(step: usize, listens: bool, rng: &mut StdRng) -> Vec<String> {
     line.split(' ').map(String::from).collect()
 }
 
-/// What gives one that waits something to take.
+/// Returns a command that unblocks `awaited`.
 fn serving(awaited: &[String], step: usize) -> Vec<String> {
     let key = awaited.iter().find(|word| word.starts_with("{t}")).expect("it names a key");
     let line = match &awaited[0][..] {
@@ -156,11 +158,11 @@ fn who_waits_and_who_listens_is_told_what_redis_tells() {
                 (0..CLIENTS).filter(|client| !waiting.contains_key(client)).collect();
             let Some(client) = free.choose(&mut rng).copied() else { break };
             let words = match waiting.values().next() {
-                // Few are left: somebody is served.
+                // Few clients are free, so unblock one.
                 Some(awaited) if waiting.len() > 1 && client % 2 == 1 => serving(awaited, step),
                 _ => words(step, client % 2 == 0, &mut rng),
             };
-            // Of those that wait for one thing in different ways, Redis serves the first one.
+            // If different commands block on one key, Redis serves the first.
             let is_claimed = |other: &Vec<String>| {
                 *other != words
                     && other.iter().any(|word| word.starts_with("{t}") && words.contains(word))

@@ -1,4 +1,4 @@
-//! A key that expires at a time of day does so also while all nodes are off.
+//! A key with an absolute deadline expires even while all nodes are down.
 
 use crate::common::{Cluster, ask, on_each_engine, quorate, run, wait_until};
 
@@ -11,7 +11,8 @@ fn unix_ms() -> u128 {
 #[test]
 fn a_time_of_day_passes_while_all_nodes_are_off_also_after_a_restore() {
     on_each_engine(|engine| {
-        // The second node has no replica of the keys: its GET crosses a link, in a form that has no time.
+        // The second node has no replica of the keys. It forwards its GET in an encoding without a
+        // timestamp.
         let mut cluster = Cluster::of(engine, 2).divided(1, 1);
         for config in &mut cluster.configs {
             config.sharding.as_mut().unwrap().groups[0].nodes = vec![1];

@@ -1,4 +1,4 @@
-//! `quorate check`: the verdict, what is printed with it, and the exit code.
+//! `quorate check`: verdicts, output and exit codes.
 
 use std::{
     fs,
@@ -48,8 +48,8 @@ fn check_text(content: &[u8], more: &[&str]) -> (i32, String, String) {
     check(&arguments)
 }
 
-/// Twenty-two appends of few different values at once, and an answer that they cannot give: no
-/// checker judges that quickly.
+/// A history that is slow to check: many concurrent appends of a few distinct values, and an
+/// impossible result.
 fn hard() -> Vec<u8> {
     let mut recorder = Recorder::new(vec![]);
     let key = b"x".as_slice().into();
@@ -101,7 +101,7 @@ fn a_violation_is_shown_as_text_as_json_and_as_a_picture() {
     assert_eq!(culprits.len(), 1);
     assert_eq!((&culprits[0]["client"], &culprits[0]["invoked"]), (&2.into(), &31.into()));
 
-    // A picture that cannot be written is said, and changes nothing about the verdict.
+    // A failure to write the picture is reported and does not change the verdict.
     let nowhere = dir.path().join("missing").join("seen.svg");
     let (code, out, err) = check_text(bad.as_bytes(), &["--svg", nowhere.to_str().unwrap()]);
     assert_eq!(code, VIOLATION);
@@ -148,7 +148,7 @@ fn what_is_no_history_is_refused_by_name_and_line() {
             assert!(err.contains(word), "`{word}` is missing in: {err}");
         }
     }
-    // What stands before the cut is a history, as the advice says.
+    // The lines before the truncation are a valid history, as the error message claims.
     let (code, out, _) = check_text(lines[..3].join("\n").as_bytes(), &[]);
     assert_eq!(code, LINEARIZABLE, "{out}");
 }

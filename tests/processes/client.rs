@@ -1,4 +1,4 @@
-//! The library for Rust programs, its examples among them, on real nodes.
+//! Tests the Rust client library and its examples against real nodes.
 
 use std::{
     net::SocketAddr,
@@ -125,7 +125,7 @@ async fn scripts_and_errors(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Many move money between two accounts at the same time, and none is made or lost.
+/// Concurrent transfers between two accounts preserve the total.
 async fn transactions(client: &Client) -> Result<()> {
     client.mset(&[("one", "1000"), ("other", "0")]).await?;
     let pay = |_| {
@@ -156,8 +156,8 @@ async fn transactions(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// What is about several shards is divided among them, and each part counts once. Where clients are sent to leaders,
-/// the library goes there.
+/// A multi-shard command is split by shard, and each part executes once. The library follows
+/// redirects.
 #[test]
 fn a_divided_store_is_used_as_any_other() {
     for redirect in [Redirect::Never, Redirect::Always] {
@@ -223,7 +223,7 @@ fn the_examples_do_what_they_say() {
     });
 }
 
-/// Stands before a node, and ends each connection with an answer that the client never gets. Counts those.
+/// Starts a proxy that ends each connection by dropping a reply. `cut` counts the dropped replies.
 async fn cutting_proxy(node: SocketAddr, cut: Arc<AtomicU64>) -> SocketAddr {
     const ANSWERS: usize = 4;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -271,7 +271,7 @@ fn what_is_sent_again_because_its_answer_was_lost_counts_once() {
         assert_eq!(counter::count(&client, 4, 50).await, Ok(200));
         let before = cut.load(SeqCst);
         assert!(before > 10, "{before} connections were cut");
-        // What has no name is not sent again.
+        // A command without a request id is not retried.
         let (mut answered, mut unknown) = (0, 0);
         while unknown < 5 {
             match client.command(&["INCR", "plain"]).await {
@@ -340,7 +340,7 @@ fn a_lock_is_renewed_while_it_is_held_and_says_when_it_is_lost() {
         assert!(!lock.is_held());
         assert_eq!(lock.release().await, Ok(false));
 
-        // One that is dropped is released long before its lease is over.
+        // Dropping a lock releases it long before its lease expires.
         let long = Duration::from_secs(10_000);
         let dropped = client.lock("lock", long).await.unwrap();
         let before = dropped.token();

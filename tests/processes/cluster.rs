@@ -24,7 +24,7 @@ fn wait_for_writes(cluster: &Cluster, load: &Load, more: u64) {
     }
 }
 
-/// How often the actors of a kind have restarted, on all nodes together.
+/// Returns the restart count of one kind of actor, summed over all nodes.
 fn restarts(cluster: &Cluster, kind: &str) -> usize {
     let of = |node: usize| {
         let text = wait_until("metrics", || http_get(cluster.debug(node), "/metrics"));
@@ -52,9 +52,8 @@ on_each_engine!(
     every_acknowledged_write_survives_the_death_of_all,
 );
 
-/// Every actor kind of a node, the ones that only a real process has included, crashed by
-/// injection 200 times under load: nothing acknowledged is lost, nothing is applied twice, and
-/// every address goes on working.
+/// Crashes every kind of actor 200 times under load, including the kinds that the simulator lacks.
+/// No acknowledged write is lost, none is applied twice, and every address keeps working.
 fn each_actor_kind_crashed_200_times_under_load(engine: Engine) {
     const CRASHES: usize = 200;
     let cluster = Cluster::started_on(engine, 3);
@@ -69,8 +68,8 @@ fn each_actor_kind_crashed_200_times_under_load(engine: Engine) {
         ["g1/rsm", "g1/kvserver", "g1/courier", "clerk", "gateway", "journal", "files", "cluster"];
     for kind in engine_kinds.iter().chain(&kinds) {
         wait_for_writes(&cluster, &load, 20);
-        // A crash that is to strike at the next message waits for one, and another that is
-        // injected meanwhile takes its place: so count restarts, not injections.
+        // Count restarts, not injections: a new injection replaces a crash that still waits for the
+        // next message.
         let mut injected = 0;
         while restarts(&cluster, kind) < CRASHES {
             for _ in 0..60 {
@@ -114,11 +113,11 @@ fn writes_go_on_when_any_node_is_killed_under_load(engine: Engine) {
     wait_for_writes(&cluster, &load, 200);
     let mut pauses = vec![];
     for round in 0..9 {
-        // Every third time the leader; otherwise each in turn.
+        // Kill the leader every third round, and otherwise each node in turn.
         let victim = if round % 3 == 0 { cluster.leader() } else { round % 3 };
         let killed_at = load.micros();
         cluster.kill(victim);
-        // The first write that was asked for after the kill and is acknowledged.
+        // Find the first acknowledged write that was sent after the kill.
         let first = wait_until("a write after the kill", || {
             let ops = load.ops.lock().unwrap();
             let after = ops.iter().rev().take(2000).filter_map(|op| match op.outcome {
@@ -146,8 +145,8 @@ fn writes_go_on_when_any_node_is_killed_under_load(engine: Engine) {
     judge(&load);
 }
 
-/// Twenty rounds: load, `kill -9` of all three at a random moment, restart; the history of all
-/// rounds together is linearizable, so that every acknowledged write is there.
+/// Runs twenty rounds of load, `kill -9` of all nodes at a random time, and restart. The combined
+/// history must be linearizable, which implies that no acknowledged write is lost.
 fn every_acknowledged_write_survives_the_death_of_all(engine: Engine) {
     let seed = quorate_sim::seeds(1)[0];
     let mut rng = StdRng::seed_from_u64(seed);
@@ -175,7 +174,7 @@ fn every_acknowledged_write_survives_the_death_of_all(engine: Engine) {
         }
         cluster.wait_ready();
     }
-    // A last look at every key, by each node.
+    // Finally, read every key from every node.
     for node in 0..3 {
         let mut connection = cluster.connect(node);
         for key in 0..16 {

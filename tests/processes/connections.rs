@@ -1,5 +1,4 @@
-//! Client connections as programs use them: many that are idle, requests that are written before any answer is read,
-//! and values that are too long.
+//! Client connections: many idle ones, long pipelines and oversized values.
 
 use std::{
     fs,
@@ -27,7 +26,7 @@ fn expect(stream: &mut impl Read, expected: &[u8]) {
     assert_eq!(answer.escape_ascii().to_string(), expected.escape_ascii().to_string());
 }
 
-/// Bytes of memory that a process has.
+/// Returns a process's resident memory in bytes.
 fn resident(process: u32) -> usize {
     let status = fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("its memory");
@@ -35,12 +34,13 @@ fn resident(process: u32) -> usize {
     kib * 1024
 }
 
-/// Redis does so too: many client libraries write a whole pipeline before they read.
+/// Redis allows this, and many client libraries write a whole pipeline before they read.
 #[test]
 fn a_client_may_write_all_its_requests_before_it_reads() {
     let cluster = Cluster::started(1);
     let mut stream = client(&cluster);
-    // More requests than sockets hold, and more answers than may wait for a client that reads.
+    // The requests exceed the socket buffers, and the replies exceed the output limit for a reading
+    // client.
     let (key, value) = ("k".repeat(4096), "v".repeat(40_000));
     let requests = 4000;
     write!(stream, "SET {key} {value}\r\n").expect("it is read");
@@ -58,8 +58,8 @@ fn a_client_may_write_all_its_requests_before_it_reads() {
     }
 }
 
-/// A thousand pairs on one key took a round of agreement each. Once the nodes are known to have what it takes, all of them
-/// take no longer than a hundred rounds.
+/// Once the nodes reach the required feature level, 1,000 write/read pairs on one key must take no
+/// longer than 100 consensus rounds, not one round each.
 #[test]
 fn a_pipeline_that_reads_what_it_writes_waits_for_nothing_in_between() {
     let cluster = Cluster::started(3);
@@ -94,7 +94,7 @@ fn a_value_that_is_too_long_is_refused_by_name() {
     }
 }
 
-/// What a client still writes when its connection has ended does not cost it the answer.
+/// A client that keeps writing after the server ends the connection still gets the last reply.
 #[test]
 fn a_last_answer_can_be_read_though_more_is_written() {
     let cluster = Cluster::started(1);
@@ -117,7 +117,7 @@ fn idle_connections_take_little_memory() {
         stream.write_all(b"PING\r\n").expect("it is read");
         expect(stream, b"+PONG\r\n");
     };
-    // What the first ones take is taken once.
+    // Exclude the one-time allocations of the first connections.
     let mut first: Vec<TcpStream> = (0..50).map(|_| client(&cluster)).collect();
     first.iter_mut().for_each(&mut ask);
     let before = resident(process);

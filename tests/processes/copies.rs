@@ -1,4 +1,5 @@
-//! Copies of data directories: started elsewhere, put back, and set apart. `QUORATE_SEEDS=20` runs each so often.
+//! Copies of data directories: started elsewhere, restored in place, and forked. `QUORATE_SEEDS=20`
+//! runs each test 20 times.
 
 use std::{fs, path::Path, process::Command};
 
@@ -21,7 +22,7 @@ fn stop(cluster: &mut Cluster) {
     (0..3).for_each(|i| cluster.kill(i));
 }
 
-/// A copy of a stopped cluster, at addresses of its own.
+/// Copies a stopped cluster to new addresses.
 fn copy_of(original: &Cluster) -> Cluster {
     let copy = Cluster::of(original.configs[0].engine, 3);
     (0..3).for_each(|i| copy_dir(&original.configs[i].dir, &copy.configs[i].dir));
@@ -48,7 +49,7 @@ fn wait_for_line(cluster: &Cluster, nodes: &[usize], words: &str) {
     println!("{}", wait_until(words, || nodes.iter().find_map(line)));
 }
 
-/// What `members list` says of the content of each replica, once it has compared all.
+/// Returns each replica's content status from `members list`, once all are compared.
 fn content(cluster: &Cluster) -> Vec<String> {
     let node = cluster.resp(0).to_string();
     wait_until("all replicas are compared", || {
@@ -88,7 +89,7 @@ fn a_copy_that_runs_elsewhere_never_mixes_with_its_original() {
             let mut copy = copy_of(&original);
             original.start(2);
             wait_until("n3 runs", || http_get(original.debug(2), "/healthz"));
-            // In every second run the copy calls n3 before the original does.
+            // With odd seeds, the copy connects to n3 before the original does.
             if seed % 2 == 0 {
                 (0..2).for_each(|i| original.start(i));
             }
@@ -104,7 +105,7 @@ fn a_copy_that_runs_elsewhere_never_mixes_with_its_original() {
             wait_for_line(&original, &[2], "quorate fork");
             stop(&mut copy);
 
-            // Nor is a directory of the copy heard in the place of its original.
+            // The original cluster also rejects a directory from the copy.
             original.kill(1);
             copy_dir(&copy.configs[1].dir, &original.configs[1].dir);
             original.start(1);
@@ -122,7 +123,7 @@ fn an_older_copy_makes_no_majority_and_returns_like_a_lost_disk() {
             let mut cluster = Cluster::started_on(engine, 3);
             write(&cluster, 0, "last night");
             let (image, dir) = (cluster.dir.path().join("image"), cluster.configs[1].dir.clone());
-            // The image of a machine that runs, or of one that was stopped for it.
+            // Take a disk image of a running or a stopped node.
             if seed % 2 == 1 {
                 cluster.freeze(1, true)
             } else {
@@ -135,7 +136,7 @@ fn an_older_copy_makes_no_majority_and_returns_like_a_lost_disk() {
                 cluster.start(1)
             }
             cluster.wait_ready();
-            // n3 saves what it has heard about once a second.
+            // n3 saves its peers' progress about once a second.
             let lineage = || fs::read(cluster.configs[2].dir.join("lineage")).unwrap();
             for _ in 0..4 {
                 let before = lineage();
@@ -190,7 +191,7 @@ fn a_copy_that_is_set_apart_sends_nobody_to_its_original() {
     });
 }
 
-/// n3 has applied another value than the others, and is as far as they are.
+/// n3 has the same applied index as the others but a different value.
 #[test]
 fn replicas_that_differ_are_named() {
     on_each_engine(|engine| {

@@ -1,4 +1,4 @@
-//! More clients than a node may have files open: the rest is refused by name, and the node serves on.
+//! Clients beyond the open-file limit get an explicit error, and the node keeps serving.
 
 use std::{
     io::{Read, Write},
@@ -8,13 +8,13 @@ use std::{
 
 use crate::common::{Cluster, wait_until};
 
-/// Connects so many clients and has each ask for something; how many were served, and how many refused by name.
+/// Connects clients and sends PING on each. Returns the served connections and the number refused.
 fn connect(cluster: &Cluster, clients: usize) -> (Vec<TcpStream>, usize) {
     let (mut served, mut refused) = (vec![], 0);
     for client in 0..clients {
         let mut stream = TcpStream::connect(cluster.resp(0)).expect("the node listens");
         stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a time limit");
-        // Whoever was refused may find the connection closed.
+        // A refused connection may be closed already.
         let _ = stream.write_all(b"PING\r\n");
         let mut answer = [0; 100];
         match stream.read(&mut answer) {
@@ -42,13 +42,13 @@ fn clients_beyond_the_descriptors_are_refused_and_the_node_serves_on() {
         "{}",
         served.len()
     );
-    // The disk and the debug endpoints have what they need.
+    // Descriptors remain for the disk and the debug endpoints.
     let mut first = served.into_iter().next().expect("somebody is served");
     first.write_all(b"SET k v\r\n").expect("it is connected");
     let mut answer = [0; 5];
     first.read_exact(&mut answer).expect("an answer");
     assert_eq!(&answer, b"+OK\r\n");
-    // And who has gone gives a place back.
+    // A closed connection frees its slot.
     wait_until("a place", || {
         redis::cmd("GET").arg("k").query::<String>(&mut cluster.connect(0)).ok()
     });

@@ -1,9 +1,9 @@
-//! The store on disks that crash and vanish: 6.824 2015, Lab 5 (rows DK-06 to DK-15, and the scenarios that
-//! were withdrawn), one test per row, with real processes that are really killed, on every engine.
+//! Crashes and disk loss: 6.824 2015, Lab 5 (DK-06 to DK-15 and the withdrawn scenarios), with real
+//! processes on every engine.
 //!
-//! The labs' clerks have sessions of their own. Here they are Redis clients, whose node has the
-//! session: if that is killed over an Append, its outcome is unknown to the client, which then does not
-//! repeat it, and the element may be there or not, once.
+//! The labs' clerks own their sessions. These tests use Redis clients, so the node owns the
+//! session. If the node dies during an Append, the outcome is unknown and the client does not
+//! retry. The element may then appear at most once.
 
 use std::{
     fs,
@@ -22,10 +22,10 @@ use crate::common::{
 use quorate_node::config::{Engine, NodeConfig};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
-/// How long the labs' clerk has to be without an answer.
+/// How long a request must stay unanswered to count as blocked, as in the labs.
 const SILENCE_MS: u64 = 3000;
 
-/// A cluster, and what is done to it.
+/// A cluster with helpers for the disk tests.
 struct Disks {
     cluster: Cluster,
     rng: StdRng,
@@ -50,7 +50,7 @@ impl Disks {
     fn started(mut cluster: Cluster, configure: impl Fn(&mut NodeConfig)) -> Disks {
         cluster.configs.iter_mut().for_each(configure);
         cluster.start_all();
-        // From now on an empty directory is a lost one.
+        // From now on, an empty directory means a lost disk.
         for config in &mut cluster.configs {
             config.bootstrap = false;
         }
@@ -77,7 +77,7 @@ impl Disks {
         self.ask(via, &["GET", key])
     }
 
-    /// What is asked of a node in the background: an answer comes in the end, and not before it may.
+    /// Starts a GET in the background, so that the test can check when it completes.
     fn get_in_background(&self, via: usize, key: &str) -> Waiting {
         let (address, key) = (self.cluster.resp(via), key.to_string());
         let told: Arc<Mutex<Option<String>>> = Arc::default();
@@ -92,7 +92,7 @@ impl Disks {
         Waiting { told, thread }
     }
 
-    /// All files of all nodes, with their bytes as `ls` shows them.
+    /// Returns all files of all nodes with their apparent sizes.
     fn files(&self) -> Vec<(PathBuf, u64)> {
         self.cluster.configs.iter().flat_map(|config| files_in(&config.dir)).collect()
     }
@@ -130,7 +130,7 @@ fn files_in(dir: &Path) -> Vec<(PathBuf, u64)> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let files = entries.flat_map(|entry| match entry.file_type() {
         Ok(kind) if kind.is_dir() => files_in(&entry.path()),
-        // It may be gone by now.
+        // The file may have been deleted meanwhile.
         _ => vec![(entry.path(), entry.metadata().map_or(0, |metadata| metadata.len()))],
     });
     files.collect()
@@ -187,7 +187,7 @@ fn one_server_restarts(engine: Engine, loses_disk: bool) {
             pause(10);
             append(&mut disks, third);
         }
-        // Within this it is a member again, or the next one is one too many.
+        // The node must rejoin within this time, or the next failure loses the majority.
         pause(2000);
     }
     for via in 0..3 {
@@ -283,17 +283,17 @@ fn one_down_another_loses_disk(engine: Engine) {
     assert_eq!((disks.get(4, "k1"), disks.get(4, "k2")), (k1, "b".into()));
 }
 
-/// What became of a client's elements: those that were acknowledged, and those of which nobody knows.
+/// A client's appended elements, by outcome.
 #[derive(Default)]
 struct Elements {
     acknowledged: Vec<String>,
     unknown: Vec<String>,
-    /// What was said of those.
+    /// The errors of the appends with unknown outcomes.
     errors: Vec<String>,
 }
 
 impl Elements {
-    /// Appends an element through any node that runs; once, whatever happens.
+    /// Appends an element through one node. Never retries.
     fn append(&mut self, address: std::net::SocketAddr, element: String) {
         let Ok(mut connection) = connect(address) else { return };
         match redis::cmd("APPEND").arg("k").arg(&element).query::<u64>(&mut connection) {
@@ -306,7 +306,7 @@ impl Elements {
         }
     }
 
-    /// What was acknowledged is in `value`, once and in order; the rest at most once.
+    /// Asserts that acknowledged elements appear once and in order, and the others at most once.
     fn check(&self, value: &str) {
         let mut from = 0;
         for element in &self.acknowledged {
@@ -355,7 +355,7 @@ fn concurrent_append_and_crash(engine: Engine, unreliable: bool) {
             pause(1000);
             disks.get(other, "k");
             disks.cluster.start(turn);
-            // The labs' time, in which a blank one must be a member again.
+            // The labs allow this long for a blank node to rejoin.
             pause(3000 + more);
             if unreliable {
                 set_unreliable(&disks.cluster, 0..);
@@ -384,7 +384,8 @@ fn concurrent_append_and_crash(engine: Engine, unreliable: bool) {
 
 /// DK-13: Simultaneous Append and Crash, on an unreliable network.
 fn simultaneous_append_and_crash(engine: Engine) {
-    // The labs have 50 rounds on one cluster, nearly all of which is waiting. So has the simulator.
+    // The labs and the simulated test run 50 rounds on one cluster. The rounds mostly wait, so
+    // spread them over three clusters.
     thread::scope(|scope| {
         for cluster in 0..3 {
             scope.spawn(move || append_and_crash(engine, cluster, 17));
@@ -403,7 +404,7 @@ fn append_and_crash(engine: Engine, cluster: u64, rounds: usize) {
         let element = format!("x {round} y");
         let client = thread::spawn(move || {
             let mut elements = Elements::default();
-            // Sent until it is acknowledged: its node is not the one that dies.
+            // Retry until acknowledged. The client's node is not the victim.
             while elements.acknowledged.is_empty() {
                 elements.append(via, element.clone());
                 assert!(elements.unknown.is_empty(), "its node lives: {:?}", elements.errors);
@@ -418,9 +419,9 @@ fn append_and_crash(engine: Engine, cluster: u64, rounds: usize) {
         pause(1000);
         before.check(&disks.get((round + 2) % 3, "k"));
         disks.cluster.start(victim);
-        // Its faults are set as soon as it can hear of them.
+        // Inject faults again as soon as the node is reachable.
         set_unreliable(&disks.cluster, 0..);
-        // A second disk that is lost before the first one is made good would be a lost majority.
+        // Losing a second disk before the first node has recovered would lose the majority.
         wait_until("the node is a member in full", || is_whole(&disks.cluster, victim));
         before.acknowledged.push(client.join().expect("each append ends"));
     }
@@ -500,9 +501,9 @@ fn resumes_correctly_after_disk_loss(engine: Engine) {
     }
 }
 
-/// The withdrawn scenario "replica continues correctly after disk loss": node 1 has met both others, though
-/// at different times. The labs let it go on with the one that is up; here a majority has to agree, at one
-/// time, that it is taken in: the group waits for it, and loses nothing.
+/// The withdrawn scenario "replica continues correctly after disk loss". Node 1 has reached both
+/// peers, but at different times. The labs let it continue with the live one. Here a majority must
+/// be up at the same time to admit it, so the group waits and loses nothing.
 fn continues_correctly_after_disk_loss(engine: Engine) {
     let mut disks = Disks::new(engine, 3);
     disks.append(0, "k", "x");
@@ -519,7 +520,7 @@ fn continues_correctly_after_disk_loss(engine: Engine) {
     assert!(waiting.iter().all(Waiting::is_silent), "one of three is intact, and somebody answers");
     disks.cluster.kill(0);
     disks.cluster.start(2);
-    // That of the node that was killed has nobody to answer it.
+    // The read at the killed node gets no reply.
     assert_eq!(waiting.into_iter().nth(1).map(Waiting::answer).as_deref(), Some("xyz"));
     disks.append(1, "k", "!");
     assert_eq!(disks.get(2, "k"), "xyz!");
@@ -531,8 +532,8 @@ fn continues_correctly_after_disk_loss(engine: Engine) {
     }
 }
 
-/// A directory whose place another one has taken, put back where it was: its node is told, says what to
-/// do, and stops. Nothing that it remembers does harm.
+/// A node restarts with a directory that has since been replaced. Its peers reject it, and it logs
+/// advice and exits. Its stale state does no harm.
 fn old_directory_comes_back(engine: Engine) {
     let mut disks = Disks::new(engine, 3);
     disks.append(0, "k", "a");
@@ -541,7 +542,7 @@ fn old_directory_comes_back(engine: Engine) {
     disks.cluster.kill(2);
     fs::rename(&dir, aside("old")).unwrap();
     disks.cluster.start(2);
-    // Before that the others answer for it.
+    // Until it rejoins, the other nodes serve its requests.
     wait_until("it is a member again", || is_whole(&disks.cluster, 2));
     assert_eq!(disks.get(2, "k"), "a");
     disks.append(2, "k", "b");

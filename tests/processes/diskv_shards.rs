@@ -1,6 +1,6 @@
-//! The sharded store on disks: 6.824 2015, Lab 5, rows DK-01 to DK-05, which are Lab 4's with real
-//! processes, one test per row, on both engines. Three groups of three nodes, and three of the
-//! shardmaster's, which clients ask.
+//! The sharded store on disks: 6.824 2015, Lab 5, DK-01 to DK-05. These are the Lab 4 tests with
+//! real processes, on both engines. There are three groups of three nodes. Clients connect to the
+//! three shardmaster nodes.
 
 use std::{thread, time::Duration};
 
@@ -29,7 +29,7 @@ impl Lab {
         let sharding = Sharding { shards: SHARDS, shardmaster: vec![1, 2, 3], groups };
         for config in &mut cluster.configs {
             config.sharding = Some(sharding.clone());
-            // So small that checkpoints are made within a row.
+            // Small enough to trigger checkpoints during a test.
             config.log_bytes_max = 8192;
             config.lossy_network = lossy;
         }
@@ -42,7 +42,7 @@ impl Lab {
         lab
     }
 
-    /// The places of a group's nodes.
+    /// Returns the indexes of a group's nodes.
     fn nodes(group: u32) -> std::ops::Range<usize> {
         let first = MASTERS + (group as usize - 1) * GROUP;
         first..first + GROUP
@@ -76,7 +76,7 @@ impl Lab {
         pairs
     }
 
-    /// Each has the value that it should have, and gets another one.
+    /// Checks each key's value and overwrites it.
     fn get_and_put(&mut self, pairs: &mut [(String, String)]) {
         for (key, expected) in pairs {
             assert_eq!(self.get(key), *expected, "{key}");
@@ -111,7 +111,7 @@ fn basic_join_leave(engine: Engine) {
     }
 }
 
-/// DK-02: Shards really move. Without the processes of group 1, four or five of ten shards are answered.
+/// DK-02: Shards really move. With group 1 down, four or five of ten shards are available.
 fn shards_really_move(engine: Engine) {
     let mut lab = Lab::new(engine, false);
     let keys: Vec<String> = (0..SHARDS).map(|shard| key(shard, "")).collect();
@@ -161,8 +161,8 @@ fn reconfiguration_with_some_dead_replicas(engine: Engine) {
     }
 }
 
-/// DK-04: Concurrent Put/Get/Move; DK-05: unreliable. Eleven clients, each with a key of its own, of
-/// which two share a shard; each appends, gets, and has a shard moved somewhere, three times.
+/// DK-04: Concurrent Put/Get/Move; DK-05: unreliable. Eleven clients use one key each, and two keys
+/// share a shard. Each client appends, reads and moves a shard, three times.
 fn concurrent_put_get_move(engine: Engine, lossy: bool) {
     let lab = Lab::new(engine, lossy);
     lab.change(&["JOIN", "g2", "g3"]);

@@ -1,4 +1,4 @@
-//! `quorate doctor`, and the logs of a node: what an operator types and reads when something is the matter.
+//! Troubleshooting tools: `quorate doctor` and node logs.
 
 use std::{fs, process::Command};
 
@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use crate::common::{Cluster, quorate, run, wait_until};
 
-/// What the doctor says of a node: its exit code, and its findings.
+/// Runs the doctor on a node. Returns its exit code and findings.
 fn examine(cluster: &Cluster, i: usize) -> (Option<i32>, Vec<Json>) {
     let mut doctor = quorate();
     doctor.args(["doctor", "--json", "--config"]).arg(cluster.config_file(i));
@@ -17,7 +17,7 @@ fn examine(cluster: &Cluster, i: usize) -> (Option<i32>, Vec<Json>) {
     (code, answer["findings"].as_array().expect("a list").clone())
 }
 
-/// The findings that are wrong, each as `about: text`.
+/// Returns the failed checks, each as `about: text`.
 fn wrong(findings: &[Json]) -> Vec<String> {
     let wrong = findings.iter().filter(|finding| finding["state"] == "wrong");
     let shown = wrong.map(|finding| {
@@ -30,7 +30,7 @@ fn wrong(findings: &[Json]) -> Vec<String> {
 /// The log lines of a file, in JSON.
 fn lines(path: &std::path::Path) -> Vec<Json> {
     let text = fs::read_to_string(path).unwrap_or_default();
-    // The last one may be on its way.
+    // The last line may be incomplete.
     let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
     whole.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
 }
@@ -38,7 +38,7 @@ fn lines(path: &std::path::Path) -> Vec<Json> {
 #[test]
 fn the_doctor_finds_what_is_wrong_and_nothing_else() {
     let mut cluster = Cluster::started(3);
-    // The machine itself may be short of something: that is not for this test to judge.
+    // Ignore resource shortages of the test machine.
     let of_machine = ["memory", "open files", "disk"];
     let of_quorate = |findings: &[Json]| -> Vec<String> {
         let mut wrong = wrong(findings);
@@ -54,7 +54,7 @@ fn the_doctor_finds_what_is_wrong_and_nothing_else() {
     assert!(text("node").ends_with("and is ready"), "{findings:?}");
     assert_eq!(text("nodes"), "reached from here: n2, n3");
     assert_eq!(text("majority"), "3 of 3 nodes are up");
-    // A person reads words, whatever the terminal shows.
+    // The state is spelled out, so it is readable on any terminal.
     let shown = run(quorate().args(["doctor", "--config"]).arg(cluster.config_file(0))).1;
     assert!(shown.contains("✓ ok     majority: 3 of 3"), "{shown}");
 

@@ -1,4 +1,4 @@
-//! Encrypted connections of real processes, from `quorate certs` on, with the clients that people use.
+//! TLS with real processes and common clients, starting from `quorate certs`.
 
 use std::{
     fs,
@@ -31,7 +31,7 @@ pub(crate) fn tls(dir: &Path, node: u32, clients: TlsMode, nodes: TlsMode) -> Op
     Some(TlsConfig { ca, certificate, key: file(format!("n{node}.key")), clients, nodes })
 }
 
-/// `quorate get` of a node, which trusts an authority, or does not encrypt.
+/// Runs `quorate get`, with TLS if `ca` is given.
 fn get(cluster: &Cluster, i: usize, ca: Option<&PathBuf>) -> (Option<i32>, String) {
     let mut get = quorate();
     get.args(["get", "key", "--node", &cluster.resp(i).to_string()]);
@@ -40,7 +40,7 @@ fn get(cluster: &Cluster, i: usize, ca: Option<&PathBuf>) -> (Option<i32>, Strin
     (code, out + &err)
 }
 
-/// A node that requires encryption and holds a value, and where the certificates are.
+/// Starts a node that requires TLS and holds a value. Also returns the certificate directory.
 pub(crate) fn encrypted_node() -> (Cluster, PathBuf) {
     let mut cluster = Cluster::of(Engine::Paxos, 1);
     let dir = cluster.dir.path().join("certs");
@@ -55,7 +55,7 @@ pub(crate) fn encrypted_node() -> (Cluster, PathBuf) {
     (cluster, dir)
 }
 
-/// Node after node, while clients write and read: what they saw is linearizable.
+/// Enables TLS one node at a time under load. The history must be linearizable.
 #[test]
 fn encryption_is_switched_on_while_the_cluster_serves() {
     let mut cluster = Cluster::started_on(Engine::Raft, 3);
@@ -80,7 +80,7 @@ fn encryption_is_switched_on_while_the_cluster_serves() {
     assert!(!cluster.log(2).contains("is not encrypted"), "{}", cluster.log(2));
 }
 
-/// The certificates are replaced by those of another authority, and clients that trust only that one come in.
+/// After a switch to another CA, clients that trust only the new CA can connect.
 #[test]
 fn certificates_are_renewed_without_a_restart() {
     let (cluster, dir) = encrypted_node();
@@ -109,7 +109,7 @@ fn certificates_are_renewed_without_a_restart() {
     );
 }
 
-/// A node without a certificate says what is missing, and gets the same number when it comes again.
+/// A node reports its missing certificate, and gets the same number when it retries.
 #[test]
 fn a_node_joins_a_cluster_that_encrypts() {
     let (mut cluster, dir) = encrypted_node();
@@ -129,7 +129,7 @@ fn a_node_joins_a_cluster_that_encrypts() {
     wait_until("a member", || log().contains("node 2 is a member now").then_some(()));
 }
 
-/// A cluster to try it on: one flag, and the command that it shows works.
+/// One flag enables TLS in a local cluster, and the printed client command works.
 #[test]
 fn a_local_cluster_encrypts_when_asked_to() {
     if !installed("redis-cli") {

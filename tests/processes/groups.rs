@@ -1,5 +1,5 @@
-//! A divided store of real processes: groups join and leave and shards move, under load, while nodes are
-//! killed.
+//! A sharded store of real processes. Groups join and leave and shards move under load while nodes
+//! are killed.
 
 use std::{
     env,
@@ -28,14 +28,14 @@ const KEYS: u64 = 100_000;
 /// How often a node is killed.
 const KILL_EVERY: Duration = Duration::from_secs(5);
 
-/// Names the seconds that shards move and nodes are killed, 120 to show that all is well.
+/// The environment variable for the test's duration in seconds. Use 120 for a full run.
 const SECONDS: &str = "QUORATE_GROUPS_SECONDS";
 
 fn seconds() -> u64 {
     env::var(SECONDS).map_or(15, |text| text.parse().expect("a number of seconds"))
 }
 
-/// Writes every key once, many at a time; each is a client of its own in the history.
+/// Writes every key once, in batches. The history records each write as a separate client.
 fn fill(cluster: &Cluster, load: &Load) {
     let mut connection = cluster.connect(0);
     for first in (0..KEYS).step_by(500) {
@@ -58,7 +58,8 @@ fn fill(cluster: &Cluster, load: &Load) {
     }
 }
 
-/// The 99th percentile, and the longest, of what was asked within a time; in milliseconds.
+/// Returns the p99 and maximum latency in milliseconds, and the count, of operations sent in
+/// `from..to`.
 fn latencies(load: &Load, from: u64, to: u64) -> (f64, f64, usize) {
     let ops = load.ops.lock().unwrap();
     let within = ops.iter().filter(|op| op.client < CLIENTS && (from..to).contains(&op.invoked));
@@ -73,7 +74,7 @@ fn latencies(load: &Load, from: u64, to: u64) -> (f64, f64, usize) {
     (ms(at(990)), ms(took.last()), took.len())
 }
 
-/// Asks for one change after the other, of any node, until told to stop. Gives how many were made.
+/// Requests shard changes at random nodes until `stop` is set. Returns how many succeeded.
 fn change(nodes: Vec<std::net::SocketAddr>, stop: Arc<AtomicBool>, seed: u64) -> u64 {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut made = 0;
@@ -90,7 +91,7 @@ fn change(nodes: Vec<std::net::SocketAddr>, stop: Arc<AtomicBool>, seed: u64) ->
             _ => command.arg("REBALANCE"),
         };
         let node = nodes[rng.random_range(0..nodes.len())];
-        // What cannot be done is refused, and a node may be dead.
+        // The change may be invalid, or the node may be dead.
         let done = connect(node).and_then(|mut open| command.query::<u64>(&mut open));
         made += u64::from(done.is_ok());
         pause(rng.random_range(20..200));
@@ -98,7 +99,7 @@ fn change(nodes: Vec<std::net::SocketAddr>, stop: Arc<AtomicBool>, seed: u64) ->
     made
 }
 
-/// Waits until every group has taken over the newest configuration and no shard is on its way.
+/// Waits until every group has applied the latest configuration and no shard is migrating.
 fn settled(cluster: &Cluster) -> Duration {
     let begin = now();
     wait_until("all shards are in their places", || {
@@ -138,7 +139,7 @@ fn groups_join_and_leave_under_load_while_nodes_are_killed(engine: Engine) {
     let rest = load.micros();
     pause(moves.as_millis() as u64 / 4);
     let begun = load.micros();
-    // Shards move, and nobody dies.
+    // Move shards without killing nodes.
     let stop = Arc::new(AtomicBool::new(false));
     let changes = Arc::new(AtomicU64::new(0));
     let changer = {
@@ -188,13 +189,13 @@ fn groups_join_and_leave_under_load_while_nodes_are_killed(engine: Engine) {
     println!("errors that a client retries: {refused:?}; outcomes unknown: {unknown:?}");
     assert!(changes.load(SeqCst) > 10, "shards have moved");
     assert!(rest_ops > 500 && move_ops > 500 && kill_ops > 500, "clients were served");
-    // Who loses its connection does not know; nobody was told so, and nothing else was said.
+    // Only a lost connection may cause an unknown outcome, and no command gets ERR.
     assert!(!refused.contains_key("ERR"), "{refused:?}");
     assert!(unknown.keys().all(|said| said == "connection lost"), "{unknown:?}");
     judge(&load);
 }
 
-/// What cannot be done is refused by name, and everything else goes on.
+/// Invalid changes get specific errors, and the store keeps serving.
 fn what_cannot_be_done_is_refused(engine: Engine) {
     let mut cluster = Cluster::of(engine, 3).divided(2, 16);
     cluster.start_all();
@@ -227,7 +228,7 @@ fn what_cannot_be_done_is_refused(engine: Engine) {
     redis::cmd("SET").arg("k").arg("v").exec(&mut cluster.connect(2)).unwrap();
 }
 
-/// The store is as it was after the death of all, shards included.
+/// Data and shard assignments survive a crash of all nodes.
 fn shards_survive_the_death_of_all(engine: Engine) {
     let mut cluster = Cluster::of(engine, 3).divided(3, 64);
     cluster.start_all();
@@ -239,7 +240,7 @@ fn shards_survive_the_death_of_all(engine: Engine) {
     fill.exec(&mut connection).unwrap();
     let changes = [("LEAVE", "g1"), ("JOIN", "g1"), ("LEAVE", "g3")];
     for (expected, (what, group)) in (2..).zip(changes) {
-        // In the midst of what moves.
+        // Kill all nodes during the migration.
         let made: u64 =
             redis::cmd("SHARDS").arg(what).arg(group).query(&mut cluster.connect(1)).unwrap();
         assert_eq!(made, expected);

@@ -1,5 +1,5 @@
-//! Bits that flip on the disk of a real node: it says where, stops, keeps what there is for a look at
-//! it, and comes back as a blank one, which its group takes in again.
+//! Disk corruption on a real node. The node reports the location, exits and keeps the directory for
+//! inspection. It then restarts blank and rejoins its group.
 
 use std::{
     fs,
@@ -15,7 +15,7 @@ const VICTIM: usize = 1;
 
 fn files(cluster: &Cluster, kind: &str) -> Vec<PathBuf> {
     let dir = cluster.configs[VICTIM].dir.join("groups/g1").join(kind);
-    // The directory is made with the first file, and what is not complete has a name of its own.
+    // The directory is created with its first file. Incomplete files begin with a dot.
     let entries = fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
     let is_complete =
         |file: &PathBuf| !file.file_name().unwrap().to_str().unwrap().starts_with('.');
@@ -24,7 +24,7 @@ fn files(cluster: &Cluster, kind: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Flips a bit in the middle of what was written to a file.
+/// Flips a bit in the middle of a file's used bytes.
 fn flip(file: &PathBuf) {
     let mut bytes = fs::read(file).unwrap();
     let used = bytes.iter().rposition(|byte| *byte != 0).expect("something was written");
@@ -54,11 +54,11 @@ fn a_damaged_node_heals(engine: Engine, kind: &str) {
     heals(cluster, &file);
 }
 
-/// The victim does not run, and this file is not as it was.
+/// Checks that the victim recovers. It must be stopped, with `file` damaged.
 fn heals(mut cluster: Cluster, file: &Path) {
     let said: String = ask(&cluster, 0, &["GET", "k199"]);
     let identity = fs::read(cluster.configs[VICTIM].dir.join("identity")).unwrap();
-    // `bootstrap` still stands in its configuration: an empty directory must not make a founder of it.
+    // `bootstrap` is still set, but an empty directory must not turn the node into a founder.
     cluster.start(VICTIM);
     let code = cluster.running[VICTIM].take().expect("it was started").wait();
     let log = cluster.log(VICTIM);
@@ -72,23 +72,23 @@ fn heals(mut cluster: Cluster, file: &Path) {
     wait_until("it is a member in full", || is_whole(&cluster, VICTIM));
     let status = http_get(cluster.debug(VICTIM), "/debug/status").expect("it answers");
     assert!(status.contains(r#""me":"n2.1""#), "in another life: {status}");
-    // The others may go: what was acknowledged is there.
+    // Acknowledged data survives the loss of another node.
     cluster.kill(0);
     assert_eq!(ask::<String>(&cluster, VICTIM, &["GET", "k199"]), said);
     assert_eq!(dir_bytes(&aside), kept, "nobody touches what was set aside");
 }
 
-/// Somebody makes room on a disk: what is gone leaves no wrong sum behind.
+/// An operator deletes segments to free space. No checksum can detect that.
 #[test]
 fn a_segment_that_somebody_has_removed_is_missed_and_healed() {
     for engine in Engine::ALL {
         for (which, gone) in [("the first", 0..1), ("the last", 2..3), ("all", 0..3)] {
             let mut cluster = Cluster::started_on(engine, 3);
-            // Each life of a node begins a segment.
+            // Each start of a node begins a new segment.
             for life in 1..=3 {
                 put_many(&cluster, life);
                 wait_until("it has written too", || {
-                    // Counted when it is durable, and noted that it is there.
+                    // A sync is counted once the segment is durable and its existence is recorded.
                     let counts = http_get(cluster.debug(VICTIM), "/metrics")?;
                     let synced = metric(&counts, "quorate_journal_syncs_total", "") > 0.0;
                     (synced && files(&cluster, "journal").len() == life).then_some(())
@@ -118,8 +118,8 @@ fn a_flipped_bit_in_a_checkpoint_is_said_and_healed() {
     Engine::ALL.into_iter().for_each(|engine| a_damaged_node_heals(engine, "checkpoint"));
 }
 
-/// Each of these says who the node is or whom it hears, and makes it another member when it is damaged;
-/// the last one only what others know too.
+/// These files identify the node or its peers, so corruption makes it rejoin as a new generation.
+/// `members` is the exception, because other nodes have the same information.
 #[test]
 fn a_flipped_bit_in_a_small_file_is_said_and_healed_at_once() {
     let mut cluster = Cluster::started_on(Engine::Raft, 3);

@@ -18,7 +18,7 @@ fn the_pods_start_together_and_become_ready() {
     };
     let set = &object("StatefulSet", "quorate")["spec"];
     let names = &object("Service", set["serviceName"].as_str().unwrap())["spec"];
-    // No pod is ready alone. So all have to start, and to have names, before any is.
+    // A pod cannot become ready alone, so all pods must start and get DNS names first.
     assert_eq!(set["podManagementPolicy"].as_str(), Some("Parallel"));
     assert_eq!(names["publishNotReadyAddresses"].as_bool(), Some(true));
 

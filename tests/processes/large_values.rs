@@ -1,5 +1,5 @@
-//! Large values from many clients at once: all are stored, small writes go on beside them, and nothing is left of the
-//! load when it is over.
+//! Many clients write large values concurrently. All are stored, small writes keep working, and no
+//! backlog remains afterwards.
 
 use std::{thread, time::Duration};
 
@@ -13,7 +13,7 @@ const BYTES: usize = 1_000_000;
 
 fn large_values_are_stored(engine: Engine) {
     let mut cluster = Cluster::of(engine, 3);
-    // As a node has it that is told nothing else: other suites want a checkpoint after every few writes.
+    // Use the default. The test configuration would checkpoint after every few writes.
     cluster.configs.iter_mut().for_each(|config| config.log_bytes_max = 64 << 20);
     cluster.start_all();
     let write = |client: usize| {

@@ -13,12 +13,12 @@ use crate::{
     redis_cluster,
 };
 
-/// One store that any node answers for, or one whose nodes lead a part of it each and redirect clients.
+/// Starts an unsharded store, or a sharded one that redirects clients.
 fn started(engine: Engine, kind: &str) -> Cluster {
     let is_cluster = kind == "cluster";
     let kind = if is_cluster { (Redirect::Always, 3) } else { (Redirect::Never, 0) };
     let cluster = redis_cluster::started(engine, kind);
-    // Libraries need what only the newest feature level has.
+    // The libraries need the newest feature level.
     wait_until("keys can expire", || {
         let all = (0..50).map(|number| {
             let mut set = redis::cmd("SET");

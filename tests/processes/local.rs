@@ -1,5 +1,5 @@
-//! `quorate local`: a cluster on one machine whose directories are lost, whose nodes move, and which
-//! others than itself start and stop.
+//! `quorate local` with lost directories, moved nodes, and nodes that are started or stopped
+//! externally.
 
 use std::{
     fs,
@@ -15,11 +15,11 @@ use quorate_node::config::{Engine, NodeConfig};
 use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 
-/// A `quorate local` that runs. Its nodes stop when it does.
+/// A running `quorate local`. Its nodes stop with it.
 struct Local {
     child: Child,
     events: Receiver<Json>,
-    /// What it has said so far.
+    /// The events received so far.
     said: Vec<Json>,
 }
 
@@ -45,7 +45,7 @@ impl Local {
         Local { child, events, said: vec![] }
     }
 
-    /// Waits until it says something that is `wanted`.
+    /// Waits for an event that matches `wanted`.
     fn hear(&mut self, what: &str, wanted: impl Fn(&Json) -> bool) -> Json {
         loop {
             let Ok(event) = self.events.recv_timeout(PATIENCE) else {
@@ -68,7 +68,7 @@ impl Local {
         note["text"].as_str().unwrap().to_string()
     }
 
-    /// Ctrl-C, and waits until all has ended.
+    /// Sends Ctrl-C and waits for the exit.
     fn stop(mut self) {
         signal("-INT", self.child.id());
         let status = wait_until("it stops", || self.child.try_wait().unwrap());
@@ -80,7 +80,7 @@ fn signal(which: &str, pid: u32) {
     assert!(Command::new("kill").args([which, &pid.to_string()]).status().unwrap().success());
 }
 
-/// A node that somebody has started by hand.
+/// A node started outside `quorate local`.
 struct ByHand(Child);
 
 impl Drop for ByHand {
@@ -120,9 +120,9 @@ fn set(via: SocketAddr, key: &str, value: &str) {
     });
 }
 
-/// One of three nodes cannot make its directory when the cluster is formed; the others serve. Later
-/// that of one of them is lost: it must not come back as a founder, and form with the third a majority
-/// that knows nothing.
+/// One of three nodes cannot create its directory at bootstrap, and the other two serve. One of
+/// them later loses its directory. It must not return as a founder, or the two empty nodes would
+/// form a majority.
 fn what_was_acknowledged_outlives_a_founder_that_came_late(engine: Engine) {
     let home = TempDir::new().unwrap();
     let dir = home.path();
@@ -159,7 +159,7 @@ fn what_was_acknowledged_outlives_a_founder_that_came_late_on_raft() {
     what_was_acknowledged_outlives_a_founder_that_came_late(Engine::Raft);
 }
 
-/// The others were told where a node is now: the next start has it listen there, and it counts.
+/// After an address change, the node restarts at the new address and counts toward the majority.
 #[test]
 fn a_node_that_has_moved_is_found_after_a_restart() {
     let home = TempDir::new().unwrap();
@@ -177,14 +177,15 @@ fn a_node_that_has_moved_is_found_after_a_restart() {
     assert_eq!(ready["absent"], json!([]));
     assert_eq!(ready["nodes"][2]["peer"], peer.to_string());
     assert_eq!([1, 2, 3].map(|node| resp(dir, node)), clients, "clients find them where they were");
-    // It is one of the two that are left.
+    // The moved node is one of the two survivors.
     signal("-KILL", pid(&ready, 1));
     set(clients[1], "k", "a");
     assert_eq!(get(clients[2], "k").as_deref(), Some("a"));
     local.stop();
 }
 
-/// A node has joined that `local` does not start: a majority serves without it, and it is named.
+/// `local` does not start a node that joined later. It reports the node as missing, and the
+/// majority serves.
 #[test]
 fn a_majority_is_announced_with_the_names_of_those_who_are_missed() {
     let home = TempDir::new().unwrap();
@@ -209,8 +210,8 @@ fn a_majority_is_announced_with_the_names_of_those_who_are_missed() {
     local.stop();
 }
 
-/// Nodes are started by hand beside those that `local` has started. What it says of the cluster is what
-/// the nodes say, not what it has counted.
+/// Some nodes are started externally. `local` must report the state that the nodes report, not a
+/// count of its children.
 #[test]
 fn local_says_what_is_true_of_nodes_that_others_start() {
     let home = TempDir::new().unwrap();
@@ -232,7 +233,7 @@ fn local_says_what_is_true_of_nodes_that_others_start() {
     local.note("answered again");
     assert_eq!(get(resp(dir, 1), "k").as_deref(), Some("a"));
     local.stop();
-    // They run on, and the next one leaves them alone.
+    // The external nodes keep running, and the next `local` leaves them alone.
     let mut local = Local::start(dir, &[]);
     let ready = local.ready();
     assert_eq!(
@@ -244,7 +245,7 @@ fn local_says_what_is_true_of_nodes_that_others_start() {
     local.stop();
 }
 
-/// Two of three disks are lost: that is said soon, with what can be done, and nothing is stopped.
+/// Two of three disks are lost. `local` reports this promptly, with advice, and stops no node.
 #[test]
 fn a_lost_majority_is_named_and_nothing_is_stopped_for_it() {
     let home = TempDir::new().unwrap();
@@ -260,7 +261,7 @@ fn a_lost_majority_is_named_and_nothing_is_stopped_for_it() {
     assert!(said.contains(states) && said.contains("quorate recover --help"), "{said}");
     assert!(local.child.try_wait().unwrap().is_none(), "it goes on");
     local.stop();
-    // One of them is found again.
+    // Restore one of the lost directories.
     fs::remove_dir_all(dir.join("n1/data")).unwrap();
     fs::rename(dir.join("elsewhere"), dir.join("n1/data")).unwrap();
     let mut local = Local::start(dir, &[]);

@@ -1,5 +1,5 @@
-//! Locks of two libraries, on a cluster whose nodes die, freeze, lose their disks and have wrong clocks: never two
-//! holders.
+//! The locks of two libraries never have two holders, despite crashes, freezes, disk loss and clock
+//! skew.
 
 use std::process::Command;
 
@@ -11,13 +11,13 @@ use crate::common::{
     pause,
 };
 
-/// As long as continuous integration can spare; `QUORATE_LOCK_SECONDS` makes it longer.
+/// Short enough for CI. `QUORATE_LOCK_SECONDS` overrides it.
 const SECONDS: u64 = 20;
 
-/// From when until when somebody held the lock, in microseconds.
+/// The interval in which a client held the lock, in microseconds.
 type Lease = (u64, u64);
 
-/// What a program prints that may run for minutes.
+/// Runs a program without a timeout and returns its output.
 fn printed(command: &mut Command) -> String {
     let output = command.output().expect("it begins");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -31,7 +31,7 @@ fn leases(printed: &str) -> impl Iterator<Item = Lease> {
     })
 }
 
-/// Does to one node after the other whatever can happen to it, until the time is over.
+/// Injects faults into one node at a time for `seconds`.
 fn harm(cluster: &mut Cluster, seconds: u64, clock: &std::path::Path) {
     let begun = crate::common::now();
     for step in 0.. {
@@ -46,7 +46,7 @@ fn harm(cluster: &mut Cluster, seconds: u64, clock: &std::path::Path) {
                 cluster.start_with_clock(i, clock, days);
             }
             1 => {
-                // Longer than it leads without the others, and than a lease.
+                // Longer than a lease, and than an isolated leader stays leader.
                 cluster.freeze(i, true);
                 pause(3000);
                 cluster.freeze(i, false);

@@ -1,5 +1,5 @@
-//! Suites on real processes, disks and sockets. Most of them wait for most of their time, so they run side by
-//! side, each on clusters and addresses of its own.
+//! Test suites on real processes, disks and sockets. They mostly wait, so they run in parallel,
+//! each with its own clusters and addresses.
 
 mod backup;
 mod bad_input;

@@ -1,10 +1,10 @@
-//! The manual, followed word by word with the binary under test.
+//! Runs the manual's commands verbatim against the binary under test.
 
 use std::{path::Path, process::Command, time::Duration};
 
 use crate::common::{quorate, run_within};
 
-/// The commands for one machine: some benches and simulations of some seconds are among them.
+/// The single-machine commands include benchmarks and simulations of a few seconds.
 #[test]
 fn what_the_manual_tells_for_one_machine_works() {
     let has_namespaces =

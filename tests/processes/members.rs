@@ -1,5 +1,4 @@
-//! Membership that an operator changes: nodes join a running cluster and leave it, as real processes
-//! that are really killed, on every engine.
+//! Membership changes by an operator. Real processes join, leave and are killed, on every engine.
 
 use std::{
     fs,
@@ -18,7 +17,7 @@ use quorate_history::{Input, Operation, Outcome, Output};
 use quorate_node::config::Engine;
 use serde_json::Value as Json;
 
-/// The exit code of a node that is a member no more.
+/// The exit code of a removed node.
 const REMOVED: i32 = 71;
 
 /// A node that has joined, or is about to.
@@ -64,7 +63,7 @@ impl Joiner {
         fs::read_to_string(self.dir.with_extension("log")).unwrap_or_default()
     }
 
-    /// Starts it with the command with which it joins, the first time and every other.
+    /// Starts or restarts the node with its join command.
     fn start(&mut self, via: SocketAddr) {
         let path = self.dir.with_extension("log");
         let log = fs::File::options().create(true).append(true).open(path).unwrap();
@@ -86,7 +85,7 @@ impl Joiner {
         wait_until("the node stops", || child.try_wait().unwrap()).code()
     }
 
-    /// Waits until it is a member with a vote, and has applied what `like` has. Answers its number.
+    /// Waits until the node is a voter and has caught up with `like`. Returns its number.
     fn wait_member(&self, like: SocketAddr) -> u64 {
         wait_until(&format!("a full member: {}", self.log()), || {
             let wanted = status(like)?["applied"].as_u64()?;
@@ -102,14 +101,14 @@ fn status(debug: SocketAddr) -> Option<Json> {
     serde_json::from_str(&http_get(debug, "/debug/status")?).ok()
 }
 
-/// `quorate members` of a node: its exit code, and what it said.
+/// Runs `quorate members`. Returns its exit code and output.
 fn members(via: SocketAddr, words: &[&str]) -> (Option<i32>, String) {
     let (code, out, err) =
         run(quorate().arg("members").args(words).args(["--node", &via.to_string()]));
     (code, out + &err)
 }
 
-/// Asks until the outcome is that the change is made: what is refused or unknown may be asked for again.
+/// Retries a change until it succeeds. A retry is safe after a refusal or an unknown outcome.
 fn change(via: SocketAddr, words: &[&str]) {
     wait_until(&format!("{words:?}"), || {
         let (code, said) = members(via, words);
@@ -118,7 +117,7 @@ fn change(via: SocketAddr, words: &[&str]) {
     });
 }
 
-/// The names and roles of the members, as a node tells them.
+/// Returns the member names and roles that a node reports.
 fn list(via: SocketAddr) -> Vec<(String, String)> {
     let (code, said) = members(via, &["list", "--json"]);
     assert_eq!(code, Some(0), "{said}");
@@ -132,7 +131,7 @@ fn voters(via: SocketAddr) -> Vec<String> {
     list(via).into_iter().filter(|(_, role)| role == "voter").map(|(name, _)| name).collect()
 }
 
-/// The numbers of the nodes that a Redis Cluster client is told of.
+/// Returns the node numbers in CLUSTER NODES.
 fn cluster_nodes(via: SocketAddr) -> Vec<u32> {
     let mut connection = connect(via).unwrap();
     let text: String = redis::cmd("CLUSTER").arg("NODES").query(&mut connection).unwrap();
@@ -152,19 +151,19 @@ fn set(via: SocketAddr, key: &str, value: &str) {
     redis::cmd("SET").arg(key).arg(value).exec(&mut connect(via).unwrap()).unwrap();
 }
 
-/// Waits until a process of the cluster has ended by itself; what it said.
+/// Waits for a removed node to exit and returns its log.
 fn ended(cluster: &mut Cluster, node: usize) -> String {
     let process = cluster.running[node].take().expect("it runs");
     assert_eq!(process.wait(), Some(REMOVED), "{}", cluster.log(node));
     cluster.log(node)
 }
 
-/// A group of three grows to five and back to three other ones, the leader among those who go, while
-/// clients read and write at all of them: what they saw is linearizable, and everything is there at the
-/// end, also after all have restarted.
+/// A group grows from three nodes to five, then drops two founders including the leader. Clients
+/// use all nodes meanwhile. The history must be linearizable, and all data must survive a full
+/// restart.
 fn a_group_grows_from_three_to_five_and_back_under_load(engine: Engine) {
     let mut cluster = Cluster::of(engine, 3);
-    // So little that newcomers fetch a checkpoint.
+    // Small enough that new nodes must fetch a checkpoint.
     cluster.configs.iter_mut().for_each(|config| config.log_bytes_max = 32 * 1024);
     cluster.start_all();
     let mut four = Joiner::new(&cluster, "four");
@@ -188,7 +187,7 @@ fn a_group_grows_from_three_to_five_and_back_under_load(engine: Engine) {
         wait_until("all know all", || (cluster_nodes(via) == [1, 2, 3, 4, 5]).then_some(()));
         assert_eq!(voters(via), ["n1", "n2", "n3", "n4.1", "n5.1"]);
     }
-    // The leader goes first, asked by itself; then another founder, asked by a newcomer.
+    // Remove the leader through itself, then another founder through a new node.
     let leads = || status(cluster.debug(0))?["leader"].as_u64();
     let leader = (wait_until("a leader", leads) as usize - 1).min(2);
     let other = (leader + 1) % 3;
@@ -206,14 +205,15 @@ fn a_group_grows_from_three_to_five_and_back_under_load(engine: Engine) {
     for via in rest {
         wait_until("all know who is left", || (cluster_nodes(via) == left).then_some(()));
     }
-    // One that was removed says so again, however often it is started.
+    // A removed node reports its removal at every start.
     let said_before = cluster.log(leader).len();
     cluster.start(leader);
     let said = ended(&mut cluster, leader).split_off(said_before);
     assert!(said.contains("is a member no more: it was removed"), "{said}");
     load.stop.store(true, SeqCst);
     clients.into_iter().for_each(|client| client.join().unwrap());
-    // All that are left restart: each has to find the others, two of which it was not told of at first.
+    // Restart the remaining nodes. They must find each other, although the initial configuration
+    // lacks two of them.
     cluster.kill(stays);
     four.kill();
     five.kill();
@@ -236,8 +236,8 @@ fn a_group_grows_from_three_to_five_and_back_under_load(engine: Engine) {
     judge(&load);
 }
 
-/// Nodes join and go while another one is down: it finds them when it comes back, also if nobody is
-/// left of those that it was told of.
+/// Membership changes while a node is down. It finds the new members on restart, even if all peers
+/// that it knew are gone.
 fn a_node_that_was_down_finds_those_who_came_meanwhile(engine: Engine) {
     let mut cluster = Cluster::started_on(engine, 3);
     set(cluster.resp(0), "k", "a");
@@ -248,7 +248,7 @@ fn a_node_that_was_down_finds_those_who_came_meanwhile(engine: Engine) {
     let mut five = Joiner::new(&cluster, "five");
     five.start(four.resp);
     assert_eq!(five.wait_member(cluster.debug(0)), 5);
-    // Without n1 there would be n2 to n5, and n3 is down: three of four.
+    // Removing n1 leaves n2 to n5. n3 is down, so three of four are up.
     change(four.resp, &["remove", "1"]);
     ended(&mut cluster, 0);
     cluster.start(2);
@@ -267,8 +267,8 @@ fn a_node_that_was_down_finds_those_who_came_meanwhile(engine: Engine) {
     assert_eq!(voters(cluster.resp(2)), ["n3", "n4.1", "n5.1"]);
 }
 
-/// The process is killed at any moment of its joining, and started again with the same command: it is
-/// given one number, becomes a member, and stands in nobody's way meanwhile.
+/// A joining node is killed at various points and restarted with the same command. It gets one
+/// number, becomes a member, and never blocks the group.
 fn a_node_that_is_killed_while_it_joins_goes_on(engine: Engine) {
     let cluster = Cluster::started_on(engine, 3);
     set(cluster.resp(0), "k", "a");
@@ -283,7 +283,7 @@ fn a_node_that_is_killed_while_it_joins_goes_on(engine: Engine) {
     assert_eq!(four.wait_member(cluster.debug(0)), 4);
     assert_eq!(get(four.resp, "k").as_deref(), Some("200"));
     assert_eq!(list(four.resp).len(), 4, "nobody else is expected: {:?}", list(four.resp));
-    // Removed, it stops, and says so again when it is started with the same command.
+    // After its removal the node exits, and reports the removal again on restart.
     change(cluster.resp(2), &["remove", "4"]);
     for _ in 0..2 {
         assert_eq!(four.ended(), Some(REMOVED), "{}", four.log());
@@ -292,8 +292,8 @@ fn a_node_that_is_killed_while_it_joins_goes_on(engine: Engine) {
     }
 }
 
-/// The leader is killed while it removes somebody. Whoever asked knows, or is told that it is not
-/// known; asked again, it is made.
+/// The leader is killed during a removal. The caller gets a definite or an unknown outcome, and a
+/// retry succeeds.
 fn the_leader_is_killed_in_the_middle_of_a_change(engine: Engine) {
     let mut cluster = Cluster::started_on(engine, 5);
     set(cluster.resp(0), "k", "a");
@@ -325,7 +325,7 @@ fn the_leader_is_killed_in_the_middle_of_a_change(engine: Engine) {
     }
 }
 
-/// What cannot be done is refused, and says why and what to do instead.
+/// An invalid change is refused with a reason and advice.
 fn what_cannot_be_done_is_said(engine: Engine) {
     let mut cluster = Cluster::started_on(engine, 3);
     let via = cluster.resp(0);
@@ -344,13 +344,13 @@ fn what_cannot_be_done_is_said(engine: Engine) {
     let taken = cluster.configs[1].listen_peer.to_string();
     refused(members(via, &["add", "7", &taken]), 1, "n2 is at");
     refused(members(free_address(), &["list"]), 4, "cannot be reached");
-    // Nobody is there; there is somebody who is no node; a door that is not for clients.
+    // Join through an unused address, the debug port and the peer port.
     let four = Joiner::new(&cluster, "four");
     refused(joins(&four, free_address()), 4, "address for clients");
     refused(joins(&four, cluster.configs[0].listen_debug), 3, "address for clients");
     let http = cluster.configs[0].listen_peer;
     refused(joins(&four, http), 3, "address for clients");
-    // Directories that are not for it.
+    // Join with unsuitable directories.
     let foreign = Joiner::new(&cluster, "foreign");
     fs::create_dir_all(&foreign.dir).unwrap();
     fs::write(foreign.dir.join("letters.txt"), "dear").unwrap();
@@ -362,7 +362,7 @@ fn what_cannot_be_done_is_said(engine: Engine) {
     fs::write(&file.dir, "a file").unwrap();
     refused(joins(&file, via), 1, "cannot be used");
     assert_eq!(list(via).len(), 3, "nobody is expected: {:?}", list(via));
-    // A majority has to be left, and to agree.
+    // A reachable majority must remain and agree.
     cluster.kill(2);
     wait_until("n3 is missed", || {
         let (code, said) = members(via, &["remove", "2"]);
@@ -378,14 +378,14 @@ fn what_cannot_be_done_is_said(engine: Engine) {
     change(via, &["remove", "2"]);
     ended(&mut cluster, 1);
     refused(members(via, &["remove", "1"]), 1, "it is the last member");
-    // One that was removed while it was down is told when it comes.
+    // A node that was removed while down learns of it on restart.
     cluster.start(2);
     assert!(ended(&mut cluster, 2).contains("n3 is a member no more"));
     set(via, "k", "still there");
 }
 
-/// Whoever cannot listen is not expected by anybody, and goes on with the same command and another
-/// address: as the one that it is, whether it has been given a number or not.
+/// A node that cannot bind its address is not registered. It can retry with another address and
+/// keeps its identity, whether or not it already has a number.
 fn an_address_that_is_taken_costs_no_number(engine: Engine) {
     let cluster = Cluster::started_on(engine, 3);
     let via = cluster.resp(0);
@@ -404,7 +404,7 @@ fn an_address_that_is_taken_costs_no_number(engine: Engine) {
     [four.resp, four.peer, four.debug] = free;
     four.start(via);
     assert_eq!(four.wait_member(cluster.debug(0)), 4);
-    // Started again with other addresses it is the same one, and the others know where.
+    // After a restart with new addresses, the node keeps its number and its peers find it.
     four.kill();
     let taken = [four.resp, four.debug].map(|address| TcpListener::bind(address).unwrap());
     (four.resp, four.peer, four.debug) = (free_address(), free_address(), free_address());
@@ -415,7 +415,8 @@ fn an_address_that_is_taken_costs_no_number(engine: Engine) {
     drop(taken);
 }
 
-/// Two at once get two numbers; two with one directory, or with one address, do not both join.
+/// Concurrent joiners get distinct numbers. Two nodes cannot join with the same directory or
+/// address.
 fn two_that_join_at_once_are_two(engine: Engine) {
     let cluster = Cluster::started_on(engine, 3);
     let mut joiners: Vec<Joiner> =
@@ -432,7 +433,7 @@ fn two_that_join_at_once_are_two(engine: Engine) {
     }
     let (code, out, err) = run(&mut joiners[0].command(cluster.resp(0)));
     assert!(code == Some(1) && err.contains("a node runs in"), "{out}{err}");
-    // Its address is free now, on this machine, and still its own.
+    // The dead node's port is free, but the cluster still reserves the address.
     joiners[0].kill();
     let mut same = Joiner::new(&cluster, "same");
     same.peer = joiners[0].peer;
@@ -440,7 +441,7 @@ fn two_that_join_at_once_are_two(engine: Engine) {
     assert!(code == Some(1) && err.contains("give each node an address of its own"), "{out}{err}");
 }
 
-/// A node that was prepared by hand, and a member whose machine is lost and comes back at another address.
+/// Adds a manually configured node, and replaces a lost machine with one at another address.
 fn members_are_added_and_replaced_by_hand(engine: Engine) {
     let mut cluster = Cluster::started_on(engine, 3);
     set(cluster.resp(0), "k", "a");
@@ -459,7 +460,7 @@ fn members_are_added_and_replaced_by_hand(engine: Engine) {
     (config.listen_peer, config.listen_resp, config.listen_debug) = (peer, resp, free_address());
     cluster.configs.push(config);
     cluster.running.push(None);
-    // The file of this node is called n4.toml: it is the fourth that the test has.
+    // The config file is n4.toml, because this is the test's fourth node.
     let client = resp.to_string();
     let add = ["add", "n7", &peer.to_string(), "--client", &client];
     change(cluster.resp(1), &add);
@@ -469,7 +470,7 @@ fn members_are_added_and_replaced_by_hand(engine: Engine) {
     cluster.start(3);
     assert_eq!(get(resp, "k").as_deref(), Some("a"));
     wait_until("it votes", || (voters(resp) == ["n1", "n2", "n3", "n7.1"]).then_some(()));
-    // n3's machine burns down.
+    // n3's machine is lost.
     cluster.wipe(2);
     let peer = free_address();
     let client = cluster.resp(2).to_string();
@@ -485,8 +486,8 @@ fn members_are_added_and_replaced_by_hand(engine: Engine) {
     assert_eq!(get(resp, "k").as_deref(), Some("b"));
 }
 
-/// The log says where they were, and nobody can change that without a majority: what the operator has written into
-/// `node.toml` counts too.
+/// The log has the old addresses, and changing them needs a majority. Nodes must therefore also try
+/// the addresses in `node.toml`.
 fn nodes_that_have_all_moved_find_each_other(engine: Engine) {
     let mut cluster = Cluster::started_on(engine, 3);
     set(cluster.resp(0), "k", "a");
@@ -505,7 +506,8 @@ fn nodes_that_have_all_moved_find_each_other(engine: Engine) {
     assert_eq!(get(cluster.resp(1), "k").as_deref(), Some("a"));
 }
 
-/// Who waits for this line to replace the next disk has all copies again.
+/// Operators wait for this log line before they replace the next disk, so it must imply full
+/// redundancy.
 fn a_node_says_that_it_is_a_member_when_it_has_its_vote(engine: Engine) {
     let mut cluster = Cluster::started_on(engine, 3);
     for key in 0..30 {
@@ -517,13 +519,14 @@ fn a_node_says_that_it_is_a_member_when_it_has_its_vote(engine: Engine) {
     assert_eq!(voters(cluster.resp(1)), ["n1", "n3", "n2.1"]);
 }
 
-/// Behind a container or a router others do not reach a node where it listens.
+/// Behind a container or a router, a node's public address differs from its listen address.
 #[test]
 fn a_node_is_known_by_the_name_that_it_advertises() {
     let mut cluster = Cluster::started(3);
     let mut joiner = Joiner::new(&cluster, "four");
     let SocketAddr::V4(own) = joiner.resp else { panic!("{}", joiner.resp) };
-    // The resolver takes an address that is written as one number, and nobody else writes it so.
+    // The resolver accepts an IP address written as one integer. That form can only come from the
+    // advertised name.
     for host in [u32::from(*own.ip()).to_string(), own.ip().to_string()] {
         joiner.advertise = Some(host.clone());
         joiner.start(cluster.resp(0));
@@ -536,13 +539,13 @@ fn a_node_is_known_by_the_name_that_it_advertises() {
         assert_eq!(joiner.wait_member(cluster.debug(0)), 4);
         joiner.kill();
     }
-    // Nothing is new, so nobody has to be told.
+    // The address is unchanged, so the node can start without contacting its peers.
     (0..3).for_each(|node| cluster.kill(node));
     joiner.start(cluster.resp(0));
     wait_until("it goes on alone", || joiner.log().matches("node 4 goes on").nth(1).map(|_| ()));
 }
 
-/// What cannot be changed is refused by name, and can be looked at.
+/// A sharded store refuses membership changes with a specific error, but lists its members.
 #[test]
 fn a_divided_store_keeps_its_members_and_shows_them() {
     let mut cluster = Cluster::of(Engine::Raft, 3).divided(2, 8);

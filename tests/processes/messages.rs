@@ -1,4 +1,4 @@
-//! Messages reach whoever listens, at any node.
+//! Pub/sub messages reach subscribers on every node.
 
 use std::{
     io::{Read, Write},
@@ -53,14 +53,14 @@ fn a_message_reaches_the_listeners_of_all_nodes_in_order() {
         assert_eq!(publish(&mut publisher, "news", "begin"), 3, "of this node");
         assert_eq!(publish(&mut publisher, "none", "text"), 0);
         (0..MESSAGES).for_each(|number| _ = publish(&mut publisher, "news", &number.to_string()));
-        // Each transaction sends its own, also when several are under way.
+        // Each transaction publishes its own message, even with several in flight.
         let mut transactions = redis::pipe();
         for number in MESSAGES..MESSAGES + 100 {
             transactions.cmd("MULTI").cmd("SET").arg("last").arg(number);
             transactions.cmd("PUBLISH").arg("news").arg(number).cmd("EXEC");
         }
         transactions.exec(&mut publisher).expect("they take effect");
-        // A script's message is sent as well, behind those.
+        // A script's message follows the earlier ones.
         let script = "redis.call('PUBLISH', 'news', ARGV[1]) return 5";
         let answer = redis::cmd("EVAL").arg(script).arg(0).arg("end").query(&mut publisher);
         assert_eq!(answer, Ok(5));
@@ -73,7 +73,7 @@ fn a_message_reaches_the_listeners_of_all_nodes_in_order() {
     });
 }
 
-/// Some programs load their scripts once and go on by their names, whatever becomes of the nodes.
+/// Some programs load their scripts once and keep calling them by hash across node failures.
 #[test]
 fn a_script_is_known_wherever_its_client_goes_on() {
     let mut cluster = Cluster::started(3);
@@ -93,7 +93,7 @@ fn a_script_is_known_wherever_its_client_goes_on() {
     }
 }
 
-/// A connection of which every byte is seen.
+/// A raw connection for byte-level assertions.
 struct Raw(TcpStream);
 
 impl Raw {
@@ -107,7 +107,7 @@ impl Raw {
         self.0.write_all(format!("{line}\r\n").as_bytes()).expect("it is sent");
     }
 
-    /// Reads until this has come.
+    /// Reads until the input ends with `end`.
     fn hears(&mut self, end: &str) {
         let mut heard = vec![];
         while !heard.ends_with(end.as_bytes()) {
@@ -141,7 +141,7 @@ fn clients_hear_what_changes_wherever_it_is_changed() {
         }
         ask::<String>(&cluster, 1, &["SET", "short", "1", "PX", "50"]);
         listener.hears("__keyevent@0__:expired\r\n$5\r\nshort\r\n");
-        // Whoever has lost the others does not know what they change.
+        // An isolated node cannot see writes, so it invalidates the whole cache.
         cache.send("GET cached");
         cache.hears("$1\r\n3\r\n");
         cluster.kill(1);

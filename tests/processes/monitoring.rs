@@ -1,5 +1,4 @@
-//! What operators watch Quorate by: the metrics of nodes that serve, and the files of `packaging/monitoring`, which
-//! may name only metrics and labels that there are.
+//! Tests node metrics, and that `packaging/monitoring` uses only existing metrics and labels.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +17,7 @@ use crate::{
 
 /// Labels that Prometheus adds.
 const ADDED: [&str; 2] = ["job", "instance"];
-/// Behind these stands a list of labels.
+/// PromQL keywords that take a list of labels.
 const GROUPINGS: [&str; 6] = ["by", "without", "on", "ignoring", "group_left", "group_right"];
 const OPERATORS: [&str; 5] = ["and", "or", "unless", "bool", "offset"];
 
@@ -50,7 +49,7 @@ impl Told {
         ADDED.contains(&label) || self.0.values().any(|labels| labels.contains_key(label))
     }
 
-    /// Panics if an expression names a metric, a label of a metric, or a value of a label that there is not.
+    /// Panics if an expression uses an unknown metric, label or label value.
     fn check(&self, expression: &str) {
         let tokens = tokens(expression);
         let mut rest = &tokens[..];
@@ -119,7 +118,7 @@ enum Token {
     Sign(char),
 }
 
-/// The words, texts and signs of an expression of Prometheus, without its numbers and spans of time.
+/// Tokenizes a PromQL expression, dropping numbers and durations.
 fn tokens(expression: &str) -> Vec<Token> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let (mut tokens, mut rest) = (vec![], expression);
@@ -143,7 +142,7 @@ fn tokens(expression: &str) -> Vec<Token> {
     tokens
 }
 
-/// The words that stand behind `start` in a text.
+/// Returns the word after each occurrence of `start`.
 fn named<'a>(text: &'a str, start: &'a str) -> impl Iterator<Item = &'a str> {
     let is_end = |c: char| !c.is_ascii_alphanumeric() && c != '_';
     text.split(start).skip(1).map(move |rest| rest.trim_start().split(is_end).next().unwrap_or(""))
@@ -249,7 +248,7 @@ fn each_stage_of_a_write_is_measured() {
         redis::cmd("SET").arg("k").arg(i).exec(&mut connection).unwrap();
     }
     assert!(redis::cmd("INCR").exec(&mut connection).is_err(), "it has no key");
-    // What was answered before is counted when this is.
+    // Once this reply arrives, all earlier commands are counted.
     redis::cmd("GET").arg("k").exec(&mut connection).unwrap();
     let text = scrape(&cluster, 0);
     let value = |name: &str, label: &str| metric(&text, &format!("quorate_{name}"), label);
@@ -295,7 +294,7 @@ fn a_lost_majority_shows() {
     wait_until("no majority", || (links_and_majority(&cluster) == (0.0, 0.0)).then_some(()));
 }
 
-/// What programs that watch Redis read.
+/// The INFO fields that Redis monitoring tools read.
 #[test]
 fn info_tells_of_databases_snapshots_and_replicas() {
     let cluster = Cluster::started(3);

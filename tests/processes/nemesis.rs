@@ -1,7 +1,8 @@
-//! Three real nodes and everything that may befall them: kill -9, lost disks, full disks, partitions,
-//! at random, while clients read and write. What they saw must be linearizable, and nothing that was
-//! acknowledged lost. `QUORATE_NEMESIS_SECONDS` says how long, by default half a minute for each
-//! engine, and `QUORATE_NEMESIS_VALUE_BYTES` how long the longest values are, by default 256 KiB.
+//! Three real nodes under load and random faults: kill -9, lost disks, full disks and partitions.
+//! The history must be linearizable, and no acknowledged write may be lost.
+//!
+//! `QUORATE_NEMESIS_SECONDS` sets the duration (default 30 per engine).
+//! `QUORATE_NEMESIS_VALUE_BYTES` sets the maximum value size (default 256 KiB).
 
 use std::{collections::BTreeMap, env, time::Duration};
 
@@ -18,7 +19,7 @@ const CLIENTS: u64 = 8;
 /// The nodes share their processors with the clients.
 const SECONDS: u64 = 30;
 
-/// Values of all sizes up to this.
+/// The default maximum value size.
 const VALUE_BYTES: u64 = 256 * 1024;
 
 fn setting(name: &str, otherwise: u64) -> u64 {
@@ -38,7 +39,7 @@ fn set_disk(cluster: &Cluster, i: usize, full: bool) {
     });
 }
 
-/// Nobody hears a node, nor does it hear anybody; 0: all is well.
+/// Cuts all links of node `alone`. 0 heals the network.
 fn isolate(cluster: &Cluster, alone: usize) {
     let cut = |from: usize, to: usize| {
         format!(r#"{{"from": {from}, "to": {to}, "switches": {{"cut": true}}}}"#)
@@ -66,10 +67,10 @@ fn everything_befalls(engine: Engine) {
     cluster.start_all();
     let load = Load::new();
     if seconds() > 10 * SECONDS {
-        // All of it is held in memory, and judged.
+        // Slow down, because the whole history is kept in memory and checked.
         load.pace_ms.store(4, std::sync::atomic::Ordering::SeqCst);
     }
-    // What is appended to the longest one needs room too.
+    // Leave room for appends to the longest value.
     let value_bytes = setting("QUORATE_NEMESIS_VALUE_BYTES", VALUE_BYTES)
         .min(quorate_kvserver::VALUE_BYTES_MAX as u64 - 64 * 1024);
     load.value_bytes_max.store(value_bytes, std::sync::atomic::Ordering::SeqCst);
@@ -98,8 +99,7 @@ fn everything_befalls(engine: Engine) {
             55..75 => {
                 set_disk(&cluster, victim, true);
                 pause(lasts);
-                // Also a node that dies with a full disk finds it full no more: the room is another's
-                // by then.
+                // A restart also clears the injected full-disk fault.
                 if rng.random_bool(0.2) {
                     cluster.kill(victim);
                     cluster.start(victim);
@@ -116,7 +116,7 @@ fn everything_befalls(engine: Engine) {
             }
         };
         *done.entry(what).or_default() += 1;
-        // A second disk that is lost before the first one is made good would be a lost majority.
+        // Losing a second disk before the first node has recovered would lose the majority.
         let begin = now();
         for i in 0..NODES {
             wait_until(&format!("node {} is a member in full after {what}", i + 1), || {
@@ -124,7 +124,7 @@ fn everything_befalls(engine: Engine) {
             });
         }
         longest = longest.max(begin.elapsed());
-        // All three at once, disks kept.
+        // Restart all three nodes at once, keeping their disks.
         if rng.random_bool(0.05) {
             (0..NODES).for_each(|i| cluster.kill(i));
             (0..NODES).for_each(|i| cluster.start(i));
@@ -147,9 +147,8 @@ fn everything_befalls(engine: Engine) {
     judge(&load);
 }
 
-/// A node whose disk is full has its clients' writes carried out by the others. When a majority is
-/// full, writes are refused by name, at once and on every node, and reads go on; when there is room
-/// again, writes do too.
+/// With one full disk, the other nodes commit the writes. With a full majority, every node refuses
+/// writes at once with a specific error, and reads continue. Writes resume when there is space.
 #[test]
 fn full_disks_refuse_writes_by_name_and_reads_go_on() {
     for engine in Engine::ALL {
@@ -163,7 +162,7 @@ fn full_disks_refuse_writes_by_name_and_reads_go_on() {
         set(0, 1).expect("there is room");
         set_disk(&cluster, 0, true);
         let mut value = 1;
-        // It has room in what it has written before.
+        // The node first uses up the space that it has already allocated.
         wait_until("the node finds none for more", || {
             for _ in 0..100 {
                 value += 1;
@@ -175,7 +174,7 @@ fn full_disks_refuse_writes_by_name_and_reads_go_on() {
         set_disk(&cluster, 1, true);
         let refused = |i: usize| match set(i, 0) {
             Err(error) if error.code() == Some("MISCONF") => Some(()),
-            // Nobody can say what became of one that was taken before the disks were found to be full.
+            // A write accepted before the full disks were detected has an unknown outcome.
             Ok(()) | Err(_) => None,
         };
         for i in [0, 1, 2] {

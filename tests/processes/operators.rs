@@ -1,4 +1,4 @@
-//! What operators type: how much a store may hold, which commands are slow, and how clients are held back.
+//! Operator commands: memory limits, the slow log and client pauses.
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ fn slow_commands_are_told() {
     ] {
         ask::<()>(&mut connection, line).unwrap();
     }
-    // Sent at once: the write waits for all of the pause.
+    // Pipeline both commands, so that the write waits for the whole pause.
     let paused = [vec!["CLIENT", "PAUSE", "50", "WRITE"], vec!["SET", "a", "2"]];
     let paused = paused.map(|words| redis::cmd(words[0]).arg(&words[1..]).take());
     ask_many::<()>(&mut connection, paused).unwrap();
@@ -90,7 +90,7 @@ fn slow_commands_are_told() {
     let latest: Vec<(String, u64, u64, u64)> = ask(&mut connection, "LATENCY LATEST").unwrap();
     assert!(latest.len() == 1 && latest[0].0 == "command" && latest[0].3 >= 49, "{latest:?}");
     assert_eq!(ask::<u64>(&mut connection, "LATENCY RESET").unwrap(), 1);
-    // The last two would be kept themselves.
+    // Disable the slow log, or it would record the next commands too.
     ask::<()>(&mut connection, "CONFIG SET slowlog-log-slower-than -1").unwrap();
     ask::<()>(&mut connection, "SLOWLOG RESET").unwrap();
     assert_eq!(ask::<u64>(&mut connection, "SLOWLOG LEN").unwrap(), 0);
@@ -105,7 +105,7 @@ fn paused_clients_wait_and_go_on() {
     let begun = now();
     assert_eq!(ask::<u64>(&mut client, "GET a").unwrap(), 1, "reads go on");
     let writer = std::thread::spawn(move || ask::<()>(&mut client, "SET a 2"));
-    // Half of the pause would be over before any write got through.
+    // The write must still be paused.
     assert_eq!(ask::<u64>(&mut operator, "GET a").unwrap(), 1);
     ask::<()>(&mut operator, "CLIENT UNPAUSE").unwrap();
     writer.join().expect("it ends").unwrap();

@@ -1,4 +1,4 @@
-//! The page of a node, in a real browser, while clients are at work and nodes are killed.
+//! Tests a node's web page in a real browser, under load and while nodes are killed.
 
 use std::{
     fs,
@@ -14,7 +14,7 @@ use crate::common::{
     load::{Load, clients},
 };
 
-/// What each client waits between two operations, in milliseconds: some load, and time for the browser.
+/// Each client's pause between operations, in milliseconds. It leaves CPU time for the browser.
 const PACE_MS: u64 = 20;
 
 #[test]
@@ -55,7 +55,7 @@ fn the_page_says_how_the_service_is() {
     cluster.start(0);
     writeln!(go_on).unwrap();
     expect("it answers again");
-    // It reads until there is nothing more to come.
+    // The script reads its input until EOF.
     drop(go_on);
     assert!(looking.wait().unwrap().success());
 

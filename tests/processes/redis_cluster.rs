@@ -1,8 +1,8 @@
-//! Clients of Redis Cluster that others have written, against a cluster of real processes, both with
-//! `redirect = "never"` and `"always"`: the `redis` crate, redis-py, redis-cli and redis-benchmark.
+//! Third-party Redis Cluster clients against real processes, with `redirect = "never"` and
+//! `"always"`: the `redis` crate, redis-py, redis-cli and redis-benchmark.
 //!
-//! What is not installed is skipped, and says so on standard error; with `QUORATE_CLIENTS=required`, as
-//! in continuous integration, it is an error.
+//! A missing client is skipped with a note on standard error. With `QUORATE_CLIENTS=required`, as
+//! in CI, it is an error.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,14 +25,13 @@ use redis::{
     cluster_routing::{RoutingInfo, SingleNodeRoutingInfo},
 };
 
-/// Both ways to be asked for a key that another node leads, of a store that is not divided and of one that
-/// is, among three groups.
+/// Both redirect modes, each unsharded and with three groups.
 const KINDS: [(Redirect, u32); 4] =
     [(Redirect::Never, 0), (Redirect::Always, 0), (Redirect::Never, 3), (Redirect::Always, 3)];
 const CROSS_SLOT: ErrorKind = ErrorKind::Server(ServerErrorKind::CrossSlot);
 const MOVED: ErrorKind = ErrorKind::Server(ServerErrorKind::Moved);
 
-/// A cluster that runs, and whose nodes agree on who leads.
+/// Starts a cluster and waits until its nodes agree on the leaders.
 pub(crate) fn started(engine: Engine, (redirect, groups): (Redirect, u32)) -> Cluster {
     let mut cluster = Cluster::of(engine, 3);
     if groups > 0 {
@@ -42,8 +41,8 @@ pub(crate) fn started(engine: Engine, (redirect, groups): (Redirect, u32)) -> Cl
         config.redirect = redirect;
     }
     cluster.start_all();
-    // Who leads is known where something has been written, in every group. One key at a time: what the
-    // client divides it does not send on when it is redirected.
+    // Write to every group so that its leader is known. Use one key at a time, because the client
+    // does not follow redirects for commands that it splits.
     let mut client = cluster_client(&cluster).build().unwrap().get_connection().unwrap();
     for number in 0..100 {
         let key = format!("begin:{number}");
@@ -57,7 +56,7 @@ pub(crate) fn started(engine: Engine, (redirect, groups): (Redirect, u32)) -> Cl
 /// Ranges of hash slots, each with the addresses of its leader and of the other nodes that answer reads.
 type Map = Vec<(i64, i64, Vec<SocketAddr>)>;
 
-/// Waits until all nodes that run say the same of every slot.
+/// Waits until all running nodes report the same slot map.
 fn agreed(cluster: &Cluster) -> Map {
     wait_until("all nodes agree on who leads", || {
         let running = (0..cluster.configs.len()).filter(|i| cluster.running[*i].is_some());
@@ -70,7 +69,7 @@ fn items(value: &Value) -> Option<&[Value]> {
     if let Value::Array(items) = value { Some(items) } else { None }
 }
 
-/// What a node says in CLUSTER SLOTS.
+/// Returns a node's CLUSTER SLOTS.
 fn slots(cluster: &Cluster, i: usize) -> Option<Map> {
     let mut connection = crate::common::connect(cluster.resp(i)).ok()?;
     let answer: Value = redis::cmd("CLUSTER").arg("SLOTS").query(&mut connection).ok()?;
@@ -87,7 +86,7 @@ fn slots(cluster: &Cluster, i: usize) -> Option<Map> {
     items(&answer)?.iter().map(read).collect()
 }
 
-/// Whom to ask for a key: its leader, and who else answers reads.
+/// Returns a key's leader and read replicas.
 fn nodes_of<'a>(map: &'a Map, key: &str) -> (SocketAddr, &'a [SocketAddr]) {
     let slot = i64::from(HashSlot::of(key.as_bytes()).number());
     let range = map.iter().find(|(start, end, _)| (*start..=*end).contains(&slot));
@@ -95,7 +94,7 @@ fn nodes_of<'a>(map: &'a Map, key: &str) -> (SocketAddr, &'a [SocketAddr]) {
     (nodes[0], &nodes[1..])
 }
 
-/// How many errors that begin with a word the nodes have answered.
+/// Counts the error replies that begin with `word`, over all nodes.
 fn errors(cluster: &Cluster, word: &str) -> u64 {
     let of = |i: usize| -> u64 {
         let mut connection = cluster.connect(i);
@@ -107,7 +106,7 @@ fn errors(cluster: &Cluster, word: &str) -> u64 {
     (0..cluster.configs.len()).filter(|i| cluster.running[*i].is_some()).map(of).sum()
 }
 
-/// Errors that begin with a word, from a moment on.
+/// Counts error replies with a prefix, relative to a baseline.
 struct Count(&'static str, u64);
 
 impl Count {
@@ -136,7 +135,7 @@ fn redirections_on_the_wire() {
     }
 }
 
-/// Every key is asked of every node: who is not its leader answers, or says where to go.
+/// Requests every key from every node. A follower serves or redirects the request.
 fn redirections(cluster: &Cluster, redirect: Redirect) {
     let map = agreed(cluster);
     let counts = ["MOVED", "CROSSSLOT"].map(|word| Count::from_now(cluster, word));
@@ -157,13 +156,14 @@ fn redirections(cluster: &Cluster, redirect: Redirect) {
     }
     for i in 0..3 {
         let (me, mut node) = (cluster.resp(i), cluster.connect(i));
-        // Any node may be asked for what has no keys. Of a divided store, each that leads answers for its own.
+        // Any node serves commands without keys. In a sharded store, each leader counts only its
+        // own keys.
         let own = keys.iter().filter(|key| nodes_of(&map, key).0 == me).count();
         let is_part =
             redirect == Redirect::Always && map.iter().any(|(_, _, nodes)| nodes[0] == me);
         let counted = redis::cmd("DBSIZE").query::<usize>(&mut node).unwrap();
         assert_eq!(counted, if is_part { own } else { keys.len() });
-        // Replicas may be asked for what only reads, and each node has one of everything.
+        // Replicas serve reads, and each node has a replica of every group.
         redis::cmd("READONLY").exec(&mut node).unwrap();
         for key in &keys {
             assert_eq!(node.get::<_, String>(key).unwrap(), "v");
@@ -176,7 +176,7 @@ fn redirections(cluster: &Cluster, redirect: Redirect) {
     assert_eq!(counts.map(|count| count.now(cluster)), expected);
 }
 
-/// Holds an answer against where it had to come from; gives 1 if it was to go elsewhere.
+/// Checks that a request was served or redirected as expected. Returns 1 for a redirect.
 fn moved_to(leader: SocketAddr, here: bool, key: &str, answer: redis::RedisResult<()>) -> u64 {
     if here {
         answer.unwrap();
@@ -189,7 +189,7 @@ fn moved_to(leader: SocketAddr, here: bool, key: &str, answer: redis::RedisResul
     1
 }
 
-/// A frozen process keeps its connections, so that nobody notices before the group is asked for something.
+/// A frozen process keeps its connections open, so only a request to the group reveals the failure.
 #[test]
 fn clients_are_not_sent_to_a_frozen_leader_for_long() {
     for engine in Engine::ALL {
@@ -229,7 +229,7 @@ fn the_redis_crate() {
     }
 }
 
-/// MSET, MGET and DEL, which the client divides by slot, and a pipeline, which it divides by node.
+/// The client splits MSET, MGET and DEL by slot, and a pipeline by node.
 fn several_slots(client: &mut ClusterConnection) {
     let pairs: Vec<(String, u32)> = (0..100).map(|n| (format!("crate:{n}"), n)).collect();
     let keys: Vec<&String> = pairs.iter().map(|(key, _)| key).collect();
@@ -248,7 +248,7 @@ fn several_slots(client: &mut ClusterConnection) {
     assert_eq!(sums, (0..100).collect::<Vec<_>>(), "answers in the order of the pipeline");
 }
 
-/// Each key asked of each node: the client follows where it is sent.
+/// Requests every key from every node. The client must follow redirects.
 fn wrong_nodes(cluster: &Cluster, redirect: Redirect, client: &mut ClusterConnection) {
     let (map, moved) = (agreed(cluster), Count::from_now(cluster, "MOVED"));
     let mut elsewhere = 0;
@@ -274,9 +274,9 @@ fn wrong_nodes(cluster: &Cluster, redirect: Redirect, client: &mut ClusterConnec
     assert_eq!(moved.now(cluster), expected, "one for each that was asked of another");
 }
 
-/// The leader is killed and comes back as a follower: a client that still takes it for the leader is sent
-/// on by it. (While it is away this client asks nobody else; that is how it is made. On Paxos it could
-/// come back to lead: whoever has something to ask and hears of no leader becomes one.)
+/// The leader is killed, returns as a follower and redirects a client with a stale slot map. This
+/// client does not try other nodes while the leader is down. The test uses Raft: a Paxos node with
+/// a request and no known leader could become leader again.
 #[test]
 fn the_redis_crate_follows_the_leader() {
     let mut cluster = started(Engine::Raft, (Redirect::Always, 0));
@@ -286,7 +286,7 @@ fn the_redis_crate_follows_the_leader() {
     let killed = (0..3).find(|i| cluster.resp(*i) == former).expect("one of ours");
     cluster.kill(killed);
     wait_until("another leads", || {
-        // Either of the others, whichever does not send to the other.
+        // Try both survivors, because one redirects to the other.
         [1, 2].iter().find_map(|step| {
             let mut other = crate::common::connect(cluster.resp((killed + step) % 3)).ok()?;
             other.set::<_, _, ()>("follow", "meanwhile").ok()
@@ -381,11 +381,11 @@ fn redis_benchmark() {
                 check_speeds(&output_of(&mut clustered), &tests);
                 continue;
             }
-            // It finds the one that leads, and refuses to call that a cluster.
+            // redis-benchmark finds a single leader and rejects that as a cluster.
             let (code, out, err) = run(&mut clustered);
             assert_eq!(code, Some(1));
             assert!(format!("{out}{err}").contains("Invalid cluster: 1 node(s)."), "{out}{err}");
-            // Without that option it asks one node for everything, and its MSET is of several slots.
+            // Without cluster mode it sends everything to one node, and its MSET spans slots.
             if redirect == Redirect::Never {
                 let mut plain = benchmark(address, &["-t", "set,get,incr,mset"]);
                 check_speeds(&output_of(&mut plain), &tests);
@@ -400,7 +400,7 @@ fn redis_benchmark() {
     }
 }
 
-/// How the tools of Redis are told whom to ask.
+/// Returns the host and port options of the Redis tools.
 fn at(address: SocketAddr) -> [String; 4] {
     ["-h".into(), address.ip().to_string(), "-p".into(), address.port().to_string()]
 }
@@ -412,7 +412,7 @@ fn benchmark(address: SocketAddr, options: &[&str]) -> Command {
     command
 }
 
-/// Holds the table of a benchmark against the tests that it was to run.
+/// Asserts that the benchmark output has a result for each test.
 fn check_speeds(out: &str, tests: &[&str]) {
     for test in tests {
         let line = out.lines().find(|line| line.starts_with(&format!("\"{test}\"")));

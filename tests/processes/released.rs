@@ -1,7 +1,7 @@
-//! The data directories of every release open in this version, whole, and are served.
+//! This version opens and serves the data directories of every release.
 //!
-//! `tests/released/<commit>/` has them, with the configuration that the release wrote;
-//! `tests/released/stores.sh` says what is in them.
+//! `tests/released/<commit>/` holds them, with that release's configuration.
+//! `tests/released/stores.sh` defines their content.
 
 use std::{
     fs,
@@ -15,7 +15,7 @@ use quorate_protocol::FeatureLevel;
 
 use crate::common::{Cluster, free_address};
 
-/// Copies a directory, and what is in it.
+/// Copies a directory recursively.
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("the directory can be made");
     for entry in fs::read_dir(from).expect("it is there") {
@@ -28,7 +28,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The store of a release, on addresses and in directories of this test.
+/// Copies a release's store to this test's directories and addresses.
 fn store(release: &Path, name: &str) -> Cluster {
     let dir = tempfile::tempdir().expect("a directory of our own");
     let read = |node: u32| {
@@ -54,13 +54,13 @@ fn store(release: &Path, name: &str) -> Cluster {
     cluster
 }
 
-/// What `stores.sh` has left under a key.
+/// Returns the value that `stores.sh` left under a key.
 fn expected(key: u64, name: &str) -> Option<String> {
     let more = if key.is_multiple_of(7) { " and more" } else { "" };
     (!key.is_multiple_of(10)).then(|| format!("value {key} of {name}{more}"))
 }
 
-/// What a node says to these lines, of which the last one ends the connection.
+/// Sends commands and returns the replies. The last command must close the connection.
 fn answers(node: SocketAddr, lines: &str) -> String {
     let mut stream = TcpStream::connect(node).expect("it listens");
     stream.write_all(lines.as_bytes()).expect("it takes them");

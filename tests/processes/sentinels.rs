@@ -1,4 +1,4 @@
-//! Clients that ask a sentinel where the master is: they go to another node when theirs is gone.
+//! Sentinel clients fail over to another node when the master dies.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -15,10 +15,10 @@ use crate::common::{
     connect, free_address, on_each_engine, wait_until,
 };
 
-/// What clients call the master that ask for it by a name.
+/// The master name that clients ask for.
 const NAME: &str = "cache";
 
-/// Three nodes that agree on who the master is; its place.
+/// Starts three nodes that agree on a master. Also returns the master's index.
 fn started(engine: Engine) -> (Cluster, usize) {
     let mut cluster = Cluster::of(engine, 3);
     for config in &mut cluster.configs {
@@ -29,7 +29,7 @@ fn started(engine: Engine) -> (Cluster, usize) {
     (cluster, master)
 }
 
-/// Waits until all nodes that run name one master that runs.
+/// Waits until all running nodes report the same live master.
 fn agreed(cluster: &Cluster) -> usize {
     let is_running = |i: &usize| cluster.running[*i].is_some();
     wait_until("all nodes name one master", || {
@@ -46,7 +46,7 @@ fn agreed(cluster: &Cluster) -> usize {
     })
 }
 
-/// Jedis, go-redis and Redisson ask nobody again: they wait for this message.
+/// Jedis, go-redis and Redisson do not poll. They wait for this message.
 #[test]
 fn clients_that_listen_are_told_of_the_next_master() {
     on_each_engine(|engine| {
@@ -65,12 +65,12 @@ fn clients_that_listen_are_told_of_the_next_master() {
         let next = cluster.resp(agreed(&cluster));
         let place = |at: std::net::SocketAddr| format!("{} {}", at.ip(), at.port());
         for mut listener in listeners {
-            // Until it is known who leads, a node may name itself.
+            // A node may report itself until it knows the leader.
             let mut from = place(former);
             while from != place(next) {
                 let message: String = listener.get_message().unwrap().get_payload().unwrap();
                 let words = message.strip_prefix(&format!("{NAME} {from} "));
-                // The name that is always known comes too.
+                // The default name is announced too.
                 if !message.starts_with("mymaster ") {
                     from = words.expect(&message).to_string();
                 }
@@ -79,7 +79,7 @@ fn clients_that_listen_are_told_of_the_next_master() {
     });
 }
 
-/// It looks whether a sentinel is one.
+/// The crate verifies that a sentinel has the sentinel role.
 #[test]
 fn the_redis_crate_finds_the_next_master() {
     let (mut cluster, master) = started(Engine::Paxos);
@@ -95,12 +95,13 @@ fn the_redis_crate_finds_the_next_master() {
     assert_eq!(ask().unwrap(), 1);
     cluster.kill(master);
     assert!(wait_until("the next master", || ask().ok()) > 1);
-    // A node that serves data is no sentinel.
+    // A data port does not have the sentinel role.
     let node = format!("redis://{}", cluster.resp((master + 1) % 3));
     assert!(at(vec![node], "mymaster").get_connection().is_err());
 }
 
-/// Has a client write, ends the master, and has it write again. The program prints the port of the master, and `ok`.
+/// Runs a client that writes before and after the master is killed. It prints the master's port,
+/// then `ok`.
 fn follows(program: &mut Command) {
     let (mut cluster, _) = started(Engine::Raft);
     let addresses = cluster.configs.iter().map(|config| config.listen_resp.to_string());

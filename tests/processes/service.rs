@@ -1,4 +1,5 @@
-//! A state machine of somebody else's on real nodes: over TCP, on disks, in this process and in others.
+//! A user-defined state machine on real nodes, with TCP and disks, in this process and in child
+//! processes.
 
 use std::{
     env, fs,
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::common::{Cluster, NodeProcess, PATIENCE, free_address, on_each_engine};
 
-/// What a node in a process of its own is told by this variable: engine, directory, addresses.
+/// The environment variable that passes the engine, directory and addresses to a child node.
 const CHILD: &str = "QUORATE_SERVICE_NODE";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -26,7 +27,7 @@ enum Command {
     All,
 }
 
-/// Numbers, in the order in which they came.
+/// Numbers in the order in which they were pushed.
 #[derive(Default)]
 struct Numbers(Vec<u64>);
 
@@ -81,7 +82,7 @@ impl Nodes {
         let mut config = Config::new("numbers", node, &self.addresses, dir);
         config.engine = self.engine;
         config.bootstrap = true;
-        // So little that snapshots are made, and the log is cut.
+        // Small enough to trigger snapshots and log truncation.
         config.log_bytes_max = 16 * 1024;
         config.deadline = PATIENCE;
         config
@@ -125,7 +126,7 @@ async fn push(node: &Service<Numbers>, numbers: Range<u64>) {
     }
 }
 
-/// Says which numbers are in.
+/// Prints each number once it is acknowledged.
 async fn push_until_killed(nodes: Nodes) {
     let third = nodes.start(3).await;
     for number in 3000.. {
@@ -174,7 +175,7 @@ async fn crash_stop_and_lose_a_disk(nodes: &Nodes) {
     for other in [second, third] {
         assert_eq!(other.read(Command::All).await.unwrap(), numbers);
     }
-    // Each in its order, and once.
+    // Each sequence appears once and in order.
     let of = |thousand: u64| numbers.iter().copied().filter(move |n| n / 1000 == thousand);
     assert!(of(1).eq(1000..1200) && of(2).eq(2000..2200) && of(4).eq(4000..4100), "{numbers:?}");
     let crashed = of(3).count();
@@ -225,7 +226,7 @@ fn a_service_says_why_it_has_no_answer() {
     });
 }
 
-/// As a user does who follows docs/own-service.md.
+/// Follows the steps in docs/own-service.md.
 #[test]
 fn the_example_goes_on_where_it_was() {
     let example = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("examples/service");

@@ -1,5 +1,4 @@
-//! What a cluster does when nobody wants anything of it, and what one put costs. Counted by the
-//! nodes' own metrics.
+//! Measures the activity of an idle cluster and the cost of one put, using the nodes' metrics.
 
 use std::time::Duration;
 
@@ -29,7 +28,7 @@ fn handled(cluster: &Cluster, role: &str, kind: &str) -> f64 {
     (0..cluster.configs.len()).map(of).sum()
 }
 
-/// Waits until nothing is counted for longer than an unacknowledged message waits to be repeated.
+/// Waits until the counters are unchanged for longer than the retransmission timeout.
 fn settle(cluster: &Cluster) {
     wait_until("silence", || {
         let before = counted(cluster);
@@ -50,11 +49,11 @@ fn an_idle_group_sends_nothing_and_writes_nothing() {
     assert!(before.0 > 0.0 && before.1 > 0.0, "something was counted: {before:?}");
     pause(Duration::from_secs(10).as_millis() as u64);
     assert_eq!(counted(&cluster), before, "parcels, syncs, bytes in 10 s of idleness");
-    // And it wakes up at once.
+    // The idle cluster responds at once.
     redis::cmd("SET").arg("after").arg("v").exec(&mut connection).unwrap();
 }
 
-/// The leader of Raft is heard ten times a second; nothing else is done.
+/// An idle Raft leader only sends ten heartbeats a second.
 #[test]
 fn an_idle_group_of_raft_sends_heartbeats_and_writes_nothing() {
     let cluster = Cluster::started_on(Engine::Raft, 3);
@@ -75,7 +74,7 @@ fn an_idle_group_of_raft_sends_heartbeats_and_writes_nothing() {
     assert_eq!(quiet(after), quiet(before), "syncs, bytes, files in 10 s of idleness");
     let envelopes = after.0 - before.0;
     println!("{envelopes} parcels in {seconds:.1} s of idleness");
-    // To each of two followers and back, ten times a second, and one round more.
+    // Ten round trips a second to each of two followers, plus one round of slack.
     assert!(envelopes > 0.0 && envelopes <= 40.0 * (seconds + 0.1), "{envelopes} parcels");
 }
 
@@ -98,12 +97,12 @@ fn a_put_costs_one_message_each_way_and_one_sync_per_replica() {
     let (envelopes, syncs) = (after.0 - before.0, after.1 - before.1);
     let announced = handled(&cluster, "learner", "Announce") - announced;
     println!("{PUTS} puts: {envelopes} parcels, of {announced} announcements; {syncs} syncs");
-    // One Accept and one Accepted for each of the two others. The end, and a pause of the machine
-    // between two puts, cost an announcement and its acknowledgement for each.
+    // A put costs one Accept and one Accepted per follower. The last put, and any stall between
+    // puts, adds an announcement and its acknowledgement per follower.
     let puts = f64::from(PUTS);
     assert!(envelopes >= 4.0 * puts, "{envelopes} parcels for {PUTS} puts");
     assert!(envelopes <= 4.1 * puts + 2.0 * announced, "{envelopes} parcels for {PUTS} puts");
-    // One sync per put and replica. A replica that falls behind takes two puts with one sync; a
-    // majority cannot, since the next put is sent only when it has the last one on disk.
+    // Each replica syncs once per put. A lagging replica may sync two puts together. A majority
+    // cannot, because the next put is sent only after the previous one is durable.
     assert!((2.0 * puts..=3.0 * puts + 3.0).contains(&syncs), "{syncs} syncs for {PUTS} puts");
 }

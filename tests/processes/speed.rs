@@ -1,7 +1,8 @@
-//! The speed rows of the labs (2026 Lab 4B and 4C) on real processes, real disks and real sockets:
-//! one client, three servers, 1000 puts one after the other, each naming the version it replaces.
-//! How fast they are is printed, and compared nowhere: the machine may be busy. (On virtual time
-//! the bounds of the labs are asserted in tests/simulated/kvraft1.rs.)
+//! The labs' speed tests (2026 Lab 4B and 4C) on real processes, disks and sockets. One client
+//! sends 1000 sequential versioned puts to three servers.
+//!
+//! The speed is printed but not asserted, because the machine may be busy.
+//! tests/simulated/kvraft1.rs asserts the labs' bounds in virtual time.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use quorate_node::config::Engine;
 /// As many as in the labs.
 const PUTS: u64 = 1000;
 
-/// The mean and the longest of the puts, all of which must succeed.
+/// Returns the mean and maximum put latency. Every put must succeed.
 fn puts(engine: Engine, log_bytes_max: u64) -> (Duration, Duration) {
     let mut cluster = Cluster::of(engine, 3);
     for config in &mut cluster.configs {
@@ -49,7 +50,7 @@ fn speed(row: &str, log_bytes_max: u64) {
 /// Test: speed.
 #[test]
 fn test_speed_4b() {
-    // More than is ever written here: no snapshot.
+    // The limit is never reached, so there is no snapshot.
     speed("TestSpeed4B", 1 << 40);
 }
 

@@ -1,5 +1,5 @@
-//! What somebody gets who has no business here, on each port of a node: no data, no effect, a clear refusal and an end.
-//! The node serves its clients all the while.
+//! Unauthorized access to each port of a node. It must leak no data, have no effect, and end with a
+//! clear refusal and a closed connection. The node keeps serving its clients.
 
 use std::{
     fs,
@@ -25,28 +25,28 @@ use crate::{
 };
 
 const PASSWORD: &str = "the-password";
-/// What nobody is to read.
+/// A value that must not leak.
 const SECRET: &str = "the-secret";
 const LATE: &str = "-ERR no login has come on this connection in time";
 
-/// Where a stranger comes, and how.
+/// The port and transport of an unauthorized connection.
 #[derive(Clone, Copy, Debug)]
 enum Port {
     Clients,
-    /// Encrypted. Clients show no certificate.
+    /// TLS without a client certificate.
     ClientsTls,
     Peers,
     /// Encrypted, without a certificate.
     PeersTls,
-    /// With a certificate of node 2, which an authority has signed that the nodes do not know.
+    /// With a certificate for node 2 from an unknown CA.
     PeersForged,
     Endpoints,
 }
 use Port::{Clients, ClientsTls, Endpoints, Peers, PeersForged, PeersTls};
 
-/// Who comes, what is said, and what is heard. Nothing else is, but what ends the connection.
+/// Port, request and expected reply. Only the closing message may follow the reply.
 const TABLE: &[(Port, &str, &str)] = &[
-    // Clients, where a password is needed.
+    // The client port, with a password required.
     (Clients, "", LATE),
     (Clients, "GET secret\r\n", "-NOAUTH"),
     (Clients, "SET secret mine\r\n", "-NOAUTH"),
@@ -61,20 +61,20 @@ const TABLE: &[(Port, &str, &str)] = &[
     (Clients, "AUTH guess\r\n", "-WRONGPASS"),
     (Clients, "*11\r\n", "-ERR Protocol error: unauthenticated multibulk length"),
     (Clients, "*1\r\n$16385\r\n", "-ERR Protocol error: unauthenticated bulk length"),
-    // A request, and a handshake, that stop half-way.
+    // A truncated request and a truncated handshake.
     (Clients, "*2\r\n$3\r\nGET\r\n$6\r\nsec", LATE),
     (Clients, "\x16\x03\x01", ""),
-    // What a web page can have a browser send.
+    // A request that a web page can make a browser send.
     (Clients, "POST / HTTP/1.1\r\nHost: x\r\n\r\nGET secret\r\n", ""),
     (ClientsTls, "", LATE),
     (ClientsTls, "GET secret\r\n", "-NOAUTH"),
-    // Other nodes, where they have to encrypt.
+    // The peer port, with TLS required.
     (Peers, "", ""),
     (Peers, "GET / HTTP/1.1\r\n\r\n", "n1 expected a handshake"),
     (Peers, HELLO, "n1 takes encrypted links only"),
     (PeersTls, HELLO, "received fatal alert: CertificateRequired"),
     (PeersForged, HELLO, "received fatal alert: UnknownCA"),
-    // The debug endpoints. Who comes from another machine needs the token: `actors/dashboard/src/access.rs`.
+    // The debug endpoints. Remote callers need the token: see `actors/dashboard/src/access.rs`.
     (Endpoints, "", ""),
     (Endpoints, "GET /debug/sta", "408"),
     (Endpoints, "GET /debug/backup HTTP/1.1\r\nHost: evil.example\r\n\r\n", "421"),
@@ -101,7 +101,7 @@ const TABLE: &[(Port, &str, &str)] = &[
     ),
 ];
 
-/// Stands for the greeting of node 2.
+/// A placeholder for node 2's handshake.
 const HELLO: &str = "Hello";
 
 fn hello() -> Vec<u8> {
@@ -118,9 +118,9 @@ fn hello() -> Vec<u8> {
     bytes
 }
 
-/// Says something, and gives what is heard until the other side ends the connection.
+/// Sends bytes and returns everything received until the connection closes.
 fn talk(mut stream: impl Read + Write, says: &[u8]) -> String {
-    // It may end before all is said.
+    // The server may close the connection during the write.
     let said = stream.write_all(says).and_then(|()| stream.flush());
     let (mut heard, mut part) = (vec![], [0; 4096]);
     let end = loop {
@@ -150,7 +150,7 @@ fn encrypted(
     StreamOwned::new(ClientConnection::new(config, name).unwrap(), dial(address))
 }
 
-/// What somebody shows who has made himself an authority, and trusts that of the cluster too.
+/// Returns a TLS configuration with a certificate from a rogue CA. It also trusts the cluster's CA.
 fn forged(cluster: &Cluster, ca: &[u8]) -> Arc<ClientConfig> {
     let own = cluster.dir.path().join("forged");
     certify(cluster, &own);
@@ -165,7 +165,7 @@ fn ask<T: redis::FromRedisValue>(client: &mut redis::Connection, line: &str) -> 
     redis::cmd(words[0]).arg(&words[1..]).query(client).unwrap()
 }
 
-/// It needs a feature level that a new cluster reaches in a moment.
+/// Retries until the new cluster reaches the required feature level.
 fn set_password(client: &mut redis::Connection) {
     let mut set = redis::cmd("CONFIG");
     set.arg("SET").arg("requirepass").arg(PASSWORD);
@@ -181,7 +181,7 @@ fn log_in(cluster: &Cluster, i: usize) -> redis::Connection {
     })
 }
 
-/// What a stranger might change.
+/// Returns the state that an attacker might change.
 fn state(cluster: &Cluster, client: &mut redis::Connection) -> Vec<String> {
     let mut state: Vec<String> = ask(client, "ACL LIST");
     state.extend([ask(client, "GET secret"), ask::<u64>(client, "DBSIZE").to_string()]);
@@ -231,7 +231,7 @@ fn strangers_get_a_refusal_and_nothing_else_on_every_port() {
     assert_eq!(state(&cluster, &mut client), before);
 }
 
-/// Everybody of the table comes, all at one time.
+/// Runs all rows of `TABLE` concurrently.
 fn visit(cluster: &Cluster, certs: &Path) {
     let ca = fs::read(certs.join("ca.crt")).unwrap();
     let (plain, forged) = (of_client(&ca).unwrap(), forged(cluster, &ca));
@@ -253,7 +253,7 @@ fn visit(cluster: &Cluster, certs: &Path) {
                 let heard = heard(*port, &bytes);
                 let row = format!("{port:?}: {says:?} is answered {heard:?}");
                 assert!(heard.contains(hears) && !heard.contains(SECRET), "{row}");
-                // What ends a connection of a client says why.
+                // The server gives a reason when it closes a client connection.
                 let rest = heard.lines().filter(|line| !line.starts_with(LATE)).count();
                 assert!(!matches!(port, Clients | ClientsTls) || rest <= 1, "{row}");
             });
@@ -261,7 +261,7 @@ fn visit(cluster: &Cluster, certs: &Path) {
     });
 }
 
-/// Ten times as many as there are places.
+/// Opens ten times as many connections as `clients_max` allows.
 #[test]
 fn strangers_keep_no_place_from_those_who_log_in() {
     let mut cluster = Cluster::new(1);
@@ -278,7 +278,7 @@ fn strangers_keep_no_place_from_those_who_log_in() {
     drop(strangers);
 }
 
-/// Nanoseconds that the threads of a process with this name have had of a processor.
+/// Returns the CPU time of the threads called `name`, in nanoseconds.
 fn worked(process: u32, name: &str) -> u64 {
     let threads = fs::read_dir(format!("/proc/{process}/task")).unwrap();
     let read = |path: &Path, file: &str| fs::read_to_string(path.join(file)).unwrap_or_default();
@@ -287,7 +287,7 @@ fn worked(process: u32, name: &str) -> u64 {
     threads.filter_map(|path| read(&path, "schedstat").split(' ').next()?.parse::<u64>().ok()).sum()
 }
 
-/// Handshakes take turns on a thread of their own: however many there are, that of the clients goes on.
+/// Handshakes run on a separate thread, so they cannot starve the client thread.
 #[test]
 fn handshakes_do_not_burden_the_thread_that_serves_clients() {
     let mut cluster = Cluster::new(1);

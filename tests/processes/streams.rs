@@ -1,4 +1,4 @@
-//! Streams: every reader gets all entries in order, and a group has each of them done once.
+//! Streams: every reader gets all entries in order, and a consumer group processes each entry once.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -34,7 +34,7 @@ fn every_reader_gets_all_entries_and_every_job_is_done_once() {
                 .map(|number| {
                     let (mut connection, heard) = (cluster.connect(number % 3), &heard[number]);
                     scope.spawn(move || {
-                        // From now on, whatever there was before.
+                        // Read only new entries.
                         let (mut last, mut all) = ("$".to_string(), vec![]);
                         loop {
                             let words = ["XREAD", "BLOCK", "0", "STREAMS", "jobs", &last];

@@ -29,7 +29,7 @@ fn code(result: redis::RedisResult<redis::Value>) -> String {
     result.expect_err("it is refused").code().unwrap_or_default().to_string()
 }
 
-/// What one node is told holds on all, also after they have died, and on one that has lost its disk.
+/// A user change applies on all nodes, and survives restarts and disk loss.
 #[test]
 fn users_are_the_same_on_all_nodes_whatever_befalls_them() {
     for engine in Engine::ALL {
@@ -38,7 +38,7 @@ fn users_are_the_same_on_all_nodes_whatever_befalls_them() {
         ask(nodes[0], None, &["SET", "shop:a", "1"]).expect("there is no password yet");
         let rules = ["ACL", "SETUSER", "shop", "on", ">p1", "~shop:*", "+@read", "-@dangerous"];
         ask(nodes[0], None, &rules).expect("a user is made");
-        // A login asks the store, so it fits at once everywhere.
+        // A login reads from the store, so it works on every node at once.
         let shop = Some(("shop", "p1"));
         for node in &nodes {
             ask(*node, shop, &["GET", "shop:a"]).expect("it may");
@@ -66,7 +66,7 @@ fn users_are_the_same_on_all_nodes_whatever_befalls_them() {
         cluster.wipe(2);
         cluster.start(2);
         everywhere(&cluster, "after its disk was lost");
-        // The commands of `quorate` say who they are.
+        // The `quorate` commands authenticate too.
         let get = |password: &str| {
             let node = cluster.resp(0).to_string();
             run(quorate()
@@ -79,7 +79,8 @@ fn users_are_the_same_on_all_nodes_whatever_befalls_them() {
     }
 }
 
-/// A node whose ports others reach does not begin without protection, unless its configuration says so by name.
+/// A node that listens beyond loopback refuses to start unprotected, unless its configuration
+/// explicitly allows it.
 #[test]
 fn new_clusters_are_protected_beyond_loopback() {
     let mut cluster = Cluster::of(Engine::Raft, 1);
@@ -102,7 +103,7 @@ impl Client {
         Client(stream)
     }
 
-    /// One that has logged in.
+    /// Connects and logs in.
     fn of(address: SocketAddr, user: &str) -> Client {
         let mut client = Client::new(address);
         assert_eq!(client.ask(&format!("AUTH {user} p")), "+OK\r\n");
@@ -110,11 +111,11 @@ impl Client {
     }
 
     fn send(&mut self, line: &str) {
-        // Who is gone cannot take it.
+        // The connection may be closed.
         let _ = self.0.write_all(format!("{line}\r\n").as_bytes());
     }
 
-    /// Reads until this comes. `false`: the connection ends before.
+    /// Reads until `text` arrives. Returns `false` if the connection closes first.
     fn hears(&mut self, text: &str) -> bool {
         let (mut heard, mut part) = (vec![], [0; 4096]);
         while !String::from_utf8_lossy(&heard).contains(text) {
@@ -128,7 +129,7 @@ impl Client {
         true
     }
 
-    /// The answer, which comes in one piece: it is short. Nothing: the connection has ended.
+    /// Returns the reply, which must fit in one read. It is empty if the connection is closed.
     fn ask(&mut self, line: &str) -> String {
         self.send(line);
         let mut answer = [0; 4096];
@@ -140,7 +141,7 @@ impl Client {
     }
 }
 
-/// What clients wait for, and what another one does to give it to them.
+/// Pairs of a waiting command and a command that wakes it.
 const WAITS: [(&str, &str); 8] = [
     ("SUBSCRIBE news", "PUBLISH news given"),
     ("PSUBSCRIBE news*", "PUBLISH news given"),
@@ -152,7 +153,7 @@ const WAITS: [(&str, &str); 8] = [
     ("CLIENT NO-EVICT OFF", "PING"),
 ];
 
-/// What becomes of the user meanwhile.
+/// Changes to the user while its clients wait.
 const CHANGES: [&str; 10] = [
     "ACL DELUSER bob",
     "ACL SETUSER bob resetchannels",
@@ -166,7 +167,7 @@ const CHANGES: [&str; 10] = [
     "ACL SETUSER bob >other",
 ];
 
-/// Which clients go on after each change, and what they leave for others.
+/// Returns which clients survive each change, and which data they leave unconsumed.
 fn who_goes_on(changed_at: SocketAddr, waiting_at: SocketAddr) -> Vec<String> {
     let (mut admin, mut other) = (Client::new(changed_at), Client::new(waiting_at));
     let mut all = vec![];
@@ -212,7 +213,7 @@ fn who_was_removed_hears_no_more_as_in_redis() {
             let ours = who_goes_on(cluster.resp(changed_at), cluster.resp(waiting_at));
             assert_eq!(ours, theirs, "on {engine}, changed at {changed_at}");
         }
-        // Who removes himself is told that it was done.
+        // A user that deletes itself still gets the reply.
         let (mut admin, node) = (Client::new(cluster.resp(0)), cluster.resp(1));
         admin.ask("ACL SETUSER bob on >p allkeys +@all");
         let mut bob = Client::of(node, "bob");
@@ -221,7 +222,7 @@ fn who_was_removed_hears_no_more_as_in_redis() {
     });
 }
 
-/// No other node serves anybody by the rules from before.
+/// After the acknowledgement, no node applies the old rules.
 #[test]
 fn a_change_of_users_holds_everywhere_when_it_is_acknowledged() {
     on_each_engine(|engine| {
@@ -250,7 +251,8 @@ fn a_change_of_users_holds_everywhere_when_it_is_acknowledged() {
     });
 }
 
-/// A node that cannot hear of the change is waited for, but not for ever: it serves nobody until it has asked.
+/// A change waits a bounded time for an unreachable node. That node serves no client until it has
+/// refreshed its users.
 #[test]
 fn a_node_that_has_not_heard_of_a_change_serves_nobody() {
     on_each_engine(|engine| {
@@ -272,7 +274,8 @@ fn a_node_that_has_not_heard_of_a_change_serves_nobody() {
             clients[0].send("SUBSCRIBE news");
             assert!(clients[0].hears(":1\r\n"));
             clients[1].send("BLPOP list 0");
-            // A command that is still on its way to the log was accepted while bob was a user.
+            // Wait until the command blocks. A command still in flight to the log was authorized
+            // while bob existed.
             wait_until("it waits", || {
                 let clients = clients[2].ask("INFO clients");
                 clients.contains("blocked_clients:1\r\n").then_some(())
@@ -308,7 +311,7 @@ fn a_node_that_has_not_heard_of_a_change_serves_nobody() {
                 }
             }
             for (number, client) in clients.iter_mut().enumerate() {
-                // While the node has yet to find the others, it refuses everybody.
+                // The node refuses all clients until it reaches its peers.
                 let refused = wait_until("it knows who was removed", || {
                     let answer = client.ask("GET k");
                     (!answer.contains("CLUSTERDOWN")).then_some(answer)

@@ -1,4 +1,4 @@
-//! Clients that wait for something to take, at any node.
+//! Blocking commands on any node.
 
 use std::{collections::BTreeMap, thread, time::Duration};
 
@@ -21,7 +21,7 @@ fn each_element_is_taken_once_whoever_waits_for_it() {
                     let mut connection = cluster.connect(number % 3);
                     scope.spawn(move || {
                         let mut taken = vec![];
-                        // Some want one thing, some another.
+                        // Clients list the keys in different orders.
                         let keys = [["{q}1", "{q}2"], ["{q}2", "{q}1"]][number % 2];
                         let words = ["BLPOP", keys[0], keys[1], "0"];
                         while let Some(found) = waits(&mut connection, &words)
@@ -68,7 +68,7 @@ fn who_waits_is_served_in_turn_in_time_or_not_at_all() {
     assert!((300..2000).contains(&begun.elapsed().as_millis()), "{:?}", begun.elapsed());
     assert_eq!(waits(&mut connection, &["BZPOPMIN", "none", "0.01"]), None);
 
-    // One that is gone takes nothing with it.
+    // A disconnected client consumes no element.
     let gone = cluster.connect(1);
     thread::scope(|scope| {
         let mut gone = gone;
@@ -97,7 +97,7 @@ fn who_waits_is_served_in_turn_in_time_or_not_at_all() {
     ask::<u64>(&cluster, 2, &["RPUSH", "q", "1"]);
     assert_eq!(first.join().unwrap(), Some(vec!["q".into(), "1".into()]));
     assert!(!second.is_finished());
-    // What is of another type is not waited for.
+    // A value of another type does not unblock the client.
     ask::<String>(&cluster, 0, &["SET", "q", "text"]);
     pause(100);
     assert!(!second.is_finished());
@@ -105,7 +105,7 @@ fn who_waits_is_served_in_turn_in_time_or_not_at_all() {
     ask::<u64>(&cluster, 2, &["RPUSH", "q", "2"]);
     assert_eq!(second.join().unwrap(), Some(vec!["q".into(), "2".into()]));
 
-    // Whoever leads may go meanwhile.
+    // The leader may fail while clients are blocked.
     let scores = wait(&["BZPOPMAX", "z", "0"], 0);
     let moved = {
         let mut connection = cluster.connect(0);
@@ -133,7 +133,7 @@ fn who_waits_is_served_in_turn_in_time_or_not_at_all() {
     assert_eq!(left, BTreeMap::from([("a".into(), 1.5)]));
 }
 
-/// Has a client wait for an element, and returns once the node says that so many do.
+/// Starts a blocking client. Returns once the node reports `count` blocked clients.
 fn waiter(
     cluster: &Cluster,
     seconds: &'static str,

@@ -1,7 +1,7 @@
-//! The house's hard rules, each a test that says what to do when it fails.
+//! Tests of the rules in ARCHITECTURE.md. Each failure message explains the fix.
 //!
-//! The rules stand in ARCHITECTURE.md; its list of folders, its lives of a Put and of a Get, and
-//! the table in docs/messages.md are read here and held against the code.
+//! They also check the documentation against the code, including the folder list and the
+//! walkthroughs of a Put and a Get.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +16,7 @@ use toml::{Table, Value};
 struct Crate {
     /// Without `quorate-`.
     name: String,
-    /// From the root of the repository; of the binary, where its sources are.
+    /// The path from the repository root. For the binary, the directory of its sources.
     dir: String,
     manifest: Table,
 }
@@ -60,18 +60,18 @@ fn workspace() -> Vec<Crate> {
 }
 
 impl Crate {
-    /// What its code is built with; what its tests are built with is another matter.
+    /// Returns the dependencies, excluding dev-dependencies.
     fn dependencies(&self) -> Vec<&str> {
         let table = self.manifest.get("dependencies").and_then(Value::as_table);
         table.into_iter().flat_map(|table| table.keys().map(String::as_str)).collect()
     }
 
-    /// The crates of the house among them.
+    /// Returns the dependencies within the workspace.
     fn of_the_house(&self) -> Vec<&str> {
         self.dependencies().iter().filter_map(|name| name.strip_prefix("quorate-")).collect()
     }
 
-    /// Its sources, from the root of the repository, with their code.
+    /// Returns each source file's path from the repository root, and its code.
     fn sources(&self) -> Vec<(String, String)> {
         let all = files(&root().join(&self.dir).join("src"), ".rs");
         all.iter().map(|path| (short(path), code(path))).collect()
@@ -93,7 +93,7 @@ fn none(offences: Vec<String>, what_to_do: &str) {
     assert!(offences.is_empty(), "\n  {}\n\n{what_to_do}\n", offences.join("\n  "));
 }
 
-/// Every place where a file uses one of these words, unless it is excused by its path.
+/// Finds all uses of the `banned` words outside the `excused` paths.
 fn uses(sources: &[(String, String)], banned: &[&str], excused: &[&str]) -> Vec<String> {
     let mut found = vec![];
     for (path, code) in sources {
@@ -213,16 +213,16 @@ fn every_crate_inherits_the_lints_and_the_versions() {
     none(offences, "Lints and versions stand once, in the Cargo.toml of the workspace.");
 }
 
-/// Whether rustdoc would compile something: what stands behind a fence without a language, or with Rust's.
+/// Whether the source has a doctest: a fenced block that is untagged or tagged as Rust.
 fn has_example(source: &str) -> bool {
     let docs = source.lines().map(str::trim_start);
     let docs = docs.filter(|line| line.starts_with("///") || line.starts_with("//!"));
     let fences = docs.filter_map(|line| line[3..].trim().strip_prefix("```"));
-    // Each second one ends what the one before has begun.
+    // Every second fence closes a block.
     fences.step_by(2).any(|language| !["text", "sh", "toml", "json", "ignore"].contains(&language))
 }
 
-/// To build a test program for a crate without unit tests takes as long as to build the crate.
+/// Building an empty test binary takes as long as building the crate.
 #[test]
 fn crates_say_that_they_have_no_tests_only_where_there_are_none() {
     let mut offences = vec![];
@@ -298,7 +298,7 @@ fn only_the_cluster_connects_nodes() {
     ];
     let excused = [
         "cluster/src/",
-        // Their own clients' sockets, on listeners that node has bound.
+        // These serve clients on listeners that `node` has bound.
         "actors/gateway/src/actor.rs",
         "actors/gateway/src/encrypted.rs",
         "actors/gateway/src/socket.rs",
@@ -306,7 +306,7 @@ fn only_the_cluster_connects_nodes() {
         "node/src/process.rs",
         "node/src/resources.rs",
         "node/src/startup.rs",
-        // Clients of nodes, from outside.
+        // External clients.
         "cli/src/",
         "client/src/",
     ];
@@ -328,14 +328,14 @@ fn only_the_cluster_connects_nodes() {
 fn only_persistence_touches_files() {
     let excused = [
         "persistence/src/",
-        // The configuration is read before there is a node, and certificates are a part of it.
+        // The configuration, including certificates, is read before the node exists.
         "node/src/config.rs",
         "node/src/encryption.rs",
-        // What the system tells of the process is no data.
+        // Process statistics from the OS are not node data.
         "node/src/usage.rs",
         // Configurations of a local cluster, values from files.
         "cli/src/",
-        // The trace of a run that failed, when it is asked for.
+        // The optional trace of a failed run.
         "sim/src/world.rs",
     ];
     let offences = uses(&sources(), &["fs", "OpenOptions", "tempfile"], &excused);
@@ -375,7 +375,7 @@ fn rules_and_messages_are_plain_code() {
         (actor && (names.contains(&name) || ["batch_sources.rs", "request.rs"].contains(&name)))
             || whole.iter().any(|start| path.starts_with(start))
     };
-    // Which error a test has planted is the one thing that is not said in messages.
+    // The planted bug is the only state that is not passed in messages.
     let pure = |path: &str| pure(path) && path != "protocol/src/planted_bugs.rs";
     let sources: Vec<_> = sources().into_iter().filter(|(path, _)| pure(path)).collect();
     let cores = sources.iter().filter(|(path, _)| path.ends_with("/core.rs")).count();
@@ -418,7 +418,7 @@ fn nothing_is_unwrapped_outside_of_tests() {
     none(offences, "Handle it, or say why it cannot fail: expect(\"..\").");
 }
 
-/// The file of a module of a crate, and what its path has left over.
+/// Resolves the module prefix of `path` to a file. Also returns where the rest of the path starts.
 fn module(c: &Crate, path: &[&str]) -> Option<(String, usize)> {
     let depth = path.iter().take_while(|part| part.starts_with(char::is_lowercase)).count();
     for depth in (1..=depth).rev() {
@@ -532,7 +532,7 @@ fn every_message_has_its_row_and_every_row_its_message() {
     );
 }
 
-/// The invariants, as `RSM-4`, that stand right behind `before` and in front of `after`.
+/// Finds invariant ids, such as `RSM-4`, between `before` and `after`.
 fn invariants<'a>(text: &'a str, before: &str, after: char) -> BTreeSet<&'a str> {
     let behind = text.match_indices(before).map(|(at, found)| &text[at + found.len()..]);
     let named = behind.filter_map(|rest| Some(rest.split_once(after)?.0)).filter(|name| {

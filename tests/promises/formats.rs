@@ -1,13 +1,13 @@
-//! Files that a release has written are read for ever, or refused by name.
+//! Files from any release stay readable, or are refused with a specific error.
 //!
-//! `tests/formats/<kind>-v<N>` was written in format N, by the samples below. Each is read with the code
-//! that a node reads it with, and must hold what its sample holds now. What is written now must be the
-//! very bytes of the newest one: whoever changes a format without raising its number is told here.
+//! The samples below wrote `tests/formats/<kind>-v<N>` in format N. Each file is read with the
+//! production code and must equal its sample. The current output must match the newest file byte
+//! for byte, so a format change without a new number fails here.
 //!
-//! After raising a number: `QUORATE_FORMATS=write cargo test --test promises formats` writes the files that are
-//! missing, and never replaces one. They are committed; the older ones stay, for as long as the
-//! changelog promises to read them. A record of an engine has no number of its own: an enum that only
-//! grows at its end reads what was written before, and anything else raises the journal's.
+//! After raising a number, run `QUORATE_FORMATS=write cargo test --test promises formats` and
+//! commit the new files. It never overwrites a file. Keep old files as long as the changelog
+//! promises to read them. Engine records have no format number: appending an enum variant is
+//! compatible, and any other change raises the journal's number.
 
 use std::{
     collections::BTreeMap,
@@ -40,7 +40,7 @@ use quorate_runtime::Sender;
 use quorate_shardmaster::{Command as Administer, Configuration, ShardId, ShardMaster};
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The newest formats of what has no public constant of that type.
+/// Current format numbers that have no public `u32` constant.
 const JOURNAL_FORMAT: u32 = 1;
 const IMAGE_FORMAT: u32 = FORMAT as u32;
 
@@ -53,13 +53,13 @@ struct Kind {
     name: &'static str,
     /// The format that is written now.
     format: u32,
-    /// What is written now.
+    /// Encodes the sample in the current format.
     written: fn() -> Vec<u8>,
-    /// What is in such a file, in words; why it is refused.
+    /// Returns a file's content as text, or the reason for rejecting it.
     read: fn(&[u8]) -> Result<String, String>,
-    /// Where it lies.
+    /// The file's path on the disk.
     path: &'static str,
-    /// The same file, in a format that is not known yet.
+    /// Rewrites a file with a future format number.
     newer: fn(&[u8]) -> Vec<u8>,
 }
 
@@ -197,7 +197,7 @@ fn peers() -> Vec<u8> {
     atomic(&encode_pins(vec![member(1), member(3)]))
 }
 
-/// As they were before they had a format.
+/// The peers file from before it had a format number.
 fn peers_of_format_0() -> Vec<u8> {
     atomic(&rmp_serde::to_vec(&vec![member(1), member(3)]).unwrap())
 }
@@ -208,7 +208,7 @@ fn read_peers(file: &[u8]) -> Result<String, String> {
     found.map(|members| format!("{members:?}")).map_err(|error: FileError| error.to_string())
 }
 
-/// With what stands in it for a founder that was taken in again, and for nodes that have joined.
+/// A configuration with a readmitted founder and with joined nodes.
 fn configuration() -> Members {
     let at = |port: u16| Address { peer: format!("h:{port}"), client: format!("h:{}", port + 1) };
     let life = |number, incarnation, address| Life {
@@ -324,7 +324,7 @@ fn store() -> Machine {
     machine
 }
 
-/// A group's machine with shards in every phase of a move.
+/// A group's state machine with shards in every phase of a migration.
 fn shards() -> Machine {
     let (one, two) = (GroupId(1), GroupId(2));
     let mut machine = Machine::of_group(one);
@@ -344,7 +344,7 @@ fn replies() -> Vec<Reply> {
     vec![Reply::Integer(-1), Reply::NotStored { old: Some(Bytes::from_static(b"o")) }]
 }
 
-/// The shardmaster's machine, and what it has answered.
+/// The shardmaster's state machine and its replies.
 fn masters() -> (ShardMaster, Vec<quorate_shardmaster::Reply>) {
     let mut machine = ShardMaster::default();
     let nodes = |group| (GroupId(group), vec![NodeId(1), NodeId(2), NodeId(3)]);
@@ -359,8 +359,8 @@ fn masters() -> (ShardMaster, Vec<quorate_shardmaster::Reply>) {
     (machine, replies)
 }
 
-/// A checkpoint of a machine, with a client's session and an origin, written as an rsm writes it: the
-/// books are made here, in format 4, and everything goes through its reader and writer.
+/// Builds a checkpoint with one session and one origin. It is assembled in format 4, then passed
+/// through the rsm's reader and writer.
 fn checkpoint<M: StateMachine>(machine: &M, replies: &[M::Reply]) -> Vec<u8> {
     fn framed(what: &impl Serialize) -> Vec<u8> {
         let encoded = rmp_serde::to_vec(what).unwrap();
@@ -376,7 +376,7 @@ fn checkpoint<M: StateMachine>(machine: &M, replies: &[M::Reply]) -> Vec<u8> {
     atomic(&rewritten::<M>(&content).unwrap())
 }
 
-/// What a checkpoint holds, as it is written now.
+/// Re-encodes a checkpoint in the current format.
 fn rewritten<M: StateMachine>(content: &[u8]) -> Result<Vec<u8>, String> {
     let found = Arc::new(Mutex::new(None));
     let place = found.clone();
@@ -407,7 +407,7 @@ fn read_image(file: &[u8]) -> Result<String, String> {
     Ok(machine.snapshot().flatten().collect::<Vec<u8>>().escape_ascii().to_string())
 }
 
-/// A backup of two groups, of one of which something was left out.
+/// A backup of two groups, with part of one group omitted.
 fn backup() -> Vec<u8> {
     let point = |group: u32, shard: u16, state: HeldAs| {
         let held = vec![Held { shard: ShardId(shard), state, number: 3 }];
@@ -440,7 +440,7 @@ fn backup() -> Vec<u8> {
 }
 
 fn read_backup(file: &[u8]) -> Result<String, String> {
-    // As the command line names it.
+    // Add the path, as the CLI does.
     let named = |error: BackupError| format!("/data/all.backup: {error}");
     let (mut decoder, heading) = Decoder::begin(file).map_err(named)?;
     let mut text = format!("{heading:?}");
@@ -450,7 +450,7 @@ fn read_backup(file: &[u8]) -> Result<String, String> {
     Ok(text + &format!("{:?}", decoder.read()))
 }
 
-/// The file with a format of 9 in its header: in the same place in all of them.
+/// Sets the header's format number to 9. Its offset is the same in all kinds of file.
 fn newer_header(file: &[u8]) -> Vec<u8> {
     let mut newer = file.to_vec();
     newer[4..8].copy_from_slice(&9_u32.to_le_bytes());
@@ -461,7 +461,7 @@ fn newer_header(file: &[u8]) -> Vec<u8> {
     newer
 }
 
-/// The atomic file with a format of 9 in its content, which is a map that begins with it.
+/// Sets the format number to 9 in an atomic file whose content is a map that starts with `format`.
 fn newer_content(file: &[u8]) -> Vec<u8> {
     let disk = disk_with("/data/file", file);
     let mut content = read_atomic(disk.as_ref(), Path::new("/data/file")).unwrap().unwrap();
@@ -474,7 +474,7 @@ fn files() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats")
 }
 
-/// Writes a file that is not there yet.
+/// Writes a file unless it exists.
 fn keep(name: &str, file: &[u8]) {
     fs::create_dir_all(files()).unwrap();
     let path = files().join(name);

@@ -1,4 +1,5 @@
-//! What the repository promises: its documents are true, and what a release has written and sent is read for ever.
+//! Checks that the documentation is accurate, and that the files and messages of every release stay
+//! readable.
 
 mod architecture;
 mod formats;

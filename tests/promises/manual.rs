@@ -1,6 +1,6 @@
-//! The manual has what the binary understands: its commands, and the keys of `node.toml`.
+//! Checks the manual against the binary's commands and the keys of `node.toml`.
 //!
-//! Nothing is built here: the binary is asked for its help.
+//! The tests build nothing. They read the binary's help.
 
 use std::{
     collections::BTreeSet,
@@ -32,13 +32,13 @@ fn pages() -> Vec<String> {
     pages.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// Their commands.
+/// Returns the commands of all pages.
 fn commands() -> Vec<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     pages().iter().flat_map(|page| commands_of(&root.join(page))).collect()
 }
 
-/// What the binary says of a subcommand, which may have one of its own.
+/// Returns the help of a subcommand, which may be nested.
 fn help(subcommand: &str) -> String {
     let words = subcommand.split(' ');
     let asked = Command::new(env!("CARGO_BIN_EXE_quorate")).args(words).arg("--help").output();
@@ -48,7 +48,7 @@ fn help(subcommand: &str) -> String {
     String::from_utf8_lossy(&answer.stdout).into_owned()
 }
 
-/// Whether a text of help has an option, and whether the option takes a value.
+/// Returns whether an option takes a value, or `None` if the help does not list it.
 fn option(help: &str, name: &str) -> Option<bool> {
     let lines = help.lines().filter(|line| line.trim_start().starts_with('-'));
     let mut found = lines.filter_map(|line| {
@@ -58,7 +58,7 @@ fn option(help: &str, name: &str) -> Option<bool> {
     found.next()
 }
 
-/// How many arguments without a name a subcommand takes, at least and at most.
+/// Returns a subcommand's minimum and maximum number of positional arguments.
 fn places(help: &str, subcommand: &str) -> (usize, usize) {
     let usage = help.lines().find_map(|line| line.trim().strip_prefix("Usage:"));
     let usage = usage.unwrap_or_else(|| panic!("the help of `{subcommand}` has no usage"));
@@ -126,8 +126,8 @@ fn the_binary_understands_every_command() {
     assert!(checked >= 30, "the manual shows how to use the binary; {checked} commands are left");
 }
 
-/// What a page tells to do, in order: what stands in fences and in code within the text. With it, whether that is a line
-/// of a block of shell. `told` of packaging/pages.sh reads the same.
+/// Returns a page's fenced lines and inline code in order, each with whether it is in a shell
+/// block. `told` in packaging/pages.sh parses pages the same way.
 fn told(name: &str) -> Vec<(String, bool)> {
     let (mut told, mut fence) = (vec![], None);
     for line in page(name).lines() {
@@ -150,7 +150,8 @@ fn told(name: &str) -> Vec<(String, bool)> {
     told
 }
 
-/// Commands that no script follows word by word: where they stand, how they begin, and what tries them instead.
+/// Commands that no script runs verbatim: page, command prefix, and the test that covers it
+/// instead.
 const OTHERWISE: &[(&str, &str, &str)] = &[
     ("README.md", "cargo test", "this test is a part of it"),
     ("docs/copies.md", "quorate fork", "tests/processes/copies.rs"),
@@ -175,7 +176,7 @@ const OTHERWISE: &[(&str, &str, &str)] = &[
 fn every_command_of_the_manual_is_tried() {
     let scripts = ["one-machine", "three-machines", "three-packages", "container"];
     let scripts = scripts.map(|name| page(&format!("packaging/{name}.sh"))).concat();
-    // They name a page and how a command begins, between quotes.
+    // The scripts name a page, followed by a quoted command prefix.
     let followed = scripts.match_indices(".md ").filter_map(|(at, dot)| {
         let name = scripts[..at].rsplit([' ', '/']).next()?;
         let rest = &scripts[at + dot.len()..];
@@ -207,7 +208,6 @@ fn every_command_of_the_manual_is_tried() {
     assert!(tried >= 70, "the manual shows what to do; {tried} commands are left");
 }
 
-/// What is in a folder.
 fn entries(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap_or_else(|error| panic!("{folder:?}: {error}"));
     entries.map(|entry| entry.expect("it can be listed").path()).collect()
@@ -219,7 +219,7 @@ fn releases() -> Vec<PathBuf> {
     all.into_iter().filter(|path| path.is_dir()).collect()
 }
 
-/// The files of this name that stand for each release.
+/// Reads the file `name` of each release.
 fn released(name: &str) -> Vec<String> {
     let files = releases().into_iter().map(|release| release.join(name));
     files.map(|file| fs::read_to_string(file).expect("each release has one")).collect()
@@ -235,8 +235,8 @@ fn the_binary_understands_what_a_release_did() {
     }
 }
 
-/// The examples are compiled and run: one with the documentation of its crate, those of the library and of a service by
-/// `tests/processes/`.
+/// Other tests compile and run the examples: one is a doctest, and `tests/processes/` runs the
+/// client and service examples.
 #[test]
 fn a_program_written_for_a_release_is_the_example_still() {
     let examples = [
@@ -319,7 +319,7 @@ fn the_machine_of_the_manual_is_the_example_s() {
     assert!(self::page("node/examples/service.rs").contains(machine));
 }
 
-/// A key that does not exist is refused with the names of those that do.
+/// Extracts the valid keys from the error for an unknown key.
 fn keys(before: &str) -> Vec<String> {
     let error =
         NodeConfig::of_toml(&format!("{before}\nno_such_key = 1\n")).unwrap_err().to_string();
@@ -336,7 +336,7 @@ fn every_key_of_the_configuration_is_described() {
     let known: BTreeSet<String> =
         ["", "[[nodes]]", "[sharding]", "[tls]"].into_iter().flat_map(keys).collect();
     assert_eq!(described.difference(&known).count(), 0, "of {described:?} there are {known:?}");
-    // Former names stand in the text.
+    // Old key names appear in the prose, not in the table.
     let missing: Vec<_> = known.iter().filter(|key| !page.contains(&format!("`{key}`"))).collect();
     assert!(missing.is_empty(), "docs/configuration.md does not name {missing:?}");
 }

@@ -1,10 +1,11 @@
-//! What a release has sent and stored is read for ever, and what it is sent can be read there.
+//! Wire and storage encodings stay compatible with every release, in both directions.
 //!
-//! `tests/released/<commit>/messages` has every variant of every message between nodes, of every record
-//! and of every command and reply, in the bytes of that release. Whoever renames a variant that reaches a
-//! disk or a wire, or moves a field, is told here which one.
+//! `tests/released/<commit>/messages` holds that release's encoding of every variant of every peer
+//! message, record, command and reply. If a variant is renamed or a field is moved, the test names
+//! it.
 //!
-//! To freeze another release, in a checkout of it: `QUORATE_RELEASE=<commit> cargo test --test promises released`.
+//! To freeze another release, run this in its checkout: `QUORATE_RELEASE=<commit> cargo test --test
+//! promises released`.
 
 use std::{
     env,
@@ -16,12 +17,12 @@ use std::{
 use crate::sampler::samples;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// A type that reaches a wire or a disk.
+/// A type that is sent or stored.
 struct Form {
     name: &'static str,
-    /// Samples of it, one a line.
+    /// Encodes samples, one per line.
     written: fn(&'static str) -> String,
-    /// Decodes one, and encodes it again.
+    /// Decodes and re-encodes a sample.
     again: fn(&[u8]) -> Result<Vec<u8>, String>,
 }
 
@@ -59,14 +60,14 @@ forms! {
     "raft::Message": quorate_raft::Message,
     "shardmaster::Message": quorate_shardmaster::Message,
     "steward::Message": quorate_membership::Message,
-    // What is carried inside of messages, encoded by itself.
+    // Separately encoded payloads of messages.
     "acceptor::Known": quorate_acceptor::Known,
     "raft::Known": quorate_raft::Known,
     "kvserver::Piece": quorate_kvserver::Piece,
     // Records of journals.
     "acceptor::Record": quorate_acceptor::Record,
     "raft::Record": quorate_raft::Record,
-    // The log, and what checkpoints keep of its answers.
+    // Log commands, and the replies that checkpoints store.
     "kvserver::Command": quorate_kvserver::Command,
     "kvserver::Reply": quorate_kvserver::Reply,
     "shardmaster::Command": quorate_shardmaster::Command,
@@ -78,7 +79,7 @@ fn releases() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
 }
 
-/// The messages of every release: which one, and its lines.
+/// Returns each release's commit and `messages` file.
 fn released() -> Vec<(String, String)> {
     let mut found = vec![];
     for entry in fs::read_dir(releases()).expect("the folder is there") {
@@ -96,7 +97,7 @@ fn bytes(hex: &str) -> Vec<u8> {
     digits.map(|pair| u8::from_str_radix(pair, 16).expect("hexadecimal digits")).collect()
 }
 
-/// What is wrong with a line, if anything is.
+/// Checks one line and returns the incompatibility, if any.
 fn offence(forms: &[Form], line: &str) -> Option<String> {
     let [name, variant, hex] = line.split(' ').collect::<Vec<_>>()[..] else {
         return Some(format!("`{line}` is no line of this file"));
@@ -135,7 +136,7 @@ fn what_a_release_has_written_is_read_and_written_as_there() {
     }
 }
 
-/// As `Before`, in a version that has renamed a variant and one that has moved a field.
+/// Copies of `Before`, one with a renamed variant and one with a moved field.
 mod after {
     use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
-//! Samples of any type that derives `Deserialize`: every variant of every enum in it, without a list
-//! that somebody has to keep.
+//! Generates samples of any type that derives `Deserialize`. They cover every variant of every
+//! nested enum, without a manually maintained list.
 //!
-//! A derived `Deserialize` names the fields and variants that it expects. The sampler answers with
-//! numbers that count up, so that no two fields are alike, and goes through the variants by turns.
+//! A derived `Deserialize` passes its field and variant names to the deserializer. The sampler
+//! cycles through the variants and supplies increasing numbers, so that no two fields are equal.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -14,20 +14,20 @@ use serde::{
     },
 };
 
-/// After so many turns through the outermost enum without a new variant there is none left.
+/// Sampling stops after this many passes over the outermost enum without a new variant.
 const FRUITLESS_TURNS_MAX: usize = 4;
 
-/// Lists may hold things of their own type: within so many others they are empty.
+/// Lists are empty at this nesting depth, so that recursive types terminate.
 const LISTS_MAX: usize = 3;
 
-/// A sample, and the variant of the outermost enum that it is.
+/// A sample and the name of its outermost variant.
 pub(crate) struct Sample<T> {
     pub(crate) variant: String,
     pub(crate) value: T,
 }
 
-/// Samples of a type that hold every variant of every enum in it, optional values and lists with and
-/// without content included.
+/// Returns samples that cover every variant of every nested enum, with both empty and filled
+/// options and lists.
 pub(crate) fn samples<T: DeserializeOwned>() -> Vec<Sample<T>> {
     let (mut sampler, mut found, mut fruitless) = (Sampler::default(), vec![], 0);
     while fruitless < FRUITLESS_TURNS_MAX * sampler.outermost_variants().max(1) {
@@ -44,13 +44,12 @@ pub(crate) fn samples<T: DeserializeOwned>() -> Vec<Sample<T>> {
 
 #[derive(Default)]
 struct Sampler {
-    /// How often each variant was chosen: by the variant of the outermost enum that it is in, by its enum
-    /// and by its own name.
+    /// How often each variant was chosen, keyed by outermost variant, enum name and variant name.
     seen: BTreeMap<(String, &'static str, &'static str), u64>,
     outermost: Option<String>,
-    /// Whether what may be missing is there.
+    /// Whether to fill options and collections.
     full: bool,
-    /// How many lists are around what comes next.
+    /// The current list nesting depth.
     lists: usize,
     number: u64,
 }
@@ -61,7 +60,7 @@ impl Sampler {
         self.number
     }
 
-    /// How many things the next list or map has.
+    /// Returns the length of the next list or map.
     fn length(&self) -> usize {
         if self.full && self.lists < LISTS_MAX { 2 } else { 0 }
     }
@@ -109,7 +108,7 @@ impl de::Error for Refused {
 macro_rules! numbers {
     ($($method:ident $visit:ident $number:ty),*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Refused> {
-            // Of small numbers there are few.
+            // Wrap around for narrow integer types.
             let number = self.next() % (<$number>::MAX as u64);
             visitor.$visit(number as $number)
         }
@@ -142,7 +141,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
     }
 
     fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Refused> {
-        // Rules about users are read from bytes that begin so; others may be any.
+        // ACL rules must begin with this prefix. Other byte strings accept anything.
         visitor.visit_byte_buf(format!("user {}", self.next()).into_bytes())
     }
 

@@ -1,6 +1,5 @@
-//! Every kind of actor, and whole servers, crashed again and again under load: nothing that was
-//! acknowledged is lost, nothing is applied twice, what clients have seen is linearizable, and all
-//! servers end with the same state.
+//! Repeatedly crashes every kind of actor, and whole servers, under load. No acknowledged write is
+//! lost, none is applied twice, the history is linearizable, and all servers converge.
 
 use std::{cell::Cell, collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 
@@ -16,12 +15,12 @@ const CRASHES: u64 = 200;
 const CLIENTS: usize = 4;
 const KEY: &str = "tokens";
 
-/// What a client has appended, in order, and whether that was acknowledged.
+/// A client's appended tokens in order, each with whether it was acknowledged.
 type Sent = Vec<(String, bool)>;
 
-/// Each acknowledged token of a client stands there once, and they stand in its order. A token
-/// whose fate is unknown may be missing, may come late, and never stands there twice; it cannot
-/// come before one that was acknowledged before it was sent.
+/// Asserts that a client's acknowledged tokens appear once and in order. A token with an unknown
+/// outcome may be missing or late. It never appears twice, or before a token that was acknowledged
+/// before it was sent.
 fn check_tokens(value: &str, client: usize, sent: &Sent) {
     let prefix = format!("{client}.");
     let found = value.split_terminator(';').filter(|token| token.starts_with(&prefix));
@@ -47,7 +46,7 @@ fn check_tokens(value: &str, client: usize, sent: &Sent) {
     }
 }
 
-/// None: the clerk crashed.
+/// Returns `None` if the clerk crashed.
 async fn read(client: &Recorded) -> Option<String> {
     match client.attempt(Op::command(["vget", KEY])).await? {
         Outcome::Done(reply) => {
@@ -58,7 +57,7 @@ async fn read(client: &Recorded) -> Option<String> {
     }
 }
 
-/// Appends unique tokens, and reads now and then, until it is told to stop.
+/// Appends unique tokens, with occasional reads, until `stop` is set.
 async fn work(world: World, client: Recorded, me: usize, stop: Rc<Cell<bool>>) -> Sent {
     let mut sent = Sent::new();
     while !stop.get() {
@@ -101,10 +100,10 @@ impl Load {
         Load { stop, clients, tasks, record }
     }
 
-    /// Ends it, and checks that every server, asked by itself, has the same right value, and that
-    /// all of it is linearizable.
+    /// Stops the load. Checks that every server returns the correct value and that the history is
+    /// linearizable.
     async fn end(self, world: &World) {
-        // Nothing may be stuck: everybody gets something done after the last crash.
+        // Every client must make progress after the last crash.
         world.sleep_ms(3000).await;
         self.stop.set(true);
         let mut sent = vec![];
@@ -157,7 +156,7 @@ fn crashed(engine: Engine, role: Role) {
             };
             let mailbox = |ctx: &Node| ctx.mailbox(name(ctx)).expect("it lives here");
             let before: Vec<Arc<Stats>> = stages.iter().map(mailbox).collect();
-            // The very first messages are struck too.
+            // Start at once, so that crashes also hit the first messages.
             while restarts(&before) < CRASHES {
                 let ctx = &stages[world.below(stages.len() as u64) as usize];
                 let modes = [CrashMode::Now, CrashMode::BeforeNext, CrashMode::AfterNext];
@@ -171,7 +170,7 @@ fn crashed(engine: Engine, role: Role) {
                 let same = Arc::ptr_eq(stats, &mailbox(ctx));
                 assert!(same, "{} has another mailbox", stats.name());
                 let now = stats.actor().handled;
-                // What was sent to the mailbox of old was handled by the actor of now.
+                // The restarted actor handles messages sent to the original mailbox.
                 assert!(now > handled, "{} handles nothing more", stats.name());
             }
         });
@@ -225,20 +224,20 @@ fn journal_crashes_200_times() {
     on_both(|engine| crashed(engine, Role::Journal));
 }
 
-/// 200 crashes of the keepers of files.
+/// 200 crashes of files actors.
 #[test]
 fn files_crashes_200_times() {
     on_both(|engine| crashed(engine, Role::Files));
 }
 
-/// 200 crashes of clerks. What a clerk had under way is lost with it: nobody knows its fate, and
-/// still it is never applied twice.
+/// 200 crashes of clerks. A crashed clerk's pending operations have unknown outcomes but are never
+/// applied twice.
 #[test]
 fn clerk_crashes_200_times() {
     on_both(|engine| crashed(engine, Role::Clerk));
 }
 
-/// Actors of every kind crash in the same run, so that recoveries meet each other.
+/// Actors of every kind crash in the same run, so that recoveries overlap.
 #[test]
 fn all_kinds_crash_together() {
     on_both(all_kinds_crash);
@@ -264,7 +263,7 @@ fn all_kinds_crash(engine: Engine) {
     });
 }
 
-/// Whole servers are killed at random moments, also all of them; what was not synced is lost.
+/// Kills servers at random times, sometimes all at once. Unsynced data is lost.
 fn servers_killed(engine: Engine, name: &str, unreliable: bool) {
     for_each_seed(&format!("actors/{engine}/{name}"), 2, |seed| {
         run(seed, options(engine), async |world| {
@@ -301,7 +300,7 @@ fn servers_killed_at_random_moments() {
     on_both(|engine| servers_killed(engine, "kill", false));
 }
 
-/// Servers are killed and started again, on a network that loses and repeats.
+/// Servers are killed and restarted on a network that drops and duplicates messages.
 #[test]
 fn servers_killed_on_an_unreliable_network() {
     on_both(|engine| servers_killed(engine, "kill-unreliable", true));

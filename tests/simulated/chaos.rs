@@ -1,5 +1,5 @@
-//! Clusters in which anything may fail, as `quorate sim` runs them: the network, the processes, the
-//! disks, the clocks and the clients. `docs/testing.md` says how to go on from a failure.
+//! Runs clusters as `quorate sim` does, with faults in the network, processes, disks, clocks and
+//! clients. `docs/testing.md` explains how to debug a failure.
 
 use std::{collections::BTreeSet, fs, path::Path, process::Command, time::Duration};
 
@@ -47,7 +47,7 @@ fn divided(engine: Engine) {
     });
 }
 
-/// Groups that join and leave and shards that move, meanwhile; Multi-Paxos.
+/// Multi-Paxos, while groups join and leave and shards move.
 #[test]
 fn swarm_of_faults_on_groups_of_paxos() {
     divided(Engine::Paxos);
@@ -69,7 +69,7 @@ fn every_profile_on_both_engines() {
     profiles.extend(["all", "none", "network", "process", "disk"]);
     for engine in Engine::ALL {
         for profile in &profiles {
-            // Where clients have no sessions, nothing is sent twice.
+            // Clients without sessions never retry, so pick a schedule in which all have one.
             let mut drawn = (1..).map(|seed| Schedule::draw(&plan(engine, seed, profile)));
             let all = |schedule: &Schedule| schedule.clients.iter().all(|session| *session);
             let schedule = drawn.find(all).expect("some seed has only sessions");
@@ -83,7 +83,7 @@ fn every_profile_on_both_engines() {
     }
 }
 
-/// Runs that once broke a rule.
+/// Replays schedules that once violated an invariant.
 #[test]
 fn what_failed_once_does_not_fail_again() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/regressions");
@@ -101,14 +101,14 @@ fn what_failed_once_does_not_fail_again() {
     assert!(played >= 4, "only {played} schedules are in {}", dir.display());
 }
 
-/// A schedule survives its JSON, and what is none is refused with a word about why.
+/// A schedule survives a JSON round trip. Invalid input is rejected with a reason.
 #[test]
 fn schedules_are_written_and_read() {
     for engine in Engine::ALL {
         let mut kinds = BTreeSet::new();
         for seed in 1..=9 {
             let schedule = Schedule::draw(&plan(engine, seed, "all"));
-            // Upgrades come on top: three for each server.
+            // Each server adds three upgrade steps.
             let upgrades = schedule
                 .steps
                 .iter()
@@ -144,7 +144,7 @@ fn schedules_are_written_and_read() {
     }
 }
 
-/// Any part of a schedule is a schedule.
+/// Any subset of the steps is a valid schedule.
 #[test]
 fn any_steps_may_be_left_out() {
     for engine in Engine::ALL {
@@ -163,7 +163,7 @@ fn any_steps_may_be_left_out() {
     }
 }
 
-/// What happens is drawn: nodes side by side, messages between them, and what fails.
+/// The transcript shows nodes side by side, with their messages and faults.
 #[test]
 fn a_transcript_shows_space_and_time() {
     let mut schedule = Schedule::draw(&Plan { servers: Some(3), ..plan(Engine::Paxos, 1, "none") });
@@ -212,7 +212,8 @@ fn sim(args: &[&str]) -> (i32, String, String) {
     (output.status.code().unwrap_or(-1), text(&output.stdout), text(&output.stderr))
 }
 
-/// Two processes, one seed: one trace. Another seed: another one.
+/// Two processes produce the same trace for the same seed, and different traces for different
+/// seeds.
 #[test]
 fn one_seed_is_one_run_in_every_process() {
     for engine in ["paxos", "raft"] {
@@ -229,7 +230,7 @@ fn one_seed_is_one_run_in_every_process() {
     }
 }
 
-/// The command: a few seeds, a file that is none, words that mean nothing.
+/// Runs the CLI with a few seeds, an invalid file and invalid arguments.
 #[test]
 fn the_command_says_what_it_did_and_what_is_wrong() {
     let (code, out, _) = sim(&["--seeds", "2", "--steps", "50", "--jobs", "1"]);
@@ -238,7 +239,7 @@ fn the_command_says_what_it_did_and_what_is_wrong() {
     assert!(code == 2 && err.contains("Cargo.toml: not a schedule"), "{err}");
     let (code, _, err) = sim(&["--replay", "nowhere.json"]);
     assert!(code == 2 && err.contains("nowhere.json cannot be read"), "{err}");
-    // Before the run, not after it.
+    // A bad output directory is reported before the run.
     let (code, out, err) = sim(&["--seeds", "1", "--out", "Cargo.toml/runs"]);
     assert!(code == 2 && out.is_empty() && err.contains("Cargo.toml/runs cannot be made"), "{err}");
     for wrong in [
@@ -256,7 +257,7 @@ fn the_command_says_what_it_did_and_what_is_wrong() {
     assert!(code == 2 && err.contains("cannot be used with"), "{err}");
 }
 
-/// A fault that names an actor which the engine does not have harms nothing.
+/// Crashing an actor that the engine does not have is a no-op.
 #[test]
 fn a_crash_of_nobody_is_nothing() {
     let mut schedule = Schedule::draw(&plan(Engine::Raft, 5, "none"));

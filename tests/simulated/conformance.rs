@@ -1,5 +1,5 @@
-//! What every engine promises on the log interface: one suite, run on each of them. Above the engine is
-//! a list of what was applied, which checks order, gaps and agreement all the time.
+//! Conformance tests of the log interface, run on every engine. The state machine is a list of
+//! applied commands that continuously checks order, gaps and agreement.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -17,9 +17,9 @@ const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 
-/// How long anything may take that must happen.
+/// The timeout for expected events.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// So long nothing happens that must not.
+/// How long to wait to confirm that an event does not happen, in milliseconds.
 const FORBEARANCE: u64 = 2000;
 
 /// A scenario on three servers, with each engine.
@@ -50,7 +50,7 @@ async fn applied(logs: &Logs, node: NodeId, commands: &BTreeSet<Command>) {
     }
 }
 
-/// Offers until some server takes it; answers which.
+/// Offers a command until a server accepts it. Returns that server.
 async fn leader(logs: &Logs, command: Command) -> NodeId {
     let begin = Instant::now();
     loop {
@@ -80,7 +80,7 @@ fn what_is_proposed_anywhere_is_applied_everywhere() {
     });
 }
 
-/// The same on a network that loses, delays and repeats.
+/// The same on a network that drops, delays and duplicates messages.
 #[test]
 fn an_unreliable_network_changes_nothing() {
     on_each_engine("unreliable", false, async |_, logs| {
@@ -96,7 +96,7 @@ fn an_unreliable_network_changes_nothing() {
     });
 }
 
-/// Actors of the engine crash over what they are asked, and say so: it is asked for again.
+/// Engine actors crash with pending requests and report the restart. The requests are retried.
 #[test]
 fn crashes_of_its_actors_change_nothing() {
     on_each_engine("crashes", false, async |engine, logs| {
@@ -119,7 +119,7 @@ fn crashes_of_its_actors_change_nothing() {
     });
 }
 
-/// A minority agrees about nothing, and what it was asked for is done when it hears the others.
+/// A minority commits nothing. Its pending requests complete after it reconnects.
 #[test]
 fn a_minority_agrees_about_nothing() {
     on_each_engine("minority", false, async |_, logs| {
@@ -141,7 +141,7 @@ fn a_minority_agrees_about_nothing() {
     });
 }
 
-/// A barrier lies behind everything that anybody had applied when it was asked for.
+/// A barrier covers every entry that any server had applied when the barrier was requested.
 #[test]
 fn a_barrier_lies_behind_what_was_applied_before() {
     on_each_engine("barrier", false, async |_, logs| {
@@ -149,7 +149,7 @@ fn a_barrier_lies_behind_what_was_applied_before() {
         for round in 1..=30 {
             let (writer, reader) =
                 (NodeId(world.below(3) as u32 + 1), NodeId(world.below(3) as u32 + 1));
-            // Every third time the reader has missed what it must not overlook.
+            // In every third round, the reader misses the write.
             let away = round % 3 == 0 && reader != writer;
             if away {
                 logs.disconnect(reader);
@@ -167,7 +167,8 @@ fn a_barrier_lies_behind_what_was_applied_before() {
     });
 }
 
-/// An offer is taken by who leads, and has one place; a leader that is deposed says what it has lost.
+/// The leader accepts an offer at a single index. A deposed leader reports the offers that it
+/// dropped.
 #[test]
 fn an_offer_is_placed_once_or_dropped() {
     on_each_engine("offers", false, async |_, logs| {
@@ -182,7 +183,7 @@ fn an_offer_is_placed_once_or_dropped() {
             assert!(logs.offer(first, command).await.is_some(), "{first} does not know yet");
         }
         let before = logs.dropped(first);
-        // The others go on without it, past the places that it has promised.
+        // The others commit past the indexes that the old leader assigned.
         for command in 20..30 {
             logs.propose(others[0], command);
             applied(&logs, others[1], &[command].into()).await;
@@ -206,7 +207,7 @@ fn an_offer_is_placed_once_or_dropped() {
     });
 }
 
-/// Whoever was away while the others forgot what it needs gets a snapshot, and goes on from there.
+/// A server that needs truncated entries gets a snapshot and continues from it.
 #[test]
 fn who_was_away_for_long_is_behind_and_comes_back() {
     on_each_engine("behind", true, async |_, logs| {
@@ -228,7 +229,7 @@ fn who_was_away_for_long_is_behind_and_comes_back() {
     });
 }
 
-/// What was applied anywhere survives the death of all.
+/// An entry applied on any server survives a crash of all servers.
 #[test]
 fn what_was_applied_survives_the_death_of_all() {
     on_each_engine("death", false, async |_, logs| {
@@ -256,7 +257,7 @@ fn what_was_applied_survives_the_death_of_all() {
             }
             let commands: BTreeSet<Command> = known.values().copied().collect();
             for node in [N1, N2, N3] {
-                // Somebody has to want something: an engine may be idle otherwise.
+                // Send a request, because the engine may otherwise stay idle.
                 timeout(PATIENCE, logs.barrier(node)).await.expect("a majority is there");
                 applied(&logs, node, &commands).await;
                 for (index, command) in &known {

@@ -1,4 +1,4 @@
-//! One seed, one run: the same trace, byte for byte, in this process and in another one.
+//! The same seed gives a byte-identical trace, within a process and across processes.
 
 use std::{env, process::Command};
 
@@ -6,11 +6,11 @@ use quorate_protocol::{GroupId, Name, Role};
 use quorate_runtime::CrashMode;
 use quorate_sim::{Client, Options, World, run};
 
-/// Set in the process that is asked for a hash: the seed.
+/// The environment variable that passes the seed to the child process.
 const CHILD: &str = "QUORATE_DETERMINISM_SEED";
 
-/// A run in which chance is asked everywhere: an unreliable network with partitions and repeated
-/// messages, crashes of actors, kills of servers, slow disks, checkpoints, several clients.
+/// Hashes a run that uses every source of randomness: message loss and duplication, partitions,
+/// actor crashes, server kills, slow disks, checkpoints and concurrent clients.
 fn hash_of(seed: u64) -> (u64, u64) {
     let options = Options { log_bytes_max: 4096, hash_trace: true, ..Options::servers(5) };
     run(seed, options, async |world| {

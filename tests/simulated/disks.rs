@@ -1,6 +1,6 @@
-//! Disks that are full, on both engines: one of three is nobody's concern; when a majority has no room
-//! to spare, all servers refuse writes by name and go on reading; and nothing that was answered is
-//! lost.
+//! Full disks, on both engines. One full disk of three does not affect clients. When a majority is
+//! low on space, all servers refuse writes with a specific error and keep serving reads. No
+//! acknowledged write is lost.
 
 use std::{cell::Cell, rc::Rc, sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use quorate_runtime::Stats;
 use quorate_sim::{Client, ENGINES, Options, World, for_each_seed, run};
 use tokio::time::{Instant, timeout};
 
-/// How long anything may take that must happen.
+/// The timeout for expected events.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 fn on_each_engine(name: &str, log_bytes_max: u64, test: impl AsyncFn(World)) {
@@ -34,7 +34,7 @@ fn with_seeds(seeds: u64, name: &str, log_bytes_max: u64, test: impl AsyncFn(Wor
     });
 }
 
-/// So many bytes of room are left on a node's disk; `None`: as many as one likes.
+/// Sets the free bytes on a node's disk. `None` means unlimited.
 fn leave(world: &World, node: NodeId, room: Option<u64>) {
     let disk = world.disk(node);
     disk.set_bytes_max(room.map(|room| disk.counters().bytes_stored + room));
@@ -55,12 +55,12 @@ async fn reads(client: &Client, key: &str, value: &str) {
     assert_eq!(found, value);
 }
 
-/// A client of one server alone.
+/// Returns one client per server, each pinned to that server.
 fn clients(world: &World) -> Vec<Client> {
     world.servers().into_iter().map(|node| Client::new(world, vec![node])).collect()
 }
 
-/// What is answered, also if that is a refusal.
+/// Returns an operation's outcome, which may be a refusal.
 async fn tried(client: &Client, op: Op) -> Outcome {
     client.attempt(op).await.expect("a clerk answers every operation, once")
 }
@@ -74,7 +74,7 @@ async fn until_refused(world: &World, client: &Client) {
     }
 }
 
-/// Puts until a server takes it again.
+/// Retries a put until the server accepts it.
 async fn until_taken(world: &World, client: &Client) {
     let begin = Instant::now();
     while tried(client, put("filler", "x")).await == Outcome::Refused(Refusal::DiskFull) {
@@ -88,7 +88,7 @@ fn a_full_disk_stops_nobody() {
     on_each_engine("one full", 64 * 1024, async |world| {
         let clients = clients(&world);
         stored(&clients[0], "a", "before").await;
-        // Also when it is the one that leads; first there is little room, then none.
+        // Cover every node, including the leader: first with little space, then with none.
         for node in world.servers() {
             for room in [100_000, world.below(300)] {
                 leave(&world, node, Some(room));
@@ -100,7 +100,7 @@ fn a_full_disk_stops_nobody() {
                 }
             }
             leave(&world, node, None);
-            // It has to have caught up before the next one is full.
+            // The node must catch up before the next disk fills.
             world.sleep_ms(3000).await;
         }
     });
@@ -116,14 +116,14 @@ fn a_majority_without_room_to_spare_refuses_writes_by_name_and_reads_go_on() {
         for node in &full {
             leave(&world, *node, Some(100_000));
         }
-        // Also whoever has room.
+        // Nodes with free space refuse writes too.
         for client in &clients {
             until_refused(&world, client).await;
         }
-        // Whoever makes room is not refused.
+        // Commands that free space are accepted.
         let deleted = tried(&clients[1], Op::command(["del", "junk"])).await;
         assert_eq!(deleted, Outcome::Done(Reply::Redis(Value::Integer(1))));
-        // Reads go on for as long as it takes.
+        // Reads keep working indefinitely.
         for _ in 0..10 {
             world.sleep_ms(6_000).await;
             for client in &clients {
@@ -134,7 +134,7 @@ fn a_majority_without_room_to_spare_refuses_writes_by_name_and_reads_go_on() {
                 reads(client, "a", "before").await;
             }
         }
-        // Of three all but one have room.
+        // Free all disks but one.
         for node in &full[1..] {
             leave(&world, *node, None);
         }
@@ -146,7 +146,7 @@ fn a_majority_without_room_to_spare_refuses_writes_by_name_and_reads_go_on() {
     });
 }
 
-/// Faster than anybody can look: a write waits on disks where nothing fits any more.
+/// The disks fill before the space check notices, so an accepted write must wait.
 #[test]
 fn what_waits_for_room_is_carried_out_when_there_is_some_and_no_server_ends() {
     on_each_engine("waits", 64 * 1024, async |world| {
@@ -164,7 +164,7 @@ fn what_waits_for_room_is_carried_out_when_there_is_some_and_no_server_ends() {
         });
         world.sleep_ms(60_000).await;
         assert!(!done.get(), "there is no room for it");
-        // A majority has room again, and then everybody.
+        // Free a majority of the disks, then all.
         let free = world.shuffled();
         leave(&world, free[0], None);
         leave(&world, free[1], None);
@@ -173,7 +173,7 @@ fn what_waits_for_room_is_carried_out_when_there_is_some_and_no_server_ends() {
         until_taken(&world, &clients[0]).await;
         stored(&clients[0], "a", "after").await;
         world.sleep_ms(5000).await;
-        // The power goes everywhere at once.
+        // All nodes lose power at once.
         for node in world.servers() {
             world.kill(node);
         }
@@ -198,7 +198,7 @@ fn a_checkpoint_that_does_not_fit_is_given_up_and_made_later() {
         let mut others = world.servers();
         others.retain(|other| *other != node);
         let client = Client::new(&world, others);
-        // A state that takes more than what will be left.
+        // Make the state larger than the space that will remain.
         for key in 0..12 {
             stored(&client, &format!("key{key}"), vec![b'x'; 2000]).await;
         }
@@ -227,8 +227,8 @@ fn a_checkpoint_that_does_not_fit_is_given_up_and_made_later() {
     });
 }
 
-/// Others send a full node everything. What waits there for room is dropped before it fills the memory,
-/// and had of the others when there is room again.
+/// A node with a full disk keeps receiving entries. It drops them before they exhaust its memory,
+/// and fetches them again when it has space.
 #[test]
 fn a_node_that_is_full_for_long_keeps_no_more_than_it_may_and_catches_up() {
     with_seeds(1, "full for long", 64 * 1024 * 1024, async |world| {
@@ -241,12 +241,12 @@ fn a_node_that_is_full_for_long_keeps_no_more_than_it_may_and_catches_up() {
         }
         let restarts = |stats: Arc<Stats>| stats.actor().restarts;
         let restarted: u64 = world.node(full).ctx.mailboxes().into_iter().map(restarts).sum();
-        // A Raft leader sends no more than a little to who does not answer.
+        // A Raft leader sends little data to an unresponsive follower.
         assert!(restarted > 0 || world.options.engine == Engine::Raft, "nothing was dropped");
         stored(&clients[0], "a", "after").await;
         leave(&world, full, None);
         reads(&clients[2], "a", "after").await;
-        // It counts again.
+        // The node counts toward the majority again.
         world.sleep_ms(10_000).await;
         world.kill(world.servers()[1]);
         stored(&clients[2], "a", "alone").await;

@@ -1,10 +1,9 @@
-//! The store on disks that crash and vanish, on virtual time: 6.824 2015, Lab 5 (rows DK-06 to DK-15,
-//! and the scenarios that were withdrawn), one test per row, with the labs' clerks, which have sessions
-//! and send again.
+//! Crashes and disk loss in virtual time: 6.824 2015, Lab 5 (DK-06 to DK-15 and the withdrawn
+//! scenarios). Clerks have sessions and retry, as in the labs.
 //!
-//! Where the labs wait, what must have come to pass by then is asserted: a server that has lost its
-//! disk is a voter again. With odd seeds servers are killed as by a loss of power, with even ones as
-//! processes are. `tests/processes/diskv.rs` has the same rows with real processes.
+//! Where the labs sleep, these tests also assert that a server that lost its disk is a voter again.
+//! Odd seeds simulate power loss, and even seeds simulate process kills. `tests/processes/diskv.rs`
+//! runs the same tests with real processes.
 
 use std::{
     cell::Cell,
@@ -22,9 +21,9 @@ use quorate_runtime::{Envelope, Transport};
 use quorate_sim::{ENGINES, Options, Recorded, World, for_each_seed, run};
 use tokio::{task::JoinHandle, time::timeout};
 
-/// How long the labs' clerk has to be without an answer.
+/// How long a request must stay unanswered to count as blocked, as in the labs.
 const SILENCE_MS: u64 = 3000;
-/// Longer than this no client waits while a majority is there.
+/// The maximum wait of a client while a majority is up.
 const PATIENCE: Duration = Duration::from_secs(5);
 const GROUP: GroupId = GroupId(1);
 
@@ -33,7 +32,7 @@ fn node(i: usize) -> NodeId {
     NodeId(i as u32 + 1)
 }
 
-/// A row, on every engine.
+/// Runs a lab test on every engine.
 fn row(name: &str, few: u64, options: Options, test: impl AsyncFn(Disks)) {
     for_each_seed(name, few, |seed| {
         for engine in ENGINES {
@@ -50,7 +49,7 @@ fn servers(count: u32) -> Options {
     Options { log_bytes_max: 256 * 1024, ..Options::servers(count) }
 }
 
-/// A cluster, and what is done to it.
+/// A cluster with helpers for the disk tests.
 #[derive(Clone)]
 struct Disks {
     lab: Lab,
@@ -66,7 +65,7 @@ impl Disks {
         (0..chars).map(delivery).collect()
     }
 
-    /// So many, both included.
+    /// Returns a random number in `low..=high`.
     fn between(&self, low: u64, high: u64) -> u64 {
         low + self.world().below(high - low + 1)
     }
@@ -106,14 +105,14 @@ impl Disks {
         self.world().runs(node(i)) && self.world().is_intact(node(i), GROUP)
     }
 
-    /// It has been taken in, by the time that the labs leave it.
+    /// Asserts that a server has rejoined within the time that the labs allow.
     fn expect_voter(&self, i: usize) {
         let at = self.world().elapsed();
         let tail = self.world().trace.tail(60);
         assert!(self.is_voter(i), "{} is no voter again at {at:?}\n{tail}", node(i));
     }
 
-    /// In which life a server takes part.
+    /// Returns a server's member generation.
     fn life(&self, i: usize) -> u16 {
         let running = self.world().node(node(i));
         let roles = [Role::Raft, Role::Acceptor];
@@ -127,12 +126,12 @@ impl Disks {
     }
 }
 
-/// Something that must not take long.
+/// Awaits a future. Panics on timeout.
 async fn soon<T>(what: impl Future<Output = T>) -> T {
     timeout(PATIENCE, what).await.expect("a majority is there, and nobody answers")
 }
 
-/// A clerk whose value of a key is known.
+/// A clerk and the expected value of its key.
 struct Known {
     clerk: Recorded,
     key: &'static str,
@@ -158,7 +157,7 @@ impl Known {
         soon(check(&self.clerk, self.key, &self.value)).await;
     }
 
-    /// Each server that runs says the same.
+    /// Checks the value on every running server.
     async fn check_everywhere(&self, disks: &Disks) {
         for server in disks.world().servers().into_iter().filter(|node| disks.world().runs(*node)) {
             let clerk = disks.lab.clerk(vec![server]);
@@ -188,7 +187,7 @@ fn dk_06_basic_persistence() {
     });
 }
 
-/// 7 to 13 rounds of Append to the one, Put of the other.
+/// Runs 7 to 13 rounds of an Append to `k1` and a Put to `k2`.
 async fn data(disks: &Disks) -> (Known, Known) {
     let (mut k1, mut k2) = (Known::new(disks, "k1"), Known::new(disks, "k2"));
     for _ in 0..disks.between(7, 13) {
@@ -198,7 +197,7 @@ async fn data(disks: &Disks) -> (Known, Known) {
     (k1, k2)
 }
 
-/// A turn of rows DK-07, 10 and 11: one server is killed, and has two seconds to come back.
+/// One round of DK-07, 10 and 11: a server is killed and has two seconds to recover.
 async fn turn(disks: &Disks, i: usize, loses_disk: bool, (k1, k2): (&mut Known, &mut Known)) {
     k1.check().await;
     k2.check().await;
@@ -324,7 +323,7 @@ fn dk_11_one_server_down_another_loses_disk() {
     });
 }
 
-/// The element check (specification, 0.3) of what a key holds, while some of it may be under way.
+/// The element check (specification, 0.3), allowing for appends in flight.
 fn check_elements(value: &str, client: usize, acknowledged: usize, asked: usize) {
     let mut after = 0;
     for n in 0..asked {
@@ -339,7 +338,7 @@ fn check_elements(value: &str, client: usize, acknowledged: usize, asked: usize)
     }
 }
 
-/// A client that appends its elements until it is told to stop, and how many it has.
+/// Spawns a client that appends until `stop` is set. The task returns the number of appends.
 fn appending(disks: &Disks, client: usize, stop: Rc<Cell<bool>>) -> JoinHandle<usize> {
     let (disks, clerk) = (disks.clone(), disks.lab.shuffled());
     disks.world().clone().spawn(async move {
@@ -500,8 +499,8 @@ fn dk_15_replica_resumes_correctly_after_disk_loss() {
     });
 }
 
-/// Withdrawn: "replica continues correctly after disk loss". The blank server has met both others,
-/// though at different times, and goes on with the one that is there.
+/// Withdrawn: "replica continues correctly after disk loss". The blank server reaches both peers at
+/// different times and continues with the live one.
 #[test]
 fn withdrawn_replica_continues_correctly_after_disk_loss() {
     row("DK continues", 6, servers(3), async |disks| {
@@ -520,7 +519,7 @@ fn withdrawn_replica_continues_correctly_after_disk_loss() {
         assert!(!waiting.is_finished(), "one of three is intact, and somebody answers");
         assert!(!disks.is_voter(1), "taken in by one of three");
         disks.kill(0);
-        // What it has said last arrives nowhere: the next process takes a moment to begin.
+        // Delay the restart, so that the killed server's last messages are lost.
         disks.pause(50).await;
         disks.start(2);
         assert_eq!(soon(waiting).await.expect("the client ends"), "xyz");
@@ -535,8 +534,8 @@ fn withdrawn_replica_continues_correctly_after_disk_loss() {
     });
 }
 
-/// A server that is killed in the midst of being taken in, after every number of operations of its
-/// disk, is a member in the end, in the life that it was given at first.
+/// Kills a rejoining server after each possible number of disk operations. It must end as a member
+/// of the generation that it was first assigned.
 #[test]
 fn an_interrupted_recovery_ends_as_one_member() {
     row("interrupted", 6, servers(3), async |disks| {
@@ -546,14 +545,14 @@ fn an_interrupted_recovery_ends_as_one_member() {
             k.append(&disks.text(10)).await;
         }
         disks.wipe(2);
-        // A life leaves a segment of its journal, which the next ones read before they go on.
+        // Each start leaves a journal segment that later starts must read first.
         let is_segment = |path: &PathBuf| path.extension().is_some_and(|kind| kind == "seg");
         let to_read = || world.disk(victim).files().iter().filter(|path| is_segment(path)).count();
         let mut interrupted = 0;
         for operations in 0.. {
             world.start(victim, false);
             world.disk(victim).crash_after(operations + to_read() as u64);
-            // With so many it becomes a voter before they have come to pass.
+            // The server became a voter before it reached the crash point.
             if timeout(Duration::from_secs(3), world.struck()).await.is_err() {
                 world.disk(victim).disarm();
                 break;
@@ -570,7 +569,7 @@ fn an_interrupted_recovery_ends_as_one_member() {
     });
 }
 
-/// The same, killed after random times, and with another empty disk now and then.
+/// Kills a rejoining server at random times, and sometimes wipes its disk again.
 #[test]
 fn a_server_that_is_killed_again_and_again_ends_as_a_member() {
     row("again and again", 6, servers(3), async |disks| {
@@ -601,7 +600,7 @@ fn two_of_five_lose_their_disks_at_one_time() {
         for _ in 0..disks.between(7, 13) {
             k.append(&disks.text(10)).await;
         }
-        // Whoever leads may be one of them.
+        // The leader may be one of the two.
         let first = disks.world().below(5) as usize;
         let (one, other) = (first, (first + 1 + disks.world().below(4) as usize) % 5);
         disks.wipe(one);
@@ -613,7 +612,7 @@ fn two_of_five_lose_their_disks_at_one_time() {
         disks.pause(SILENCE_MS).await;
         disks.expect_voter(one);
         disks.expect_voter(other);
-        // Now two others may be away.
+        // The group now tolerates the failure of two other servers.
         let rest: Vec<usize> = (0..5).filter(|i| ![one, other].contains(i)).collect();
         disks.kill(rest[0]);
         disks.kill(rest[1]);
@@ -649,10 +648,10 @@ fn every_server_loses_its_disk_one_after_the_other() {
     }
 }
 
-/// DESIGN 5, the run that breaks "ask the others what I promised": a vote of the old life is under way,
-/// the blank server comes back and knows nothing of it, and another candidate asks in the same term. If
-/// it voted under its old name, or asked the others, who know of no vote either, two would lead in one
-/// term.
+/// Shows why a blank server cannot recover its promises by asking its peers. Its vote is in flight
+/// when it loses its disk, and another candidate campaigns in the same term. The peers do not know
+/// of the vote either. If the server voted again under its old name, the term would have two
+/// leaders.
 #[test]
 fn a_vote_that_is_under_way_when_its_voter_loses_its_disk() {
     let options = servers(3);
@@ -664,7 +663,7 @@ fn a_vote_that_is_under_way_when_its_voter_loses_its_disk() {
                 let (world, mut k) = (disks.world(), Known::new(&disks, "k"));
                 k.append("before ").await;
                 let leader = world.leader().await.expect("somebody has carried out the Append");
-                // The first vote that one of the others gives the third is held on its way.
+                // Intercept the first vote between the two followers.
                 let held: Arc<Mutex<Option<Envelope>>> = Arc::default();
                 let take = held.clone();
                 world.net.set_tamper(move |envelope| hold_vote(&take, envelope));
@@ -704,7 +703,7 @@ fn a_vote_that_is_under_way_when_its_voter_loses_its_disk() {
     });
 }
 
-/// Takes the first vote off the network. It never comes where it is sent instead.
+/// Captures the first vote and misroutes the original so that it never arrives.
 fn hold_vote(held: &Mutex<Option<Envelope>>, envelope: &mut Envelope) {
     let mut held = held.lock().unwrap();
     if envelope.to.role != Role::Raft || held.is_some() {

@@ -1,5 +1,5 @@
-//! Keys with a time to live, on both engines, while leaders are killed, cut off and frozen: none goes before its
-//! time, none comes back, and none stays for ever.
+//! Key expiry on both engines while leaders are killed, isolated and frozen. No key expires early,
+//! reappears or lives forever.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -15,10 +15,10 @@ use quorate_sim::{Client, ENGINES, Options, World, for_each_seed, run};
 use tokio::time::Instant;
 
 const KEY: &str = "lease";
-/// Nobody waits longer for a key to go, once all is healed.
+/// The maximum expiry delay after all faults are healed.
 const LATE_MAX: Duration = Duration::from_secs(20);
 
-/// What the one who writes the key has done.
+/// One write of the key.
 struct Lease {
     value: u64,
     sent: Instant,
@@ -26,7 +26,7 @@ struct Lease {
     ttl: Duration,
 }
 
-/// What somebody has seen.
+/// One read of the key.
 struct Look {
     sent: Instant,
     returned: Instant,
@@ -40,7 +40,8 @@ struct Seen {
 }
 
 impl Seen {
-    /// The last lease that was certainly there when a look began, if no other one was sent before it ended.
+    /// Returns the last lease acknowledged before a read began, unless another was sent before the
+    /// read ended.
     fn only(&self, look: &Look) -> Option<&Lease> {
         let is_held = |lease: &&Lease| lease.acknowledged.is_some_and(|at| at <= look.sent);
         let held = self.leases.iter().rev().find(is_held)?;
@@ -49,7 +50,7 @@ impl Seen {
     }
 
     fn check(&self) -> Result<(), String> {
-        // When a lease was first seen to be gone, though nobody had written since.
+        // When each lease was first observed as expired, with no write in between.
         let mut gone: BTreeMap<u64, Instant> = BTreeMap::new();
         for look in &self.looks {
             let Some(lease) = self.only(look) else { continue };
@@ -79,7 +80,7 @@ impl Seen {
     }
 }
 
-/// SET lease value PX ttl; false below the feature level.
+/// Runs `SET lease value PX ttl`. Returns false if the feature level is too low.
 async fn put(world: &World, client: &Client, value: u64, ttl: Duration, unix_us: u64) -> bool {
     let args = ["set", KEY, &value.to_string(), "px", &ttl.as_millis().to_string()];
     let args = args.map(|arg| Bytes::copy_from_slice(arg.as_bytes())).into();
@@ -98,7 +99,7 @@ async fn look(client: &Client) -> Look {
     Look { sent, returned: Instant::now(), seen: found.and_then(|found| number(&found.value)) }
 }
 
-/// One world with troubles of all kinds, and what was seen in it.
+/// Runs one simulation with all kinds of faults and checks the observations.
 async fn leases(world: &World, steps: u64) -> Result<(), String> {
     for node in world.servers() {
         world.install(node, FeatureLevel::NEWEST);
@@ -110,7 +111,7 @@ async fn leases(world: &World, steps: u64) -> Result<(), String> {
         world.sleep_ms(50).await;
     }
     for server in world.servers() {
-        // Each asks one server, and so one idea of the time.
+        // Each reader uses one server, and so observes that server's clock.
         let (reader, seen, world) = (Client::new(world, vec![server]), seen.clone(), world.clone());
         world.clone().spawn(async move {
             loop {
@@ -126,13 +127,13 @@ async fn leases(world: &World, steps: u64) -> Result<(), String> {
             let ttl = Duration::from_millis([40, 300, 2_000, 9_000][troubled.below(4) as usize]);
             let sent = Instant::now();
             holds.borrow_mut().leases.push(Lease { value, sent, acknowledged: None, ttl });
-            // Whoever asks has a clock of his own.
+            // Each request carries an arbitrary client time.
             let unix_us = troubled.below(1 << 50);
             assert!(put(&troubled, &writer, value, ttl, unix_us).await);
             if let Some(lease) = holds.borrow_mut().leases.last_mut() {
                 lease.acknowledged = Some(Instant::now());
             }
-            // Sometimes nobody writes for long, and then somebody else leads.
+            // Sometimes pause long enough for the leader to change without a write.
             let pause = if troubled.permille(200) { 30_000 } else { ttl.as_millis() as u64 * 2 };
             troubled.sleep_ms(troubled.below(pause)).await;
         }
@@ -184,7 +185,7 @@ fn a_lease_is_held_for_its_time_and_never_comes_back() {
     });
 }
 
-/// What would go wrong if the rules were a little different.
+/// The checks detect bugs planted in the expiry rules.
 #[test]
 fn planted_errors_of_time_are_found() {
     for bug in [Bug::LeaderCountsBeforeItsTime, Bug::ReplicaDecidesWhatIsDue] {

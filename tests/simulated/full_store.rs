@@ -1,5 +1,5 @@
-//! A store that holds as much as it may: what it refuses has no effect, what has had an effect is not refused, and what
-//! it lets go is gone and not wrong.
+//! A store at its memory limit. A refused write has no effect, an applied write is never reported
+//! as refused, and an evicted key never shows a stale value.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,7 +12,7 @@ use quorate_protocol::{
 use quorate_sim::{Client, ENGINES, Options, World, for_each_seed, run};
 use tokio::time::timeout;
 
-/// How long anything may take that must happen.
+/// The timeout for expected events.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 fn on(
@@ -37,7 +37,7 @@ fn on(
     })
 }
 
-/// An answer is lost, the store fills up, and the client asks again.
+/// A reply is lost, the store fills up, and the client retries.
 async fn appends_once(world: &World, other: &Client) -> Result<(), String> {
     let one = Client::new(world, world.servers());
     one.append("k", "a").await;
@@ -49,7 +49,7 @@ async fn appends_once(world: &World, other: &Client) -> Result<(), String> {
     }
     other.limit_memory(1).await;
     world.net.heal();
-    // The answer is lost, so it comes again: then there is room.
+    // The client keeps retrying after the lost reply. Then lift the limit.
     world.sleep_ms(5_000).await;
     other.limit_memory(0).await;
     appended.await.map_err(|error| error.to_string())?;
@@ -74,7 +74,7 @@ fn what_has_filled_the_store_is_not_refused_when_it_comes_again() {
     }
 }
 
-/// Keys are written round by round while others go, and leaders crash.
+/// Writes keys in rounds while others are evicted and leaders crash.
 async fn evicts(world: &World, client: &Client) -> Result<(), String> {
     for parameter in [["maxmemory", "1kb"], ["maxmemory-policy", "allkeys-random"]] {
         let [name, value] = parameter.map(str::as_bytes);
@@ -102,7 +102,7 @@ async fn evicts(world: &World, client: &Client) -> Result<(), String> {
             }
         }
     }
-    // 170 bytes for each: four or five keys stay.
+    // Each key takes 170 bytes, so four or five remain.
     if (80..=160).contains(&gone) { Ok(()) } else { Err(format!("{gone} of 200 are gone")) }
 }
 

@@ -1,9 +1,9 @@
-//! The replicated key/value store: 2015 Lab 3B, one test per row KV-01..KV-13 of the acceptance
-//! specification. (KV-03, which measures memory, is in tests/memory.rs.)
+//! The replicated key/value store: 2015 Lab 3B, KV-01..KV-13 of the acceptance specification. KV-03
+//! measures memory and is in tests/memory.rs.
 //!
-//! Server 0 of the labs is node n1. Rows that share a cluster in the labs are tests of their own,
-//! which first bring a cluster into the state that the row begins with. Every row runs twice: with
-//! reads by barriers, and with reads through the log, as the labs describe them.
+//! The labs' server 0 is node n1. Cases that share a cluster in the labs are separate tests here,
+//! and each sets up its initial state. Every test runs twice: with read barriers, and with reads
+//! through the log as in the labs.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -12,7 +12,7 @@ use quorate_protocol::NodeId;
 use quorate_sim::{Options, Partition, Recorded, World, for_each_seed, run};
 use tokio::{task::JoinHandle, time::timeout};
 
-/// A row: all its servers are up.
+/// Runs a lab test with all servers up.
 fn kv(row: &str, servers: u32, test: impl AsyncFn(Lab)) {
     for_each_seed(row, 3, |seed| {
         for reads_in_log in [false, true] {
@@ -38,7 +38,7 @@ fn node(i: usize) -> NodeId {
     NodeId(i as u32 + 1)
 }
 
-/// The labs' way to write a partition.
+/// Builds a partition from the labs' server indexes.
 fn parts(sets: &[&[usize]]) -> Partition {
     sets.iter().map(|set| set.iter().map(|i| node(*i)).collect()).collect()
 }
@@ -47,15 +47,15 @@ fn rng(world: &World) -> String {
     world.below(1 << 31).to_string()
 }
 
-/// Lets every task end, and fails as they do.
+/// Joins all tasks and propagates their panics.
 async fn join<T>(tasks: Vec<JoinHandle<T>>) {
     for task in tasks {
         task.await.expect("a client of this row failed");
     }
 }
 
-/// 20 rounds of 15 clients, each with one Put or Get of the same key; `servers_of` tells whom a
-/// client knows. After each round all servers give one value.
+/// Runs 20 rounds of 15 clients, each with one Put or Get of the same key. `servers_of` picks a
+/// client's servers. All servers must agree after each round.
 async fn concurrent_clients(lab: &Lab, servers_of: fn(&World) -> Vec<NodeId>) {
     let pinned = lab.pinned();
     for _ in 0..20 {
@@ -122,7 +122,7 @@ async fn progress_in_majority(lab: &Lab) -> Vec<Recorded> {
     pinned
 }
 
-/// No progress in minority; the Put and the Get that hang.
+/// No progress in minority. Returns the blocked Put and Get.
 async fn no_progress_in_minority(lab: &Lab) -> (Vec<Recorded>, JoinHandle<()>, JoinHandle<String>) {
     let pinned = progress_in_majority(lab).await;
     let (client0, client1) = (pinned[0].clone(), pinned[1].clone());
@@ -156,7 +156,7 @@ fn kv_06_no_progress_in_minority() {
     kv("KV-06", 5, async |lab| drop(no_progress_in_minority(&lab).await));
 }
 
-/// Completion after heal: the Put within 3 s, and the Get within 10 s of its own turn.
+/// Completion after heal: the Put within 3 s, and the Get within 10 s of its server's reconnection.
 #[test]
 fn kv_07_completion_after_heal() {
     kv("KV-07", 5, async |lab| {
@@ -265,7 +265,7 @@ fn kv_11_concurrent_append_unreliable() {
     });
 }
 
-/// Tolerates holes in paxos sequence: a minority is cut off with requests under way.
+/// Tolerates holes in paxos sequence: a minority is isolated with requests in flight.
 #[test]
 fn kv_12_tolerates_holes() {
     kv("KV-12", 5, async |lab| {
@@ -350,7 +350,7 @@ fn kv_13_many_clients_changing_partitions() {
         for client in clients {
             operations += client.await.expect("a client of this row failed");
         }
-        // The row has no such limit; but who never gets anything done cannot be wrong either.
+        // The lab has no such minimum, but without progress the test would pass vacuously.
         assert!(operations >= 50, "only {operations} operations in 20 s");
     });
 }

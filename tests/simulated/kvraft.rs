@@ -1,11 +1,11 @@
-//! The replicated store with Put, Append and Get: 6.824 2016-20, Lab 3, one test per row, with every
-//! engine.
+//! The replicated store with Put, Append and Get: 6.824 2016-20, Lab 3, on every engine.
 //!
-//! The names are those of 2020: 3A keeps the whole log, 3B takes snapshots. Clerks have sessions, so
-//! whatever is sent again takes effect once. The log may have 8 times the bytes at which a snapshot
-//! is due; before 2020 it was twice, which is asked for where a row is strict. In the others a server
-//! that has just started may hold more (it has voted for what it has yet to apply), or twenty clerks
-//! fill a single entry with so much.
+//! Test names follow the 2020 edition: 3A keeps the whole log, and 3B takes snapshots. Clerks have
+//! sessions, so a retry takes effect once.
+//!
+//! The log may reach 8 times the snapshot threshold. Strict tests use the pre-2020 factor of 2. The
+//! others cannot: a restarted server may hold accepted but unapplied entries, and twenty clerks can
+//! exceed that bound with a single entry.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
@@ -13,14 +13,14 @@ use crate::labs::{Edition, Lab, check, one_partition, rows, snapshot_rpc, value}
 use quorate_sim::{Recorded, World, kv_scenario::Row};
 use tokio::task::JoinHandle;
 
-/// Bytes of log at which a snapshot is due, in the rows of Lab 3B.
+/// The log size in bytes that triggers a snapshot in Lab 3B.
 const MAXRAFTSTATE: u64 = 1000;
-/// How many keys there are in the rows whose keys are drawn at random.
+/// The number of keys in tests with random keys.
 const KEYS: u64 = 15;
 /// How long an iteration lasts.
 const WORK: Duration = Duration::from_secs(5);
 
-/// Runs a row of these editions.
+/// Runs a lab test with clerks that have sessions.
 fn row(row: Row, test: impl AsyncFn(Lab)) {
     crate::labs::row(row, Edition::Sessions, test);
 }
@@ -39,13 +39,12 @@ fn check_tokens(value: &str, clerk: usize, count: u64) {
         };
         rest = &rest[place + token.len()..];
     }
-    // A second copy of any would be one more that begins so.
+    // A duplicate would add another match of this prefix.
     let all = value.matches(&format!("x {clerk} ")).count() as u64;
     assert_eq!(all, count, "tokens of {clerk} in `{value}`");
 }
 
-/// One clerk with a key of its own: appends, or gets and compares, until it is told to stop. Gives
-/// the number of its tokens.
+/// Appends to and checks a private key until `stop` is set. Returns the number of tokens.
 async fn clerk(world: World, me: usize, client: Recorded, stop: Rc<Cell<bool>>) -> u64 {
     let (key, mut count, mut expected) = (me.to_string(), 0, String::new());
     client.put(&key, "").await;
@@ -81,7 +80,7 @@ fn generic(generic: Row) {
     });
 }
 
-/// One clerk whose keys are drawn at random: half of what it does is Append, a twentieth Put.
+/// Runs a clerk on random keys, with 50% Appends and 5% Puts.
 async fn random_clerk(world: World, me: usize, client: Recorded, stop: Rc<Cell<bool>>) {
     let mut n = 0;
     while !stop.get() {
@@ -219,7 +218,7 @@ fn test_snapshot_rpc_3b() {
     snapshot_rpc(row, Edition::Sessions);
 }
 
-/// Snapshot size is reasonable, what is remembered of clients included.
+/// Snapshot size is reasonable, including client sessions.
 #[test]
 fn test_snapshot_size_3b() {
     let maxraftstate = Some(MAXRAFTSTATE);

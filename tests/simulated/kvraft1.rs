@@ -1,7 +1,7 @@
-//! The replicated versioned store: 6.5840 2026, Lab 4B and 4C, one test per row, with every engine.
+//! The replicated versioned store: 6.5840 2026, Lab 4B and 4C, on every engine.
 //!
-//! Clerks keep no session: they get, and put at a version, and hear ErrMaybe when a Put had to be
-//! sent again and met another version.
+//! Clerks have no session. They use Get and versioned Put. A retried Put that finds another version
+//! returns ErrMaybe.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
@@ -9,25 +9,25 @@ use crate::labs::{Edition, Lab, check_at, one_partition, rows, snapshot_rpc};
 use quorate_history::{Blob, History, Input, Operation, Outcome, Output};
 use quorate_sim::{PutError, Recorded, World, kv_scenario::Row, resolve_maybes};
 
-/// Bytes of log at which a snapshot is due, in the rows of Lab 4C.
+/// The log size in bytes that triggers a snapshot in Lab 4C.
 const MAXRAFTSTATE: u64 = 1000;
-/// How many keys the clerks share when they are drawn at random.
+/// The number of keys in tests with random keys.
 const KEYS: u64 = 100;
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Runs a row of this edition.
+/// Runs a lab test with sessionless clerks.
 fn row(row: Row, test: impl AsyncFn(Lab)) {
     crate::labs::row(row, Edition::Versions, test);
 }
 
-/// What a clerk's Puts came to.
+/// Counts of a clerk's Put outcomes.
 #[derive(Clone, Copy, Default)]
 struct Puts {
     ok: u64,
     maybe: u64,
 }
 
-/// One clerk: puts a key at the version last seen, and gets it, until it is told to stop.
+/// Puts a key at its last seen version and reads it, until `stop` is set.
 async fn clerk(world: World, row: Row, me: usize, client: Recorded, stop: Rc<Cell<bool>>) -> Puts {
     let mut puts = Puts::default();
     let mut versions = vec![0; KEYS as usize];
@@ -72,7 +72,7 @@ fn generic(generic: Row) {
                 let version = judge.get("k0").await.map_or(0, |found| found.version.0);
                 let most = sum.ok + sum.maybe;
                 assert!(version >= sum.ok && version <= most, "{version}: {} to {most}", sum.ok);
-                // Where nothing is lost nothing is sent again.
+                // Without faults there are no retries.
                 assert!(!is_exact || sum.maybe == 0, "{} ErrMaybe for nothing", sum.maybe);
             }
             generic.check_sizes(&lab.world).await;

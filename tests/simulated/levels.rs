@@ -1,10 +1,11 @@
-//! Feature levels: replicas of two versions apply a log alike. A correction takes effect once all nodes have it.
+//! Feature levels: replicas of different versions apply the log identically. A fix takes effect
+//! once all nodes have it.
 
 use quorate_kvserver::Value;
 use quorate_protocol::FeatureLevel;
 use quorate_sim::{Client, ENGINES, Options, World, run};
 
-/// Carries out a command, its words separated by spaces. `None`: the group does not have its level yet.
+/// Executes a space-separated command. Returns `None` if the group's feature level is too low.
 async fn ask(client: &Client, line: &str) -> Option<Value> {
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
     client.redis(&words, 1).await
@@ -32,14 +33,14 @@ fn lists_are_kept_once_all_nodes_know_how() {
             let world = &world;
             world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel(1)));
             world.start_all(false);
-            // One that asks each node.
+            // One client per node.
             let of = |node| Client::new(world, vec![node]);
             let nodes: Vec<Client> = world.servers().into_iter().map(of).collect();
             while keeps_lists(world, &nodes).await.is_none() {
                 world.sleep_ms(50).await;
             }
             for node in world.servers() {
-                // Until the last one has the new version, all do as the former one does.
+                // All nodes keep the old behaviour until the last one is upgraded.
                 assert_eq!(keeps_lists(world, &nodes).await, Some(false));
                 world.kill(node);
                 world.install(node, FeatureLevel(2));

@@ -1,6 +1,6 @@
-//! Suites on virtual time: whole clusters on one thread each, run by `quorate-sim`.
+//! Test suites in virtual time. `quorate-sim` runs each cluster on one thread.
 //!
-//! One program for all of them: what they call is compiled and linked once.
+//! The suites share one binary, so their dependencies are compiled and linked once.
 
 mod actors;
 mod chaos;

@@ -1,9 +1,8 @@
-//! Members that are removed and added while servers crash, on virtual time, on every engine.
+//! Membership changes during crashes, in virtual time, on every engine.
 //!
-//! An operator's wish is what nodes tell each other (`membership::Message::ChangeRequest`). Whoever
-//! is removed ends itself, loses its disk, is expected again, and becomes a member in another life; the
-//! checkers of the simulator hold after every step that no life acts that has ended, and that nothing
-//! chosen is lost.
+//! The tests inject operator requests as `membership::Message::ChangeRequest`. A removed server
+//! exits, loses its disk, is added again and rejoins as a new generation. After every step, the
+//! simulator checks that no retired generation acts and that no chosen value is lost.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,9 +15,9 @@ use quorate_sim::{Options, World, for_each_seed, run};
 use tokio::time::timeout;
 
 const GROUP: GroupId = GroupId(1);
-/// Longer than this nothing takes while a majority is there.
+/// The timeout while a majority is up.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How often an operator asks.
+/// The retry interval of a change request.
 const AGAIN_MS: u64 = 50;
 
 /// Asks all servers for a change, as another server would.
@@ -52,7 +51,7 @@ async fn change(world: &World, change: Change, is_made: impl Fn() -> bool) {
     }
 }
 
-/// Kills a server as a loss of power does, or as a process is killed.
+/// Kills a server by either power loss or a process kill.
 fn kill(world: &World, node: NodeId) {
     match world.permille(500) {
         true => world.kill_process(node),
@@ -73,7 +72,7 @@ impl Known {
     }
 }
 
-/// Of five servers one after the other is removed and comes back as another member, while others crash.
+/// Five servers take turns being removed and rejoining as new members, while others crash.
 async fn come_and_go(lab: Lab) {
     let world = lab.world.clone();
     let mut known = Known { lab: lab.clone(), value: String::new() };
@@ -96,7 +95,7 @@ async fn come_and_go(lab: Lab) {
         if away.len() == 2 {
             continue;
         }
-        // Somebody else may crash over it, the leader as well.
+        // Another server, possibly the leader, may crash during the change.
         let others: Vec<NodeId> = servers
             .iter()
             .copied()
@@ -115,7 +114,7 @@ async fn come_and_go(lab: Lab) {
             });
         }
         change(&world, Change::Remove(victim), || !world.is_intact(victim, GROUP)).await;
-        // It stops by itself: the others tell it.
+        // The removed server exits when its peers notify it.
         let struck = timeout(PATIENCE, world.struck()).await;
         let struck =
             struck.unwrap_or_else(|_| panic!("{victim} runs on\n{}", world.trace.tail(60)));
@@ -146,8 +145,8 @@ fn members_come_and_go_while_servers_crash() {
     });
 }
 
-/// MEMBERSHIP-3 and LEARNER-7. Two of five have never voted for what is stored, and two of the others
-/// are removed. At that moment the last one that has voted loses its disk, and the power goes.
+/// Tests MEMBERSHIP-3 and LEARNER-7. Only three of five servers voted for the stored data, and two
+/// of them are removed. The third then loses its disk, and the power fails.
 #[test]
 fn who_was_removed_is_not_needed_any_more_when_it_stops() {
     for_each_seed("removed and not needed", 10, |seed| {
@@ -171,7 +170,7 @@ async fn remove(world: &World, victims: &[NodeId]) {
     }
 }
 
-/// `joined`: those who are removed have joined since the others made their last checkpoint.
+/// If `joined`, the removed servers joined after the others' last checkpoint.
 async fn removed_and_not_needed(lab: Lab, joined: bool) {
     let world = lab.world.clone();
     let servers = world.shuffled();

@@ -1,7 +1,7 @@
-//! The Paxos library: 2015 Lab 3A, one test per row PX-01..PX-19 of the acceptance specification.
+//! The Paxos library: 2015 Lab 3A, PX-01..PX-19 of the acceptance specification.
 //!
-//! Peer 0 of the labs is node n1. Rows that share a cluster in the labs are tests of their own,
-//! which first bring a cluster into the state that the row begins with.
+//! The labs' peer 0 is node n1. Cases that share a cluster in the labs are separate tests here, and
+//! each sets up its initial state.
 
 use std::{cell::Cell, collections::BTreeMap, rc::Rc};
 
@@ -10,7 +10,7 @@ use quorate_learner::Fate;
 use quorate_protocol::NodeId;
 use quorate_sim::{Options, Partition, Peer, World, deciders, for_each_seed, run, wait_for};
 
-/// A row: all its peers are up, on a reliable network.
+/// Runs a lab test with all peers up, on a reliable network.
 fn px(row: &str, servers: u32, test: impl AsyncFn(World, Vec<Peer>)) {
     for_each_seed(row, 3, |seed| {
         let options = Options { keep_trace: true, ..Options::servers(servers) };
@@ -28,7 +28,7 @@ fn node(i: usize) -> NodeId {
     NodeId(i as u32 + 1)
 }
 
-/// The labs' way to write a partition.
+/// Builds a partition from the labs' peer indexes.
 fn parts(sets: &[&[usize]]) -> Partition {
     sets.iter().map(|set| set.iter().map(|i| node(*i)).collect()).collect()
 }
@@ -45,7 +45,7 @@ fn number(n: u64) -> Bytes {
     n.to_string().into()
 }
 
-/// What all who have decided have decided.
+/// Returns the decided value of instance `seq`.
 async fn value_of(peers: &[Peer], seq: u64) -> Bytes {
     for peer in peers {
         if let Some(value) = peer.decided(seq).await {
@@ -90,7 +90,7 @@ fn px_03_many_proposers_different_values() {
     });
 }
 
-/// Out-of-order instances: 7 does not wait for what is below it.
+/// Out-of-order instances: 7 does not wait for lower instances.
 #[test]
 fn px_04_out_of_order_instances() {
     px("PX-04", 3, async |_, peers| {
@@ -108,7 +108,7 @@ fn px_04_out_of_order_instances() {
     });
 }
 
-/// Deaf proposer: who cannot be told learns by proposing, and only then.
+/// Deaf proposer: a deaf peer learns a value only by proposing.
 #[test]
 fn px_05_deaf_proposer() {
     px("PX-05", 5, async |world, peers| {
@@ -193,7 +193,7 @@ fn px_07_lots_of_forgetting() {
                 }
             }
         };
-        // Whatever was ever seen to be decided.
+        // Every decision observed so far.
         let seen: Rc<Cell<BTreeMap<u64, Bytes>>> = Rc::default();
         let check = {
             let seen = seen.clone();
@@ -217,7 +217,7 @@ fn px_07_lots_of_forgetting() {
                         check(seq, value);
                         peer.done(seq);
                     }
-                    // As tight as virtual time allows: it passes only when everybody waits.
+                    // The loop must sleep, because virtual time advances only when all tasks wait.
                     world.sleep_ms(1).await;
                 }
             }
@@ -333,7 +333,7 @@ fn px_11_many_instances() {
     px("PX-11", 3, async |world, peers| many_instances(&world, &peers, 5).await);
 }
 
-/// Minority proposal ignored: who comes late adopts what a majority has decided.
+/// Minority proposal ignored: a late peer adopts the majority's decision.
 #[test]
 fn px_12_minority_proposal_ignored() {
     for_each_seed("PX-12", 3, |seed| {
@@ -345,7 +345,7 @@ fn px_12_minority_proposal_ignored() {
             };
             let mut peers = vec![peer(1), peer(2), peer(3)];
             peers[0].start(1, number(111));
-            // A majority of 5: all of those that are up.
+            // The three running peers are a majority of five.
             wait_for(&peers, 1, 3).await;
             peers.push(peer(0));
             peers[3].start(1, number(222));
@@ -365,7 +365,7 @@ fn px_13_many_instances_unreliable() {
     });
 }
 
-/// {0,2} {1,3} {4}: peer 1 starts instance 0, and nobody can decide.
+/// {0,2} {1,3} {4}: peer 1 starts instance 0, and no peer can decide.
 async fn partitioned(world: &World, peers: &[Peer]) {
     world.net.partition(parts(&[&[0, 2], &[1, 3], &[4]]));
     peers[1].start(0, number(111));
@@ -386,7 +386,7 @@ fn px_14_no_decision_if_partitioned() {
     px("PX-14", 5, async |world, peers| partitioned(&world, &peers).await);
 }
 
-/// Decision in majority partition: what was started goes on by itself.
+/// Decision in majority partition: the pending proposal completes without a new start.
 #[test]
 fn px_15_decision_in_majority_partition() {
     px("PX-15", 5, async |world, peers| {
@@ -396,7 +396,7 @@ fn px_15_decision_in_majority_partition() {
     });
 }
 
-/// All agree after full heal: also those who wanted something else while cut off.
+/// All agree after full heal, including peers that proposed other values while isolated.
 #[test]
 fn px_16_all_agree_after_full_heal() {
     px("PX-16", 5, async |world, peers| {
@@ -420,7 +420,7 @@ async fn healed(world: &World, peers: &[Peer]) {
     wait_for(peers, 0, 5).await;
 }
 
-/// One peer switches partitions: peer 2 carries what is decided to the other side.
+/// One peer switches partitions: peer 2 carries the decision to the other side.
 #[test]
 fn px_17_one_peer_switches_partitions() {
     px("PX-17", 5, async |world, peers| {

@@ -1,13 +1,11 @@
-//! Every error that can be planted is found: what shows that the checkers see something.
+//! Validates the checkers: the simulator must find every planted bug.
 //!
-//! `cargo test --test simulated planted -- --nocapture` prints a table: which error, on which
-//! engine and under which faults the simulator has found it, with how many seeds, within how many
-//! seconds, and what the checkers said. `docs/testing.md` tells more. A release has no errors to plant, so
-//! there is nothing to run with `--release`.
+//! `cargo test --test simulated planted -- --nocapture` prints a table of bug, engine, faults,
+//! seeds tried, seconds and violation. See `docs/testing.md`. Release builds have no planted bugs,
+//! so `--release` runs nothing.
 //!
-//! A search begins with the run that has shown the error before, which `planted.seeds` names, and goes on from
-//! the first one should it show nothing any more: that takes minutes. `QUORATE_PLANTED_SEEDS=write` writes what was
-//! found into that file.
+//! A search first tries the run recorded in `planted.seeds`. If that no longer exposes the bug, it
+//! starts from the first run, which takes minutes. `QUORATE_PLANTED_SEEDS=write` updates the file.
 #![cfg(debug_assertions)]
 
 use std::{
@@ -29,7 +27,8 @@ use quorate_sim::{
 
 /// Steps of one run: operations and faults together.
 const STEPS: usize = 300;
-/// Faults of the runs, in turn. What takes a few of them together is found late by a swarm alone.
+/// Fault profiles, used in turn. A swarm alone is slow to find bugs that need a combination of
+/// faults.
 const FAULTS: [&str; 7] = [
     "swarm",
     "slow-links,delays,cuts",
@@ -39,13 +38,13 @@ const FAULTS: [&str; 7] = [
     "loss,delays,partitions",
     "upgrades",
 ];
-/// Runs of each engine without an error, in which nothing may be found.
+/// Runs per engine without a planted bug. They must report no violation.
 const CLEAN: u64 = 40;
-/// How long one error is looked for, unless `QUORATE_PLANTED_SECONDS` says otherwise. Searches share the
-/// cores with each other and with the other tests.
+/// The search time per bug. `QUORATE_PLANTED_SECONDS` overrides it. Searches share the CPU with
+/// each other and with other tests.
 const BUDGET: Duration = Duration::from_secs(300);
 
-/// The engines that an error concerns.
+/// Returns the engines that a bug affects.
 fn engines(bug: Bug) -> &'static [Engine] {
     match bug {
         _ if bug < Bug::TwoVotesInATerm => &[Engine::Paxos],
@@ -54,7 +53,7 @@ fn engines(bug: Bug) -> &'static [Engine] {
     }
 }
 
-/// The groups of a turn: errors about shards show in a store that is divided.
+/// Returns the number of groups for a turn. Shard bugs need a sharded store.
 fn groups(bug: Bug, turn: u64) -> u32 {
     if bug < Bug::GivenUpShardServed || bug >= Bug::BlankKeepsItsName {
         0
@@ -63,9 +62,9 @@ fn groups(bug: Bug, turn: u64) -> u32 {
     }
 }
 
-/// What shows in a moment that hardly any run meets, or nowhere in a simulation, is found by a test of its own:
-/// persistence's `scrub.rs`, rsm's `own_batches.rs` and `liveness.rs`, the proposer's `forgetting.rs` and `alone.rs`, `migrator.rs`,
-/// `stalls.rs` here, and the model of exactly-once.
+/// Bugs that random simulation rarely or never triggers. Dedicated tests find them: persistence's
+/// `scrub.rs`, rsm's `own_batches.rs` and `liveness.rs`, the proposer's `forgetting.rs` and
+/// `alone.rs`, `migrator.rs`, `stalls.rs` here, and the exactly-once model.
 const ELSEWHERE: [Bug; 16] = [
     Bug::RenumberedBatchRefused,
     Bug::WaitIsAnOperation,
@@ -85,12 +84,10 @@ const ELSEWHERE: [Bug; 16] = [
     Bug::DoneAndRefusedForMemory,
 ];
 
-/// The faults of a turn.
 fn faults(turn: u64) -> &'static str {
     FAULTS[turn as usize % FAULTS.len()]
 }
 
-/// The run of a turn.
 fn draw(engine: Engine, turn: u64, groups: u32, faults: &str) -> Schedule {
     let profile: Profile = faults.parse().expect("faults by their names");
     let plan =
@@ -98,17 +95,17 @@ fn draw(engine: Engine, turn: u64, groups: u32, faults: &str) -> Schedule {
     Schedule::draw(&plan)
 }
 
-/// What is said of a run with this planted.
+/// Plays a schedule with `bug` planted. Returns the violation, if any.
 fn said(schedule: &Schedule, bug: Option<Bug>) -> Option<String> {
     plant(bug);
     let played = play(schedule);
     plant(None);
-    // A history that is too hard to judge shows nothing.
+    // An inconclusive history check does not count.
     let failed = played.err().filter(|failed| failed.violation.unjudged.is_none());
     failed.map(|failed| failed.violation.to_string())
 }
 
-/// A run with nothing planted of which something is said all the same.
+/// Returns the violation that a schedule causes without any planted bug.
 fn wrong(schedule: &Schedule, faults: &str) -> Option<String> {
     let (engine, seed) = (schedule.engine, schedule.seed);
     said(schedule, None).map(|said| format!("{engine}, seed {seed}, {faults}: {said}"))
@@ -120,10 +117,10 @@ fn print(bug: &str, [engine, faults]: [&str; 2], [seeds, seconds, said]: [&str; 
     println!("{bug:<27} {engine:<6} {faults:<30} {seeds:>5} {seconds:>6}  {said}");
 }
 
-/// Where it stands which run shows each error.
+/// The file that records which run exposes each bug.
 const SEEDS: &str = "tests/simulated/planted.seeds";
 
-/// The runs that have shown errors before, by the errors' names, counted as a search does.
+/// Returns the recorded run numbers by bug name, in the numbering of `search`.
 fn known_runs() -> BTreeMap<&'static str, u64> {
     let run = |line: &'static str| {
         let (name, run) = line.split_once(' ')?;
@@ -132,12 +129,12 @@ fn known_runs() -> BTreeMap<&'static str, u64> {
     include_str!("planted.seeds").lines().filter_map(run).collect()
 }
 
-/// The run that has shown this error before.
+/// Returns the recorded run that exposes this bug.
 fn known(bug: Bug) -> Option<u64> {
     known_runs().get(bug.name()).copied()
 }
 
-/// Writes which runs show errors now. Those that were not looked for stay as they are.
+/// Records the runs found. Keeps the entries of bugs that were not searched for.
 fn write_seeds(searches: &[Search]) {
     let mut runs = known_runs();
     runs.extend(searches.iter().filter_map(|search| Some((search.bug.name(), search.found?))));
@@ -146,16 +143,16 @@ fn write_seeds(searches: &[Search]) {
     fs::write(path, lines).expect("the seeds can be written");
 }
 
-/// What has come of a search.
+/// The result of a search.
 struct Search {
     bug: Bug,
-    /// Which run has shown it.
+    /// The run that exposed the bug.
     found: Option<u64>,
-    /// Runs with nothing planted that break a rule.
+    /// Violations that occurred without a planted bug.
     wrongs: Vec<String>,
 }
 
-/// Looks for a run that shows this error, until there is no time left, and prints a line of the table.
+/// Searches for a run that exposes `bug` within `budget`, and prints a table row.
 #[expect(clippy::disallowed_methods, reason = "how long a search takes is measured")]
 fn search(bug: Bug, budget: Duration) -> Search {
     let begun = Instant::now();
@@ -172,7 +169,7 @@ fn search(bug: Bug, budget: Duration) -> Search {
         let schedule = draw(engine, turn, groups(bug, turn), faults);
         seeds += 1;
         let Some(said) = said(&schedule, Some(bug)) else { continue };
-        // It must be the planted error that shows.
+        // Confirm that the planted bug caused the violation.
         match wrong(&schedule, faults) {
             None => break Some((run, schedule.engine.to_string(), faults, said)),
             Some(wrong) => wrongs.push(wrong),
@@ -229,7 +226,8 @@ fn every_planted_error_is_found() {
     assert_eq!(missed.collect::<Vec<_>>(), [""; 0], "not found");
 }
 
-/// A run that shows an error is made short, and stays one that shows it: as data, in its JSON, drawn.
+/// A shrunk schedule still exposes the bug: directly, after a JSON round trip, and in its
+/// transcript.
 #[test]
 fn a_run_that_shows_an_error_is_made_short() {
     for bug in [Bug::PromiseNotRecorded, Bug::VoteNotRecorded, Bug::DuplicatesApplied] {

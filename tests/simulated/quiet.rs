@@ -1,5 +1,5 @@
-//! What an idle group says (nothing), what a put costs when nothing else goes on, and what a server
-//! keeps while nothing can.
+//! Checks that an idle group is silent, the cost of a single put, and the backlog of a server that
+//! cannot make progress.
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +16,7 @@ use quorate_runtime::Sender;
 use quorate_sim::{Client, Options, World, for_each_seed, run};
 use tokio::sync::oneshot;
 
-/// What all disks have done: every operation counts, also reads.
+/// Counts the operations of all disks, including reads.
 fn disk_operations(world: &World) -> u64 {
     world.servers().iter().map(|node| world.disk(*node).counters().operations).sum()
 }
@@ -35,8 +35,8 @@ async fn status(world: &World, node: NodeId) -> Status {
     answered.await.expect("an rsm answers")
 }
 
-/// An idle group sends nothing and writes nothing for 10 s, once what came before is settled:
-/// also after crashes, losses and partitions.
+/// A settled, idle group sends and writes nothing for 10 s, even after crashes, message loss and
+/// partitions.
 #[test]
 fn an_idle_group_is_silent() {
     for_each_seed("quiet/idle", 6, |seed| {
@@ -69,7 +69,7 @@ fn an_idle_group_is_silent() {
             for client in clients {
                 client.await.expect("every client ends");
             }
-            // Settled: everybody knows what is chosen, and has let go of the log.
+            // Wait until all servers have learned the chosen values and truncated their logs.
             world.sleep_ms(30_000).await;
             let (sent, written) = (world.net.sent(), disk_operations(&world));
             world.sleep_ms(10_000).await;
@@ -86,14 +86,14 @@ fn an_idle_group_is_silent() {
     });
 }
 
-/// One client, asking the server that leads: per put one Accept to each other replica, one answer
-/// from each, one sync on each.
+/// With one client at the leader, a put costs one Accept and one reply per follower, and one sync
+/// per replica.
 #[test]
 fn a_put_costs_one_exchange_and_one_sync_per_replica() {
     const PUTS: u64 = 200;
     for servers in [3, 5] {
         for_each_seed("quiet/put", 3, |seed| {
-            // No checkpoint falls into the count.
+            // Keep checkpoints out of the count.
             let log_bytes_max = 1 << 30;
             let options = Options { log_bytes_max, keep_trace: true, ..Options::servers(servers) };
             run(seed, options, async |world| {
@@ -125,7 +125,7 @@ fn a_put_costs_one_exchange_and_one_sync_per_replica() {
                 assert_eq!(cost.remove("Served"), Some(PUTS));
                 assert_eq!(cost.remove("Accept"), Some(PUTS * others), "{cost:?}\n{tail}");
                 assert_eq!(cost.remove("Answer"), Some(PUTS * others), "{cost:?}\n{tail}");
-                // What the last put's successor would have carried goes by itself, once.
+                // The last put's commit has no Accept to piggyback on, so it is announced once.
                 assert_eq!(cost.remove("Announce"), Some(others), "{cost:?}\n{tail}");
                 assert_eq!(cost.remove("Notice"), Some(others), "{cost:?}\n{tail}");
                 assert!(cost.is_empty(), "{cost:?}\n{tail}");
@@ -137,8 +137,7 @@ fn a_put_costs_one_exchange_and_one_sync_per_replica() {
     }
 }
 
-/// Clients of a server without a majority ask again and again, for as long as it takes. The oldest
-/// reads are let go.
+/// Clients keep retrying at a server without a majority. The server drops the oldest reads.
 #[test]
 fn reads_that_nobody_can_answer_do_not_gather_for_ever() {
     const READS: u64 = 300_000;
@@ -168,7 +167,7 @@ fn reads_that_nobody_can_answer_do_not_gather_for_ever() {
             assert!((1000..READS / 3).contains(&waiting), "{waiting} wait");
             world.net.connect(alone);
             world.sleep_ms(5000).await;
-            // Each was answered, and once.
+            // Each read got exactly one reply.
             assert_eq!(answered.load(Relaxed) as u64, READS);
         });
     });

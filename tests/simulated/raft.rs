@@ -1,8 +1,8 @@
-//! Raft: 2016 Lab 2 and 2026 Lab 3, one test per row of the acceptance specification (raft line,
-//! section 3), by the names of the labs.
+//! Raft: 2016 Lab 2 and 2026 Lab 3, following the acceptance specification (raft line, section 3),
+//! with the labs' test names.
 //!
-//! Server 0 of the labs is node n1. A command is a number; the application above each peer is a
-//! list of what was applied, and checks order, gaps and agreement all the time.
+//! The labs' server 0 is node n1. A command is a number. Each peer's state machine is a list of
+//! applied commands that continuously checks order, gaps and agreement.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
@@ -16,10 +16,10 @@ use quorate_sim::{
 };
 use tokio::time::{Instant, timeout};
 
-/// Any single row, in virtual time.
+/// The timeout of one test, in virtual time.
 const ROW_MAX: Duration = Duration::from_secs(120);
 
-/// A row on `servers` connected servers.
+/// Runs a lab test on `servers` connected servers.
 fn row(name: &str, servers: u32, snapshots: bool, test: impl AsyncFn(Logs)) {
     for_each_seed(name, 2, |seed| {
         let options = Options { engine: Engine::Raft, ..Options::servers(servers) };
@@ -79,7 +79,7 @@ async fn one_leader(logs: &Logs) -> NodeId {
     panic!("no leader within 5 s\n{}", logs.world().trace.tail(60));
 }
 
-/// The term in which all connected servers are.
+/// Asserts that all connected servers have the same term, and returns it.
 async fn one_term(logs: &Logs) -> u64 {
     let mut terms = vec![];
     for server in logs.connected() {
@@ -89,7 +89,7 @@ async fn one_term(logs: &Logs) -> u64 {
     terms[0]
 }
 
-/// Nobody who is connected leads.
+/// Asserts that no connected server is leader.
 async fn no_leader(logs: &Logs) {
     for server in logs.connected() {
         let leads = logs.status(server).await.is_some_and(|status| status.role == PeerRole::Leader);
@@ -97,7 +97,7 @@ async fn no_leader(logs: &Logs) {
     }
 }
 
-/// What the labs call the raft state's size: the largest one of all servers that run.
+/// Returns the largest log size of any running server: the labs' "raft state size".
 async fn log_bytes_max(logs: &Logs) -> u64 {
     let mut most = 0;
     for server in logs.world().servers() {
@@ -106,7 +106,7 @@ async fn log_bytes_max(logs: &Logs) -> u64 {
     most
 }
 
-/// Nobody has applied anything at `index`.
+/// Asserts that no server has applied `index`.
 fn applied_nowhere(logs: &Logs, index: u64) {
     let (count, _) = logs.applied_at(Index(index));
     assert_eq!(count, 0, "index {index} was committed without a majority");
@@ -396,7 +396,8 @@ fn count_3b() {
             let before = net.received();
             logs.world().sleep_ms(1000).await;
             let idle = net.received() - before;
-            // The labs' test allows 60, and their text ten heartbeats a second for each follower.
+            // The labs' test allows 60 RPCs, but their text allows ten heartbeats a second per
+            // follower.
             assert!(idle <= 2 * 11, "{idle} RPCs in an idle second");
             return;
         }
@@ -540,7 +541,7 @@ fn unreliable_agree_3c() {
     });
 }
 
-/// Figure 8 (unreliable): answers come up to 2.2 s late, to the end.
+/// Figure 8 (unreliable): replies are delayed by up to 2.2 s until the test ends.
 #[test]
 fn figure8_unreliable_3c() {
     unreliable("Figure8Unreliable", 5, false, async |logs| {
@@ -585,7 +586,7 @@ async fn churn(logs: Logs) {
                     let command = rng(&logs);
                     let mut place = None;
                     for server in world.servers() {
-                        // The last one that takes it counts, as in the labs.
+                        // Use the last server that accepts the command, as in the labs.
                         place = logs.offer(server, command).await.or(place);
                     }
                     let Some((index, _)) = place else {
@@ -662,7 +663,7 @@ fn unreliable_churn_3c() {
     unreliable("UnreliableChurn", 5, false, churn);
 }
 
-/// What the labs allow for the raft state, with a snapshot after every tenth entry.
+/// The labs' limit on the raft state size, with a snapshot every ten entries.
 const LOG_BYTES_MAX: u64 = 2000;
 
 async fn check_log_bytes(logs: &Logs) {
@@ -692,7 +693,7 @@ async fn snapshots(logs: Logs, away: Away) {
         if !matches!(away, Away::Nobody) {
             agree(&logs, rng(&logs), 2).await;
         }
-        // 5 to 14 commands: never so many that a snapshot must be sent to one who is connected.
+        // 5 to 14 commands: too few for a connected server to need a snapshot.
         for _ in 0..5 + logs.world().below(10) {
             logs.offer(sender, rng(&logs)).await;
         }
@@ -717,7 +718,7 @@ async fn snapshots(logs: Logs, away: Away) {
     }
     match away {
         Away::Nobody => assert_eq!(logs.snapshots_installed(), 0, "nobody was away"),
-        // Thirty times away, and most times the others took a snapshot meanwhile.
+        // The others took a snapshot during most of the thirty outages.
         Away::Cut | Away::Stopped => assert!(logs.snapshots_installed() >= 5),
     }
 }
@@ -726,7 +727,7 @@ async fn snapshots(logs: Logs, away: Away) {
 #[test]
 fn snapshot_basic_3d() {
     row("SnapshotBasic", 3, true, async |logs| {
-        // Nothing overtakes anything, so that nobody is behind.
+        // A constant delay prevents reordering, so no server falls behind.
         let delay = Duration::from_millis(1);
         logs.world().net.set_delay(delay, delay);
         snapshots(logs, Away::Nobody).await;

@@ -1,12 +1,12 @@
-//! The versioned register on a single server: 6.5840 2026, Lab 2, one test per row, with every
-//! engine; and locks that are built on it. (The row that measures memory is in tests/memory.rs.)
+//! The versioned register on a single server, and locks built on it: 6.5840 2026, Lab 2, on every
+//! engine. The memory test is in tests/memory.rs.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use crate::labs::{Edition, Lab};
 use quorate_sim::{PutError, Recorded, World, kv_scenario::Row};
 
-/// A row with one server.
+/// Runs a lab test with one server.
 fn row(name: &'static str, is_unreliable: bool, test: impl AsyncFn(Lab)) {
     let row = Row { name, servers: 1, is_unreliable, ..Row::default() };
     crate::labs::row(row, Edition::Versions, test);
@@ -60,8 +60,8 @@ fn test_put_concurrent_reliable() {
     });
 }
 
-/// One client, unreliable network: no Put takes effect twice, and no server remembers enough to
-/// hide that it was sent twice.
+/// One client, unreliable network: no Put takes effect twice, and the server keeps no state that
+/// would hide a retry.
 #[test]
 fn test_unreliable_net() {
     row("TestUnreliableNet", true, async |lab| {
@@ -84,7 +84,7 @@ fn test_unreliable_net() {
     });
 }
 
-/// A lock: a key that names who holds it, or nobody.
+/// A lock, stored as a key that holds the owner's name or is empty.
 struct Lock {
     client: Recorded,
     world: World,
@@ -102,7 +102,7 @@ impl Lock {
         loop {
             let (holder, version) = get(&self.client, &self.key).await.unwrap_or_default();
             if holder == self.me {
-                // A Put that may have succeeded has.
+                // An earlier Put with an unknown outcome succeeded.
                 return;
             }
             if holder.is_empty() && self.client.put_at(&self.key, &self.me, version).await == Ok(())
@@ -116,7 +116,7 @@ impl Lock {
     async fn release(&self) {
         loop {
             let (holder, version) = get(&self.client, &self.key).await.unwrap_or_default();
-            // Ours no more: a Put that may have succeeded has.
+            // If the holder has changed, an earlier Put with an unknown outcome succeeded.
             if holder != self.me || self.client.put_at(&self.key, "", version).await == Ok(()) {
                 return;
             }
@@ -124,8 +124,8 @@ impl Lock {
     }
 }
 
-/// What each client does again and again: takes all locks, in the order given, stays for 10 ms
-/// alone, and releases them. Gives how often each has had them.
+/// Each client repeatedly acquires all locks in order, holds them exclusively for 10 ms, and
+/// releases them.
 async fn contend(lab: &Lab, clerks: usize, keys: &'static [&'static str]) {
     let row = Row { name: "contenders", clerks, ..Row::default() };
     let inside = Rc::new(Cell::new(0));
@@ -153,7 +153,8 @@ async fn contend(lab: &Lab, clerks: usize, keys: &'static [&'static str]) {
     };
     let turns = row.iterate(&lab.world, Duration::from_secs(2), work).await;
     let total: u64 = turns.iter().sum();
-    // All of them have stopped, so nobody waits for ever; and what was released was taken again.
+    // All clients have stopped, so none is deadlocked. A released lock must have been acquired
+    // again.
     assert!(total >= 2, "{turns:?} turns in two seconds");
 }
 

@@ -1,8 +1,8 @@
-//! The replicated state machine: 6.5840 2026, Lab 4A and 4C, one test per row, with every engine.
+//! The replicated state machine: 6.5840 2026, Lab 4A and 4C, on every engine.
 //!
-//! The labs' service counts: Inc adds one and answers the sum, Null does nothing, and Dec must
-//! never be carried out. `submit` places a command once, at the server that leads, and answers its
-//! result or that it was not placed, or lost its place.
+//! The labs' service is a counter. Inc adds one and returns the sum, Null does nothing, and Dec
+//! must never execute. `submit` appends a command once at the leader. It returns the result, or
+//! reports that the command was not appended or was displaced.
 
 use std::{
     cell::{Cell, RefCell},
@@ -57,7 +57,7 @@ impl StateMachine for Counter {
         self.0
     }
 
-    /// Without agreement: what this replica counts.
+    /// Exposes this replica's local count, without consensus.
     fn size(&self) -> (u64, u64) {
         (self.0, 0)
     }
@@ -78,17 +78,17 @@ const SERVERS: u32 = 3;
 /// The labs' election timeout.
 const SECOND: Duration = Duration::from_secs(1);
 
-/// What became of an Inc, as a history has it.
+/// The outcome of an Inc in the history.
 type Known = quorate_history::Outcome;
-/// When an Inc was asked for, and what came of it; `None`: certainly nothing.
+/// An Inc's invocation time and outcome. `None` means that it certainly had no effect.
 type Inc = (u64, Option<Known>);
 
-/// Replicas that count, and what became of every Inc that they were asked for.
+/// Counter replicas and the history of all Incs.
 #[derive(Clone)]
 struct Counting {
     replicas: Replicas<Counter>,
     incs: Rc<RefCell<Vec<Inc>>>,
-    /// Who has carried out what was submitted last.
+    /// The server that executed the last submission.
     last_leader: Rc<Cell<usize>>,
 }
 
@@ -105,7 +105,7 @@ impl Counting {
         self.world().elapsed().as_micros() as u64
     }
 
-    /// The labs' `submit`. What becomes of an Inc is recorded.
+    /// The labs' `submit`. Records the outcome of an Inc.
     async fn submit(&self, node: NodeId, command: Command) -> Option<Outcome<u64>> {
         let inc = matches!(command, Command::Inc).then(|| {
             let mut incs = self.incs.borrow_mut();
@@ -127,8 +127,8 @@ impl Counting {
         outcome
     }
 
-    /// The labs' helper: submits an Inc to each of these in turn, beginning with the one that
-    /// succeeded last, 50 ms between two sweeps, until one has carried it out within ten seconds.
+    /// The labs' helper. Submits an Inc to each node in turn, starting with the last successful
+    /// one. Sleeps 50 ms between sweeps and fails after ten seconds.
     async fn submit_to_any(&self, nodes: &[NodeId]) -> u64 {
         let began = Instant::now();
         while began.elapsed() < 10 * SECOND {
@@ -145,7 +145,7 @@ impl Counting {
         panic!("nobody of {nodes:?} has carried out an Inc within ten seconds");
     }
 
-    /// Judges what was recorded. To count is to append to a string of which only the length is told.
+    /// Checks the history. An Inc is modelled as an append that returns the string's length.
     fn judge(&self) {
         let inc = |(client, (invoked, outcome)): (u64, &Inc)| {
             let (key, input) = (b"count"[..].into(), Input::Append { value: b"+"[..].into() });
@@ -160,7 +160,7 @@ impl Counting {
     }
 }
 
-/// A row on a reliable network. `maxraftstate`: bytes of log at which a snapshot is due.
+/// Runs a lab test on a reliable network. `maxraftstate` is the snapshot threshold in bytes.
 fn row(name: &str, maxraftstate: Option<u64>, test: impl AsyncFn(Counting)) {
     for_each_seed(name, 3, |seed| {
         for engine in ENGINES {
@@ -185,20 +185,20 @@ fn servers(replicas: &Counting) -> Vec<NodeId> {
     replicas.world().servers()
 }
 
-/// One Inc, at whoever leads.
+/// Submits one Inc to the current leader.
 async fn inc(replicas: &Counting) -> u64 {
     replicas.submit_to_any(&servers(replicas)).await
 }
 
-/// One Inc, at these servers, of which another leads now than did before. An Inc that was placed
-/// by one and lost its place to the other may be carried out besides: then the sum is higher.
+/// Submits one Inc after a leader change. A displaced Inc may also execute, so the sum can grow by
+/// more than one.
 async fn inc_at(replicas: &Counting, nodes: &[NodeId], before: u64) -> u64 {
     let sum = replicas.submit_to_any(nodes).await;
     assert!(sum > before, "{sum} after {before}");
     sum
 }
 
-/// How many of the replicas that run count `value`.
+/// Returns how many running replicas have the count `value`.
 async fn counting(replicas: &Counting, value: u64) -> usize {
     let mut count = 0;
     for node in servers(replicas) {
@@ -223,7 +223,7 @@ async fn check_counter(replicas: &Counting, value: u64, wanted: usize) {
     panic!("{count} replicas count {value}, {wanted} must");
 }
 
-/// Who leads, by its own word.
+/// Returns a server that reports itself as leader.
 async fn leader(replicas: &Counting) -> NodeId {
     for node in servers(replicas) {
         let status = replicas.status(node).await;
@@ -238,8 +238,8 @@ fn others(replicas: &Counting, node: NodeId) -> Vec<NodeId> {
     servers(replicas).into_iter().filter(|other| *other != node).collect()
 }
 
-/// Many submits of one command at one server, at a time. Each ends with its outcome; `None`: the
-/// server was gone.
+/// Submits a command `count` times concurrently. Each task returns its outcome, or `None` if the
+/// server stopped.
 fn submit_many(
     replicas: &Counting,
     count: usize,
@@ -300,8 +300,8 @@ fn test_leader_failure_4a() {
     });
 }
 
-/// Leader partition: what a deposed leader had placed is released once it hears so, not before,
-/// and is never carried out.
+/// Leader partition: a deposed leader releases its pending commands only when it learns that it is
+/// deposed. They never execute.
 #[test]
 fn test_leader_partition_4a() {
     row("TestLeaderPartition4A", None, async |replicas| {
@@ -335,7 +335,7 @@ fn test_leader_partition_4a() {
             assert!(error, "a Dec ended as {outcome:?}");
         }
         check_counter(&replicas, sum, 3).await;
-        // And nothing of them comes up later, whoever leads.
+        // The commands do not reappear under any later leader.
         for node in servers(&replicas) {
             world.net.disconnect(node);
             let rest = others(&replicas, node);
@@ -359,14 +359,14 @@ async fn replay(replicas: &Counting) {
     assert_eq!(counting(replicas, 101).await, 3);
 }
 
-/// Restart: everything is applied before anything new.
+/// Restart: the log is replayed before any new command is applied.
 #[test]
 fn test_restart_replay_4a() {
     row("TestRestartReplay4A", None, async |replicas| replay(&replicas).await);
 }
 
-/// 100 Nulls, and 20 ms later all servers stop: the labs allow 11 s, which are their helper's own
-/// ten; everybody is let go within one.
+/// Submits 100 Nulls and stops all servers 20 ms later. Every submit must return within 1 s. The
+/// labs allow 11 s, including their helper's 10 s.
 async fn nulls_and_shutdown(replicas: &Counting) {
     let world = replicas.world().clone();
     let leader = leader(replicas).await;
@@ -396,7 +396,7 @@ fn test_shutdown_4a() {
         assert_eq!(inc(&replicas).await, 1);
         nulls_and_shutdown(&replicas).await;
     });
-    // What can be carried out within 20 ms has been. So once more, with a leader that is alone.
+    // Those commands could finish within 20 ms. Repeat with an isolated leader, where they cannot.
     row("TestShutdown4A, cut off", None, async |replicas| {
         assert_eq!(inc(&replicas).await, 1);
         let alone = leader(&replicas).await;
@@ -410,7 +410,7 @@ fn test_shutdown_4a() {
     });
 }
 
-/// Restart and submit: identities of former lives are not used again.
+/// Restart and submit: ids from before a restart are not reused.
 #[test]
 fn test_restart_submit_4a() {
     row("TestRestartSubmit4A", None, async |replicas| {
@@ -443,9 +443,8 @@ fn test_snapshot_4c() {
     });
 }
 
-/// Not a row: commands that are placed once, at servers drawn at random, while actors crash and the
-/// network falls apart. Each that was carried out has a sum of its own, each that was not placed has
-/// no effect, and nobody waits for ever.
+/// Not a lab test. Submits commands once to random servers during actor crashes and partitions.
+/// Each executed command returns a distinct sum, a rejected one has no effect, and no submit hangs.
 #[test]
 fn what_is_placed_once_is_applied_at_most_once() {
     row("placed once", Some(4096), async |replicas| {
@@ -460,8 +459,8 @@ fn what_is_placed_once_is_applied_at_most_once() {
                     match replicas.submit(node, Command::Inc).await {
                         Some(Outcome::Done(sum)) => sums.push(sum),
                         Some(Outcome::NotPlaced) => {}
-                        // Carried out, and the sum is not known any more; or it may be; or its rsm
-                        // has crashed.
+                        // The command executed and its result is gone, or it may execute, or its
+                        // rsm crashed.
                         Some(Outcome::Forgotten | Outcome::Displaced) | None => doubtful += 1,
                         outcome => panic!("{outcome:?}, though nobody has stopped"),
                     }

@@ -1,9 +1,9 @@
-//! Shards on their way while everything goes wrong: commands and messages that are out of turn, made up or
-//! damaged, links that are cut, and servers that die half-way. With every engine.
+//! Shard migration under faults, on every engine: out-of-order, forged or corrupt commands and
+//! messages, cut links, and crashes in mid-transfer.
 //!
-//! In each of these worlds the simulator's checkers hold after every step that at most one group serves a
-//! shard and that configurations go up; at the end every group has reached the newest one, nothing is on
-//! its way, every key is there, and what the clerks have seen is linearizable.
+//! After every step, the simulator checks that at most one group serves a shard and that
+//! configuration numbers increase. At the end, every group has the latest configuration, no shard
+//! is migrating, no key is missing, and the history is linearizable.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,12 +25,12 @@ use crate::shards::{Appenders, GROUPS, Lab, Pairs, SHARDS, check, key, random, r
 
 const A: GroupId = GroupId(100);
 const B: GroupId = GroupId(101);
-/// Keys of each shard that nobody touches while it moves.
+/// Keys per shard that stay unchanged during a migration.
 const KEYS: u16 = 6;
-/// What an envelope between the two groups takes longer, so that something can happen meanwhile.
+/// Extra delay between the two groups, which leaves time to inject faults.
 const SLOW: Duration = Duration::from_millis(15);
 
-/// A lab in which A has everything, and a clerk at work on each shard.
+/// A lab in which A owns all shards, with one active clerk per shard.
 struct Scene {
     lab: Lab,
     clerk: Recorded,
@@ -38,8 +38,7 @@ struct Scene {
     appenders: Appenders,
 }
 
-/// Runs a test with every engine. Pieces are so small that a shard travels in many, and checkpoints are
-/// made all the time.
+/// Runs a test on every engine, with many small pieces per shard and frequent checkpoints.
 fn scene(name: &str, test: impl AsyncFn(&Scene)) {
     let options = |seed: u64| Options {
         log_bytes_max: 4096,
@@ -80,20 +79,20 @@ fn pairs_between(one: &[NodeId], other: &[NodeId]) -> Vec<(NodeId, NodeId)> {
 }
 
 impl Scene {
-    /// Envelopes between the two groups take long.
+    /// Delays messages between the two groups.
     fn slow_down(&self) {
         let between = pairs_between(&self.lab.servers(A.0), &self.lab.servers(B.0));
         self.lab.world.net.set_slow(between.into_iter().map(|pair| (pair, SLOW)).collect());
     }
 
-    /// Has half of the shards moved to B, and waits until one of them is there in part.
+    /// Starts moving half of the shards to B, and waits until one has partly arrived.
     async fn half_way(&self) -> (NodeId, View) {
         self.slow_down();
         self.lab.join(&[101]).await;
         self.until_half_way().await
     }
 
-    /// A replica of B that has a part of a shard.
+    /// Waits until a replica of B has part of a shard.
     async fn until_half_way(&self) -> (NodeId, View) {
         for _ in 0..2000 {
             for node in self.lab.servers(101) {
@@ -113,8 +112,7 @@ impl Scene {
         panic!("no shard was ever half-way");
     }
 
-    /// Has a command put into the log of a group, through each of its servers. It must be answered by this
-    /// count.
+    /// Submits a command through each server of a group and asserts that it returns `count`.
     async fn no_effect(&self, group: GroupId, command: &Command, count: u64) {
         for node in self.lab.servers(group.0) {
             let outcome = self.lab.world.submit(node, group, command.clone()).await;
@@ -122,7 +120,7 @@ impl Scene {
         }
     }
 
-    /// What all replicas have applied.
+    /// Returns the applied state of all running replicas.
     async fn views(&self) -> Vec<View> {
         let mut views = vec![];
         for (node, _) in self.lab.running() {
@@ -137,7 +135,7 @@ impl Scene {
         ["Pull", "Pulled", "Received"].iter().filter_map(|kind| kinds.get(kind)).sum()
     }
 
-    /// Nothing has come of what was tried: all is as it was, and no migrator has anything to do.
+    /// Asserts that the state is unchanged and all migrators are idle.
     async fn is_quiet(&self, before: &[View]) {
         assert_eq!(self.views().await, before);
         let carried = self.carried();
@@ -146,7 +144,7 @@ impl Scene {
         assert_eq!(self.views().await, before);
     }
 
-    /// Tells the migrator of a server something.
+    /// Sends a message to a server's migrator.
     fn tell(&self, node: NodeId, group: GroupId, from: Name, message: ToMigrator) {
         let on = self.lab.world.node(node);
         let migrator = on.groups()[&group].migrator.clone().expect("a group of several has one");
@@ -173,7 +171,7 @@ fn empty_piece(shard: ShardId, number: u64) -> Piece {
     }
 }
 
-/// Commands that no migrator would submit now, whoever does.
+/// Submits commands that a correct migrator would not submit in this state.
 #[test]
 fn commands_out_of_turn_have_no_effect() {
     scene("commands out of turn", async |scene| {
@@ -181,7 +179,7 @@ fn commands_out_of_turn_have_no_effect() {
         let (_, view) = scene.half_way().await;
         let newest = lab.query().await;
         let number = newest.number;
-        // While shards are on their way to B, and from A: not even the next one is taken over.
+        // During the migration from A to B, even the next configuration is ignored.
         for group in [A, B] {
             for at in [number + 1, number + 2, number, number - 1, 0] {
                 scene.no_effect(group, &configuration(&newest, at, A), number).await;
@@ -206,7 +204,7 @@ fn commands_out_of_turn_have_no_effect() {
             scene.no_effect(A, &Command::GiveUp { shard, number }, 0).await;
             scene.no_effect(A, &Command::Delete { shard, number }, 0).await;
         }
-        // And when nothing is.
+        // Repeat with no migration in progress.
         lab.world.net.set_slow(BTreeMap::new());
         let newest = lab.settle().await;
         let before = scene.views().await;
@@ -243,7 +241,7 @@ fn watch_pieces(lab: &Lab) -> Seen {
     seen
 }
 
-/// Pieces that come into the log twice, late, in another order, under another name, or are none.
+/// Submits duplicate, late, reordered, mislabelled and invalid pieces.
 #[test]
 fn pieces_that_are_not_due_have_no_effect() {
     scene("pieces not due", async |scene| {
@@ -260,7 +258,8 @@ fn pieces_that_are_not_due_have_no_effect() {
             scene.lab.world.sleep_ms(20).await;
             let new = pieces(from);
             from += new.len();
-            // Backwards, each again and again. At most one can be the next one, and then it is taken once.
+            // Submit each piece repeatedly, in reverse order. Only the next expected piece is
+            // accepted, and only once.
             for (shard, number, piece) in new.iter().rev() {
                 let mut taken = 0;
                 for _ in 0..3 {
@@ -287,7 +286,7 @@ fn pieces_that_are_not_due_have_no_effect() {
     });
 }
 
-/// What a giver answers is damaged on its way, in every way that a migrator can see.
+/// Corrupts the source group's replies in every way that a migrator can detect.
 #[test]
 fn answers_that_are_wrong_are_asked_for_again() {
     scene("wrong answers", async |scene| {
@@ -301,7 +300,7 @@ fn answers_that_are_wrong_are_asked_for_again() {
             else {
                 return;
             };
-            // Two of three, so that something comes through.
+            // Corrupt two of three replies, so that the transfer still progresses.
             n += 1;
             if n % 3 == 0 {
                 return;
@@ -344,7 +343,7 @@ fn answers_that_are_wrong_are_asked_for_again() {
     });
 }
 
-/// Messages that nobody has asked for, or that are from nobody who may say so.
+/// Sends unsolicited messages and messages from the wrong sender.
 #[test]
 fn messages_out_of_turn_have_no_effect() {
     scene("messages out of turn", async |scene| {
@@ -360,7 +359,7 @@ fn messages_out_of_turn_have_no_effect() {
                 ToMigrator::Told(Arc::new(Configuration { number, owners, groups }))
             };
             for (node, group) in lab.running() {
-                // A group that has never had anything to do with the two.
+                // The sender is an unrelated group.
                 let from = Name::new(lab.servers(102)[0], GroupId(102), Role::Migrator);
                 let piece = empty_piece(ShardId(7), newest.number).encode();
                 let crc = crc32fast::hash(&piece);
@@ -390,26 +389,26 @@ fn messages_out_of_turn_have_no_effect() {
         lab.settle().await;
         let before = scene.views().await;
         say().await;
-        // They are answered, and no more.
+        // The messages get replies but have no other effect.
         lab.world.sleep_ms(100).await;
         scene.is_quiet(&before).await;
     });
 }
 
-/// Something happens while a shard is there in part; then all goes on, and ends well.
+/// Injects a fault in mid-transfer and checks that the migration completes.
 fn half_way(name: &str, fault: impl AsyncFn(&Scene, NodeId)) {
     scene(name, async |scene| {
         let (node, view) = scene.half_way().await;
         fault(scene, node).await;
         let newest = scene.lab.settle().await;
         assert!(newest.number >= view.number);
-        // And back again, as quickly as it goes.
+        // Move the shards back at full speed.
         scene.lab.world.net.set_slow(BTreeMap::new());
         scene.lab.leave(&[101]).await;
     });
 }
 
-/// Nothing passes between the two groups for two seconds. What they have given up and taken in stays so.
+/// Partitions the two groups for two seconds. Both keep their migration progress.
 #[test]
 fn a_transfer_that_is_cut_by_a_partition_goes_on() {
     half_way("partition", async |scene, _| {
@@ -421,7 +420,7 @@ fn a_transfer_that_is_cut_by_a_partition_goes_on() {
         scene.lab.world.sleep_ms(2000).await;
         assert_eq!(scene.views().await, before, "nothing can have moved");
         assert!(before.iter().any(|view| !view.moving.is_empty()));
-        // Only the one direction, then the other.
+        // Cut one direction, then the other.
         for to in [101, 100] {
             let to: BTreeSet<NodeId> = scene.lab.servers(to).into_iter().collect();
             net.set_cuts(between.iter().copied().filter(|(_, b)| to.contains(b)).collect());
@@ -431,7 +430,7 @@ fn a_transfer_that_is_cut_by_a_partition_goes_on() {
     });
 }
 
-/// One server of a group dies, and comes back while its shards move on.
+/// Kills and restarts one server during the migration.
 async fn kill_one(scene: &Scene, node: NodeId) {
     let world = &scene.lab.world;
     world.kill(node);
@@ -455,7 +454,7 @@ fn a_transfer_survives_the_death_of_the_receivers_leader() {
     });
 }
 
-/// Again and again, whoever leads, in both groups.
+/// Repeatedly kills the leaders of both groups.
 #[test]
 fn a_transfer_survives_the_deaths_of_many_leaders() {
     half_way("leaders", async |scene, _| {
@@ -484,7 +483,7 @@ fn a_transfer_survives_the_death_of_every_server() {
     });
 }
 
-/// The actors of both groups that have to do with it crash, in every way that an actor can.
+/// Crashes the actors involved in both groups, in every crash mode.
 #[test]
 fn a_transfer_survives_the_crashes_of_its_actors() {
     half_way("actors", async |scene, _| {
@@ -501,7 +500,7 @@ fn a_transfer_survives_the_crashes_of_its_actors() {
     });
 }
 
-/// Messages are lost, and come twice, late, and in any order.
+/// Messages are dropped, duplicated, delayed and reordered.
 #[test]
 fn a_transfer_over_a_bad_network_ends() {
     half_way("bad network", async |scene, _| {
@@ -516,7 +515,7 @@ fn a_transfer_over_a_bad_network_ends() {
     });
 }
 
-/// Shards that cross each other's way in consecutive configurations, while every envelope takes long.
+/// Consecutive configurations move shards in opposite directions over slow links.
 #[test]
 fn groups_that_exchange_shards_do_not_wait_for_each_other() {
     scene("exchange", async |scene| {
@@ -527,7 +526,7 @@ fn groups_that_exchange_shards_do_not_wait_for_each_other() {
         let (ours, theirs) = (first(A), first(B));
         scene.slow_down();
         for _ in 0..2 {
-            // There, back and there again, before the first of them has arrived.
+            // Move the shards back and forth before the first transfer completes.
             lab.move_to(ours, 101).await;
             lab.move_to(theirs, 100).await;
             lab.move_to(ours, 100).await;
@@ -541,7 +540,7 @@ fn groups_that_exchange_shards_do_not_wait_for_each_other() {
             lab.move_to(theirs, 101).await;
         }
         lab.settle().await;
-        // In one configuration: each of the three has what another one gets.
+        // Within one configuration, each of the three groups holds a shard that another needs.
         lab.join(&[102]).await;
         lab.leave(&[100]).await;
         lab.join(&[100]).await;
@@ -549,7 +548,7 @@ fn groups_that_exchange_shards_do_not_wait_for_each_other() {
     });
 }
 
-/// Bytes of every checkpoint that lies on the disk of a server.
+/// Returns the total size of a server's checkpoint files.
 fn checkpoint_bytes(lab: &Lab, node: NodeId) -> usize {
     let disk = lab.world.disk(node);
     let files = disk.files();
@@ -558,9 +557,9 @@ fn checkpoint_bytes(lab: &Lab, node: NodeId) -> usize {
     saved.filter_map(|path| disk.peek(path)).map(|content| content.len()).sum()
 }
 
-/// A shard that was given away and deleted is in no checkpoint either, though what that takes in the
-/// log is far less than what makes a checkpoint due: what is deleted counts. (6.5840 2026,
-/// TestDeleteBasic5A, whose logs are longer: there it is the log that makes it due.)
+/// A migrated and deleted shard also disappears from checkpoints. The log stays far below the
+/// checkpoint threshold, so deleted bytes must count toward it. In TestDeleteBasic5A (6.5840 2026),
+/// the longer log triggers the checkpoint.
 #[test]
 fn what_is_given_away_leaves_the_checkpoints_too() {
     const LOG_BYTES_MAX: u64 = 10_000;
@@ -601,9 +600,9 @@ fn what_is_given_away_leaves_the_checkpoints_too() {
     });
 }
 
-/// What a server has proposed is carried out by the others, while it hears nothing; then its shard goes
-/// away, and the server finds all that in a checkpoint. It does not know what became of the operation, and
-/// must not say that it had no effect.
+/// A server receives nothing while its peers execute its proposal and give the shard away. It then
+/// catches up from a checkpoint. It cannot know the outcome, and must not report that the operation
+/// had no effect.
 #[test]
 fn an_operation_whose_shard_has_left_meanwhile_is_not_refused() {
     scene("left meanwhile", async |scene| {
@@ -612,8 +611,8 @@ fn an_operation_whose_shard_has_left_meanwhile_is_not_refused() {
         let mut others = lab.servers(100);
         let at = others.iter().position(|node| *node != leader).expect("two do not lead");
         let node = others.remove(at);
-        // Shard 9 is one of those that will go. What is done here beside the clerks is not recorded, so
-        // they must not see it.
+        // Shard 9 will move. This operation is not recorded, so it uses a key that the clerks do
+        // not read.
         let (key, beside) = (key(9, "late"), Client::new(&lab.world, vec![]));
         let to_it = others.iter().map(|other| (*other, node));
         lab.world.net.set_cuts(to_it.collect());
@@ -635,7 +634,7 @@ fn an_operation_whose_shard_has_left_meanwhile_is_not_refused() {
                 lab.world.sleep_ms(10).await;
             }
         }
-        // Until the log that it lacks is forgotten.
+        // Wait until the entries that the server lacks are truncated.
         lab.world.sleep_ms(2000).await;
         lab.world.net.heal();
         let answer = timeout(Duration::from_secs(5), answer).await.expect("it is answered");

@@ -1,7 +1,7 @@
-//! The sharded store: 6.824 2015, Lab 4B (rows SK-01 to SK-05), one test per row, with every engine.
+//! The sharded store: 6.824 2015, Lab 4B (SK-01 to SK-05), on every engine.
 //!
-//! The labs' shard of a key is that of its first byte; here it is that of its hash slot, and a row that
-//! wants a key of a shard takes one with a fitting tag.
+//! The labs shard by a key's first byte. Quorate shards by hash slot, so the tests select shards
+//! with hash tags.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::shards::{Lab, SHARDS, key, row, value};
 use quorate_sim::Recorded;
 use tokio::time::timeout;
 
-/// So small that checkpoints are made within a row.
+/// Small enough to trigger checkpoints during a test.
 const LOG_BYTES_MAX: u64 = 8192;
 
 /// Ten random keys and their values.
@@ -23,7 +23,7 @@ async fn ten_keys(lab: &Lab, clerk: &Recorded) -> Vec<(String, String)> {
     pairs
 }
 
-/// Each has the value that it should have, and gets another one.
+/// Checks each key's value and overwrites it.
 async fn get_and_put(lab: &Lab, clerk: &Recorded, pairs: &mut [(String, String)]) {
     for (key, expected) in pairs {
         assert_eq!(value(clerk, key).await, *expected, "{key}");
@@ -55,8 +55,8 @@ fn sk_01_basic_join_leave() {
     });
 }
 
-/// SK-02: Shards really move. With the servers of group 100 deaf, four or five of ten shards are
-/// answered: the half that has moved.
+/// SK-02: Shards really move. With group 100 deaf, the four or five of ten shards that moved are
+/// available.
 #[test]
 fn sk_02_shards_really_move() {
     row("SK-02", LOG_BYTES_MAX, async |lab| {
@@ -119,8 +119,8 @@ fn sk_03_reconfiguration_with_some_dead_replicas() {
     });
 }
 
-/// Eleven clients, each with a key of its own, of which two share a shard; each appends, gets, and has
-/// a shard moved somewhere, three times.
+/// Eleven clients use one key each, and two keys share a shard. Each client appends, reads and
+/// moves a shard, three times.
 async fn concurrent(lab: &Lab) {
     lab.join(&[100, 101, 102]).await;
     let clients: Vec<_> = (0..11)

@@ -1,10 +1,10 @@
-//! The sharded store of 6.824 2016-20, Lab 4B: one test per row, with every engine.
+//! The sharded store: 6.824 2016-20, Lab 4B, on every engine.
 //!
-//! A shard is that of a key's hash slot here, so a key is chosen by its tag where the labs choose it by
-//! its first character. Even seeds read through the log, as the labs do; odd ones wait for a barrier.
-//! `maxraftstate` is [`Options::log_bytes_max`]: a checkpoint is made after half as many bytes of log,
-//! and one generation of log is kept below it. Every history is judged, also where the labs compare
-//! values only.
+//! The tests select shards by hash tag, where the labs use a key's first character. Even seeds read
+//! through the log, as the labs do. Odd seeds use read barriers. `maxraftstate` is
+//! [`Options::log_bytes_max`]: half that many log bytes trigger a checkpoint, and one generation of
+//! log is kept below it. Every history is checked for linearizability, even where the labs only
+//! compare values.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
@@ -17,13 +17,13 @@ use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 
 /// No checkpoint at all: the labs' -1.
 const NEVER: u64 = u64::MAX;
-/// A row must end so long after it has begun, as in the labs.
+/// The timeout of one test, as in the labs.
 const ROW_MAX: Duration = Duration::from_secs(120);
-/// How long an envelope takes, in milliseconds. The labs' networks add nothing to what their machines
-/// need; with a few milliseconds a client gets as much done as theirs do.
+/// The range of message delays, in milliseconds. The labs' network adds no delay to the processing
+/// time. A few milliseconds give a similar throughput here.
 const DELAY_MS: (u64, u64) = (1, 5);
 
-/// Runs a row on a network that loses no message.
+/// Runs a lab test on a reliable network.
 fn row(name: &str, maxraftstate: u64, test: impl AsyncFn(Lab)) {
     let options = |seed: u64| Options {
         log_bytes_max: maxraftstate,
@@ -36,14 +36,14 @@ fn row(name: &str, maxraftstate: u64, test: impl AsyncFn(Lab)) {
         test(lab.clone()).await;
         let took = lab.world.elapsed();
         assert!(took < ROW_MAX, "{name}: {took:?}");
-        // The labs check three of the rows only.
+        // The labs check this in only three tests.
         if maxraftstate > 1 {
             check_logs(&lab, maxraftstate).await;
         }
     });
 }
 
-/// Runs a row on the labs' unreliable network, which is unreliable for everybody, the shardmasters too.
+/// Runs a lab test on the labs' unreliable network, which also affects the shardmasters.
 fn unreliable_row(name: &str, maxraftstate: u64, test: impl AsyncFn(Lab)) {
     row(name, maxraftstate, async |lab| {
         lab.world.net.set_lossy(true);
@@ -67,7 +67,7 @@ fn keys(count: u16) -> Vec<String> {
     (0..count).map(|n| key(shard(n).into(), &format!(":{n}"))).collect()
 }
 
-/// Puts so many keys, with values of so many characters.
+/// Puts `count` keys with values of `chars` characters.
 async fn put(lab: &Lab, clerk: &Recorded, count: u16, chars: usize) -> Pairs {
     let mut pairs = vec![];
     for key in keys(count) {
@@ -78,9 +78,9 @@ async fn put(lab: &Lab, clerk: &Recorded, count: u16, chars: usize) -> Pairs {
     pairs
 }
 
-/// The labs' log check, on every server: the log has at most 8 times the bytes at which a snapshot is due,
-/// and there is no snapshot at all where none is ever due. What an engine keeps is known of servers that
-/// run; where the labs stop groups and never start them again, that is not all of them.
+/// The labs' log check. Each log is at most 8 times the snapshot threshold, and no snapshot exists
+/// if snapshots are disabled. Only running servers report their log size, so groups that stay
+/// stopped are skipped.
 async fn check_logs(lab: &Lab, maxraftstate: u64) {
     if maxraftstate == NEVER {
         for group in GROUPS {
@@ -97,15 +97,15 @@ async fn check_logs(lab: &Lab, maxraftstate: u64) {
     }
 }
 
-/// Has every key read at once, each by a clerk of its own; counts what is answered until nothing is for
-/// two seconds. Gives the clerks that wait still.
+/// Reads all keys concurrently, with one clerk each, until no reply arrives for two seconds.
+/// Returns the number of replies and the clerks that still wait.
 async fn count_gets(lab: &Lab, pairs: &Pairs) -> (usize, Vec<JoinHandle<()>>) {
     let (tell, mut told) = mpsc::unbounded_channel();
     let clerks = pairs.iter().cloned().map(|(key, expected)| {
         let (clerk, tell) = (lab.clerk(), tell.clone());
         lab.world.spawn(async move {
             assert_eq!(value(&clerk, &key).await, expected, "Get({key})");
-            // Whoever counts has stopped, in the end.
+            // The receiver may have been dropped.
             let _ = tell.send(());
         })
     });
@@ -140,7 +140,7 @@ fn test_static_shards() {
     });
 }
 
-/// TestJoinLeave: what a group had that has left is with the other one within a second.
+/// TestJoinLeave: a leaving group's shards reach the other group within a second.
 #[test]
 fn test_join_leave() {
     row("TestJoinLeave", NEVER, async |lab| {
@@ -255,7 +255,7 @@ fn test_concurrent1() {
     });
 }
 
-/// TestConcurrent2: more of that, and groups that start again find the source of their shards.
+/// TestConcurrent2: more concurrent changes. Restarted groups find the source of their shards.
 #[test]
 fn test_concurrent2() {
     row("TestConcurrent2", NEVER, async |lab| {
@@ -327,8 +327,8 @@ async fn six_changes(lab: &Lab) {
     lab.world.sleep_ms(2000).await;
 }
 
-/// TestUnreliable2: appends without a pause. An append that was applied at the old owner, whose answer was
-/// lost, is not applied again at the new one.
+/// TestUnreliable2: continuous appends. If the old owner's reply is lost, the new owner does not
+/// apply the append again.
 #[test]
 fn test_unreliable2() {
     unreliable_row("TestUnreliable2", 100, async |lab| {
@@ -343,9 +343,9 @@ fn test_unreliable2() {
     });
 }
 
-/// TestUnreliable3: ten clerks, random keys, half of it Append, a twentieth Put. The history must be
-/// linearizable: the labs give the checker one second, and pass when that is over; here it has ten, and
-/// must have come to an end.
+/// TestUnreliable3: ten clerks on random keys, with 50% Appends and 5% Puts. The history must be
+/// linearizable. The labs give the checker one second and pass on timeout. Here it must finish
+/// within ten.
 #[test]
 fn test_unreliable3() {
     unreliable_row("TestUnreliable3", 100, async |lab| {
@@ -384,10 +384,9 @@ fn test_unreliable3() {
     });
 }
 
-/// TestChallenge1Delete: former owners have deleted the shards that they gave away. The bound is the
-/// labs': three copies of each pair, and 27,000 bytes in all for everything else. Of these the log
-/// takes most, since one generation is kept: in the groups to which shards have come last, that is
-/// pieces of these.
+/// TestChallenge1Delete: former owners delete migrated shards. The labs allow three copies of each
+/// pair plus 27,000 bytes. The retained log generation uses most of that, because it holds the
+/// pieces of recently received shards.
 #[test]
 fn test_challenge1_delete() {
     row("TestChallenge1Delete", 1, async |lab| {
@@ -423,7 +422,7 @@ fn test_challenge1_delete() {
         assert_eq!(lab.running().len(), 9);
         assert!(total <= 117_000, "{logs} bytes of log and {snapshots} of snapshots");
         check(&clerk, &pairs).await;
-        // The intent: nobody keeps a pair of a shard that it does not serve.
+        // Check the intent directly: no server keeps keys of a shard that it does not serve.
         for (node, group) in lab.running() {
             let newest = lab.settle().await;
             let served: Vec<ShardId> = newest.shards_of(group).collect();
@@ -466,7 +465,7 @@ fn test_challenge1_concurrent() {
     });
 }
 
-/// The keys whose shards are with a group by the newest configuration.
+/// Returns one key for each shard that a group owns in the latest configuration.
 async fn owned(lab: &Lab, group: u32) -> Vec<String> {
     let newest = lab.query().await;
     let is_owned = |shard: &u16| newest.owner(ShardId(*shard)) == Some(GroupId(group));
@@ -483,7 +482,8 @@ async fn serve(clerk: &Recorded, keys: &[String], former: &str, suffix: &str) {
     }
 }
 
-/// TestChallenge2Unaffected: a group that waits for shards of a dead one, for good, serves what it has.
+/// TestChallenge2Unaffected: a group serves its own shards while it waits forever for a dead
+/// group's.
 #[test]
 fn test_challenge2_unaffected() {
     unreliable_row("TestChallenge2Unaffected", 100, async |lab| {
@@ -509,10 +509,10 @@ fn test_challenge2_unaffected() {
     });
 }
 
-/// TestChallenge2Partial: what came from one group is served though what is to come from another one, which
-/// is dead, never does. The labs ask for the keys only; here the shards must also be with their new owner,
-/// and not still with the one that has left. A second on this network is less than a few lost messages
-/// need, so they have as long as a clerk would wait.
+/// TestChallenge2Partial: a group serves shards from a live group although shards from a dead one
+/// never arrive. The labs only read the keys. This test also checks that the shards reached their
+/// new owner. A few lost messages can cost more than a second, so it waits as long as a clerk
+/// would.
 #[test]
 fn test_challenge2_partial() {
     unreliable_row("TestChallenge2Partial", 100, async |lab| {

@@ -1,8 +1,8 @@
-//! The shardmaster: 6.824 2015, Lab 4A (rows SM-01 to SM-09) and the shard controller of 2016-2020, one
-//! test per row, with every engine.
+//! The shardmaster: 6.824 2015, Lab 4A (SM-01 to SM-09) and the shard controller of 2016-2020, on
+//! every engine.
 //!
-//! A clerk of the labs asks one server after the other until one answers; here `Replicas::call` asks
-//! one server until it answers, and a row says which.
+//! The labs' clerk tries each server in turn. `Replicas::call` retries at one server, which the
+//! test picks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,14 +22,14 @@ const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 /// The labs' number of shards.
 const SHARDS: u16 = 10;
-/// So small that checkpoints are made within a row.
+/// Small enough to trigger checkpoints during a test.
 const LOG_BYTES_MAX: u64 = 4096;
 
-/// A cluster of shardmasters as the rows use it.
+/// A shardmaster cluster with test helpers.
 #[derive(Clone)]
 struct Masters(Replicas<ShardMaster>);
 
-/// Runs a row with every engine and seed, on three servers.
+/// Runs a lab test on three servers, with every engine and seed.
 fn row(name: &str, test: impl AsyncFn(Masters)) {
     for_each_seed(name, 2, |seed| {
         for engine in ENGINES {
@@ -102,7 +102,7 @@ impl Masters {
         newest
     }
 
-    /// All of these at once, each by a client of its own.
+    /// Runs `client` concurrently for each number in `clients`.
     async fn at_once<F: Future<Output = ()> + 'static>(
         &self,
         clients: impl IntoIterator<Item = u32>,
@@ -116,7 +116,7 @@ impl Masters {
         }
     }
 
-    /// Ten clients, each at a server of its own.
+    /// Runs ten concurrent clients, spread over the servers.
     async fn join_and_leave(&self) {
         self.at_once(1..=10, async |masters, g| {
             let server = |place: u32| NodeId(1 + place % 3);
@@ -127,8 +127,8 @@ impl Masters {
         .await;
     }
 
-    /// SM-01 and "Basic leave/join" of TestBasic: joins and leaves, again and again. The
-    /// configurations that were seen, in order.
+    /// SM-01 and "Basic leave/join" of TestBasic: repeated joins and leaves. Returns the observed
+    /// configurations in order.
     async fn basic(&self) -> Vec<Arc<Configuration>> {
         let mut seen = vec![self.check(&[]).await];
         self.join(&[1]).await;
@@ -149,7 +149,7 @@ impl Masters {
         seen
     }
 
-    /// No shard is at another group than before that was and is a member.
+    /// Asserts that no shard moved between groups that are in both configurations.
     fn stayed(before: &Configuration, after: &Configuration) {
         let member =
             |configuration: &Configuration, group| configuration.groups.contains_key(group);
@@ -159,8 +159,8 @@ impl Masters {
         }
     }
 
-    /// The groups join, and leave, all in one call or one by one: shards move to who joined, and
-    /// from who left, and nowhere else (the intent of the labs' vacuous loop: specification, 11.4).
+    /// Groups join and leave, in one call or one by one. Shards may move only to joining groups and
+    /// from leaving groups. This is the intent of the labs' vacuous loop (specification, 11.4).
     async fn minimal_transfers(&self, more: &[u32], in_one_call: bool) {
         let mut groups: Vec<u32> = self.query().await.groups.keys().map(|group| group.0).collect();
         let calls: Vec<&[u32]> = if in_one_call { vec![more] } else { more.chunks(1).collect() };
@@ -241,7 +241,7 @@ fn sm_03_move() {
 #[test]
 fn sm_04_concurrent_leave_join() {
     row("SM-04", async |masters| {
-        // As in the row before it, group 1 has left and 2 is a member.
+        // As after the previous lab test, group 1 has left and group 2 is a member.
         masters.join(&[1]).await;
         masters.join(&[2]).await;
         masters.leave(&[1]).await;
@@ -250,7 +250,7 @@ fn sm_04_concurrent_leave_join() {
     });
 }
 
-/// SM-05: Min advances after joins: every replica has let go of a part of its log.
+/// SM-05: Min advances after joins: every replica has truncated its log.
 #[test]
 fn sm_05_min_advances_after_joins() {
     row("SM-05", async |masters| {
@@ -394,7 +394,7 @@ fn test_the_next_leader_has_the_same_configuration() {
     });
 }
 
-/// What cannot be done is refused, and makes no configuration.
+/// An invalid command is refused and creates no configuration.
 #[test]
 fn what_cannot_be_done_is_refused() {
     row("refusals", async |masters| {

@@ -1,5 +1,5 @@
-//! Disks that take long for every sync, on both engines: whoever leads is not deposed for it, and a write takes a few
-//! syncs, however many come at one time and however large they are.
+//! Slow syncs, on both engines. The leader is not deposed, and a write takes only a few syncs
+//! regardless of concurrency and size.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use tokio::{
 
 const CLIENTS: usize = 12;
 const WRITES: usize = 3;
-/// A link carries 100 MB in a second, one message after the other.
+/// A link carries 100 MB/s, one message at a time.
 const BYTES_PER_MS: u64 = 100_000;
 
-/// How long the longest of some writes took, of many clients at one time.
+/// Returns the maximum write latency of many concurrent clients.
 async fn longest_write(world: &World, bytes: usize) -> Duration {
     let write = |number: usize| {
         let servers = world.servers();

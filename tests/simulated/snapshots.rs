@@ -1,6 +1,5 @@
-//! Checkpoints that travel: a member that was away for long comes back by one, while the others
-//! keep a bounded log; whatever is lost, crashed or killed meanwhile, what clients see is
-//! linearizable.
+//! Checkpoint transfer. A member catches up from a checkpoint after a long outage, while the others
+//! keep a bounded log. The history stays linearizable despite message loss, crashes and kills.
 
 use std::{
     cell::Cell,
@@ -23,26 +22,26 @@ use quorate_sim::{
 };
 use tokio::{task::JoinHandle, time::timeout};
 
-/// Bytes of log that a replica may keep, about.
+/// The approximate log size limit of a replica, in bytes.
 const LOG_BYTES_MAX: u64 = 8 * 1024;
-/// Keys that are judged. Others only make the state larger.
+/// The number of keys in the checked history. Other keys only enlarge the state.
 const KEYS: u64 = 4;
 
-/// A checkpoint is written in several steps and travels in several parts, so that there is something
-/// in between.
+/// Checkpoints are written in several steps and sent in several parts, so that faults can interrupt
+/// them.
 fn options() -> Options {
     let (step_bytes, part_bytes) = (4096, 3000);
     Options { log_bytes_max: LOG_BYTES_MAX, step_bytes, part_bytes, ..Options::servers(3) }
 }
 
-/// Clients with unique values, and what they have seen.
+/// Clients that write unique values, and their history.
 struct Load {
     stop: Rc<Cell<bool>>,
     record: Record,
     tasks: Vec<JoinHandle<u64>>,
 }
 
-/// Gets, Puts and Appends until it is told to stop; gives how many.
+/// Runs Gets, Puts and Appends until `stop` is set. Returns their number.
 async fn work(world: World, client: Recorded, me: u64, stop: Rc<Cell<bool>>) -> u64 {
     let mut count = 0;
     while !stop.get() {
@@ -55,7 +54,8 @@ async fn work(world: World, client: Recorded, me: u64, stop: Rc<Cell<bool>>) -> 
             _ => Op::command([Bytes::from("append"), key, value]),
         };
         match client.attempt(op).await {
-            // It was applied, and the answer is not kept any more; or the clerk crashed.
+            // An outcome is unknown if the applied command's reply was discarded, or if the clerk
+            // crashed.
             Some(ClientOutcome::Done(_) | ClientOutcome::Maybe) | None => {}
             Some(outcome) => panic!("a clerk without deadline: {outcome:?}"),
         }
@@ -65,7 +65,7 @@ async fn work(world: World, client: Recorded, me: u64, stop: Rc<Cell<bool>>) -> 
 }
 
 impl Load {
-    /// Some clients that know all servers, and one for each server that knows only it.
+    /// Starts three clients that use all servers, and one client pinned to each server.
     fn begin(world: &World) -> Load {
         let (stop, record) = (Rc::new(Cell::new(false)), Record::new(world));
         let everybody = (0..3).map(|_| world.shuffled());
@@ -78,7 +78,7 @@ impl Load {
         Load { stop, record, tasks }
     }
 
-    /// Ends it and judges it: every client gets its last answer, and all of them are right.
+    /// Stops the load, waits for every client's last reply and checks the history.
     async fn end(self, world: &World) {
         world.sleep_ms(2000).await;
         self.stop.set(true);
@@ -93,7 +93,7 @@ impl Load {
     }
 }
 
-/// Every server applies what every other has, soon.
+/// Waits until all servers have the same applied index.
 async fn converged(world: &World) {
     for _ in 0..600 {
         let mut applied = vec![];
@@ -112,12 +112,12 @@ async fn installed(world: &World, node: NodeId) -> u64 {
     world.status(node).await.map_or(0, |status| status.installed)
 }
 
-/// Parts of checkpoints that were sent.
+/// Counts the checkpoint parts sent.
 fn parts(world: &World) -> u64 {
     world.net.sent_by_kind().get("Part").copied().unwrap_or(0)
 }
 
-/// Questions for images, or the rest of them.
+/// Counts the requests for an image or its remainder.
 fn asked_images(world: &World) -> u64 {
     world.net.sent_by_kind().get("AskImage").copied().unwrap_or(0)
 }
@@ -144,7 +144,7 @@ fn checkpoints(world: &World, node: NodeId) -> Vec<String> {
     names.into_iter().filter(|name| name.starts_with("checkpoint-")).collect()
 }
 
-/// The log of a server is within its bound, in memory and on the disk.
+/// Asserts that a server's log is within its bound, in memory and on disk.
 async fn bounded(world: &World, node: NodeId) {
     let bytes = world.log_bytes(node).await.expect("it does not crash");
     assert!(bytes <= 2 * LOG_BYTES_MAX, "{node} keeps {bytes} bytes of log");
@@ -152,7 +152,7 @@ async fn bounded(world: &World, node: NodeId) {
     assert!(bytes <= 4 * LOG_BYTES_MAX, "the journal of {node} has {bytes} bytes");
 }
 
-/// Puts until each of these servers has made so many checkpoints more.
+/// Writes until each server has taken `more` new checkpoints.
 async fn write_checkpoints(world: &World, servers: &[NodeId], more: u64) {
     let client = Client::new(world, servers.to_vec());
     for node in servers {
@@ -173,8 +173,8 @@ const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 
-/// A member is dead while the others write many times what a log may hold: their logs stay bounded,
-/// and it comes back by a checkpoint, under load.
+/// A member is down while the others write many times the log limit. Their logs stay bounded, and
+/// it catches up from a checkpoint under load.
 #[test]
 fn a_member_that_was_away_for_long_comes_back_by_a_checkpoint() {
     for_each_seed("snapshots/away", 5, |seed| {
@@ -207,7 +207,7 @@ fn a_member_that_was_away_for_long_comes_back_by_a_checkpoint() {
     });
 }
 
-/// Actors of every kind crash on both ends, again and again, while checkpoints travel.
+/// Actors of every kind crash repeatedly on both ends of a checkpoint transfer.
 #[test]
 fn every_actor_crashes_while_checkpoints_travel() {
     for_each_seed("snapshots/crash", 4, |seed| {
@@ -232,7 +232,7 @@ fn every_actor_crashes_while_checkpoints_travel() {
                 world.start(away, false);
                 for i in 0..40 {
                     let role = roles[world.below(roles.len() as u64) as usize];
-                    // Mostly where the checkpoint goes.
+                    // Crash mostly on the receiver.
                     let node = if i % 3 == 0 { others[i % others.len()] } else { away };
                     let name = match role {
                         Role::Files | Role::Journal => Name::of_node(node, role),
@@ -252,7 +252,7 @@ fn every_actor_crashes_while_checkpoints_travel() {
     });
 }
 
-/// No server is behind for good, though all of them go on.
+/// Waits until every server reaches the highest applied index at the time of the call.
 async fn converged_under_load(world: &World) {
     let mut most = 0;
     for node in world.servers() {
@@ -269,8 +269,8 @@ async fn converged_under_load(world: &World) {
     }
 }
 
-/// The member that comes back is killed after every single operation of its disk, from its start
-/// until it has taken over a checkpoint: whatever is on its disk then, it comes back.
+/// Kills the recovering member after each disk operation between its start and the checkpoint's
+/// installation. It must recover from every resulting disk state.
 #[test]
 fn a_kill_at_every_operation_of_the_disk_while_it_comes_back() {
     for_each_seed("snapshots/points", 1, |seed| {
@@ -283,7 +283,7 @@ fn a_kill_at_every_operation_of_the_disk_while_it_comes_back() {
             let away = world.disk(N3).fork();
             let mut points = 0;
             for operations in 0.. {
-                // Where the checkpoint goes, the disk dies, and with it the server.
+                // Crash the receiver's disk, which kills the server.
                 world.replace_disk(N3, &away);
                 world.disk(N3).reseed(seed ^ operations);
                 world.disk(N3).crash_after(operations);
@@ -309,8 +309,8 @@ fn a_kill_at_every_operation_of_the_disk_while_it_comes_back() {
     });
 }
 
-/// Of a state that is cut into images, a member that was away fetches those that have changed, on both
-/// engines, and has the same checkpoint as the others in the end.
+/// A lagging member fetches only the changed images and ends with the same checkpoint as the
+/// others, on both engines.
 #[test]
 fn a_member_that_was_away_fetches_only_what_has_changed() {
     for engine in ENGINES {
@@ -338,7 +338,7 @@ fn a_member_that_was_away_fetches_only_what_has_changed() {
                     world.sleep_ms(200).await;
                 }
                 assert!(installed(&world, N3).await > 0, "it came back by the log, which is gone");
-                // The few keys that have changed lie in a few images, of a part or two each.
+                // The changed keys are in a few images of one or two parts each.
                 let asked = asked_images(&world) - before.1;
                 assert!((1..=12).contains(&asked), "{asked} questions for {} images", there.len());
                 assert!(parts(&world) - before.0 >= asked);
@@ -352,7 +352,7 @@ fn a_member_that_was_away_fetches_only_what_has_changed() {
                 let newest = |node| world.newest_checkpoint(node);
                 let all: Vec<_> = world.servers().into_iter().map(newest).collect();
                 assert!(all.windows(2).all(|two| two[0] == two[1]), "RSM-6: they differ");
-                // What n3 has carried stays for some time where it came from.
+                // The sender retains the images that n3 fetched for some time.
                 world.sleep_ms(70_000).await;
                 for node in world.servers() {
                     assert_eq!(images(&world, node), images(&world, N1), "and nothing else stays");
@@ -362,8 +362,8 @@ fn a_member_that_was_away_fetches_only_what_has_changed() {
     }
 }
 
-/// A replica that is cut off and hears everything late: checkpoints come after the log, and older
-/// ones after newer ones. Nothing goes back.
+/// An isolated replica receives everything late: checkpoints after the log, and older checkpoints
+/// after newer ones. Its state never moves backwards.
 #[test]
 fn late_and_older_checkpoints_are_without_effect() {
     for_each_seed("snapshots/late", 4, |seed| {
@@ -392,8 +392,8 @@ fn late_and_older_checkpoints_are_without_effect() {
     });
 }
 
-/// A bound as small as the labs' (maxraftstate 1000): the log stays below twice that on every
-/// server, whatever is written, and after all of them have started anew.
+/// With the labs' maxraftstate of 1000, every log stays below twice that, under any writes and
+/// after a full restart.
 #[test]
 fn a_tiny_bound_holds() {
     for_each_seed("snapshots/tiny", 3, |seed| {
@@ -423,8 +423,8 @@ fn a_tiny_bound_holds() {
     });
 }
 
-/// A group that works keeps a generation of its log for replicas that lag. One that is idle needs none, and who was
-/// away meanwhile comes back all the same.
+/// An active group keeps one log generation for lagging replicas. An idle group drops it, and an
+/// absent replica can still catch up.
 #[test]
 fn an_idle_group_lets_its_log_go() {
     for engine in ENGINES {
@@ -469,8 +469,8 @@ fn without_a_bound_there_is_no_checkpoint() {
     });
 }
 
-/// What a replica has proposed and then finds in another one's checkpoint is answered, though nobody
-/// asks again, and takes effect once.
+/// A replica finds its own pending proposal in a peer's checkpoint. It replies without a client
+/// retry, and the command takes effect once.
 #[test]
 fn what_is_under_way_here_and_done_in_a_checkpoint_is_answered_once() {
     const TOKENS: u64 = 5;
@@ -479,7 +479,7 @@ fn what_is_under_way_here_and_done_in_a_checkpoint_is_answered_once() {
             world.start_all(false);
             let others = Client::new(&world, vec![N1]);
             others.put("k", "").await;
-            // n3 is heard and hears nothing: it forwards, and the answers are lost.
+            // n3 can send but not receive, so the replies to its forwards are lost.
             world.net.cut(N1, N3);
             world.net.cut(N2, N3);
             let replica = world.node(N3).replica().expect("a replica runs");
@@ -510,7 +510,7 @@ fn what_is_under_way_here_and_done_in_a_checkpoint_is_answered_once() {
             assert!(installed(&world, N3).await > 0, "n3 has come up by the log");
             assert_eq!(others.get("k").await, "1;2;3;4;5;", "{done} was there before");
             let answers = answers.lock().expect("nobody panics over it").clone();
-            // Below feature level 2 the log has another form of the command, and so has the answer.
+            // Below feature level 2, the command and its reply use a different encoding.
             let append = Op::command(["append", "k", ""]);
             let mut answers: Answers<Reply> = answers
                 .into_iter()

@@ -1,4 +1,4 @@
-//! The service does not stand still: not for clients that wait, and not for proposers that miss a slot.
+//! Neither blocked clients nor proposers that miss a slot may stall the service.
 #![cfg(debug_assertions)]
 
 use std::time::Duration;
@@ -14,7 +14,8 @@ use quorate_sim::{
     run,
 };
 
-/// The longest put of a clerk that has twenty clients wait, while a follower is down.
+/// Returns the maximum put latency of a clerk with twenty blocked clients, while a follower is
+/// down.
 fn longest_put(engine: Engine) -> Duration {
     run(1, Options { engine, expects_loss: false, ..Options::servers(3) }, async |world| {
         world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
@@ -54,7 +55,7 @@ fn clients_that_wait_delay_no_put_while_a_node_is_down() {
     }
 }
 
-/// `chaos.rs` plays the same schedule without the error.
+/// `chaos.rs` plays the same schedule without the planted bug.
 #[test]
 fn proposers_that_depose_each_other_are_found_before_a_client_gives_up() {
     let text = include_str!("../regressions/two-proposers-miss-one-slot.json");

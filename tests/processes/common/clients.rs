@@ -1,5 +1,5 @@
-//! Clients that others have written. What is not installed is skipped, and says so on standard error; with
-//! `QUORATE_CLIENTS=required`, as in continuous integration, it is an error.
+//! Third-party clients. A missing client is skipped with a note on standard error. With
+//! `QUORATE_CLIENTS=required`, as in CI, it is an error.
 
 use std::{
     env, fs,
@@ -11,7 +11,7 @@ use std::{
 
 use super::{run, run_within};
 
-/// The Python packages that are tried.
+/// The Python packages under test.
 const PYTHON: [&str; 12] = [
     "redis==8.2.1",
     "aiocache==0.12.3",
@@ -26,7 +26,7 @@ const PYTHON: [&str; 12] = [
     "sherlock==0.4.1",
     "throttled-py==3.5.0",
 ];
-/// The packages for Node.js that are tried.
+/// The Node.js packages under test.
 const NODE_JS: [&str; 9] = [
     "@keyv/redis@5.1.6",
     "connect-redis@9.0.0",
@@ -39,10 +39,10 @@ const NODE_JS: [&str; 9] = [
     "redlock@4.2.0",
 ];
 
-/// What leads a browser.
+/// The browser driver.
 const BROWSER: [&str; 1] = ["playwright-core@1.66.1"];
 
-/// A client that says so when it is missing.
+/// Returns whether a program is installed. Reports a skip if it is not.
 pub fn installed(program: &str) -> bool {
     let found = Command::new(program).arg("--version").output().is_ok_and(|o| o.status.success());
     if !found {
@@ -51,7 +51,7 @@ pub fn installed(program: &str) -> bool {
     found
 }
 
-/// The library that gives a process another clock.
+/// Locates libfaketime, which shifts a process's clock.
 pub fn faketime() -> Option<PathBuf> {
     let dirs = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
     let libraries = dirs.map(|dir| dir.path().join("faketime/libfaketime.so.1"));
@@ -62,14 +62,14 @@ pub fn faketime() -> Option<PathBuf> {
     found
 }
 
-/// Says, past what the test runner swallows, that something is not tried.
+/// Reports a skipped test, bypassing the test runner's output capture.
 pub fn skip(why: &str) {
     let required = env::var("QUORATE_CLIENTS").is_ok_and(|value| value == "required");
     assert!(!required, "{why}, and QUORATE_CLIENTS=required");
     let _ = writeln!(std::io::stderr(), "skipped: {why}");
 }
 
-/// Runs a program that must succeed, and gives what it printed.
+/// Runs a program that must succeed, and returns its output.
 pub fn output_of(command: &mut Command) -> String {
     must_succeed(command, run)
 }
@@ -88,11 +88,11 @@ fn must_succeed(
     out
 }
 
-/// A directory that is made once for all runs of the suites, for as long as what it is made from stays the same.
-/// Whoever needs it meanwhile waits.
+/// Returns a directory that is cached across test runs until `from` changes. Concurrent callers
+/// wait until it is built.
 fn made_once(name: &str, from: &[&str], make: impl FnOnce(&Path)) -> PathBuf {
     let sum = from.iter().flat_map(|word| word.bytes()).fold(0_u64, |sum, byte| {
-        // FNV-1a, but for its first number.
+        // FNV-1a with a zero offset basis.
         (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
@@ -100,7 +100,7 @@ fn made_once(name: &str, from: &[&str], make: impl FnOnce(&Path)) -> PathBuf {
     let turn = fs::File::create(dir.join(format!("{name}.lock"))).unwrap();
     turn.lock().unwrap();
     if !made.exists() {
-        // Made aside and renamed when it is whole: whoever makes it may be ended.
+        // Build in a temporary directory and rename, because the process may be killed midway.
         let aside = tempfile::tempdir_in(dir).unwrap();
         let whole = aside.path().join(name);
         make(&whole);
@@ -109,7 +109,7 @@ fn made_once(name: &str, from: &[&str], make: impl FnOnce(&Path)) -> PathBuf {
     made
 }
 
-/// A Python with these packages.
+/// Returns a Python interpreter with the `PYTHON` packages.
 pub fn python() -> Option<PathBuf> {
     if !installed("python3") {
         return None;
@@ -126,7 +126,7 @@ pub fn python() -> Option<PathBuf> {
     Some(made.join("bin/python"))
 }
 
-/// A directory with these packages for Node.js.
+/// Returns a directory with the `NODE_JS` packages.
 pub fn node_js() -> Option<PathBuf> {
     if !installed("node") || !installed("npm") {
         return None;
@@ -141,7 +141,7 @@ fn packages(name: &str, packages: &[&str]) -> PathBuf {
     })
 }
 
-/// A browser, behind a directory with what leads it from Node.js.
+/// Returns the directory of the Node.js browser driver, and the browser's path.
 pub fn browser() -> Option<(PathBuf, PathBuf)> {
     if !installed("node") || !installed("npm") || !installed("chromium") {
         return None;

@@ -1,4 +1,4 @@
-//! Redis clients that read and write at random, and remember what they have seen.
+//! Redis clients that read and write at random and record their history.
 
 use std::{
     collections::BTreeMap,
@@ -18,21 +18,21 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::{connect, now, pause};
 
-/// What the clients of a test have seen, and may still do.
+/// The shared history and settings of a test's clients.
 pub struct Load {
     pub begin: Instant,
     pub ops: Mutex<Vec<Operation>>,
     pub stop: AtomicBool,
     pub acknowledged: AtomicU64,
-    /// Errors that say that nothing was executed, by their codes.
+    /// Counts of errors that guarantee no execution, by error code.
     pub refused: Mutex<BTreeMap<String, u64>>,
-    /// Outcomes that nobody knows, by what was said.
+    /// Counts of unknown outcomes, by error.
     pub unknown: Mutex<BTreeMap<String, u64>>,
-    /// Longest time between two acknowledged writes since it was last asked, in microseconds.
+    /// The time of the latest acknowledged write, in microseconds since `begin`.
     pub last_ack: AtomicU64,
-    /// What each client waits between two operations, in milliseconds.
+    /// Each client's pause between operations, in milliseconds.
     pub pace_ms: AtomicU64,
-    /// One value in ten is longer, up to so many bytes.
+    /// One value in ten is padded with up to this many bytes.
     pub value_bytes_max: AtomicU64,
 }
 
@@ -60,17 +60,17 @@ pub fn blob(text: &str) -> Blob {
     text.as_bytes().into()
 }
 
-/// What stands in for the bytes of a long value.
+/// Padding for long values.
 const FILLER: &str = "~";
 
-/// A value that nobody else writes: its name, which says how many bytes of filler follow, and those.
+/// Returns a unique name that includes the padding length, and the padded value.
 fn value(name: &str, bytes: usize) -> (String, String) {
     let name = format!("{name}:{bytes} ");
     let long = format!("{name}{}", FILLER.repeat(bytes));
     (name, long)
 }
 
-/// The names in a value that was read, each of which has to have its bytes.
+/// Checks the length of a value's padding and strips it.
 fn names(found: &str) -> String {
     let names = found.replace(FILLER, "");
     let of = |name: &str| name.rsplit_once(':').and_then(|(_, bytes)| bytes.parse::<usize>().ok());
@@ -79,13 +79,13 @@ fn names(found: &str) -> String {
     names
 }
 
-/// Whether an error says that the command was certainly not executed.
+/// Whether an error guarantees that the command was not executed.
 pub fn certainly_not(error: &redis::RedisError) -> bool {
     matches!(error.code(), Some("CLUSTERDOWN" | "TRYAGAIN" | "LOADING" | "MISCONF" | "ERR"))
 }
 
-/// One client: unique values, a few keys, reads and writes, any node that answers. `first` is the
-/// number of its first operation, so that values stay unique over all rounds.
+/// Runs a client that reads and writes a few keys through any available node. Values include `id`
+/// and `seed`, so they are unique across rounds.
 pub fn client(load: Arc<Load>, id: u64, nodes: Vec<SocketAddr>, seed: u64, keys: u64) {
     let mut rng = StdRng::seed_from_u64(seed ^ id);
     let mut connection = None;
@@ -109,7 +109,7 @@ pub fn client(load: Arc<Load>, id: u64, nodes: Vec<SocketAddr>, seed: u64, keys:
         let key = format!("key{number}");
         let longest = load.value_bytes_max.load(SeqCst);
         let bytes = match longest > 0 && rng.random_ratio(1, 10) {
-            // As many of each order of magnitude.
+            // Every order of magnitude is equally likely.
             true => longest >> rng.random_range(0..=longest.ilog2()),
             false => 0,
         };
@@ -128,8 +128,8 @@ pub fn client(load: Arc<Load>, id: u64, nodes: Vec<SocketAddr>, seed: u64, keys:
                 let put = redis::cmd("SET").arg(&key).arg(&long).query::<()>(open);
                 (Input::Put { value: blob(&name) }, put.map(|()| Output::Done))
             }
-            // A key is appended to or deleted, not both: the two together, with outcomes that
-            // nobody knows, are what makes judging hard.
+            // A key gets appends or deletes, never both. With unknown outcomes, the mix is slow to
+            // check.
             70.. if number % 2 == 0 => {
                 let (name, _) = value(&format!("{id}.{seed:x}.{count}"), 0);
                 let append = redis::cmd("APPEND").arg(&key).arg(&name).query::<u64>(open);

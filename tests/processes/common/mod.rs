@@ -22,10 +22,10 @@ use tempfile::TempDir;
 /// Both engines, for tests that hold for either.
 pub const ENGINES: &[Engine] = &Engine::ALL;
 
-/// Runs a test on both engines at one time: one that waits much more than it works.
+/// Runs a test on both engines in parallel. Use it for tests that mostly wait.
 ///
 /// # Panics
-/// When it does on one of them, after both have ended.
+/// If either run panics, after both have finished.
 pub fn on_each_engine(test: impl Fn(Engine) + Copy + Send) {
     std::thread::scope(|scope| {
         for engine in ENGINES {
@@ -36,7 +36,7 @@ pub fn on_each_engine(test: impl Fn(Engine) + Copy + Send) {
     });
 }
 
-/// How long anything that must happen may take: generous, since the machine may be busy.
+/// The timeout for expected events. It is generous because the machine may be busy.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 #[expect(clippy::disallowed_methods, reason = "real processes live in real time")]
@@ -44,13 +44,13 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
-/// Waits a little, while real processes do something that cannot be waited for otherwise.
+/// Sleeps. Use it only when there is no condition to poll.
 #[expect(clippy::disallowed_methods, reason = "real processes live in real time")]
 pub fn pause(ms: u64) {
     std::thread::sleep(Duration::from_millis(ms));
 }
 
-/// Waits until `done` gives something.
+/// Polls `done` until it returns `Some`.
 pub fn wait_until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
     let begin = now();
     loop {
@@ -62,10 +62,10 @@ pub fn wait_until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// An address on loopback that nobody uses, and that this process has not given out before.
+/// Returns a free loopback address that this process has not returned before.
 ///
-/// It is of this process alone, wherever all of 127/8 is loopback: a node can be killed and started
-/// again at it, and neither another test nor anybody's connection has taken its port meanwhile.
+/// Where all of 127/8 is loopback, the IP is unique to this process. No other test or connection
+/// can then take the port while a node restarts.
 pub fn free_address() -> SocketAddr {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let [high, middle, low] = [16, 8, 0].map(|bits| (std::process::id() >> bits) as u8);
@@ -87,7 +87,7 @@ pub struct NodeProcess {
 }
 
 impl NodeProcess {
-    /// Waits until it has ended by itself; its exit code.
+    /// Waits for the process to exit and returns its exit code.
     pub fn wait(mut self) -> Option<i32> {
         wait_until("a node stops by itself", || self.child.try_wait().unwrap()).code()
     }
@@ -108,12 +108,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Configurations of a cluster; nothing runs.
+    /// Configures a cluster without starting it.
     pub fn new(nodes: u32) -> Cluster {
         Cluster::of(Engine::Paxos, nodes)
     }
 
-    /// As `new`, on an engine.
+    /// Like `new`, with the given engine.
     pub fn of(engine: Engine, nodes: u32) -> Cluster {
         let dir = tempfile::tempdir().unwrap();
         let peers: Vec<Peer> = (1..=nodes)
@@ -158,7 +158,7 @@ impl Cluster {
         Cluster { dir, configs, running }
     }
 
-    /// Divides the store among groups with a replica on every node, as the shardmaster has.
+    /// Shards the store. Every group, including the shardmaster, has a replica on every node.
     pub fn divided(mut self, groups: u32, shards: u16) -> Cluster {
         let nodes: Vec<u32> = (1..=self.configs.len() as u32).collect();
         let spec = |group: u32| {
@@ -174,12 +174,12 @@ impl Cluster {
         self
     }
 
-    /// A cluster that runs and has answered.
+    /// Starts a cluster and waits until it is ready.
     pub fn started(nodes: u32) -> Cluster {
         Cluster::started_on(Engine::Paxos, nodes)
     }
 
-    /// As `started`, on an engine.
+    /// Like `started`, with the given engine.
     pub fn started_on(engine: Engine, nodes: u32) -> Cluster {
         let mut cluster = Cluster::of(engine, nodes);
         cluster.start_all();
@@ -205,7 +205,7 @@ impl Cluster {
         self.start_by(i, quorate());
     }
 
-    /// Starts a node that may have only so many files and connections open; does not wait for it.
+    /// Starts a node with a limit on open files; does not wait for it.
     pub fn start_with_files(&mut self, i: usize, soft: u64, hard: u64) {
         let mut shell = Command::new("sh");
         let limited = format!("ulimit -Sn {soft} && ulimit -Hn {hard} && exec \"$0\" \"$@\"");
@@ -213,7 +213,7 @@ impl Cluster {
         self.start_by(i, shell);
     }
 
-    /// Starts a node whose clock is set otherwise, by so many days; does not wait for it.
+    /// Starts a node with its clock shifted by `days`; does not wait for it.
     pub fn start_with_clock(&mut self, i: usize, faketime: &Path, days: i32) {
         let mut program = quorate();
         program.env("LD_PRELOAD", faketime).env("FAKETIME", format!("{days:+}d"));
@@ -221,7 +221,7 @@ impl Cluster {
         self.start_by(i, program);
     }
 
-    /// Has a node do nothing at all, or go on.
+    /// Suspends or resumes a node's process.
     pub fn freeze(&self, i: usize, is_frozen: bool) {
         let node = self.running[i].as_ref().expect("the node runs");
         let signal = if is_frozen { "-STOP" } else { "-CONT" };
@@ -251,8 +251,7 @@ impl Cluster {
         self.running[i] = None;
     }
 
-    /// `kill -9`, and its directory is gone. From now on it is started as a node of a cluster that was
-    /// formed.
+    /// Kills a node, deletes its directory and disables `bootstrap` for later starts.
     pub fn wipe(&mut self, i: usize) {
         self.kill(i);
         fs::remove_dir_all(&self.configs[i].dir).unwrap();
@@ -271,7 +270,7 @@ impl Cluster {
         self.configs[i].listen_debug
     }
 
-    /// A connection of a Redis client to a node; waits until there is one.
+    /// Connects a Redis client to a node, retrying until it succeeds.
     pub fn connect(&self, i: usize) -> redis::Connection {
         wait_until("a connection", || connect(self.resp(i)).ok())
     }
@@ -282,14 +281,14 @@ impl Cluster {
             if self.running[i].is_some() {
                 wait_until(&format!("node {} answers", i + 1), || {
                     let mut connection = connect(self.resp(i)).ok()?;
-                    // Of a read without a key nobody is sent elsewhere.
+                    // A read without a key is never redirected.
                     redis::cmd("DBSIZE").query::<u64>(&mut connection).ok()
                 });
             }
         }
     }
 
-    /// Everything that can be seen from outside, for a test that fails.
+    /// Collects the externally visible state for a failure message.
     pub fn describe(&self) -> String {
         let mut text = String::new();
         for (i, running) in self.running.iter().enumerate() {
@@ -309,7 +308,7 @@ impl Cluster {
         text
     }
 
-    /// The leader, as the nodes' debug endpoints tell it.
+    /// Returns the leader according to the debug endpoints.
     pub fn leader(&self) -> usize {
         wait_until("a leader", || {
             (0..self.configs.len()).filter(|i| self.running[*i].is_some()).find_map(|i| {
@@ -322,7 +321,7 @@ impl Cluster {
     }
 }
 
-/// What the nodes said last, if the test fails.
+/// Prints the tail of each node's log if the test failed.
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
@@ -344,7 +343,7 @@ pub fn quorate() -> Command {
     Command::new(env!("CARGO_BIN_EXE_quorate"))
 }
 
-/// One connection, with time limits on all it does.
+/// Opens a connection with connect, read and write timeouts.
 pub fn connect(address: SocketAddr) -> redis::RedisResult<redis::Connection> {
     let client = redis::Client::open(format!("redis://{address}"))?;
     let connection = client.get_connection_with_timeout(Duration::from_secs(2))?;
@@ -353,7 +352,8 @@ pub fn connect(address: SocketAddr) -> redis::RedisResult<redis::Connection> {
     Ok(connection)
 }
 
-/// Asks many things, some at a time, and gives the answers. Each by itself would wake all nodes for it.
+/// Pipelines commands in batches and returns the replies. Sent singly, each command would wake all
+/// nodes.
 pub fn ask_many<T: redis::FromRedisValue>(
     connection: &mut redis::Connection,
     commands: impl IntoIterator<Item = redis::Cmd>,
@@ -368,19 +368,19 @@ pub fn ask_many<T: redis::FromRedisValue>(
     Ok(answers)
 }
 
-/// A GET over HTTP; `None` unless it is answered with 200.
+/// Sends an HTTP GET. Returns the body if the status is 200.
 pub fn http_get(address: SocketAddr, path: &str) -> Option<String> {
     let answer = http(address, &format!("GET {path} HTTP/1.1"))?;
     let (head, body) = answer.split_once("\r\n\r\n")?;
     head.starts_with("HTTP/1.1 200").then(|| body.to_string())
 }
 
-/// A POST over HTTP; answers the status line and the rest.
+/// Sends an HTTP POST. Returns the whole response, including the status line.
 pub fn http_post(address: SocketAddr, path: &str) -> Option<String> {
     http(address, &format!("POST {path} HTTP/1.1\r\nContent-Length: 0"))
 }
 
-/// The same, with a body.
+/// Like `http_post`, with a JSON body.
 pub fn http_post_json(address: SocketAddr, path: &str, body: &str) -> Option<String> {
     let head = format!(
         "POST {path} HTTP/1.1\r\nContent-Type: application/json\r\nContent-Length: {}",
@@ -403,7 +403,7 @@ fn exchange(address: SocketAddr, head: &str, body: &str) -> Option<String> {
     Some(unchunk(answer))
 }
 
-/// Puts a body that came in chunks together.
+/// Decodes a chunked HTTP body.
 fn unchunk(answer: String) -> String {
     let Some((head, mut rest)) = answer.split_once("\r\n\r\n") else { return answer };
     if !head.to_ascii_lowercase().contains("transfer-encoding: chunked") {
@@ -431,12 +431,12 @@ pub fn metric(text: &str, name: &str, label: &str) -> f64 {
     lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
 }
 
-/// Runs a command with a time limit; answers its exit code and what it printed.
+/// Runs a command with a timeout. Returns its exit code, stdout and stderr.
 pub fn run(command: &mut Command) -> (Option<i32>, String, String) {
     run_within(PATIENCE, command)
 }
 
-/// The same with another limit.
+/// Like `run`, with the given timeout.
 pub fn run_within(patience: Duration, command: &mut Command) -> (Option<i32>, String, String) {
     let mut child =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -482,7 +482,8 @@ pub fn dir_bytes(dir: &Path) -> u64 {
     sizes.sum()
 }
 
-/// Asks one node until it answers. What is not certainly without effect is not asked again.
+/// Sends a command to one node until it replies. Retries only if the command certainly had no
+/// effect.
 pub fn ask<T: redis::FromRedisValue>(cluster: &Cluster, via: usize, command: &[&str]) -> T {
     let asked = format!("{command:?} of node {}", via + 1);
     wait_until(&asked, || {
@@ -499,10 +500,10 @@ pub fn ask<T: redis::FromRedisValue>(cluster: &Cluster, via: usize, command: &[&
     })
 }
 
-/// About as in the labs: one message in ten is lost, and of the answers 18 in a hundred.
+/// Roughly the labs' loss rates: 10% of messages and 18% of replies.
 const UNRELIABLE: &str = r#"{"everywhere": {"drop_permille": 100, "reply_loss_permille": 100}}"#;
 
-/// The network of these nodes loses messages.
+/// Makes the network of these nodes drop messages.
 pub fn set_unreliable(cluster: &Cluster, nodes: std::ops::RangeFrom<usize>) {
     for i in nodes.start..cluster.configs.len() {
         if cluster.running[i].is_some() {
@@ -515,8 +516,8 @@ pub fn set_unreliable(cluster: &Cluster, nodes: std::ops::RangeFrom<usize>) {
     }
 }
 
-/// Whether a node is a member in full: it has a vote in whatever rules, and holds all that it is to
-/// count for.
+/// Returns `Some` if a node is a full member: it votes in the current configuration and has all the
+/// state that its vote implies.
 pub fn is_whole(cluster: &Cluster, i: usize) -> Option<()> {
     let status = http_get(cluster.debug(i), "/debug/status")?;
     let status: serde_json::Value = serde_json::from_str(&status).ok()?;
@@ -525,7 +526,7 @@ pub fn is_whole(cluster: &Cluster, i: usize) -> Option<()> {
     if !members["outgoing"].as_array()?.is_empty() {
         return None;
     }
-    // On Paxos whoever was taken in later counts for nothing before its acceptor has heard that it may.
+    // With Paxos, a member that joined later counts only after its acceptor has received `Intact`.
     if cluster.configs[i].engine == Engine::Paxos && me.contains('.') {
         let metrics = http_get(cluster.debug(i), "/metrics")?;
         let label = format!("actor=\"{me}/g1/acceptor\",kind=\"Intact\"");

@@ -1,4 +1,4 @@
-// What programs on Node.js do with Redis, by the libraries that they use: sessions, caches, locks, rate limiters.
+// Tests common Redis libraries for Node.js: sessions, caches, locks, rate limiters.
 // node libraries.mjs MODULES single|cluster ADDRESS prints a line for each library.
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";

@@ -1,4 +1,4 @@
-"""What programs in Python do with Redis, by the libraries that they use: sessions, caches, locks, rate limiters.
+"""Tests common Redis libraries for Python: sessions, caches, locks, rate limiters.
 
 python libraries.py single|cluster ADDRESS prints a line for each library.
 """
@@ -249,7 +249,7 @@ def clusters_of_redis_py():
         pipe.incr("{a}1")
         pipe.expire("{a}1", 50)
         assert pipe.execute() == ["OK", 2, 1]
-    # Asked of all that lead, and added up. (By itself the client asks one of them, of Redis too.)
+    # Sum over all leaders. By default the client asks only one, with Redis too.
     names = {f"n:{number}" for number in range(50)}
     leaders = RedisCluster.PRIMARIES
     assert client.dbsize(target_nodes=leaders) == 51

@@ -1,4 +1,4 @@
-// Clients that take turns with one lock, by the library redlock.
+// Clients that contend for one lock, using the library redlock.
 // node locks.mjs MODULES CLIENTS SECONDS ADDRESS... prints the same as locks.py.
 import { createRequire } from "node:module";
 import { setTimeout as pause } from "node:timers/promises";

@@ -1,4 +1,4 @@
-"""Clients that take turns with one lock, by redis-py.
+"""Clients that contend for one lock, using redis-py.
 
 python locks.py CLIENTS SECONDS ADDRESS... prints a line for each lease: from when on the client knew that it held the lock,
 and until when, in microseconds of the machine's monotonic clock. A machine that is busy gets more time, until there were
@@ -47,7 +47,7 @@ def client(number, leases):
                 if known >= until:
                     continue
                 if chance.random() < 0.2:
-                    # As if it had crashed: the lock ends by itself.
+                    # Simulate a crash: let the lock expire.
                     leases.append((known, until))
                     time.sleep(max(0, until - time.monotonic()))
                     continue

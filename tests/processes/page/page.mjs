@@ -10,7 +10,7 @@ const [modules, executablePath, address, pictures] = process.argv.slice(2);
 const { chromium } = createRequire(`${modules}/`)("playwright-core");
 const orders = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
 
-// What must come soon; the machine may be busy.
+// The timeout for expected events; the machine may be busy.
 const PATIENCE_MS = 60_000;
 // The last one has the most to show.
 const VIEWS = [
@@ -99,7 +99,7 @@ async function checkThatItIsCheap({ page, name, questions }) {
   const seconds = (questions.at(-1) - questions[0]) / 1000;
   assert.ok(questions.length <= seconds + 2, `${name}: ${questions.length} questions in ${seconds} s`);
   await page.evaluate(() => Object.defineProperty(document, "hidden", { get: () => true, configurable: true }));
-  // One may be under way.
+  // A request may be in flight.
   await page.waitForTimeout(1500);
   const before = questions.length;
   await page.waitForTimeout(2500);

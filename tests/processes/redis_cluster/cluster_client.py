@@ -30,7 +30,7 @@ def errors(cluster):
 
 
 def several_slots(cluster):
-    """What the client divides by slot itself."""
+    """Commands that the client splits by slot."""
     pairs = {key: f"v{key}" for key in KEYS}
     assert cluster.mset_nonatomic(pairs)
     expected = [value.encode() for value in pairs.values()]

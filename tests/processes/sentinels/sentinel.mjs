@@ -44,7 +44,7 @@ async function master() {
 
 setTimeout(() => assert.fail("it has not gone on in time"), 60_000).unref();
 const client = await connected();
-// It tells of a connection that is lost, and makes another one.
+// The client reports a lost connection and reconnects.
 client.on("error", () => {});
 await client.set("key", "before");
 const former = await master();

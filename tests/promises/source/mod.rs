@@ -1,6 +1,6 @@
-//! Rust source as text: literals and comments blanked, test code cut out, items found.
+//! Scans Rust source as text: blanks literals and comments, removes test code and finds items.
 //!
-//! Not a parser. It knows as much of the language as the house rules need.
+//! This is not a parser. It handles only the syntax that the architecture tests need.
 
 use std::{
     fs,
@@ -31,8 +31,8 @@ pub(crate) fn files(dir: &Path, ending: &str) -> Vec<PathBuf> {
     found
 }
 
-/// The code of a file: what stands in comments, strings and characters is blank, and so is what is
-/// compiled for tests only. Lines keep their numbers.
+/// Returns a file's code with blanks for comments, string and character literals, and code that is
+/// compiled for tests only. Line numbers are preserved.
 pub(crate) fn code(path: &Path) -> String {
     let text = fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     without_tests(&blanked(&text))
@@ -56,7 +56,7 @@ fn blanked(text: &str) -> String {
     out
 }
 
-/// Where the comment, string or character ends that begins at `at`; `at` if none does.
+/// Returns the end of the comment or literal that starts at `at`, or `at` if there is none.
 fn literal_end(chars: &[char], at: usize) -> usize {
     let is = |offset: usize, c: char| chars.get(at + offset) == Some(&c);
     let find = |from: usize, wanted: &str| {
@@ -105,7 +105,7 @@ fn without_tests(code: &str) -> String {
     code
 }
 
-/// What stands between the brace at `open` and the one that closes it.
+/// Returns the range between the brace at `open` and its closing brace.
 fn block(code: &str, open: usize) -> Range<usize> {
     let mut depth = 0;
     for (at, byte) in code.bytes().enumerate().skip(open) {
@@ -134,7 +134,7 @@ fn follows(code: &str, first: &str, second: &str) -> bool {
     words(code).windows(2).any(|pair| pair[0].1 == first && pair[1].1 == second)
 }
 
-/// Whether some code defines a function, of a type if one is named.
+/// Whether the code defines function `name`, on type `of` if given.
 pub(crate) fn has_function(code: &str, of: Option<&str>, name: &str) -> bool {
     let Some(of) = of else { return follows(code, "fn", name) };
     let starts = code.match_indices("\nimpl").map(|(at, _)| at);

@@ -1,5 +1,5 @@
-//! What the labs' suites of the key/value store share: clerks whose operations are recorded, the
-//! judgement at the end of a row, and the rows that are alike in all editions.
+//! Shared code of the key/value lab suites: recording clerks, the final linearizability check, and
+//! tests common to all editions.
 
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses its own part of this")]
 
@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// One test per row of a labs' table: its name in the labs, how many clerks and servers it has, what
-/// holds of it, and at how many bytes of log a snapshot is due.
+/// Defines one test per row: lab name, number of clerks and servers, flags, and snapshot threshold
+/// in bytes.
 macro_rules! rows {
     ($($(#[$doc:meta])* $test:ident: $scenario:ident, $name:literal, $clerks:literal clerks,
        $servers:literal servers, [$($is:ident),*], $maxraftstate:expr;)*) => {$(
@@ -36,7 +36,7 @@ pub(crate) use rows;
 /// The two kinds of clerks that the editions have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Edition {
-    /// Until 2020: Put, Append and Get; whatever is sent again takes effect once.
+    /// Until 2020: Put, Append and Get. A retry takes effect once.
     Sessions,
     /// Since 2024: Get, and Put at a version, which may end as ErrMaybe.
     Versions,
@@ -50,15 +50,15 @@ pub struct Lab {
     edition: Edition,
 }
 
-/// Runs a test and judges everything that its clerks have seen: it is linearizable, or the test
-/// fails, also when that cannot be found out within the checker's budget.
+/// Runs a test and checks that its history is linearizable. Also fails if the checker exceeds its
+/// budget.
 pub async fn judged(world: World, edition: Edition, test: impl AsyncFn(Lab)) {
     let lab = Lab { record: Record::new(&world), world, edition };
     test(lab.clone()).await;
     lab.record.check();
 }
 
-/// Runs a test of a row, with every engine and seed, and judges it.
+/// Runs a lab test with every engine and seed, and checks its history.
 pub fn row(row: Row, edition: Edition, test: impl AsyncFn(Lab)) {
     row.run(async |world| judged(world, edition, &test).await);
 }
@@ -78,18 +78,18 @@ impl Lab {
         self.clerk(self.world.servers())
     }
 
-    /// A clerk that knows all servers, in an order of its own.
+    /// A clerk that knows all servers, in random order.
     pub fn shuffled(&self) -> Recorded {
         self.clerk(self.world.shuffled())
     }
 
-    /// Per server, a clerk that knows only it.
+    /// Returns one clerk per server, each pinned to that server.
     pub fn pinned(&self) -> Vec<Recorded> {
         self.world.servers().into_iter().map(|server| self.clerk(vec![server])).collect()
     }
 
-    /// Put, as the edition has it: at this version, or at the next one at which it succeeds. Gives
-    /// the version that was made, if that can be known.
+    /// Runs the edition's Put. A versioned Put starts at `version` and retries at later ones.
+    /// Returns the new version, if known.
     async fn put(&self, clerk: &Recorded, key: &str, value: &str, version: u64) -> Option<u64> {
         match self.edition {
             Edition::Sessions => {
@@ -107,20 +107,20 @@ pub async fn value(clerk: &Recorded, key: &str) -> String {
     String::from_utf8_lossy(&value).into_owned()
 }
 
-/// Get(key) has this value.
+/// Asserts a key's value.
 pub async fn check(clerk: &Recorded, key: &str, expected: &str) {
     assert_eq!(value(clerk, key).await, expected, "Get({key})");
 }
 
-/// Get(key) has this value, at this version if one is given.
+/// Asserts a key's value, and its version if given.
 pub async fn check_at(clerk: &Recorded, key: &str, value: &str, version: Option<u64>) {
     let found = clerk.get(key).await.map(|found| (found.value, found.version.0));
     let version = version.or(found.as_ref().map(|(_, version)| *version)).unwrap_or_default();
     assert_eq!(found, Some((value.to_string().into(), version)), "Get({key})");
 }
 
-/// Progress in majority; no progress in minority; completion after heal: the Put within 3 s of the
-/// second that the labs wait, and the Get too (the labs wait for it in name only).
+/// Progress in majority; no progress in minority; completion after heal. The Put and the Get must
+/// finish within 3 s after the labs' 1 s sleep. The labs do not really wait for the Get.
 pub fn one_partition(one: Row, edition: Edition) {
     row(one, edition, async |lab| {
         let world = &lab.world;
@@ -191,7 +191,7 @@ pub fn snapshot_rpc(rpc: Row, edition: Edition) {
         for (key, value) in [("a", "A"), ("b", "B"), ("1", "1"), ("49", "49")] {
             check_at(&clerk, key, value, version).await;
         }
-        // It serves by itself, too.
+        // The server that lagged also serves reads.
         check_at(&lab.clerk(vec![nodes[2]]), "49", "49", version).await;
 
         world.net.heal();
@@ -203,8 +203,8 @@ pub fn snapshot_rpc(rpc: Row, edition: Edition) {
     });
 }
 
-/// 1000 operations, one after the other: no slower than 30 a second, none above half a second.
-/// `one` gets a clerk and the number of the operation.
+/// Runs 1000 sequential operations. Requires at least 30 per second, and at most 0.5 s each. `one`
+/// receives a clerk and the operation's number.
 pub async fn speed(lab: &Lab, one: impl AsyncFn(&Recorded, u64)) -> Recorded {
     const OPERATIONS: u32 = 1000;
     let clerk = lab.full();

@@ -1,5 +1,5 @@
-//! A sharded store as the labs have it: three shardmasters, and groups 100, 101 and 102 of three
-//! servers each, every server a world's node of its own.
+//! The labs' sharded store: three shardmasters, and groups 100, 101 and 102 with three servers
+//! each. Every server is a separate node.
 
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses its own part of this")]
 
@@ -17,7 +17,7 @@ use tokio::{task::JoinHandle, time::timeout};
 pub const SHARDS: u16 = 10;
 /// The labs' groups.
 pub const GROUPS: [u32; 3] = [100, 101, 102];
-/// After so long without a fault every shard must be where it belongs.
+/// All migrations must finish within this time after the last fault.
 const SETTLED_WITHIN: Duration = Duration::from_secs(20);
 
 /// Keys and the values that they should have.
@@ -31,13 +31,13 @@ pub struct Lab {
     admin: Client,
 }
 
-/// Runs a row with every engine and seed, and judges what its clerks have seen.
+/// Runs a lab test with every engine and seed, and checks its history.
 pub fn row(name: &str, log_bytes_max: u64, test: impl AsyncFn(Lab)) {
     let options = |_| Options { log_bytes_max, ..Options::sharded(Sharding::LABS) };
     row_with(name, 1, options, test);
 }
 
-/// The same, with so many seeds, and options that may depend on the seed.
+/// Like `row`, with `few` seeds and per-seed options.
 pub fn row_with(name: &str, few: u64, options: impl Fn(u64) -> Options, test: impl AsyncFn(Lab)) {
     for_each_seed(name, few, |seed| {
         for engine in ENGINES {
@@ -55,7 +55,7 @@ pub fn row_with(name: &str, few: u64, options: impl Fn(u64) -> Options, test: im
     });
 }
 
-/// A key of a shard: the labs hash the first byte of a key, here the tag does it.
+/// Returns a key in `shard`. A hash tag selects the shard, where the labs use the first byte.
 pub fn key(shard: u16, name: &str) -> String {
     let tags = (0..).map(|n: u32| format!("{{{n}}}"));
     let of = |tag: &String| ShardId::of_slot(HashSlot::of(tag.as_bytes()).number(), SHARDS);
@@ -64,7 +64,7 @@ pub fn key(shard: u16, name: &str) -> String {
 }
 
 impl Lab {
-    /// A clerk, recorded.
+    /// Creates a clerk whose operations are recorded.
     pub fn clerk(&self) -> Recorded {
         self.record.client(Client::new(&self.world, vec![]))
     }
@@ -113,13 +113,13 @@ impl Lab {
         GROUPS.into_iter().flat_map(of).filter(|(node, _)| self.world.runs(*node)).collect()
     }
 
-    /// What a replica has applied.
+    /// Returns a replica's applied state.
     pub async fn view(&self, node: NodeId) -> View {
         let group = self.world.groups_on(node)[0];
         self.world.view(node, group).await.expect("it runs, and does not crash")
     }
 
-    /// The server of a group that leads, by its own word.
+    /// Returns a server of the group that reports itself as leader.
     pub async fn leader(&self, group: u32) -> Option<NodeId> {
         for node in self.servers(group).into_iter().filter(|node| self.world.runs(*node)) {
             let leader = self.world.status(node).await.and_then(|status| status.leader);
@@ -130,8 +130,8 @@ impl Lab {
         None
     }
 
-    /// Waits until every replica that runs has taken over the newest configuration, has what that gives
-    /// its group, and nothing is on its way.
+    /// Waits until every running replica has the latest configuration and all its shards, and no
+    /// shard is migrating.
     pub async fn settle(&self) -> Arc<Configuration> {
         let began = self.world.elapsed();
         loop {
@@ -154,7 +154,7 @@ impl Lab {
         }
     }
 
-    /// Kills every server of a group that runs.
+    /// Kills a group's running servers.
     pub fn stop(&self, group: u32) {
         for node in self.servers(group) {
             if self.world.runs(node) {
@@ -163,7 +163,7 @@ impl Lab {
         }
     }
 
-    /// Starts every server of a group that does not run.
+    /// Starts a group's stopped servers.
     pub fn start(&self, group: u32) {
         for node in self.servers(group) {
             if !self.world.runs(node) {
@@ -173,7 +173,7 @@ impl Lab {
     }
 }
 
-/// A value of so many characters.
+/// Returns a random value of `chars` characters.
 pub fn random(lab: &Lab, chars: usize) -> String {
     (0..chars).map(|_| char::from(b'a' + lab.world.below(26) as u8)).collect()
 }
@@ -184,14 +184,14 @@ pub async fn value(clerk: &Recorded, key: &str) -> String {
     String::from_utf8_lossy(&value).into_owned()
 }
 
-/// Every key has its value.
+/// Asserts that every key has its expected value.
 pub async fn check(clerk: &Recorded, pairs: &[(String, String)]) {
     for (key, expected) in pairs {
         assert_eq!(value(clerk, key).await, *expected, "Get({key})");
     }
 }
 
-/// One clerk per key, which appends so many characters at a time, and pauses, until it is told to stop.
+/// One clerk per key, each appending in a loop until stopped.
 pub struct Appenders {
     stop: Rc<Cell<bool>>,
     clerks: Vec<JoinHandle<(String, String, u64)>>,
@@ -219,7 +219,7 @@ impl Appenders {
         Appenders { clerks: clerks.collect(), stop }
     }
 
-    /// What each key should have now. Every clerk has got something done.
+    /// Stops the clerks, asserts that each made progress, and returns the expected values.
     pub async fn stop(self) -> Pairs {
         self.stop.set(true);
         let mut pairs = vec![];
