@@ -46,10 +46,10 @@ fn gullible(input: &[u8]) -> Option<Vec<u8>> {
     Some(found)
 }
 
-fn what_is_found(holds: impl Fn(&[u8]) -> bool + 'static) -> String {
+fn what_is_found(property: impl Fn(&[u8]) -> bool + 'static) -> String {
     let _alone = alone();
     let sample = b"\x05\0\0\0hello".to_vec();
-    let target = Target::new(vec![sample], &[], Bound::SMALL, move |input, _| holds(input));
+    let target = Target::new(vec![sample], &[], Bound::SMALL, move |input, _| property(input));
     let fuzzed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         fuzz(0..1000, &target, &of_libfuzzer("corpus/none"));
     }));

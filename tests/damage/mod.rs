@@ -191,7 +191,7 @@ impl Bound {
 }
 
 /// Returns whether the decoder accepted an input. Panics if a property is violated.
-pub(crate) type Holds = dyn Fn(&[u8], &mut Rng) -> bool;
+pub(crate) type Property = dyn Fn(&[u8], &mut Rng) -> bool;
 
 /// A decoder of untrusted input, and the properties that it must satisfy.
 pub(crate) struct Target {
@@ -200,7 +200,7 @@ pub(crate) struct Target {
     /// A dictionary of tokens that the decoder recognizes.
     pub(crate) words: &'static [&'static [u8]],
     pub(crate) bound: Bound,
-    pub(crate) holds: Box<Holds>,
+    pub(crate) property: Box<Property>,
 }
 
 impl Target {
@@ -208,9 +208,9 @@ impl Target {
         samples: Vec<Vec<u8>>,
         words: &'static [&'static [u8]],
         bound: Bound,
-        holds: impl Fn(&[u8], &mut Rng) -> bool + 'static,
+        property: impl Fn(&[u8], &mut Rng) -> bool + 'static,
     ) -> Target {
-        Target { samples, words, bound, holds: Box::new(holds) }
+        Target { samples, words, bound, property: Box::new(property) }
     }
 
     /// Runs one input. Returns whether it was accepted, or the failure. `seed` drives the
@@ -219,7 +219,7 @@ impl Target {
         let mut rng = Rng::new(seed);
         let before = HEAP.current_usage();
         HEAP.reset_peak_usage();
-        let accepted = catch_unwind(AssertUnwindSafe(|| (self.holds)(input, &mut rng)));
+        let accepted = catch_unwind(AssertUnwindSafe(|| (self.property)(input, &mut rng)));
         let accepted = accepted.map_err(|panic| words_of(&*panic))?;
         let taken = HEAP.peak_usage().saturating_sub(before);
         let allowed = self.bound.base + self.bound.per_byte * input.len();

@@ -154,7 +154,7 @@ pub(super) fn answers() -> Target {
 
 /// A summary of a connection's requests to the clerk and its replies.
 #[derive(Debug, Default, PartialEq)]
-struct Heard {
+struct ConnectionSummary {
     work: Vec<Work>,
     answers: usize,
     /// A checksum of all reply bytes.
@@ -162,7 +162,7 @@ struct Heard {
 }
 
 /// Feeds chunks to a connection. Every operation completes with an unknown outcome.
-fn connected(pieces: &[&[u8]]) -> Heard {
+fn connected(pieces: &[&[u8]]) -> ConnectionSummary {
     let member = |number: u16| {
         let (id, host, port) = (format!("{number:040x}"), "127.0.0.1".to_string(), 7000 + number);
         let node = NodeId(number.into());
@@ -183,7 +183,7 @@ fn connected(pieces: &[&[u8]]) -> Heard {
     node.on_configured(Arc::new(configuration));
     let session = Session::new(9, "10.0.0.5:1234".into(), "10.0.0.1:7001".into(), 0);
     let (mut connection, mut client) = (Connection::new(session), AnswerDecoder::new());
-    let mut heard = Heard::default();
+    let mut summary = ConnectionSummary::default();
     for piece in pieces {
         connection.feed(piece);
         loop {
@@ -201,22 +201,22 @@ fn connected(pieces: &[&[u8]]) -> Heard {
                     }
                     Work::Gateway(_) => connection.told(seq, Value::OK),
                 }
-                heard.work.push(work);
+                summary.work.push(work);
             }
             let mut out = BytesMut::new();
             connection.drain_output(&mut out);
             let mix = |h: u64, b: &u8| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3);
-            heard.sum = out.iter().fold(heard.sum, mix);
+            summary.sum = out.iter().fold(summary.sum, mix);
             client.buffer().unsplit(out);
             while client.decode().expect("every answer can be read").is_some() {
-                heard.answers += 1;
+                summary.answers += 1;
             }
             if done && !connection.has_output() {
                 break;
             }
         }
     }
-    heard
+    summary
 }
 
 /// Command parsing in a connection: every command with its arguments.
@@ -241,8 +241,8 @@ pub(super) fn connections() -> Target {
     // The 7-byte request COMMAND returns the description of every command.
     let bound = Bound { base: 2 << 20, per_byte: 80 * commands::all().len() };
     Target::new(samples, words, bound, |input, rng| {
-        let heard = connected(&[input]);
-        assert_eq!(connected(&rng.pieces(input)), heard, "pieces make a difference");
-        heard.answers > 0
+        let summary = connected(&[input]);
+        assert_eq!(connected(&rng.pieces(input)), summary, "pieces make a difference");
+        summary.answers > 0
     })
 }

@@ -61,16 +61,16 @@ fn debug_urls(cluster: &Cluster) -> String {
 /// Runs `quorate` with `--json`. Returns the exit code and the output.
 fn quorate_json(args: &[&str]) -> (i32, Json) {
     let (code, out, err) = run(quorate().args(args).arg("--json"));
-    let said = serde_json::from_str(&out);
-    let said = said.unwrap_or_else(|error| panic!("{args:?}: {error}: {out:?} {err:?}"));
-    (code.expect("it has ended by itself"), said)
+    let report = serde_json::from_str(&out);
+    let report = report.unwrap_or_else(|error| panic!("{args:?}: {error}: {out:?} {err:?}"));
+    (code.expect("it has ended by itself"), report)
 }
 
 fn backup(cluster: &Cluster, name: &str) -> PathBuf {
     let path = cluster.dir.path().join(name);
     let urls = debug_urls(cluster);
-    let (code, said) = quorate_json(&["backup", "--out", text(&path), "--debug", &urls]);
-    assert_eq!(code, 0, "{said} {}", cluster.describe());
+    let (code, report) = quorate_json(&["backup", "--out", text(&path), "--debug", &urls]);
+    assert_eq!(code, 0, "{report} {}", cluster.describe());
     path
 }
 
@@ -112,17 +112,17 @@ fn a_round_trip_keeps_every_pair_and_version(engine: Engine) {
     assert_eq!(saved.len(), 2004);
     assert_eq!(pairs_of(&old, 2, saved.keys()), saved);
 
-    let (code, said) = quorate_json(&["verify", text(&path)]);
-    assert_eq!((code, said["keys"].as_u64()), (0, Some(2004)), "{said}");
-    let (code, said) =
+    let (code, report) = quorate_json(&["verify", text(&path)]);
+    assert_eq!((code, report["keys"].as_u64()), (0, Some(2004)), "{report}");
+    let (code, report) =
         quorate_json(&["backup", "--out", text(&path), "--debug", &debug_urls(&old)]);
-    assert_eq!((code, said["kind"].as_str()), (2, Some("usage")), "it exists: {said}");
-    let (code, said) = restore(&old, &path, &[]);
-    assert_eq!((code, said["kind"].as_str()), (1, Some("refused")), "there are keys: {said}");
+    assert_eq!((code, report["kind"].as_str()), (2, Some("usage")), "it exists: {report}");
+    let (code, report) = restore(&old, &path, &[]);
+    assert_eq!((code, report["kind"].as_str()), (1, Some("refused")), "there are keys: {report}");
 
     let mut new = Cluster::started_on(engine, 3);
-    let (code, said) = restore(&new, &path, &[]);
-    assert_eq!((code, said["restored"].as_u64()), (0, Some(2004)), "{said}");
+    let (code, report) = restore(&new, &path, &[]);
+    assert_eq!((code, report["restored"].as_u64()), (0, Some(2004)), "{report}");
     assert_eq!(pairs_of(&new, 0, saved.keys()), saved);
     // A second restore fails, or is a no-op with `--continue`. It keeps later changes.
     assert_eq!(restore(&new, &path, &[]).0, 1);
@@ -130,9 +130,9 @@ fn a_round_trip_keeps_every_pair_and_version(engine: Engine) {
     let mut connection = new.connect(2);
     redis::cmd("APPEND").arg("empty").arg("now").exec(&mut connection).unwrap();
     redis::cmd("DEL").arg("").exec(&mut connection).unwrap();
-    let (code, said) = restore(&new, &path, &["--continue"]);
-    assert_eq!(code, 1, "{said}");
-    assert!(said["error"].as_str().unwrap().contains("(\"empty\")"), "{said}");
+    let (code, report) = restore(&new, &path, &["--continue"]);
+    assert_eq!(code, 1, "{report}");
+    assert!(report["error"].as_str().unwrap().contains("(\"empty\")"), "{report}");
     let mut changed = saved.clone();
     changed.insert(b"empty".to_vec(), (b"now".to_vec(), 2));
     // A deleted version is never reused.
@@ -171,8 +171,8 @@ fn a_backup_keeps_databases_times_to_live_and_functions() {
     redis::cmd("FUNCTION").arg("LOAD").arg(library).exec(&mut connection).unwrap();
     let path = backup(&old, "all.backup");
     let new = Cluster::started_on(Engine::Raft, 3);
-    let (code, said) = restore(&new, &path, &[]);
-    assert_eq!(code, 0, "{said}");
+    let (code, report) = restore(&new, &path, &[]);
+    assert_eq!(code, 0, "{report}");
     let mut connection = new.connect(2);
     let mut ask = |command: &str| -> redis::Value {
         let mut words = command.split(' ');
@@ -258,8 +258,8 @@ fn a_file_that_was_cut_or_altered_is_refused_where_it_begins_to_be_wrong() {
     let path = cluster.dir.path().join("damaged");
     let new = Cluster::started(1);
     let node = new.resp(0).to_string();
-    let offset_of = |said: &Json| {
-        let text = said["error"].as_str().expect("an error").to_string();
+    let offset_of = |report: &Json| {
+        let text = report["error"].as_str().expect("an error").to_string();
         let offset = text.split("at offset ").nth(1).expect("an offset");
         offset.split(':').next().and_then(|offset| offset.parse::<usize>().ok()).expect("a number")
     };
@@ -275,12 +275,12 @@ fn a_file_that_was_cut_or_altered_is_refused_where_it_begins_to_be_wrong() {
             _ => bytes.push(0),
         }
         fs::write(&path, &bytes).unwrap();
-        let (code, said) = quorate_json(&["verify", text(&path)]);
-        assert_eq!(code, 1, "{what} at {at}: {said}");
+        let (code, report) = quorate_json(&["verify", text(&path)]);
+        assert_eq!(code, 1, "{what} at {at}: {report}");
         // The reported offset is the start of the corrupt block.
-        assert!(offset_of(&said) <= at, "{what} at {at}: {said}");
-        let (code, said) = quorate_json(&["restore", text(&path), "--node", &node]);
-        assert_eq!(code, 1, "{what} at {at}: {said}");
+        assert!(offset_of(&report) <= at, "{what} at {at}: {report}");
+        let (code, report) = quorate_json(&["restore", text(&path), "--node", &node]);
+        assert_eq!(code, 1, "{what} at {at}: {report}");
     }
     fs::write(&path, b"QRAF").unwrap();
     assert_eq!(quorate_json(&["verify", text(&path)]).0, 1);
@@ -361,8 +361,8 @@ fn a_divided_store_is_saved_once_while_its_shards_move(engine: Engine) {
     let mut whole = Cluster::of(engine, 3);
     whole.start_all();
     for new in [divided, whole] {
-        let (code, said) = restore(&new, &path, &[]);
-        assert_eq!((code, said["restored"].as_u64()), (0, Some(saved.len() as u64)), "{said}");
+        let (code, report) = restore(&new, &path, &[]);
+        assert_eq!((code, report["restored"].as_u64()), (0, Some(saved.len() as u64)), "{report}");
         assert_eq!(pairs_of(&new, 0, saved.keys()), saved);
     }
 }
@@ -388,12 +388,12 @@ fn a_group_without_a_majority_makes_no_backup_and_says_so() {
     let path = cluster.dir.path().join("none");
     let urls = debug_urls(&cluster);
     let args = ["backup", "--out", text(&path), "--wait-ms", "100", "--debug", &urls];
-    let (code, said) = quorate_json(&args);
-    assert_eq!(code, 1, "{said}");
-    assert!(said["error"].as_str().unwrap().contains("majority"), "{said}");
+    let (code, report) = quorate_json(&args);
+    assert_eq!(code, 1, "{report}");
+    assert!(report["error"].as_str().unwrap().contains("majority"), "{report}");
     cluster.kill(2);
-    let (code, said) = quorate_json(&args);
-    assert_eq!((code, said["kind"].as_str()), (4, Some("unreachable")), "{said}");
+    let (code, report) = quorate_json(&args);
+    assert_eq!((code, report["kind"].as_str()), (4, Some("unreachable")), "{report}");
     let left = fs::read_dir(cluster.dir.path()).unwrap().flatten();
     let left = left.filter(|entry| {
         let name = entry.file_name();
@@ -466,29 +466,29 @@ fn what_one_survivor_has_serves_again(engine: Engine, divided: bool) {
         |more: &[&str]| quorate_json(&[&["recover", "--from", text(&survivor)], more].concat());
     let all = ["--force-new-group", "--out", text(&path)];
     // Recovery refuses a directory that is in use.
-    let (code, said) = recover(&all);
-    assert_eq!((code, said["kind"].as_str()), (2, Some("usage")), "{said}");
+    let (code, report) = recover(&all);
+    assert_eq!((code, report["kind"].as_str()), (2, Some("usage")), "{report}");
     assert_eq!(quorate_json(&["verify", text(&survivor)]).0, 2);
     (0..3).for_each(|i| old.kill(i));
     let before = contents(&survivor);
     fs::remove_dir_all(&old.configs[0].dir).unwrap();
     fs::remove_dir_all(&old.configs[1].dir).unwrap();
 
-    let (code, said) = quorate_json(&["verify", text(&survivor)]);
-    assert_eq!((code, said["ok"].as_bool()), (0, Some(true)), "{said}");
-    let (code, said) = recover(&all[1..]);
-    assert_eq!(code, 2, "it was not said that the majority is lost: {said}");
-    let (code, said) = recover(&[]);
-    assert_eq!((code, said["written"].as_bool()), (0, Some(false)), "{said}");
-    let groups = said["groups"].as_array().expect("groups").clone();
+    let (code, report) = quorate_json(&["verify", text(&survivor)]);
+    assert_eq!((code, report["ok"].as_bool()), (0, Some(true)), "{report}");
+    let (code, report) = recover(&all[1..]);
+    assert_eq!(code, 2, "it was not said that the majority is lost: {report}");
+    let (code, report) = recover(&[]);
+    assert_eq!((code, report["written"].as_bool()), (0, Some(false)), "{report}");
+    let groups = report["groups"].as_array().expect("groups").clone();
     assert!(
         groups.iter().any(|group| group["checkpoint"].as_u64() > Some(0)
             && group["checkpoint"].as_u64() < group["through"].as_u64()),
-        "a checkpoint, and a log behind it: {said}"
+        "a checkpoint, and a log behind it: {report}"
     );
-    let (code, said) = recover(&all);
-    assert_eq!(code, 0, "{said}");
-    assert!(said["warning"].as_str().unwrap().contains("acknowledged"), "{said}");
+    let (code, report) = recover(&all);
+    assert_eq!(code, 0, "{report}");
+    assert!(report["warning"].as_str().unwrap().contains("acknowledged"), "{report}");
     assert!(contents(&survivor) == before, "the survivor's directory has changed");
 
     let (heading, saved) = pairs_in(&path);
@@ -497,8 +497,8 @@ fn what_one_survivor_has_serves_again(engine: Engine, divided: bool) {
     assert_eq!(saved.len(), 2004 + 3, "every acknowledged write is there");
     assert_eq!([0, 1, 2].map(|at| number(&saved, &format!("c.{at}"))), [rounds; 3]);
     let new = Cluster::started_on(engine, 3);
-    let (code, said) = restore(&new, &path, &[]);
-    assert_eq!(code, 0, "{said}");
+    let (code, report) = restore(&new, &path, &[]);
+    assert_eq!(code, 0, "{report}");
     assert_eq!(pairs_of(&new, 2, saved.keys()), saved);
     let mut connection = new.connect(0);
     let next: u64 = redis::cmd("INCR").arg("c.0").query(&mut connection).unwrap();
@@ -554,9 +554,9 @@ fn survivors_are_put_together(engine: Engine) {
     for order in [[0, 1], [1, 0]] {
         let [first, second] = order.map(|i| text(&dirs[i]));
         let from = ["recover", "--from", first, "--from", second];
-        let (code, said) =
+        let (code, report) =
             quorate_json(&[&from[..], &["--force-new-group", "--out", text(&path)]].concat());
-        assert_eq!(code, 0, "{said}");
+        assert_eq!(code, 0, "{report}");
         let (_, saved) = pairs_in(&path);
         for key in ["before", "acknowledged"] {
             assert!(saved.contains_key(key.as_bytes()), "{key} is lost: {saved:?}");
@@ -610,17 +610,17 @@ fn a_restore_ends_whole_whatever_dies_meanwhile(engine: Engine) {
     let mut child = restoring(&new, &path, &[]);
     child.kill().unwrap();
     child.wait().unwrap();
-    let (code, said) = restore(&new, &path, &[]);
-    assert_eq!((code, said["kind"].as_str()), (1, Some("refused")), "{said}");
+    let (code, report) = restore(&new, &path, &[]);
+    assert_eq!((code, report["kind"].as_str()), (1, Some("refused")), "{report}");
     let child = restoring(&new, &path, &["--continue"]);
     // Kill the leader, unless the restore is connected to it.
     let leader = new.leader();
     let victim = if leader == 1 { 2 } else { leader };
     new.kill(victim);
     let done = child.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&done.stdout).into_owned();
-    assert_eq!(done.status.code(), Some(0), "{said} {}", new.describe());
-    assert!(said.contains("\"restored\":20000"), "{said}");
+    let report = String::from_utf8_lossy(&done.stdout).into_owned();
+    assert_eq!(done.status.code(), Some(0), "{report} {}", new.describe());
+    assert!(report.contains("\"restored\":20000"), "{report}");
     assert!(pairs_of(&new, 1, saved.keys()) == saved, "something else was restored");
 }
 
@@ -663,9 +663,9 @@ fn damage_in_a_directory_is_named_by_file_and_offset() {
         // Corrupt the header, so that the damage cannot look like a torn write.
         damaged[9] ^= 1;
         fs::write(path, damaged).unwrap();
-        let (code, said) = verify();
-        let damage = said["damage"].as_array().expect("damage").clone();
-        assert_eq!((code, damage.len()), (1, 1), "{}: {said}", path.display());
+        let (code, report) = verify();
+        let damage = report["damage"].as_array().expect("damage").clone();
+        assert_eq!((code, damage.len()), (1, 1), "{}: {report}", path.display());
         assert_eq!(
             (damage[0]["file"].as_str(), damage[0]["offset"].as_u64()),
             (Some(text(path)), Some(0))
@@ -673,6 +673,6 @@ fn damage_in_a_directory_is_named_by_file_and_offset() {
         fs::write(path, former).unwrap();
     }
     assert_eq!(verify().0, 0);
-    let (code, said) = quorate_json(&["verify", text(cluster.dir.path())]);
-    assert_eq!(code, 2, "it is no data directory: {said}");
+    let (code, report) = quorate_json(&["verify", text(cluster.dir.path())]);
+    assert_eq!(code, 2, "it is no data directory: {report}");
 }

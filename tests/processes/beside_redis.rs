@@ -82,12 +82,12 @@ impl Side {
 
     /// Returns the bytes that Redis has sent to each client. PING acts as a barrier, because Redis
     /// writes to unblocked clients before it reads the next command.
-    fn told(&mut self) -> Vec<Vec<u8>> {
+    fn replies(&mut self) -> Vec<Vec<u8>> {
         for _ in 0..3 {
             self.send(CLIENTS, &["PING".into()]);
             self.read(CLIENTS, 7);
         }
-        let told = |client: &mut TcpStream| {
+        let replies = |client: &mut TcpStream| {
             let mut bytes = vec![0; 1 << 20];
             client.set_nonblocking(true).expect("a socket");
             let length = client.read(&mut bytes).unwrap_or(0);
@@ -95,7 +95,7 @@ impl Side {
             bytes.truncate(length);
             bytes
         };
-        self.0[..CLIENTS].iter_mut().map(told).collect()
+        self.0[..CLIENTS].iter_mut().map(replies).collect()
     }
 }
 
@@ -173,16 +173,16 @@ fn who_waits_and_who_listens_is_told_what_redis_tells() {
             said.push(format!("{client}: {}", words.join(" ")));
             theirs.send(client, &words);
             ours.send(client, &words);
-            let mut told = theirs.told();
-            if words.last().is_some_and(|last| last == "0.01") && told[client].is_empty() {
-                told[client] = vec![0; 5];
-                theirs.0[client].read_exact(&mut told[client]).expect("the time is over");
+            let mut replies = theirs.replies();
+            if words.last().is_some_and(|last| last == "0.01") && replies[client].is_empty() {
+                replies[client] = vec![0; 5];
+                theirs.0[client].read_exact(&mut replies[client]).expect("the time is over");
             }
-            for (other, told) in told.into_iter().enumerate() {
-                let mine = ours.read(other, told.len());
-                let theirs = told.escape_ascii().to_string();
+            for (other, replies) in replies.into_iter().enumerate() {
+                let mine = ours.read(other, replies.len());
+                let theirs = replies.escape_ascii().to_string();
                 assert_eq!(mine, theirs, "seed {seed}, client {other}, after {said:#?}");
-                if !told.is_empty() {
+                if !replies.is_empty() {
                     waited += u32::from(waiting.remove(&other).is_some());
                 } else if other == client {
                     waiting.insert(client, words.clone());

@@ -80,8 +80,8 @@ impl Disks {
     /// Starts a GET in the background, so that the test can check when it completes.
     fn get_in_background(&self, via: usize, key: &str) -> Waiting {
         let (address, key) = (self.cluster.resp(via), key.to_string());
-        let told: Arc<Mutex<Option<String>>> = Arc::default();
-        let tell = told.clone();
+        let reply: Arc<Mutex<Option<String>>> = Arc::default();
+        let tell = reply.clone();
         let thread = thread::spawn(move || {
             let value = wait_until("an answer in the end", || {
                 let mut connection = connect(address).ok()?;
@@ -89,7 +89,7 @@ impl Disks {
             });
             *tell.lock().unwrap() = Some(value);
         });
-        Waiting { told, thread }
+        Waiting { reply, thread }
     }
 
     /// Returns all files of all nodes with their apparent sizes.
@@ -111,18 +111,18 @@ impl Disks {
 }
 
 struct Waiting {
-    told: Arc<Mutex<Option<String>>>,
+    reply: Arc<Mutex<Option<String>>>,
     thread: thread::JoinHandle<()>,
 }
 
 impl Waiting {
     fn is_silent(&self) -> bool {
-        self.told.lock().unwrap().is_none()
+        self.reply.lock().unwrap().is_none()
     }
 
     fn answer(self) -> String {
         self.thread.join().expect("the client ends");
-        self.told.lock().unwrap().take().expect("it has told")
+        self.reply.lock().unwrap().take().expect("it has told")
     }
 }
 

@@ -20,7 +20,7 @@ struct Local {
     child: Child,
     events: Receiver<Json>,
     /// The events received so far.
-    said: Vec<Json>,
+    past_events: Vec<Json>,
 }
 
 impl Drop for Local {
@@ -42,16 +42,16 @@ impl Local {
                 let _ = send.send(serde_json::from_str(&line).unwrap_or(json!({ "odd": line })));
             }
         });
-        Local { child, events, said: vec![] }
+        Local { child, events, past_events: vec![] }
     }
 
     /// Waits for an event that matches `wanted`.
-    fn hear(&mut self, what: &str, wanted: impl Fn(&Json) -> bool) -> Json {
+    fn wait_for_event(&mut self, what: &str, wanted: impl Fn(&Json) -> bool) -> Json {
         loop {
             let Ok(event) = self.events.recv_timeout(PATIENCE) else {
-                panic!("not heard: {what}; but {:#?}", self.said);
+                panic!("not heard: {what}; but {:#?}", self.past_events);
             };
-            self.said.push(event.clone());
+            self.past_events.push(event.clone());
             if wanted(&event) {
                 return event;
             }
@@ -59,12 +59,12 @@ impl Local {
     }
 
     fn ready(&mut self) -> Json {
-        self.hear("ready", |event| event["event"] == "ready")
+        self.wait_for_event("ready", |event| event["event"] == "ready")
     }
 
     fn note(&mut self, part: &str) -> String {
-        let note =
-            self.hear(part, |event| event["text"].as_str().is_some_and(|t| t.contains(part)));
+        let note = self
+            .wait_for_event(part, |event| event["text"].as_str().is_some_and(|t| t.contains(part)));
         note["text"].as_str().unwrap().to_string()
     }
 
@@ -72,7 +72,7 @@ impl Local {
     fn stop(mut self) {
         signal("-INT", self.child.id());
         let status = wait_until("it stops", || self.child.try_wait().unwrap());
-        assert!(status.success(), "{status} {:#?}", self.said);
+        assert!(status.success(), "{status} {:#?}", self.past_events);
     }
 }
 
@@ -81,19 +81,19 @@ fn signal(which: &str, pid: u32) {
 }
 
 /// A node started outside `quorate local`.
-struct ByHand(Child);
+struct ExternalNode(Child);
 
-impl Drop for ByHand {
+impl Drop for ExternalNode {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-fn by_hand(config: &Path) -> ByHand {
+fn by_hand(config: &Path) -> ExternalNode {
     let mut command = quorate();
     command.args(["node", "--config"]).arg(config).stdin(Stdio::null()).stdout(Stdio::null());
-    ByHand(command.stderr(Stdio::null()).spawn().unwrap())
+    ExternalNode(command.stderr(Stdio::null()).spawn().unwrap())
 }
 
 fn config_file(dir: &Path, node: usize) -> PathBuf {
@@ -195,7 +195,7 @@ fn a_majority_is_announced_with_the_names_of_those_who_are_missed() {
     let via = resp(&dir, 1).to_string();
     let mut join = quorate();
     join.args(["node", "--json", "--join", &via, "--dir"]).arg(home.path().join("four"));
-    let mut four = ByHand(join.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap());
+    let mut four = ExternalNode(join.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap());
     read_until(four.0.stdout.take().unwrap(), "it is a member", |line| {
         line.contains(r#""event":"member""#).then_some(())
     });
@@ -226,9 +226,9 @@ fn local_says_what_is_true_of_nodes_that_others_start() {
     local.note("the others go on");
     set(resp(dir, 3), "k", "a");
     signal("-KILL", pid(&ready, 3));
-    let said = local.note("are not answered");
-    assert!(said.contains("n1 runs, n2 does not run, n3 does not run"), "{said}");
-    assert!(said.contains("quorate recover --help"), "{said}");
+    let note = local.note("are not answered");
+    assert!(note.contains("n1 runs, n2 does not run, n3 does not run"), "{note}");
+    assert!(note.contains("quorate recover --help"), "{note}");
     let _third = by_hand(&config_file(dir, 3));
     local.note("answered again");
     assert_eq!(get(resp(dir, 1), "k").as_deref(), Some("a"));
@@ -256,9 +256,9 @@ fn a_lost_majority_is_named_and_nothing_is_stopped_for_it() {
     fs::rename(dir.join("n1/data"), dir.join("elsewhere")).unwrap();
     fs::remove_dir_all(dir.join("n2/data")).unwrap();
     let mut local = Local::start(dir, &[]);
-    let said = local.note("are not answered");
+    let note = local.note("are not answered");
     let states = "n1 has an empty directory, n2 has an empty directory, n3 runs";
-    assert!(said.contains(states) && said.contains("quorate recover --help"), "{said}");
+    assert!(note.contains(states) && note.contains("quorate recover --help"), "{note}");
     assert!(local.child.try_wait().unwrap().is_none(), "it goes on");
     local.stop();
     // Restore one of the lost directories.

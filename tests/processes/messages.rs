@@ -30,15 +30,15 @@ fn a_message_reaches_the_listeners_of_all_nodes_in_order() {
                         1 => listener.psubscribe("n?ws").expect("it listens"),
                         _ => listener.subscribe("news").expect("it listens"),
                     }
-                    let mut heard = vec![];
+                    let mut received = vec![];
                     loop {
                         let message = listener.get_message().expect("a message");
                         assert_eq!(message.get_channel_name(), "news");
                         let text: String = message.get_payload().expect("text");
                         match &text[..] {
                             "begin" => {}
-                            "end" => return heard,
-                            _ => heard.push(text.parse::<usize>().expect("a number")),
+                            "end" => return received,
+                            _ => received.push(text.parse::<usize>().expect("a number")),
                         }
                     }
                 })
@@ -65,8 +65,8 @@ fn a_message_reaches_the_listeners_of_all_nodes_in_order() {
         let answer = redis::cmd("EVAL").arg(script).arg(0).arg("end").query(&mut publisher);
         assert_eq!(answer, Ok(5));
         for listener in listeners {
-            let heard = listener.join().expect("it has heard the end");
-            assert!(heard.iter().copied().eq(0..MESSAGES + 100), "{} messages", heard.len());
+            let received = listener.join().expect("it has heard the end");
+            assert!(received.iter().copied().eq(0..MESSAGES + 100), "{} messages", received.len());
         }
         let channels = || -> Vec<String> { ask(&cluster, 0, &["PUBSUB", "CHANNELS"]) };
         wait_until("who has gone listens no more", || channels().is_empty().then_some(()));
@@ -108,14 +108,14 @@ impl Raw {
     }
 
     /// Reads until the input ends with `end`.
-    fn hears(&mut self, end: &str) {
-        let mut heard = vec![];
-        while !heard.ends_with(end.as_bytes()) {
+    fn read_until(&mut self, end: &str) {
+        let mut received = vec![];
+        while !received.ends_with(end.as_bytes()) {
             let mut byte = [0];
             let read = self.0.read_exact(&mut byte);
-            let heard_text = || heard.escape_ascii().to_string();
+            let heard_text = || received.escape_ascii().to_string();
             read.unwrap_or_else(|error| panic!("{error}: no {end:?} in {}", heard_text()));
-            heard.push(byte[0]);
+            received.push(byte[0]);
         }
     }
 }
@@ -128,24 +128,24 @@ fn clients_hear_what_changes_wherever_it_is_changed() {
         let (mut cache, mut listener) = (Raw::new(&cluster, 0), Raw::new(&cluster, 2));
         cache.send("HELLO 3");
         cache.send("CLIENT TRACKING ON");
-        cache.hears("+OK\r\n");
+        cache.read_until("+OK\r\n");
         listener.send("PSUBSCRIBE __keyevent@0__:*");
-        listener.hears(":1\r\n");
+        listener.read_until(":1\r\n");
         for value in ["2", "3"] {
             cache.send("GET cached");
-            cache.hears("$1\r\n");
-            cache.hears("\r\n");
+            cache.read_until("$1\r\n");
+            cache.read_until("\r\n");
             ask::<String>(&cluster, 1, &["SET", "cached", value]);
-            cache.hears("invalidate\r\n*1\r\n$6\r\ncached\r\n");
-            listener.hears("__keyevent@0__:set\r\n$6\r\ncached\r\n");
+            cache.read_until("invalidate\r\n*1\r\n$6\r\ncached\r\n");
+            listener.read_until("__keyevent@0__:set\r\n$6\r\ncached\r\n");
         }
         ask::<String>(&cluster, 1, &["SET", "short", "1", "PX", "50"]);
-        listener.hears("__keyevent@0__:expired\r\n$5\r\nshort\r\n");
+        listener.read_until("__keyevent@0__:expired\r\n$5\r\nshort\r\n");
         // An isolated node cannot see writes, so it invalidates the whole cache.
         cache.send("GET cached");
-        cache.hears("$1\r\n3\r\n");
+        cache.read_until("$1\r\n3\r\n");
         cluster.kill(1);
         cluster.kill(2);
-        cache.hears("invalidate\r\n_\r\n");
+        cache.read_until("invalidate\r\n_\r\n");
     });
 }

@@ -27,22 +27,22 @@ fn scrape(cluster: &Cluster, i: usize) -> String {
 
 /// The samples of a scrape: the values of each label, by metric.
 #[derive(Default)]
-struct Told(BTreeMap<String, BTreeMap<String, BTreeSet<String>>>);
+struct Scrape(BTreeMap<String, BTreeMap<String, BTreeSet<String>>>);
 
-impl Told {
-    fn read(text: &str) -> Told {
-        let mut told = Told::default();
+impl Scrape {
+    fn read(text: &str) -> Scrape {
+        let mut exported = Scrape::default();
         for line in text.lines().filter(|line| line.starts_with("quorate_")) {
             let (name, rest) = line.split_once('{').expect("each sample has the label `node`");
             let (labels, _) = rest.rsplit_once('}').expect("labels end");
-            let metric = told.0.entry(name.to_string()).or_default();
+            let metric = exported.0.entry(name.to_string()).or_default();
             for label in labels.split("\",") {
                 let (label, value) = label.split_once("=\"").expect("a label has a value");
                 let value = value.trim_end_matches('"').to_string();
                 metric.entry(label.to_string()).or_default().insert(value);
             }
         }
-        told
+        exported
     }
 
     fn has_label(&self, label: &str) -> bool {
@@ -148,32 +148,32 @@ fn named<'a>(text: &'a str, start: &'a str) -> impl Iterator<Item = &'a str> {
     text.split(start).skip(1).map(move |rest| rest.trim_start().split(is_end).next().unwrap_or(""))
 }
 
-fn check_alert(told: &Told, rule: &Yaml) {
+fn check_alert(exported: &Scrape, rule: &Yaml) {
     let text = |value: &Yaml, what: &str| {
         let text = value.as_str().unwrap_or_else(|| panic!("no {what}: {rule:?}"));
         assert!(!text.trim().is_empty(), "an empty {what}: {rule:?}");
         text.to_string()
     };
-    told.check(&text(&rule["expr"], "expression"));
+    exported.check(&text(&rule["expr"], "expression"));
     text(&rule["labels"]["severity"], "severity");
     for what in ["summary", "description"] {
         let text = text(&rule["annotations"][what], what);
         for label in named(&text, "$labels.") {
-            assert!(told.has_label(label), "no label `{label}`: {text}");
+            assert!(exported.has_label(label), "no label `{label}`: {text}");
         }
     }
 }
 
-fn check_panel(told: &Told, panel: &Value) {
+fn check_panel(exported: &Scrape, panel: &Value) {
     if panel["type"] == "row" {
         return;
     }
     let targets = panel["targets"].as_array().expect("a panel shows something");
     assert!(!targets.is_empty(), "{panel}");
     for target in targets {
-        told.check(target["expr"].as_str().expect("an expression is text"));
+        exported.check(target["expr"].as_str().expect("an expression is text"));
         for label in named(target["legendFormat"].as_str().unwrap_or_default(), "{{") {
-            assert!(told.has_label(label), "no label `{label}`: {target}");
+            assert!(exported.has_label(label), "no label `{label}`: {target}");
         }
     }
 }
@@ -187,7 +187,7 @@ fn alerts_and_board_name_only_what_nodes_tell() {
         config.tls = tls(&certificates, config.node, TlsMode::Prefer, TlsMode::Require);
     }
     cluster.start_all();
-    let told = Told::read(&scrape(&cluster, 0));
+    let exported = Scrape::read(&scrape(&cluster, 0));
 
     let read = |name: &str| {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/monitoring");
@@ -198,26 +198,26 @@ fn alerts_and_board_name_only_what_nodes_tell() {
     let rules = groups.iter().flat_map(|group| group["rules"].as_vec().expect("a list of rules"));
     let mut names = BTreeSet::new();
     for rule in rules {
-        check_alert(&told, rule);
+        check_alert(&exported, rule);
         let name = rule["alert"].as_str().expect("an alert has a name");
         assert!(names.insert(name), "twice: {name}");
     }
     assert!(names.len() > 10, "{names:?}");
 
     let board: Value = serde_json::from_str(&read("grafana.json")).unwrap();
-    board["panels"].as_array().unwrap().iter().for_each(|panel| check_panel(&told, panel));
+    board["panels"].as_array().unwrap().iter().for_each(|panel| check_panel(&exported, panel));
     let variables = board["templating"]["list"].as_array().unwrap();
     let queries = variables.iter().filter_map(|variable| variable["query"]["query"].as_str());
     for query in queries {
         let metric =
             named(query, "label_values(").next().expect("it asks for the values of a label");
-        assert!(told.0.contains_key(metric), "no metric `{metric}`: {query}");
+        assert!(exported.0.contains_key(metric), "no metric `{metric}`: {query}");
     }
 }
 
 #[test]
 fn what_is_not_there_is_noticed() {
-    let told = Told::read(
+    let exported = Scrape::read(
         "quorate_errors_total{node=\"n1\",kind=\"OOM\"} 1\nquorate_keys{node=\"n1\"} 3\n",
     );
     for good in [
@@ -225,7 +225,7 @@ fn what_is_not_there_is_noticed() {
         "quorate_keys < on (node) group_left () max without (kind) (quorate_errors_total offset 2m)",
         "up{job=\"quorate\"} == 0",
     ] {
-        told.check(good);
+        exported.check(good);
     }
     for bad in [
         "quorate_key",
@@ -234,7 +234,7 @@ fn what_is_not_there_is_noticed() {
         "sum by (peer) (quorate_keys)",
         "1 + 2",
     ] {
-        let checked = std::panic::catch_unwind(|| told.check(bad));
+        let checked = std::panic::catch_unwind(|| exported.check(bad));
         assert!(checked.is_err(), "{bad}");
     }
 }

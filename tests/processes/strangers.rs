@@ -122,18 +122,18 @@ fn hello() -> Vec<u8> {
 fn talk(mut stream: impl Read + Write, says: &[u8]) -> String {
     // The server may close the connection during the write.
     let said = stream.write_all(says).and_then(|()| stream.flush());
-    let (mut heard, mut part) = (vec![], [0; 4096]);
+    let (mut received, mut part) = (vec![], [0; 4096]);
     let end = loop {
         match stream.read(&mut part) {
             Ok(0) => break said.err(),
-            Ok(read) => heard.extend_from_slice(&part[..read]),
+            Ok(read) => received.extend_from_slice(&part[..read]),
             Err(error) => break Some(error),
         }
     };
     let kind = end.as_ref().map(|error| error.kind());
     assert!(kind != Some(ErrorKind::WouldBlock), "the connection is not ended");
     let why = end.map(|error| error.to_string()).unwrap_or_default();
-    String::from_utf8_lossy(&heard).into_owned() + &why
+    String::from_utf8_lossy(&received).into_owned() + &why
 }
 
 fn dial(address: SocketAddr) -> TcpStream {
@@ -237,7 +237,7 @@ fn visit(cluster: &Cluster, certs: &Path) {
     let (plain, forged) = (of_client(&ca).unwrap(), forged(cluster, &ca));
     let (clients, peers) = (cluster.resp(0), cluster.configs[0].listen_peer);
     let (host, node) = (ServerName::from(clients.ip()), server_name(NodeId(1)));
-    let heard = |port: Port, says: &[u8]| match port {
+    let received = |port: Port, says: &[u8]| match port {
         Clients => talk(dial(clients), says),
         ClientsTls => talk(encrypted(clients, plain.clone(), host.clone()), says),
         Peers => talk(dial(peers), says),
@@ -247,14 +247,14 @@ fn visit(cluster: &Cluster, certs: &Path) {
     };
     thread::scope(|scope| {
         for (port, says, hears) in TABLE {
-            let heard = &heard;
+            let received = &received;
             scope.spawn(move || {
                 let bytes = if *says == HELLO { hello() } else { says.as_bytes().to_vec() };
-                let heard = heard(*port, &bytes);
-                let row = format!("{port:?}: {says:?} is answered {heard:?}");
-                assert!(heard.contains(hears) && !heard.contains(SECRET), "{row}");
+                let received = received(*port, &bytes);
+                let row = format!("{port:?}: {says:?} is answered {received:?}");
+                assert!(received.contains(hears) && !received.contains(SECRET), "{row}");
                 // The server gives a reason when it closes a client connection.
-                let rest = heard.lines().filter(|line| !line.starts_with(LATE)).count();
+                let rest = received.lines().filter(|line| !line.starts_with(LATE)).count();
                 assert!(!matches!(port, Clients | ClientsTls) || rest <= 1, "{row}");
             });
         }

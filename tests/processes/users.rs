@@ -116,14 +116,14 @@ impl Client {
     }
 
     /// Reads until `text` arrives. Returns `false` if the connection closes first.
-    fn hears(&mut self, text: &str) -> bool {
-        let (mut heard, mut part) = (vec![], [0; 4096]);
-        while !String::from_utf8_lossy(&heard).contains(text) {
+    fn read_until(&mut self, text: &str) -> bool {
+        let (mut received, mut part) = (vec![], [0; 4096]);
+        while !String::from_utf8_lossy(&received).contains(text) {
             match self.0.read(&mut part) {
                 Ok(0) => return false,
-                Ok(length) => heard.extend_from_slice(&part[..length]),
+                Ok(length) => received.extend_from_slice(&part[..length]),
                 Err(error) if error.kind() == ErrorKind::ConnectionReset => return false,
-                Err(error) => panic!("{error}: no {text:?} in {}", heard.escape_ascii()),
+                Err(error) => panic!("{error}: no {text:?} in {}", received.escape_ascii()),
             }
         }
         true
@@ -193,7 +193,7 @@ fn who_goes_on(changed_at: SocketAddr, waiting_at: SocketAddr) -> Vec<String> {
             if gives == "PING" {
                 client.send("AUTH nobody given");
             }
-            let goes_on = client.hears(if gives == "PING" { "WRONGPASS" } else { "given" });
+            let goes_on = client.read_until(if gives == "PING" { "WRONGPASS" } else { "given" });
             all.push(format!("{change}: {wait} goes on: {goes_on}"));
         }
         let left = ["EXISTS {q}list", "EXISTS {q}board"].map(|asked| other.ask(asked));
@@ -272,7 +272,7 @@ fn a_node_that_has_not_heard_of_a_change_serves_nobody() {
             let mut clients: Vec<Client> = (0..6).map(|_| Client::of(late, "bob")).collect();
             assert_eq!(clients[0].ask("SET k v"), "+OK\r\n");
             clients[0].send("SUBSCRIBE news");
-            assert!(clients[0].hears(":1\r\n"));
+            assert!(clients[0].read_until(":1\r\n"));
             clients[1].send("BLPOP list 0");
             // Wait until the command blocks. A command still in flight to the log was authorized
             // while bob existed.
@@ -305,7 +305,7 @@ fn a_node_that_has_not_heard_of_a_change_serves_nobody() {
                 true => cluster.freeze(2, false),
                 false => {
                     for client in &mut clients[2..5] {
-                        assert!(client.hears("CLUSTERDOWN"), "the node is alone");
+                        assert!(client.read_until("CLUSTERDOWN"), "the node is alone");
                     }
                     faults("{}");
                 }

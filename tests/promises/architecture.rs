@@ -67,7 +67,7 @@ impl Crate {
     }
 
     /// Returns the dependencies within the workspace.
-    fn of_the_house(&self) -> Vec<&str> {
+    fn workspace_dependencies(&self) -> Vec<&str> {
         self.dependencies().iter().filter_map(|name| name.strip_prefix("quorate-")).collect()
     }
 
@@ -140,7 +140,7 @@ fn dependencies_point_up_the_list_of_folders() {
             offences.push(format!("{} is not in the list", c.dir));
             continue;
         };
-        for name in c.of_the_house() {
+        for name in c.workspace_dependencies() {
             if dirs.get(name).and_then(|dir| place(dir)).is_none_or(|theirs| theirs >= own) {
                 offences.push(format!("{} depends on {name}, which is not above it", c.dir));
             }
@@ -161,7 +161,7 @@ fn services_know_the_rsm_and_never_an_engine() {
     let services = ["rsm", "kvserver", "clerk", "gateway", "dashboard"];
     let mut offences = vec![];
     for c in workspace() {
-        for name in c.of_the_house() {
+        for name in c.workspace_dependencies() {
             let is = |list: &[&str], name: &str| list.contains(&name);
             let service_to_engine = is(&services, &c.name) && is(&engines, name);
             let engine_to_service = is(&engines, &c.name) && is(&services, name);

@@ -128,26 +128,30 @@ fn the_binary_understands_every_command() {
 
 /// Returns a page's fenced lines and inline code in order, each with whether it is in a shell
 /// block. `told` in packaging/pages.sh parses pages the same way.
-fn told(name: &str) -> Vec<(String, bool)> {
-    let (mut told, mut fence) = (vec![], None);
+fn snippets(name: &str) -> Vec<(String, bool)> {
+    let (mut snippets, mut fence) = (vec![], None);
     for line in page(name).lines() {
         match (line.trim_start().strip_prefix("```"), fence.is_some()) {
             (Some(language), false) => fence = Some(language == "sh"),
             (Some(_), true) => fence = None,
             (None, true) => {
-                match told.last_mut().filter(|(last, _): &&mut (String, _)| last.ends_with('\\')) {
+                match snippets
+                    .last_mut()
+                    .filter(|(last, _): &&mut (String, _)| last.ends_with('\\'))
+                {
                     Some((last, _)) => {
                         *last = format!("{}{}", last.trim_end_matches('\\'), line.trim())
                     }
-                    None => told.push((line.trim().to_string(), fence == Some(true))),
+                    None => snippets.push((line.trim().to_string(), fence == Some(true))),
                 }
             }
             (None, false) => {
-                told.extend(line.split('`').skip(1).step_by(2).map(|code| (code.into(), false)));
+                snippets
+                    .extend(line.split('`').skip(1).step_by(2).map(|code| (code.into(), false)));
             }
         }
     }
-    told
+    snippets
 }
 
 /// Commands that no script runs verbatim: page, command prefix, and the test that covers it
@@ -186,11 +190,13 @@ fn every_command_of_the_manual_is_tried() {
     let followed: Vec<(String, &str)> = followed.collect();
     let (mut untried, mut tried) = (vec![], 0);
     for name in pages() {
-        let told = told(&name);
-        let first = |start: &str| told.iter().position(|(command, _)| command.starts_with(start));
+        let snippets = snippets(&name);
+        let first =
+            |start: &str| snippets.iter().position(|(command, _)| command.starts_with(start));
         let own = followed.iter().filter(|(page, _)| name.ends_with(page.as_str()));
         let scripted: BTreeSet<usize> = own.filter_map(|(_, start)| first(start)).collect();
-        for (place, (command, _)) in told.iter().enumerate().filter(|(_, (_, is_shell))| *is_shell)
+        for (place, (command, _)) in
+            snippets.iter().enumerate().filter(|(_, (_, is_shell))| *is_shell)
         {
             let is = |page: &str, start: &str| page == name && command.starts_with(start);
             let is_listed = OTHERWISE.iter().any(|(page, start, _)| is(page, start));

@@ -89,25 +89,25 @@ impl Sampler {
 }
 
 #[derive(Debug)]
-pub(crate) struct Refused(String);
+pub(crate) struct SampleError(String);
 
-impl fmt::Display for Refused {
+impl fmt::Display for SampleError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Refused {}
+impl std::error::Error for SampleError {}
 
-impl de::Error for Refused {
+impl de::Error for SampleError {
     fn custom<T: fmt::Display>(text: T) -> Self {
-        Refused(text.to_string())
+        SampleError(text.to_string())
     }
 }
 
 macro_rules! numbers {
     ($($method:ident $visit:ident $number:ty),*) => {$(
-        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Refused> {
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SampleError> {
             // Wrap around for narrow integer types.
             let number = self.next() % (<$number>::MAX as u64);
             visitor.$visit(number as $number)
@@ -116,7 +116,7 @@ macro_rules! numbers {
 }
 
 impl<'de> Deserializer<'de> for &mut Sampler {
-    type Error = Refused;
+    type Error = SampleError;
 
     numbers! {
         deserialize_u8 visit_u8 u8, deserialize_u16 visit_u16 u16, deserialize_u32 visit_u32 u32,
@@ -124,36 +124,36 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         deserialize_i32 visit_i32 i32, deserialize_i64 visit_i64 i64
     }
 
-    fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Refused> {
+    fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SampleError> {
         visitor.visit_f64(self.next() as f64 + 0.5)
     }
 
-    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Refused> {
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SampleError> {
         visitor.visit_bool(self.full)
     }
 
-    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Refused> {
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SampleError> {
         visitor.visit_string(format!("text {}", self.next()))
     }
 
-    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Refused> {
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SampleError> {
         self.deserialize_string(visitor)
     }
 
-    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Refused> {
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SampleError> {
         // ACL rules must begin with this prefix. Other byte strings accept anything.
         visitor.visit_byte_buf(format!("user {}", self.next()).into_bytes())
     }
 
-    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Refused> {
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SampleError> {
         self.deserialize_byte_buf(visitor)
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Refused> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SampleError> {
         if self.full { visitor.visit_some(self) } else { visitor.visit_none() }
     }
 
-    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Refused> {
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SampleError> {
         visitor.visit_unit()
     }
 
@@ -161,11 +161,11 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         self,
         _: &'static str,
         visitor: V,
-    ) -> Result<V::Value, Refused> {
+    ) -> Result<V::Value, SampleError> {
         visitor.visit_newtype_struct(self)
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Refused> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SampleError> {
         let left = self.length();
         self.lists += 1;
         let list = visitor.visit_seq(Parts { of: self, left });
@@ -177,7 +177,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         self,
         left: usize,
         visitor: V,
-    ) -> Result<V::Value, Refused> {
+    ) -> Result<V::Value, SampleError> {
         visitor.visit_seq(Parts { of: self, left })
     }
 
@@ -186,7 +186,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         _: &'static str,
         left: usize,
         visitor: V,
-    ) -> Result<V::Value, Refused> {
+    ) -> Result<V::Value, SampleError> {
         self.deserialize_tuple(left, visitor)
     }
 
@@ -195,11 +195,11 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         _: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Refused> {
+    ) -> Result<V::Value, SampleError> {
         self.deserialize_tuple(fields.len(), visitor)
     }
 
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Refused> {
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SampleError> {
         let left = self.length();
         self.lists += 1;
         let map = visitor.visit_map(Parts { of: self, left });
@@ -212,12 +212,12 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         name: &'static str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Refused> {
+    ) -> Result<V::Value, SampleError> {
         let variant = self.choose(name, variants);
-        visitor.visit_enum(Chosen { of: self, variant })
+        visitor.visit_enum(VariantSampler { of: self, variant })
     }
 
-    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Refused> {
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, SampleError> {
         Err(de::Error::custom("a type that does not say what it is made of"))
     }
 
@@ -233,12 +233,12 @@ struct Parts<'a> {
 }
 
 impl<'de> SeqAccess<'de> for Parts<'_> {
-    type Error = Refused;
+    type Error = SampleError;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(
         &mut self,
         seed: T,
-    ) -> Result<Option<T::Value>, Refused> {
+    ) -> Result<Option<T::Value>, SampleError> {
         let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
         self.left = left;
         seed.deserialize(&mut *self.of).map(Some)
@@ -246,51 +246,61 @@ impl<'de> SeqAccess<'de> for Parts<'_> {
 }
 
 impl<'de> MapAccess<'de> for Parts<'_> {
-    type Error = Refused;
+    type Error = SampleError;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(
         &mut self,
         seed: K,
-    ) -> Result<Option<K::Value>, Refused> {
+    ) -> Result<Option<K::Value>, SampleError> {
         self.next_element_seed(seed)
     }
 
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Refused> {
+    fn next_value_seed<V: DeserializeSeed<'de>>(
+        &mut self,
+        seed: V,
+    ) -> Result<V::Value, SampleError> {
         seed.deserialize(&mut *self.of)
     }
 }
 
 /// A variant that was chosen, and its content.
-struct Chosen<'a> {
+struct VariantSampler<'a> {
     of: &'a mut Sampler,
     variant: &'static str,
 }
 
-impl<'de, 'a> EnumAccess<'de> for Chosen<'a> {
-    type Error = Refused;
+impl<'de, 'a> EnumAccess<'de> for VariantSampler<'a> {
+    type Error = SampleError;
     type Variant = &'a mut Sampler;
 
     fn variant_seed<V: DeserializeSeed<'de>>(
         self,
         seed: V,
-    ) -> Result<(V::Value, &'a mut Sampler), Refused> {
-        let name: StrDeserializer<'_, Refused> = self.variant.into_deserializer();
+    ) -> Result<(V::Value, &'a mut Sampler), SampleError> {
+        let name: StrDeserializer<'_, SampleError> = self.variant.into_deserializer();
         Ok((seed.deserialize(name)?, self.of))
     }
 }
 
 impl<'de> VariantAccess<'de> for &mut Sampler {
-    type Error = Refused;
+    type Error = SampleError;
 
-    fn unit_variant(self) -> Result<(), Refused> {
+    fn unit_variant(self) -> Result<(), SampleError> {
         Ok(())
     }
 
-    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, Refused> {
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(
+        self,
+        seed: T,
+    ) -> Result<T::Value, SampleError> {
         seed.deserialize(self)
     }
 
-    fn tuple_variant<V: Visitor<'de>>(self, left: usize, visitor: V) -> Result<V::Value, Refused> {
+    fn tuple_variant<V: Visitor<'de>>(
+        self,
+        left: usize,
+        visitor: V,
+    ) -> Result<V::Value, SampleError> {
         self.deserialize_tuple(left, visitor)
     }
 
@@ -298,7 +308,7 @@ impl<'de> VariantAccess<'de> for &mut Sampler {
         self,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Refused> {
+    ) -> Result<V::Value, SampleError> {
         self.deserialize_tuple(fields.len(), visitor)
     }
 }

@@ -16,12 +16,12 @@ const CLIENTS: usize = 4;
 const KEY: &str = "tokens";
 
 /// A client's appended tokens in order, each with whether it was acknowledged.
-type Sent = Vec<(String, bool)>;
+type AppendLog = Vec<(String, bool)>;
 
 /// Asserts that a client's acknowledged tokens appear once and in order. A token with an unknown
 /// outcome may be missing or late. It never appears twice, or before a token that was acknowledged
 /// before it was sent.
-fn check_tokens(value: &str, client: usize, sent: &Sent) {
+fn check_tokens(value: &str, client: usize, sent: &AppendLog) {
     let prefix = format!("{client}.");
     let found = value.split_terminator(';').filter(|token| token.starts_with(&prefix));
     let found: Vec<&str> = found.collect();
@@ -58,8 +58,8 @@ async fn read(client: &Recorded) -> Option<String> {
 }
 
 /// Appends unique tokens, with occasional reads, until `stop` is set.
-async fn work(world: World, client: Recorded, me: usize, stop: Rc<Cell<bool>>) -> Sent {
-    let mut sent = Sent::new();
+async fn work(world: World, client: Recorded, me: usize, stop: Rc<Cell<bool>>) -> AppendLog {
+    let mut sent = AppendLog::new();
     while !stop.get() {
         let token = format!("{me}.{}", sent.len());
         let append = Op::command(["append".to_owned(), KEY.to_owned(), format!("{token};")]);
@@ -82,7 +82,7 @@ async fn work(world: World, client: Recorded, me: usize, stop: Rc<Cell<bool>>) -
 struct Load {
     stop: Rc<Cell<bool>>,
     clients: Vec<Client>,
-    tasks: Vec<JoinHandle<Sent>>,
+    tasks: Vec<JoinHandle<AppendLog>>,
     record: Record,
 }
 

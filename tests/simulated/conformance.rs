@@ -20,7 +20,7 @@ const N3: NodeId = NodeId(3);
 /// The timeout for expected events.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// How long to wait to confirm that an event does not happen, in milliseconds.
-const FORBEARANCE: u64 = 2000;
+const QUIET_PERIOD_MS: u64 = 2000;
 
 /// A scenario on three servers, with each engine.
 fn on_each_engine(name: &str, snapshots: bool, test: impl AsyncFn(Engine, Logs)) {
@@ -129,10 +129,10 @@ fn a_minority_agrees_about_nothing() {
         logs.propose(N1, 2);
         logs.propose(N2, 3);
         applied(&logs, N3, &[3].into()).await;
-        logs.world().sleep_ms(FORBEARANCE).await;
+        logs.world().sleep_ms(QUIET_PERIOD_MS).await;
         let alone: BTreeSet<Command> = logs.applied(N1).into_values().collect();
         assert_eq!(alone, [1].into(), "n1 hears nobody");
-        let barrier = timeout(Duration::from_millis(FORBEARANCE), logs.barrier(N1)).await;
+        let barrier = timeout(Duration::from_millis(QUIET_PERIOD_MS), logs.barrier(N1)).await;
         assert!(barrier.is_err(), "n1 hears nobody, and lets reads pass from {barrier:?} on");
         logs.connect(N1);
         for node in [N1, N2, N3] {
@@ -196,7 +196,7 @@ fn an_offer_is_placed_once_or_dropped() {
             assert!(begin.elapsed() < PATIENCE, "{first} keeps offers that are lost");
             logs.world().sleep_ms(10).await;
         }
-        logs.world().sleep_ms(FORBEARANCE).await;
+        logs.world().sleep_ms(QUIET_PERIOD_MS).await;
         for node in [N1, N2, N3] {
             let log: Vec<Command> = logs.applied(node).into_values().collect();
             let times = |command| log.iter().filter(|applied| **applied == command).count();

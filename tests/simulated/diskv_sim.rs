@@ -132,15 +132,15 @@ async fn soon<T>(what: impl Future<Output = T>) -> T {
 }
 
 /// A clerk and the expected value of its key.
-struct Known {
+struct TrackedKey {
     clerk: Recorded,
     key: &'static str,
     value: String,
 }
 
-impl Known {
+impl TrackedKey {
     fn new(disks: &Disks, key: &'static str) -> Self {
-        Known { clerk: disks.lab.shuffled(), key, value: String::new() }
+        TrackedKey { clerk: disks.lab.shuffled(), key, value: String::new() }
     }
 
     async fn append(&mut self, more: &str) {
@@ -170,7 +170,7 @@ impl Known {
 #[test]
 fn dk_06_basic_persistence() {
     row("DK-06", 4, servers(3), async |disks| {
-        let mut k = Known::new(&disks, "k");
+        let mut k = TrackedKey::new(&disks, "k");
         k.append("x").await;
         k.append("y").await;
         k.check().await;
@@ -188,8 +188,8 @@ fn dk_06_basic_persistence() {
 }
 
 /// Runs 7 to 13 rounds of an Append to `k1` and a Put to `k2`.
-async fn data(disks: &Disks) -> (Known, Known) {
-    let (mut k1, mut k2) = (Known::new(disks, "k1"), Known::new(disks, "k2"));
+async fn data(disks: &Disks) -> (TrackedKey, TrackedKey) {
+    let (mut k1, mut k2) = (TrackedKey::new(disks, "k1"), TrackedKey::new(disks, "k2"));
     for _ in 0..disks.between(7, 13) {
         k1.append(&disks.text(10)).await;
         k2.put(&disks.text(10)).await;
@@ -198,7 +198,12 @@ async fn data(disks: &Disks) -> (Known, Known) {
 }
 
 /// One round of DK-07, 10 and 11: a server is killed and has two seconds to recover.
-async fn turn(disks: &Disks, i: usize, loses_disk: bool, (k1, k2): (&mut Known, &mut Known)) {
+async fn turn(
+    disks: &Disks,
+    i: usize,
+    loses_disk: bool,
+    (k1, k2): (&mut TrackedKey, &mut TrackedKey),
+) {
     k1.check().await;
     k2.check().await;
     disks.kill_or_wipe(i, loses_disk);
@@ -249,7 +254,7 @@ fn disk_space(name: &str, appends: bool) {
     row(name, 2, options, async |disks| {
         let world = disks.world();
         let [mut k1, mut k2, mut k3, mut k4] =
-            ["k1", "k2", "k3", "k4"].map(|key| Known::new(&disks, key));
+            ["k1", "k2", "k3", "k4"].map(|key| TrackedKey::new(&disks, key));
         for known in [&mut k1, &mut k2, &mut k3, &mut k4] {
             known.put("small").await;
         }
@@ -437,7 +442,7 @@ fn dk_13_simultaneous_append_and_crash() {
 #[test]
 fn dk_14_replica_waits_correctly_after_disk_loss() {
     row("DK-14", 6, servers(5), async |disks| {
-        let mut k = Known::new(&disks, "k");
+        let mut k = TrackedKey::new(&disks, "k");
         for _ in 0..disks.between(7, 13) {
             k.append(&disks.text(10)).await;
         }
@@ -473,7 +478,7 @@ fn dk_14_replica_waits_correctly_after_disk_loss() {
 #[test]
 fn dk_15_replica_resumes_correctly_after_disk_loss() {
     row("DK-15", 6, servers(5), async |disks| {
-        let mut k = Known::new(&disks, "k");
+        let mut k = TrackedKey::new(&disks, "k");
         for _ in 0..disks.between(7, 13) {
             k.append(&disks.text(10)).await;
         }
@@ -504,7 +509,7 @@ fn dk_15_replica_resumes_correctly_after_disk_loss() {
 #[test]
 fn withdrawn_replica_continues_correctly_after_disk_loss() {
     row("DK continues", 6, servers(3), async |disks| {
-        let mut k = Known::new(&disks, "k");
+        let mut k = TrackedKey::new(&disks, "k");
         k.append("x").await;
         k.check().await;
         disks.kill(0);
@@ -540,7 +545,7 @@ fn withdrawn_replica_continues_correctly_after_disk_loss() {
 fn an_interrupted_recovery_ends_as_one_member() {
     row("interrupted", 6, servers(3), async |disks| {
         let world = disks.world();
-        let (mut k, victim) = (Known::new(&disks, "k"), node(2));
+        let (mut k, victim) = (TrackedKey::new(&disks, "k"), node(2));
         for _ in 0..20 {
             k.append(&disks.text(10)).await;
         }
@@ -573,7 +578,7 @@ fn an_interrupted_recovery_ends_as_one_member() {
 #[test]
 fn a_server_that_is_killed_again_and_again_ends_as_a_member() {
     row("again and again", 6, servers(3), async |disks| {
-        let mut k = Known::new(&disks, "k");
+        let mut k = TrackedKey::new(&disks, "k");
         k.append(&disks.text(10)).await;
         disks.kill(2);
         for _ in 0..30 {
@@ -596,7 +601,7 @@ fn a_server_that_is_killed_again_and_again_ends_as_a_member() {
 #[test]
 fn two_of_five_lose_their_disks_at_one_time() {
     row("two of five", 6, servers(5), async |disks| {
-        let mut k = Known::new(&disks, "k");
+        let mut k = TrackedKey::new(&disks, "k");
         for _ in 0..disks.between(7, 13) {
             k.append(&disks.text(10)).await;
         }
@@ -626,7 +631,7 @@ fn two_of_five_lose_their_disks_at_one_time() {
 fn every_server_loses_its_disk_one_after_the_other() {
     for count in [3, 5] {
         row("one after the other", 4, servers(count), async |disks| {
-            let mut k = Known::new(&disks, "k");
+            let mut k = TrackedKey::new(&disks, "k");
             for round in 0..2 * count as usize {
                 k.append(&disks.text(10)).await;
                 let i = round % count as usize;
@@ -660,7 +665,7 @@ fn a_vote_that_is_under_way_when_its_voter_loses_its_disk() {
             world.start_all(false);
             crate::labs::judged(world, Edition::Sessions, async |lab| {
                 let disks = Disks { lab };
-                let (world, mut k) = (disks.world(), Known::new(&disks, "k"));
+                let (world, mut k) = (disks.world(), TrackedKey::new(&disks, "k"));
                 k.append("before ").await;
                 let leader = world.leader().await.expect("somebody has carried out the Append");
                 // Intercept the first vote between the two followers.

@@ -27,22 +27,22 @@ struct Lease {
 }
 
 /// One read of the key.
-struct Look {
+struct Observation {
     sent: Instant,
     returned: Instant,
     seen: Option<u64>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct LeaseHistory {
     leases: Vec<Lease>,
-    looks: Vec<Look>,
+    observations: Vec<Observation>,
 }
 
-impl Seen {
+impl LeaseHistory {
     /// Returns the last lease acknowledged before a read began, unless another was sent before the
     /// read ended.
-    fn only(&self, look: &Look) -> Option<&Lease> {
+    fn only(&self, look: &Observation) -> Option<&Lease> {
         let is_held = |lease: &&Lease| lease.acknowledged.is_some_and(|at| at <= look.sent);
         let held = self.leases.iter().rev().find(is_held)?;
         let later = self.leases.iter().filter(|lease| lease.value > held.value);
@@ -52,7 +52,7 @@ impl Seen {
     fn check(&self) -> Result<(), String> {
         // When each lease was first observed as expired, with no write in between.
         let mut gone: BTreeMap<u64, Instant> = BTreeMap::new();
-        for look in &self.looks {
+        for look in &self.observations {
             let Some(lease) = self.only(look) else { continue };
             match look.seen {
                 None if look.returned < lease.sent + lease.ttl => {
@@ -69,11 +69,11 @@ impl Seen {
                 *at = look.returned.min(*at);
             }
         }
-        let is_back = |look: &&Look| {
+        let is_back = |look: &&Observation| {
             let gone = look.seen.and_then(|value| gone.get(&value));
             gone.is_some_and(|at| look.sent >= *at)
         };
-        if let Some(back) = self.looks.iter().find(is_back) {
+        if let Some(back) = self.observations.iter().find(is_back) {
             return Err(format!("{:?} came back after it was gone", back.seen));
         }
         Ok(())
@@ -92,11 +92,15 @@ async fn put(world: &World, client: &Client, value: u64, ttl: Duration, unix_us:
     }
 }
 
-async fn look(client: &Client) -> Look {
+async fn look(client: &Client) -> Observation {
     let sent = Instant::now();
     let found = client.get_versioned(KEY).await;
     let number = |value: &Bytes| std::str::from_utf8(value).ok()?.parse().ok();
-    Look { sent, returned: Instant::now(), seen: found.and_then(|found| number(&found.value)) }
+    Observation {
+        sent,
+        returned: Instant::now(),
+        seen: found.and_then(|found| number(&found.value)),
+    }
 }
 
 /// Runs one simulation with all kinds of faults and checks the observations.
@@ -105,7 +109,7 @@ async fn leases(world: &World, steps: u64) -> Result<(), String> {
         world.install(node, FeatureLevel::NEWEST);
     }
     world.start_all(false);
-    let seen: Rc<RefCell<Seen>> = Rc::default();
+    let seen: Rc<RefCell<LeaseHistory>> = Rc::default();
     let writer = Client::new(world, world.shuffled());
     while !put(world, &writer, 0, Duration::from_millis(1), 1).await {
         world.sleep_ms(50).await;
@@ -116,7 +120,7 @@ async fn leases(world: &World, steps: u64) -> Result<(), String> {
         world.clone().spawn(async move {
             loop {
                 let found = look(&reader).await;
-                seen.borrow_mut().looks.push(found);
+                seen.borrow_mut().observations.push(found);
                 world.sleep_ms(1 + world.below(200)).await;
             }
         });
@@ -158,14 +162,16 @@ async fn leases(world: &World, steps: u64) -> Result<(), String> {
     }
     work.await.expect("the writer ends well");
     let healed = Instant::now();
-    while seen.borrow().looks.last().is_some_and(|look| look.seen.is_some()) {
+    while seen.borrow().observations.last().is_some_and(|look| look.seen.is_some()) {
         if healed.elapsed() > LATE_MAX {
             return Err(format!("the last key is still there after {LATE_MAX:?}"));
         }
         world.sleep_ms(50).await;
     }
     let seen = seen.borrow();
-    assert!(seen.looks.len() > 100 && seen.looks.iter().any(|look| look.seen.is_some()));
+    assert!(
+        seen.observations.len() > 100 && seen.observations.iter().any(|look| look.seen.is_some())
+    );
     seen.check()
 }
 

@@ -18,10 +18,10 @@ const GROUP: GroupId = GroupId(1);
 /// The timeout while a majority is up.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The retry interval of a change request.
-const AGAIN_MS: u64 = 50;
+const RETRY_MS: u64 = 50;
 
 /// Asks all servers for a change, as another server would.
-fn wish(world: &World, change: &Change) {
+fn request_change(world: &World, change: &Change) {
     let message = Message::ChangeRequest { change: change.clone() };
     let running: Vec<NodeId> =
         world.servers().into_iter().filter(|node| world.runs(*node)).collect();
@@ -46,8 +46,8 @@ async fn change(world: &World, change: Change, is_made: impl Fn() -> bool) {
     while !is_made() {
         let waited = world.elapsed() - begun;
         assert!(waited < PATIENCE, "{change}: {waited:?}\n{}", world.trace.tail(60));
-        wish(world, &change);
-        world.sleep_ms(AGAIN_MS).await;
+        request_change(world, &change);
+        world.sleep_ms(RETRY_MS).await;
     }
 }
 
@@ -59,12 +59,12 @@ fn kill(world: &World, node: NodeId) {
     }
 }
 
-struct Known {
+struct TrackedKey {
     lab: Lab,
     value: String,
 }
 
-impl Known {
+impl TrackedKey {
     async fn append(&mut self, more: String) {
         let clerk = self.lab.shuffled();
         timeout(PATIENCE, clerk.append("k", &more)).await.expect("a majority is there");
@@ -75,8 +75,8 @@ impl Known {
 /// Five servers take turns being removed and rejoining as new members, while others crash.
 async fn come_and_go(lab: Lab) {
     let world = lab.world.clone();
-    let mut known = Known { lab: lab.clone(), value: String::new() };
-    known.append("formed ".into()).await;
+    let mut tracked = TrackedKey { lab: lab.clone(), value: String::new() };
+    tracked.append("formed ".into()).await;
     let mut away: BTreeSet<NodeId> = BTreeSet::new();
     let (mut removed, mut added) = (0, 0);
     for round in 0..10 {
@@ -88,7 +88,7 @@ async fn come_and_go(lab: Lab) {
             let address = Address { peer: "h:1".into(), client: "h:2".into() };
             let is_voter = || world.runs(victim) && world.is_intact(victim, GROUP);
             change(&world, Change::Locate(victim, address), is_voter).await;
-            known.append(format!("{round}+{victim} ")).await;
+            tracked.append(format!("{round}+{victim} ")).await;
             added += 1;
             continue;
         }
@@ -123,12 +123,12 @@ async fn come_and_go(lab: Lab) {
         away.insert(victim);
         removed += 1;
         world.sleep_ms(500).await;
-        known.append(format!("{round}-{victim} ")).await;
+        tracked.append(format!("{round}-{victim} ")).await;
     }
     assert!(removed >= 2 && removed - added == away.len(), "{removed} removed, {added} added");
     for server in world.servers().into_iter().filter(|node| world.runs(*node)) {
         let clerk = lab.clerk(vec![server]);
-        timeout(PATIENCE, check(&clerk, "k", &known.value)).await.expect("it answers");
+        timeout(PATIENCE, check(&clerk, "k", &tracked.value)).await.expect("it answers");
     }
 }
 

@@ -96,7 +96,7 @@ fn draw(engine: Engine, turn: u64, groups: u32, faults: &str) -> Schedule {
 }
 
 /// Plays a schedule with `bug` planted. Returns the violation, if any.
-fn said(schedule: &Schedule, bug: Option<Bug>) -> Option<String> {
+fn finding(schedule: &Schedule, bug: Option<Bug>) -> Option<String> {
     plant(bug);
     let played = play(schedule);
     plant(None);
@@ -108,13 +108,13 @@ fn said(schedule: &Schedule, bug: Option<Bug>) -> Option<String> {
 /// Returns the violation that a schedule causes without any planted bug.
 fn wrong(schedule: &Schedule, faults: &str) -> Option<String> {
     let (engine, seed) = (schedule.engine, schedule.seed);
-    said(schedule, None).map(|said| format!("{engine}, seed {seed}, {faults}: {said}"))
+    finding(schedule, None).map(|finding| format!("{engine}, seed {seed}, {faults}: {finding}"))
 }
 
 /// Prints a line of the table.
-fn print(bug: &str, [engine, faults]: [&str; 2], [seeds, seconds, said]: [&str; 3]) {
-    let said: String = said.lines().next().unwrap_or_default().chars().take(120).collect();
-    println!("{bug:<27} {engine:<6} {faults:<30} {seeds:>5} {seconds:>6}  {said}");
+fn print(bug: &str, [engine, faults]: [&str; 2], [seeds, seconds, finding]: [&str; 3]) {
+    let finding: String = finding.lines().next().unwrap_or_default().chars().take(120).collect();
+    println!("{bug:<27} {engine:<6} {faults:<30} {seeds:>5} {seconds:>6}  {finding}");
 }
 
 /// The file that records which run exposes each bug.
@@ -168,17 +168,17 @@ fn search(bug: Bug, budget: Duration) -> Search {
         let faults = faults(turn);
         let schedule = draw(engine, turn, groups(bug, turn), faults);
         seeds += 1;
-        let Some(said) = said(&schedule, Some(bug)) else { continue };
+        let Some(finding) = finding(&schedule, Some(bug)) else { continue };
         // Confirm that the planted bug caused the violation.
         match wrong(&schedule, faults) {
-            None => break Some((run, schedule.engine.to_string(), faults, said)),
+            None => break Some((run, schedule.engine.to_string(), faults, finding)),
             Some(wrong) => wrongs.push(wrong),
         }
     };
     let run = found.as_ref().map(|(run, ..)| *run);
-    let (_, engine, faults, said) = found.unwrap_or((0, String::new(), "", "NOTHING".into()));
+    let (_, engine, faults, finding) = found.unwrap_or((0, String::new(), "", "NOTHING".into()));
     let took = format!("{:.1}", begun.elapsed().as_secs_f64());
-    print(bug.name(), [&engine, faults], [&seeds.to_string(), &took, &said]);
+    print(bug.name(), [&engine, faults], [&seeds.to_string(), &took, &finding]);
     Search { bug, found: run, wrongs }
 }
 
@@ -235,7 +235,7 @@ fn a_run_that_shows_an_error_is_made_short() {
         let known = known(bug).map(|run| run / engines(bug).len() as u64);
         let turns = known.into_iter().chain(0..);
         let mut runs = turns.map(|turn| draw(engine, turn, 0, faults(turn)));
-        let long = runs.find(|run| said(run, Some(bug)).is_some()).expect("some turn shows it");
+        let long = runs.find(|run| finding(run, Some(bug)).is_some()).expect("some turn shows it");
         plant(Some(bug));
         let failed = play(&long).expect_err("one schedule is one run");
         let rule = failed.violation.rule;

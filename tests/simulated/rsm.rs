@@ -79,9 +79,9 @@ const SERVERS: u32 = 3;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The outcome of an Inc in the history.
-type Known = quorate_history::Outcome;
+type IncOutcome = quorate_history::Outcome;
 /// An Inc's invocation time and outcome. `None` means that it certainly had no effect.
-type Inc = (u64, Option<Known>);
+type Inc = (u64, Option<IncOutcome>);
 
 /// Counter replicas and the history of all Incs.
 #[derive(Clone)]
@@ -109,18 +109,18 @@ impl Counting {
     async fn submit(&self, node: NodeId, command: Command) -> Option<Outcome<u64>> {
         let inc = matches!(command, Command::Inc).then(|| {
             let mut incs = self.incs.borrow_mut();
-            incs.push((self.now(), Some(Known::Unknown)));
+            incs.push((self.now(), Some(IncOutcome::Unknown)));
             incs.len() - 1
         });
         let outcome = self.replicas.submit(node, command).await;
         if let Some(inc) = inc {
             self.incs.borrow_mut()[inc].1 = match &outcome {
                 Some(Outcome::Done(sum)) => {
-                    Some(Known::Returned { at: self.now(), output: Output::Length(*sum) })
+                    Some(IncOutcome::Returned { at: self.now(), output: Output::Length(*sum) })
                 }
                 Some(Outcome::NotPlaced | Outcome::Busy | Outcome::Full | Outcome::Early) => None,
                 Some(Outcome::Displaced | Outcome::Stopped | Outcome::Forgotten) | None => {
-                    Some(Known::Unknown)
+                    Some(IncOutcome::Unknown)
                 }
             };
         }

@@ -224,11 +224,11 @@ fn commands_out_of_turn_have_no_effect() {
 }
 
 /// The pieces that have crossed the network, each with its shard and number.
-type Seen = Arc<Mutex<Vec<(ShardId, u64, Bytes)>>>;
+type PieceLog = Arc<Mutex<Vec<(ShardId, u64, Bytes)>>>;
 
 /// Keeps a copy of every piece.
-fn watch_pieces(lab: &Lab) -> Seen {
-    let seen = Seen::default();
+fn watch_pieces(lab: &Lab) -> PieceLog {
+    let seen = PieceLog::default();
     let copies = seen.clone();
     lab.world.net.set_tamper(move |envelope| {
         if let (Role::Migrator, Ok(ToMigrator::Pulled { piece: Some(piece), .. })) =
