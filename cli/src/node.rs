@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args as ClapArgs;
 use quorate_node::config::NodeConfig;
-use quorate_node::process::{self, Ended, Ready};
+use quorate_node::process::{self, ExitReason, Ready};
 use serde_json::json;
 use tokio::sync::oneshot;
 
@@ -128,10 +128,10 @@ pub(crate) fn run(args: Args) -> Done {
     });
     match ended {
         Ok(()) => {}
-        Err(Ended::Failed(text)) => {
+        Err(ExitReason::Failed(text)) => {
             return Err(Failure::new(Kind::Refused, text).in_json(json));
         }
-        Err(Ended::Removed(why)) => {
+        Err(ExitReason::Removed(why)) => {
             let _ = writeln!(io::stderr(), "quorate: the node stops: {why}");
             let failure = Failure::new(Kind::Removed, why);
             return Err(if json { failure.in_json(true) } else { failure.silent() });

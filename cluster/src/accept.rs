@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use crate::{
-    counters::{Dropped, NOBODY},
+    counters::{DropReason, NOBODY},
     frame::{self, Decoder, Frame, HELLO_BYTES_MAX, Hello, Outdated, Welcome},
     handshake::{Identity, Refusal, judge_hello},
     hub::Hub,
@@ -234,7 +234,7 @@ async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &m
                     let poses_as_founder =
                         !guest.founder && from.role.is_of_engine() && from.node == peer;
                     if from.node.home() != peer || poses_as_founder {
-                        hub.counters.of(peer).drop_one(Dropped::ForeignSender);
+                        hub.counters.of(peer).drop_one(DropReason::ForeignSender);
                         let text = format!(
                             "{peer} sends in the name of {from}, which is not its own: its \
                              connection is closed",

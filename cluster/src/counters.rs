@@ -16,7 +16,7 @@ use crate::faults::Loss;
 
 /// The reason why an envelope was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Dropped {
+pub enum DropReason {
     /// The link's queue is full.
     Full,
     /// The link is down and its backlog is full.
@@ -45,52 +45,52 @@ pub enum Dropped {
     TooNew,
 }
 
-impl Dropped {
+impl DropReason {
     /// All reasons, in the order of [`Counters`].
-    pub const ALL: [Dropped; 13] = [
-        Dropped::Full,
-        Dropped::Unlinked,
-        Dropped::TooLong,
-        Dropped::UnknownNode,
-        Dropped::UnknownActor,
-        Dropped::Unreadable,
-        Dropped::ForeignSender,
-        Dropped::Cut,
-        Dropped::Deaf,
-        Dropped::Random,
-        Dropped::ReplyLost,
-        Dropped::Delayed,
-        Dropped::TooNew,
+    pub const ALL: [DropReason; 13] = [
+        DropReason::Full,
+        DropReason::Unlinked,
+        DropReason::TooLong,
+        DropReason::UnknownNode,
+        DropReason::UnknownActor,
+        DropReason::Unreadable,
+        DropReason::ForeignSender,
+        DropReason::Cut,
+        DropReason::Deaf,
+        DropReason::Random,
+        DropReason::ReplyLost,
+        DropReason::Delayed,
+        DropReason::TooNew,
     ];
 }
 
-impl fmt::Display for Dropped {
+impl fmt::Display for DropReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Dropped::Full => "full",
-            Dropped::Unlinked => "unlinked",
-            Dropped::TooLong => "too_long",
-            Dropped::UnknownNode => "unknown_node",
-            Dropped::UnknownActor => "unknown_actor",
-            Dropped::Unreadable => "unreadable",
-            Dropped::ForeignSender => "foreign_sender",
-            Dropped::Cut => "cut",
-            Dropped::Deaf => "deaf",
-            Dropped::Random => "chance",
-            Dropped::ReplyLost => "reply_lost",
-            Dropped::Delayed => "delayed",
-            Dropped::TooNew => "too_new",
+            DropReason::Full => "full",
+            DropReason::Unlinked => "unlinked",
+            DropReason::TooLong => "too_long",
+            DropReason::UnknownNode => "unknown_node",
+            DropReason::UnknownActor => "unknown_actor",
+            DropReason::Unreadable => "unreadable",
+            DropReason::ForeignSender => "foreign_sender",
+            DropReason::Cut => "cut",
+            DropReason::Deaf => "deaf",
+            DropReason::Random => "chance",
+            DropReason::ReplyLost => "reply_lost",
+            DropReason::Delayed => "delayed",
+            DropReason::TooNew => "too_new",
         })
     }
 }
 
-impl From<Loss> for Dropped {
-    fn from(loss: Loss) -> Dropped {
+impl From<Loss> for DropReason {
+    fn from(loss: Loss) -> DropReason {
         match loss {
-            Loss::Cut => Dropped::Cut,
-            Loss::Deaf => Dropped::Deaf,
-            Loss::Dropped => Dropped::Random,
-            Loss::ReplyLost => Dropped::ReplyLost,
+            Loss::Cut => DropReason::Cut,
+            Loss::Deaf => DropReason::Deaf,
+            Loss::DropReason => DropReason::Random,
+            Loss::ReplyLost => DropReason::ReplyLost,
         }
     }
 }
@@ -140,7 +140,7 @@ pub struct TallyView {
 pub struct PeerCounters {
     sent: Mutex<BTreeMap<&'static str, Arc<Tally>>>,
     received: BTreeMap<Name, Tally>,
-    dropped: [AtomicU64; Dropped::ALL.len()],
+    dropped: [AtomicU64; DropReason::ALL.len()],
     connects: AtomicU64,
     refused: AtomicU64,
     refused_by_it: AtomicU64,
@@ -184,11 +184,11 @@ impl PeerCounters {
         }
     }
 
-    pub(crate) fn drop_one(&self, why: Dropped) {
+    pub(crate) fn drop_one(&self, why: DropReason) {
         self.drop_many(why, 1);
     }
 
-    pub(crate) fn drop_many(&self, why: Dropped, count: u64) {
+    pub(crate) fn drop_many(&self, why: DropReason, count: u64) {
         self.dropped[why as usize].fetch_add(count, Relaxed);
     }
 
@@ -232,7 +232,7 @@ impl PeerCounters {
     }
 
     /// Returns the number of envelopes dropped for the given reason.
-    pub fn dropped(&self, why: Dropped) -> u64 {
+    pub fn dropped(&self, why: DropReason) -> u64 {
         self.dropped[why as usize].load(Relaxed)
     }
 
@@ -275,7 +275,7 @@ impl PeerCounters {
     fn view(&self, node: NodeId) -> PeerView {
         let sent = self.sent.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         let received = self.received.iter().filter(|(_, tally)| tally.envelopes() > 0);
-        let lost = Dropped::ALL.into_iter().map(|why| (why.to_string(), self.dropped(why)));
+        let lost = DropReason::ALL.into_iter().map(|why| (why.to_string(), self.dropped(why)));
         PeerView {
             node,
             sent: sent.iter().map(|(kind, tally)| tally.view(kind.to_string())).collect(),

@@ -132,7 +132,7 @@ pub enum Loss {
     /// The receiver is deaf to requests.
     Deaf,
     /// The envelope was dropped at random.
-    Dropped,
+    DropReason,
     /// A reply was dropped at random.
     ReplyLost,
 }
@@ -265,7 +265,7 @@ impl Faults {
             return Verdict::Lost(Loss::Deaf);
         }
         if strikes(switches.drop_permille) {
-            return Verdict::Lost(Loss::Dropped);
+            return Verdict::Lost(Loss::DropReason);
         }
         if class == Class::Answer && strikes(switches.reply_loss_permille) {
             return Verdict::Lost(Loss::ReplyLost);

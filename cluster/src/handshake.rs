@@ -207,12 +207,15 @@ impl Refusal {
 
 /// Whether an accepted node's pin is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pinned {
+pub enum PinState {
     /// The pin is durable, so the handshake may complete.
     Saved,
     /// The pin must be saved first.
     Unsaved,
 }
+
+/// The former name of [`PinState`].
+pub type Pinned = PinState;
 
 /// The accepted incarnation of each node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -230,12 +233,12 @@ impl Pins {
 
     /// Compares a member with its node's pin, and creates the pin if it is missing. `Err` holds the
     /// pinned incarnation.
-    pub fn check(&mut self, member: Member) -> Result<Pinned, Incarnation> {
+    pub fn check(&mut self, member: Member) -> Result<PinState, Incarnation> {
         if let Some(&saved) = self.saved.get(&member.node) {
-            return if saved == member.incarnation { Ok(Pinned::Saved) } else { Err(saved) };
+            return if saved == member.incarnation { Ok(PinState::Saved) } else { Err(saved) };
         }
         let pending = *self.pending.entry(member.node).or_insert(member.incarnation);
-        if pending == member.incarnation { Ok(Pinned::Unsaved) } else { Err(pending) }
+        if pending == member.incarnation { Ok(PinState::Unsaved) } else { Err(pending) }
     }
 
     /// Returns all pins to write to disk, including the durable ones.
@@ -265,7 +268,7 @@ pub fn judge_hello(
     known: impl Fn(NodeId) -> bool,
     pins: &mut Pins,
     hello: &Hello,
-) -> Result<Pinned, Refusal> {
+) -> Result<PinState, Refusal> {
     let at = identity.me.node;
     same_cluster(identity, &hello.cluster_id, hello.from)?;
     if hello.to != at {
@@ -283,7 +286,7 @@ pub fn judge_welcome(
     wanted: NodeId,
     pins: &mut Pins,
     welcome: &Welcome,
-) -> Result<Pinned, Refusal> {
+) -> Result<PinState, Refusal> {
     same_cluster(identity, &welcome.cluster_id, welcome.from)?;
     if welcome.from.node != wanted {
         return Err(Refusal::OtherNode { found: welcome.from.node, wanted });
@@ -303,9 +306,14 @@ fn same_cluster(identity: &Identity, theirs: &str, from: Member) -> Result<(), R
     })
 }
 
-fn right_life(at: NodeId, pins: &mut Pins, from: Member, founder: bool) -> Result<Pinned, Refusal> {
+fn right_life(
+    at: NodeId,
+    pins: &mut Pins,
+    from: Member,
+    founder: bool,
+) -> Result<PinState, Refusal> {
     if !founder {
-        return Ok(Pinned::Saved);
+        return Ok(PinState::Saved);
     }
     pins.check(from).map_err(|pinned| Refusal::OtherLife { at, from, pinned })
 }

@@ -21,11 +21,11 @@ use crate::{
     bounds::Bounds,
     complaints::Complaints,
     copies::{Copies, REPORT_INTERVAL},
-    counters::{Counters, Dropped, NOBODY},
+    counters::{Counters, DropReason, NOBODY},
     delay::DelayLine,
     faults::{Faults, Verdict},
     frame::ENVELOPE_OVERHEAD,
-    handshake::{Identity, Pinned, Pins, Refusal},
+    handshake::{Identity, PinState, Pins, Refusal},
     inboxes::Inboxes,
     lineage,
     messages::{Direction, LinkEvent, Message, Peer, TaskPanic},
@@ -157,7 +157,7 @@ impl Hub {
         if from != self.me() {
             let what =
                 format!("{} is not a local actor and cannot send from this node", envelope.from);
-            counters.drop_one(Dropped::ForeignSender);
+            counters.drop_one(DropReason::ForeignSender);
             return self.alarm(NOBODY, what);
         }
         if to == self.me() {
@@ -165,7 +165,7 @@ impl Hub {
             return;
         }
         let Some(queue) = self.queue(to) else {
-            return counters.drop_one(Dropped::UnknownNode);
+            return counters.drop_one(DropReason::UnknownNode);
         };
         match self.verdict(from, to, envelope.class) {
             Verdict::Once(Duration::ZERO) => queue.push(envelope),
@@ -182,7 +182,7 @@ impl Hub {
             if delay.is_zero() {
                 queue.push(envelope.clone());
             } else if self.delays.push(delay, Delayed::Out(envelope.clone())).is_err() {
-                counters.drop_one(Dropped::Delayed);
+                counters.drop_one(DropReason::Delayed);
             }
         }
     }
@@ -233,7 +233,7 @@ impl Hub {
             }
             let body = Bytes::copy_from_slice(body);
             if self.delays.push(delay, Delayed::In { from, to, body }).is_err() {
-                counters.drop_one(Dropped::Delayed);
+                counters.drop_one(DropReason::Delayed);
             }
         }
         readable
@@ -243,7 +243,7 @@ impl Hub {
     fn deliver(&self, peer: NodeId, from: Name, to: Name, body: &[u8]) -> bool {
         let counters = self.counters.of(peer);
         let Some(inbox) = self.inboxes.get(&to) else {
-            counters.drop_one(Dropped::UnknownActor);
+            counters.drop_one(DropReason::UnknownActor);
             return true;
         };
         match inbox.deliver(from, body) {
@@ -252,7 +252,7 @@ impl Hub {
                 true
             }
             Err(error) => {
-                counters.drop_one(Dropped::Unreadable);
+                counters.drop_one(DropReason::Unreadable);
                 tracing::debug!(%from, %to, %error, "message dropped");
                 false
             }
@@ -264,14 +264,14 @@ impl Hub {
     /// Waits until a handshake may complete, and saves its pin if necessary.
     pub(crate) async fn pinned(
         &self,
-        judge: impl Fn(&mut Pins) -> Result<Pinned, Refusal>,
+        judge: impl Fn(&mut Pins) -> Result<PinState, Refusal>,
     ) -> Result<(), Refusal> {
         let mut save_requested = false;
         loop {
             // Subscribe before checking, so that no change is missed.
             let changed = self.pins_changed.notified();
             let verdict = judge(&mut self.retained.pins.borrow_mut())?;
-            if verdict == Pinned::Saved {
+            if verdict == PinState::Saved {
                 return Ok(());
             }
             if !save_requested {

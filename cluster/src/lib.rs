@@ -54,7 +54,10 @@ pub use bounds::{
     UNLINKED_BYTES_MAX, UNLINKED_ENVELOPES_MAX,
 };
 pub use copies::CopyCheck;
-pub use counters::{Counters, Dropped, PeerCounters, PeerView};
+pub use counters::{Counters, DropReason, PeerCounters, PeerView};
 pub use faults::{Faults, FaultsError, LinkFaults, Loss, Switches, Verdict};
 pub use inboxes::Inboxes;
 pub use messages::{LinkEvent, Message, Peer, PeerEvent, TaskPanic};
+
+/// The former name of [`DropReason`].
+pub type Dropped = DropReason;

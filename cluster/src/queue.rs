@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 use crate::{
     bounds::Bounds,
-    counters::{Dropped, PeerCounters, Tally},
+    counters::{DropReason, PeerCounters, Tally},
     frame::{self, ENVELOPE_OVERHEAD},
     messages::Peer,
 };
@@ -87,7 +87,7 @@ impl State {
     pub(crate) fn trim(&mut self, bounds: &Bounds, counters: &PeerCounters) {
         while self.len() > bounds.unlinked_envelopes_max || self.bytes > bounds.unlinked_bytes_max {
             self.pop(false);
-            counters.drop_one(Dropped::Unlinked);
+            counters.drop_one(DropReason::Unlinked);
         }
     }
 }
@@ -165,7 +165,7 @@ impl Queue {
         if length > self.bounds.frame_bytes_max {
             let (kind, to, most) = (envelope.kind, envelope.to, self.bounds.frame_bytes_max);
             tracing::error!(kind, %to, length, most, "message dropped: it exceeds the maximum frame size");
-            return self.counters.drop_one(Dropped::TooLong);
+            return self.counters.drop_one(DropReason::TooLong);
         }
         let bytes = ENVELOPE_OVERHEAD + envelope.body.len();
         let state = &mut *self.state.borrow_mut();
@@ -173,7 +173,7 @@ impl Queue {
             && (state.len() >= self.bounds.link_envelopes_max
                 || state.bytes + bytes > self.bounds.link_bytes_max)
         {
-            return self.counters.drop_one(Dropped::Full);
+            return self.counters.drop_one(DropReason::Full);
         }
         state.push(envelope);
         if state.linked.is_none() {
@@ -204,7 +204,7 @@ impl Queue {
         {
             // The sender retries, and by then the other node may be upgraded.
             if state.linked.is_some_and(|spoken| envelope.protocol > spoken) {
-                self.counters.drop_one(Dropped::TooNew);
+                self.counters.drop_one(DropReason::TooNew);
                 continue;
             }
             let before = out.len();

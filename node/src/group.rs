@@ -11,7 +11,9 @@ use quorate_protocol::{
     Configuration, GroupId, NodeId, Role,
     log::{Event, Testimony},
 };
-use quorate_rsm::{Empty, Message as ToRsm, RsmActor, StateMachine, Stirred, Wiring as RsmWiring};
+use quorate_rsm::{
+    Empty, Message as ToRsm, RsmActor, StateChanged, StateMachine, Wiring as RsmWiring,
+};
 use quorate_runtime::{
     Directory, Link, Mailbox, Node, PeerSender, Peers, PendingActor, Sender, Transport,
 };
@@ -76,7 +78,7 @@ pub fn replicated<M: StateMachine>(
     node: &Node,
     config: &GroupConfig,
     empty: Empty<M>,
-    watcher: Option<Sender<Stirred>>,
+    watcher: Option<Sender<StateChanged>>,
     transport: &Arc<dyn Transport>,
     journal: &Mailbox<JournalMessage>,
     files: &Mailbox<FilesMessage>,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_acceptor::{AcceptorActor, Message as ToAcceptor, Wiring as AcceptorWiring};
+use quorate_acceptor::{Acceptor, AcceptorActor, Message as ToAcceptor, Wiring as AcceptorWiring};
 use quorate_learner::{Learner, LearnerActor, Message as ToLearner, Mode, Wiring as LearnerWiring};
 use quorate_persistence::JournalMessage;
 use quorate_proposer::{
@@ -45,8 +45,7 @@ pub(crate) fn engine(
         let message = if up { ToProposer::LinkUp(node) } else { ToProposer::LinkDown(node) };
         to.send(from, message);
     });
-    let bytes =
-        Sender::from_fn(move |from, reply| acceptor.send(from, ToAcceptor::AskBytes(reply)));
+    let bytes = Sender::from_fn(move |_, reply| acceptor.inspect(Acceptor::bytes, reply));
     let proposals = proposer.sender();
     let log = learner.sender();
     Engine { proposals, log, links, raft: None, bytes, inboxes, aborts }

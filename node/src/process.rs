@@ -34,16 +34,16 @@ pub const EXIT_FATAL: i32 = 70;
 
 /// Why a node stopped without a stop request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum ExitReason {
     /// The node could not start or continue. The text says what to do next.
     Failed(String),
     /// The node was removed or replaced. A restart would fail in the same way.
     Removed(String),
 }
 
-impl From<String> for Ended {
+impl From<String> for ExitReason {
     fn from(text: String) -> Self {
-        Ended::Failed(text)
+        ExitReason::Failed(text)
     }
 }
 
@@ -80,10 +80,10 @@ pub fn run(
     config: NodeConfig,
     on_ready: impl FnOnce(Ready) + 'static,
     stop: impl Future<Output = ()> + 'static,
-) -> Result<(), Ended> {
+) -> Result<(), ExitReason> {
     if Handle::try_current().is_ok() {
         let text = "a node blocks its thread: in async code, run it in `std::thread::spawn`";
-        return Err(Ended::Failed(text.into()));
+        return Err(ExitReason::Failed(text.into()));
     }
     config.check().map_err(|error| error.to_string())?;
     let system = System::new();
@@ -94,7 +94,7 @@ async fn serve(
     config: NodeConfig,
     on_ready: impl FnOnce(Ready),
     stop: impl Future<Output = ()>,
-) -> Result<(), Ended> {
+) -> Result<(), ExitReason> {
     let (version, cluster) = (env!("CARGO_PKG_VERSION"), &config.cluster_id);
     tracing::info!(node = config.node, %cluster, version, pid = std::process::id(), "the node starts");
     let resources = open(config)?;
@@ -138,7 +138,7 @@ async fn serve(
     });
     let removed = wait_for_end(signals, stop, removals).await?;
     node.stop().await;
-    removed.map_or(Ok(()), |why| Err(Ended::Removed(why)))
+    removed.map_or(Ok(()), |why| Err(ExitReason::Removed(why)))
 }
 
 /// The signals that a node handles.
@@ -184,3 +184,6 @@ async fn wait_for_end(
     tracing::info!("the node stops: {why}");
     Ok(removed)
 }
+
+/// The former name of [`ExitReason`].
+pub type Ended = ExitReason;

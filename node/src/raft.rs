@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_persistence::JournalMessage;
 use quorate_protocol::{Configuration, Role, log::Event};
-use quorate_raft::{Config, Message, RaftActor, Status, Wiring};
+use quorate_raft::{Config, Message, Peer, RaftActor, Wiring};
 use quorate_runtime::{Mailbox, Node, Peers, PendingActor, Sender, Transport};
 
 use crate::{
@@ -42,12 +42,8 @@ pub(crate) fn engine(
         to.send(from, if up { Message::LinkUp(node) } else { Message::LinkDown(node) });
     });
     let to = mailbox.clone();
-    let bytes = Sender::from_fn(move |from, reply: Sender<u64>| {
-        let reply = Sender::from_fn(move |from, status: Status| {
-            reply.send(from, status.log_bytes);
-        });
-        to.send(from, Message::AskStatus(reply));
-    });
+    let bytes =
+        Sender::from_fn(move |_, reply| to.inspect(|peer: &Peer| peer.status().log_bytes, reply));
     let (proposals, log) = (mailbox.sender(), mailbox.sender());
     Engine { proposals, log, links, raft: Some(mailbox), bytes, inboxes, aborts: vec![abort] }
 }

@@ -57,6 +57,10 @@ use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use crate::disk::{Disk, DiskError, DiskFile};
 pub use look::{JournalSummary, Torn, commits, look};
+
+/// The former name of [`JournalSummary`].
+pub type Looked = JournalSummary;
+
 use segment::{BadHeader, BlockScan, FRAME_BYTES, HEADER_BYTES, SegmentHeader};
 
 /// Blocks above this size count as large.

@@ -511,7 +511,7 @@ impl fmt::Display for LayoutError {
             ),
             LayoutError::OldCheckpoint { path } => write!(
                 f,
-                "{} is a checkpoint of format 2 or older, and this version reads format 3: start \
+                "{} is a checkpoint of format 2 or older, which this version cannot read: start \
                  the version that wrote it, or set the data directory aside",
                 path.display()
             ),

@@ -4,7 +4,7 @@
 //! logic is plain synchronous code without clocks, threads or mailboxes. Two actors on top of it
 //! own a node's files: `JournalActor` does group commit, and `FilesActor` handles whole files. Each
 //! has its own thread, so a long checkpoint never blocks a vote. A long request runs in separately
-//! synced steps of a few megabytes, so other requests and journal syncs on the same disk do not
+//! synced steps of 1 to 8 MiB, so other requests and journal syncs on the same disk do not
 //! wait for all of it.
 //!
 //! ```text
@@ -67,3 +67,8 @@ pub use real::RealDisk;
 pub use scrub::{Damage, SCRUB_PAUSE, Scrub};
 pub use sim::{SimCounters, SimDisk};
 pub use simulated_full_disk::{FullDiskSwitch, SwitchableDisk};
+
+/// The former name of [`JournalTimer`].
+pub type Due = JournalTimer;
+/// The former name of [`FilesTimer`].
+pub type FilesDue = FilesTimer;

@@ -25,7 +25,7 @@ pub struct Configuration {
     /// Each machine's last generation since the group was formed. A removal adds a generation without an owner, so an
     /// earlier one is never a member again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub lives: BTreeMap<NodeId, Life>,
+    pub lives: BTreeMap<NodeId, Generation>,
 }
 
 /// Maximum number of machines that may be expected at once: see [`Configuration::is_expected`].
@@ -33,7 +33,7 @@ pub const EXPECTED_MAX: usize = 16;
 
 /// One generation of a machine's membership in a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Life {
+pub struct Generation {
     /// The generation number, from 1; 0 if the machine was never admitted by a change.
     pub number: u16,
     /// The directory that got this generation, so a repeated request gets the same one. For an expected machine it is
@@ -100,16 +100,16 @@ impl fmt::Display for Change {
 
 /// The reason why a change produces no new configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unchanged {
+pub enum ChangeError {
     /// The change is already applied.
     AlreadySo,
     /// The change is invalid for the given reason.
     Impossible(&'static str),
 }
 
-fn next_life(last: Option<&Life>) -> Result<u16, Unchanged> {
+fn next_life(last: Option<&Generation>) -> Result<u16, ChangeError> {
     let next = last.map_or(0, |life| life.number).checked_add(1);
-    next.ok_or(Unchanged::Impossible("it has rejoined too many times"))
+    next.ok_or(ChangeError::Impossible("it has rejoined too many times"))
 }
 
 impl Configuration {
@@ -186,8 +186,9 @@ impl Configuration {
 
     /// The machine that is expected with this ticket.
     pub fn joined(&self, ticket: Incarnation) -> Option<NodeId> {
-        let own =
-            |node: &NodeId, life: &Life| life.incarnation == ticket && self.is_expected(*node);
+        let own = |node: &NodeId, life: &Generation| {
+            life.incarnation == ticket && self.is_expected(*node)
+        };
         self.lives.iter().find(|(node, life)| own(node, life)).map(|(node, _)| *node)
     }
 
@@ -197,12 +198,12 @@ impl Configuration {
     }
 
     /// Returns one more than the highest node number ever used in this group.
-    fn next_machine(&self) -> Result<NodeId, Unchanged> {
+    fn next_machine(&self) -> Result<NodeId, ChangeError> {
         let known = self.members().into_iter().chain(self.lives.keys().copied());
         let last = known.map(NodeId::home).max().unwrap_or_default();
         let number = last.0 + 1;
         match number > NodeId::NUMBER_MAX {
-            true => Err(Unchanged::Impossible("there are no node numbers left")),
+            true => Err(ChangeError::Impossible("there are no node numbers left")),
             false => Ok(NodeId(number)),
         }
     }
@@ -213,7 +214,7 @@ impl Configuration {
         machine: NodeId,
         ticket: Option<Incarnation>,
         address: &Address,
-    ) -> Result<Configuration, Unchanged> {
+    ) -> Result<Configuration, ChangeError> {
         let mut next = self.clone();
         let number = self.last_life(machine);
         let present = self.lives.get(&machine);
@@ -223,13 +224,13 @@ impl Configuration {
             (None, Some(life)) if is_known => life.incarnation,
             (None, _) => Incarnation(0),
         };
-        let life = Life { number, incarnation, address: Some(address.clone()) };
+        let life = Generation { number, incarnation, address: Some(address.clone()) };
         if present == Some(&life) {
-            return Err(Unchanged::AlreadySo);
+            return Err(ChangeError::AlreadySo);
         }
         let expected = self.lives.keys().filter(|node| self.is_expected(**node)).count();
         if !is_known && expected >= EXPECTED_MAX {
-            return Err(Unchanged::Impossible(
+            return Err(ChangeError::Impossible(
                 "too many added nodes have not joined yet: remove some",
             ));
         }
@@ -242,7 +243,7 @@ impl Configuration {
     ///
     /// # Errors
     /// The change is already applied, or is invalid.
-    pub fn after(&self, change: &Change) -> Result<Configuration, Unchanged> {
+    pub fn after(&self, change: &Change) -> Result<Configuration, ChangeError> {
         let machine = match change {
             Change::Replace(member) | Change::Add(member) => member.node.home(),
             Change::Remove(node) => node.home(),
@@ -264,24 +265,26 @@ impl Configuration {
                 let last = self.last_life(machine);
                 let node = match (self.admitted(*member), change) {
                     (Some(node), _) if self.voters.contains(&node) && !self.is_joint() => {
-                        return Err(Unchanged::AlreadySo);
+                        return Err(ChangeError::AlreadySo);
                     }
                     (Some(node), _) => node,
                     (None, _) if member.node.life() != last => {
-                        return Err(Unchanged::Impossible("another node has already replaced it"));
+                        return Err(ChangeError::Impossible(
+                            "another node has already replaced it",
+                        ));
                     }
                     (None, Change::Replace(_)) if present.is_none() => {
-                        return Err(Unchanged::Impossible("it is not a member: add it first"));
+                        return Err(ChangeError::Impossible("it is not a member: add it first"));
                     }
                     (None, Change::Add(_)) if present.is_some() => {
-                        return Err(Unchanged::Impossible("it is a member already"));
+                        return Err(ChangeError::Impossible("it is a member already"));
                     }
                     (None, _) => {
                         let number = next_life(self.lives.get(&machine))?;
                         let incarnation = member.incarnation;
                         let address =
                             self.lives.get(&machine).and_then(|life| life.address.clone());
-                        next.lives.insert(machine, Life { number, incarnation, address });
+                        next.lives.insert(machine, Generation { number, incarnation, address });
                         machine.in_life(number)
                     }
                 };
@@ -290,16 +293,16 @@ impl Configuration {
             Change::Join { .. } | Change::Locate(..) => {}
             Change::Remove(_) => {
                 if self.member_at(machine).is_none() && !self.is_expected(machine) {
-                    return Err(Unchanged::AlreadySo);
+                    return Err(ChangeError::AlreadySo);
                 }
                 if next.voters.is_empty() {
-                    return Err(Unchanged::Impossible("it is the last member"));
+                    return Err(ChangeError::Impossible("it is the last member"));
                 }
                 // Add an unowned generation, so the removed node can be told that its own is
                 // obsolete.
                 let number = next_life(self.lives.get(&machine))?;
                 let incarnation = Incarnation(0);
-                next.lives.insert(machine, Life { number, incarnation, address: None });
+                next.lives.insert(machine, Generation { number, incarnation, address: None });
             }
         }
         Ok(next)
@@ -372,9 +375,9 @@ mod tests {
         assert_eq!(replaced.voters, [NodeId(1), NodeId(2), third].into());
         assert_eq!(replaced.admitted(member(3, 7)), Some(third));
         assert_eq!(replaced.admitted(member(3, 8)), None);
-        assert_eq!(replaced.after(&Change::Replace(member(3, 7))), Err(Unchanged::AlreadySo));
+        assert_eq!(replaced.after(&Change::Replace(member(3, 7))), Err(ChangeError::AlreadySo));
         let late = replaced.after(&Change::Replace(member(3, 8)));
-        assert!(matches!(late, Err(Unchanged::Impossible(_))), "it knows of no life 1: {late:?}");
+        assert!(matches!(late, Err(ChangeError::Impossible(_))), "it knows of no life 1: {late:?}");
         let in_place_of = |life, incarnation| {
             let Member { node, incarnation } = member(3, incarnation);
             Change::Replace(Member { node: node.in_life(life), incarnation })
@@ -384,13 +387,16 @@ mod tests {
         assert_eq!(again.admitted(member(3, 7)), None, "that one is dead for ever");
         let removed = again.after(&Change::Remove(NodeId(3))).unwrap();
         assert_eq!(removed.voters, nodes(&[1, 2]));
-        assert!(matches!(removed.after(&in_place_of(3, 9)), Err(Unchanged::Impossible(_))));
+        assert!(matches!(removed.after(&in_place_of(3, 9)), Err(ChangeError::Impossible(_))));
         let add = |life, incarnation| {
             let Member { node, incarnation } = member(3, incarnation);
             Change::Add(Member { node: node.in_life(life), incarnation })
         };
         let late = removed.after(&add(2, 8));
-        assert!(matches!(late, Err(Unchanged::Impossible(_))), "from before the removal: {late:?}");
+        assert!(
+            matches!(late, Err(ChangeError::Impossible(_))),
+            "from before the removal: {late:?}"
+        );
         let back = removed.after(&add(3, 8)).unwrap();
         assert_eq!(
             back.member_at(NodeId(3)),
@@ -400,10 +406,10 @@ mod tests {
         let fourth = back.after(&Change::Add(member(4, 1))).unwrap();
         assert_eq!(fourth.voters.len(), 4);
         let impossible = fourth.after(&Change::Add(member(4, 2)));
-        assert!(matches!(impossible, Err(Unchanged::Impossible(_))));
+        assert!(matches!(impossible, Err(ChangeError::Impossible(_))));
         let alone = Configuration::of(nodes(&[1]));
-        assert!(matches!(alone.after(&Change::Remove(NodeId(1))), Err(Unchanged::Impossible(_))));
-        assert_eq!(alone.after(&Change::Remove(NodeId(2))), Err(Unchanged::AlreadySo));
+        assert!(matches!(alone.after(&Change::Remove(NodeId(1))), Err(ChangeError::Impossible(_))));
+        assert_eq!(alone.after(&Change::Remove(NodeId(2))), Err(ChangeError::AlreadySo));
     }
 
     fn at(port: u16) -> Address {
@@ -420,7 +426,7 @@ mod tests {
         assert_eq!((four.joined(Incarnation(7)), &four.voters), (Some(NodeId(4)), &formed.voters));
         assert!(four.is_expected(NodeId(4)) && !four.is_expected(NodeId(5)));
         assert_eq!(four.admitted(member(4, 7)), None, "a ticket is no directory");
-        assert_eq!(four.after(&join(7, 1)), Err(Unchanged::AlreadySo));
+        assert_eq!(four.after(&join(7, 1)), Err(ChangeError::AlreadySo));
         let elsewhere = four.after(&join(7, 2)).unwrap();
         assert_eq!(elsewhere.joined(Incarnation(7)), Some(NodeId(4)), "the same number");
         let five = four.after(&join(8, 2)).unwrap();
@@ -432,7 +438,7 @@ mod tests {
         // The number of a node that was removed or never joined is not reused.
         let gone = taken_in.after(&Change::Remove(NodeId(4))).unwrap();
         let gone = gone.after(&Change::Remove(NodeId(5))).unwrap();
-        assert_eq!(gone.after(&Change::Remove(NodeId(5))), Err(Unchanged::AlreadySo));
+        assert_eq!(gone.after(&Change::Remove(NodeId(5))), Err(ChangeError::AlreadySo));
         assert!(!gone.is_expected(NodeId(5)) && gone.joined(Incarnation(8)).is_none());
         assert_eq!(gone.after(&join(9, 3)).unwrap().joined(Incarnation(9)), Some(NodeId(6)));
         // A manually added machine may join with any directory.
@@ -452,7 +458,7 @@ mod tests {
         assert!(ages.is_sorted(), "{ages:?}");
         let many =
             (0..EXPECTED_MAX as u64).fold(formed, |known, n| known.after(&join(n + 1, 1)).unwrap());
-        assert!(matches!(many.after(&join(99, 1)), Err(Unchanged::Impossible(_))));
+        assert!(matches!(many.after(&join(99, 1)), Err(ChangeError::Impossible(_))));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// A node's number and generation. The lower 16 bits hold the number, from 1 to 65535; 0 means no
 /// node. The upper 16 bits hold the generation: 0 for a founder, and higher each time the group
-/// admits the node (DESIGN 5).
+/// admits the node.
 ///
 /// Each generation is a distinct group member, and messages from an earlier generation never count
 /// for a later one. [`home`] identifies the machine itself, with its address, disk and clients.

@@ -6,21 +6,33 @@ mod adaptive_timeout;
 mod configuration;
 mod core;
 mod decode;
+mod durable_core;
 mod encode;
 mod ids;
 pub mod log;
 mod log_clock;
+mod message;
 mod name;
 pub mod pending;
 pub mod planted_bugs;
 mod version;
 
-pub use crate::configuration::{Address, Change, Configuration, EXPECTED_MAX, Life, Unchanged};
+pub use crate::configuration::{
+    Address, Change, ChangeError, Configuration, EXPECTED_MAX, Generation,
+};
 pub use crate::core::{Core, Never, Out, TimerRequest};
 pub use crate::decode::{Unreadable, decode};
 pub use crate::encode::encode;
 pub use adaptive_timeout::AdaptiveTimeout;
+pub use durable_core::{Durability, DurableCore};
 pub use ids::{Fenced, GroupId, Incarnation, Member, NodeId};
 pub use log_clock::LogClock;
+pub use message::{Class, Message, WireMessage};
 pub use name::{Name, ParseNameError, Role};
 pub use version::{FeatureLevel, Protocol};
+
+/// The former name of [`Generation`].
+pub type Life = Generation;
+
+/// The former name of [`ChangeError`].
+pub type Unchanged = ChangeError;

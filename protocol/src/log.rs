@@ -149,8 +149,8 @@ pub enum Request {
         /// Echoed in the reply. A reply to a later id of the same epoch also covers this one.
         id: ProposalId,
     },
-    /// Changes the members. Retry until [`Event::Configured`] shows the change: a node ignores it
-    /// if it does not lead, or if another change is in progress.
+    /// Changes the members. Retry until [`Event::Configured`] shows the change: an engine may
+    /// ignore it if it does not lead, or if another change is in progress.
     Reconfigure(Change),
     /// One voter has lost its disk, and the third is unreachable. The engine fences the lost voter
     /// and reports its own state in [`Event::Testified`]. It does not reply unless there are

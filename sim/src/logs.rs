@@ -23,7 +23,7 @@ use quorate_protocol::{
     Configuration, Name, NodeId, Role,
     log::{Chosen, Event, Index, Position, Proposal, ProposalId, Request},
 };
-use quorate_raft::{Message as ToRaft, Status};
+use quorate_raft::Status;
 use quorate_runtime::{CrashMode, Node, Sender, Transport};
 use tokio::{
     sync::{Notify, oneshot},
@@ -343,7 +343,7 @@ impl Logs {
                     let _ = tell.send(status);
                 }
             });
-            peer.send(self.outside(node), ToRaft::AskStatus(reply));
+            peer.inspect(quorate_raft::Peer::status, reply);
             told
         };
         timeout(Duration::from_millis(100), told).await.ok()?.ok()

@@ -94,8 +94,11 @@ impl Peer {
                 let _ = answer.send(view);
             }
         });
-        let ask = ToLearner::Library(Library::Ask { slot: Slot(seq), reply });
-        self.with_library(|library| library.learner.send(self.outside(), ask));
+        self.with_library(|library| {
+            library
+                .learner
+                .inspect(move |core: &quorate_learner::Learner| core.view(Slot(seq)), reply)
+        });
         answered.await.expect("a learner answers from local knowledge, at once")
     }
 

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use bytes::{BufMut, Bytes};
 use quorate_acceptor::{
-    Answer, Ballot, Known, Message as ToAcceptor, Progress, Record, Round, Slot, Vote,
+    Answer, Ballot, Message as ToAcceptor, Progress, Record, Round, Slot, Vote, VoterState,
 };
 use quorate_clerk::Message as ToClerk;
 use quorate_cluster::frame::{self, FRAME_BYTES_MAX, Frame, FrameError, Hello, Welcome};
@@ -15,13 +15,13 @@ use quorate_learner::{Message as ToLearner, Notice};
 use quorate_membership::Message as ToMembership;
 use quorate_proposer::{Message as ToProposer, PendingProposal};
 use quorate_protocol::{
-    Change, Configuration, Fenced, GroupId, Incarnation, Life, Member, Name, NodeId, Protocol,
-    Role, decode, encode,
+    Change, Configuration, Fenced, Generation, GroupId, Incarnation, Member, Name, NodeId,
+    Protocol, Role, decode, encode,
     log::{Index, Position, Proposal, ProposalId, Testimony},
 };
 use quorate_raft::{
-    Appeal, Entry, Known as LogEnd, LogIndex, Match, Message as ToRaft, Payload,
-    Record as RaftRecord, Term,
+    Appeal, Entry, LogIndex, Match, Message as ToRaft, Payload, Record as RaftRecord, Term,
+    VoterState as LogEnd,
 };
 use quorate_rsm::{Outcome, Request};
 use quorate_runtime::{Class, Envelope};
@@ -225,7 +225,7 @@ pub(super) fn learners() -> Target {
 }
 
 pub(super) fn position() -> Position {
-    let life = Life { number: 2, incarnation: Incarnation(0xfeed), address: None };
+    let life = Generation { number: 2, incarnation: Incarnation(0xfeed), address: None };
     let configuration = Configuration {
         lives: [(NodeId(4), life)].into(),
         voters: [1, 2, 3].map(NodeId).into(),
@@ -347,9 +347,9 @@ fn fenced() -> Fenced {
     fenced
 }
 
-fn known() -> Known {
+fn known() -> VoterState {
     let votes = vec![(Slot(3), Slot(9), ballot()), (Slot(11), Slot(11), ballot())];
-    Known { promised: ballot(), forgotten: Slot(2), votes, fenced: fenced() }
+    VoterState { promised: ballot(), forgotten: Slot(2), votes, fenced: fenced() }
 }
 
 /// A voter's testimony, which is nested in membership messages.

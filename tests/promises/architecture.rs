@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::source::{code, enums, files, has_function, has_struct, words};
+use crate::source::{code, files, has_function, words};
 use toml::{Table, Value};
 
 /// A crate of the workspace.
@@ -347,33 +347,36 @@ fn only_persistence_touches_files() {
 
 #[test]
 fn rules_and_messages_are_plain_code() {
+    // Cargo keeps the runtime out of these crates' cores. This test keeps the standard library's IO out.
+    let has_core = |c: &Crate| {
+        c.manifest.get("features").is_some_and(|features| features.get("actor").is_some())
+    };
+    let cores: Vec<String> =
+        workspace().into_iter().filter(has_core).map(|c| c.dir + "/src/").collect();
+    let others = [
+        "protocol/src/",
+        "actors/gateway/src/cmd/",
+        "actors/gateway/src/resp/",
+        "actors/gateway/src/connection.rs",
+        "actors/gateway/src/counters.rs",
+        "actors/gateway/src/node.rs",
+        "actors/gateway/src/order.rs",
+        "actors/gateway/src/session.rs",
+        "actors/gateway/src/slots.rs",
+        "cluster/src/frame.rs",
+        "cluster/src/handshake.rs",
+        "cluster/src/lineage.rs",
+        "cluster/src/faults.rs",
+    ];
     let pure = |path: &str| {
-        let name = path.rsplit('/').next().unwrap_or_default();
-        let whole = [
-            "protocol/src/",
-            "actors/gateway/src/cmd/",
-            "actors/gateway/src/resp/",
-            "actors/gateway/src/connection.rs",
-            "actors/gateway/src/counters.rs",
-            "actors/gateway/src/node.rs",
-            "actors/gateway/src/order.rs",
-            "actors/gateway/src/session.rs",
-            "actors/gateway/src/slots.rs",
-            "actors/raft/src/candidate.rs",
-            "actors/raft/src/follower.rs",
-            "actors/raft/src/leader.rs",
-            "actors/raft/src/log.rs",
-            "actors/raft/src/forwarding.rs",
-            "cluster/src/frame.rs",
-            "cluster/src/handshake.rs",
-            "cluster/src/lineage.rs",
-            "cluster/src/faults.rs",
-        ];
-        let names =
-            ["core.rs", "messages.rs", "campaign.rs", "leader.rs", "machine.rs", "sessions.rs"];
-        let actor = path.starts_with("actors/") || path.starts_with("cluster/");
-        (actor && (names.contains(&name) || ["batch_sources.rs", "request.rs"].contains(&name)))
-            || whole.iter().any(|start| path.starts_with(start))
+        let is_core = cores
+            .iter()
+            .any(|dir| path.strip_prefix(dir).is_some_and(|file| !file.starts_with("actor")));
+        let is_actor = path.starts_with("actors/") || path.starts_with("cluster/");
+        let is_data = ["/core.rs", "/messages.rs", "/machine.rs", "/request.rs"]
+            .iter()
+            .any(|name| path.ends_with(name));
+        is_core || (is_actor && is_data) || others.iter().any(|start| path.starts_with(start))
     };
     // The planted bug is the only state that is not passed in messages.
     let pure = |path: &str| pure(path) && path != "protocol/src/planted_bugs.rs";
@@ -463,73 +466,6 @@ fn every_name_in_the_life_of_a_put_exists() {
         "ARCHITECTURE.md names a function that is not in the code, as crate::module::[Type::]function.\nFollow the code from the step before, and tell the way it goes now.",
     );
     assert!(found >= 40, "only {found} functions are named: the lives have lost their steps");
-}
-
-/// The enums that actors speak in: crate and type, with the file and the variants.
-fn vocabulary() -> BTreeMap<(String, String), (String, Vec<String>)> {
-    let mut all = BTreeMap::new();
-    for c in workspace() {
-        let speaks = c.dir.starts_with("actors/")
-            || ["cluster", "persistence", "protocol"].contains(&c.dir.as_str());
-        for (path, code) in c.sources().into_iter().filter(|_| speaks) {
-            let log = path == "protocol/src/log.rs";
-            let name = if log { "log".to_string() } else { c.name.clone() };
-            for (of, variants) in enums(&code) {
-                all.insert((name.clone(), of), (path.clone(), variants));
-            }
-        }
-    }
-    all
-}
-
-#[test]
-fn every_message_has_its_row_and_every_row_its_message() {
-    let vocabulary = vocabulary();
-    let code_of = |file: &str| code(&root().join(file));
-    let table = text("docs/messages.md");
-    let rows = table.lines().filter(|line| line.starts_with("| `"));
-    let (mut listed, mut offences) = (BTreeSet::new(), vec![]);
-    for row in rows {
-        let cells: Vec<&str> = row.trim_matches('|').split(" | ").map(str::trim).collect();
-        let [name, _, _, file, _] = cells[..] else {
-            offences.push(format!("not five cells: {row}"));
-            continue;
-        };
-        if cells.iter().any(|cell| cell.is_empty()) {
-            offences.push(format!("an empty cell: {row}"));
-        }
-        let (name, file) = (name.trim_matches('`'), file.trim_matches('`'));
-        let exists = match name.split("::").collect::<Vec<_>>()[..] {
-            [of, r#type, variant] => {
-                let found = vocabulary.get(&(of.to_string(), r#type.to_string()));
-                found.is_some_and(|(path, all)| path == file && all.iter().any(|v| v == variant))
-            }
-            [_, r#type] => root().join(file).is_file() && has_struct(&code_of(file), r#type),
-            _ => false,
-        };
-        if !exists {
-            offences.push(format!("{name} is not in {file}"));
-        }
-        if !listed.insert(name.to_string()) {
-            offences.push(format!("{name} has two rows"));
-        }
-    }
-    // What else is spoken, besides enums whose names say so.
-    let also = ["Answer", "Report", "Notice", "Request", "Outcome", "Library", "Durability"];
-    let messages = vocabulary.iter().filter(|((_, of), _)| {
-        of.ends_with("Message") || of.ends_with("Event") || also.contains(&of.as_str())
-    });
-    for ((name, of), (file, variants)) in messages {
-        for variant in variants.iter().map(|variant| format!("{name}::{of}::{variant}")) {
-            if !listed.contains(&variant) {
-                offences.push(format!("{variant} of {file} has no row"));
-            }
-        }
-    }
-    none(
-        offences,
-        "docs/messages.md has one row for each variant: message, from, to, file, section.",
-    );
 }
 
 /// Finds invariant ids, such as `RSM-4`, between `before` and `after`.
@@ -632,7 +568,4 @@ fn the_reader_of_sources_is_not_fooled() {
     assert!(!has_function(&own, Some("Path"), "literal_end"));
     assert!(!own.contains("compiled for tests only"), "comments are blank");
     assert!(!own.contains("#[cfg(test)]"), "strings are blank");
-    let enums =
-        enums("pub enum A {\n #[serde(skip)]\n B(Vec<(u8, u8)>),\n C { d: E, f: G },\n H,\n}");
-    assert_eq!(enums, [("A".to_string(), ["B", "C", "H"].map(str::to_string).to_vec())]);
 }

@@ -30,8 +30,8 @@ use quorate_persistence::{
     read_pins, write_atomic,
 };
 use quorate_protocol::{
-    Address, Configuration as Members, Fenced, GroupId, Incarnation, Life, Member, Name, NodeId,
-    Role, encode,
+    Address, Configuration as Members, Fenced, Generation, GroupId, Incarnation, Member, Name,
+    NodeId, Role, encode,
     log::{Index, Position, Proposal, ProposalId},
 };
 use quorate_raft::{Entry, LogIndex, Payload, Record as Term, Term as Number};
@@ -211,7 +211,7 @@ fn read_peers(file: &[u8]) -> Result<String, String> {
 /// A configuration with a readmitted founder and with joined nodes.
 fn configuration() -> Members {
     let at = |port: u16| Address { peer: format!("h:{port}"), client: format!("h:{}", port + 1) };
-    let life = |number, incarnation, address| Life {
+    let life = |number, incarnation, address| Generation {
         number,
         incarnation: Incarnation(incarnation),
         address,
@@ -255,7 +255,7 @@ fn proposal(seq: u64) -> Proposal {
 }
 
 fn position() -> Position {
-    let life = Life { number: 2, incarnation: Incarnation(0xfeed), address: None };
+    let life = Generation { number: 2, incarnation: Incarnation(0xfeed), address: None };
     let configuration = Members {
         lives: [(NodeId(4), life)].into(),
         voters: [1, 2, 3].map(NodeId).into(),

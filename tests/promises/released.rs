@@ -61,8 +61,8 @@ forms! {
     "shardmaster::Message": quorate_shardmaster::Message,
     "steward::Message": quorate_membership::Message,
     // Separately encoded payloads of messages.
-    "acceptor::Known": quorate_acceptor::Known,
-    "raft::Known": quorate_raft::Known,
+    "acceptor::Known": quorate_acceptor::VoterState,
+    "raft::Known": quorate_raft::VoterState,
     "kvserver::Piece": quorate_kvserver::Piece,
     // Records of journals.
     "acceptor::Record": quorate_acceptor::Record,

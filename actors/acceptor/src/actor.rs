@@ -26,7 +26,6 @@ impl Effects<Acceptor> for Wiring {
             Outbound::Answer(node, answer) => self.proposers.send(me, node, answer),
             Outbound::Heard(ballot) => self.proposers.send(me, me.node, Answer::heard(ballot)),
             Outbound::Report(report) => self.learner.send(me, report),
-            Outbound::Bytes(reply, bytes) => reply.send(me, bytes),
         }
     }
 }

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use quorate_protocol::{
-    Core, Fenced, Name, NodeId, Out,
+    Core, Durability, DurableCore, Fenced, Name, NodeId, Out,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_runtime::{Durability, DurableCore, Sender};
 
 use crate::messages::{
-    Answer, Ballot, Entry, Known, Message, Progress, Record, Report, Round, Slot, Value, Vote,
+    Answer, Ballot, Entry, Message, Progress, Record, Report, Round, Slot, Value, Vote, VoterState,
 };
 
 /// Maximum bytes of values in one part of a Promise.
@@ -47,8 +46,6 @@ pub enum Outbound {
     Heard(Ballot),
     /// To the local learner.
     Report(Report),
-    /// The reply to a query for the size of the retained log.
-    Bytes(Sender<u64>, u64),
 }
 
 /// The acceptor's timers. Only the actor sets one, during recovery; the core sets none.
@@ -283,7 +280,7 @@ impl Acceptor {
         }
         let Acceptor { promised, forgotten, fenced, .. } = self;
         let (promised, forgotten, fenced) = (*promised, *forgotten, fenced.clone());
-        let known = Known { promised, forgotten, votes, fenced };
+        let known = VoterState { promised, forgotten, votes, fenced };
         out.send(Outbound::Answer(from, Answer::Testified { lost, known }));
     }
 
@@ -348,7 +345,6 @@ impl Core for Acceptor {
                 out.persist(self.hard_state());
             }
             Message::Intact => {}
-            Message::AskBytes(reply) => out.send(Outbound::Bytes(reply, self.bytes)),
             Message::Journal(_) => {}
         }
     }

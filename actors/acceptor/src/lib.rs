@@ -51,15 +51,20 @@
 //! - An Accept also reports which rounds are chosen. The acceptor persists this with the vote, so a
 //!   restarted node need not ask for it.
 
+#[cfg(feature = "actor")]
 mod actor;
 mod core;
 mod membership;
 mod messages;
 
 pub use crate::core::{Acceptor, Outbound, Timer};
+#[cfg(feature = "actor")]
 pub use actor::{AcceptorActor, Wiring};
 pub use membership::{
     ALPHA, Membership, NoConfiguration, configuration_of, configuration_proposal, foreseen,
     is_former, is_own, pending_until, ruler,
 };
 pub use messages::*;
+
+/// The former name of [`VoterState`].
+pub type Known = VoterState;

@@ -3,10 +3,9 @@
 use std::fmt;
 
 use quorate_protocol::{
-    Fenced, Member, NodeId,
+    Durability, Fenced, Member, NodeId,
     log::{Proposal, Testimony},
 };
-use quorate_runtime::{Durability, Sender};
 use serde::{Deserialize, Serialize};
 
 /// A ballot: a proposer and one of its rounds. Ballots are totally ordered. No two proposers share one, and a proposer
@@ -100,12 +99,12 @@ pub struct Vote {
     pub value: Value,
 }
 
-impl Known {
+impl VoterState {
     /// Decodes the acceptor state in a testimony.
     ///
     /// # Errors
     /// The testimony does not hold a valid acceptor state.
-    pub fn of(testimony: &Testimony) -> Result<Known, String> {
+    pub fn of(testimony: &Testimony) -> Result<VoterState, String> {
         quorate_protocol::decode(&testimony.known)
             .map_err(|error| format!("the testimony of {testimony} cannot be read: {error}"))
     }
@@ -166,9 +165,6 @@ pub enum Message {
         /// The number of rounds by which to raise the promise.
         above: u64,
     },
-    /// Requests the size of the retained log, in bytes.
-    #[serde(skip)]
-    AskBytes(Sender<u64>),
     /// A durability event from the journal.
     #[serde(skip)]
     Journal(Durability),
@@ -237,13 +233,13 @@ pub enum Answer {
         /// The lost member.
         lost: NodeId,
         /// The acceptor's promise and votes.
-        known: Known,
+        known: VoterState,
     },
 }
 
 /// A summary of an acceptor's promise and votes, without the values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Known {
+pub struct VoterState {
     /// The highest ballot promised. Nothing is ever proposed in it.
     pub promised: Ballot,
     /// All slots below this one are chosen, and forgotten here.
@@ -334,7 +330,7 @@ impl Record {
     }
 }
 
-quorate_runtime::kinds!(Message {
+quorate_protocol::kinds!(Message {
     Prepare,
     Accept,
     Confirm,
@@ -343,7 +339,6 @@ quorate_runtime::kinds!(Message {
     Forget,
     Intact,
     Testify,
-    AskBytes,
     Journal,
 });
 
@@ -353,9 +348,9 @@ impl From<Durability> for Message {
     }
 }
 
-impl quorate_runtime::WireMessage for Message {
-    fn class(&self) -> quorate_runtime::Class {
-        quorate_runtime::Class::Request
+impl quorate_protocol::WireMessage for Message {
+    fn class(&self) -> quorate_protocol::Class {
+        quorate_protocol::Class::Request
     }
 
     fn is_urgent(&self) -> bool {
@@ -405,7 +400,6 @@ impl fmt::Display for Message {
             Message::Forget { below } => write!(f, "Forget below={below}"),
             Message::Intact => f.write_str("Intact"),
             Message::Testify { lost, .. } => write!(f, "Testify lost={lost}"),
-            Message::AskBytes(_) => f.write_str("AskBytes"),
             Message::Journal(event) => write!(f, "{event}"),
         }
     }

@@ -1,37 +1,36 @@
 //! Calls to the shardmaster. Each takes effect once.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use quorate_rsm::{Outcome as Answer, Request};
-use quorate_runtime::Sender;
+
 use quorate_shardmaster::{Command, Message as ToMaster, Reply};
-use tokio::time::Instant;
 
-use crate::messages::{Administered, Outcome, Refusal};
+use crate::messages::{CallOutcomes, Outcome, Refusal};
 
-/// Calls under way at one time; beyond, they are refused.
+/// The maximum number of pending calls.
 const CALLS_MAX: usize = 256;
 
-struct Call {
+struct Call<A> {
     command: Command,
     token: u64,
-    reply: Sender<Administered>,
-    since: Instant,
+    reply: A,
+    since: Duration,
 }
 
 /// The calls under way.
-pub(crate) struct Calls {
+pub(crate) struct Calls<A> {
     client_id: u64,
     last: u64,
-    open: BTreeMap<u64, Call>,
+    open: BTreeMap<u64, Call<A>>,
 }
 
 fn is_read(command: &Command) -> bool {
     matches!(command, Command::Query { .. })
 }
 
-impl Calls {
-    /// None yet; `client_id` is drawn at random.
+impl<A: Clone> Calls<A> {
+    /// `client_id` must be new.
     pub(crate) fn new(client_id: u64) -> Self {
         Calls { client_id, last: 0, open: BTreeMap::new() }
     }
@@ -40,13 +39,13 @@ impl Calls {
         self.open.is_empty()
     }
 
-    /// Takes calls on; answers those that it does not.
+    /// Adds calls. Returns refusals for those above the limit.
     pub(crate) fn add(
         &mut self,
         calls: Vec<(u64, Command)>,
-        reply: &Sender<Administered>,
-        since: Instant,
-    ) -> Administered {
+        reply: &A,
+        since: Duration,
+    ) -> CallOutcomes {
         let mut refused = vec![];
         for (token, command) in calls {
             if self.open.len() >= CALLS_MAX {
@@ -60,11 +59,11 @@ impl Calls {
         refused
     }
 
-    /// All of them, to be sent.
+    /// A message with all pending calls.
     pub(crate) fn message(&self) -> Option<ToMaster> {
         let acked_below = *self.open.first_key_value()?.0;
         let client_id = self.client_id;
-        let request = |(serial, call): (&u64, &Call)| {
+        let request = |(serial, call): (&u64, &Call<A>)| {
             let command = call.command.clone();
             Request { client_id, serial: *serial, acked_below, after: 0, command }
         };
@@ -76,7 +75,7 @@ impl Calls {
         &mut self,
         client_id: u64,
         answers: Vec<(u64, Answer<Reply>)>,
-    ) -> Vec<(Sender<Administered>, Administered)> {
+    ) -> Vec<(A, CallOutcomes)> {
         if client_id != self.client_id {
             return vec![];
         }
@@ -85,7 +84,7 @@ impl Calls {
             let outcome = match answer {
                 Answer::Done(reply) => Outcome::Done(reply),
                 Answer::Forgotten => Outcome::Unknown,
-                // Another copy may be carried out: it is asked for again.
+                // Another attempt may take effect, so the call stays pending.
                 _ => continue,
             };
             if let Some(call) = self.open.remove(&serial) {
@@ -95,12 +94,12 @@ impl Calls {
         outcomes
     }
 
-    /// Gives up what `is_over`, by when it was asked.
+    /// Gives up the calls whose start time satisfies `is_over`.
     pub(crate) fn give_up(
         &mut self,
-        is_over: impl Fn(Instant) -> bool,
+        is_over: impl Fn(Duration) -> bool,
         refusal: Refusal,
-    ) -> Vec<(Sender<Administered>, Administered)> {
+    ) -> Vec<(A, CallOutcomes)> {
         let over = self.open.iter().filter(|(_, call)| is_over(call.since));
         let over: Vec<u64> = over.map(|(serial, _)| *serial).collect();
         let gone = over.into_iter().filter_map(|serial| self.open.remove(&serial));

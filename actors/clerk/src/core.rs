@@ -1,258 +1,335 @@
-//! The rules of the clerk: how it numbers operations, and what an answer proves about one.
-//!
-//! The actor and the model of exactly-once both use these rules.
+//! The rules of the clerk.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use quorate_kvserver::{KvError, Op, RedisCall, Reply, Value, commands::errors::OTHER_VERSION};
+use quorate_kvserver::{Op, Served};
 use quorate_protocol::{
-    GroupId,
+    Core, GroupId, Name, Never, NodeId, Out,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_rsm::{Outcome as Answer, Request};
-use quorate_shardmaster::ShardId;
+use quorate_shardmaster::{Command, Configuration, Notice};
 
-use crate::messages::{Outcome, Refusal};
+pub use crate::session::{Attempts, Circumstances, Decision, Session, serial_of};
+use crate::{
+    calls::Calls,
+    config::Config,
+    masters::Masters,
+    messages::{Inbound, Outbound, Outcome, Refusal},
+    operations::{Operations, Submission, too_long},
+    routes::Routes,
+    waits::Waits,
+};
 
-/// The pause before a retry when a server cannot serve.
-const PAUSE: Duration = Duration::from_millis(50);
-/// A new group reaches its feature level within this time after its first node is ready.
-const FORMATION: Duration = Duration::from_millis(500);
-/// The first pause before a retry while a shard moves.
-const DETOUR: Duration = Duration::from_millis(4);
-/// The bits of a token that number the attempt. The serial has the other 48.
-const ATTEMPT_BITS: u32 = 16;
-/// Attempts from this one on share a token, so no answer proves that one of them had no effect.
-const ATTEMPTS_MAX: u64 = (1 << ATTEMPT_BITS) - 1;
+const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// The serials of one client (CLERK-1).
+/// The timers of a clerk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Timer {
+    /// An operation may need a retry, or may have reached its deadline.
+    Patience,
+    /// A waiting read needs a retry.
+    Waits,
+}
+
+/// The nodes that a new clerk knows.
 #[derive(Clone, Debug)]
-pub struct Session {
-    client_id: u64,
-    last_serial: u64,
-    /// The serials without an outcome, and whether each is a write.
-    open: BTreeMap<ShardId, BTreeMap<u64, bool>>,
+pub enum Contacts {
+    /// The only group of an undivided store.
+    Group(GroupId, Vec<NodeId>),
+    /// The shardmaster's nodes in a divided store.
+    Masters(Vec<NodeId>),
 }
 
-impl Session {
-    /// A client that has sent nothing. Its id must be new (CLERK-3).
-    pub fn new(client_id: u64) -> Session {
-        Session { client_id, last_serial: 0, open: BTreeMap::new() }
-    }
-
-    pub(crate) fn client_id(&self) -> u64 {
-        self.client_id
-    }
-
-    pub(crate) fn next_serial(&self) -> u64 {
-        self.last_serial + 1
-    }
-
-    /// Gives an operation its serial.
-    pub fn open(&mut self, shard: ShardId, is_write: bool) -> u64 {
-        self.last_serial += 1;
-        self.open.entry(shard).or_default().insert(self.last_serial, is_write);
-        self.last_serial
-    }
-
-    /// Notes that an operation has an outcome.
-    pub fn close(&mut self, shard: ShardId, serial: u64) {
-        if let Some(open) = self.open.get_mut(&shard) {
-            open.remove(&serial);
-        }
-    }
-
-    /// The request for an open operation. It names the shard's oldest open serial (CLERK-4). A write also names the open
-    /// write before it (CLERK-7).
-    pub fn request<C>(&self, shard: ShardId, serial: u64, command: C) -> Request<C> {
-        let open = self.open.get(&shard);
-        let oldest = open
-            .and_then(|open| open.keys().next())
-            .filter(|_| !is_planted(Bug::AcknowledgedTooEarly));
-        let acked_below = oldest.map_or(self.next_serial(), |serial| *serial);
-        let predecessor = open.filter(|_| !is_planted(Bug::PipelineReversed)).and_then(|open| {
-            let mut serials = open.range(..=serial);
-            serials.next_back().filter(|(_, is_write)| **is_write)?;
-            serials.rfind(|(_, is_write)| **is_write)
-        });
-        let after = predecessor.map_or(0, |(serial, _)| *serial);
-        Request { client_id: self.client_id, serial, acked_below, after, command }
-    }
+/// A clerk as a pure state machine. [`Inbound`] explains `U` and `A`.
+pub struct ClerkCore<U, A> {
+    config: Config,
+    routes: Routes,
+    masters: Masters,
+    operations: Operations<U>,
+    /// Operations that wait for the first configuration, oldest first.
+    unplaced: Vec<Submission<U>>,
+    calls: Calls<A>,
+    waits: Waits<U>,
+    /// Whether a waiting read was added or answered in this turn.
+    waits_changed: bool,
+    is_stopped: bool,
+    /// When [`Timer::Patience`] fires.
+    wakes_at: Option<Duration>,
 }
 
-/// The serial in a token of [`Attempts::token`].
-pub fn serial_of(token: u64) -> u64 {
-    token >> ATTEMPT_BITS
-}
-
-/// How often an operation was sent, and which attempts may take effect or may have.
-#[derive(Clone, Debug, Default)]
-pub struct Attempts {
-    count: u64,
-    is_last_in_doubt: bool,
-    is_earlier_in_doubt: bool,
-    /// How often a group has answered that it lacks the shard.
-    detours: u32,
-}
-
-/// What else decides the meaning of an answer.
-#[derive(Clone, Copy, Debug)]
-pub struct Circumstances<'a> {
-    /// The operation.
-    pub op: &'a Op,
-    /// How long it has been under way.
-    pub age: Duration,
-    /// Whether the servers remember their replies to this clerk.
-    pub has_session: bool,
-    /// Whether the group has another server to ask.
-    pub has_other_server: bool,
-}
-
-/// What the clerk does after an answer.
-#[derive(Debug)]
-pub enum Decision {
-    /// It waits for another answer, or for the next retry.
-    Wait,
-    /// It retries after this pause.
-    Retry(Duration),
-    /// It retries at another group.
-    Redirect {
-        /// The group to ask; group 0 means the shardmasters.
-        ask: GroupId,
-        /// The number of the configuration that the server has.
-        number: u64,
-        /// The pause before the retry.
-        pause: Duration,
-    },
-    /// It reports this outcome.
-    Finish(Outcome),
-}
-
-impl Attempts {
-    /// How often the operation was sent.
-    pub fn count(&self) -> u64 {
-        self.count
-    }
-
-    /// Whether the last attempt was sent, and not refused.
-    pub(crate) fn is_last_in_doubt(&self) -> bool {
-        self.is_last_in_doubt
-    }
-
-    /// Whether the shard may be at another group than the clerk believes.
-    pub(crate) fn doubts_group(&self) -> bool {
-        self.detours > 0 || self.is_earlier_in_doubt
-    }
-
-    /// Whether a retry should go to another server: this one is silent, or keeps redirecting.
-    pub(crate) fn doubts_server(&self) -> bool {
-        self.is_last_in_doubt || self.detours % 8 == 7
-    }
-
-    /// Begins an attempt.
-    pub fn on_send(&mut self) {
-        self.is_earlier_in_doubt |= self.is_last_in_doubt;
-        self.is_last_in_doubt = true;
-        self.count += 1;
-    }
-
-    /// Names the last attempt. Its answer carries the token, so a late answer is not taken for that of a newer attempt.
-    pub fn token(&self, serial: u64) -> u64 {
-        (serial << ATTEMPT_BITS) | self.count.min(ATTEMPTS_MAX)
-    }
-
-    /// Whether a token certainly names the last attempt.
-    pub(crate) fn is_last(&self, token: u64) -> bool {
-        token & ATTEMPTS_MAX == self.count && self.count < ATTEMPTS_MAX
-    }
-
-    /// Decides what the answer to an attempt proves (CLERK-2 and CLERK-5).
-    #[inline]
-    pub fn on_answer(
-        &mut self,
-        token: u64,
-        answer: Answer<Reply>,
-        case: Circumstances<'_>,
-    ) -> Decision {
-        let (is_last, has_rival) = (self.is_last(token), self.is_earlier_in_doubt);
-        let outcome = match answer {
-            Answer::Done(reply) => return self.on_reply(is_last, reply, case),
-            Answer::Early if is_last => return self.on_refusal(DETOUR),
-            Answer::Early => return Decision::Wait,
-            // Without a session the clerk always tries another server.
-            Answer::Busy | Answer::Full | Answer::NotPlaced if is_last && !case.has_session => {
-                return self.on_refusal(PAUSE);
+impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
+    /// A clerk with two new client ids: one for kvservers, and one for the shardmaster (CLERK-3).
+    pub fn new(config: Config, me: NodeId, contacts: Contacts, client_ids: [u64; 2]) -> Self {
+        let (routes, masters) = match contacts {
+            Contacts::Masters(nodes) => (Routes::new(me, None), nodes),
+            Contacts::Group(group, nodes) => {
+                let mut routes = Routes::new(me, Some(group));
+                routes.learn_group(group, &nodes);
+                (routes, vec![])
             }
-            _ if !case.has_session => return Decision::Retry(PAUSE),
-            Answer::Forgotten if is_versioned(case.op) => Outcome::Maybe,
-            Answer::Forgotten => Outcome::Unknown,
-            _ if has_rival => return Decision::Wait,
-            Answer::Busy => Outcome::Refused(Refusal::Busy),
-            Answer::Full => Outcome::Refused(Refusal::DiskFull),
-            Answer::NotPlaced => Outcome::Refused(Refusal::NotReady),
-            Answer::Stopped | Answer::Displaced if case.op.is_read() => {
-                Outcome::Refused(Refusal::NotReady)
-            }
-            Answer::Stopped | Answer::Displaced if case.has_other_server => return Decision::Wait,
-            Answer::Stopped | Answer::Displaced => Outcome::Unknown,
         };
-        Decision::Finish(outcome)
-    }
-
-    #[inline]
-    fn on_reply(&mut self, is_last: bool, reply: Reply, case: Circumstances<'_>) -> Decision {
-        let may_repeat = self.is_earlier_in_doubt && !case.has_session;
-        match reply {
-            Reply::Error(KvError::WrongGroup { .. }) if !is_last => Decision::Wait,
-            Reply::Error(KvError::WrongGroup { ask, number }) => {
-                self.is_last_in_doubt = false;
-                self.detours += 1;
-                let pause = match self.detours {
-                    1 => Duration::ZERO,
-                    detours => DETOUR * (1 << detours.min(5)) / 4,
-                };
-                Decision::Redirect { ask, number, pause }
-            }
-            // This replica may lag, and another one may have accepted an earlier attempt.
-            Reply::Error(KvError::FeatureLevel { .. }) if self.is_earlier_in_doubt => {
-                Decision::Wait
-            }
-            Reply::Error(KvError::FeatureLevel { .. }) if is_last && case.age < FORMATION => {
-                self.on_refusal(PAUSE)
-            }
-            // An earlier attempt may have found room, or may still.
-            Reply::Error(KvError::OutOfMemory) if may_repeat => Decision::Retry(PAUSE),
-            Reply::Redis(Value::Error(text))
-                if may_repeat
-                    && text.starts_with(OTHER_VERSION)
-                    && is_versioned(case.op)
-                    && !is_planted(Bug::RetryTakenForRefused) =>
-            {
-                Decision::Finish(Outcome::Maybe)
-            }
-            reply => Decision::Finish(Outcome::Done(reply)),
+        ClerkCore {
+            config,
+            routes,
+            masters: Masters::new(me, masters),
+            operations: Operations::new(config, client_ids[0]),
+            unplaced: vec![],
+            calls: Calls::new(client_ids[1]),
+            waits: Waits::new(!client_ids[0], config.retry),
+            waits_changed: false,
+            is_stopped: false,
+            wakes_at: None,
         }
     }
 
-    /// The last attempt had no effect, and will have none.
-    fn on_refusal(&mut self, pause: Duration) -> Decision {
-        self.is_last_in_doubt = false;
-        Decision::Retry(pause)
+    /// Asks the local shardmaster, if there is one, for the next configuration.
+    pub fn follow_master(&mut self, out: &mut Out<Self>) {
+        if self.masters.has_local() {
+            self.ask_master(out);
+        }
     }
 
-    /// The outcome of an operation that the clerk gives up for this reason (CLERK-2).
-    pub fn give_up(&self, op: &Op, reason: Refusal) -> Outcome {
-        if op.is_read() {
-            Outcome::Refused(reason)
-        } else if self.is_last_in_doubt || self.is_earlier_in_doubt {
-            Outcome::Unknown
+    fn on_submit(&mut self, ops: Vec<(u64, Op)>, user: U, out: &mut Out<Self>) {
+        let mut refusals = vec![];
+        for (token, op) in ops {
+            match self.refusal(&op) {
+                Some(refusal) => refusals.push((token, Outcome::Refused(refusal))),
+                None => self.place(Submission { op, token, user: user.clone(), since: out.now }),
+            }
+        }
+        if !refusals.is_empty() {
+            out.send(Outbound::Outcomes(user, refusals));
+        }
+        if !self.unplaced.is_empty() {
+            self.ask_master(out);
+        }
+        out.want_drained();
+        self.watch(out);
+    }
+
+    fn refusal(&self, op: &Op) -> Option<Refusal> {
+        if self.is_stopped {
+            Some(Refusal::NotReady)
+        } else if too_long(op) {
+            Some(Refusal::TooLong)
+        } else if !self.config.sessions && !op.is_sessionless() {
+            Some(Refusal::NeedsSession)
+        } else if self.operations.len() + self.unplaced.len() >= self.config.under_way_max {
+            Some(Refusal::Busy)
         } else {
-            Outcome::Refused(if self.detours > 0 { Refusal::Moving } else { reason })
+            None
+        }
+    }
+
+    fn place(&mut self, submission: Submission<U>) {
+        match self.routes.shards() {
+            Some(shards) => self.operations.add(submission, shards),
+            None => self.unplaced.push(submission),
+        }
+    }
+
+    fn on_wait(&mut self, token: u64, op: Op, user: U, out: &mut Out<Self>) {
+        if self.is_stopped || !op.is_read() || is_planted(Bug::WaitIsAnOperation) {
+            return self.on_submit(vec![(token, op)], user, out);
+        }
+        self.waits.add(token, op, user, out.now);
+        self.waits_changed = true;
+        out.want_drained();
+    }
+
+    fn on_administer(&mut self, calls: Vec<(u64, Command)>, caller: A, out: &mut Out<Self>) {
+        let refusals = if self.is_stopped || self.masters.current().is_none() {
+            calls.iter().map(|(token, _)| (*token, Outcome::Refused(Refusal::NotReady))).collect()
+        } else {
+            self.calls.add(calls, &caller, out.now)
+        };
+        if !refusals.is_empty() {
+            out.send(Outbound::CallOutcomes(caller, refusals));
+        }
+        self.send_calls(out);
+        self.watch(out);
+    }
+
+    fn on_served(&mut self, served: Served, out: &mut Out<Self>) {
+        let (routes, sends) = (&mut self.routes, &mut out.sends);
+        if served.client_id == self.operations.client_id() {
+            let next = self.operations.on_answers(served.answers, routes, out.now, sends);
+            if next.needs_configuration {
+                self.ask_master(out);
+            }
+            self.send(&next.redirects, out);
+            if let Some(pause) = next.pause {
+                self.wake_within(pause, out);
+            }
+        } else if served.client_id == self.waits.client_id() {
+            if self.waits.on_served(served, routes, sends, out.now) {
+                self.ask_next_master(out);
+            }
+            self.waits_changed = true;
+            out.want_drained();
+        }
+    }
+
+    fn on_configuration(&mut self, configuration: Arc<Configuration>, out: &mut Out<Self>) {
+        self.masters.close_request();
+        if self.routes.learn(configuration.clone()) {
+            out.send(Outbound::Configuration(configuration));
+            for submission in std::mem::take(&mut self.unplaced) {
+                self.place(submission);
+            }
+            self.send(&self.operations.without_server(), out);
+        }
+        self.follow_master(out);
+    }
+
+    /// A broken link loses its answers, so the clerk retries without waiting for a timeout.
+    fn on_link(&mut self, node: NodeId, is_up: bool, out: &mut Out<Self>) {
+        self.routes.set_link(node, is_up);
+        if !is_up {
+            // The process may have been paused for longer than servers remember (CLERK-6).
+            self.give_up(out.now, Refusal::NoQuorum, out);
+            self.send(&self.operations.sent_to(node), out);
+            self.waits.on_link_down(node, out.now);
+            self.send_waits(out);
+        }
+    }
+
+    fn on_patience(&mut self, out: &mut Out<Self>) {
+        self.wakes_at = None;
+        self.give_up(out.now, Refusal::NoQuorum, out);
+        let retries = self.operations.prepare_retries(&mut self.routes, out.now);
+        self.send(&retries, out);
+        if !self.unplaced.is_empty() || self.operations.needs_configuration() {
+            self.ask_next_master(out);
+        }
+        if !self.calls.is_empty() {
+            self.masters.turn();
+            self.send_calls(out);
+        }
+        let pause = self.operations.next_retry().map(|at| at.saturating_sub(out.now));
+        if let Some(pause) = pause.filter(|pause| *pause < self.config.retry / 2) {
+            self.wake_within(pause.max(PAUSE_MIN), out);
+        }
+        self.watch(out);
+    }
+
+    /// Gives up the operations and calls whose deadline is at or before `time`.
+    fn give_up(&mut self, time: Duration, reason: Refusal, out: &mut Out<Self>) {
+        let limit = self.operations.limit();
+        let is_over = |since| since + limit <= time;
+        self.operations.give_up(time, reason, &mut out.sends);
+        for Submission { user, token, .. } in self.unplaced.extract_if(.., |op| is_over(op.since)) {
+            out.send(Outbound::Outcomes(user, vec![(token, Outcome::Refused(reason))]));
+        }
+        for (caller, outcomes) in self.calls.give_up(is_over, reason) {
+            out.send(Outbound::CallOutcomes(caller, outcomes));
+        }
+    }
+
+    fn send(&mut self, serials: &[u64], out: &mut Out<Self>) {
+        self.operations.send(serials, &mut self.routes, out.now, &mut out.sends);
+    }
+
+    fn send_calls(&self, out: &mut Out<Self>) {
+        if let (Some(node), Some(message)) = (self.masters.current(), self.calls.message()) {
+            out.send(Outbound::Master(node, message));
+        }
+    }
+
+    fn send_waits(&mut self, out: &mut Out<Self>) {
+        if self.waits.send(&mut self.routes, &mut out.sends, out.now) {
+            self.ask_next_master(out);
+        }
+        match self.waits.due().map(|at| at.saturating_sub(out.now)) {
+            Some(pause) => out.set_timer(Timer::Waits, pause, pause),
+            None => out.cancel_timer(Timer::Waits),
+        }
+    }
+
+    fn ask_master(&mut self, out: &mut Out<Self>) {
+        out.sends.extend(self.masters.request(self.routes.number()));
+    }
+
+    fn ask_next_master(&mut self, out: &mut Out<Self>) {
+        self.masters.close_request();
+        self.masters.turn();
+        self.ask_master(out);
+    }
+
+    /// Sets the timer unless it is set. It fires after half the retry time, or exactly at the next
+    /// deadline, since clients have timeouts of their own.
+    fn watch(&mut self, out: &mut Out<Self>) {
+        let is_idle = self.operations.len() + self.unplaced.len() == 0 && self.calls.is_empty();
+        if is_idle || self.wakes_at.is_some() {
+            return;
+        }
+        let unplaced = self.unplaced.first().map(|op| op.since + self.operations.limit());
+        let deadline = self.operations.next_deadline().into_iter().chain(unplaced).min();
+        let pause = deadline.map_or(Duration::MAX, |at| at.saturating_sub(out.now).max(PAUSE_MIN));
+        self.wake_within(pause.min(self.config.retry / 2), out);
+    }
+
+    fn wake_within(&mut self, pause: Duration, out: &mut Out<Self>) {
+        if self.wakes_at.is_none_or(|at| out.now + pause < at) {
+            self.wakes_at = Some(out.now + pause);
+            out.set_timer(Timer::Patience, pause, pause);
         }
     }
 }
 
-/// Whether an operation is a Put whose condition holds only once.
-fn is_versioned(op: &Op) -> bool {
-    op.call().is_some_and(RedisCall::is_versioned)
+impl<U: Clone + PartialEq, A: Clone> Core for ClerkCore<U, A> {
+    type Inbound = Inbound<U, A>;
+    type Outbound = Outbound<U, A>;
+    type Timer = Timer;
+    type Record = Never;
+
+    fn on_message(&mut self, _: Name, message: Inbound<U, A>, out: &mut Out<Self>) {
+        match message {
+            Inbound::Submit { ops, reply } => self.on_submit(ops, reply, out),
+            Inbound::Wait { token, op, reply } => self.on_wait(token, op, reply, out),
+            Inbound::Administer { calls, reply } => self.on_administer(calls, reply, out),
+            Inbound::Served(served) => self.on_served(served, out),
+            Inbound::Notice(Notice::Told(configuration)) => {
+                self.on_configuration(configuration, out)
+            }
+            Inbound::Notice(Notice::Called { client_id, answers }) => {
+                for (caller, outcomes) in self.calls.settle(client_id, answers) {
+                    out.send(Outbound::CallOutcomes(caller, outcomes));
+                }
+            }
+            Inbound::MasterStarted => {
+                self.masters.close_request();
+                self.ask_master(out);
+            }
+            Inbound::Peer(node, is_up) => self.on_link(node, is_up, out),
+            Inbound::Nodes(group, nodes) => self.routes.learn_group(group, &nodes),
+            Inbound::Stop => {
+                self.is_stopped = true;
+                self.waits.stop(&mut out.sends);
+                self.give_up(Duration::MAX, Refusal::NotReady, out);
+            }
+        }
+    }
+
+    fn on_timer(&mut self, timer: Timer, out: &mut Out<Self>) {
+        match timer {
+            Timer::Patience => self.on_patience(out),
+            Timer::Waits => self.send_waits(out),
+        }
+    }
+
+    fn on_drained(&mut self, out: &mut Out<Self>) {
+        let fresh = self.operations.take_fresh();
+        self.send(&fresh, out);
+        if std::mem::take(&mut self.waits_changed) {
+            self.send_waits(out);
+        }
+    }
+
+    fn invariants(&self) {
+        assert!(
+            self.operations.len() == 0 || self.wakes_at.is_some(),
+            "CLERK-6: no timer guards the deadline"
+        );
+    }
 }

@@ -10,21 +10,14 @@ use quorate_shardmaster::ShardId;
 
 use crate::messages::{Outcome, Refusal};
 
-/// A part of an operation: what is asked of one shard, and which of the operation's keys that are.
+/// The part of an operation for one shard, with the positions of its keys in the whole.
 pub(crate) struct Part {
     pub(crate) shard: ShardId,
     pub(crate) op: Op,
     places: Vec<usize>,
 }
 
-impl Part {
-    /// All of an operation, where there is one shard.
-    pub(crate) fn whole(op: Op) -> Part {
-        Part { shard: ShardId(0), op, places: vec![] }
-    }
-}
-
-/// The parts of an operation, where there are so many shards. One, if all its keys are of one shard.
+/// Splits an operation into one part for each shard that it touches.
 pub(crate) fn parts(op: Op, shards: u16) -> Vec<Part> {
     let of = |slot: HashSlot| ShardId::of_slot(slot.number(), shards);
     let mut slots = op.hash_slots().map(of);
@@ -35,7 +28,7 @@ pub(crate) fn parts(op: Op, shards: u16) -> Vec<Part> {
     }
     drop(slots);
     match op {
-        // One name for all of them: each shard has sessions of its own.
+        // The parts share an id, since each shard has its own sessions.
         Op::Once { client_id, serial, op } => {
             let once = |op| Op::Once { client_id, serial, op: Box::new(op) };
             let parts = parts(*op, shards).into_iter();
@@ -49,7 +42,7 @@ pub(crate) fn parts(op: Op, shards: u16) -> Vec<Part> {
     }
 }
 
-/// Of a command about all keys of some hash slots.
+/// Splits a command on all keys of some hash slots.
 fn by_slots(call: &RedisCall, shards: u16) -> Vec<Part> {
     let in_slots = call.slots.iter().flat_map(|&(first, last)| {
         let (from, to) = (ShardId::of_slot(first, shards), ShardId::of_slot(last, shards));
@@ -62,7 +55,7 @@ fn by_slots(call: &RedisCall, shards: u16) -> Vec<Part> {
     in_slots.collect()
 }
 
-/// Of a command that is carried out for each key by itself.
+/// Splits a command that treats each key separately.
 fn by_keys(call: &RedisCall, shards: u16) -> Vec<Part> {
     let step = call.command().map_or(1, |command| command.keys.step);
     let mut places: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
@@ -78,25 +71,25 @@ fn by_keys(call: &RedisCall, shards: u16) -> Vec<Part> {
     places.into_iter().map(part).collect()
 }
 
-/// One answer out of those of the parts.
-struct Merged {
+/// The combined reply of the parts.
+struct Aggregate {
     value: Value,
     /// Bytes of an array.
     bytes: usize,
-    /// The part whose key RANDOMKEY gives, if it has one; otherwise that of the next one.
+    /// RANDOMKEY returns a key of this part, or of the next part that has one.
     first: usize,
-    /// How far behind that the part is whose key is given.
+    /// The distance from `first` to the part that supplied `value`.
     behind: usize,
 }
 
-impl Merged {
-    fn new(parts: &[Part]) -> Merged {
+impl Aggregate {
+    fn new(parts: &[Part]) -> Aggregate {
         let chance = match parts {
             [Part { op: Op::Redis(call), .. }, ..] => call.unix_us as usize,
             _ => 0,
         };
         let first = chance % parts.len().max(1);
-        Merged { value: Value::Null, bytes: 0, first, behind: usize::MAX }
+        Aggregate { value: Value::Null, bytes: 0, first, behind: usize::MAX }
     }
 
     fn add(&mut self, part: usize, parts: usize, value: Value) {
@@ -124,18 +117,18 @@ pub(crate) struct Gather {
     places: Vec<Vec<usize>>,
     open: usize,
     is_read: bool,
-    /// The values of keys, by their places, where they are asked for.
+    /// The requested values, in the order of their keys.
     values: Vec<Value>,
-    merged: Merged,
+    aggregate: Aggregate,
     error: Option<Reply>,
-    /// Parts that have taken effect, or may have.
+    /// Whether a part may have taken effect.
     touched: bool,
     refused: Option<Refusal>,
     unknown: bool,
 }
 
 impl Gather {
-    /// Of an operation with these parts.
+    /// Waits for the outcomes of these parts.
     pub(crate) fn new(parts: &[Part]) -> Self {
         let places: Vec<Vec<usize>> = parts.iter().map(|part| part.places.clone()).collect();
         Gather {
@@ -143,7 +136,7 @@ impl Gather {
             open: parts.len(),
             is_read: parts.first().is_some_and(|part| part.op.is_read()),
             values: vec![],
-            merged: Merged::new(parts),
+            aggregate: Aggregate::new(parts),
             error: None,
             touched: false,
             refused: None,
@@ -151,7 +144,7 @@ impl Gather {
         }
     }
 
-    /// Takes the outcome of a part. Answers that of the whole once all are there.
+    /// Takes the outcome of a part. Returns the combined outcome after the last part.
     pub(crate) fn take(&mut self, part: usize, outcome: Outcome) -> Option<Outcome> {
         match outcome {
             Outcome::Done(error @ Reply::Error(_) | error @ Reply::Redis(Value::Error(_))) => {
@@ -172,7 +165,7 @@ impl Gather {
     fn on_answer(&mut self, part: usize, value: Value) {
         match (value, self.places.get(part)) {
             (Value::Array(values), Some(places)) if !places.is_empty() => {
-                self.merged.bytes += values.iter().map(Value::weight).sum::<usize>();
+                self.aggregate.bytes += values.iter().map(Value::weight).sum::<usize>();
                 let keys = self.places.iter().map(Vec::len).sum();
                 self.values.resize(keys, Value::Null);
                 for (place, value) in places.iter().zip(values) {
@@ -181,7 +174,7 @@ impl Gather {
                     }
                 }
             }
-            (value, _) => self.merged.add(part, self.places.len(), value),
+            (value, _) => self.aggregate.add(part, self.places.len(), value),
         }
     }
 
@@ -195,7 +188,7 @@ impl Gather {
             (None, Some(error)) => return Outcome::Done(error),
             (None, None) => {}
         }
-        if self.merged.bytes > ANSWER_BYTES_MAX {
+        if self.aggregate.bytes > ANSWER_BYTES_MAX {
             let what = if self.values.is_empty() { "keys" } else { "values" };
             let hint = if self.values.is_empty() { "use SCAN" } else { "ask for fewer keys" };
             return Outcome::Done(Reply::Redis(Value::error(format!(
@@ -203,7 +196,7 @@ impl Gather {
             ))));
         }
         Outcome::Done(Reply::Redis(match self.values.is_empty() {
-            true => std::mem::replace(&mut self.merged.value, Value::Null),
+            true => std::mem::replace(&mut self.aggregate.value, Value::Null),
             false => Value::Array(std::mem::take(&mut self.values)),
         }))
     }

@@ -17,14 +17,13 @@
 //! CLERK-3. A restarted clerk is another client. It ignores answers to its former id, and tells its users that their
 //!     open operations will get no outcome.
 //! CLERK-4. `acked_below` never passes an open serial of the same shard.
-//! CLERK-5. A clerk without a session says ErrVersion only of a Put that was sent one time, and
-//!     [`Outcome::Maybe`] only of one that was sent again and then met another version. It is never
-//!     said because time has passed. That the store is full it says only of a Put that was sent one time.
-//! CLERK-6. Nothing is sent again that servers may have forgotten: after half an hour an outcome is unknown,
-//!     also to a clerk whose process was stopped meanwhile.
-//! CLERK-7. A write names the one before it that is under way in its shard, and is applied after that: what is
-//!     sent one after the other takes effect in that order, whatever had to be sent again.
-//! CLERK-8. A read that waits ([`Message::Wait`]) changes neither the server, the time-outs nor the bounds of operations.
+//! CLERK-5. Without a session, the clerk reports ErrVersion or a full store only for a Put that it sent once. It reports
+//!     [`Outcome::Maybe`] only for a retried Put that met another version, never after a timeout.
+//! CLERK-6. The clerk retries nothing that servers may have forgotten. After half an hour an outcome is unknown, even if
+//!     the clerk's process was paused meanwhile.
+//! CLERK-7. A write names the preceding pending write of its shard, and is applied after it. So writes take effect in
+//!     the order of submission, despite retries.
+//! CLERK-8. A read that waits ([`Inbound::Wait`]) changes neither the server, the time-outs nor the bounds of operations.
 //!
 //! # Finding the group
 //! In a divided store the clerk sends each operation to its shard's group, by the newest configuration that it knows.
@@ -46,17 +45,22 @@
 //! - A clerk has a deadline, at the most that of CLERK-6. The labs' clerk has none: it blocks until it
 //!   succeeds.
 
+#[cfg(feature = "actor")]
 mod actor;
 mod calls;
-mod configurations;
+mod config;
 pub mod core;
 mod gather;
+mod masters;
 mod messages;
 mod operations;
 mod retry_time;
 mod routes;
+mod session;
 mod waits;
 
-pub use actor::{Clerk, Config, Timer};
+pub use crate::core::Timer;
+#[cfg(feature = "actor")]
+pub use actor::{Clerk, Layout, Message, Servers};
+pub use config::Config;
 pub use messages::*;
-pub use routes::{Layout, Servers};

@@ -1,31 +1,32 @@
-//! What a clerk can be asked, and what it answers. Plain data.
+//! The messages that a clerk receives and sends. Plain data.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
-use quorate_kvserver::{Op, Reply, Served};
+use quorate_kvserver::{Message as ToServer, Op, Reply, Served};
 use quorate_protocol::{GroupId, NodeId};
-use quorate_runtime::Sender;
-use quorate_shardmaster::{Command, Notice};
+
+use quorate_shardmaster::{Command, Configuration, Message as ToMaster, Notice};
 use serde::{Deserialize, Serialize};
 
-/// What a clerk can be told.
+/// A message to a clerk. `U` is the address of a user, and `A` that of an administrator. The core
+/// only stores and compares addresses.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Message {
-    /// From a user: carry these out.
+pub enum Inbound<U, A> {
+    /// From a user: execute these operations.
     #[serde(skip)]
     Submit {
         /// Each with a token that comes back with its outcome.
         ops: Vec<(u64, Op)>,
         /// Where the outcomes go.
-        reply: Sender<Outcomes>,
+        reply: U,
     },
-    /// From a user: ask the shardmaster, each once.
+    /// From a user: execute each of these shardmaster commands once.
     #[serde(skip)]
     Administer {
         /// Each with a token that comes back with its outcome.
         calls: Vec<(u64, Command)>,
         /// Where the outcomes go.
-        reply: Sender<Administered>,
+        reply: A,
     },
     /// From a kvserver.
     Served(Served),
@@ -37,7 +38,7 @@ pub enum Message {
     /// From the node: it stops, so all waiters get an answer.
     #[serde(skip)]
     Stop,
-    /// From the node: these have the replicas of a group, where the store is not divided.
+    /// From the node: the nodes of an undivided store's group.
     #[serde(skip)]
     Nodes(GroupId, Vec<NodeId>),
     /// From a user: a read that a replica holds for a while, until it finds something to take.
@@ -48,53 +49,53 @@ pub enum Message {
         /// The read.
         op: Op,
         /// Where the outcome goes.
-        reply: Sender<Outcomes>,
+        reply: U,
     },
     /// From the node: whether another node can be reached.
     #[serde(skip)]
     Peer(NodeId, bool),
 }
 
-impl From<Notice> for Message {
+impl<U, A> From<Notice> for Inbound<U, A> {
     fn from(notice: Notice) -> Self {
-        Message::Notice(notice)
+        Inbound::Notice(notice)
     }
 }
 
 /// Outcomes, each with the token of its operation.
 pub type Outcomes = Vec<(u64, Outcome)>;
 
-/// Outcomes of what the shardmaster was asked, each with the token of its call.
-pub type Administered = Vec<(u64, Outcome<quorate_shardmaster::Reply>)>;
+/// Outcomes of shardmaster commands, each with the token of its call.
+pub type CallOutcomes = Vec<(u64, Outcome<quorate_shardmaster::Reply>)>;
 
-quorate_runtime::kinds!(Message {
-    Submit,
-    Administer,
-    Served,
-    Notice,
-    MasterStarted,
-    Stop,
-    Nodes,
-    Wait,
-    Peer
-});
+/// The former name of [`CallOutcomes`].
+pub type Administered = CallOutcomes;
 
-impl quorate_runtime::WireMessage for Message {
-    fn class(&self) -> quorate_runtime::Class {
-        quorate_runtime::Class::Answer
-    }
+/// A message from a clerk, with its destination.
+#[derive(Debug)]
+pub enum Outbound<U, A> {
+    /// To the kvserver of a group on a node.
+    Server(GroupId, NodeId, ToServer),
+    /// To the shardmaster on a node.
+    Master(NodeId, ToMaster),
+    /// To a user.
+    Outcomes(U, Outcomes),
+    /// To an administrator.
+    CallOutcomes(A, CallOutcomes),
+    /// To the node: a new configuration.
+    Configuration(Arc<Configuration>),
 }
 
-impl From<Served> for Message {
+impl<U, A> From<Served> for Inbound<U, A> {
     fn from(served: Served) -> Self {
-        Message::Served(served)
+        Inbound::Served(served)
     }
 }
 
-impl fmt::Display for Message {
+impl<U, A> fmt::Display for Inbound<U, A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Message::Submit { ops, .. } => {
+            Inbound::Submit { ops, .. } => {
                 write!(f, "Submit")?;
                 for (_, op) in ops.iter().take(4) {
                     write!(f, " {}", op.kind())?;
@@ -104,8 +105,8 @@ impl fmt::Display for Message {
                     n => write!(f, " and {} more", n - 4),
                 }
             }
-            Message::Administer { calls, .. } => write!(f, "Administer {}", calls.len()),
-            Message::Served(Served { answers, .. }) => {
+            Inbound::Administer { calls, .. } => write!(f, "Administer {}", calls.len()),
+            Inbound::Served(Served { answers, .. }) => {
                 write!(f, "Served")?;
                 for (serial, _) in answers.iter().take(4) {
                     write!(f, " {serial}")?;
@@ -115,12 +116,12 @@ impl fmt::Display for Message {
                     n => write!(f, " and {} more", n - 4),
                 }
             }
-            Message::Notice(notice) => write!(f, "{notice}"),
-            Message::MasterStarted => f.write_str("MasterStarted"),
-            Message::Wait { op, .. } => write!(f, "Wait {}", op.kind()),
-            Message::Peer(node, up) => write!(f, "Peer {node} up={up}"),
-            Message::Stop => f.write_str("Stop"),
-            Message::Nodes(group, nodes) => {
+            Inbound::Notice(notice) => write!(f, "{notice}"),
+            Inbound::MasterStarted => f.write_str("MasterStarted"),
+            Inbound::Wait { op, .. } => write!(f, "Wait {}", op.kind()),
+            Inbound::Peer(node, up) => write!(f, "Peer {node} up={up}"),
+            Inbound::Stop => f.write_str("Stop"),
+            Inbound::Nodes(group, nodes) => {
                 write!(f, "Nodes {group}")?;
                 nodes.iter().try_for_each(|node| write!(f, " {node}"))
             }
@@ -128,19 +129,18 @@ impl fmt::Display for Message {
     }
 }
 
-/// What became of an operation that was given to a clerk.
+/// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<R = Reply> {
     /// It was applied exactly once, and this is its answer (an answer may be an error of the
     /// machine, see [`quorate_kvserver::KvError`]).
     Done(R),
-    /// ErrMaybe (6.5840 2026, Lab 2): a versioned Put was carried out or refused for its version,
-    /// once, and which of the two is not known any more: it had to be sent again, and the servers
-    /// do not keep its answer. Never given for what was sent one time only.
+    /// ErrMaybe (6.5840 2026, Lab 2): a retried versioned Put either took effect or met another
+    /// version. The servers keep no reply that says which. A first attempt never ends this way.
     Maybe,
     /// It was certainly not executed and will not be; it may be tried again.
     Refused(Refusal),
-    /// Nobody can say whether it was, or will be, executed. Never given for a read: a read that
+    /// It may have been executed, or may still be. Never given for a read: a read that
     /// cannot be answered is [`Outcome::Refused`].
     Unknown,
 }

@@ -1,64 +1,375 @@
-//! Users' operations that are under way.
+//! Pending operations: their serials, retries, deadlines and outcomes.
 
-use std::time::Duration;
-
-use quorate_kvserver::{KEY_BYTES_MAX, Op, VALUE_BYTES_MAX};
-use quorate_protocol::{AdaptiveTimeout, GroupId};
-use quorate_runtime::Sender;
-use quorate_shardmaster::ShardId;
-use tokio::time::Instant;
-
-use crate::{
-    core::Attempts,
-    gather::Gather,
-    messages::{Outcome, Outcomes, Refusal},
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
 };
 
-/// An operation whose outcome is not known.
-pub(crate) struct Pending {
-    pub(crate) op: Op,
-    pub(crate) shard: ShardId,
-    pub(crate) token: u64,
-    pub(crate) reply: To,
-    pub(crate) since: Instant,
-    /// How long it may be under way, by what was under way before it: that has to be done first.
-    pub(crate) limit: Duration,
-    /// When to ask again, and perhaps somebody else.
-    pub(crate) due: Instant,
-    /// The group that it was sent to.
-    pub(crate) group: Option<GroupId>,
-    pub(crate) attempts: Attempts,
-    pub(crate) patience: AdaptiveTimeout,
-}
+use quorate_kvserver::{
+    KEY_BYTES_MAX, Message as ToServer, Op, Reply, VALUE_BYTES_MAX, translated,
+};
+use quorate_protocol::{
+    AdaptiveTimeout, GroupId, NodeId,
+    pending::in_messages,
+    planted_bugs::{Bug, is_planted},
+};
+use quorate_rsm::{Answers, Outcome as Answer, Request, STALE_MS};
+use quorate_shardmaster::ShardId;
 
-/// What a field or a member takes besides its bytes, in the time of as many bytes.
+use crate::{
+    config::Config,
+    gather::{self, Gather, Part},
+    messages::{Outbound, Outcome, Refusal},
+    retry_time::RetryTime,
+    routes::{Lane, Routes},
+    session::{Attempts, Circumstances, Decision, Session, serial_of},
+};
+
+/// Servers refuse older requests, and remember an idle client for twice as long (CLERK-6).
+const AGE_MAX: Duration = Duration::from_millis(STALE_MS);
+/// The work for one key, field or member, as a number of bytes that take as long.
 const ITEM_COST: usize = 64;
 
-impl Pending {
-    pub(crate) fn give_up(&self, reason: Refusal) -> Outcome {
-        self.attempts.give_up(&self.op, reason)
-    }
+/// An operation as its user submitted it.
+pub(crate) struct Submission<U> {
+    pub(crate) op: Op,
+    pub(crate) token: u64,
+    pub(crate) user: U,
+    pub(crate) since: Duration,
+}
 
-    /// How long it takes, as the bytes that take as long: those of its keys and values, and some for each of them.
-    pub(crate) fn cost(&self) -> usize {
+/// An operation on one shard that has no outcome yet.
+struct Pending<U> {
+    op: Op,
+    shard: ShardId,
+    token: u64,
+    user: U,
+    /// For a part of an operation on several shards: the serial of the first part.
+    first_part: Option<u64>,
+    since: Duration,
+    /// Its time limit, which includes the work that was pending before it.
+    limit: Duration,
+    retry_at: Duration,
+    /// The receiver of the last attempt.
+    server: Option<(GroupId, NodeId)>,
+    attempts: Attempts,
+    timeout: AdaptiveTimeout,
+}
+
+impl<U> Pending<U> {
+    fn cost(&self) -> usize {
         self.op.weight() + ITEM_COST * self.op.items()
     }
 }
 
-/// The receiver of an outcome: a user, or the operation that this is a part of.
-pub(crate) enum To {
-    User(Sender<Outcomes>),
-    Gather { gather: u64, part: usize },
+/// The work that remains after a server's answers.
+#[derive(Default)]
+pub(crate) struct FollowUp {
+    /// A server has a newer configuration.
+    pub(crate) needs_configuration: bool,
+    /// The serials to send again at once.
+    pub(crate) redirects: Vec<u64>,
+    /// The time until the first later retry.
+    pub(crate) pause: Option<Duration>,
 }
 
-/// An operation in parts, and the receiver of its outcome.
-pub(crate) struct Whole {
-    pub(crate) gather: Gather,
-    pub(crate) token: u64,
-    pub(crate) reply: Sender<Outcomes>,
+/// The operations whose shard is known.
+pub(crate) struct Operations<U> {
+    config: Config,
+    retry: RetryTime,
+    session: Session,
+    messages_sent: u64,
+    /// Boxed, because the map moves its values whenever one is removed.
+    pending: BTreeMap<u64, Box<Pending<U>>>,
+    /// The sum of their costs.
+    cost: usize,
+    /// The serials that were added in this turn. They are sent together.
+    fresh: Vec<u64>,
+    /// Operations on several shards, by the serial of their first part.
+    gathers: BTreeMap<u64, Gather>,
 }
 
-/// Whether a key or a value of it is longer than the store takes.
+impl<U: Clone + PartialEq> Operations<U> {
+    pub(crate) fn new(config: Config, client_id: u64) -> Self {
+        Operations {
+            config,
+            retry: RetryTime::new(config.retry, config.deadline),
+            session: Session::new(client_id),
+            messages_sent: 0,
+            pending: BTreeMap::new(),
+            cost: 0,
+            fresh: vec![],
+            gathers: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn client_id(&self) -> u64 {
+        self.session.client_id()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// Adds an operation, in parts if its keys are in several of the store's `shards`.
+    pub(crate) fn add(&mut self, submission: Submission<U>, shards: u16) {
+        if shards == 1 {
+            return self.add_part(submission, ShardId(0), None);
+        }
+        let Submission { op, token, user, since } = submission;
+        let parts = gather::parts(op, shards);
+        let first_part = (parts.len() > 1).then(|| self.session.next_serial());
+        self.gathers.extend(first_part.map(|serial| (serial, Gather::new(&parts))));
+        for Part { op, shard, .. } in parts {
+            self.add_part(Submission { op, token, user: user.clone(), since }, shard, first_part);
+        }
+    }
+
+    fn add_part(&mut self, submission: Submission<U>, shard: ShardId, first_part: Option<u64>) {
+        let Submission { op, token, user, since } = submission;
+        let serial = self.session.open(shard, !op.is_read());
+        let mut pending = Box::new(Pending {
+            op,
+            shard,
+            token,
+            user,
+            first_part,
+            since,
+            limit: Duration::ZERO,
+            retry_at: since,
+            server: None,
+            attempts: Attempts::default(),
+            timeout: AdaptiveTimeout::default(),
+        });
+        self.cost += pending.cost();
+        pending.limit = self.limit();
+        self.pending.insert(serial, pending);
+        self.fresh.push(serial);
+    }
+
+    /// Takes the serials that were never sent.
+    pub(crate) fn take_fresh(&mut self) -> Vec<u64> {
+        let mut fresh = std::mem::take(&mut self.fresh);
+        // A timer or a new configuration may have ended or sent some.
+        fresh.retain(|serial| self.pending.get(serial).is_some_and(|p| p.attempts.count() == 0));
+        fresh
+    }
+
+    /// Sends operations to the groups of their shards, in few messages.
+    pub(crate) fn send<A>(
+        &mut self,
+        serials: &[u64],
+        routes: &mut Routes,
+        now: Duration,
+        sends: &mut Vec<Outbound<U, A>>,
+    ) {
+        // Usually there is only one server.
+        let mut by_server: Vec<((GroupId, NodeId), Vec<u64>)> = vec![];
+        let (retry, cost) = (self.retry.get(), self.cost as u64);
+        for serial in serials {
+            let Some(pending) = self.pending.get_mut(serial) else { continue };
+            pending.retry_at = now + pending.timeout.time(retry, cost);
+            pending.server = routes.find(Lane::Operations, pending.shard, now);
+            let Some(server) = pending.server else { continue };
+            if pending.attempts.is_last_in_doubt() {
+                pending.timeout.grow();
+            }
+            pending.attempts.on_send();
+            match by_server.iter_mut().find(|(other, _)| *other == server) {
+                Some((_, serials)) => serials.push(*serial),
+                None => by_server.push((server, vec![*serial])),
+            }
+        }
+        for ((group, node), serials) in by_server {
+            let weight = |serial: &u64| self.pending.get(serial).map_or(0, |p| p.op.weight());
+            for serials in in_messages(serials, weight) {
+                sends.extend(
+                    self.message(&serials).map(|message| Outbound::Server(group, node, message)),
+                );
+            }
+        }
+    }
+
+    fn message(&mut self, serials: &[u64]) -> Option<ToServer> {
+        let client_id = self.session.client_id();
+        if !self.config.sessions {
+            let op = |serial: &u64| {
+                let pending = self.pending.get(serial)?;
+                Some((pending.attempts.token(*serial), pending.op.clone()))
+            };
+            let ops: Vec<(u64, Op)> = serials.iter().filter_map(op).collect();
+            return (!ops.is_empty()).then_some(ToServer::ServeSessionless { client_id, ops });
+        }
+        let requests = serials.iter().filter_map(|serial| {
+            let pending = self.pending.get(serial)?;
+            let request = self.session.request(pending.shard, *serial, pending.op.clone());
+            Some((pending.attempts.token(*serial), request))
+        });
+        let mut requests: Vec<(u64, Request<Op>)> = requests.collect();
+        if is_planted(Bug::PipelineReversed) {
+            requests.reverse();
+        }
+        self.messages_sent += 1;
+        let number = self.messages_sent;
+        (!requests.is_empty()).then_some(ToServer::Serve { number, requests })
+    }
+
+    /// Reports the outcomes that a server's answers prove, and schedules retries for the rest.
+    pub(crate) fn on_answers<A>(
+        &mut self,
+        answers: Answers<Reply>,
+        routes: &mut Routes,
+        now: Duration,
+        sends: &mut Vec<Outbound<U, A>>,
+    ) -> FollowUp {
+        let mut next = FollowUp::default();
+        for (token, answer) in answers {
+            let serial = serial_of(token);
+            let Some(pending) = self.pending.get_mut(&serial) else { continue };
+            let (op, age) = (&pending.op, now - pending.since);
+            let has_other_server = pending.server.is_some_and(|(group, _)| routes.nodes(group) > 1);
+            let case =
+                Circumstances { op, age, has_session: self.config.sessions, has_other_server };
+            let answer = match answer {
+                Answer::Done(reply) => Answer::Done(translated(op, reply)),
+                other => other,
+            };
+            let pause = match pending.attempts.on_answer(token, answer, case) {
+                Decision::Wait => continue,
+                Decision::Retry(pause) => pause,
+                Decision::Redirect { ask, number, pause } => {
+                    routes.hint(pending.shard, ask);
+                    next.needs_configuration |= number > routes.number() || ask == GroupId(0);
+                    pause
+                }
+                Decision::Finish(outcome) => {
+                    if let Outcome::Done(_) = outcome {
+                        self.retry.on_answer(age, !pending.attempts.is_last(token));
+                    }
+                    self.finish(serial, outcome, sends);
+                    continue;
+                }
+            };
+            if pause.is_zero() {
+                next.redirects.push(serial);
+            } else {
+                pending.retry_at = pending.retry_at.min(now + pause);
+                next.pause = Some(next.pause.map_or(pause, |other| other.min(pause)));
+            }
+        }
+        next
+    }
+
+    /// Reports an outcome. Consecutive outcomes for one user share a message.
+    fn finish<A>(&mut self, serial: u64, outcome: Outcome, sends: &mut Vec<Outbound<U, A>>) {
+        let Some(pending) = self.remove(serial) else { return };
+        let outcome = match pending.first_part {
+            None => outcome,
+            Some(first) => {
+                let (gather, part) = (self.gathers.get_mut(&first), (serial - first) as usize);
+                let Some(outcome) = gather.and_then(|gather| gather.take(part, outcome)) else {
+                    return;
+                };
+                self.gathers.remove(&first);
+                outcome
+            }
+        };
+        match sends.last_mut() {
+            Some(Outbound::Outcomes(user, list)) if *user == pending.user => {
+                list.push((pending.token, outcome))
+            }
+            _ => sends.push(Outbound::Outcomes(pending.user, vec![(pending.token, outcome)])),
+        }
+    }
+
+    fn remove(&mut self, serial: u64) -> Option<Box<Pending<U>>> {
+        let pending = self.pending.remove(&serial)?;
+        self.cost -= pending.cost();
+        self.session.close(pending.shard, serial);
+        Some(pending)
+    }
+
+    /// Gives up the operations whose deadline is at or before `time`.
+    pub(crate) fn give_up<A>(
+        &mut self,
+        time: Duration,
+        reason: Refusal,
+        sends: &mut Vec<Outbound<U, A>>,
+    ) {
+        let limit = self.limit();
+        for serial in self.serials(|pending| pending.since + pending.limit.max(limit) <= time) {
+            let pending = &self.pending[&serial];
+            self.finish(serial, pending.attempts.give_up(&pending.op, reason), sends);
+        }
+    }
+
+    /// Returns the serials to retry now, and turns to the next server of each silent group.
+    pub(crate) fn prepare_retries(&mut self, routes: &mut Routes, now: Duration) -> Vec<u64> {
+        let mut serials = self.serials(|pending| pending.retry_at <= now);
+        if is_planted(Bug::RetryIsAnotherCommand) {
+            for serial in &mut serials {
+                if self.pending[serial].first_part.is_none()
+                    && let Some(pending) = self.remove(*serial)
+                {
+                    *serial = self.session.open(pending.shard, !pending.op.is_read());
+                    self.cost += pending.cost();
+                    self.pending.insert(*serial, pending);
+                }
+            }
+        }
+        let mut silent = BTreeSet::new();
+        for pending in serials.iter().map(|serial| &self.pending[serial]) {
+            if let Some((group, _)) = pending.server.filter(|_| pending.attempts.doubts_server()) {
+                routes.drop_hint(pending.shard);
+                silent.insert(group);
+            }
+        }
+        silent.into_iter().for_each(|group| routes.turn(Lane::Operations, group, now));
+        serials
+    }
+
+    /// The serials whose last attempt went to this node.
+    pub(crate) fn sent_to(&self, node: NodeId) -> Vec<u64> {
+        self.serials(|pending| pending.server.is_some_and(|(_, receiver)| receiver == node))
+    }
+
+    /// The serials that no server is working on.
+    pub(crate) fn without_server(&self) -> Vec<u64> {
+        self.serials(|pending| pending.server.is_none() || !pending.attempts.is_last_in_doubt())
+    }
+
+    /// Whether a newer configuration may help. A silent group may have lost the shard.
+    pub(crate) fn needs_configuration(&self) -> bool {
+        self.pending
+            .values()
+            .any(|pending| pending.server.is_none() || pending.attempts.doubts_group())
+    }
+
+    pub(crate) fn next_retry(&self) -> Option<Duration> {
+        self.pending.values().map(|pending| pending.retry_at).min()
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Duration> {
+        let limit = self.limit();
+        self.pending.values().map(|pending| pending.since + pending.limit.max(limit)).min()
+    }
+
+    /// The time limit of a new operation. It grows with the pending work.
+    pub(crate) fn limit(&self) -> Duration {
+        let shortest = self.config.deadline.unwrap_or(AGE_MAX);
+        AdaptiveTimeout::default().time(shortest, self.cost as u64).min(AGE_MAX)
+    }
+
+    fn serials(&self, matches: impl Fn(&Pending<U>) -> bool) -> Vec<u64> {
+        self.pending
+            .iter()
+            .filter(|(_, pending)| matches(pending))
+            .map(|(serial, _)| *serial)
+            .collect()
+    }
+}
+
+/// Whether a key or a value exceeds the store's limit.
 pub(crate) fn too_long(op: &Op) -> bool {
     // Most operations are shorter than a key may be.
     if op.weight() <= KEY_BYTES_MAX {

@@ -5,9 +5,8 @@ use std::time::Duration;
 /// How often the time is doubled at most.
 const DOUBLED_MAX: u32 = 3;
 
-/// Disks and links may take longer than anybody has foreseen. What is then asked of a second server too is written
-/// twice, which makes it no quicker: so the time is doubled when answers come that were given up too early. It stays below
-/// the deadline of an operation: a server that does not answer any more must not be the only one that is asked.
+/// A retry at a slow server writes the operation twice and gains nothing. So the time doubles when
+/// an answer arrives after its retry. It stays below the deadline, so a second server is always tried.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RetryTime {
     shortest: Duration,
@@ -25,7 +24,7 @@ impl RetryTime {
         (self.shortest * (1 << self.doubled)).min(self.longest)
     }
 
-    /// An answer has come after so long. `given_up`: another server had been asked meanwhile.
+    /// Records the latency of an answer. `given_up` means that a retry was already sent.
     pub(crate) fn on_answer(&mut self, took: Duration, given_up: bool) {
         if given_up {
             self.doubled = (self.doubled + 1).min(DOUBLED_MAX);

@@ -6,46 +6,14 @@ use std::{
     time::Duration,
 };
 
-use quorate_kvserver::Message as ToServer;
 use quorate_protocol::{GroupId, NodeId};
-use quorate_runtime::{Directory, Sender};
-use quorate_shardmaster::{Configuration, Message as ToMaster, ShardId};
-use tokio::time::Instant;
 
-/// How long the servers of other nodes are asked when that of the clerk's own was silent: at first, and at
-/// most when it is so again and again.
+use quorate_shardmaster::{Configuration, ShardId};
+
+/// How long a clerk avoids its own node's server after that was silent. Repeated silence doubles
+/// the time, up to the maximum.
 const AWAY: Duration = Duration::from_secs(1);
 const AWAY_MAX: Duration = Duration::from_secs(30);
-
-/// How the store is divided.
-pub enum Layout {
-    /// Not at all: one group serves everything.
-    Whole {
-        /// Which group.
-        group: GroupId,
-        /// Its nodes.
-        nodes: Vec<NodeId>,
-    },
-    /// Into shards. A shardmaster knows their groups.
-    Sharded {
-        /// The nodes that the shardmaster has replicas on.
-        nodes: Vec<NodeId>,
-        /// The shardmasters.
-        masters: Directory<ToMaster>,
-    },
-}
-
-/// The servers that a clerk asks, and the actors that it notifies.
-pub struct Servers {
-    /// How the store is divided.
-    pub layout: Layout,
-    /// The kvservers of all groups.
-    pub servers: Directory<ToServer>,
-    /// Notified when the clerk starts: outcomes from before a restart will not come.
-    pub started: Option<Sender<()>>,
-    /// Gets each new configuration.
-    pub configured: Option<Sender<Arc<Configuration>>>,
-}
 
 /// Requests that choose their server together.
 #[derive(Clone, Copy)]
@@ -58,10 +26,10 @@ pub(crate) enum Lane {
 struct Turn {
     nodes: Vec<NodeId>,
     now: usize,
-    /// The clerk's own node, which costs no way through the network.
+    /// The clerk's own node, which needs no network hop.
     home: Option<usize>,
     /// When the clerk has left it or come back, and how long it stays away.
-    since: Option<Instant>,
+    since: Option<Duration>,
     away: Duration,
 }
 
@@ -72,8 +40,8 @@ impl Turn {
         Turn { nodes: nodes.to_vec(), now, home, since: None, away: AWAY }
     }
 
-    fn node(&mut self, now: Instant) -> Option<NodeId> {
-        let is_over = |since: Instant| now - since >= self.away;
+    fn node(&mut self, now: Duration) -> Option<NodeId> {
+        let is_over = |since: Duration| now - since >= self.away;
         if let Some(home) = self.home.filter(|home| *home != self.now)
             && self.since.is_none_or(is_over)
         {
@@ -82,9 +50,9 @@ impl Turn {
         self.nodes.get(self.now).copied()
     }
 
-    fn turn(&mut self, now: Instant) {
+    fn turn(&mut self, now: Duration) {
         if self.home == Some(self.now) {
-            // Soon after it has come back: it has come too early.
+            // Silence soon after a return means that the clerk returned too early.
             let early = self.since.is_some_and(|since| now - since < self.away);
             self.away = if early { (self.away * 2).min(AWAY_MAX) } else { AWAY };
             self.since = Some(now);
@@ -93,46 +61,35 @@ impl Turn {
     }
 }
 
-/// What a clerk knows of groups and shards.
+/// A clerk's view of groups and shards.
 pub(crate) struct Routes {
     me: NodeId,
-    pub(crate) configuration: Option<Arc<Configuration>>,
-    /// The one group there is, where there are no shards.
+    configuration: Option<Arc<Configuration>>,
+    /// The only group of an undivided store.
     whole: Option<GroupId>,
-    /// The nodes of every group that was ever heard of, for each lane.
+    /// The nodes of every known group, for each lane.
     groups: BTreeMap<GroupId, [Turn; 2]>,
     /// Nodes whose link is down.
     down: BTreeSet<NodeId>,
-    /// Where a shard may be found that is not where the configuration has it.
+    /// Redirections that override the configuration.
     hints: BTreeMap<ShardId, GroupId>,
 }
 
 impl Routes {
-    pub(crate) fn new(me: NodeId, layout: &Layout) -> Self {
-        let (whole, groups, configuration) = (None, BTreeMap::new(), None);
-        let mut routes = Routes {
-            me,
-            configuration,
-            whole,
-            groups,
-            down: BTreeSet::new(),
-            hints: BTreeMap::new(),
-        };
-        if let Layout::Whole { group, nodes } = layout {
-            routes.whole = Some(*group);
-            routes.learn_group(*group, nodes);
-        }
-        routes
+    /// `whole` is the only group of an undivided store.
+    pub(crate) fn new(me: NodeId, whole: Option<GroupId>) -> Self {
+        let (groups, down, hints) = Default::default();
+        Routes { me, configuration: None, whole, groups, down, hints }
     }
 
-    /// These have the replicas of a group.
+    /// Records the nodes of a group.
     pub(crate) fn learn_group(&mut self, group: GroupId, nodes: &[NodeId]) {
         if self.groups.get(&group).is_none_or(|[turn, _]| turn.nodes != nodes) {
             self.groups.insert(group, std::array::from_fn(|_| Turn::of(nodes, self.me)));
         }
     }
 
-    /// The link to a node is up, or down: then other nodes are asked.
+    /// Records the state of a link. The clerk skips nodes whose link is down.
     pub(crate) fn set_link(&mut self, node: NodeId, is_up: bool) {
         if is_up {
             self.down.remove(&node);
@@ -157,7 +114,7 @@ impl Routes {
         }
     }
 
-    /// Takes over a configuration; false if it is not newer.
+    /// Adopts a configuration; false if it is not newer.
     pub(crate) fn learn(&mut self, configuration: Arc<Configuration>) -> bool {
         if self.configuration.as_ref().is_some_and(|known| known.number >= configuration.number) {
             return false;
@@ -188,7 +145,7 @@ impl Routes {
         &mut self,
         lane: Lane,
         shard: ShardId,
-        now: Instant,
+        now: Duration,
     ) -> Option<(GroupId, NodeId)> {
         let owner = || self.configuration.as_ref()?.owner(shard);
         let group = self.whole.or_else(|| self.hints.get(&shard).copied()).or_else(owner)?;
@@ -207,7 +164,7 @@ impl Routes {
     }
 
     /// Asks the next node of a group from now on, for some time if it has left the clerk's own.
-    pub(crate) fn turn(&mut self, lane: Lane, group: GroupId, now: Instant) {
+    pub(crate) fn turn(&mut self, lane: Lane, group: GroupId, now: Duration) {
         if let Some(turns) = self.groups.get_mut(&group) {
             turns[lane as usize].turn(now);
         }
@@ -218,12 +175,12 @@ impl Routes {
 mod tests {
     use super::*;
 
-    /// The server of the clerk's own node costs no way through the network.
+    /// The server of the clerk's own node needs no network hop.
     #[test]
     fn a_clerk_comes_back_to_its_own_node_later_each_time_that_this_is_too_early() {
         let (home, next) = (NodeId(2), NodeId(3));
         let mut turn = Turn::of(&[NodeId(1), home, next], home);
-        let mut now = Instant::now();
+        let mut now = Duration::ZERO;
         for away in [1, 2, 4, 8, 16, 30, 30] {
             assert_eq!(turn.node(now), Some(home));
             turn.turn(now);
@@ -240,9 +197,9 @@ mod tests {
     }
 
     #[test]
-    fn a_clerk_elsewhere_stays_with_whoever_answers() {
+    fn a_clerk_elsewhere_stays_with_the_node_that_answers() {
         let mut turn = Turn::of(&[NodeId(1), NodeId(2)], NodeId(9));
-        let now = Instant::now();
+        let now = Duration::ZERO;
         assert_eq!(turn.node(now), Some(NodeId(1)));
         turn.turn(now);
         assert_eq!(turn.node(now + AWAY_MAX * 9), Some(NodeId(2)));

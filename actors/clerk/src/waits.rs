@@ -6,56 +6,55 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use quorate_kvserver::{KvError, Message as ToServer, Op, Reply, Served, Value};
-use quorate_protocol::{GroupId, Name, NodeId, pending::in_messages};
+use quorate_protocol::{GroupId, NodeId, pending::in_messages};
 use quorate_rsm::{AWAITED_FOR, Outcome as Answer, Request};
-use quorate_runtime::{Directory, Sender};
+
 use quorate_shardmaster::ShardId;
-use tokio::time::Instant;
 
 use crate::{
-    messages::{Outcome, Outcomes, Refusal},
+    messages::{Outbound, Outcome, Refusal},
     routes::{Lane, Routes},
 };
 
-/// The pause before a read is sent again that a replica could not hold.
+/// The pause before retrying a read that a replica could not hold.
 const PAUSE: Duration = Duration::from_millis(20);
-/// A read is given up after so long: its clients may have gone. Its user asks again if they have not.
+/// A read expires after this time, since its clients may have gone. Otherwise its user asks again.
 const LIFETIME: Duration = Duration::from_secs(10);
 
-struct Wait {
+struct Wait<U> {
     op: Op,
     token: u64,
-    reply: Sender<Outcomes>,
-    since: Instant,
+    reply: U,
+    since: Duration,
     /// When it is sent next.
-    due: Instant,
-    /// The group that has it and has not answered.
-    group: Option<GroupId>,
+    due: Duration,
+    /// The server that holds it.
+    server: Option<(GroupId, NodeId)>,
 }
 
-impl Wait {
+impl<U: Clone> Wait<U> {
     fn shard(&self, routes: &Routes) -> Option<ShardId> {
         Some(ShardId::of_slot(self.op.hash_slots().next()?.number(), routes.shards()?))
     }
 
-    fn finish(self, outcome: Outcome, me: Name) {
-        self.reply.send(me, vec![(self.token, outcome)]);
+    fn finish<A>(&self, outcome: Outcome) -> Outbound<U, A> {
+        Outbound::Outcomes(self.reply.clone(), vec![(self.token, outcome)])
     }
 }
 
 /// The reads that wait. There is at most one for each connection of the node.
-pub(crate) struct Waits {
+pub(crate) struct Waits<U> {
     client_id: u64,
     /// How long a server may be silent.
     timeout: Duration,
     last_serial: u64,
     messages_sent: u64,
-    by_serial: BTreeMap<u64, Wait>,
+    by_serial: BTreeMap<u64, Wait<U>>,
 }
 
-impl Waits {
-    /// `retry` is the time in which a server answers what it does not hold.
-    pub(crate) fn new(client_id: u64, retry: Duration) -> Waits {
+impl<U: Clone> Waits<U> {
+    /// `retry` is the time in which a server answers an ordinary request.
+    pub(crate) fn new(client_id: u64, retry: Duration) -> Self {
         let timeout = retry + 2 * AWAITED_FOR;
         Waits { client_id, timeout, last_serial: 0, messages_sent: 0, by_serial: BTreeMap::new() }
     }
@@ -64,19 +63,19 @@ impl Waits {
         self.client_id
     }
 
-    pub(crate) fn add(&mut self, token: u64, op: Op, reply: Sender<Outcomes>, now: Instant) {
+    pub(crate) fn add(&mut self, token: u64, op: Op, reply: U, now: Duration) {
         self.last_serial += 1;
-        let wait = Wait { op, token, reply, since: now, due: now, group: None };
+        let wait = Wait { op, token, reply, since: now, due: now, server: None };
         self.by_serial.insert(self.last_serial, wait);
     }
 
     /// Takes answers. True if a shard was elsewhere: there may be a newer configuration.
-    pub(crate) fn on_served(
+    pub(crate) fn on_served<A>(
         &mut self,
         served: Served,
         routes: &mut Routes,
-        me: Name,
-        now: Instant,
+        sends: &mut Vec<Outbound<U, A>>,
+        now: Duration,
     ) -> bool {
         let mut has_moved = false;
         for (serial, answer) in served.answers {
@@ -90,7 +89,7 @@ impl Waits {
                 Answer::Done(Reply::Redis(Value::Boolean(false)))
                     if now - wait.since < AWAITED_FOR => {}
                 Answer::Done(reply) => {
-                    wait.finish(Outcome::Done(reply), me);
+                    sends.push(wait.finish(Outcome::Done(reply)));
                     continue;
                 }
                 // This server cannot serve now, and counts as silent.
@@ -99,26 +98,26 @@ impl Waits {
                     continue;
                 }
             }
-            self.by_serial.insert(serial, Wait { due: now + PAUSE, group: None, ..wait });
+            self.by_serial.insert(serial, Wait { due: now + PAUSE, server: None, ..wait });
         }
         has_moved
     }
 
     /// Sends the reads that are due, to the next server where one was silent. True if a group was silent or unknown.
-    pub(crate) fn send(
+    pub(crate) fn send<A>(
         &mut self,
         routes: &mut Routes,
-        servers: &Directory<ToServer>,
-        me: Name,
-        now: Instant,
+
+        sends: &mut Vec<Outbound<U, A>>,
+        now: Duration,
     ) -> bool {
-        let is_over = |wait: &Wait| wait.due <= now && now - wait.since >= LIFETIME;
-        self.give_up(is_over, Refusal::NoQuorum, me);
+        let is_over = |wait: &Wait<U>| wait.due <= now && now - wait.since >= LIFETIME;
+        self.give_up(is_over, Refusal::NoQuorum, sends);
         let (mut silent, mut is_unplaced) = (vec![], false);
         let mut requests: BTreeMap<(GroupId, NodeId), Vec<_>> = BTreeMap::new();
         for (&serial, wait) in self.by_serial.iter_mut().filter(|(_, wait)| wait.due <= now) {
             let shard = wait.shard(routes);
-            if let (Some(group), Some(shard)) = (wait.group, shard) {
+            if let (Some((group, _)), Some(shard)) = (wait.server, shard) {
                 routes.drop_hint(shard);
                 if !silent.contains(&group) {
                     routes.turn(Lane::Waits, group, now);
@@ -126,7 +125,7 @@ impl Waits {
                 }
             }
             let server = shard.and_then(|shard| routes.find(Lane::Waits, shard, now));
-            wait.group = server.map(|(group, _)| group);
+            wait.server = server;
             wait.due = now + if server.is_some() { self.timeout } else { AWAITED_FOR };
             is_unplaced |= server.is_none();
             if let Some(server) = server {
@@ -138,31 +137,41 @@ impl Waits {
         for ((group, node), requests) in requests {
             for requests in in_messages(requests, |(_, request)| request.command.weight()) {
                 self.messages_sent += 1;
-                servers.send(
-                    me,
-                    group,
-                    node,
-                    ToServer::Serve { number: self.messages_sent, requests },
-                );
+                let message = ToServer::Serve { number: self.messages_sent, requests };
+                sends.push(Outbound::Server(group, node, message));
             }
         }
         is_unplaced || !silent.is_empty()
     }
 
+    /// Makes the reads that an unreachable node holds due at once.
+    pub(crate) fn on_link_down(&mut self, node: NodeId, now: Duration) {
+        for wait in self.by_serial.values_mut() {
+            if wait.server.take_if(|(_, holder)| *holder == node).is_some() {
+                wait.due = now;
+            }
+        }
+    }
+
     /// When the next read is to be sent.
-    pub(crate) fn due(&self) -> Option<Instant> {
+    pub(crate) fn due(&self) -> Option<Duration> {
         self.by_serial.values().map(|wait| wait.due).min()
     }
 
     /// The node stops.
-    pub(crate) fn stop(&mut self, me: Name) {
-        self.give_up(|_| true, Refusal::NotReady, me);
+    pub(crate) fn stop<A>(&mut self, sends: &mut Vec<Outbound<U, A>>) {
+        self.give_up(|_| true, Refusal::NotReady, sends);
     }
 
-    fn give_up(&mut self, is_over: impl Fn(&Wait) -> bool, refusal: Refusal, me: Name) {
+    fn give_up<A>(
+        &mut self,
+        is_over: impl Fn(&Wait<U>) -> bool,
+        refusal: Refusal,
+        sends: &mut Vec<Outbound<U, A>>,
+    ) {
         self.by_serial.retain(|_, wait| {
             if is_over(wait) {
-                wait.reply.send(me, vec![(wait.token, Outcome::Refused(refusal))]);
+                sends.push(wait.finish(Outcome::Refused(refusal)));
             }
             !is_over(wait)
         });

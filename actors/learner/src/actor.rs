@@ -42,7 +42,6 @@ impl Effects<Learner> for Wiring {
                     log.send(me, event);
                 }
             }
-            Outbound::Answer(reply, view) => reply.send(me, view),
         }
     }
 }

@@ -12,8 +12,6 @@ use quorate_protocol::{
     planted_bugs::{Bug, is_planted},
 };
 
-use quorate_runtime::Sender;
-
 use crate::{
     known_members::Members,
     messages::{Fate, Library, Message, Notice, View},
@@ -50,8 +48,6 @@ pub enum Outbound {
     Proposer(NodeId, Notice),
     /// To the rsm of this node.
     Log(Event),
-    /// The reply to a query of the labs' library.
-    Answer(Sender<View>, View),
 }
 
 /// The learner of one group on one node.
@@ -127,6 +123,11 @@ impl Learner {
             done_tries: 0,
             forgotten: Slot(0),
         }
+    }
+
+    /// The labs' status(seq), min() and max(), from local knowledge only.
+    pub fn view(&self, slot: Slot) -> View {
+        View { fate: self.fate(slot), min: self.forgotten, bound: self.bound }
     }
 
     /// Requests the local acceptor's votes. Retries until the reply arrives, because an actor crash
@@ -430,10 +431,6 @@ impl Core for Learner {
             Message::AskDecided => {}
             Message::Log(request) => self.on_log(request, out),
             Message::Library(Library::Done(slot)) => self.on_done_here(slot.next(), out),
-            Message::Library(Library::Ask { slot, reply }) => out.send(Outbound::Answer(
-                reply,
-                View { fate: self.fate(slot), min: self.forgotten, bound: self.bound },
-            )),
         }
         self.hand_over(out);
     }

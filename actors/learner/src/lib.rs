@@ -44,6 +44,7 @@
 //! - Learners send the labs' `done` value only when it changes, and retry until it is acknowledged.
 //!   A log does not need it: a lagging member fetches a checkpoint.
 
+#[cfg(feature = "actor")]
 mod actor;
 mod config;
 mod core;
@@ -54,6 +55,7 @@ mod members;
 mod messages;
 
 pub use crate::config::{Mode, Timing};
+#[cfg(feature = "actor")]
 pub use actor::{LearnerActor, Wiring};
 pub use core::{Learner, Outbound, Timer};
 pub use messages::*;

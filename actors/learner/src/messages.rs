@@ -7,7 +7,6 @@ use quorate_protocol::{
     NodeId,
     log::{Position, ProposalId, Request},
 };
-use quorate_runtime::Sender;
 use serde::{Deserialize, Serialize};
 
 /// A message to a learner.
@@ -96,13 +95,6 @@ pub enum Message {
 pub enum Library {
     /// done(seq): nothing at or below is needed here.
     Done(Slot),
-    /// status(seq), min() and max() at one moment, from local knowledge only.
-    Ask {
-        /// The instance to query.
-        slot: Slot,
-        /// Where the answer goes.
-        reply: Sender<View>,
-    },
 }
 
 /// The reply to a query from the labs' library.
@@ -116,7 +108,7 @@ pub struct View {
     pub bound: Slot,
 }
 
-quorate_runtime::kinds!(Message {
+quorate_protocol::kinds!(Message {
     Report,
     Announce,
     Inform,
@@ -131,13 +123,13 @@ quorate_runtime::kinds!(Message {
     Library,
 });
 
-impl quorate_runtime::WireMessage for Message {
-    fn class(&self) -> quorate_runtime::Class {
+impl quorate_protocol::WireMessage for Message {
+    fn class(&self) -> quorate_protocol::Class {
         match self {
             Message::Inform { .. } | Message::Taught { .. } | Message::DoneToo { .. } => {
-                quorate_runtime::Class::Answer
+                quorate_protocol::Class::Answer
             }
-            _ => quorate_runtime::Class::Request,
+            _ => quorate_protocol::Class::Request,
         }
     }
 }
@@ -252,7 +244,6 @@ impl fmt::Display for Message {
             }
             Message::Log(_) => f.write_str("Log"),
             Message::Library(Library::Done(slot)) => write!(f, "LibraryDone {slot}"),
-            Message::Library(Library::Ask { slot, .. }) => write!(f, "LibraryAsk {slot}"),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Changes that operators ask for, and notices to removed machines.
 
-use quorate_protocol::{Change, Configuration, NodeId, Out, Unchanged, log::Request};
+use quorate_protocol::{Change, ChangeError, Configuration, NodeId, Out, log::Request};
 use quorate_runtime::Sender;
 
 use crate::{
@@ -58,9 +58,9 @@ impl Membership {
             }
             Ok(_) => None,
             // MEMBERSHIP-3. The remaining members must first confirm the removal.
-            Err(Unchanged::AlreadySo) if self.awaits_removal_notice(change, now) => None,
-            Err(Unchanged::AlreadySo) => Some(ChangeOutcome::AlreadySo(now.clone())),
-            Err(Unchanged::Impossible(why)) => refused(why.into()),
+            Err(ChangeError::AlreadySo) if self.awaits_removal_notice(change, now) => None,
+            Err(ChangeError::AlreadySo) => Some(ChangeOutcome::AlreadySo(now.clone())),
+            Err(ChangeError::Impossible(why)) => refused(why.into()),
         }
     }
 
@@ -111,7 +111,8 @@ impl Membership {
     pub(crate) fn on_change_request(&mut self, from: NodeId, change: &Change, out: &mut Out<Self>) {
         self.pass_on(change, out);
         let now = &self.configuration;
-        if self.is_configured && !now.is_joint() && now.after(change) == Err(Unchanged::AlreadySo) {
+        if self.is_configured && !now.is_joint() && now.after(change) == Err(ChangeError::AlreadySo)
+        {
             let configuration = now.clone();
             out.send(Outbound::Peers(vec![from], Message::Members { configuration }));
         }
@@ -130,11 +131,11 @@ impl Membership {
                 _ if now.is_joint() => None,
                 // MEMBERSHIP-3. The operator may shut the machine down as soon as the reply
                 // arrives.
-                Err(Unchanged::AlreadySo) if self.awaits_removal_notice(&pending.change, now) => {
+                Err(ChangeError::AlreadySo) if self.awaits_removal_notice(&pending.change, now) => {
                     None
                 }
-                Err(Unchanged::AlreadySo) => Some(ChangeOutcome::Done(now.clone())),
-                Err(Unchanged::Impossible(why)) => Some(ChangeOutcome::Refused(why.into())),
+                Err(ChangeError::AlreadySo) => Some(ChangeOutcome::Done(now.clone())),
+                Err(ChangeError::Impossible(why)) => Some(ChangeOutcome::Refused(why.into())),
                 Ok(_) => (self.state == MembershipState::Gone).then_some(ChangeOutcome::Unknown),
             };
             match outcome {

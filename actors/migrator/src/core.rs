@@ -7,7 +7,7 @@ use quorate_protocol::{
     Core, GroupId, Name, Never, NodeId, Out,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_rsm::{Answers, Outcome, Stirred};
+use quorate_rsm::{Answers, Outcome, StateChanged};
 use quorate_shardmaster::{Configuration, Message as ToMaster, ShardId};
 
 use crate::messages::Message;
@@ -492,7 +492,7 @@ impl Core for Migrator {
 
     fn on_message(&mut self, from: Name, message: Message, out: &mut Out<Self>) {
         match message {
-            Message::Stirred(Stirred { leader }) => {
+            Message::Stirred(StateChanged { leader }) => {
                 self.leader = leader;
                 self.query_view(out);
             }

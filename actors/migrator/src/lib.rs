@@ -34,6 +34,7 @@
 //! - A group adopts a configuration only after it has received all shards of the previous one. If a
 //!   source group is permanently down, the group waits and serves the shards it has.
 
+#[cfg(feature = "actor")]
 mod actor;
 mod core;
 mod messages;
@@ -41,5 +42,6 @@ mod pulls;
 mod serve;
 
 pub use crate::core::{Config, Migrator, Outbound, PIECE_BYTES, Timer};
+#[cfg(feature = "actor")]
 pub use actor::{MigratorActor, Wiring};
 pub use messages::Message;

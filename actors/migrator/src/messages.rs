@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use quorate_kvserver::{Cursor, Reply};
-use quorate_rsm::{Answers, Stirred};
+use quorate_rsm::{Answers, StateChanged};
 use quorate_shardmaster::{Configuration, Notice, ShardId};
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub enum Message {
     /// From the rsm: the applied state or the leader has changed.
     #[serde(skip)]
-    Stirred(Stirred),
+    Stirred(StateChanged),
     /// From the rsm: replies to queries on the locally applied state.
     #[serde(skip)]
     Peeked(Answers<Reply>),
@@ -58,7 +58,7 @@ pub enum Message {
     },
 }
 
-quorate_runtime::kinds!(Message {
+quorate_protocol::kinds!(Message {
     Stirred,
     Peeked,
     Answered,
@@ -70,20 +70,20 @@ quorate_runtime::kinds!(Message {
     Received
 });
 
-impl quorate_runtime::WireMessage for Message {
-    fn class(&self) -> quorate_runtime::Class {
+impl quorate_protocol::WireMessage for Message {
+    fn class(&self) -> quorate_protocol::Class {
         match self {
             Message::Told(_) | Message::Pulled { .. } | Message::Received { .. } => {
-                quorate_runtime::Class::Answer
+                quorate_protocol::Class::Answer
             }
-            _ => quorate_runtime::Class::Request,
+            _ => quorate_protocol::Class::Request,
         }
     }
 }
 
-impl From<Stirred> for Message {
-    fn from(stirred: Stirred) -> Self {
-        Message::Stirred(stirred)
+impl From<StateChanged> for Message {
+    fn from(notice: StateChanged) -> Self {
+        Message::Stirred(notice)
     }
 }
 

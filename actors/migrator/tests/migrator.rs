@@ -11,7 +11,7 @@ use quorate_protocol::{
     Core, GroupId, Name, NodeId, Out, Role, TimerRequest,
     planted_bugs::{Bug, plant},
 };
-use quorate_rsm::{Outcome, Stirred};
+use quorate_rsm::{Outcome, StateChanged};
 use quorate_shardmaster::{Configuration, Message as ToMaster, ShardId};
 
 const US: GroupId = GroupId(101);
@@ -114,7 +114,7 @@ impl Scene {
         let mut out = Out::default();
         scene.migrator.start(&mut out);
         scene.take(out);
-        scene.tell(rsm(), Message::Stirred(Stirred { leader: Some(ME) }));
+        scene.tell(rsm(), Message::Stirred(StateChanged { leader: Some(ME) }));
         // Answer two view queries: one from startup and one triggered by the rsm's notification.
         scene.applied(view.clone());
         scene.applied(view);
@@ -231,12 +231,12 @@ fn the_next_configuration_is_taken_over_when_the_last_one_is_carried_out() {
     }
     scene.tell(master, Message::Told(configuration(NUMBER + 1)));
     assert!(scene.submitted().is_empty(), "a shard is on its way here");
-    scene.tell(rsm(), Message::Stirred(Stirred { leader: Some(ME) }));
+    scene.tell(rsm(), Message::Stirred(StateChanged { leader: Some(ME) }));
     scene.applied(view(vec![going(4, Phase::Leaving)]));
     let submitted = scene.submitted();
     let [(token, Command::Configure(next))] = &submitted[..] else { panic!("{submitted:?}") };
     assert_eq!(next.number, NUMBER + 1);
-    scene.tell(rsm(), Message::Stirred(Stirred { leader: Some(ME) }));
+    scene.tell(rsm(), Message::Stirred(StateChanged { leader: Some(ME) }));
     scene.applied(view(vec![going(4, Phase::Leaving)]));
     assert!(scene.submitted().is_empty(), "it is under way");
     scene.count(*token, NUMBER + 1);
@@ -247,7 +247,7 @@ fn the_next_configuration_is_taken_over_when_the_last_one_is_carried_out() {
 #[test]
 fn who_is_not_beside_the_leader_acts_only_when_nothing_moves() {
     let mut scene = Scene::new(view(vec![]));
-    scene.tell(rsm(), Message::Stirred(Stirred { leader: Some(NodeId(5)) }));
+    scene.tell(rsm(), Message::Stirred(StateChanged { leader: Some(NodeId(5)) }));
     scene.applied(view(vec![awaited(3, THEY)]));
     assert!(scene.pulls().is_empty());
     let mut rounds = 0;
@@ -259,7 +259,7 @@ fn who_is_not_beside_the_leader_acts_only_when_nothing_moves() {
     }
     assert!(rounds > 1, "at once");
     // It leaves all further transfers to the leader's migrator.
-    scene.tell(rsm(), Message::Stirred(Stirred { leader: Some(NodeId(5)) }));
+    scene.tell(rsm(), Message::Stirred(StateChanged { leader: Some(NodeId(5)) }));
     scene.applied(view(vec![awaited(3, THEY), awaited(4, THEY)]));
     assert!(scene.pulls().is_empty());
 }
@@ -269,7 +269,7 @@ fn while_nobody_leads_the_first_node_acts_and_then_any() {
     for (nodes, rounds) in [([ME, NodeId(5)], 0), ([NodeId(5), ME], 1)] {
         let config = Config { nodes: nodes.into(), ..config() };
         let mut scene = Scene::with(config, view(vec![]));
-        scene.tell(rsm(), Message::Stirred(Stirred { leader: None }));
+        scene.tell(rsm(), Message::Stirred(StateChanged { leader: None }));
         scene.applied(view(vec![awaited(3, THEY)]));
         for round in 0..rounds {
             assert!(scene.pulls().is_empty(), "round {round}");

@@ -69,6 +69,7 @@
 //! - The leader announces chosen rounds by number, with the next Accept or after a short delay,
 //!   until they are acknowledged. It discards a round once all members have acknowledged it.
 
+#[cfg(feature = "actor")]
 mod actor;
 mod barriers;
 mod campaign;
@@ -87,6 +88,7 @@ mod sole_survivor;
 mod timeouts;
 
 pub use crate::core::{Outbound, Proposer, Timer};
+#[cfg(feature = "actor")]
 pub use actor::{ProposerActor, Wiring};
 pub use config::{Config, Limits, Timing};
 pub use messages::*;

@@ -81,7 +81,7 @@ pub enum Message {
     LinkDown(NodeId),
 }
 
-quorate_runtime::kinds!(Message {
+quorate_protocol::kinds!(Message {
     Answer,
     Notice,
     Log,
@@ -93,11 +93,11 @@ quorate_runtime::kinds!(Message {
     LinkDown,
 });
 
-impl quorate_runtime::WireMessage for Message {
-    fn class(&self) -> quorate_runtime::Class {
+impl quorate_protocol::WireMessage for Message {
+    fn class(&self) -> quorate_protocol::Class {
         match self {
-            Message::Forward { .. } => quorate_runtime::Class::Request,
-            _ => quorate_runtime::Class::Answer,
+            Message::Forward { .. } => quorate_protocol::Class::Request,
+            _ => quorate_protocol::Class::Answer,
         }
     }
 

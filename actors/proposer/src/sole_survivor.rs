@@ -28,7 +28,7 @@
 //! The survivor proposes no new client commands until the replacement is a member or the other
 //! voter replies. They would be stored on only one disk.
 
-use quorate_acceptor::{Ballot, Known, Message as ToAcceptor, Slot};
+use quorate_acceptor::{Ballot, Message as ToAcceptor, Slot, VoterState};
 use quorate_protocol::{
     Configuration, NodeId, Out,
     log::{Event, Testimony},
@@ -45,7 +45,7 @@ use crate::{
 pub(crate) struct SoleSurvivor {
     by: NodeId,
     lost: NodeId,
-    known: Known,
+    known: VoterState,
 }
 
 impl SoleSurvivor {
@@ -88,7 +88,7 @@ impl Proposer {
         }
     }
 
-    pub(crate) fn on_testified(&mut self, lost: NodeId, known: &Known, out: &mut Out<Self>) {
+    pub(crate) fn on_testified(&mut self, lost: NodeId, known: &VoterState, out: &mut Out<Self>) {
         // Also discard any testimony received since the request. Votes cast under it may be missing
         // from this summary.
         self.discard_testimony(out);
@@ -105,7 +105,7 @@ impl Proposer {
 
     /// Handles another voter's testimony.
     pub(crate) fn on_testimony(&mut self, testimony: &Testimony, out: &mut Out<Self>) {
-        let known = match Known::of(testimony) {
+        let known = match VoterState::of(testimony) {
             Ok(known) => known,
             Err(why) => return out.alarm(why),
         };

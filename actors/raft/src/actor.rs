@@ -25,7 +25,6 @@ impl Effects<Peer> for Wiring {
         match outbound {
             Outbound::Peers(nodes, message) => self.peers.send_all(me, &nodes, message),
             Outbound::Log(event) => self.log.send(me, event),
-            Outbound::Status(reply, status) => reply.send(me, status),
         }
     }
 }

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::{
-    Configuration, Core, Fenced, Name, NodeId, Out,
+    Configuration, Core, Durability, DurableCore, Fenced, Name, NodeId, Out,
     log::{Event, Index, Position, Request},
     planted_bugs::{Bug, is_planted},
 };
-use quorate_runtime::{Durability, DurableCore, Sender};
 
 use crate::{
     candidate::Candidate,
@@ -53,8 +52,6 @@ pub enum Outbound {
     Peers(Vec<NodeId>, Message),
     /// To the rsm of this node.
     Log(Event),
-    /// The reply to a status query.
-    Status(Sender<Status>, Status),
 }
 
 /// The peer's role (section 5.1) and its role-specific state.
@@ -496,9 +493,6 @@ impl Core for Peer {
                 if let Role::Leader(leader) = &mut self.role {
                     leader.on_transfer(&self.shared, to, out);
                 }
-            }
-            Message::AskStatus(reply) => {
-                out.send_at_once(Outbound::Status(reply, self.status()));
             }
             Message::LinkUp(node) => self.on_link_up(node, out),
             Message::LinkDown(node) => self.on_link_down(node, out),

@@ -93,6 +93,7 @@
 //!
 //! [`Position`]: quorate_protocol::log::Position
 
+#[cfg(feature = "actor")]
 mod actor;
 mod candidate;
 mod config;
@@ -109,7 +110,11 @@ mod shared;
 mod sole_survivor;
 
 pub use crate::core::{Outbound, Peer, Timer};
+#[cfg(feature = "actor")]
 pub use actor::{RaftActor, Wiring};
 pub use config::{Config, Limits, Timing};
 pub use log::Log;
 pub use messages::*;
+
+/// The former name of [`VoterState`].
+pub type Known = VoterState;

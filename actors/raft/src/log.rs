@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_protocol::{
-    Configuration, Life,
+    Configuration, Generation,
     log::{Index, Position},
     planted_bugs::{Bug, is_planted},
 };
@@ -43,7 +43,7 @@ fn bytes(entry: &Entry) -> u64 {
                 let nodes = configuration.voters.len()
                     + configuration.outgoing.len()
                     + configuration.learners.len();
-                let address = |life: &Life| {
+                let address = |life: &Generation| {
                     life.address.as_ref().map_or(0, |at| 12 + at.peer.len() + at.client.len())
                 };
                 let lives =

@@ -3,10 +3,9 @@
 use std::fmt;
 
 use quorate_protocol::{
-    Configuration, Fenced, NodeId,
+    Configuration, Durability, Fenced, NodeId,
     log::{Index, Position, Proposal, ProposalId, Request},
 };
-use quorate_runtime::{Durability, Sender};
 use serde::{Deserialize, Serialize};
 
 /// A term: a time with at most one leader. 0 before the first election.
@@ -213,9 +212,6 @@ pub enum Message {
         /// The successor.
         to: NodeId,
     },
-    /// A status query.
-    #[serde(skip)]
-    AskStatus(Sender<Status>),
     /// From the cluster: the link to a node has come up.
     #[serde(skip)]
     LinkUp(NodeId),
@@ -226,7 +222,7 @@ pub enum Message {
 
 /// The content of a peer's testimony: the end of its log, and a term in which no peer has voted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Known {
+pub struct VoterState {
     /// The current term.
     pub term: Term,
     /// Log index of its last entry.
@@ -321,7 +317,7 @@ impl Record {
     }
 }
 
-quorate_runtime::kinds!(Message {
+quorate_protocol::kinds!(Message {
     RequestVote,
     Vote,
     AppendEntries,
@@ -335,21 +331,20 @@ quorate_runtime::kinds!(Message {
     Log,
     Journal,
     Transfer,
-    AskStatus,
     LinkUp,
     LinkDown,
 });
 
-impl quorate_runtime::WireMessage for Message {
-    fn class(&self) -> quorate_runtime::Class {
+impl quorate_protocol::WireMessage for Message {
+    fn class(&self) -> quorate_protocol::Class {
         match self {
             Message::Vote { .. }
             | Message::Appended { .. }
             | Message::Barrier { .. }
             | Message::Appeal(_)
             | Message::AppendEntries { round: 0, .. }
-            | Message::InstallSnapshot { round: 0, .. } => quorate_runtime::Class::Answer,
-            _ => quorate_runtime::Class::Request,
+            | Message::InstallSnapshot { round: 0, .. } => quorate_protocol::Class::Answer,
+            _ => quorate_protocol::Class::Request,
         }
     }
 
@@ -457,7 +452,6 @@ impl fmt::Display for Message {
             }
             Message::Journal(event) => write!(f, "{event}"),
             Message::Transfer { to } => write!(f, "Transfer {to}"),
-            Message::AskStatus(_) => f.write_str("AskStatus"),
             Message::LinkUp(node) => write!(f, "LinkUp {node}"),
             Message::LinkDown(node) => write!(f, "LinkDown {node}"),
         }

@@ -19,16 +19,16 @@ use quorate_protocol::{
 
 use crate::{
     core::{Outbound, Peer, Role},
-    messages::{Known, Term},
+    messages::{Term, VoterState},
     shared::Shared,
 };
 
-impl Known {
+impl VoterState {
     /// Decodes a testimony.
     ///
     /// # Errors
     /// The testimony has a different format.
-    pub fn of(testimony: &Testimony) -> Result<Known, String> {
+    pub fn of(testimony: &Testimony) -> Result<VoterState, String> {
         quorate_protocol::decode(&testimony.known)
             .map_err(|error| format!("the testimony of {testimony} cannot be read: {error}"))
     }
@@ -80,17 +80,18 @@ impl Peer {
         out.persist(self.shared.hard_state());
         let Shared { log, fenced, .. } = &self.shared;
         let (last_log_index, last_log_term) = (log.last(), log.last_term());
-        let known = Known { term, last_log_index, last_log_term, fenced: fenced.clone() };
+        let known = VoterState { term, last_log_index, last_log_term, fenced: fenced.clone() };
         let known = quorate_protocol::encode(&known);
         out.send(Outbound::Log(Event::Testified(Testimony { by: me, lost, known })));
     }
 
     /// Another voter has testified.
     pub(crate) fn on_testimony(&mut self, testimony: &Testimony, out: &mut Out<Self>) {
-        let Known { term, last_log_index, last_log_term, fenced } = match Known::of(testimony) {
-            Ok(known) => known,
-            Err(why) => return out.alarm(why),
-        };
+        let VoterState { term, last_log_index, last_log_term, fenced } =
+            match VoterState::of(testimony) {
+                Ok(known) => known,
+                Err(why) => return out.alarm(why),
+            };
         let shared = &mut self.shared;
         let (by, lost, me) = (testimony.by, testimony.lost, shared.me());
         let is_strange = by == me || lost == me || by == lost;

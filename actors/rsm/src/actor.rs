@@ -1,298 +1,305 @@
-//! The rsm actor: proposes batches, applies the log to the state machine, and sends replies.
+//! The rsm's actor. It drives the core, and moves the core's state to and from checkpoints.
 
-use std::{collections::BTreeMap, time::Duration};
+mod backlog;
+mod checkpoints;
+mod checksums;
+pub(crate) mod config;
+mod idle;
+mod loader;
+pub(crate) mod mailbox;
+mod ports;
+mod shell;
+pub(crate) mod stages;
 
-use quorate_persistence::{FileEvent, Room};
+use std::time::Duration;
+
+use quorate_persistence::{FileEvent, FilesMessage};
 use quorate_protocol::{
-    FeatureLevel, Name, NodeId,
-    log::{Event, Index, Position, ProposalId},
-    planted_bugs::{Bug, is_planted},
+    Core, Name, NodeId, Out,
+    log::{Event, Index, Request as ToEngine},
 };
-use quorate_runtime::{Actor, Context};
+use quorate_runtime::{Actor, Context, Driver};
+use quorate_snapshots::Event as SnapshotsEvent;
 
-use crate::{
+use self::{
     backlog::Backlog,
-    batch::{Read, RequestId, answer},
+    checkpoints::Checkpoints,
     checksums::Checksums,
     config::{Config, Empty, Wiring},
-    core::Replica,
     idle::IdleWatch,
-    log_time::LogTime,
-    machine::{At, StateMachine},
-    messages::{Message, Outcome, Status},
-    observers::Observers,
-    offers::Offers,
-    own_batches::OwnBatches,
-    reads::WaitingReads,
-    saved_state::{Checkpoints, Install, Reading},
+    loader::Loader,
+    mailbox::{Message, Submit},
+    ports::Ports,
+    shell::{Client, Shell},
+};
+use crate::{
+    core::{Inbound, RsmCore, Timer},
+    machine::StateMachine,
+    messages::{Outcome, Status},
+    replica::{Restored, check_level},
 };
 
-/// The rsm's timers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Timer {
-    /// The batching delay has expired.
-    Gathered,
-    /// Retry requests that may have been lost.
-    Again,
-    /// Retry a checkpoint that did not fit on the disk.
-    Save,
-    /// The state machine's next deadline has arrived.
-    Due,
-    /// The group may be idle.
-    Idle,
-    /// Blocking reads have timed out.
-    Awaited,
-}
+/// Retry delay for a checkpoint that did not fit. Each attempt briefly fills the disk.
+const SAVE_AGAIN: Duration = Duration::from_secs(10);
 
-/// Minimum timeout of a blocking read. The maximum is twice as long.
-pub const AWAITED_FOR: Duration = Duration::from_millis(400);
+type Rules<M> = RsmCore<M, Client<M>>;
 
 /// The rsm's actor, hosting a machine.
 pub struct RsmActor<M: StateMachine> {
-    pub(crate) config: Config,
-    pub(crate) wiring: Wiring,
-    pub(crate) node: NodeId,
-    /// `None` until the checkpoint has been read.
-    pub(crate) replica: Option<Replica<M>>,
-    pub(crate) backlog: Backlog<M>,
-    pub(crate) empty: Empty<M>,
-    pub(crate) time: LogTime,
-    /// Requests that are retried until applied.
-    pub(crate) own: OwnBatches<M>,
-    /// The last request that the machine made on its own initiative.
-    pub(crate) own_request: Option<RequestId>,
-    /// Requests that are offered once and never retried.
-    pub(crate) once: Offers<M>,
-    pub(crate) reads: WaitingReads<M>,
-    pub(crate) checkpoints: Checkpoints,
-    pub(crate) checksums: Checksums,
-    pub(crate) install: Install,
-    pub(crate) idle: IdleWatch,
-    /// The log position of the last applied entry.
-    pub(crate) position: Position,
-    pub(crate) leader: Option<NodeId>,
-    pub(crate) observers: Observers,
-    pub(crate) stopped: bool,
-    /// Whether this node's journal is short of disk space.
-    pub(crate) full: bool,
-    /// The next batch raises the group to this feature level.
-    pub(crate) target_level: FeatureLevel,
-    pub(crate) commands: u64,
-    pub(crate) duplicates: u64,
+    driver: Driver<Rules<M>>,
+    shell: Shell<M>,
+    loader: Loader<M>,
+    idle: IdleWatch,
+    /// Present until the replica has read its checkpoint.
+    backlog: Option<Backlog<M>>,
 }
 
 impl<M: StateMachine> RsmActor<M> {
-    /// Creates an rsm. Its machine is restored from a checkpoint, or created by `empty`.
+    /// Creates an rsm with the machine from `empty`. A checkpoint on disk replaces that machine.
     pub fn new(config: Config, wiring: Wiring, empty: Empty<M>, ctx: &mut Context<Self>) -> Self {
-        let node = ctx.name().node;
+        let epochs = [ctx.rng().number(), ctx.rng().number()];
+        let (me, mailbox) = (ctx.name(), ctx.mailbox().clone());
         RsmActor {
-            backlog: Backlog::new(config.waiting_max),
-            config,
-            wiring,
-            node,
-            own: OwnBatches::new(node, ctx.rng().number()),
-            once: Offers::new(node, ctx.rng().number()),
-            replica: None,
-            empty,
-            time: LogTime::new(ctx.node().uptime()),
-            own_request: None,
-            reads: WaitingReads::default(),
-            checkpoints: Checkpoints::default(),
-            checksums: Checksums::default(),
-            install: Install::default(),
-            idle: IdleWatch::default(),
-            position: Position::default(),
-            leader: None,
-            observers: Observers::default(),
-            stopped: false,
-            full: false,
-            target_level: FeatureLevel::FIRST,
-            commands: 0,
-            duplicates: 0,
+            driver: Driver::new(RsmCore::new(
+                config.limits(),
+                me.node,
+                empty(),
+                epochs,
+                ctx.uptime(),
+            )),
+            loader: Loader::new(mailbox.sender()),
+            idle: IdleWatch::new(config.log_bytes_max),
+            backlog: Some(Backlog::new(config.waiting_max)),
+            shell: Shell {
+                node: ctx.node().clone(),
+                ports: Ports { me, config, wiring, reply: mailbox.sender() },
+                mailbox,
+                checkpoints: Checkpoints::default(),
+                checksums: Checksums::default(),
+                listener: None,
+                has_notified: false,
+            },
         }
     }
 
-    /// How many commands and reads wait for an answer.
-    pub(crate) fn waiting(&self) -> usize {
-        self.own.waiting() + self.once.waiting() + self.reads.len()
-    }
-
-    pub(crate) fn machine(&self) -> Option<&M> {
-        self.replica.as_ref().map(Replica::machine)
-    }
-
-    /// The index of the next entry to apply.
-    pub(crate) fn next(&self) -> Index {
-        self.replica.as_ref().map_or(Index(1), Replica::next)
-    }
-
-    /// The group's feature level, as far as the log is applied.
-    pub(crate) fn level(&self) -> FeatureLevel {
-        self.replica.as_ref().map_or(FeatureLevel::FIRST, Replica::level)
-    }
-
-    /// Drops the oldest reads, which pile up while no majority answers. Their clients have given up or sent them again.
-    pub(crate) fn shed_reads(&mut self, me: Name) {
-        let old = self.reads.shed(self.config.waiting_max).into_iter();
-        answer(old.map(|read| (read.waiter, Outcome::Busy)), me);
-    }
-
-    fn on_barrier(&mut self, id: ProposalId, from: Index, ctx: &mut Context<Self>) {
-        if id.life != self.own.in_flight().epoch() {
-            return;
+    fn step(
+        &mut self,
+        ctx: &mut Context<Self>,
+        step: impl FnOnce(&mut Rules<M>, &mut Out<Rules<M>>),
+    ) {
+        self.driver.step_plain(ctx, &mut self.shell, step);
+        if std::mem::take(&mut self.shell.has_notified) {
+            ctx.observe(self.driver.core().machine());
         }
-        self.reads.on_barrier(id.seq, from);
-        self.answer_ready_reads(ctx);
-        self.pump(ctx);
     }
 
-    /// Answers the reads whose barrier index is applied.
-    pub(crate) fn answer_ready_reads(&mut self, ctx: &mut Context<Self>) {
-        self.answer_reads(false, ctx);
-    }
-
-    /// Answers the reads that are ready. With `all`, also rechecks blocking reads, which may have
-    /// timed out.
-    fn answer_reads(&mut self, all: bool, ctx: &mut Context<Self>) {
-        let Some(machine) = self.replica.as_ref().map(Replica::machine) else { return };
-        let reached = match is_planted(Bug::ReadNotAwaited) {
-            true => Index(u64::MAX),
-            false => self.next(),
-        };
-        let awaiting = self.reads.take_awaiting(machine.fulfilled(), all);
-        let reads = self.reads.take_passed(reached).chain(awaiting);
-        let time_ms = self.time.now_ms(ctx.node().uptime());
-        let at = At { index: Index(self.next().0.saturating_sub(1)), time_ms };
-        let (mut answered, mut undecided) = (vec![], vec![]);
-        for Read { request, waiter } in reads {
-            let is_read = M::is_read(&request.command);
-            let reply = is_read.then(|| machine.read(at, &request.command)).flatten();
-            if let Some(reply) = reply {
-                let waits = ctx.node().uptime().saturating_sub(waiter.since) < AWAITED_FOR;
-                match waits && M::is_awaited(&request.command, &reply) {
-                    true => self.reads.keep(Read { request, waiter }),
-                    false => answered.push((waiter, Outcome::Done(reply))),
-                }
-            } else if let Some(refusal) = self.lacks_level(&request.command) {
-                answered.push((waiter, Outcome::Done(refusal)));
-            } else {
-                undecided.push((request, waiter));
-            }
-        }
-        if self.reads.is_awaiting() && !ctx.timer_is_set(&Timer::Awaited) {
-            ctx.set_timer(Timer::Awaited, AWAITED_FOR);
-        }
-        answer(answered.into_iter(), ctx.name());
-        undecided.into_iter().for_each(|(request, waiter)| self.own.push(request, waiter));
-    }
-
-    /// Answers all waiters with `Stopped`. This includes reads and unproposed commands, which had
-    /// no effect, because a stopping node reports no further detail.
-    fn stop(&mut self, me: Name) {
-        self.stopped = true;
-        let all = self.own.release().chain(self.once.release()).chain(self.reads.release());
-        answer(all.map(|waiter| (waiter, Outcome::Stopped)), me);
+    fn deliver(&mut self, message: Inbound<M, Client<M>>, ctx: &mut Context<Self>) {
+        let me = ctx.name();
+        self.step(ctx, |core, out| core.on_message(me, message, out));
     }
 
     fn on_engine(&mut self, event: Event, ctx: &mut Context<Self>) {
         match event {
-            Event::Chosen { entries, position } => self.on_chosen(entries, position, ctx),
-            // The batch waits until it is applied or dropped.
-            Event::Offered { at: Some(_), .. } => {}
-            Event::Offered { id, at: None } => {
-                self.once.give_up(id, &Outcome::NotPlaced, ctx.name());
-                self.pump(ctx);
-            }
-            Event::Dropped { id } => {
-                self.once.give_up(id, &Outcome::Displaced, ctx.name());
-                self.pump(ctx);
-            }
+            Event::Chosen { .. } => self.on_chosen(event, ctx),
             Event::Behind { ask, index } => self.on_behind(ask, index, ctx),
-            Event::Barrier { id, from } => self.on_barrier(id, from, ctx),
-            Event::Role { leader } => self.on_leader(leader, ctx),
-            // The membership actor handles these.
-            Event::Configured { .. } | Event::Testified(_) => {}
-            Event::SubscribeAgain => self.resume_log(ctx),
-            Event::ProposeAgain => {
-                self.propose_again(false, ctx.name());
-                self.once.on_engine_restart(ctx.name());
-                self.pump(ctx);
-            }
-            // A checkpoint that did not fit waits for its timer: the journal needs the last free space.
+            Event::SubscribeAgain => self.subscribe(),
+            // A checkpoint that did not fit waits for its timer: the journal needs the free space.
             Event::Save if ctx.timer_is_set(&Timer::Save) => {}
             Event::Save => {
-                self.checkpoint_if(true, ctx);
-                self.hurry(ctx);
+                self.save(ctx);
+                let Shell { checkpoints, ports, .. } = &self.shell;
+                if let Some(index) = checkpoints.saving() {
+                    ports.files(FilesMessage::Hurry { path: ports.path(index) });
+                }
             }
+            Event::Role { leader } => {
+                self.log_leader(leader);
+                self.deliver(Inbound::Engine(event), ctx);
+            }
+            _ => self.deliver(Inbound::Engine(event), ctx),
         }
     }
 
-    fn on_leader(&mut self, leader: Option<NodeId>, ctx: &mut Context<Self>) {
-        let group = ctx.name().group;
-        match (std::mem::replace(&mut self.leader, leader), leader) {
+    fn on_chosen(&mut self, event: Event, ctx: &mut Context<Self>) {
+        let (next, level) = (self.driver.core().next(), self.driver.core().level());
+        self.deliver(Inbound::Engine(event), ctx);
+        let (core, ports) = (self.driver.core(), &self.shell.ports);
+        if core.next() > next {
+            ports.config.stages.applied.observe(ctx.node().uptime().saturating_sub(ctx.uptime()));
+        }
+        if core.level() > level {
+            tracing::info!(group = %ports.me.group, level = %core.level(), "feature level raised");
+        }
+        self.loader.on_progress(core.next(), ports);
+        self.save_if_needed(ctx);
+        self.watch_idleness(ctx);
+    }
+
+    fn log_leader(&self, leader: Option<NodeId>) {
+        let group = self.shell.ports.me.group;
+        match (self.driver.core().leader(), leader) {
             (former, Some(leader)) if former != Some(leader) => {
-                self.config.stages.leader_changed();
+                self.shell.ports.config.stages.leader_changed();
                 tracing::info!(%group, %leader, "new leader");
             }
             (Some(former), None) => tracing::info!(%group, %former, "no leader: electing one"),
             _ => {}
         }
-        self.time.on_leader();
-        self.keep_time(ctx);
-        self.wake_when_due(ctx);
-        self.notify_watcher(ctx);
     }
 
-    fn on_file(&mut self, event: FileEvent, ctx: &mut Context<Self>) {
-        match event {
-            FileEvent::Listed(names) => self.on_listed(&names, ctx),
-            FileEvent::Read { id, found } => self.on_read(id, found, ctx),
-            FileEvent::Refused { id, why } => self.on_refused(id, &why, ctx),
-            FileEvent::Checkpointed { id, images, .. } => self.on_saved(id, images, ctx),
-            FileEvent::Asked { id, under_way } => self.on_asked(id, under_way, ctx),
-            FileEvent::Failed { id, .. } => self.on_not_saved(id, ctx),
-            // The rsm never sends the requests that these events answer.
-            FileEvent::Saved { .. }
-            | FileEvent::Part { .. }
-            | FileEvent::Lacking { .. }
-            | FileEvent::Written { .. }
-            | FileEvent::Resumed { .. }
-            | FileEvent::Adopted { .. } => {}
+    /// The other nodes have compacted the entries that the engine needs next.
+    fn on_behind(&mut self, holder: NodeId, index: Index, ctx: &Context<Self>) {
+        if index >= self.driver.core().next() {
+            self.loader.fetch(holder, index, &self.shell.ports);
+        } else if index > self.shell.checkpoints.last().index {
+            // The entry was applied before the engine lost it. The engine resumes after a checkpoint.
+            self.save(ctx);
+        } else {
+            self.shell.checkpoints.announce(&self.shell.ports);
         }
     }
 
-    fn on_room(&mut self, room: Room, ctx: &Context<Self>) {
-        self.full = room == Room::Full;
-        if self.full {
-            // These were not proposed yet.
-            let refused = self.own.withdraw(M::frees_room).into_iter();
-            answer(refused.map(|waiter| (waiter, Outcome::Full)), ctx.name());
+    fn on_snapshots(&mut self, event: SnapshotsEvent) {
+        match event {
+            SnapshotsEvent::Carried { done, total, .. } => {
+                self.loader.set_progress(Some((done, total)))
+            }
+            SnapshotsEvent::Fetched { index } => {
+                self.loader.set_progress(None);
+                if index >= self.driver.core().next() && !self.loader.is_reading(index) {
+                    self.loader.read(index, &self.shell.ports);
+                }
+            }
+            SnapshotsEvent::Served(is_fetched) => self.shell.checkpoints.set_fetched(is_fetched),
+            // The snapshot transfer logs the error and retries.
+            SnapshotsEvent::Failed { .. } => self.loader.set_progress(None),
+        }
+    }
+
+    fn on_file(&mut self, event: FileEvent, ctx: &mut Context<Self>) {
+        let Shell { checkpoints, ports, .. } = &mut self.shell;
+        match event {
+            FileEvent::Listed(names) if self.loader.on_listed(&names, ports) => {
+                self.step(ctx, RsmCore::notify_watcher);
+                self.resume(ctx);
+            }
+            FileEvent::Read { id, found } if self.loader.is_reading(Index(id)) => {
+                self.loader.end_reading();
+                if !found && self.backlog.is_some() {
+                    self.loader.list(ports);
+                }
+            }
+            FileEvent::Refused { id, why } => {
+                let path = ports.path(Index(id));
+                ctx.fatal(format!(
+            "the checkpoint {} cannot be used: {why}. Its checksums are valid, so it was written \
+             by another version of quorate; start that version",
+            path.display()
+        ));
+            }
+            FileEvent::Checkpointed { id, images, .. } => {
+                checkpoints.on_saved(Index(id), images, ctx.uptime(), ports);
+                self.save_if_needed(ctx);
+            }
+            // Replies arrive in order, so a request that is neither running nor answered was lost.
+            FileEvent::Asked { id, under_way: false } if checkpoints.abandon(Index(id)) => {
+                self.save(ctx)
+            }
+            FileEvent::Asked { id, under_way: false } if self.loader.is_reading(Index(id)) => {
+                match self.backlog {
+                    Some(_) => self.loader.list(ports),
+                    None => self.loader.read(Index(id), ports),
+                }
+            }
+            // The disk is full. The log is kept until a retry succeeds.
+            FileEvent::Failed { id, .. } if checkpoints.abandon(Index(id)) => {
+                ctx.set_timer(Timer::Save, SAVE_AGAIN)
+            }
+            _ => {}
+        }
+    }
+
+    fn on_restored(&mut self, state: Box<Restored<M>>, ctx: &mut Context<Self>) {
+        let Shell { checkpoints, ports, .. } = &mut self.shell;
+        let (position, images) = (state.position.clone(), state.images.clone());
+        let is_stale = match self.backlog {
+            // It was requested before this actor restarted, so it may not be the newest checkpoint.
+            Some(_) => !self.loader.is_reading(position.index),
+            // The replica has already caught up from the log.
+            None => position.index < self.driver.core().next(),
+        };
+        if is_stale {
+            return ports.files(FilesMessage::Drop(state));
+        }
+        if let Err(error) = check_level(state.level, ports.config.supports) {
+            return ctx.fatal(error.to_string());
+        }
+        if self.backlog.is_some() {
+            checkpoints.on_recovered(position, images, ports.config.log_bytes_max);
+            self.watch_idleness(ctx);
+        } else {
+            self.loader.on_installed(position.index, ports);
+            self.loader.on_progress(position.index.next(), ports);
+            checkpoints.on_installed(position, images);
+        }
+        self.deliver(Inbound::Install(state), ctx);
+        self.resume(ctx);
+    }
+
+    /// Follows the log from a state that was just loaded.
+    fn resume(&mut self, ctx: &mut Context<Self>) {
+        self.subscribe();
+        for (from, message) in self.backlog.take().into_iter().flat_map(Backlog::into_messages) {
+            self.receive(from, message, ctx);
+        }
+    }
+
+    fn subscribe(&self) {
+        self.shell.checkpoints.announce(&self.shell.ports);
+        self.shell.ports.log(ToEngine::Subscribe { from: self.driver.core().next() });
+    }
+
+    fn save(&mut self, ctx: &Context<Self>) {
+        let core = self.driver.core();
+        self.shell.checkpoints.save(
+            core.replica(),
+            core.position(),
+            ctx.uptime(),
+            &self.shell.ports,
+        );
+    }
+
+    fn save_if_needed(&mut self, ctx: &Context<Self>) {
+        if self.shell.checkpoints.is_needed(self.shell.ports.config.log_bytes_max) {
+            self.idle.reset_delay();
+            self.save(ctx);
+        }
+    }
+
+    fn watch_idleness(&mut self, ctx: &mut Context<Self>) {
+        if !ctx.timer_is_set(&Timer::Idle)
+            && let Some(period) = self.idle.observe(&self.shell.checkpoints)
+        {
+            ctx.set_timer(Timer::Idle, period);
+        }
+    }
+
+    fn watch_files(&self, ctx: &mut Context<Self>) {
+        let is_busy = self.backlog.is_some()
+            || self.loader.is_busy()
+            || self.shell.checkpoints.saving().is_some();
+        if is_busy && !ctx.timer_is_set(&Timer::Files) {
+            ctx.set_timer(Timer::Files, self.shell.ports.config.propose_again);
         }
     }
 
     fn status(&self) -> Status {
-        Status {
-            leader: self.leader.map(|node| node.0),
-            applied: self.next().0 - 1,
-            checkpointed: self.checkpoints.last.index.0,
-            commands: self.commands,
-            duplicates: self.duplicates,
-            waiting: self.waiting() as u64,
-            ready: self.replica.is_some(),
-            size: self.machine().map_or((0, 0), M::size),
-            figures: self.machine().map(figures).unwrap_or_default(),
-            log_bytes: self.checkpoints.bytes_since,
-            taken: self.checkpoints.taken,
-            installed: self.install.count,
-            fetched: self.install.fetch_progress,
-            full: self.full,
-            feature_level: self.level(),
+        let core = self.driver.core();
+        match self.backlog {
+            Some(_) => Status { full: core.is_full(), ..Status::default() },
+            None => self.loader.report(self.shell.checkpoints.report(core.status())),
         }
     }
-}
-
-fn figures<M: StateMachine>(machine: &M) -> BTreeMap<String, u64> {
-    machine.figures().into_iter().map(|(name, figure)| (name.to_string(), figure)).collect()
 }
 
 impl<M: StateMachine> Actor for RsmActor<M> {
@@ -300,68 +307,87 @@ impl<M: StateMachine> Actor for RsmActor<M> {
     type Timer = Timer;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        self.list(ctx);
+        self.loader.list(&self.shell.ports);
+        self.watch_files(ctx);
     }
 
     fn receive(&mut self, from: Name, message: Message<M>, ctx: &mut Context<Self>) {
-        if self.replica.is_none() && Backlog::takes(&message) {
-            return self.backlog.push(from, message, ctx.name());
+        let (me, core) = (ctx.name(), self.driver.core());
+        if let Some(backlog) = self.backlog.as_mut().filter(|_| Backlog::takes(&message)) {
+            return backlog.push(from, message, me);
         }
         match message {
-            Message::Submit(submit) => self.on_submit(submit, ctx),
+            Message::Submit(Submit { requests, placing, reply }) => {
+                self.deliver(Inbound::Submit { requests, placing, reply }, ctx)
+            }
             Message::Peek { commands, reply } => {
-                let Some(machine) = self.machine() else { return };
-                let answer = |(token, command): &(u64, M::Command)| {
-                    (*token, Outcome::Done(machine.query(command)))
-                };
-                reply.send(ctx.name(), commands.iter().map(answer).collect());
+                let answer =
+                    |(token, command)| (token, Outcome::Done(core.machine().query(&command)));
+                reply.send(me, commands.into_iter().map(answer).collect());
             }
             Message::Engine(event) => self.on_engine(event, ctx),
             Message::File(event) => self.on_file(event, ctx),
-            Message::Restored(restored) => self.on_restored(*restored, ctx),
-            Message::Snapshots(event) => self.on_snapshots(event, ctx),
-            Message::Room(room) => self.on_room(room, ctx),
-            Message::TakeCheckpoint => self.checkpoint_if(true, ctx),
-            Message::Raise { to, reply } => self.on_raise(to, &reply, ctx),
-            Message::Listen(listener) => self.listen(listener, ctx),
-            Message::AskChecksum { from, reply } => self.on_ask_checksum(from, reply, ctx),
-            Message::Checksum(sum) => self.checksums.on_computed(sum, ctx.uptime(), ctx.name()),
-            Message::Stop => self.stop(ctx.name()),
-            Message::AskStatus(reply) => reply.send(ctx.name(), self.status()),
+            Message::Restored(state) => self.on_restored(state, ctx),
+            Message::Snapshots(event) => self.on_snapshots(event),
+            Message::Room(room) => self.deliver(Inbound::Room(room), ctx),
+            Message::TakeCheckpoint => self.save(ctx),
+            Message::Raise { to, reply } => {
+                reply.send(me, core.level());
+                self.deliver(Inbound::Raise(to), ctx);
+            }
+            Message::Listen(listener) => {
+                self.shell.listener = listener;
+                self.deliver(Inbound::TrackChanges(self.shell.listener.is_some()), ctx);
+            }
+            Message::AskChecksum { from, reply } => {
+                if core.level() < checksums::LEVEL || core.is_full() {
+                    reply.send(me, None);
+                } else if self.shell.checksums.ask(from, reply, ctx.uptime(), me) {
+                    self.deliver(Inbound::RequestChecksum, ctx);
+                }
+            }
+            Message::Checksum(sum) => self.shell.checksums.on_computed(sum, ctx.uptime(), me),
+            Message::Stop => self.deliver(Inbound::Stop, ctx),
+            Message::AskStatus(reply) => reply.send(me, self.status()),
         }
+        self.watch_files(ctx);
     }
 
     fn flush(&mut self, ctx: &mut Context<Self>) {
-        self.pump(ctx);
+        self.step(ctx, RsmCore::on_drained);
     }
 
     fn on_timer(&mut self, timer: Timer, ctx: &mut Context<Self>) {
         match timer {
-            Timer::Again => {}
-            Timer::Gathered => return self.pump(ctx),
-            Timer::Save => return self.save_again(ctx),
-            Timer::Idle => return self.on_idle_timer(ctx),
-            Timer::Awaited => return self.answer_reads(true, ctx),
-            Timer::Due => {
-                self.time.set_needs_entry(true);
-                return self.pump(ctx);
-            }
-        }
-        if self.replica.is_none() {
-            match self.install.reading {
-                Reading::File(_) => {
-                    self.ask_files(ctx);
-                    self.wake_again(ctx);
+            Timer::Files => {
+                self.loader.retry(self.backlog.is_some(), &self.shell.ports);
+                if let Some(index) = self.shell.checkpoints.saving() {
+                    self.shell.ports.probe(index);
                 }
-                Reading::Listing | Reading::Nothing => self.list(ctx),
             }
-            return;
+            Timer::Save => {
+                self.save(ctx);
+                let checkpoints = &self.shell.checkpoints;
+                // The engine may not have reported the position of the last applied entry yet.
+                if checkpoints.saving().is_none()
+                    && checkpoints.last() != self.driver.core().position()
+                {
+                    ctx.set_timer(Timer::Save, SAVE_AGAIN);
+                }
+            }
+            Timer::Idle => {
+                // With pending requests, a quiet log indicates a fault, and the log may be needed.
+                if self.driver.core().waiting() == 0 && self.idle.conclude(&self.shell.checkpoints)
+                {
+                    if self.idle.needs_checkpoint(&self.shell.checkpoints) {
+                        self.save(ctx);
+                    }
+                    self.shell.checkpoints.discard_log(&self.shell.ports);
+                }
+                self.watch_idleness(ctx);
+            }
+            _ => self.step(ctx, |core, out| core.on_timer(timer, out)),
         }
-        self.propose_again(true, ctx.name());
-        self.fetch(ctx);
-        if self.ask_files(ctx) || self.install.behind.is_some() {
-            self.wake_again(ctx);
-        }
-        self.pump(ctx);
+        self.watch_files(ctx);
     }
 }

@@ -4,17 +4,12 @@ use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 use quorate_protocol::{
-    FeatureLevel, Name,
+    FeatureLevel,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_runtime::Sender;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    config::Config,
-    machine::StateMachine,
-    messages::{Answers, Outcome, Request},
-};
+use crate::{limits::Limits, machine::StateMachine, messages::Request};
 
 /// The payload of a log entry, encoded once for all replicas.
 #[derive(Serialize, Deserialize)]
@@ -50,18 +45,19 @@ impl<C> Request<C> {
     }
 }
 
-pub(crate) struct Waiter<R> {
+pub(crate) struct Waiter<A> {
     pub(crate) token: u64,
-    pub(crate) reply: Sender<Answers<R>>,
+    /// `None` for the machine's own commands.
+    pub(crate) reply: Option<A>,
     /// Node uptime when the command arrived.
     pub(crate) since: Duration,
 }
 
-pub(crate) struct OwnBatch<R> {
+pub(crate) struct OwnBatch<A> {
     pub(crate) command: Bytes,
     /// Its requests, in the order of the waiters. Empty for a batch without retries.
     pub(crate) requests: Vec<RequestId>,
-    pub(crate) waiters: Vec<Waiter<R>>,
+    pub(crate) waiters: Vec<Waiter<A>>,
     /// Node uptime when the batch was first proposed. Unused for batches that are placed once.
     pub(crate) proposed: Duration,
     /// The batch was already in flight when the retry timer was set.
@@ -69,46 +65,26 @@ pub(crate) struct OwnBatch<R> {
 }
 
 /// Commands that wait for room in a batch.
-pub(crate) type Queue<M> =
-    VecDeque<(Request<<M as StateMachine>::Command>, Waiter<<M as StateMachine>::Reply>)>;
+pub(crate) type Queue<M, A> = VecDeque<(Request<<M as StateMachine>::Command>, Waiter<A>)>;
 
 /// Commands from the queue, and their waiters.
-pub(crate) type BatchParts<M> =
-    (Vec<Request<<M as StateMachine>::Command>>, Vec<Waiter<<M as StateMachine>::Reply>>);
+pub(crate) type BatchParts<M, A> = (Vec<Request<<M as StateMachine>::Command>>, Vec<Waiter<A>>);
 
 /// A request that waits for a read barrier: a read, or a command whose feature level the group may
 /// not have reached.
-pub(crate) struct Read<M: StateMachine> {
+pub(crate) struct Read<M: StateMachine, A> {
     pub(crate) request: Request<M::Command>,
-    pub(crate) waiter: Waiter<M::Reply>,
+    pub(crate) waiter: Waiter<A>,
 }
 
 /// The number of queued commands that fit in the next batch. At least one, unless the queue is
 /// empty.
-pub(crate) fn next_batch<M: StateMachine>(queue: &Queue<M>, config: &Config) -> usize {
+pub(crate) fn next_batch<M: StateMachine, A>(queue: &Queue<M, A>, limits: &Limits) -> usize {
     let mut bytes = 0;
-    let fits = |(request, _): &&(Request<M::Command>, Waiter<M::Reply>)| {
+    let fits = |(request, _): &&(Request<M::Command>, Waiter<A>)| {
         bytes += M::weight(&request.command);
-        bytes <= config.batch_bytes_max || is_planted(Bug::LargeCommandsShareABatch)
+        bytes <= limits.batch_bytes_max || is_planted(Bug::LargeCommandsShareABatch)
     };
-    let count = queue.iter().take(config.batch_commands_max).take_while(fits).count();
+    let count = queue.iter().take(limits.batch_commands_max).take_while(fits).count();
     count.max(1).min(queue.len())
-}
-
-/// Sends replies. Consecutive replies to the same receiver share one message.
-pub(crate) fn answer<R>(answers: impl Iterator<Item = (Waiter<R>, Outcome<R>)>, me: Name) {
-    let mut together: Option<(Sender<Answers<R>>, Answers<R>)> = None;
-    for (Waiter { token, reply, .. }, outcome) in answers {
-        match &mut together {
-            Some((sender, list)) if *sender == reply => list.push((token, outcome)),
-            _ => {
-                if let Some((sender, list)) = together.replace((reply, vec![(token, outcome)])) {
-                    sender.send(me, list);
-                }
-            }
-        }
-    }
-    if let Some((sender, list)) = together {
-        sender.send(me, list);
-    }
 }

@@ -31,24 +31,12 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{
     batch_sources::Origins,
     machine::{Restore, StateMachine},
+    replica::Restored,
     sessions::{Scopes, Session, Sessions},
 };
 
 /// The older format without images, which is still readable.
 const FORMAT_OF_ONE_FILE: u32 = 4;
-
-/// A replica's complete state at one log position.
-pub struct Restored<M: StateMachine> {
-    pub(crate) machine: M,
-    pub(crate) scopes: Scopes<M::Reply>,
-    pub(crate) origins: Arc<Origins>,
-    pub(crate) time_ms: u64,
-    pub(crate) position: Position,
-    /// The images that it was read from.
-    pub(crate) images: Vec<Image>,
-    /// The feature level of the group.
-    pub(crate) level: FeatureLevel,
-}
 
 impl<M: StateMachine> Restored<M> {
     /// Returns a reader that decodes a checkpoint and sends the state to `to`.

@@ -1,363 +1,635 @@
-//! The replica's core: applies log entries and numbers the replica's own batches.
-//!
-//! The actor, disaster recovery and the exactly-once model all use this code.
+//! The rules of the rsm: it batches requests, applies the log, and answers clients.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeSet, time::Duration};
 
+use bytes::Bytes;
+use quorate_persistence::Room;
 use quorate_protocol::{
-    FeatureLevel, NodeId,
-    log::{Index, Proposal, ProposalId},
+    Core, FeatureLevel, Name, Never, NodeId, Out,
+    log::{Chosen, Event, Index, Position, Proposal, ProposalId, Request as ToEngine},
     planted_bugs::{Bug, is_planted},
 };
 
-pub use crate::batch::Batch;
 use crate::{
-    batch_sources::Origins,
-    checkpoint::Restored,
-    machine::{At, StateMachine},
-    messages::{Outcome, Request},
-    sessions::{EXPIRY_MS, STALE_MS, Scopes, Verdict},
+    agenda::Agenda,
+    batch::{OwnBatch, Read, RequestId, Waiter},
+    log_time::LogTime,
+    machine::{At, Garbage, StateMachine},
+    messages::{Changed, Outcome, Placing, Request, StateChanged, Status},
+    offers::Offers,
+    own_batches::OwnBatches,
+    reads::WaitingReads,
+    replica::Restored,
+};
+pub use crate::{
+    batch::Batch,
+    io::{Inbound, Outbound},
+    limits::Limits,
+    replica::{ApplyError, BatchResult, InFlight, Ownership, Replica},
 };
 
-/// The replicated state: a function of the log below [`Replica::next`].
-#[derive(Clone, Debug)]
-pub struct Replica<M: StateMachine> {
-    machine: M,
-    scopes: Scopes<M::Reply>,
-    /// Shared with a checkpoint that is being written.
-    origins: Arc<Origins>,
-    time_ms: u64,
-    level: FeatureLevel,
-    next: Index,
-    /// The highest feature level that this replica may apply.
-    level_max: FeatureLevel,
-    /// Entries that were missing. Only a log that is recovered after a disaster has any.
-    holes: u64,
+/// Minimum timeout of a blocking read. The maximum is twice as long.
+pub const AWAITED_FOR: Duration = Duration::from_millis(400);
+
+/// Estimated size of a log entry without its command: id, index, and term or ballot.
+const ENTRY_BYTES: u64 = 48;
+
+/// The rsm's timers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Timer {
+    /// The batching delay has expired.
+    Gathered,
+    /// Retry requests that may have been lost.
+    Again,
+    /// Retry a checkpoint that did not fit on the disk.
+    Save,
+    /// The state machine's next deadline has arrived.
+    Due,
+    /// The group may be idle.
+    Idle,
+    /// Blocking reads have timed out.
+    Awaited,
+    /// Check that requests for files and snapshots are still running.
+    Files,
 }
 
-/// How a replica is related to a batch. This changes the outcomes that it reports, never the state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ownership {
-    /// No client waits for the batch here.
-    Foreign,
-    /// This replica has proposed it.
-    Own,
-    /// This replica has also proposed it in an earlier epoch. That proposal may be applied before or after this one.
-    Renumbered,
+#[derive(Default)]
+struct Counts {
+    commands: u64,
+    duplicates: u64,
+    /// The machine's change count when the watcher was last notified.
+    changes: u64,
 }
 
-impl Ownership {
-    /// A refusal promises that a request has no effect. Another proposal of a renumbered batch may still have one, so its
-    /// clerk has to ask again.
-    fn refuse<R>(self, refusal: Outcome<R>) -> Outcome<R> {
-        if self == Ownership::Renumbered { Outcome::Displaced } else { refusal }
-    }
+/// An rsm as a pure state machine. `A` is the address of a client.
+pub struct RsmCore<M: StateMachine, A> {
+    limits: Limits,
+    node: NodeId,
+    replica: Replica<M>,
+    /// The last position that the engine reported for an applied entry.
+    position: Position,
+    leader: Option<NodeId>,
+    time: LogTime,
+    /// Requests that are retried until applied.
+    own: OwnBatches<M, A>,
+    /// The last request that the machine made on its own initiative.
+    own_request: Option<RequestId>,
+    /// Requests that are offered once and never retried.
+    offers: Offers<M, A>,
+    reads: WaitingReads<M, A>,
+    agenda: Agenda,
+    timers: BTreeSet<Timer>,
+    counts: Counts,
+    tracks_changes: bool,
+    is_stopped: bool,
+    /// Whether this node's journal is short of disk space.
+    is_full: bool,
 }
 
-/// The result of a batch that was applied.
-#[derive(Debug)]
-pub struct BatchResult<R> {
-    /// One for each request; none for a foreign batch.
-    pub outcomes: Vec<Outcome<R>>,
-    /// How many writes took effect.
-    pub writes: u64,
-    /// How many writes had taken effect before.
-    pub duplicates: u64,
-    /// The batch asks for a checksum of the state.
-    pub wants_checksum: bool,
-}
-
-/// Why a replica cannot continue. It must stop, or it would differ from the others.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ApplyError {
-    /// This version cannot decode an entry as a batch.
-    Unreadable {
-        /// The entry.
-        index: Index,
-        /// The decoder's error.
-        cause: String,
-    },
-    /// The group has a feature level that this version lacks.
-    LevelTooHigh {
-        /// The group's level.
-        level: FeatureLevel,
-        /// The highest level of this version.
-        level_max: FeatureLevel,
-    },
-}
-
-impl fmt::Display for ApplyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ApplyError::Unreadable { index, cause } => write!(
-                f,
-                "the command at index {index} cannot be read ({cause}); was it proposed by another version of quorate?"
-            ),
-            ApplyError::LevelTooHigh { level, level_max } => write!(
-                f,
-                "the group is at feature level {level}, and this version of quorate supports levels up to {level_max}: \
-                 start the node with a newer version"
-            ),
+impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
+    /// An rsm before the first entry. The two epochs must be random, so that no restart repeats one.
+    pub fn new(limits: Limits, node: NodeId, machine: M, epochs: [u64; 2], now: Duration) -> Self {
+        RsmCore {
+            limits,
+            node,
+            replica: Replica::new(machine, limits.supports),
+            position: Position::default(),
+            leader: None,
+            time: LogTime::new(now),
+            own: OwnBatches::new(node, epochs[0]),
+            own_request: None,
+            offers: Offers::new(node, epochs[1]),
+            reads: WaitingReads::default(),
+            agenda: Agenda::default(),
+            timers: BTreeSet::new(),
+            counts: Counts::default(),
+            tracks_changes: false,
+            is_stopped: false,
+            is_full: false,
         }
     }
-}
 
-impl std::error::Error for ApplyError {}
-
-/// RSM-8: whether a replica may take part in a group of this level.
-pub(crate) fn check_level(level: FeatureLevel, level_max: FeatureLevel) -> Result<(), ApplyError> {
-    if level > level_max { Err(ApplyError::LevelTooHigh { level, level_max }) } else { Ok(()) }
-}
-
-impl<M: StateMachine> Replica<M> {
-    /// The state before the first entry.
-    pub fn new(machine: M, level_max: FeatureLevel) -> Self {
-        let (scopes, origins, level) = (Scopes::default(), Arc::default(), FeatureLevel::FIRST);
-        Replica { machine, scopes, origins, time_ms: 0, level, next: Index(1), level_max, holes: 0 }
-    }
-
-    /// The state of a checkpoint.
-    pub(crate) fn restore(restored: Restored<M>, level_max: FeatureLevel) -> Self {
-        let Restored { mut machine, scopes, origins, time_ms, position, level, .. } = restored;
-        machine.on_feature_level(level);
-        let origins = if is_planted(Bug::OriginsNotRestored) { Arc::default() } else { origins };
-        let next = position.index.next();
-        Replica { machine, scopes, origins, time_ms, level, next, level_max, holes: 0 }
+    /// The replicated state.
+    pub fn replica(&self) -> &Replica<M> {
+        &self.replica
     }
 
     /// The state machine.
     pub fn machine(&self) -> &M {
-        &self.machine
+        self.replica.machine()
     }
 
-    /// Gives access to the machine's unreplicated state: garbage, and changes for listeners.
-    pub(crate) fn machine_mut(&mut self) -> &mut M {
-        &mut self.machine
-    }
-
-    /// The sessions of all clients.
-    pub fn scopes(&self) -> &Scopes<M::Reply> {
-        &self.scopes
-    }
-
-    pub(crate) fn origins(&self) -> &Arc<Origins> {
-        &self.origins
-    }
-
-    /// The number of the last applied batch of a node's epoch; 0 for none.
-    pub fn last_seq(&self, node: NodeId, epoch: u64) -> u64 {
-        self.origins.last_seq(node, epoch)
-    }
-
-    /// The index of the next entry.
+    /// The index of the next entry to apply.
     pub fn next(&self) -> Index {
-        self.next
+        self.replica.next()
     }
 
-    pub(crate) fn time_ms(&self) -> u64 {
-        self.time_ms
+    /// The last known position. It lags behind the state until the engine reports a newer one.
+    pub fn position(&self) -> &Position {
+        &self.position
     }
 
-    pub(crate) fn level(&self) -> FeatureLevel {
-        self.level
+    /// The group's feature level, as far as the log is applied.
+    pub fn level(&self) -> FeatureLevel {
+        self.replica.level()
     }
 
-    pub(crate) fn holes(&self) -> u64 {
-        self.holes
+    /// The leader, if one is known.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.leader
     }
 
-    /// Skips an entry that has no batch. It must not be below [`Replica::next`].
-    pub(crate) fn pass(&mut self, index: Index) {
-        self.holes += index.0 - self.next.0;
-        self.next = index.next();
+    /// Whether the journal is short of disk space.
+    pub fn is_full(&self) -> bool {
+        self.is_full
     }
 
-    /// Applies an entry that is not below [`Replica::next`]. Returns `None` if its batch is a
-    /// duplicate or out of order (RSM-4).
-    ///
-    /// After a hole, batches and writes count even if their predecessors are missing. An
-    /// acknowledged write is worth more than an order that can no longer be kept.
-    ///
-    /// # Errors
-    /// The replica cannot apply the entry and must stop.
-    pub fn apply(
+    /// How many commands and reads wait for an answer.
+    pub fn waiting(&self) -> usize {
+        self.own.waiting() + self.offers.waiting() + self.reads.len()
+    }
+
+    /// The status, without the fields about checkpoints.
+    pub fn status(&self) -> Status {
+        let figures = self.machine().figures().into_iter();
+        Status {
+            leader: self.leader.map(|node| node.0),
+            applied: self.next().0 - 1,
+            commands: self.counts.commands,
+            duplicates: self.counts.duplicates,
+            waiting: self.waiting() as u64,
+            ready: true,
+            size: self.machine().size(),
+            figures: figures.map(|(name, figure)| (name.to_string(), figure)).collect(),
+            full: self.is_full,
+            feature_level: self.level(),
+            ..Status::default()
+        }
+    }
+
+    fn on_submit(
+        &mut self,
+        requests: Vec<(u64, Request<M::Command>)>,
+        placing: Placing,
+        reply: A,
+        out: &mut Out<Self>,
+    ) {
+        let queued = self.own.queued() + self.offers.waiting();
+        let refusal = if self.is_stopped {
+            Some(Outcome::Stopped)
+        } else if queued + requests.len() > self.limits.waiting_max {
+            Some(Outcome::Busy)
+        } else {
+            None
+        };
+        if let Some(refusal) = refusal {
+            let answers = requests.iter().map(|(token, _)| (*token, refusal.clone())).collect();
+            return out.send(Outbound::Answers(reply, answers));
+        }
+        let since = out.now;
+        let mut refused = vec![];
+        for (token, request) in requests {
+            // A command that the local state refuses would probably be refused when applied. Not
+            // proposing it guarantees that it has no effect.
+            if let Some(refusal) = self.machine().refusal(&request.command) {
+                refused.push((token, Outcome::Done(refusal)));
+                continue;
+            }
+            // A rejected write is never proposed, so it has no effect. Proposals from other nodes
+            // are accepted while they fit.
+            let needs_room = !M::is_read(&request.command) && !M::frees_room(&request.command);
+            if self.is_full && needs_room {
+                refused.push((token, Outcome::Full));
+                continue;
+            }
+            let waiter = Waiter { token, reply: Some(reply.clone()), since };
+            if self.lacks_level(&request.command).is_some() {
+                // This replica may lag. It must pass a read barrier before it can refuse the
+                // command.
+                self.reads.push(Read { request, waiter });
+            } else if M::is_read(&request.command) && !self.limits.reads_in_log {
+                let read = Read { request, waiter };
+                match is_planted(Bug::ReadServedLocally) {
+                    true => self.reads.push_at_index(self.next(), read),
+                    false => self.reads.push(read),
+                }
+            } else {
+                match placing {
+                    Placing::UntilApplied => self.own.push(request, waiter),
+                    Placing::Once => self.offers.push(request, waiter),
+                }
+            }
+        }
+        if !refused.is_empty() {
+            out.send(Outbound::Answers(reply, refused));
+        }
+        // Reads pile up while no majority answers. The oldest were given up or sent again.
+        let oldest = self.reads.shed(self.limits.waiting_max).into_iter();
+        Self::answer_all(oldest.map(|read| read.waiter), &Outcome::Busy, out);
+        if is_planted(Bug::ReadServedLocally) {
+            self.answer_reads(false, out);
+        }
+        out.want_drained();
+    }
+
+    /// RSM-8. The refusal of a command that may not enter the log yet: not all members can read it.
+    fn lacks_level(&self, command: &M::Command) -> Option<M::Reply> {
+        if self.level() >= FeatureLevel::NEWEST {
+            return None;
+        }
+        M::needs(command).filter(|(level, _)| *level > self.level()).map(|(_, refusal)| refusal)
+    }
+
+    /// Proposes queued commands, and requests a barrier for new reads.
+    fn pump(&mut self, out: &mut Out<Self>) {
+        while self.own.has_room(&self.limits) {
+            match self.own.batch_deadline(&self.limits) {
+                _ if self.agenda.needs_batch(self.level()) => {}
+                Some(at) if at <= out.now => {}
+                Some(at) => {
+                    self.arm(Timer::Gathered, at - out.now, out);
+                    break;
+                }
+                None => break,
+            }
+            self.propose(out);
+        }
+        if let Some((requests, waiters)) = self.offers.take(&self.limits) {
+            let command = self.encode(Batch { once: true, ..Batch::of(requests) }, out.now);
+            out.send(Outbound::Engine(self.offers.offer(command, waiters)));
+        }
+        if let Some(seq) = self.reads.next_barrier() {
+            out.send(Outbound::Engine(ToEngine::ReadBarrier { id: self.own.in_flight().id(seq) }));
+        }
+        let is_waiting = self.own.under_way() > 0 || self.reads.last_pending_barrier().is_some();
+        if is_waiting && self.arm(Timer::Again, self.limits.propose_again, out) {
+            self.own.mark_old();
+        }
+    }
+
+    fn propose(&mut self, out: &mut Out<Self>) {
+        let (requests, waiters) = self.own.take_next(&self.limits);
+        if let Some(oldest) = waiters.first() {
+            out.send(Outbound::QueueTime(out.now.saturating_sub(oldest.since)));
+        }
+        let ids = requests.iter().map(Request::id).collect();
+        let Agenda { level, checksum, .. } = std::mem::take(&mut self.agenda);
+        // Fields are encoded by position, so `checksum` needs a `level` before it.
+        let level = if checksum { level.max(self.level()) } else { level };
+        let command = self.encode(Batch { level, checksum, ..Batch::of(requests) }, out.now);
+        let id = self.own.propose(OwnBatch {
+            command: command.clone(),
+            requests: ids,
+            waiters,
+            proposed: out.now,
+            old: false,
+        });
+        out.send(Outbound::Engine(ToEngine::Propose(Proposal::new(id, command))));
+    }
+
+    fn encode(&self, mut batch: Batch<M::Command>, now: Duration) -> Bytes {
+        batch.time_ms = self.time.now_ms(now);
+        for request in &mut batch.requests {
+            M::enter_log(&mut request.command, self.level());
+        }
+        quorate_protocol::encode(&batch)
+    }
+
+    fn propose_again(&self, old_only: bool, out: &mut Out<Self>) {
+        for (id, batch) in self.own.in_flight().iter().filter(|(_, batch)| batch.old || !old_only) {
+            let proposal = Proposal::new(id, batch.command.clone());
+            out.send(Outbound::Engine(ToEngine::Propose(proposal)));
+        }
+        if let Some(seq) = self.reads.last_pending_barrier() {
+            let id = self.own.in_flight().id(seq);
+            out.send(Outbound::Engine(ToEngine::ReadBarrier { id }));
+        }
+    }
+
+    /// Proposes the pending batches again, in order, in a new epoch. Sessions prevent their writes
+    /// from applying twice.
+    fn begin_epoch(&mut self, out: &mut Out<Self>) {
+        self.own.renumber(self.own.in_flight().epoch().wrapping_add(1));
+        self.reads.reset_barriers();
+        self.propose_again(false, out);
+        out.want_drained();
+    }
+
+    fn on_engine(&mut self, event: Event, out: &mut Out<Self>) {
+        match event {
+            Event::Chosen { entries, position } => self.on_chosen(entries, position, out),
+            Event::Offered { id, at: None } => self.give_up_offer(id, &Outcome::NotPlaced, out),
+            Event::Dropped { id } => self.give_up_offer(id, &Outcome::Displaced, out),
+            Event::Barrier { id, from } if id.life == self.own.in_flight().epoch() => {
+                self.reads.on_barrier(id.seq, from);
+                self.answer_reads(false, out);
+            }
+            Event::ProposeAgain => {
+                self.propose_again(false, out);
+                Self::answer_all(self.offers.abandon(), &Outcome::Displaced, out);
+            }
+            Event::Role { leader } => {
+                self.leader = leader;
+                self.time.on_leader();
+                self.keep_time(out);
+                return self.notify_watcher(out);
+            }
+            // A placed offer waits until it is applied or dropped. A barrier of another epoch is stale.
+            Event::Offered { .. } | Event::Barrier { .. } => return,
+            // These concern checkpoints or membership.
+            Event::Behind { .. }
+            | Event::Save
+            | Event::SubscribeAgain
+            | Event::Configured { .. }
+            | Event::Testified(_) => return,
+        }
+        self.pump(out);
+    }
+
+    fn on_chosen(&mut self, entries: Vec<Chosen>, position: Position, out: &mut Out<Self>) {
+        let mut bytes = 0;
+        for Chosen { index, proposal } in entries {
+            // RSM-1. Later entries belong to the subscription before a restart. They will come again.
+            if index != self.next() && !(index > self.next() && is_planted(Bug::GapApplied)) {
+                continue;
+            }
+            bytes +=
+                ENTRY_BYTES + proposal.as_ref().map_or(0, |proposal| proposal.command.len() as u64);
+            match proposal {
+                Some(proposal) => self.apply(index, &proposal, out),
+                None => self.replica.pass(index),
+            }
+        }
+        out.send(Outbound::LogBytes(bytes));
+        if position.index.next() == self.next() {
+            self.position = position;
+        }
+        if self.tracks_changes
+            && let Some(changes) = self.replica.machine_mut().take_changes()
+        {
+            out.send(Outbound::Changes(Changed(Some(changes))));
+        }
+        if self.machine().change_count() != self.counts.changes {
+            self.notify_watcher(out);
+        }
+        self.keep_time(out);
+        self.answer_reads(false, out);
+        self.take_initiative(out);
+    }
+
+    fn apply(&mut self, index: Index, proposal: &Proposal, out: &mut Out<Self>) {
+        let (id, level, time_ms) = (proposal.id, self.level(), self.replica.time_ms());
+        let is_offered = self.offers.is_offered(id);
+        let ownership =
+            if is_offered { Ownership::Own } else { self.own.in_flight().ownership(id) };
+        let result = self.replica.apply(index, proposal, ownership);
+        let is_from_leader = self.replica.time_ms() > time_ms && !level.is_first();
+        self.time.learn(self.replica.time_ms(), is_from_leader, out.now);
+        match result {
+            Ok(Some(result)) => self.on_applied(index, id, result, out),
+            // The batch was chosen after its successor, so it will never be applied.
+            Ok(None) if is_offered => self.give_up_offer(id, &Outcome::NotPlaced, out),
+            // The batch was chosen before its predecessor.
+            Ok(None) if ownership != Ownership::Foreign => self.begin_epoch(out),
+            Ok(None) => {}
+            Err(error) => out.send(Outbound::Failure(error)),
+        }
+    }
+
+    fn on_applied(
         &mut self,
         index: Index,
-        proposal: &Proposal,
-        ownership: Ownership,
-    ) -> Result<Option<BatchResult<M::Reply>>, ApplyError> {
-        self.pass(index);
-        let batch: Batch<M::Command> = quorate_protocol::decode(&proposal.command)
-            .map_err(|error| ApplyError::Unreadable { index, cause: error.to_string() })?;
-        let entry_ms = if self.level.is_first() { batch.time_ms } else { proposal.time_ms };
-        self.time_ms = self.time_ms.max(entry_ms);
-        let at = At { index, time_ms: self.time_ms };
-        self.machine.on_time(at);
-        let may_skip = batch.once || self.holes > 0;
-        if !Arc::make_mut(&mut self.origins).admit(proposal.id, may_skip, at.time_ms) {
-            return Ok(None);
+        id: ProposalId,
+        result: BatchResult<M::Reply>,
+        out: &mut Out<Self>,
+    ) {
+        self.counts.commands += result.writes;
+        self.counts.duplicates += result.duplicates;
+        out.sends.extend(self.replica.machine_mut().take_garbage().map(Outbound::Garbage));
+        if result.wants_checksum {
+            out.send(Outbound::Checksum(index, self.machine().snapshot()));
         }
-        if batch.level > self.level {
-            check_level(batch.level, self.level_max)?;
-            self.level = batch.level;
-            self.machine.on_feature_level(batch.level);
-        }
-        let is_own = ownership != Ownership::Foreign;
-        let outcomes = Vec::with_capacity(if is_own { batch.requests.len() } else { 0 });
-        let mut result =
-            BatchResult { outcomes, writes: 0, duplicates: 0, wants_checksum: batch.checksum };
-        // The sessions of its clients may have expired.
-        let is_stale = batch.time_ms.saturating_add(STALE_MS) < at.time_ms;
-        for request in batch.requests {
-            let outcome = self.execute(at, request, is_stale, ownership, &mut result);
-            if is_own {
-                result.outcomes.push(outcome);
+        let waiters = match self.own.take(id) {
+            Some(own) => {
+                out.send(Outbound::CommitTime(out.now.saturating_sub(own.proposed)));
+                own.waiters
             }
-        }
-        Ok(Some(result))
+            None => self.offers.settle(id).unwrap_or_default(),
+        };
+        Self::answer(waiters.into_iter().zip(result.outcomes), out);
     }
 
-    /// Executes one request at most once (RSM-2), and not before its predecessor (RSM-7).
-    fn execute(
-        &mut self,
-        at: At,
-        request: Request<M::Command>,
-        is_stale: bool,
-        ownership: Ownership,
-        result: &mut BatchResult<M::Reply>,
-    ) -> Outcome<M::Reply> {
-        let Request { client_id, serial, acked_below, after, command } = request;
-        let Replica { machine, scopes, .. } = self;
-        if M::is_read(&command) {
-            machine.before_logged_read(&command);
-            let reply = machine.read(at, &command);
-            return Outcome::Done(reply.unwrap_or_else(|| machine.query_at(at.index, &command)));
-        }
-        if let Some(refusal) = machine.refusal(&command) {
-            return ownership.refuse(Outcome::Done(refusal));
-        }
-        if is_stale {
-            return Outcome::Forgotten;
-        }
-        let scope = machine.scope(&command);
-        let session = scopes.get(scope).and_then(|sessions| sessions.of(client_id));
-        let verdict = match session {
-            Some(session) if !is_planted(Bug::DuplicatesApplied) => session.check(serial),
-            _ => Verdict::Apply,
+    /// Answers the reads that are ready. With `all`, also rechecks blocking reads, which may have
+    /// timed out.
+    fn answer_reads(&mut self, all: bool, out: &mut Out<Self>) {
+        let machine = self.replica.machine();
+        let reached = match is_planted(Bug::ReadNotAwaited) {
+            true => Index(u64::MAX),
+            false => self.next(),
         };
-        let is_early =
-            after > 0 && self.holes == 0 && session.is_none_or(|session| !session.has(after));
-        result.duplicates += u64::from(!matches!(verdict, Verdict::Apply));
-        match verdict {
-            Verdict::Apply if is_early && is_planted(Bug::RenumberedBatchRefused) => Outcome::Early,
-            Verdict::Apply if is_early => ownership.refuse(Outcome::Early),
-            Verdict::Apply => {
-                let reply = machine.apply_among(at, command, scopes);
-                scopes.get_mut(scope).applied(
-                    client_id,
-                    serial,
-                    acked_below,
-                    reply.clone(),
-                    at.time_ms,
-                );
-                result.writes += 1;
-                Outcome::Done(reply)
+        let awaiting = self.reads.take_awaiting(machine.fulfilled(), all);
+        let reads = self.reads.take_passed(reached).chain(awaiting);
+        let time_ms = self.time.now_ms(out.now);
+        let at = At { index: Index(self.next().0.saturating_sub(1)), time_ms };
+        let (mut answered, mut undecided) = (vec![], vec![]);
+        for Read { request, waiter } in reads {
+            let is_read = M::is_read(&request.command);
+            let reply = is_read.then(|| machine.read(at, &request.command)).flatten();
+            if let Some(reply) = reply {
+                let waits = out.now.saturating_sub(waiter.since) < AWAITED_FOR;
+                match waits && M::is_awaited(&request.command, &reply) {
+                    true => self.reads.keep(Read { request, waiter }),
+                    false => answered.push((waiter, Outcome::Done(reply))),
+                }
+            } else if let Some(refusal) = self.lacks_level(&request.command) {
+                answered.push((waiter, Outcome::Done(refusal)));
+            } else {
+                undecided.push((request, waiter));
             }
-            Verdict::Replay(reply) => Outcome::Done(reply),
-            Verdict::Forgotten => Outcome::Forgotten,
+        }
+        if self.reads.is_awaiting() {
+            self.arm(Timer::Awaited, AWAITED_FOR, out);
+        }
+        Self::answer(answered.into_iter(), out);
+        undecided.into_iter().for_each(|(request, waiter)| self.own.push(request, waiter));
+    }
+
+    /// Proposes the machine's own commands, one at a time, if this node is the leader.
+    fn take_initiative(&mut self, out: &Out<Self>) {
+        let leads = self.leader == Some(self.node) && !self.level().is_first();
+        if !leads || self.own_request.is_some_and(|own_request| self.own.is_open(own_request)) {
+            return;
+        }
+        // The epoch is random.
+        let chance = self.own.in_flight().epoch() ^ self.next().0;
+        let Some(command) = self.machine().initiative(chance) else {
+            return;
+        };
+        // Use a separate client id, and discard the reply.
+        let (client_id, serial) =
+            (!self.own.in_flight().epoch(), self.own_request.map_or(1, |(_, serial)| serial + 1));
+        let request = Request { client_id, serial, acked_below: serial, after: 0, command };
+        self.own_request = Some(request.id());
+        self.own.push(request, Waiter { token: 0, reply: None, since: out.now });
+    }
+
+    /// Keeps the engine's clock current, and schedules an entry for the machine's next deadline.
+    fn keep_time(&mut self, out: &mut Out<Self>) {
+        if self.level().is_first() {
+            return;
+        }
+        let is_leader = self.leader == Some(self.node);
+        if is_leader {
+            out.sends.extend(
+                self.time.update_engine(self.replica.time_ms(), out.now).map(Outbound::Engine),
+            );
+        }
+        match self.machine().due().map(|deadline| self.time.delay(deadline, is_leader, out.now)) {
+            Some(delay) => out.set_timer(Timer::Due, delay, delay),
+            None => out.cancel_timer(Timer::Due),
         }
     }
 
-    /// Looks up the outcomes of a local batch that an installed snapshot already contains.
-    pub(crate) fn look_up(
-        &self,
-        batch: Batch<M::Command>,
-        ownership: Ownership,
-    ) -> Vec<Outcome<M::Reply>> {
-        // A write that took effect is in its session until that expires. A batch that was offered once may have been skipped.
-        let age_ms = self.time_ms.saturating_sub(batch.time_ms);
-        let is_recorded = !batch.once && age_ms < EXPIRY_MS;
-        let outcome = |Request { client_id, serial, command, .. }| {
-            if M::is_read(&command) {
-                return Outcome::Done(self.machine.query(&command));
+    fn on_install(&mut self, state: Restored<M>, out: &mut Out<Self>) {
+        assert!(state.position.index.next() >= self.next(), "RSM-6: the state goes back");
+        self.position = state.position.clone();
+        self.time.learn(state.time_ms, false, out.now);
+        let former =
+            std::mem::replace(&mut self.replica, Replica::restore(state, self.limits.supports));
+        out.send(Outbound::Garbage(Garbage { what: Box::new(former), bytes: 0 }));
+        if std::mem::take(&mut self.tracks_changes) {
+            self.track_changes(true, out);
+        }
+        self.notify_watcher(out);
+        self.answer_installed(out);
+        if self.own.under_way() > 0 && !is_planted(Bug::BatchesOutliveASnapshot) {
+            // The snapshot may cover entries in which these batches were chosen but skipped.
+            // Nothing else would propose them again.
+            self.begin_epoch(out);
+        }
+        self.answer_reads(false, out);
+        out.want_drained();
+    }
+
+    /// Answers the local batches that the installed snapshot contains, using its sessions. They
+    /// were applied once before the snapshot was taken (RSM-2). Proposing them again would have no
+    /// effect, because their origin has advanced past them.
+    fn answer_installed(&mut self, out: &mut Out<Self>) {
+        let replica = &self.replica;
+        let covered =
+            self.own.take_through(replica.last_seq(self.node, self.own.in_flight().epoch()));
+        let once = self.offers.take_covered(replica.origins()).map(|own| (Ownership::Own, own));
+        for (ownership, own) in covered.into_iter().chain(once) {
+            let Ok(batch) = quorate_protocol::decode(&own.command) else { continue };
+            Self::answer(own.waiters.into_iter().zip(replica.look_up(batch, ownership)), out);
+        }
+    }
+
+    /// A new listener first learns that it has missed earlier changes.
+    fn track_changes(&mut self, is_wanted: bool, out: &mut Out<Self>) {
+        self.replica.machine_mut().note_changes(is_wanted);
+        if !std::mem::replace(&mut self.tracks_changes, is_wanted) && is_wanted {
+            out.send(Outbound::Changes(Changed(None)));
+        }
+    }
+
+    /// Tells the watcher to look at the state.
+    pub fn notify_watcher(&mut self, out: &mut Out<Self>) {
+        self.counts.changes = self.machine().change_count();
+        out.send(Outbound::Watcher(StateChanged { leader: self.leader }));
+    }
+
+    fn give_up_offer(&mut self, id: ProposalId, outcome: &Outcome<M::Reply>, out: &mut Out<Self>) {
+        Self::answer_all(self.offers.settle(id).unwrap_or_default(), outcome, out);
+    }
+
+    fn answer_all(
+        waiters: impl IntoIterator<Item = Waiter<A>>,
+        outcome: &Outcome<M::Reply>,
+        out: &mut Out<Self>,
+    ) {
+        Self::answer(waiters.into_iter().map(|waiter| (waiter, outcome.clone())), out);
+    }
+
+    /// Consecutive outcomes for one client share a message.
+    fn answer(outcomes: impl Iterator<Item = (Waiter<A>, Outcome<M::Reply>)>, out: &mut Out<Self>) {
+        for (Waiter { token, reply, .. }, outcome) in outcomes {
+            let Some(client) = reply else { continue };
+            match out.sends.last_mut() {
+                Some(Outbound::Answers(last, list)) if *last == client => {
+                    list.push((token, outcome))
+                }
+                _ => out.send(Outbound::Answers(client, vec![(token, outcome)])),
             }
-            // The shard has moved away with its sessions, possibly after the write.
-            if self.machine.refusal(&command).is_some() {
-                return Outcome::Displaced;
-            }
-            let sessions = self.scopes.get(self.machine.scope(&command));
-            match sessions.map(|sessions| sessions.check(client_id, serial)) {
-                Some(Verdict::Replay(reply)) => Outcome::Done(reply),
-                // The write was refused at its index, because the shard was elsewhere. The shard
-                // has since returned.
-                Some(Verdict::Apply) | None if is_recorded => ownership.refuse(Outcome::Early),
-                _ => Outcome::Forgotten,
-            }
-        };
-        batch.requests.into_iter().map(outcome).collect()
+        }
+    }
+
+    /// Sets a timer unless it is running. Returns whether it set it.
+    fn arm(&mut self, timer: Timer, delay: Duration, out: &mut Out<Self>) -> bool {
+        let is_new = self.timers.insert(timer);
+        if is_new {
+            out.set_timer(timer, delay, delay);
+        }
+        is_new
     }
 }
 
-/// The batches that a replica has proposed and not yet applied, numbered in order within an epoch (RSM-4).
-#[derive(Clone, Debug)]
-pub struct InFlight<B> {
-    node: NodeId,
-    epoch: u64,
-    last_seq: u64,
-    /// Batches up to this number were proposed in an earlier epoch too.
-    renumbered: u64,
-    batches: BTreeMap<u64, B>,
-}
+impl<M: StateMachine, A: Clone + PartialEq> Core for RsmCore<M, A> {
+    type Inbound = Inbound<M, A>;
+    type Outbound = Outbound<M, A>;
+    type Timer = Timer;
+    type Record = Never;
 
-impl<B> InFlight<B> {
-    /// No batches yet. The node must never have used this epoch.
-    pub fn new(node: NodeId, epoch: u64) -> Self {
-        InFlight { node, epoch, last_seq: 0, renumbered: 0, batches: BTreeMap::new() }
-    }
-
-    /// The id of a batch or a read barrier in the current epoch.
-    pub fn id(&self, seq: u64) -> ProposalId {
-        ProposalId { node: self.node, life: self.epoch, seq }
-    }
-
-    pub(crate) fn epoch(&self) -> u64 {
-        self.epoch
-    }
-
-    /// Adds a batch, and returns the id under which to propose it.
-    pub fn push(&mut self, batch: B) -> ProposalId {
-        self.last_seq += 1;
-        self.batches.insert(self.last_seq, batch);
-        self.id(self.last_seq)
-    }
-
-    /// The batches in their order.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = (ProposalId, &B)> {
-        self.batches.iter().map(|(seq, batch)| (self.id(*seq), batch))
-    }
-
-    pub(crate) fn batches_mut(&mut self) -> impl Iterator<Item = &mut B> {
-        self.batches.values_mut()
-    }
-
-    /// Whether a proposal is one of these batches.
-    pub fn ownership(&self, id: ProposalId) -> Ownership {
-        match id == self.id(id.seq) && self.batches.contains_key(&id.seq) {
-            false => Ownership::Foreign,
-            true if id.seq <= self.renumbered => Ownership::Renumbered,
-            true => Ownership::Own,
+    fn on_message(&mut self, _: Name, message: Inbound<M, A>, out: &mut Out<Self>) {
+        match message {
+            Inbound::Submit { requests, placing, reply } => {
+                self.on_submit(requests, placing, reply, out)
+            }
+            Inbound::Engine(event) => self.on_engine(event, out),
+            Inbound::Install(state) => self.on_install(*state, out),
+            Inbound::Room(room) => {
+                self.is_full = room == Room::Full;
+                if self.is_full {
+                    Self::answer_all(self.own.withdraw(M::frees_room), &Outcome::Full, out);
+                }
+            }
+            Inbound::Raise(level) if level <= self.level() || self.is_full => {}
+            Inbound::Raise(level) => {
+                self.agenda.level = level;
+                self.pump(out);
+            }
+            Inbound::RequestChecksum => {
+                self.agenda.checksum = true;
+                out.want_drained();
+            }
+            Inbound::TrackChanges(is_wanted) => self.track_changes(is_wanted, out),
+            Inbound::Stop => {
+                self.is_stopped = true;
+                let waiters =
+                    self.own.release().chain(self.offers.release()).chain(self.reads.release());
+                Self::answer_all(waiters, &Outcome::Stopped, out);
+            }
         }
     }
 
-    /// Removes a batch that was applied; `None` if it is foreign.
-    pub fn remove(&mut self, id: ProposalId) -> Option<B> {
-        (id == self.id(id.seq)).then(|| self.batches.remove(&id.seq))?
+    fn on_timer(&mut self, timer: Timer, out: &mut Out<Self>) {
+        self.timers.remove(&timer);
+        match timer {
+            Timer::Gathered => {}
+            Timer::Again => self.propose_again(true, out),
+            Timer::Due => self.agenda.tick = true,
+            Timer::Awaited => self.answer_reads(true, out),
+            // The actor sets and handles these.
+            Timer::Save | Timer::Idle | Timer::Files => return,
+        }
+        self.pump(out);
     }
 
-    /// Renumbers the batches in a new epoch. This is needed when the log may have skipped one.
-    pub fn renumber(&mut self, epoch: u64) {
-        self.batches = (1..).zip(std::mem::take(&mut self.batches).into_values()).collect();
-        self.last_seq = self.batches.len() as u64;
-        (self.epoch, self.renumbered) = (epoch, self.last_seq);
+    fn on_drained(&mut self, out: &mut Out<Self>) {
+        self.pump(out);
+    }
+
+    fn invariants(&self) {
+        assert!(self.position.index < self.next(), "RSM-1: the position is ahead of the state");
     }
 }

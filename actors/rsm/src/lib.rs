@@ -56,38 +56,45 @@
 #![doc = include_str!("../examples/counter.rs")]
 //! ```
 
+// Only the actor reads and writes checkpoints.
+#![cfg_attr(not(feature = "actor"), allow(dead_code))]
+
+#[cfg(feature = "actor")]
 mod actor;
-mod apply;
-mod backlog;
+mod agenda;
 mod batch;
 mod batch_sources;
+#[cfg(feature = "actor")]
 mod checkpoint;
-mod checksums;
-mod config;
 pub mod core;
-mod idle;
-mod install;
+mod io;
+mod limits;
 mod log_time;
 mod machine;
 mod messages;
-mod observers;
 mod offers;
 mod own_batches;
-mod propose;
 mod reads;
 mod replay;
-mod saved_state;
+mod replica;
 mod sessions;
-mod stages;
 #[cfg(test)]
 mod text_machine;
 
-pub use actor::{AWAITED_FOR, RsmActor, Timer};
-pub use checkpoint::Restored;
-pub use config::{Config, Empty, Wiring};
+pub use crate::core::{AWAITED_FOR, Timer};
+#[cfg(feature = "actor")]
+pub use actor::{
+    RsmActor,
+    config::{Config, Empty, Wiring},
+    mailbox::{Message, Submit},
+    stages::Stages,
+};
 pub use machine::{At, Garbage, Part, Restore, Restoring, StateMachine};
 pub use messages::*;
 pub use quorate_persistence::Writer;
 pub use replay::Replay;
+pub use replica::Restored;
 pub use sessions::{EXPIRY_MS, REPLIES_MAX, STALE_MS, Scopes, SessionImage, Sessions, Verdict};
-pub use stages::Stages;
+
+/// The former name of [`StateChanged`].
+pub type Stirred = StateChanged;

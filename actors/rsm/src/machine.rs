@@ -114,6 +114,11 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
     }
 
     /// Counts the changes that matter to the watcher ([`crate::Wiring::watcher`]).
+    fn change_count(&self) -> u64 {
+        self.stirred()
+    }
+
+    /// The former name of [`StateMachine::change_count`]. A machine may implement either.
     fn stirred(&self) -> u64 {
         0
     }

@@ -1,17 +1,9 @@
 //! The rsm's messages and replies. Plain data.
 
-use std::{any::Any, collections::BTreeMap, fmt};
+use std::{any::Any, collections::BTreeMap};
 
-use quorate_persistence::{FileEvent, Room};
-use quorate_protocol::{
-    FeatureLevel, NodeId,
-    log::{Event, Index},
-};
-use quorate_runtime::Sender;
-use quorate_snapshots::Event as SnapshotsEvent;
+use quorate_protocol::{FeatureLevel, NodeId, log::Index};
 use serde::{Deserialize, Serialize};
-
-use crate::{checkpoint::Restored, machine::StateMachine};
 
 /// A client's command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,16 +19,6 @@ pub struct Request<C> {
     pub after: u64,
     /// The command.
     pub command: C,
-}
-
-/// Commands submitted together. They are answered one by one.
-pub struct Submit<M: StateMachine> {
-    /// The requests, each with a token that is echoed in its reply.
-    pub requests: Vec<(u64, Request<M::Command>)>,
-    /// The retry policy.
-    pub placing: Placing,
-    /// Where the answers go.
-    pub reply: Sender<Answers<M::Reply>>,
 }
 
 /// The retry policy for a command.
@@ -77,57 +59,6 @@ pub enum Outcome<R> {
     Full,
 }
 
-/// A message to the rsm.
-pub enum Message<M: StateMachine> {
-    /// From a service: execute these commands.
-    Submit(Submit<M>),
-    /// From a service: answer these reads immediately from local state, which may be stale.
-    Peek {
-        /// Read-only commands, each with a token that is echoed in its reply.
-        commands: Vec<(u64, M::Command)>,
-        /// Where the answers go.
-        reply: Sender<Answers<M::Reply>>,
-    },
-    /// From the engine.
-    Engine(Event),
-    /// From the files actor.
-    File(FileEvent),
-    /// From the files actor: a decoded checkpoint.
-    Restored(Box<Restored<M>>),
-    /// From the snapshot transfer.
-    Snapshots(SnapshotsEvent),
-    /// From the group's journal: whether disk space is available.
-    Room(Room),
-    /// From an operator: make a checkpoint now, however little the log has grown.
-    TakeCheckpoint,
-    /// From the membership actor: report the group's feature level, and raise it to `to` if lower.
-    /// All members support `to`.
-    Raise {
-        /// The target level.
-        to: FeatureLevel,
-        /// Receives the level of the locally applied state.
-        reply: Sender<FeatureLevel>,
-    },
-    /// From the node: sets or removes the change listener. The node must resend it periodically,
-    /// because a replica loses it on restart.
-    Listen(Option<Sender<Changed>>),
-    /// From the node: it is stopping, so answer all waiters.
-    Stop,
-    /// A status query.
-    AskStatus(Sender<Status>),
-    /// From an operator: requests the checksum of the state.
-    AskChecksum {
-        /// Wait for a checksum at this index or later. `None` makes all replicas compute one,
-        /// unless a recent one exists.
-        from: Option<Index>,
-        /// Receives `None` if the request cannot be logged: below feature level 2, or with full
-        /// disks.
-        reply: Sender<Option<Checksum>>,
-    },
-    /// From the files actor: the computed checksum.
-    Checksum(Checksum),
-}
-
 /// The checksum of a machine's snapshot. It is the same on all replicas (RSM-6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checksum {
@@ -141,9 +72,9 @@ pub struct Checksum {
 /// have changed, because tracking has just started or a snapshot was installed.
 pub struct Changed(pub Option<Box<dyn Any + Send>>);
 
-/// To the watcher: the machine ([`StateMachine::stirred`]) or the leader has changed.
+/// To the watcher: the machine ([`StateMachine::change_count`]) or the leader has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stirred {
+pub struct StateChanged {
     /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
 }
@@ -188,127 +119,4 @@ pub struct Status {
     /// The group's feature level in the locally applied state.
     #[serde(default)]
     pub feature_level: FeatureLevel,
-}
-
-impl<M: StateMachine> quorate_runtime::Message for Message<M> {
-    const KINDS: &'static [&'static str] = &[
-        "Submit",
-        "Peek",
-        "Engine",
-        "File",
-        "Restored",
-        "Courier",
-        "TakeCheckpoint",
-        "Stop",
-        "AskStatus",
-        "Room",
-        "Raise",
-        "Listen",
-        "AskChecksum",
-        "Checksum",
-    ];
-
-    fn kind(&self) -> usize {
-        match self {
-            Message::Submit(_) => 0,
-            Message::Peek { .. } => 1,
-            Message::Engine(_) => 2,
-            Message::File(_) => 3,
-            Message::Restored(_) => 4,
-            Message::Snapshots(_) => 5,
-            Message::TakeCheckpoint => 6,
-            Message::Stop => 7,
-            Message::AskStatus(_) => 8,
-            Message::Room(_) => 9,
-            Message::Raise { .. } => 10,
-            Message::Listen(_) => 11,
-            Message::AskChecksum { .. } => 12,
-            Message::Checksum(_) => 13,
-        }
-    }
-}
-
-impl<M: StateMachine> From<Event> for Message<M> {
-    fn from(event: Event) -> Self {
-        Message::Engine(event)
-    }
-}
-
-impl<M: StateMachine> From<FileEvent> for Message<M> {
-    fn from(event: FileEvent) -> Self {
-        Message::File(event)
-    }
-}
-
-impl<M: StateMachine> From<Room> for Message<M> {
-    fn from(room: Room) -> Self {
-        Message::Room(room)
-    }
-}
-
-impl<M: StateMachine> From<Restored<M>> for Message<M> {
-    fn from(restored: Restored<M>) -> Self {
-        Message::Restored(Box::new(restored))
-    }
-}
-
-impl<M: StateMachine> From<SnapshotsEvent> for Message<M> {
-    fn from(event: SnapshotsEvent) -> Self {
-        Message::Snapshots(event)
-    }
-}
-
-impl<M: StateMachine> fmt::Display for Message<M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Message::Submit(submit) => {
-                write!(f, "Submit")?;
-                for (_, request) in submit.requests.iter().take(4) {
-                    write!(f, " {:04x}.{}", request.client_id & 0xffff, request.serial)?;
-                }
-                match submit.requests.len() {
-                    0..=4 => Ok(()),
-                    n => write!(f, " and {} more", n - 4),
-                }
-            }
-            Message::Peek { commands, .. } => write!(f, "Peek {}", commands.len()),
-            Message::Engine(Event::Chosen { entries, .. }) => {
-                match (entries.first(), entries.last()) {
-                    (Some(first), Some(last)) => {
-                        write!(f, "Chosen {}..{}", first.index, last.index)
-                    }
-                    _ => f.write_str("Chosen nothing"),
-                }
-            }
-            Message::Engine(Event::Offered { id, at: Some((index, _)) }) => {
-                write!(f, "Offered {id} at={index}")
-            }
-            Message::Engine(Event::Offered { id, at: None }) => write!(f, "Offered {id} no"),
-            Message::Engine(Event::Dropped { id }) => write!(f, "Dropped {id}"),
-            Message::Engine(Event::Behind { ask, index }) => {
-                write!(f, "Behind ask={ask} index={index}")
-            }
-            Message::Engine(Event::Barrier { id, from }) => write!(f, "Barrier {id} from={from}"),
-            Message::Engine(Event::Role { leader: Some(node) }) => write!(f, "Role leader={node}"),
-            Message::Engine(Event::Role { leader: None }) => f.write_str("Role leader=?"),
-            Message::Engine(Event::Configured { configuration }) => {
-                write!(f, "Configured {configuration}")
-            }
-            Message::Engine(Event::Testified(testimony)) => write!(f, "Testified {testimony}"),
-            Message::Engine(Event::Save) => f.write_str("Save"),
-            Message::Engine(Event::SubscribeAgain) => f.write_str("SubscribeAgain"),
-            Message::Engine(Event::ProposeAgain) => f.write_str("ProposeAgain"),
-            Message::File(event) => write!(f, "{event}"),
-            Message::Restored(restored) => write!(f, "Restored {}", restored.position),
-            Message::Snapshots(event) => write!(f, "{event}"),
-            Message::Room(room) => write!(f, "Room {room}"),
-            Message::TakeCheckpoint => f.write_str("TakeCheckpoint"),
-            Message::Raise { to, .. } => write!(f, "Raise to={to}"),
-            Message::Listen(listener) => write!(f, "Listen {}", listener.is_some()),
-            Message::Stop => f.write_str("Stop"),
-            Message::AskStatus(_) => f.write_str("AskStatus"),
-            Message::AskChecksum { .. } => f.write_str("AskChecksum"),
-            Message::Checksum(Checksum { index, crc }) => write!(f, "Checksum {index} {crc:08x}"),
-        }
-    }
 }

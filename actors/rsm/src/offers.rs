@@ -17,60 +17,53 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::{
-    Name, NodeId,
+    NodeId,
     log::{Proposal, ProposalId, Request as ToEngine},
 };
-use quorate_runtime::Sender;
 
 use crate::{
-    batch::{BatchParts, OwnBatch, Queue, Waiter, answer, next_batch},
+    batch::{BatchParts, OwnBatch, Queue, Waiter, next_batch},
     batch_sources::Origins,
-    config::Config,
+    limits::Limits,
     machine::StateMachine,
-    messages::{Outcome, Request},
+    messages::Request,
 };
 
 /// The commands of one epoch that are placed once.
-pub(crate) struct Offers<M: StateMachine> {
+pub(crate) struct Offers<M: StateMachine, A> {
     node: NodeId,
     /// Random, and distinct from the epoch of the retried batches.
     epoch: u64,
     last_seq: u64,
-    queue: Queue<M>,
+    queue: Queue<M, A>,
     /// The offered batch, with its number.
-    offered: Option<(u64, OwnBatch<M::Reply>)>,
+    offered: Option<(u64, OwnBatch<A>)>,
 }
 
-impl<M: StateMachine> Offers<M> {
+impl<M: StateMachine, A> Offers<M, A> {
     pub(crate) fn new(node: NodeId, epoch: u64) -> Self {
-        Offers { node, epoch, last_seq: 0, queue: Queue::<M>::new(), offered: None }
+        Offers { node, epoch, last_seq: 0, queue: Queue::<M, A>::new(), offered: None }
     }
 
     pub(crate) fn waiting(&self) -> usize {
         self.queue.len() + self.offered.as_ref().map_or(0, |(_, batch)| batch.waiters.len())
     }
 
-    pub(crate) fn push(&mut self, request: Request<M::Command>, waiter: Waiter<M::Reply>) {
+    pub(crate) fn push(&mut self, request: Request<M::Command>, waiter: Waiter<A>) {
         self.queue.push_back((request, waiter));
     }
 
     /// The commands that may be offered now, and their waiters.
-    pub(crate) fn take(&mut self, config: &Config) -> Option<BatchParts<M>> {
+    pub(crate) fn take(&mut self, limits: &Limits) -> Option<BatchParts<M, A>> {
         if self.offered.is_some() || self.queue.is_empty() {
             return None;
         }
-        let count = next_batch::<M>(&self.queue, config);
+        let count = next_batch::<M, A>(&self.queue, limits);
         Some(self.queue.drain(..count).unzip())
     }
 
     /// Offers the batch that was taken, encoded.
-    pub(crate) fn offer(
-        &mut self,
-        command: Bytes,
-        waiters: Vec<Waiter<M::Reply>>,
-        proposals: &Sender<ToEngine>,
-        me: Name,
-    ) {
+    pub(crate) fn offer(&mut self, command: Bytes, waiters: Vec<Waiter<A>>) -> ToEngine {
         self.last_seq += 1;
         let id = ProposalId { node: self.node, life: self.epoch, seq: self.last_seq };
         let batch = OwnBatch {
@@ -81,11 +74,11 @@ impl<M: StateMachine> Offers<M> {
             old: false,
         };
         self.offered = Some((self.last_seq, batch));
-        proposals.send(me, ToEngine::Offer(Proposal::new(id, command)));
+        ToEngine::Offer(Proposal::new(id, command))
     }
 
     /// Takes the batch in flight if `origins` already covers it.
-    pub(crate) fn take_covered(&mut self, origins: &Origins) -> Option<OwnBatch<M::Reply>> {
+    pub(crate) fn take_covered(&mut self, origins: &Origins) -> Option<OwnBatch<A>> {
         let through = origins.last_seq(self.node, self.epoch);
         self.offered.take_if(|(seq, _)| *seq <= through).map(|(_, batch)| batch)
     }
@@ -97,28 +90,20 @@ impl<M: StateMachine> Offers<M> {
     }
 
     /// Removes this batch, and returns its waiters.
-    pub(crate) fn settle(&mut self, id: ProposalId) -> Option<Vec<Waiter<M::Reply>>> {
+    pub(crate) fn settle(&mut self, id: ProposalId) -> Option<Vec<Waiter<A>>> {
         let is_offered = self.is_offered(id);
         let (_, batch) = self.offered.take_if(|_| is_offered)?;
         Some(batch.waiters)
     }
 
-    /// Abandons an unapplied batch and sends `outcome` to its waiters.
-    pub(crate) fn give_up(&mut self, id: ProposalId, outcome: &Outcome<M::Reply>, me: Name) {
-        let waiters = self.settle(id).unwrap_or_default();
-        answer(waiters.into_iter().map(|waiter| (waiter, outcome.clone())), me);
-    }
-
-    /// Abandons the offer after the engine's proposing actor has restarted. The batch may be in the
-    /// log, but the engine will not report on it.
-    pub(crate) fn on_engine_restart(&mut self, me: Name) {
-        let waiters = self.offered.take().map(|(_, batch)| batch.waiters).unwrap_or_default();
-        answer(waiters.into_iter().map(|waiter| (waiter, Outcome::Displaced)), me);
+    /// Takes the waiters of the offered batch.
+    pub(crate) fn abandon(&mut self) -> Vec<Waiter<A>> {
+        self.offered.take().map(|(_, batch)| batch.waiters).unwrap_or_default()
     }
 
     /// Removes all commands, and returns their waiters.
-    pub(crate) fn release(&mut self) -> Vec<Waiter<M::Reply>> {
-        let waiters = self.offered.take().map(|(_, batch)| batch.waiters).unwrap_or_default();
+    pub(crate) fn release(&mut self) -> Vec<Waiter<A>> {
+        let waiters = self.abandon();
         let queued = std::mem::take(&mut self.queue).into_iter().map(|(_, waiter)| waiter);
         waiters.into_iter().chain(queued).collect()
     }

@@ -6,10 +6,10 @@ use quorate_protocol::{NodeId, log::ProposalId};
 
 use crate::{
     batch::{BatchParts, OwnBatch, Queue, RequestId, Waiter, next_batch},
-    config::Config,
-    core::{InFlight, Ownership},
+    limits::Limits,
     machine::StateMachine,
     messages::Request,
+    replica::{InFlight, Ownership},
 };
 
 /// Number of batches allowed in flight regardless of size, so that one large command does not block
@@ -18,23 +18,23 @@ const FEW: usize = 4;
 
 /// Local requests that are not yet applied. A retried request is stored only once, however long it
 /// is pending, and gets the same reply.
-pub(crate) struct OwnBatches<M: StateMachine> {
-    queue: Queue<M>,
-    proposed: InFlight<OwnBatch<M::Reply>>,
+pub(crate) struct OwnBatches<M: StateMachine, A> {
+    queue: Queue<M, A>,
+    proposed: InFlight<OwnBatch<A>>,
     /// All requests that are queued or in flight.
     open: BTreeSet<RequestId>,
 }
 
-impl<M: StateMachine> OwnBatches<M> {
+impl<M: StateMachine, A> OwnBatches<M, A> {
     pub(crate) fn new(node: NodeId, epoch: u64) -> Self {
         OwnBatches {
-            queue: Queue::<M>::new(),
+            queue: Queue::<M, A>::new(),
             proposed: InFlight::new(node, epoch),
             open: BTreeSet::new(),
         }
     }
 
-    pub(crate) fn in_flight(&self) -> &InFlight<OwnBatch<M::Reply>> {
+    pub(crate) fn in_flight(&self) -> &InFlight<OwnBatch<A>> {
         &self.proposed
     }
 
@@ -53,20 +53,20 @@ impl<M: StateMachine> OwnBatches<M> {
     }
 
     /// Whether the in-flight limits allow another batch.
-    pub(crate) fn has_room(&self, config: &Config) -> bool {
+    pub(crate) fn has_room(&self, limits: &Limits) -> bool {
         let bytes = || self.proposed.iter().map(|(_, batch)| batch.command.len()).sum::<usize>();
-        self.proposed.iter().len() < config.batches_in_flight_max
-            && (self.proposed.iter().len() < FEW || bytes() < config.bytes_in_flight_max)
+        self.proposed.iter().len() < limits.batches_in_flight_max
+            && (self.proposed.iter().len() < FEW || bytes() < limits.bytes_in_flight_max)
     }
 
     /// Returns when to propose the queue as a batch: immediately if it holds at least as many
     /// requests as are in flight. Committing a batch costs as much CPU as about twenty requests, so
     /// batches should be few under load. The delay is bounded, so that requests on a slow link do
     /// not wait for earlier ones to finish.
-    pub(crate) fn batch_deadline(&self, config: &Config) -> Option<Duration> {
+    pub(crate) fn batch_deadline(&self, limits: &Limits) -> Option<Duration> {
         let (_, oldest) = self.queue.front()?;
         let is_worth_it = self.queue.len() >= self.proposed_requests();
-        Some(if is_worth_it { Duration::ZERO } else { oldest.since + config.gather_for })
+        Some(if is_worth_it { Duration::ZERO } else { oldest.since + limits.gather_for })
     }
 
     /// The number of batches in flight.
@@ -79,7 +79,7 @@ impl<M: StateMachine> OwnBatches<M> {
         self.open.contains(&id)
     }
 
-    pub(crate) fn push(&mut self, request: Request<M::Command>, waiter: Waiter<M::Reply>) {
+    pub(crate) fn push(&mut self, request: Request<M::Command>, waiter: Waiter<A>) {
         let id = request.id();
         if self.open.insert(id) {
             return self.queue.push_back((request, waiter));
@@ -98,13 +98,13 @@ impl<M: StateMachine> OwnBatches<M> {
     }
 
     /// Takes the requests for the next batch.
-    pub(crate) fn take_next(&mut self, config: &Config) -> BatchParts<M> {
-        let count = next_batch::<M>(&self.queue, config);
+    pub(crate) fn take_next(&mut self, limits: &Limits) -> BatchParts<M, A> {
+        let count = next_batch::<M, A>(&self.queue, limits);
         self.queue.drain(..count).unzip()
     }
 
     /// Adds a batch, and returns the id under which to propose it.
-    pub(crate) fn propose(&mut self, batch: OwnBatch<M::Reply>) -> ProposalId {
+    pub(crate) fn propose(&mut self, batch: OwnBatch<A>) -> ProposalId {
         self.proposed.push(batch)
     }
 
@@ -114,7 +114,7 @@ impl<M: StateMachine> OwnBatches<M> {
     }
 
     /// Removes a batch that was applied; `None` if it is foreign.
-    pub(crate) fn take(&mut self, id: ProposalId) -> Option<OwnBatch<M::Reply>> {
+    pub(crate) fn take(&mut self, id: ProposalId) -> Option<OwnBatch<A>> {
         let batch = self.proposed.remove(id)?;
         for request in &batch.requests {
             self.open.remove(request);
@@ -123,7 +123,7 @@ impl<M: StateMachine> OwnBatches<M> {
     }
 
     /// Removes all batches up to this number.
-    pub(crate) fn take_through(&mut self, seq: u64) -> Vec<(Ownership, OwnBatch<M::Reply>)> {
+    pub(crate) fn take_through(&mut self, seq: u64) -> Vec<(Ownership, OwnBatch<A>)> {
         let ids: Vec<_> =
             self.proposed.iter().map(|(id, _)| id).filter(|id| id.seq <= seq).collect();
         ids.into_iter()
@@ -132,12 +132,9 @@ impl<M: StateMachine> OwnBatches<M> {
     }
 
     /// Removes the queued commands for which `stays` is false, and returns their waiters.
-    pub(crate) fn withdraw(
-        &mut self,
-        stays: impl Fn(&M::Command) -> bool,
-    ) -> Vec<Waiter<M::Reply>> {
+    pub(crate) fn withdraw(&mut self, stays: impl Fn(&M::Command) -> bool) -> Vec<Waiter<A>> {
         let queue = std::mem::take(&mut self.queue).into_iter();
-        let (kept, withdrawn): (Queue<M>, Queue<M>) =
+        let (kept, withdrawn): (Queue<M, A>, Queue<M, A>) =
             queue.partition(|(request, _)| stays(&request.command));
         self.queue = kept;
         let close = |(request, waiter): (Request<M::Command>, _)| {
@@ -153,7 +150,7 @@ impl<M: StateMachine> OwnBatches<M> {
     }
 
     /// Removes all requests, and returns their waiters.
-    pub(crate) fn release(&mut self) -> impl Iterator<Item = Waiter<M::Reply>> + use<M> {
+    pub(crate) fn release(&mut self) -> impl Iterator<Item = Waiter<A>> + use<M, A> {
         let proposed = self.take_through(u64::MAX).into_iter().flat_map(|(_, batch)| batch.waiters);
         proposed.chain(self.withdraw(|_| false))
     }
@@ -161,26 +158,22 @@ impl<M: StateMachine> OwnBatches<M> {
 
 #[cfg(test)]
 mod tests {
-    use std::{path::PathBuf, time::Duration};
+    use std::time::Duration;
 
     use quorate_protocol::planted_bugs::{Bug, plant};
-    use quorate_runtime::Sender;
 
     use super::*;
     use crate::text_machine::Text;
 
-    fn push(own: &mut OwnBatches<Text>, serial: u64, bytes: usize, token: u64) {
+    fn push(own: &mut OwnBatches<Text, ()>, serial: u64, bytes: usize, token: u64) {
         let command = "x".repeat(bytes);
         let request = Request { client_id: 7, serial, acked_below: 0, after: 0, command };
-        own.push(
-            request,
-            Waiter { token, reply: Sender::from_fn(|_, _| {}), since: Duration::ZERO },
-        );
+        own.push(request, Waiter { token, reply: None, since: Duration::ZERO });
     }
 
     /// Proposes the next batch from the queue.
-    fn propose(own: &mut OwnBatches<Text>, config: &Config) -> ProposalId {
-        let (requests, waiters) = own.take_next(config);
+    fn propose(own: &mut OwnBatches<Text, ()>, limits: &Limits) -> ProposalId {
+        let (requests, waiters) = own.take_next(limits);
         let command: String = requests.iter().map(|request| request.command.as_str()).collect();
         own.propose(OwnBatch {
             command: command.into(),
@@ -191,18 +184,18 @@ mod tests {
         })
     }
 
-    fn tokens(waiters: &[Waiter<String>]) -> Vec<u64> {
+    fn tokens(waiters: &[Waiter<()>]) -> Vec<u64> {
         waiters.iter().map(|waiter| waiter.token).collect()
     }
 
     #[test]
     fn a_repeated_request_gets_one_answer_under_its_latest_token() {
-        let config = Config::new(PathBuf::new());
-        let mut own = OwnBatches::<Text>::new(NodeId(1), 5);
+        let limits = Limits::default();
+        let mut own = OwnBatches::<Text, ()>::new(NodeId(1), 5);
         push(&mut own, 1, 1, 10);
         push(&mut own, 2, 1, 20);
         push(&mut own, 1, 1, 11);
-        let seq = propose(&mut own, &config);
+        let seq = propose(&mut own, &limits);
         assert_eq!(tokens(&own.proposed.iter().next().unwrap().1.waiters), [11, 20]);
         // A retry is also merged while the request is in flight, but not after it completes.
         push(&mut own, 2, 1, 21);
@@ -214,23 +207,23 @@ mod tests {
 
     #[test]
     fn a_batch_goes_when_as_much_waits_as_is_under_way() {
-        let config = Config::new(PathBuf::new());
-        let mut own = OwnBatches::<Text>::new(NodeId(1), 5);
-        assert_eq!(own.batch_deadline(&config), None, "nothing waits");
+        let limits = Limits::default();
+        let mut own = OwnBatches::<Text, ()>::new(NodeId(1), 5);
+        assert_eq!(own.batch_deadline(&limits), None, "nothing waits");
         for serial in 1..=2 {
             push(&mut own, serial, 1, serial);
-            assert_eq!(own.batch_deadline(&config), Some(Duration::ZERO));
-            propose(&mut own, &config);
+            assert_eq!(own.batch_deadline(&limits), Some(Duration::ZERO));
+            propose(&mut own, &limits);
         }
         push(&mut own, 3, 1, 3);
-        assert_eq!(own.batch_deadline(&config), Some(config.gather_for), "two are under way");
+        assert_eq!(own.batch_deadline(&limits), Some(limits.gather_for), "two are under way");
         push(&mut own, 4, 1, 4);
-        assert_eq!(own.batch_deadline(&config), Some(Duration::ZERO));
-        let last = propose(&mut own, &config);
+        assert_eq!(own.batch_deadline(&limits), Some(Duration::ZERO));
+        let last = propose(&mut own, &limits);
         push(&mut own, 5, 1, 5);
         own.take_through(last.seq);
         assert_eq!(
-            own.batch_deadline(&config),
+            own.batch_deadline(&limits),
             Some(Duration::ZERO),
             "nothing is under way any more"
         );
@@ -238,34 +231,34 @@ mod tests {
 
     #[test]
     fn many_batches_are_under_way_if_they_are_small() {
-        let config = Config::new(PathBuf::new());
+        let limits = Limits::default();
         let under_way = |bytes| {
-            let mut own = OwnBatches::<Text>::new(NodeId(1), 5);
+            let mut own = OwnBatches::<Text, ()>::new(NodeId(1), 5);
             for serial in 1.. {
-                if !own.has_room(&config) {
+                if !own.has_room(&limits) {
                     break;
                 }
                 push(&mut own, serial, bytes, serial);
-                propose(&mut own, &config);
+                propose(&mut own, &limits);
             }
             own.under_way()
         };
-        assert_eq!(under_way(1), config.batches_in_flight_max);
-        assert_eq!(under_way(config.bytes_in_flight_max / 8), 8);
-        assert_eq!(under_way(config.bytes_in_flight_max), FEW);
+        assert_eq!(under_way(1), limits.batches_in_flight_max);
+        assert_eq!(under_way(limits.bytes_in_flight_max / 8), 8);
+        assert_eq!(under_way(limits.bytes_in_flight_max), FEW);
     }
 
     /// A batch must fit in one message, so a command of the maximum size gets its own batch.
     #[test]
     fn large_commands_share_no_batch() {
-        let config = Config::new(PathBuf::new());
+        let limits = Limits::default();
         let batches = |bug| {
             plant(bug);
-            let mut own = OwnBatches::<Text>::new(NodeId(1), 5);
+            let mut own = OwnBatches::<Text, ()>::new(NodeId(1), 5);
             (1..=4).for_each(|serial| push(&mut own, serial, 600_000, serial));
             let mut count = 0;
             while own.queued() > 0 {
-                own.take_next(&config);
+                own.take_next(&limits);
                 count += 1;
             }
             plant(None);

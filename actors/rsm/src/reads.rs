@@ -22,20 +22,20 @@ use crate::{
 const BARRIERS_MAX: usize = 2;
 
 /// An rsm's pending reads.
-pub(crate) struct WaitingReads<M: StateMachine> {
+pub(crate) struct WaitingReads<M: StateMachine, A> {
     /// Reads that arrived after the last barrier request.
-    fresh: Vec<Read<M>>,
+    fresh: Vec<Read<M, A>>,
     /// Reads by the barrier that they wait for.
-    by_barrier: BTreeMap<u64, Vec<Read<M>>>,
+    by_barrier: BTreeMap<u64, Vec<Read<M, A>>>,
     /// Reads by the index that the replica must reach first.
-    by_index: BTreeMap<Index, Vec<Read<M>>>,
+    by_index: BTreeMap<Index, Vec<Read<M, A>>>,
     last_barrier: u64,
     /// Blocking reads without data, and the machine's `fulfilled` count when they last ran.
-    awaiting: Vec<Read<M>>,
+    awaiting: Vec<Read<M, A>>,
     fulfilled: u64,
 }
 
-impl<M: StateMachine> Default for WaitingReads<M> {
+impl<M: StateMachine, A> Default for WaitingReads<M, A> {
     fn default() -> Self {
         let (by_barrier, by_index) = (BTreeMap::new(), BTreeMap::new());
         WaitingReads {
@@ -49,23 +49,23 @@ impl<M: StateMachine> Default for WaitingReads<M> {
     }
 }
 
-impl<M: StateMachine> WaitingReads<M> {
+impl<M: StateMachine, A> WaitingReads<M, A> {
     pub(crate) fn len(&self) -> usize {
         let later = self.by_barrier.values().chain(self.by_index.values());
         self.fresh.len() + later.map(Vec::len).sum::<usize>()
     }
 
-    pub(crate) fn push(&mut self, read: Read<M>) {
+    pub(crate) fn push(&mut self, read: Read<M, A>) {
         self.fresh.push(read);
     }
 
     /// Adds a read that waits only for an index.
-    pub(crate) fn push_at_index(&mut self, from: Index, read: Read<M>) {
+    pub(crate) fn push_at_index(&mut self, from: Index, read: Read<M, A>) {
         self.by_index.entry(from).or_default().push(read);
     }
 
     /// If more than `max` reads have no barrier yet, takes the oldest `max / 2`.
-    pub(crate) fn shed(&mut self, max: usize) -> Vec<Read<M>> {
+    pub(crate) fn shed(&mut self, max: usize) -> Vec<Read<M, A>> {
         match self.fresh.len() > max {
             true => self.fresh.drain(..max / 2).collect(),
             false => vec![],
@@ -102,13 +102,16 @@ impl<M: StateMachine> WaitingReads<M> {
     }
 
     /// Takes the reads that need only entries before `next`.
-    pub(crate) fn take_passed(&mut self, next: Index) -> impl Iterator<Item = Read<M>> + use<M> {
+    pub(crate) fn take_passed(
+        &mut self,
+        next: Index,
+    ) -> impl Iterator<Item = Read<M, A>> + use<M, A> {
         let later = self.by_index.split_off(&Index(next.0.saturating_add(1)));
         std::mem::replace(&mut self.by_index, later).into_values().flatten()
     }
 
     /// Parks a blocking read that has no data yet.
-    pub(crate) fn keep(&mut self, read: Read<M>) {
+    pub(crate) fn keep(&mut self, read: Read<M, A>) {
         self.awaiting.push(read);
     }
 
@@ -119,7 +122,7 @@ impl<M: StateMachine> WaitingReads<M> {
 
     /// Takes the blocking reads if `fulfilled` has changed, or if `all` is set to check their
     /// timeouts.
-    pub(crate) fn take_awaiting(&mut self, fulfilled: u64, all: bool) -> Vec<Read<M>> {
+    pub(crate) fn take_awaiting(&mut self, fulfilled: u64, all: bool) -> Vec<Read<M, A>> {
         let has_changed = std::mem::replace(&mut self.fulfilled, fulfilled) != fulfilled;
         if has_changed || all { std::mem::take(&mut self.awaiting) } else { vec![] }
     }
@@ -131,7 +134,7 @@ impl<M: StateMachine> WaitingReads<M> {
     }
 
     /// Removes all reads, and returns their waiters.
-    pub(crate) fn release(&mut self) -> impl Iterator<Item = Waiter<M::Reply>> + use<M> {
+    pub(crate) fn release(&mut self) -> impl Iterator<Item = Waiter<A>> + use<M, A> {
         let WaitingReads { fresh, by_barrier, by_index, awaiting, .. } = std::mem::take(self);
         let reads = by_barrier.into_values().chain(by_index.into_values()).flatten();
         let reads = reads.chain(fresh).chain(awaiting);

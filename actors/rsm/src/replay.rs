@@ -6,9 +6,8 @@ use quorate_protocol::{
 };
 
 use crate::{
-    checkpoint::Restored,
-    core::{Ownership, Replica},
     machine::StateMachine,
+    replica::{Ownership, Replica, Restored},
 };
 
 /// A replica that is built from a checkpoint and the entries that were found after it.

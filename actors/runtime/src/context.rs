@@ -5,11 +5,11 @@ use std::{
 };
 
 use actix::Addr;
-use quorate_protocol::Name;
+use quorate_protocol::{Message, Name};
 use tokio::time::Instant;
 
 use crate::{
-    mailbox::{Mailbox, Message},
+    mailbox::{Inspection, Mailbox},
     registry::Node,
     rng::Rng,
     supervisor::{Signal, Supervised},
@@ -31,6 +31,9 @@ pub trait Actor: Sized + Unpin + 'static {
     /// Called after handling all messages that were queued at the call of
     /// [`Context::request_flush`].
     fn flush(&mut self, _ctx: &mut Context<Self>) {}
+
+    /// Runs an inspection on the core. An actor without a core drops it.
+    fn inspect(&mut self, _inspection: Inspection) {}
 }
 
 /// The panic of an injected crash.
@@ -107,11 +110,11 @@ impl<A: Actor> Context<A> {
     /// Removes a timer if its deadline is still `at`. An earlier timer's handler may have reset or
     /// cancelled it.
     pub(crate) fn take_timer(&mut self, timer: &A::Timer, at: Instant) -> bool {
-        let is_due = self.timers.get(timer) == Some(&at);
-        if is_due {
+        let is_ready = self.timers.get(timer) == Some(&at);
+        if is_ready {
             self.timers.remove(timer);
         }
-        is_due
+        is_ready
     }
 
     /// Sets the alarm to the earliest timer.

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use quorate_protocol::{
-    Core, Name, Out, TimerRequest,
+    Core, Name, Never, Out, TimerRequest,
     planted_bugs::{Bug, is_planted},
 };
 
@@ -80,6 +80,9 @@ impl<C: Core<Outbound: 'static> + 'static> Driver<C> {
         let out = &mut self.out;
         for (timer, request) in out.timers.drain(..) {
             match request {
+                TimerRequest::Within { at_least, at_most } if at_least == at_most => {
+                    ctx.set_timer(timer, at_least)
+                }
                 TimerRequest::Within { at_least, at_most } => {
                     ctx.set_timer_within(timer, at_least, at_most);
                 }
@@ -113,6 +116,18 @@ impl<C: Core<Outbound: 'static> + 'static> Driver<C> {
         }
     }
 
+    /// Runs one step of a core that has no records.
+    pub fn step_plain<R: Actor<Timer = C::Timer>>(
+        &mut self,
+        ctx: &mut Context<R>,
+        effects: &mut impl Effects<C>,
+        step: impl FnOnce(&mut C, &mut Out<C>),
+    ) where
+        C: Core<Record = Never>,
+    {
+        self.step(ctx, &mut WithoutLedger(effects), step);
+    }
+
     /// Marks all appends through `number` as durable and releases their sends.
     pub fn on_durable<R: Actor, H: Effects<C>>(
         &mut self,
@@ -126,5 +141,19 @@ impl<C: Core<Outbound: 'static> + 'static> Driver<C> {
                 emit(ctx, io, outbound);
             }
         }
+    }
+}
+
+struct WithoutLedger<'a, E>(&'a mut E);
+
+impl<C: Core<Record = Never>, E> Ledger<C> for WithoutLedger<'_, E> {
+    fn append(&mut self, _: &C, _: Vec<Never>) -> u64 {
+        0
+    }
+}
+
+impl<C: Core, E: Effects<C>> Effects<C> for WithoutLedger<'_, E> {
+    fn perform(&mut self, me: Name, outbound: C::Outbound) {
+        self.0.perform(me, outbound);
     }
 }

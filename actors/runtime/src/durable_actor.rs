@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::{Core, Name, Out, encode};
-use serde::{Serialize, de::DeserializeOwned};
+use quorate_protocol::{Core, Durability, DurableCore, Name, Out, encode};
 
 use crate::{
     context::{Actor, Context},
     driver::{Driver, Effects, Ledger},
-    mailbox::Message,
+    mailbox::Inspection,
 };
 
 /// Initial and maximum retry interval for opening the journal. The request is lost if the journal
@@ -20,27 +19,6 @@ const OPEN_AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from
 /// if requests keep arriving while the disk stays full. The actor then restarts, which is safe
 /// because no receiver has seen them.
 const PARKED_MAX: usize = 1 << 19;
-
-/// A notification from the journal to a core's actor.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Durability {
-    /// All durable, untrimmed records, encoded and in order.
-    Recovered(Vec<Bytes>),
-    /// All appends through this number are durable.
-    Durable(u64),
-    /// The journal restarted. Appends that were not reported durable are lost.
-    Lost,
-}
-
-impl std::fmt::Display for Durability {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Durability::Recovered(records) => write!(f, "Recovered {} records", records.len()),
-            Durability::Durable(number) => write!(f, "Durable {number}"),
-            Durability::Lost => f.write_str("Lost"),
-        }
-    }
-}
 
 /// The journal interface of a core's actor.
 pub trait JournalLink: Unpin + 'static {
@@ -54,48 +32,14 @@ pub trait JournalLink: Unpin + 'static {
     fn trim(&mut self, me: Name, below: u64);
 }
 
-/// A core whose records are kept in a journal.
-pub trait DurableCore:
-    Core<Inbound: Message, Outbound: 'static, Record: Serialize + DeserializeOwned> + 'static
-{
-    /// The core's fixed settings.
-    type Config: Unpin + 'static;
-
-    /// Recovers the core from `records`, given in the order in which they became durable.
-    ///
-    /// # Errors
-    /// The records are inconsistent.
-    fn recover(config: &Self::Config, records: Vec<Self::Record>) -> Result<Self, String>;
-
-    /// Sends the initial messages after a start.
-    fn start(&mut self, _out: &mut Out<Self>) {}
-
-    /// The first record of a new journal segment. It supersedes all records with mark 0.
-    fn hard_state(&self) -> Self::Record;
-
-    /// The highest log position that a record refers to, or 0 if none.
-    fn mark(record: &Self::Record) -> u64;
-
-    /// The first log position whose records are kept. It never decreases. A step that raises it
-    /// must also persist the new value.
-    fn kept_from(&self) -> u64;
-
-    /// Extracts a journal notification from a message.
-    ///
-    /// # Errors
-    /// Returns the message unchanged if it is for the core.
-    fn from_journal(message: Self::Inbound) -> Result<Durability, Self::Inbound>;
-
-    /// The timer that is set while the journal has not answered.
-    fn open_timer() -> Self::Timer;
-}
-
 /// The actor of a [`DurableCore`]. `W` sends the core's messages.
 pub struct DurableActor<C: DurableCore, J, W> {
     config: C::Config,
     state: State<C>,
     io: CoreIo<J, W>,
     open_again: Duration,
+    /// Inspections that wait for the recovery.
+    inspections: Vec<Inspection>,
 }
 
 enum State<C: DurableCore> {
@@ -136,7 +80,13 @@ where
     /// An actor that has yet to read its journal.
     pub fn new(me: Name, config: C::Config, journal: J, wiring: W) -> Self {
         let io = CoreIo { me, journal, wiring, number: 0 };
-        DurableActor { config, state: State::Recovering(vec![]), io, open_again: OPEN_AGAIN.0 }
+        DurableActor {
+            config,
+            state: State::Recovering(vec![]),
+            io,
+            open_again: OPEN_AGAIN.0,
+            inspections: vec![],
+        }
     }
 
     fn on_journal(&mut self, event: Durability, ctx: &mut Context<Self>) {
@@ -154,6 +104,9 @@ where
                 self.step(ctx, |core, out| core.start(out));
                 for (from, message) in waiting {
                     self.receive(from, message, ctx);
+                }
+                for inspection in std::mem::take(&mut self.inspections) {
+                    self.inspect(inspection);
                 }
             }
             (Durability::Durable(number), State::Serving(driver)) => {
@@ -229,6 +182,13 @@ where
             (Err(message), State::Serving(_)) => {
                 self.step(ctx, |core, out| core.on_message(from, message, out));
             }
+        }
+    }
+
+    fn inspect(&mut self, inspection: Inspection) {
+        match &self.state {
+            State::Recovering(_) => self.inspections.push(inspection),
+            State::Serving(driver) => inspection.run(driver.core()),
         }
     }
 

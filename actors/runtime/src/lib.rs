@@ -24,8 +24,6 @@
 //! - `Stats` and `Timings` are memory shared between threads. They are the one exception, so that
 //!   an unresponsive actor can be inspected.
 
-#[macro_use]
-mod kinds;
 mod context;
 mod driver;
 mod durable_actor;
@@ -41,15 +39,17 @@ mod wire;
 
 pub use context::{Actor, Context, InjectedCrash};
 pub use driver::{Driver, Effects, Ledger};
-pub use durable_actor::{Durability, DurableActor, DurableCore, JournalLink};
+pub use durable_actor::{DurableActor, JournalLink};
 pub use gate::Gate;
-pub use mailbox::{Delivery, Mailbox, Message, Sender};
+pub use mailbox::{Delivery, Inspection, Mailbox, Sender};
 pub use plain_actor::{PlainActor, PlainCore};
+pub use quorate_protocol::{Class, Durability, DurableCore, Message, WireMessage, kinds};
 pub use registry::{CrashError, CrashMode, Fatal, Limits, Node, Observer};
 pub use rng::Rng;
-pub use stats::{ActorView, Handled, KindView, MailboxView, PanicView, Stats, Waiting};
+pub use stats::{ActorView, HandledMessage, KindView, MailboxView, PanicView, Stats, Waiting};
 pub use supervisor::PendingActor;
 pub use timings::{Timings, TimingsView};
-pub use wire::{
-    Class, DecodeError, Directory, Envelope, Inbox, Link, PeerSender, Peers, Transport, WireMessage,
-};
+pub use wire::{DecodeError, Directory, Envelope, Inbox, Link, PeerSender, Peers, Transport};
+
+/// The former name of [`HandledMessage`].
+pub type Handled = HandledMessage;

@@ -1,19 +1,11 @@
 //! The sending side of a mailbox.
 
-use std::{fmt, sync::Arc};
+use std::{any::Any, fmt, sync::Arc};
 
 use actix::Recipient;
-use quorate_protocol::Name;
+use quorate_protocol::{Core, Message, Name};
 
 use crate::stats::Stats;
-
-/// An actor's message type. Each actor has one enum.
-pub trait Message: fmt::Display + Send + 'static {
-    /// The names of its kinds.
-    const KINDS: &'static [&'static str];
-    /// This message's index in [`Message::KINDS`].
-    fn kind(&self) -> usize;
-}
 
 /// A queued message.
 pub struct Delivery<M> {
@@ -26,15 +18,36 @@ impl<M: Send + 'static> actix::Message for Delivery<M> {
     type Result = ();
 }
 
+/// A read-only look at an actor's core. See [`Mailbox::inspect`].
+pub struct Inspection(Box<Inspector>);
+
+type Inspector = dyn FnOnce(&dyn Any) + Send;
+
+impl Inspection {
+    /// Shows the core to the caller.
+    pub fn run(self, core: &dyn Any) {
+        (self.0)(core);
+    }
+}
+
+impl actix::Message for Inspection {
+    type Result = ();
+}
+
 /// An actor's address. It stays valid across restarts.
 pub struct Mailbox<M: Message> {
     pub(crate) recipient: Recipient<Delivery<M>>,
+    pub(crate) inspections: Recipient<Inspection>,
     pub(crate) stats: Arc<Stats>,
 }
 
 impl<M: Message> Clone for Mailbox<M> {
     fn clone(&self) -> Self {
-        Mailbox { recipient: self.recipient.clone(), stats: self.stats.clone() }
+        Mailbox {
+            recipient: self.recipient.clone(),
+            inspections: self.inspections.clone(),
+            stats: self.stats.clone(),
+        }
     }
 }
 
@@ -45,6 +58,23 @@ impl<M: Message> Mailbox<M> {
         let enqueued_at = self.stats.enqueue(message.kind());
         #[expect(clippy::disallowed_methods, reason = "the one place that speaks to actix")]
         self.recipient.do_send(Delivery { from, enqueued_at, message });
+    }
+
+    /// Reads from the actor's core, after the messages that were sent before. The core takes no step,
+    /// so its messages need no return address. The result may not be durable yet.
+    pub fn inspect<C: Core<Inbound = M> + 'static, T: 'static>(
+        &self,
+        read: impl FnOnce(&C) -> T + Send + 'static,
+        reply: Sender<T>,
+    ) {
+        let name = self.name();
+        let inspector = move |core: &dyn Any| {
+            if let Some(core) = core.downcast_ref() {
+                reply.send(name, read(core));
+            }
+        };
+        #[expect(clippy::disallowed_methods, reason = "the runtime's own signal")]
+        self.inspections.do_send(Inspection(Box::new(inspector)));
     }
 
     /// The actor's name.

@@ -1,12 +1,12 @@
 //! The actor for a core without durable state. After a restart, the core requests the state that it
 //! needs.
 
-use quorate_protocol::{Core, Name, Never, Out};
+use quorate_protocol::{Core, Message, Name, Never, Out};
 
 use crate::{
     context::{Actor, Context},
-    driver::{Driver, Effects, Ledger},
-    mailbox::Message,
+    driver::{Driver, Effects},
+    mailbox::Inspection,
 };
 
 /// A core without records.
@@ -20,27 +20,13 @@ pub trait PlainCore:
 /// The actor of a [`PlainCore`]. `W` sends the core's messages.
 pub struct PlainActor<C: PlainCore, W> {
     driver: Driver<C>,
-    io: CoreIo<W>,
-}
-
-struct CoreIo<W>(W);
-
-impl<C: PlainCore, W> Ledger<C> for CoreIo<W> {
-    fn append(&mut self, _: &C, _: Vec<Never>) -> u64 {
-        0
-    }
-}
-
-impl<C: PlainCore, W: Effects<C>> Effects<C> for CoreIo<W> {
-    fn perform(&mut self, me: Name, outbound: C::Outbound) {
-        self.0.perform(me, outbound);
-    }
+    wiring: W,
 }
 
 impl<C: PlainCore, W> PlainActor<C, W> {
     /// Drives `core`.
     pub fn new(core: C, wiring: W) -> Self {
-        PlainActor { driver: Driver::new(core), io: CoreIo(wiring) }
+        PlainActor { driver: Driver::new(core), wiring }
     }
 }
 
@@ -49,18 +35,23 @@ impl<C: PlainCore, W: Effects<C> + Unpin + 'static> Actor for PlainActor<C, W> {
     type Timer = C::Timer;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        self.driver.step(ctx, &mut self.io, |core, out| core.start(out));
+        self.driver.step_plain(ctx, &mut self.wiring, |core, out| core.start(out));
     }
 
     fn receive(&mut self, from: Name, message: C::Inbound, ctx: &mut Context<Self>) {
-        self.driver.step(ctx, &mut self.io, |core, out| core.on_message(from, message, out));
+        self.driver
+            .step_plain(ctx, &mut self.wiring, |core, out| core.on_message(from, message, out));
     }
 
     fn on_timer(&mut self, timer: C::Timer, ctx: &mut Context<Self>) {
-        self.driver.step(ctx, &mut self.io, |core, out| core.on_timer(timer, out));
+        self.driver.step_plain(ctx, &mut self.wiring, |core, out| core.on_timer(timer, out));
+    }
+
+    fn inspect(&mut self, inspection: Inspection) {
+        inspection.run(self.driver.core());
     }
 
     fn flush(&mut self, ctx: &mut Context<Self>) {
-        self.driver.step(ctx, &mut self.io, |core, out| core.on_drained(out));
+        self.driver.step_plain(ctx, &mut self.wiring, |core, out| core.on_drained(out));
     }
 }

@@ -21,7 +21,7 @@ const WAITING_SEEN_MAX: u64 = 1024;
 
 /// One handled message.
 #[derive(Clone, Debug, Serialize)]
-pub struct Handled {
+pub struct HandledMessage {
     /// Its kind.
     pub kind: &'static str,
     /// The sender.
@@ -104,7 +104,7 @@ pub struct MailboxView {
     /// The oldest queued message.
     pub oldest: Option<Waiting>,
     /// The last messages, newest last.
-    pub recent: Vec<Handled>,
+    pub recent: Vec<HandledMessage>,
 }
 
 thread_local! {
@@ -260,7 +260,7 @@ impl Stats {
             Waiting { kind: self.kind(raw & 0xff), age_ns }
         });
         let recent = lock(&self.recent).clone();
-        let recent = recent.iter().map(|raw| Handled {
+        let recent = recent.iter().map(|raw| HandledMessage {
             kind: self.kind(raw.kind as u64),
             from: raw.from.to_string(),
             wait_ns: raw.wait_ns,

@@ -13,7 +13,7 @@ use std::{
 };
 
 use actix::{Addr, AsyncContext, Handler};
-use quorate_protocol::Name;
+use quorate_protocol::{Message as _, Name};
 use tokio::{
     task::AbortHandle,
     time::{Instant, Sleep, sleep_until},
@@ -21,7 +21,7 @@ use tokio::{
 
 use crate::{
     context::{Actor, Context, InjectedCrash},
-    mailbox::{Delivery, Mailbox, Message as _},
+    mailbox::{Delivery, Inspection, Mailbox},
     registry::{CrashMode, Node},
     stats::Stats,
 };
@@ -130,6 +130,16 @@ impl<A: Actor> Handler<Signal> for Supervised<A> {
     }
 }
 
+impl<A: Actor> Handler<Inspection> for Supervised<A> {
+    type Result = ();
+
+    fn handle(&mut self, inspection: Inspection, _: &mut Self::Context) {
+        if let Some(actor) = self.actor.as_mut().filter(|_| !self.is_aborted.get()) {
+            actor.inspect(inspection);
+        }
+    }
+}
+
 impl<A: Actor> Handler<Crash> for Supervised<A> {
     type Result = ();
 
@@ -158,7 +168,11 @@ impl<A: Actor> PendingActor<A> {
         context.set_mailbox_capacity(0);
         let stats = Arc::new(Stats::new(name, node.base(), A::Message::KINDS));
         node.register(stats.clone(), context.address().recipient());
-        let mailbox = Mailbox { recipient: context.address().recipient(), stats };
+        let mailbox = Mailbox {
+            recipient: context.address().recipient(),
+            inspections: context.address().recipient(),
+            stats,
+        };
         PendingActor { context, node: node.clone(), mailbox }
     }
 

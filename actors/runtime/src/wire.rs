@@ -7,38 +7,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_protocol::{GroupId, Name, NodeId, Protocol, Role, decode, encode};
-use serde::{Serialize, de::DeserializeOwned};
+use quorate_protocol::{
+    Class, GroupId, Message, Name, NodeId, Protocol, Role, WireMessage, decode, encode,
+};
 
-use crate::mailbox::{Mailbox, Message};
-
-/// Whether a message is a request or a reply. The labs' networks treat them differently: a deaf
-/// server still receives replies, and a request can arrive while its reply is lost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
-    /// Starts an exchange.
-    Request,
-    /// Replies to a request.
-    Answer,
-}
-
-/// A message that may cross to another node.
-pub trait WireMessage: Message + Serialize + DeserializeOwned {
-    /// Whether this is a request or a reply.
-    fn class(&self) -> Class;
-
-    /// Whether the message may overtake earlier ones. Meant for short messages that keep a group
-    /// live, such as heartbeats and votes.
-    fn is_urgent(&self) -> bool {
-        false
-    }
-
-    /// The oldest protocol version that supports the message. It is not sent to nodes with only
-    /// older versions.
-    fn protocol(&self) -> Protocol {
-        Protocol::OLDEST
-    }
-}
+use crate::mailbox::Mailbox;
 
 /// An encoded message on its way to another node.
 #[derive(Clone, Debug)]

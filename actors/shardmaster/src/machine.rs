@@ -152,7 +152,7 @@ impl StateMachine for ShardMaster {
         Reply::Configuration(found.unwrap_or(self.newest()).clone())
     }
 
-    fn stirred(&self) -> u64 {
+    fn change_count(&self) -> u64 {
         // Configuration 0 has two states: before and after the shard count is set.
         2 * self.newest().number + u64::from(self.newest().shards() > 0)
     }

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use quorate_protocol::Name;
-use quorate_rsm::{Answers, Outcome, Request, Stirred};
+use quorate_rsm::{Answers, Outcome, Request, StateChanged};
 use serde::{Deserialize, Serialize};
 
 use crate::messages::{Command, Configuration, Reply};
@@ -27,7 +27,7 @@ pub enum Message {
     },
     /// From the rsm: a new configuration was applied.
     #[serde(skip)]
-    Stirred(Stirred),
+    Stirred(StateChanged),
     /// From the rsm: a linearizable read completed, so the local state is current.
     #[serde(skip)]
     HasRead,
@@ -54,9 +54,9 @@ impl quorate_runtime::WireMessage for Message {
     }
 }
 
-impl From<Stirred> for Message {
-    fn from(stirred: Stirred) -> Self {
-        Message::Stirred(stirred)
+impl From<StateChanged> for Message {
+    fn from(notice: StateChanged) -> Self {
+        Message::Stirred(notice)
     }
 }
 

@@ -49,6 +49,7 @@
 //! - Interpreting content. A transfer knows only names, bytes, and the images that a manifest
 //!   lists. The application interprets them.
 
+#[cfg(feature = "actor")]
 mod actor;
 mod core;
 mod fetch;
@@ -58,6 +59,7 @@ mod task;
 mod transfer;
 
 pub use crate::core::{Config, PART_BYTES, SnapshotTransfer, Timer};
+#[cfg(feature = "actor")]
 pub use actor::{SnapshotTransferActor, Wiring};
 pub use messages::*;
 pub use task::{Outbound, Task};

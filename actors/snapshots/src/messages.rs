@@ -92,13 +92,13 @@ pub struct Part {
     pub bytes: Bytes,
 }
 
-quorate_runtime::kinds!(Message { Fetch, Enough, Kept, File, Ask, Part, Gone, AskImage, Done });
+quorate_protocol::kinds!(Message { Fetch, Enough, Kept, File, Ask, Part, Gone, AskImage, Done });
 
-impl quorate_runtime::WireMessage for Message {
-    fn class(&self) -> quorate_runtime::Class {
+impl quorate_protocol::WireMessage for Message {
+    fn class(&self) -> quorate_protocol::Class {
         match self {
-            Message::Part(_) | Message::Gone { .. } => quorate_runtime::Class::Answer,
-            _ => quorate_runtime::Class::Request,
+            Message::Part(_) | Message::Gone { .. } => quorate_protocol::Class::Answer,
+            _ => quorate_protocol::Class::Request,
         }
     }
 }

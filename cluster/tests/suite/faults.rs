@@ -71,10 +71,10 @@ fn reply_loss_takes_answers_only() {
 fn drop_takes_its_share_of_everything() {
     for class in [Class::Request, Class::Answer] {
         let faults = on(Switches { drop_permille: 250, ..Switches::NONE });
-        let lost = count(&faults, class, |v| v == Verdict::Lost(Loss::Dropped));
+        let lost = count(&faults, class, |v| v == Verdict::Lost(Loss::DropReason));
         assert!((2200..2800).contains(&lost), "{lost}");
         let faults = on(Switches { drop_permille: 1000, ..Switches::NONE });
-        assert_eq!(count(&faults, class, |v| v == Verdict::Lost(Loss::Dropped)), 10_000);
+        assert_eq!(count(&faults, class, |v| v == Verdict::Lost(Loss::DropReason)), 10_000);
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_cluster::{
     frame::{FrameError, Hello, Welcome},
-    handshake::{Identity, Pinned, Pins, Refusal, judge_hello, judge_welcome},
+    handshake::{Identity, PinState, Pins, Refusal, judge_hello, judge_welcome},
 };
 use quorate_protocol::{Incarnation, Member, NodeId, Protocol};
 
@@ -70,7 +70,7 @@ fn the_dialler_asks_the_same_questions() {
     names(&refused("beta", member(2, 0xb1), 2).unwrap_err(), &["`alpha`", "`beta`"]);
     names(&refused("alpha", member(2, 0xb1), 3).unwrap_err(), &["n2 is at", "n3 was meant"]);
     names(&refused("alpha", member(2, 0xb2), 2).unwrap_err(), &["b1", "b2"]);
-    assert_eq!(refused("alpha", member(2, 0xb1), 2), Ok(Pinned::Saved));
+    assert_eq!(refused("alpha", member(2, 0xb1), 2), Ok(PinState::Saved));
 }
 
 #[test]
@@ -80,21 +80,21 @@ fn the_first_life_met_is_pinned_and_waits_for_the_disk() {
     let first = hello("alpha", member(2, 0xb1), 1);
     let second = hello("alpha", member(2, 0xb2), 1);
     let judge = |pins: &mut Pins, hello: &Hello| judge_hello(&identity(), known, pins, hello);
-    assert_eq!(judge(&mut pins, &first), Ok(Pinned::Unsaved));
-    assert_eq!(judge(&mut pins, &first), Ok(Pinned::Unsaved));
+    assert_eq!(judge(&mut pins, &first), Ok(PinState::Unsaved));
+    assert_eq!(judge(&mut pins, &first), Ok(PinState::Unsaved));
     assert!(matches!(judge(&mut pins, &second), Err(Refusal::OtherLife { .. })));
     assert_eq!(pins.to_save(), [member(2, 0xb1)]);
     assert_eq!(pins.on_saved(vec![member(2, 0xb1)]), []);
-    assert_eq!(judge(&mut pins, &first), Ok(Pinned::Saved));
+    assert_eq!(judge(&mut pins, &first), Ok(PinState::Saved));
     // Pinning another node keeps this pin.
     let third = hello("alpha", member(3, 0xc1), 1);
-    assert_eq!(judge(&mut pins, &third), Ok(Pinned::Unsaved));
+    assert_eq!(judge(&mut pins, &third), Ok(PinState::Unsaved));
     assert_eq!(pins.to_save(), [member(2, 0xb1), member(3, 0xc1)]);
     // A reply that conflicts with the requested pin is reported and changes nothing.
     assert_eq!(pins.on_saved(vec![member(3, 0xc2)]), [member(3, 0xc2)]);
-    assert_eq!(judge(&mut pins, &third), Ok(Pinned::Unsaved));
+    assert_eq!(judge(&mut pins, &third), Ok(PinState::Unsaved));
     assert_eq!(pins.on_saved(pins.to_save()), []);
-    assert_eq!(judge(&mut pins, &third), Ok(Pinned::Saved));
+    assert_eq!(judge(&mut pins, &third), Ok(PinState::Saved));
     assert_eq!(
         pins,
         Pins::new(BTreeMap::from(
@@ -109,8 +109,8 @@ fn a_directory_that_came_later_is_let_in_beside_a_pin_and_makes_none() {
     let before = pins.clone();
     let judge = |pins: &mut Pins, hello: &Hello| judge_hello(&identity(), |_| true, pins, hello);
     let later = Hello { founder: false, ..hello("alpha", member(2, 0xb2), 1) };
-    assert_eq!(judge(&mut pins, &later), Ok(Pinned::Saved));
+    assert_eq!(judge(&mut pins, &later), Ok(PinState::Saved));
     let unknown = Hello { founder: false, ..hello("alpha", member(3, 0xc2), 1) };
-    assert_eq!(judge(&mut pins, &unknown), Ok(Pinned::Saved));
+    assert_eq!(judge(&mut pins, &unknown), Ok(PinState::Saved));
     assert_eq!(pins, before, "a pin is for the only directory that may use the plain number");
 }

@@ -7,7 +7,7 @@ use crate::common::{
     soon, until,
 };
 use bytes::Bytes;
-use quorate_cluster::{Bounds, Dropped, Faults, PeerEvent, Switches};
+use quorate_cluster::{Bounds, DropReason, Faults, PeerEvent, Switches};
 use quorate_protocol::{GroupId, Name, NodeId, Protocol, Role};
 use quorate_runtime::{Class, Envelope, Transport};
 
@@ -81,7 +81,7 @@ fn a_link_speaks_the_newest_protocol_that_both_ends_know() {
             ] {
                 one.handle.send(Envelope { protocol, ..envelope(1, to, body) });
             }
-            until("a drop", || one.counters(2).dropped(Dropped::TooNew) == 1).await;
+            until("a drop", || one.counters(2).dropped(DropReason::TooNew) == 1).await;
             others
         };
         assert_eq!(old.receive().await.1, "old", "the newer one is not sent to it");
@@ -122,9 +122,9 @@ fn envelopes_to_nobody_are_counted() {
         a.handle.send(Envelope { to, ..envelope(1, 2, "no such actor") });
         a.handle.send(Envelope { from: actor(2), ..envelope(1, 2, "not from here") });
         exchange(&a, &mut b, 1).await;
-        assert_eq!(a.counters(9).dropped(Dropped::UnknownNode), 1);
-        assert_eq!(a.counters(2).dropped(Dropped::ForeignSender), 1);
-        assert_eq!(b.counters(1).dropped(Dropped::UnknownActor), 1);
+        assert_eq!(a.counters(9).dropped(DropReason::UnknownNode), 1);
+        assert_eq!(a.counters(2).dropped(DropReason::ForeignSender), 1);
+        assert_eq!(b.counters(1).dropped(DropReason::UnknownActor), 1);
     });
 }
 
@@ -136,7 +136,7 @@ fn what_cannot_be_read_is_dropped_with_one_alarm_and_the_rest_goes_on() {
             a.send(2, "bad");
         }
         exchange(&a, &mut b, 10).await;
-        assert_eq!(b.counters(1).dropped(Dropped::Unreadable), 3);
+        assert_eq!(b.counters(1).dropped(DropReason::Unreadable), 3);
         assert_eq!(b.counters(1).alarms(), 1);
         assert_eq!(logs.count("cannot read"), 1);
         assert_eq!(a.counters(2).connects(), 1);
@@ -177,7 +177,7 @@ fn while_a_link_is_down_only_the_newest_few_envelopes_are_kept() {
         for number in 0..100 {
             a.send(2, number.to_string());
         }
-        until("95 dropped", || a.counters(2).dropped(Dropped::Unlinked) == 95).await;
+        until("95 dropped", || a.counters(2).dropped(DropReason::Unlinked) == 95).await;
         let mut b = Plan { peers: [(NodeId(1), at_a.to_string())].into(), ..b }
             .start(bind_again(at_b).await);
         for number in 95..100 {
@@ -193,7 +193,7 @@ fn a_peer_is_added_moves_and_is_removed_while_the_node_runs() {
         // The nodes start without peers. Peers added later survive an actor crash.
         let (mut a, b) = (Plan { peers: BTreeMap::new(), ..a }.start(listen_a), b);
         a.send(2, "to nobody");
-        until("it is dropped", || a.counters(2).dropped(Dropped::UnknownNode) == 1).await;
+        until("it is dropped", || a.counters(2).dropped(DropReason::UnknownNode) == 1).await;
         let (elsewhere, at_first) = bind();
         drop(elsewhere);
         a.set_peer(2, at_first, false);
@@ -252,13 +252,13 @@ fn a_peer_that_does_not_read_costs_a_bounded_queue() {
                 a.send(2, body);
                 sent += 1;
                 tokio::task::yield_now().await;
-                let full = a.counters(2).dropped(Dropped::Full);
+                let full = a.counters(2).dropped(DropReason::Full);
                 beyond += u32::from(full > 0);
                 let queued = a.counters(2).queued_bytes();
                 assert!(queued <= full_at && queued <= 50 * (65 << 10), "{queued}");
             }
             // The remaining envelopes arrive in order, and the link recovers.
-            let dropped = || a.counters(2).dropped(Dropped::Full);
+            let dropped = || a.counters(2).dropped(DropReason::Full);
             let kept = sent - dropped();
             let mut last = None;
             for _ in 0..kept {
@@ -284,7 +284,7 @@ fn an_envelope_too_long_for_a_frame_is_dropped_by_its_sender() {
         a.up(2).await;
         a.send(2, vec![1; 1001]);
         exchange(&a, &mut b, 1).await;
-        assert_eq!(a.counters(2).dropped(Dropped::TooLong), 1);
+        assert_eq!(a.counters(2).dropped(DropReason::TooLong), 1);
         assert_eq!(logs.count("exceeds the maximum frame size"), 1);
     });
 }
@@ -304,7 +304,7 @@ fn a_cut_is_down_at_once_on_the_node_that_cuts_and_heals() {
             assert_eq!(a.event().await, PeerEvent::Down(NodeId(2)));
             a.send(2, "there");
             b.send(1, "back");
-            let cut = |a: &Subject| a.counters(2).dropped(Dropped::Cut);
+            let cut = |a: &Subject| a.counters(2).dropped(DropReason::Cut);
             let before = if (from, to) == (1, 2) { 0 } else { 1 };
             until("one lost", || cut(&a) == before + 1).await;
             // The other direction works.
@@ -338,12 +338,12 @@ fn the_deaf_hear_answers_and_lost_replies_are_answers() {
         until("set", || b.node.mailboxes()[0].handled_of("SetFaults") == 1).await;
         both("deaf");
         assert_eq!(b.receive().await.1, "tell deaf");
-        assert_eq!(b.counters(1).dropped(Dropped::Deaf), 1);
+        assert_eq!(b.counters(1).dropped(DropReason::Deaf), 1);
         b.handle.set_faults(faults(1, 2, Switches { reply_loss_permille: 1000, ..Switches::NONE }));
         until("set", || b.node.mailboxes()[0].handled_of("SetFaults") == 2).await;
         both("reply");
         assert_eq!(b.receive().await.1, "ask reply");
-        until("lost", || b.counters(1).dropped(Dropped::ReplyLost) == 1).await;
+        until("lost", || b.counters(1).dropped(DropReason::ReplyLost) == 1).await;
         b.handle.set_faults(Faults::none());
         // Sending side.
         a.handle.set_faults(faults(1, 2, Switches { drop_permille: 1000, ..Switches::NONE }));
@@ -351,7 +351,7 @@ fn the_deaf_hear_answers_and_lost_replies_are_answers() {
         a.handle.set_faults(Faults::none());
         both("healed");
         assert_eq!(b.receive().await.1, "ask healed");
-        assert_eq!(a.counters(2).dropped(Dropped::Random), 2);
+        assert_eq!(a.counters(2).dropped(DropReason::Random), 2);
     });
 }
 
@@ -398,7 +398,7 @@ fn faults_hold_across_a_crash_of_the_actor() {
         a.crash();
         until("linked again", || a.counters(2).connects() == 2).await;
         a.send(2, "lost");
-        until("lost", || a.counters(2).dropped(Dropped::Cut) == 1).await;
+        until("lost", || a.counters(2).dropped(DropReason::Cut) == 1).await;
         a.handle.set_faults(Faults::none());
         a.up(2).await;
         exchange(&a, &mut b, 3).await;

@@ -6,7 +6,7 @@ use crate::common::{
     Plan, Subject, Wire, actor, bind, cluster, envelope, member, on_loopback, plans, soon, until,
 };
 use quorate_cluster::{
-    Bounds, Dropped, Message, PeerEvent,
+    Bounds, DropReason, Message, PeerEvent,
     counters::NOBODY,
     frame::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, MAGIC},
 };
@@ -297,7 +297,7 @@ fn a_peer_that_breaks_the_rules_is_cut_off_and_the_others_are_served() {
             assert_eq!(a.receive().await, (actor(2), "good".into()));
             serves_on(&mut a, address).await;
         }
-        assert_eq!(a.counters(2).dropped(Dropped::ForeignSender), 1);
+        assert_eq!(a.counters(2).dropped(DropReason::ForeignSender), 1);
         assert!(a.inbox.try_recv().is_err());
     });
 }

@@ -273,7 +273,6 @@ impl Checkers {
                     raft.on_event(node, event)?;
                     delivered.on_event(node, event, elections)
                 }
-                _ => Ok(()),
             }
         } else {
             Ok(())

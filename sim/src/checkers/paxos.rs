@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_acceptor::{
-    Acceptor, Answer, Ballot, Entry, Known, Membership, Message, Round, Slot, Value, foreseen,
+    Acceptor, Answer, Ballot, Entry, Membership, Message, Round, Slot, Value, VoterState, foreseen,
     is_own, ruler,
 };
 use quorate_proposer::Proposer;
@@ -341,7 +341,7 @@ impl Checker {
     }
 
     pub(super) fn on_testified(&mut self, testimony: &Testimony) {
-        if let Ok(known) = Known::of(testimony) {
+        if let Ok(known) = VoterState::of(testimony) {
             self.testimonies.on_testified(testimony.by, testimony.lost, known.promised);
         }
     }

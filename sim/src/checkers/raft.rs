@@ -7,7 +7,7 @@ use quorate_protocol::{
     NodeId,
     log::{Event, Index, ProposalId, Testimony},
 };
-use quorate_raft::{Appeal, Entry, Known, LogIndex, Match, Message, Payload, Peer, Term};
+use quorate_raft::{Appeal, Entry, LogIndex, Match, Message, Payload, Peer, Term, VoterState};
 
 use super::{
     Checked, Window, broken,
@@ -232,7 +232,7 @@ impl Checker {
     }
 
     pub(super) fn on_testified(&mut self, testimony: &Testimony) {
-        if let Ok(known) = Known::of(testimony) {
+        if let Ok(known) = VoterState::of(testimony) {
             self.testimonies.on_testified(testimony.by, testimony.lost, known.term);
         }
     }

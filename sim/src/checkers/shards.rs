@@ -34,7 +34,7 @@ impl Checker {
     pub(super) fn on_machine(&mut self, group: GroupId, machine: &Machine) -> Checked {
         let Some(configuration) = machine.configuration() else { return Ok(()) };
         let known = self.groups.entry(group).or_default();
-        if machine.stirred() <= known.changes {
+        if machine.change_count() <= known.changes {
             return Ok(());
         }
         if configuration.number < known.number {
@@ -48,7 +48,7 @@ impl Checker {
             self.owners.remove(&shard);
         }
         *known = Furthest {
-            changes: machine.stirred(),
+            changes: machine.change_count(),
             number: configuration.number,
             served: machine.served().collect(),
         };

@@ -294,9 +294,7 @@ impl<'a> Run<'a> {
                 }
                 AcceptorOutbound::Report(report) => {
                     self.to(self.me, Wire::Learner(ToLearner::Report(report)));
-                }
-                // The model does not track log sizes.
-                AcceptorOutbound::Bytes(..) => {}
+                } // The model does not track log sizes.
             }
         }
     }
@@ -325,7 +323,6 @@ impl<'a> Run<'a> {
                     self.to(node, Wire::Proposer(ToProposer::Notice(notice)));
                 }
                 LearnerOutbound::Log(event) => self.to(self.me, Wire::Log(event)),
-                LearnerOutbound::Answer(..) => {}
             }
         }
     }

@@ -12,8 +12,8 @@ use quorate_protocol::{
     log::{Event, Index, Proposal, ProposalId, Request, Testimony},
 };
 use quorate_raft::{
-    Config, Entry, Known as Testified, Limits, LogIndex, Message, Outbound, Payload, Peer, Record,
-    Term, Timer, Timing,
+    Config, Entry, Limits, LogIndex, Message, Outbound, Payload, Peer, Record, Term, Timer, Timing,
+    VoterState as Testified,
 };
 use quorate_runtime::DurableCore as _;
 use stateright::Property;
@@ -185,7 +185,6 @@ impl<'a> Run<'a> {
                     }
                 }
                 Outbound::Log(event) => self.queue.push_back((self.me, Wire::Log(event))),
-                Outbound::Status(..) => {}
             }
         }
     }

@@ -11,8 +11,8 @@ use std::{
 
 use bytes::Bytes;
 use quorate_acceptor::{
-    Acceptor, Answer, Ballot, Known as Testified, Message as ToAcceptor,
-    Outbound as AcceptorOutbound, Record, Slot,
+    Acceptor, Answer, Ballot, Message as ToAcceptor, Outbound as AcceptorOutbound, Record, Slot,
+    VoterState as Testified,
 };
 use quorate_learner::{Message as ToLearner, Mode, Notice};
 use quorate_proposer::{

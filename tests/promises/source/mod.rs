@@ -145,37 +145,3 @@ pub(crate) fn has_function(code: &str, of: Option<&str>, name: &str) -> bool {
             && follows(&code[block(code, open)], "fn", name)
     })
 }
-
-/// Whether some code has a public struct of this name.
-pub(crate) fn has_struct(code: &str, name: &str) -> bool {
-    follows(code, "struct", name)
-}
-
-/// The public enums of some code, with their variants.
-pub(crate) fn enums(code: &str) -> Vec<(String, Vec<String>)> {
-    let starts = code.match_indices("pub enum ").map(|(at, found)| at + found.len());
-    let found = starts.filter_map(|start| {
-        let open = start + code[start..].find('{')?;
-        let name = words(&code[start..open]).first()?.1.to_string();
-        Some((name, variants(&code[block(code, open)])))
-    });
-    found.collect()
-}
-
-fn variants(body: &str) -> Vec<String> {
-    let (mut found, mut depth, mut piece) = (vec![], 0, String::new());
-    for c in body.chars().chain([',']) {
-        match c {
-            // Attributes, fields and their types are not names of variants.
-            '(' | '{' | '[' => depth += 1,
-            ')' | '}' | ']' => depth -= 1,
-            ',' if depth == 0 => {
-                found.extend(words(&piece).first().map(|(_, word)| word.to_string()));
-                piece.clear();
-            }
-            c if depth == 0 => piece.push(c),
-            _ => {}
-        }
-    }
-    found
-}

@@ -53,7 +53,7 @@ impl Node {
         );
         let answer = |said| match said {
             Outbound::Answer(_, answer) => Some(answer),
-            Outbound::Heard(_) | Outbound::Report(_) | Outbound::Bytes(..) => None,
+            Outbound::Heard(_) | Outbound::Report(_) => None,
         };
         out.sends.into_iter().filter_map(answer).collect()
     }

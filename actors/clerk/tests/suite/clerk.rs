@@ -377,3 +377,21 @@ fn a_node_is_not_asked_while_its_link_is_down() {
         assert_eq!(scene.sent()[0].node, NodeId(2));
     });
 }
+
+#[test]
+fn requests_at_a_node_are_retried_at_once_when_its_link_goes_down() {
+    scene(None, async |scene| {
+        let send = |message| scene.clerk.send(scene.clerk.name(), message);
+        let nodes = || scene.sent().iter().map(|sent| sent.node.0).collect::<Vec<_>>();
+        scene.submit(vec![(7, put("a"))]);
+        send(Message::Wait { token: 8, op: get(), reply: Sender::from_fn(|_, _| {}) });
+        scene.after(1).await;
+        assert_eq!(nodes(), [1, 1]);
+        send(Message::Peer(NodeId(3), false));
+        scene.after(1).await;
+        assert!(nodes().is_empty(), "the link to another node changes nothing");
+        send(Message::Peer(NodeId(1), false));
+        scene.after(1).await;
+        assert_eq!(nodes(), [2, 2]);
+    });
+}

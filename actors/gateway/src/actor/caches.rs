@@ -225,8 +225,8 @@ impl Gateway {
         }
         let Some(waiting) = self.caches.later.remove(&id) else { return };
         let Some(client) = self.clients.get(&id) else { return };
-        let is_due = |(seq, _): &(Seq, Option<Bytes>)| client.connection.is_answered(*seq);
-        let (due, waiting): (Vec<_>, Vec<_>) = waiting.into_iter().partition(is_due);
+        let is_ready = |(seq, _): &(Seq, Option<Bytes>)| client.connection.is_answered(*seq);
+        let (due, waiting): (Vec<_>, Vec<_>) = waiting.into_iter().partition(is_ready);
         if !waiting.is_empty() {
             self.caches.later.insert(id, waiting);
         }

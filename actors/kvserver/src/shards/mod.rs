@@ -592,7 +592,7 @@ impl StateMachine for Machine {
         self.store.take_changes().map(|changes| -> Box<dyn Any + Send> { Box::new(changes) })
     }
 
-    fn stirred(&self) -> u64 {
+    fn change_count(&self) -> u64 {
         self.table.as_ref().map_or(0, |table| table.changes)
     }
 

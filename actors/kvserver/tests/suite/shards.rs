@@ -227,10 +227,10 @@ fn configurations_are_taken_over_one_by_one() {
     assert_eq!(group.configure(2, [A; 4]), 0, "one from the future");
     assert_eq!(group.configure(0, [A; 4]), 0, "an old one");
     assert_eq!(group.configure(1, [NOBODY; 4]), 1);
-    let stirred = group.machine.stirred();
+    let change_count = group.machine.change_count();
     assert_eq!(group.configure(3, [A; 4]), 1);
     assert_eq!(group.configure(1, [A; 4]), 1, "the same again, or another by its number");
-    assert_eq!(group.machine.stirred(), stirred, "nothing of it is worth telling");
+    assert_eq!(group.machine.change_count(), change_count, "nothing of it is worth telling");
     assert_eq!(group.view().serving, 0);
     assert_eq!(group.configure(2, [A, B, A, NOBODY]), 2);
     assert_eq!(group.machine.served().collect::<Vec<_>>(), [S0, S2], "what nobody had, at once");
@@ -550,7 +550,7 @@ fn snapshots_of_every_phase_are_restored_to_the_byte() {
             let again = group.restarted(1);
             assert_eq!(again.bytes(), group.bytes(), "step {n}");
             assert_eq!(again.view(), group.view(), "step {n}");
-            assert_eq!(again.machine.stirred(), group.machine.stirred(), "step {n}");
+            assert_eq!(again.machine.change_count(), group.machine.change_count(), "step {n}");
         }
     }
     assert_eq!(one.0.machine.served().collect::<Vec<_>>(), [S0, S2]);

@@ -2,8 +2,8 @@
 
 use crate::by_hand::{N1, N2, N3, at, command, member, name, of, proposer, say, wake};
 use quorate_acceptor::{
-    Acceptor, Answer, Ballot, Known, Message as ToAcceptor, Outbound as AcceptorSays, Progress,
-    Record, Round, Slot,
+    Acceptor, Answer, Ballot, Message as ToAcceptor, Outbound as AcceptorSays, Progress, Record,
+    Round, Slot, VoterState,
 };
 use quorate_proposer::{Message, Outbound, Proposer, Timer};
 use quorate_protocol::{
@@ -140,7 +140,7 @@ fn of_two_that_have_testified_one_goes_alone() {
     let second = loop {
         two = two.left();
         let testimony = two.testify().unwrap();
-        if Known::of(&testimony).unwrap().promised > one.proposer.highest() {
+        if VoterState::of(&testimony).unwrap().promised > one.proposer.highest() {
             break testimony;
         }
     };

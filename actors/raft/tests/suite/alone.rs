@@ -6,7 +6,7 @@ use quorate_protocol::{
     log::{Event, Request, Testimony},
     planted_bugs::{Bug, plant},
 };
-use quorate_raft::{Known, LogIndex, Message, Record, Term, Timer};
+use quorate_raft::{LogIndex, Message, Record, Term, Timer, VoterState};
 
 const THREE: &[u32] = &[1, 2, 3];
 
@@ -187,7 +187,8 @@ fn whoever_has_a_leader_or_has_just_begun_does_not_testify() {
     let mut five = Solo::with_log(1, &[1, 2, 3, 4, 5], 3, &[1]);
     five.timer(Timer::Election);
     assert_eq!(testify(&mut five), None, "four are left of five");
-    let known = testify(&mut left(1, 3, &[1, 2])).map(|testimony| Known::of(&testimony).unwrap());
+    let known =
+        testify(&mut left(1, 3, &[1, 2])).map(|testimony| VoterState::of(&testimony).unwrap());
     let known = known.expect("nobody answers it");
     assert_eq!((known.last_log_index, known.last_log_term), (LogIndex(2), Term(2)));
     assert!(known.term > Term(1000), "far above all that it knows of");

@@ -417,7 +417,6 @@ impl World {
                     self.post(id, to, Wire::Proposer(ToProposer::Notice(notice)));
                 }
                 LearnerSays::Log(event) => self.on_event(id, event),
-                LearnerSays::Answer(..) => {}
             }
         }
     }
@@ -465,7 +464,6 @@ impl World {
                 AcceptorSays::Report(report) => {
                     self.post(id, id, Wire::Learner(ToLearner::Report(report)));
                 }
-                AcceptorSays::Bytes(..) => {}
             }
         }
     }
@@ -671,9 +669,9 @@ impl World {
                     on.position = position;
                 }
                 let on = &self.nodes[&id];
-                let is_due =
+                let is_ready =
                     on.position.index.0 >= on.saved.index.0.saturating_add(self.save_every);
-                if is_due && on.position.index.0 == on.applied {
+                if is_ready && on.position.index.0 == on.applied {
                     self.save(id);
                 }
             }

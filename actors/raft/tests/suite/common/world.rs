@@ -426,7 +426,6 @@ impl World {
                 }
             }
             Outbound::Log(event) => self.on_event(id, event),
-            Outbound::Status(reply, status) => reply.send(name(id), status),
         }
     }
 

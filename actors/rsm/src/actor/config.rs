@@ -7,7 +7,8 @@ use quorate_protocol::{FeatureLevel, log::Request as ToEngine};
 use quorate_runtime::Sender;
 use quorate_snapshots::Message as ToSnapshots;
 
-use crate::{messages::Stirred, stages::Stages};
+use super::stages::Stages;
+use crate::{limits::Limits, messages::StateChanged};
 
 /// The rsm's settings.
 #[derive(Clone, Debug)]
@@ -49,21 +50,47 @@ pub struct Config {
 impl Config {
     /// Creates a config with the default limits.
     pub fn new(checkpoints: PathBuf) -> Self {
+        let Limits {
+            reads_in_log,
+            batches_in_flight_max,
+            bytes_in_flight_max,
+            gather_for,
+            batch_commands_max,
+            batch_bytes_max,
+            waiting_max,
+            propose_again,
+            supports,
+        } = Limits::default();
         Config {
             checkpoints,
             log_bytes_max: 64 * 1024 * 1024,
             inline_bytes_max: 64 * 1024,
             image_bytes_max: 1024 * 1024,
-            reads_in_log: false,
-            batches_in_flight_max: 64,
-            bytes_in_flight_max: 4 * 1024 * 1024,
-            gather_for: Duration::from_millis(5),
-            batch_commands_max: 2048,
-            batch_bytes_max: 1024 * 1024,
-            waiting_max: 64 * 1024,
-            propose_again: Duration::from_secs(1),
-            supports: FeatureLevel::NEWEST,
+            reads_in_log,
+            batches_in_flight_max,
+            bytes_in_flight_max,
+            gather_for,
+            batch_commands_max,
+            batch_bytes_max,
+            waiting_max,
+            propose_again,
+            supports,
             stages: Arc::default(),
+        }
+    }
+
+    /// The settings that the core needs.
+    pub fn limits(&self) -> Limits {
+        Limits {
+            reads_in_log: self.reads_in_log,
+            batches_in_flight_max: self.batches_in_flight_max,
+            bytes_in_flight_max: self.bytes_in_flight_max,
+            gather_for: self.gather_for,
+            batch_commands_max: self.batch_commands_max,
+            batch_bytes_max: self.batch_bytes_max,
+            waiting_max: self.waiting_max,
+            propose_again: self.propose_again,
+            supports: self.supports,
         }
     }
 }
@@ -79,8 +106,8 @@ pub struct Wiring {
     pub files: Sender<FilesMessage>,
     /// The snapshot transfer of its group and node.
     pub snapshots: Sender<ToSnapshots>,
-    /// Notified when the machine ([`StateMachine::stirred`](crate::StateMachine::stirred)) or the leader changes.
-    pub watcher: Option<Sender<Stirred>>,
+    /// Notified when the machine ([`StateMachine::change_count`](crate::StateMachine::change_count)) or the leader changes.
+    pub watcher: Option<Sender<StateChanged>>,
 }
 
 /// Creates a state machine in its initial state.

@@ -2,10 +2,8 @@
 
 use quorate_protocol::Name;
 
-use crate::{
-    machine::StateMachine,
-    messages::{Message, Outcome},
-};
+use super::mailbox::Message;
+use crate::{machine::StateMachine, messages::Outcome};
 
 /// The messages that wait for the replica, with their senders.
 pub(crate) struct Backlog<M: StateMachine> {
@@ -27,6 +25,7 @@ impl<M: StateMachine> Backlog<M> {
                 | Message::Peek { .. }
                 | Message::Engine(_)
                 | Message::Snapshots(_)
+                | Message::Listen(_)
                 | Message::Raise { .. }
         )
     }
@@ -43,8 +42,7 @@ impl<M: StateMachine> Backlog<M> {
         self.messages.push((from, message));
     }
 
-    pub(crate) fn take(&mut self) -> Vec<(Name, Message<M>)> {
-        self.requests = 0;
-        std::mem::take(&mut self.messages)
+    pub(crate) fn into_messages(self) -> Vec<(Name, Message<M>)> {
+        self.messages
     }
 }

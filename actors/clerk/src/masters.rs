@@ -1,0 +1,53 @@
+//! The choice of a shardmaster, and the open request for a newer configuration.
+
+use quorate_protocol::NodeId;
+use quorate_shardmaster::Message as ToMaster;
+
+use crate::messages::Outbound;
+
+/// The shardmaster's nodes. An undivided store has none.
+pub(crate) struct Masters {
+    nodes: Vec<NodeId>,
+    current: usize,
+    has_local: bool,
+    has_open_request: bool,
+}
+
+impl Masters {
+    pub(crate) fn new(me: NodeId, nodes: Vec<NodeId>) -> Self {
+        let local = nodes.iter().position(|node| *node == me);
+        Masters {
+            nodes,
+            current: local.unwrap_or_default(),
+            has_local: local.is_some(),
+            has_open_request: false,
+        }
+    }
+
+    /// Whether the clerk's node has a shardmaster. Following every configuration is then free.
+    pub(crate) fn has_local(&self) -> bool {
+        self.has_local
+    }
+
+    pub(crate) fn current(&self) -> Option<NodeId> {
+        self.nodes.get(self.current).copied()
+    }
+
+    /// Turns to the next shardmaster.
+    pub(crate) fn turn(&mut self) {
+        self.current = (self.current + 1) % self.nodes.len().max(1);
+    }
+
+    /// Asks for a configuration above this number, unless a request is open. The shardmaster
+    /// answers when it has one.
+    pub(crate) fn request<U, A>(&mut self, above: u64) -> Option<Outbound<U, A>> {
+        let node = self.current().filter(|_| !self.has_open_request)?;
+        self.has_open_request = true;
+        Some(Outbound::Master(node, ToMaster::Await { above, next: false }))
+    }
+
+    /// Notes that the request was answered, or may be lost.
+    pub(crate) fn close_request(&mut self) {
+        self.has_open_request = false;
+    }
+}

@@ -1,0 +1,258 @@
+//! How a clerk numbers operations, and what an answer proves about one.
+//!
+//! The core and the model of exactly-once both use these rules.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use quorate_kvserver::{KvError, Op, RedisCall, Reply, Value, commands::errors::OTHER_VERSION};
+use quorate_protocol::{
+    GroupId,
+    planted_bugs::{Bug, is_planted},
+};
+use quorate_rsm::{Outcome as Answer, Request};
+use quorate_shardmaster::ShardId;
+
+use crate::messages::{Outcome, Refusal};
+
+/// The pause before a retry when a server cannot serve.
+const PAUSE: Duration = Duration::from_millis(50);
+/// A new group reaches its feature level within this time after its first node is ready.
+const FORMATION: Duration = Duration::from_millis(500);
+/// The first pause before a retry while a shard moves.
+const DETOUR: Duration = Duration::from_millis(4);
+/// The bits of a token that number the attempt. The serial has the other 48.
+const ATTEMPT_BITS: u32 = 16;
+/// Attempts from this one on share a token, so no answer proves that one of them had no effect.
+const ATTEMPTS_MAX: u64 = (1 << ATTEMPT_BITS) - 1;
+
+/// The serials of one client (CLERK-1).
+#[derive(Clone, Debug)]
+pub struct Session {
+    client_id: u64,
+    last_serial: u64,
+    /// The serials without an outcome, and whether each is a write.
+    open: BTreeMap<ShardId, BTreeMap<u64, bool>>,
+}
+
+impl Session {
+    /// A client that has sent nothing. Its id must be new (CLERK-3).
+    pub fn new(client_id: u64) -> Session {
+        Session { client_id, last_serial: 0, open: BTreeMap::new() }
+    }
+
+    pub(crate) fn client_id(&self) -> u64 {
+        self.client_id
+    }
+
+    pub(crate) fn next_serial(&self) -> u64 {
+        self.last_serial + 1
+    }
+
+    /// Gives an operation its serial.
+    pub fn open(&mut self, shard: ShardId, is_write: bool) -> u64 {
+        self.last_serial += 1;
+        self.open.entry(shard).or_default().insert(self.last_serial, is_write);
+        self.last_serial
+    }
+
+    /// Notes that an operation has an outcome.
+    pub fn close(&mut self, shard: ShardId, serial: u64) {
+        if let Some(open) = self.open.get_mut(&shard) {
+            open.remove(&serial);
+        }
+    }
+
+    /// The request for an open operation. It names the shard's oldest open serial (CLERK-4). A write also names the open
+    /// write before it (CLERK-7).
+    pub fn request<C>(&self, shard: ShardId, serial: u64, command: C) -> Request<C> {
+        let open = self.open.get(&shard);
+        let oldest = open
+            .and_then(|open| open.keys().next())
+            .filter(|_| !is_planted(Bug::AcknowledgedTooEarly));
+        let acked_below = oldest.map_or(self.next_serial(), |serial| *serial);
+        let predecessor = open.filter(|_| !is_planted(Bug::PipelineReversed)).and_then(|open| {
+            let mut serials = open.range(..=serial);
+            serials.next_back().filter(|(_, is_write)| **is_write)?;
+            serials.rfind(|(_, is_write)| **is_write)
+        });
+        let after = predecessor.map_or(0, |(serial, _)| *serial);
+        Request { client_id: self.client_id, serial, acked_below, after, command }
+    }
+}
+
+/// The serial in a token of [`Attempts::token`].
+pub fn serial_of(token: u64) -> u64 {
+    token >> ATTEMPT_BITS
+}
+
+/// How often an operation was sent, and which attempts may take effect or may have.
+#[derive(Clone, Debug, Default)]
+pub struct Attempts {
+    count: u64,
+    is_last_in_doubt: bool,
+    is_earlier_in_doubt: bool,
+    /// How often a group has answered that it lacks the shard.
+    detours: u32,
+}
+
+/// The context that an answer is judged in.
+#[derive(Clone, Copy, Debug)]
+pub struct Circumstances<'a> {
+    /// The operation.
+    pub op: &'a Op,
+    /// How long it has been under way.
+    pub age: Duration,
+    /// Whether the servers remember their replies to this clerk.
+    pub has_session: bool,
+    /// Whether the group has another server to ask.
+    pub has_other_server: bool,
+}
+
+/// What the clerk does after an answer.
+#[derive(Debug)]
+pub enum Decision {
+    /// It waits for another answer, or for the next retry.
+    Wait,
+    /// It retries after this pause.
+    Retry(Duration),
+    /// It retries at another group.
+    Redirect {
+        /// The group to ask; group 0 means the shardmasters.
+        ask: GroupId,
+        /// The number of the configuration that the server has.
+        number: u64,
+        /// The pause before the retry.
+        pause: Duration,
+    },
+    /// It reports this outcome.
+    Finish(Outcome),
+}
+
+impl Attempts {
+    /// How often the operation was sent.
+    pub fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Whether the last attempt was sent, and not refused.
+    pub(crate) fn is_last_in_doubt(&self) -> bool {
+        self.is_last_in_doubt
+    }
+
+    /// Whether the shard may be at another group than the clerk believes.
+    pub(crate) fn doubts_group(&self) -> bool {
+        self.detours > 0 || self.is_earlier_in_doubt
+    }
+
+    /// Whether a retry should go to another server: this one is silent, or keeps redirecting.
+    pub(crate) fn doubts_server(&self) -> bool {
+        self.is_last_in_doubt || self.detours % 8 == 7
+    }
+
+    /// Begins an attempt.
+    pub fn on_send(&mut self) {
+        self.is_earlier_in_doubt |= self.is_last_in_doubt;
+        self.is_last_in_doubt = true;
+        self.count += 1;
+    }
+
+    /// Names the last attempt. Its answer carries the token, so a late answer is not taken for that of a newer attempt.
+    pub fn token(&self, serial: u64) -> u64 {
+        (serial << ATTEMPT_BITS) | self.count.min(ATTEMPTS_MAX)
+    }
+
+    /// Whether a token certainly names the last attempt.
+    pub(crate) fn is_last(&self, token: u64) -> bool {
+        token & ATTEMPTS_MAX == self.count && self.count < ATTEMPTS_MAX
+    }
+
+    /// Decides what the answer to an attempt proves (CLERK-2 and CLERK-5).
+    #[inline]
+    pub fn on_answer(
+        &mut self,
+        token: u64,
+        answer: Answer<Reply>,
+        case: Circumstances<'_>,
+    ) -> Decision {
+        let (is_last, has_rival) = (self.is_last(token), self.is_earlier_in_doubt);
+        let outcome = match answer {
+            Answer::Done(reply) => return self.on_reply(is_last, reply, case),
+            Answer::Early if is_last => return self.on_refusal(DETOUR),
+            Answer::Early => return Decision::Wait,
+            // Without a session the clerk always tries another server.
+            Answer::Busy | Answer::Full | Answer::NotPlaced if is_last && !case.has_session => {
+                return self.on_refusal(PAUSE);
+            }
+            _ if !case.has_session => return Decision::Retry(PAUSE),
+            Answer::Forgotten if is_versioned(case.op) => Outcome::Maybe,
+            Answer::Forgotten => Outcome::Unknown,
+            _ if has_rival => return Decision::Wait,
+            Answer::Busy => Outcome::Refused(Refusal::Busy),
+            Answer::Full => Outcome::Refused(Refusal::DiskFull),
+            Answer::NotPlaced => Outcome::Refused(Refusal::NotReady),
+            Answer::Stopped | Answer::Displaced if case.op.is_read() => {
+                Outcome::Refused(Refusal::NotReady)
+            }
+            Answer::Stopped | Answer::Displaced if case.has_other_server => return Decision::Wait,
+            Answer::Stopped | Answer::Displaced => Outcome::Unknown,
+        };
+        Decision::Finish(outcome)
+    }
+
+    #[inline]
+    fn on_reply(&mut self, is_last: bool, reply: Reply, case: Circumstances<'_>) -> Decision {
+        let may_repeat = self.is_earlier_in_doubt && !case.has_session;
+        match reply {
+            Reply::Error(KvError::WrongGroup { .. }) if !is_last => Decision::Wait,
+            Reply::Error(KvError::WrongGroup { ask, number }) => {
+                self.is_last_in_doubt = false;
+                self.detours += 1;
+                let pause = match self.detours {
+                    1 => Duration::ZERO,
+                    detours => DETOUR * (1 << detours.min(5)) / 4,
+                };
+                Decision::Redirect { ask, number, pause }
+            }
+            // This replica may lag, and another one may have accepted an earlier attempt.
+            Reply::Error(KvError::FeatureLevel { .. }) if self.is_earlier_in_doubt => {
+                Decision::Wait
+            }
+            Reply::Error(KvError::FeatureLevel { .. }) if is_last && case.age < FORMATION => {
+                self.on_refusal(PAUSE)
+            }
+            // An earlier attempt may have found room, or may still.
+            Reply::Error(KvError::OutOfMemory) if may_repeat => Decision::Retry(PAUSE),
+            Reply::Redis(Value::Error(text))
+                if may_repeat
+                    && text.starts_with(OTHER_VERSION)
+                    && is_versioned(case.op)
+                    && !is_planted(Bug::RetryTakenForRefused) =>
+            {
+                Decision::Finish(Outcome::Maybe)
+            }
+            reply => Decision::Finish(Outcome::Done(reply)),
+        }
+    }
+
+    /// The last attempt had no effect, and will have none.
+    fn on_refusal(&mut self, pause: Duration) -> Decision {
+        self.is_last_in_doubt = false;
+        Decision::Retry(pause)
+    }
+
+    /// The outcome of an operation that the clerk gives up for this reason (CLERK-2).
+    pub fn give_up(&self, op: &Op, reason: Refusal) -> Outcome {
+        if op.is_read() {
+            Outcome::Refused(reason)
+        } else if self.is_last_in_doubt || self.is_earlier_in_doubt {
+            Outcome::Unknown
+        } else {
+            Outcome::Refused(if self.detours > 0 { Refusal::Moving } else { reason })
+        }
+    }
+}
+
+/// Whether an operation is a Put whose condition holds only once.
+fn is_versioned(op: &Op) -> bool {
+    op.call().is_some_and(RedisCall::is_versioned)
+}

@@ -1,0 +1,241 @@
+//! Takes checkpoints, and decides how much of the log to keep (RSM-5).
+
+use std::time::Duration;
+
+use quorate_persistence::{FilesMessage, Image};
+use quorate_protocol::{
+    log::{Index, Position, Request as ToEngine},
+    planted_bugs::{Bug, is_planted},
+};
+use quorate_snapshots::Message as ToSnapshots;
+
+use super::ports::Ports;
+use crate::{
+    checkpoint::{self, Metadata},
+    machine::{Part, StateMachine},
+    messages::Status,
+    replica::Replica,
+    sessions::Scopes,
+};
+
+/// The checkpoints of this replica.
+pub(crate) struct Checkpoints {
+    /// Log bytes since the last checkpoint started.
+    bytes_since: u64,
+    /// State bytes discarded since then. At most the last checkpoint still contains them.
+    garbage_bytes: u64,
+    /// The checkpoint being written.
+    saving: Option<Position>,
+    /// Node uptime when that checkpoint started.
+    started_at: Duration,
+    /// Log bytes that the checkpoint replaces.
+    generation_bytes: u64,
+    /// The latest durable checkpoint.
+    last: Position,
+    /// The images of `last`, sorted by part.
+    images: Vec<Image>,
+    /// The first retained log index. It may precede the checkpoint.
+    kept_from: Index,
+    /// Discard all of the log that the last checkpoint, or the one being written, covers.
+    discards_log: bool,
+    /// Other replicas are fetching a checkpoint and will need the log after it.
+    is_fetched: bool,
+    /// Number of checkpoints taken locally.
+    taken: u64,
+}
+
+impl Default for Checkpoints {
+    fn default() -> Self {
+        Checkpoints {
+            bytes_since: 0,
+            garbage_bytes: 0,
+            saving: None,
+            started_at: Duration::ZERO,
+            generation_bytes: 0,
+            last: Position::default(),
+            images: vec![],
+            kept_from: Index(1),
+            discards_log: false,
+            is_fetched: false,
+            taken: 0,
+        }
+    }
+}
+
+impl Checkpoints {
+    pub(crate) fn last(&self) -> &Position {
+        &self.last
+    }
+
+    /// The index of the checkpoint being written.
+    pub(crate) fn saving(&self) -> Option<Index> {
+        self.saving.as_ref().map(|position| position.index)
+    }
+
+    /// The index of the last checkpoint that was started, and the log bytes since.
+    pub(crate) fn progress(&self) -> (Index, u64) {
+        (self.saving().unwrap_or(self.last.index), self.bytes_since)
+    }
+
+    /// The log bytes that the engine keeps.
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.bytes_since.saturating_add(if self.discards_log { 0 } else { self.generation_bytes })
+    }
+
+    /// Whether a checkpoint is being written, or fetched by a replica that will need the log too.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.saving.is_some() || self.is_fetched
+    }
+
+    pub(crate) fn set_fetched(&mut self, is_fetched: bool) {
+        self.is_fetched = is_fetched;
+    }
+
+    pub(crate) fn add_log(&mut self, bytes: u64) {
+        self.bytes_since += bytes;
+    }
+
+    pub(crate) fn add_garbage(&mut self, bytes: u64) {
+        self.garbage_bytes = self.garbage_bytes.saturating_add(bytes);
+    }
+
+    /// A checkpoint is needed after half of `log_bytes_max`, because one more generation of the log
+    /// is kept for lagging replicas. Deleted state counts too, because it stays on disk until then.
+    pub(crate) fn is_needed(&self, log_bytes_max: u64) -> bool {
+        let bytes = self.bytes_since.saturating_add(self.garbage_bytes);
+        log_bytes_max != u64::MAX && bytes >= (log_bytes_max / 2).max(1)
+    }
+
+    /// Starts a checkpoint, unless one is running, nothing has changed, or the position lags.
+    pub(crate) fn save<M: StateMachine>(
+        &mut self,
+        replica: &Replica<M>,
+        position: &Position,
+        now: Duration,
+        ports: &Ports,
+    ) {
+        if position.index.next() != replica.next()
+            || self.saving.is_some()
+            || *position == self.last
+        {
+            return;
+        }
+        self.generation_bytes = std::mem::take(&mut self.bytes_since);
+        (self.garbage_bytes, self.discards_log) = (0, false);
+        if is_planted(Bug::ForgottenBeforeSaved) {
+            self.last = position.clone();
+            self.discard_log(ports);
+        }
+        (self.saving, self.started_at) = (Some(position.clone()), now);
+        ports.files(self.request(replica, position, ports));
+    }
+
+    fn request<M: StateMachine>(
+        &self,
+        replica: &Replica<M>,
+        position: &Position,
+        ports: &Ports,
+    ) -> FilesMessage {
+        let machine = replica.machine();
+        let metadata = Metadata {
+            position: position.clone(),
+            time_ms: replica.time_ms(),
+            origins: replica.origins().clone(),
+            scopes: match is_planted(Bug::SessionsNotSaved) {
+                true => Scopes::default(),
+                false => replica.scopes().clone(),
+            },
+            marks: machine.marks(),
+            level: replica.level(),
+        };
+        let parts = machine.parts(ports.config.image_bytes_max);
+        let has_images =
+            parts.iter().map(|part| part.bytes).sum::<u64>() > ports.config.inline_bytes_max;
+        let (mut kept, mut fresh) = (vec![], vec![]);
+        for Part { number, changed, .. } in parts.into_iter().filter(|_| has_images) {
+            // RSM-6. An image with the same name has the same content. It is kept until a newer
+            // manifest is durable.
+            let place = self.images.binary_search_by_key(&number, |image| image.part).ok();
+            match place.map(|place| self.images[place]).filter(|image| image.index == changed.0) {
+                Some(image) => kept.push(image),
+                None => fresh.push((number, changed.0, machine.image(number))),
+            }
+        }
+        let writer = checkpoint::writer(
+            metadata,
+            if has_images { machine.head() } else { machine.snapshot() },
+        );
+        let (path, id) = (ports.path(position.index), position.index.0);
+        FilesMessage::Checkpoint { path, id, kept, fresh, writer, reply: ports.reply.clone() }
+    }
+
+    pub(crate) fn on_saved(
+        &mut self,
+        index: Index,
+        images: Vec<Image>,
+        now: Duration,
+        ports: &Ports,
+    ) {
+        if let Some(position) = self.saving.take_if(|saving| saving.index == index) {
+            self.taken += 1;
+            ports.config.stages.snapshots.observe(now.saturating_sub(self.started_at));
+            // Under load, the log grows during a checkpoint by more than a healthy replica lags.
+            let keeps_generation =
+                !self.discards_log && self.log_bytes() <= ports.config.log_bytes_max;
+            self.kept_from = if keeps_generation { self.last.index.next() } else { index.next() };
+            (self.last, self.images) = (position, images);
+            self.announce(ports);
+        } else if index < self.last.index {
+            // Another replica's checkpoint was installed meanwhile, so this one can be deleted.
+            ports.snapshots(ToSnapshots::Kept { index });
+        }
+    }
+
+    /// Notes that a checkpoint failed or was lost. Returns whether it was the one being written.
+    pub(crate) fn abandon(&mut self, index: Index) -> bool {
+        self.saving.take_if(|saving| saving.index == index).is_some()
+    }
+
+    /// Adopts the checkpoint read at startup. The engine keeps older entries, since others may lag.
+    pub(crate) fn on_recovered(
+        &mut self,
+        position: Position,
+        images: Vec<Image>,
+        log_bytes_max: u64,
+    ) {
+        (self.last, self.images, self.generation_bytes) = (position, images, log_bytes_max);
+    }
+
+    /// Adopts another replica's checkpoint.
+    pub(crate) fn on_installed(&mut self, position: Position, images: Vec<Image>) {
+        (self.kept_from, self.saving) = (position.index.next(), None);
+        (self.last, self.images) = (position, images);
+        (self.bytes_since, self.garbage_bytes) = (0, 0);
+    }
+
+    /// Discards the log that the newest checkpoint covers, as soon as that is durable.
+    pub(crate) fn discard_log(&mut self, ports: &Ports) {
+        self.discards_log = true;
+        if self.saving.is_none() {
+            self.kept_from = self.last.index.next();
+            self.announce(ports);
+        }
+    }
+
+    /// Reports the durable checkpoint to the engine and the snapshot transfer.
+    pub(crate) fn announce(&self, ports: &Ports) {
+        if self.last.index > Index(0) {
+            ports.log(ToEngine::Forget { saved: self.last.clone(), below: self.kept_from });
+            ports.snapshots(ToSnapshots::Kept { index: self.last.index });
+        }
+    }
+
+    pub(crate) fn report(&self, status: Status) -> Status {
+        Status {
+            checkpointed: self.last.index.0,
+            log_bytes: self.bytes_since,
+            taken: self.taken,
+            ..status
+        }
+    }
+}

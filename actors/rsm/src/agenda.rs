@@ -1,0 +1,20 @@
+//! The reasons to propose a batch even if no request is waiting.
+
+use quorate_protocol::FeatureLevel;
+
+/// The work of the next batch, besides its requests.
+#[derive(Default)]
+pub(crate) struct Agenda {
+    /// Raise the group to this feature level.
+    pub(crate) level: FeatureLevel,
+    /// Advance log time, because a deadline of the machine has passed.
+    pub(crate) tick: bool,
+    /// Have all replicas compute a checksum.
+    pub(crate) checksum: bool,
+}
+
+impl Agenda {
+    pub(crate) fn needs_batch(&self, level: FeatureLevel) -> bool {
+        self.level > level || self.tick || self.checksum
+    }
+}

@@ -1,0 +1,376 @@
+//! The replica's core: applies log entries and numbers the replica's own batches.
+//!
+//! The core, disaster recovery and the exactly-once model all use this code.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use quorate_persistence::Image;
+use quorate_protocol::{
+    FeatureLevel, NodeId,
+    log::{Index, Position, Proposal, ProposalId},
+    planted_bugs::{Bug, is_planted},
+};
+
+use crate::{
+    batch::Batch,
+    batch_sources::Origins,
+    machine::{At, StateMachine},
+    messages::{Outcome, Request},
+    sessions::{EXPIRY_MS, STALE_MS, Scopes, Verdict},
+};
+
+/// The replicated state: a function of the log below [`Replica::next`].
+#[derive(Clone, Debug)]
+pub struct Replica<M: StateMachine> {
+    machine: M,
+    scopes: Scopes<M::Reply>,
+    /// Shared with a checkpoint that is being written.
+    origins: Arc<Origins>,
+    time_ms: u64,
+    level: FeatureLevel,
+    next: Index,
+    /// The highest feature level that this replica may apply.
+    level_max: FeatureLevel,
+    /// Entries that were missing. Only a log that is recovered after a disaster has any.
+    holes: u64,
+}
+
+/// A replica's complete state at one log position.
+pub struct Restored<M: StateMachine> {
+    pub(crate) machine: M,
+    pub(crate) scopes: Scopes<M::Reply>,
+    pub(crate) origins: Arc<Origins>,
+    pub(crate) time_ms: u64,
+    pub(crate) position: Position,
+    /// The images that it was read from.
+    pub(crate) images: Vec<Image>,
+    /// The feature level of the group.
+    pub(crate) level: FeatureLevel,
+}
+
+/// How a replica is related to a batch. This changes the outcomes that it reports, never the state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ownership {
+    /// No client waits for the batch here.
+    Foreign,
+    /// This replica has proposed it.
+    Own,
+    /// This replica has also proposed it in an earlier epoch. That proposal may be applied before or after this one.
+    Renumbered,
+}
+
+impl Ownership {
+    /// A refusal promises that a request has no effect. Another proposal of a renumbered batch may still have one, so its
+    /// clerk has to ask again.
+    fn refuse<R>(self, refusal: Outcome<R>) -> Outcome<R> {
+        if self == Ownership::Renumbered { Outcome::Displaced } else { refusal }
+    }
+}
+
+/// The result of a batch that was applied.
+#[derive(Debug)]
+pub struct BatchResult<R> {
+    /// One for each request; none for a foreign batch.
+    pub outcomes: Vec<Outcome<R>>,
+    /// How many writes took effect.
+    pub writes: u64,
+    /// How many writes had taken effect before.
+    pub duplicates: u64,
+    /// The batch asks for a checksum of the state.
+    pub wants_checksum: bool,
+}
+
+/// Why a replica cannot continue. It must stop, or it would differ from the others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ApplyError {
+    /// This version cannot decode an entry as a batch.
+    Unreadable {
+        /// The entry.
+        index: Index,
+        /// The decoder's error.
+        cause: String,
+    },
+    /// The group has a feature level that this version lacks.
+    LevelTooHigh {
+        /// The group's level.
+        level: FeatureLevel,
+        /// The highest level of this version.
+        level_max: FeatureLevel,
+    },
+}
+
+impl fmt::Display for ApplyError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ApplyError::Unreadable { index, cause } => write!(
+                f,
+                "the command at index {index} cannot be read ({cause}); was it proposed by another version of quorate?"
+            ),
+            ApplyError::LevelTooHigh { level, level_max } => write!(
+                f,
+                "the group is at feature level {level}, and this version of quorate supports levels up to {level_max}: \
+                 start the node with a newer version"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for ApplyError {}
+
+/// RSM-8: whether a replica may take part in a group of this level.
+pub(crate) fn check_level(level: FeatureLevel, level_max: FeatureLevel) -> Result<(), ApplyError> {
+    if level > level_max { Err(ApplyError::LevelTooHigh { level, level_max }) } else { Ok(()) }
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// The state before the first entry.
+    pub fn new(machine: M, level_max: FeatureLevel) -> Self {
+        let (scopes, origins, level) = (Scopes::default(), Arc::default(), FeatureLevel::FIRST);
+        Replica { machine, scopes, origins, time_ms: 0, level, next: Index(1), level_max, holes: 0 }
+    }
+
+    /// The state of a checkpoint.
+    pub(crate) fn restore(restored: Restored<M>, level_max: FeatureLevel) -> Self {
+        let Restored { mut machine, scopes, origins, time_ms, position, level, .. } = restored;
+        machine.on_feature_level(level);
+        let origins = if is_planted(Bug::OriginsNotRestored) { Arc::default() } else { origins };
+        let next = position.index.next();
+        Replica { machine, scopes, origins, time_ms, level, next, level_max, holes: 0 }
+    }
+
+    /// The state machine.
+    pub fn machine(&self) -> &M {
+        &self.machine
+    }
+
+    /// Gives access to the machine's unreplicated state: garbage, and changes for listeners.
+    pub(crate) fn machine_mut(&mut self) -> &mut M {
+        &mut self.machine
+    }
+
+    /// The sessions of all clients.
+    pub fn scopes(&self) -> &Scopes<M::Reply> {
+        &self.scopes
+    }
+
+    pub(crate) fn origins(&self) -> &Arc<Origins> {
+        &self.origins
+    }
+
+    /// The number of the last applied batch of a node's epoch; 0 for none.
+    pub fn last_seq(&self, node: NodeId, epoch: u64) -> u64 {
+        self.origins.last_seq(node, epoch)
+    }
+
+    /// The index of the next entry.
+    pub fn next(&self) -> Index {
+        self.next
+    }
+
+    pub(crate) fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
+    pub(crate) fn level(&self) -> FeatureLevel {
+        self.level
+    }
+
+    pub(crate) fn holes(&self) -> u64 {
+        self.holes
+    }
+
+    /// Skips an entry that has no batch. It must not be below [`Replica::next`].
+    pub(crate) fn pass(&mut self, index: Index) {
+        self.holes += index.0 - self.next.0;
+        self.next = index.next();
+    }
+
+    /// Applies an entry that is not below [`Replica::next`]. Returns `None` if its batch is a
+    /// duplicate or out of order (RSM-4).
+    ///
+    /// After a hole, batches and writes count even if their predecessors are missing. An
+    /// acknowledged write is worth more than an order that can no longer be kept.
+    ///
+    /// # Errors
+    /// The replica cannot apply the entry and must stop.
+    pub fn apply(
+        &mut self,
+        index: Index,
+        proposal: &Proposal,
+        ownership: Ownership,
+    ) -> Result<Option<BatchResult<M::Reply>>, ApplyError> {
+        self.pass(index);
+        let batch: Batch<M::Command> = quorate_protocol::decode(&proposal.command)
+            .map_err(|error| ApplyError::Unreadable { index, cause: error.to_string() })?;
+        let entry_ms = if self.level.is_first() { batch.time_ms } else { proposal.time_ms };
+        self.time_ms = self.time_ms.max(entry_ms);
+        let at = At { index, time_ms: self.time_ms };
+        self.machine.on_time(at);
+        let may_skip = batch.once || self.holes > 0;
+        if !Arc::make_mut(&mut self.origins).admit(proposal.id, may_skip, at.time_ms) {
+            return Ok(None);
+        }
+        if batch.level > self.level {
+            check_level(batch.level, self.level_max)?;
+            self.level = batch.level;
+            self.machine.on_feature_level(batch.level);
+        }
+        let is_own = ownership != Ownership::Foreign;
+        let outcomes = Vec::with_capacity(if is_own { batch.requests.len() } else { 0 });
+        let mut result =
+            BatchResult { outcomes, writes: 0, duplicates: 0, wants_checksum: batch.checksum };
+        // The sessions of its clients may have expired.
+        let is_stale = batch.time_ms.saturating_add(STALE_MS) < at.time_ms;
+        for request in batch.requests {
+            let outcome = self.execute(at, request, is_stale, ownership, &mut result);
+            if is_own {
+                result.outcomes.push(outcome);
+            }
+        }
+        Ok(Some(result))
+    }
+
+    /// Executes one request at most once (RSM-2), and not before its predecessor (RSM-7).
+    fn execute(
+        &mut self,
+        at: At,
+        request: Request<M::Command>,
+        is_stale: bool,
+        ownership: Ownership,
+        result: &mut BatchResult<M::Reply>,
+    ) -> Outcome<M::Reply> {
+        let Request { client_id, serial, acked_below, after, command } = request;
+        let Replica { machine, scopes, .. } = self;
+        if M::is_read(&command) {
+            machine.before_logged_read(&command);
+            let reply = machine.read(at, &command);
+            return Outcome::Done(reply.unwrap_or_else(|| machine.query_at(at.index, &command)));
+        }
+        if let Some(refusal) = machine.refusal(&command) {
+            return ownership.refuse(Outcome::Done(refusal));
+        }
+        if is_stale {
+            return Outcome::Forgotten;
+        }
+        let scope = machine.scope(&command);
+        let session = scopes.get(scope).and_then(|sessions| sessions.of(client_id));
+        let verdict = match session {
+            Some(session) if !is_planted(Bug::DuplicatesApplied) => session.check(serial),
+            _ => Verdict::Apply,
+        };
+        let is_early =
+            after > 0 && self.holes == 0 && session.is_none_or(|session| !session.has(after));
+        result.duplicates += u64::from(!matches!(verdict, Verdict::Apply));
+        match verdict {
+            Verdict::Apply if is_early && is_planted(Bug::RenumberedBatchRefused) => Outcome::Early,
+            Verdict::Apply if is_early => ownership.refuse(Outcome::Early),
+            Verdict::Apply => {
+                let reply = machine.apply_among(at, command, scopes);
+                scopes.get_mut(scope).applied(
+                    client_id,
+                    serial,
+                    acked_below,
+                    reply.clone(),
+                    at.time_ms,
+                );
+                result.writes += 1;
+                Outcome::Done(reply)
+            }
+            Verdict::Replay(reply) => Outcome::Done(reply),
+            Verdict::Forgotten => Outcome::Forgotten,
+        }
+    }
+
+    /// Looks up the outcomes of a local batch that an installed snapshot already contains.
+    pub(crate) fn look_up(
+        &self,
+        batch: Batch<M::Command>,
+        ownership: Ownership,
+    ) -> Vec<Outcome<M::Reply>> {
+        // A write that took effect is in its session until that expires. A batch that was offered once may have been skipped.
+        let age_ms = self.time_ms.saturating_sub(batch.time_ms);
+        let is_recorded = !batch.once && age_ms < EXPIRY_MS;
+        let outcome = |Request { client_id, serial, command, .. }| {
+            if M::is_read(&command) {
+                return Outcome::Done(self.machine.query(&command));
+            }
+            // The shard has moved away with its sessions, possibly after the write.
+            if self.machine.refusal(&command).is_some() {
+                return Outcome::Displaced;
+            }
+            let sessions = self.scopes.get(self.machine.scope(&command));
+            match sessions.map(|sessions| sessions.check(client_id, serial)) {
+                Some(Verdict::Replay(reply)) => Outcome::Done(reply),
+                // The write was refused at its index, because the shard was elsewhere. The shard
+                // has since returned.
+                Some(Verdict::Apply) | None if is_recorded => ownership.refuse(Outcome::Early),
+                _ => Outcome::Forgotten,
+            }
+        };
+        batch.requests.into_iter().map(outcome).collect()
+    }
+}
+
+/// The batches that a replica has proposed and not yet applied, numbered in order within an epoch (RSM-4).
+#[derive(Clone, Debug)]
+pub struct InFlight<B> {
+    node: NodeId,
+    epoch: u64,
+    last_seq: u64,
+    /// Batches up to this number were proposed in an earlier epoch too.
+    renumbered: u64,
+    batches: BTreeMap<u64, B>,
+}
+
+impl<B> InFlight<B> {
+    /// No batches yet. The node must never have used this epoch.
+    pub fn new(node: NodeId, epoch: u64) -> Self {
+        InFlight { node, epoch, last_seq: 0, renumbered: 0, batches: BTreeMap::new() }
+    }
+
+    /// The id of a batch or a read barrier in the current epoch.
+    pub fn id(&self, seq: u64) -> ProposalId {
+        ProposalId { node: self.node, life: self.epoch, seq }
+    }
+
+    pub(crate) fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// Adds a batch, and returns the id under which to propose it.
+    pub fn push(&mut self, batch: B) -> ProposalId {
+        self.last_seq += 1;
+        self.batches.insert(self.last_seq, batch);
+        self.id(self.last_seq)
+    }
+
+    /// The batches in their order.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (ProposalId, &B)> {
+        self.batches.iter().map(|(seq, batch)| (self.id(*seq), batch))
+    }
+
+    pub(crate) fn batches_mut(&mut self) -> impl Iterator<Item = &mut B> {
+        self.batches.values_mut()
+    }
+
+    /// Whether a proposal is one of these batches.
+    pub fn ownership(&self, id: ProposalId) -> Ownership {
+        match id == self.id(id.seq) && self.batches.contains_key(&id.seq) {
+            false => Ownership::Foreign,
+            true if id.seq <= self.renumbered => Ownership::Renumbered,
+            true => Ownership::Own,
+        }
+    }
+
+    /// Removes a batch that was applied; `None` if it is foreign.
+    pub fn remove(&mut self, id: ProposalId) -> Option<B> {
+        (id == self.id(id.seq)).then(|| self.batches.remove(&id.seq))?
+    }
+
+    /// Renumbers the batches in a new epoch. This is needed when the log may have skipped one.
+    pub fn renumber(&mut self, epoch: u64) {
+        self.batches = (1..).zip(std::mem::take(&mut self.batches).into_values()).collect();
+        self.last_seq = self.batches.len() as u64;
+        (self.epoch, self.renumbered) = (epoch, self.last_seq);
+    }
+}
