@@ -480,3 +480,39 @@ fn a_change_of_users_is_answered_when_the_gateway_knows_them() {
     connection.learned_users(true);
     assert_eq!(output(&mut connection), b"+OK\r\n");
 }
+
+#[test]
+fn channel_rules_hold_for_a_user_with_all_commands_and_keys() {
+    let library = "#!lua name=lib\nredis.register_function('f', function() return redis.call('publish','news','x') end)";
+    let logged_in = |rules: &str| {
+        let mut server = Server::new();
+        assert_eq!(server.send(&request(&["FUNCTION", "LOAD", library])), b"$3\r\nlib\r\n");
+        let setuser = format!("ACL SETUSER ann on >p +@all ~* {rules}");
+        server.transcript(&[(&setuser, "+OK\n"), ("AUTH ann p", "+OK\n")]);
+        server
+    };
+    for (rules, is_allowed) in
+        [("resetchannels", false), ("&other", false), ("&news", true), ("allchannels", true)]
+    {
+        for command in [
+            "PUBLISH news x",
+            "SPUBLISH news x",
+            "SUBSCRIBE news",
+            "SSUBSCRIBE news",
+            "PSUBSCRIBE news",
+            "EVAL return(redis.call('publish','news','x')) 0",
+            "QUORATE.ONCE s 1 EVAL return(redis.call('spublish','news','x')) 0",
+            "FCALL f 0",
+        ] {
+            let answer = logged_in(rules).command(command);
+            assert_eq!(answer.starts_with('-'), !is_allowed, "{rules}: {command}: {answer}");
+            assert!(is_allowed || answer.contains("channel"), "{rules}: {command}: {answer}");
+        }
+        let mut server = logged_in(rules);
+        let answer = server.command("EVAL_RO return(redis.acl_check_cmd('publish','news','x')) 0");
+        assert_eq!(answer.starts_with(":1"), is_allowed, "{rules}: {answer}");
+        server.command("MULTI");
+        let answer = server.command("PUBLISH news x");
+        assert_eq!(answer.starts_with("-NOPERM"), !is_allowed, "{rules}: {answer}");
+    }
+}

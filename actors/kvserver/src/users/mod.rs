@@ -108,7 +108,8 @@ impl User {
         self.is_on && self.needs_none
     }
 
-    /// Whether the user may run all commands on all keys.
+    /// Whether the user may run all commands on all keys and channels. The gateway skips every
+    /// check for such a user, and sends its scripts to the store without a user name.
     pub fn is_free(&self) -> bool {
         self.root.is_free()
     }

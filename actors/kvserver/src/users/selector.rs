@@ -63,9 +63,16 @@ impl Selector {
         Selector { allows_others: true, commands: vec![], keys, channels }
     }
 
-    /// Whether all commands and keys are allowed.
+    /// Whether all commands, keys and channels are allowed.
     pub(super) fn is_free(&self) -> bool {
-        self.allows_others && self.commands.is_empty() && self.has_all_keys()
+        self.allows_others
+            && self.commands.is_empty()
+            && self.has_all_keys()
+            && self.has_all_channels()
+    }
+
+    fn has_all_channels(&self) -> bool {
+        self.channels.iter().any(|known| known == ALL)
     }
 
     fn has_all_keys(&self) -> bool {
@@ -121,7 +128,7 @@ impl Selector {
         if has_space(&pattern) {
             return Err(Problem::Syntax);
         }
-        if self.channels.iter().any(|known| known == ALL) {
+        if self.has_all_channels() {
             return Err(Problem::AfterAllChannels);
         }
         if !self.channels.contains(&pattern) {
@@ -227,7 +234,7 @@ impl Selector {
         if !text.is_empty() {
             text.push(b' ');
         }
-        if !self.channels.iter().any(|known| known == ALL) {
+        if !self.has_all_channels() {
             text.extend_from_slice(b"resetchannels ");
         }
         if !self.channels.is_empty() {
