@@ -8,7 +8,7 @@ use std::{
 use quorate_dashboard::GroupStatus;
 use quorate_gateway::{
     ClusterStatus, GroupSummary, Held, Keys, Member as ClientMember, Message as ToGateway,
-    NodeInfo, Persistence,
+    NodeInfo, Persistence, Program, ReplicaSummary, Topology,
 };
 use quorate_kvserver::{Changes, EvictionPolicy, MemoryLimit};
 use quorate_protocol::{Address, GroupId, Name, NodeId};
@@ -55,12 +55,13 @@ pub(crate) fn describe(config: &NodeConfig, reachable: &Reachable) -> Describe {
 pub(crate) fn node_info(peer_directory: &PeerDirectory, describe: &Describe) -> NodeInfo {
     let (own, peers) = peer_directory.clients(|node, address| describe(node, address));
     NodeInfo {
-        own,
-        peers,
-        version: env!("CARGO_PKG_VERSION").to_string(),
-        system: system(),
-        process_id: std::process::id(),
-        loading: true,
+        topology: Topology::new(own, peers),
+        program: Program {
+            version: env!("CARGO_PKG_VERSION").to_string(),
+            system: system(),
+            process_id: std::process::id(),
+        },
+        replicas: ReplicaSummary::recovering(),
         ..NodeInfo::default()
     }
 }

@@ -15,7 +15,7 @@ use quorate_dashboard::{
     BackupOf, GroupStatus, Measured, Message as ToMonitor, Monitor, NodeStatus, Sources,
 };
 use quorate_gateway::{
-    Config as GatewayConfig, Counts, Gateway, Message as ToGateway, NodeInfo,
+    AccessControl, Config as GatewayConfig, Counts, Gateway, Message as ToGateway, NodeInfo,
     Redirect as GatewayRedirect,
 };
 use quorate_protocol::{GroupId, Name, NodeId, Role};
@@ -261,8 +261,10 @@ impl<'a> Groups<'a> {
             wiring;
         let (me, name) = (resources.me.node, wiring.name);
         let info = NodeInfo {
-            users: ports.users.clone(),
-            is_protected: resources.config.protected_mode == Some(true),
+            access: AccessControl::new(
+                ports.users.clone(),
+                resources.config.protected_mode == Some(true),
+            ),
             ..node_info(&shared.peer_directory(), &describe(&resources.config, reachable))
         };
         let admin = AdminService {

@@ -10,7 +10,8 @@ use quorate_gateway::resp::{
     encode,
 };
 use quorate_gateway::{
-    Connection, GatewayCall, Managed, Member, NodeInfo, Redirect, Session, Submission, Work,
+    Connection, GatewayCall, Managed, Member, NodeInfo, Redirect, Session, Submission, Topology,
+    Work,
 };
 use quorate_kvserver::{commands, commands::dump};
 use quorate_protocol::{GroupId, NodeId};
@@ -169,17 +170,13 @@ fn connected(pieces: &[&[u8]]) -> ConnectionSummary {
         Member { node, id, host, port, peer_port: port + 10_000, alive: true }
     };
     let nodes: Vec<NodeId> = (1..=3).map(NodeId).collect();
-    let mut node = NodeInfo {
-        own: member(1),
-        peers: vec![member(2), member(3)],
-        redirect: Redirect::Always,
-        groups: [(GroupId(1), nodes.clone()), (GroupId(2), nodes)].into(),
-        // Half of the keys are redirected.
-        leaders: [(GroupId(1), NodeId(1)), (GroupId(2), NodeId(2))].into(),
-        ..NodeInfo::default()
-    };
+    let mut topology = Topology::new(member(1), vec![member(2), member(3)]);
+    topology.on_groups([(GroupId(1), nodes.clone()), (GroupId(2), nodes)].into());
+    // Half of the keys are redirected.
+    topology.on_leaders([(GroupId(1), NodeId(1)), (GroupId(2), NodeId(2))].into());
+    let mut node = NodeInfo { topology, redirect: Redirect::Always, ..NodeInfo::default() };
     let owners = vec![GroupId(1), GroupId(2)];
-    let configuration = Configuration { number: 1, owners, groups: node.groups.clone() };
+    let configuration = Configuration { number: 1, owners, groups: node.topology.groups().clone() };
     node.on_configured(Arc::new(configuration));
     let session = Session::new(9, "10.0.0.5:1234".into(), "10.0.0.1:7001".into(), 0);
     let (mut connection, mut client) = (Connection::new(session), AnswerDecoder::new());

@@ -64,8 +64,8 @@ impl Identity {
 
     /// Returns the status under the node's current copy of the users.
     pub(crate) fn auth_status(&mut self, node: &NodeInfo) -> AuthStatus<'_> {
-        self.follow(&node.users);
-        self.is_uncertain &= node.users_copy != UsersCopy::Fresh;
+        self.follow(node.access.users());
+        self.is_uncertain &= node.access.users_copy() != UsersCopy::Fresh;
         match &self.login {
             Login::New | Login::Unknown => AuthStatus::Unknown,
             Login::Authenticated(_, user) => AuthStatus::Authenticated(user),
@@ -75,10 +75,10 @@ impl Identity {
 
     /// Authenticates the connection. Returns `false` if the credentials are wrong.
     pub(crate) fn log_in(&mut self, name: &[u8], password: &[u8], node: &NodeInfo) -> bool {
-        let user = node.users.get(name).filter(|user| user.knows(password));
+        let user = node.access.users().get(name).filter(|user| user.knows(password));
         let Some(user) = user else { return false };
-        self.users = Some(node.users.clone());
-        self.is_uncertain = node.users_copy != UsersCopy::Fresh;
+        self.users = Some(node.access.users().clone());
+        self.is_uncertain = node.access.users_copy() != UsersCopy::Fresh;
         self.login = Login::Authenticated(Bytes::copy_from_slice(name), user.clone());
         true
     }

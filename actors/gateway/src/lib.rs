@@ -73,15 +73,21 @@ pub use access_log::AccessLogCall;
 pub use actor::{Config, Counts, Gateway, Timer, Totals};
 pub use channels::Channels;
 pub use cmd::{
-    Connections, Counted, GatewayCall, GroupMembers, Manage, Managed, MemberView, Part, Pause,
-    Selection, Tracking, Transaction, Watching,
+    Connections, Counted, GatewayCall, GroupMembers, Manage, Managed, MemberView,
+    MembershipOutcome, Part, Pause, Selection, Tracking, TrackingMode, Transaction, WatchList,
+    Watching,
 };
 pub use command_stats::CommandStats;
 pub use connection::{Connection, OUTPUT_BYTES_MAX, OUTSTANDING_MAX, Seq, Submission, Work};
 pub use counters::{Counters, Errors, Rates};
 pub use load::{LOAD_INTERVAL, LoadInterval};
-pub use messages::{ClusterStatus, ConnectionId, GroupSummary, Held, Keys, Message, Persistence};
-pub use node::{Member, NodeInfo, Redirect, Usage, UsersCopy};
+pub use messages::{
+    ClusterStatus, ConnectionId, GroupSummary, Keys, KeyspaceStats, Message, Persistence,
+};
+pub use node::{
+    AccessControl, ClientGauges, Member, NodeInfo, Program, Redirect, ReplicaSummary, Topology,
+    Usage, UsersCopy,
+};
 pub use quorate_kvserver::Publication;
 pub use scripts::Scripts;
 pub use session::{Replies, Session};
@@ -90,3 +96,6 @@ pub use slots::{Row, SlotMap, SlotRange};
 pub use slow_log::SlowLogCall;
 pub use socket::Socket;
 pub use tally::Tally;
+
+/// The former name of [`KeyspaceStats`].
+pub type Held = KeyspaceStats;

@@ -9,7 +9,7 @@ use quorate_protocol::{FeatureLevel, GroupId, NodeId, Protocol};
 use quorate_shardmaster::Configuration;
 use serde::{Deserialize, Serialize};
 
-use crate::{Managed, Member, Publication, Socket};
+use crate::{Member, MembershipOutcome, Publication, Socket};
 
 /// A connection id. It is unique within a node, even across gateway restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,7 +53,7 @@ pub enum Message {
     Configured(Arc<Configuration>),
     /// From the node: the outcome of a membership request. The token is its sequence number.
     #[serde(skip)]
-    Managed(ConnectionId, u64, Managed),
+    Managed(ConnectionId, u64, MembershipOutcome),
     /// From the node: the other nodes, and this one as they see it.
     #[serde(skip)]
     Members {
@@ -111,7 +111,7 @@ pub struct GroupSummary {
     /// The feature level of the group, as the replica knows it.
     pub feature_level: FeatureLevel,
     /// Its keyspace statistics.
-    pub held: Held,
+    pub held: KeyspaceStats,
     /// Its log and snapshot statistics.
     pub persistence: Persistence,
 }
@@ -140,7 +140,7 @@ pub struct Persistence {
 
 /// Keyspace statistics of a node's replicas, for INFO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct KeyspaceStats {
     /// Key counts by database number.
     pub databases: [Keys; Database::COUNT as usize],
     /// Bytes that count towards the memory limit.

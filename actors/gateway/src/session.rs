@@ -6,7 +6,8 @@ use bytes::Bytes;
 use quorate_kvserver::Database;
 
 use crate::access_log::Denial;
-use crate::cmd::{Tracking, Transaction, Watching};
+use crate::cmd::gateway_call::Tracking;
+use crate::cmd::transaction_state::{Transaction, WatchList};
 use crate::identity::{AuthStatus, Identity};
 use crate::resp::Protocol;
 use crate::{GatewayCall, Member, NodeInfo};
@@ -69,7 +70,7 @@ pub struct Session {
     /// The commands queued since MULTI.
     pub transaction: Option<Transaction>,
     /// The keys that it watches.
-    pub watched: Watching,
+    pub watched: WatchList,
     /// Whether it wants its reads answered by replicas too (READONLY).
     pub reads_replicas: bool,
     /// The name it has given itself; may be empty.
@@ -119,7 +120,7 @@ impl Session {
             last_command: NO_COMMAND,
             last_us: since_us,
             transaction: None,
-            watched: Watching::default(),
+            watched: WatchList::default(),
             reads_replicas: false,
             name: Bytes::new(),
             lib_name: Bytes::new(),
@@ -139,7 +140,9 @@ impl Session {
     /// Whether protected mode refuses the client: it is remote, and the default user without a
     /// password.
     pub(crate) fn is_denied(&self, node: &NodeInfo) -> bool {
-        node.is_protected && self.is_elsewhere && self.identity.is_anonymous(&node.users)
+        node.access.is_protected()
+            && self.is_elsewhere
+            && self.identity.is_anonymous(node.access.users())
     }
 
     /// Whether the client may stay connected: its user exists and is permitted its subscriptions.
@@ -152,9 +155,10 @@ impl Session {
     }
 
     /// Whether the client must authenticate before it can do anything.
-    pub(crate) fn is_stranger(&self, node: &NodeInfo) -> bool {
+    pub(crate) fn needs_login(&self, node: &NodeInfo) -> bool {
         // No client counts as unauthenticated until the users are loaded.
-        !node.awaits_users && (self.identity.is_unknown(&node.users) || self.is_denied(node))
+        !node.access.awaits_users()
+            && (self.identity.is_unknown(node.access.users()) || self.is_denied(node))
     }
 
     /// The host at which the client can reach `member`. A loopback address would point a remote
@@ -180,7 +184,7 @@ impl Session {
         self.protocol = Protocol::default();
         self.replies = Replies::default();
         self.database = Database::FIRST;
-        (self.transaction, self.watched) = (None, Watching::default());
+        (self.transaction, self.watched) = (None, WatchList::default());
         self.reads_replicas = false;
         self.name = Bytes::new();
         self.identity = Identity::default();

@@ -1,4 +1,4 @@
-//! Per-node settings that CONFIG SET changes.
+//! Per-node settings that CONFIG SET and CLIENT PAUSE change.
 
 /// This node's settings from CONFIG SET. They last until the node stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,4 +20,13 @@ impl Default for Settings {
         // A write waits for disks and other nodes, so the threshold is ten times that of Redis.
         Settings { slower_than_us: 100_000, slow_log_len_max: 128, latency_ms: 0, idle_s_max: 0 }
     }
+}
+
+/// An active CLIENT PAUSE.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pause {
+    /// The end time, in microseconds since 1970.
+    pub until_us: u64,
+    /// Whether all commands are paused, not only writes.
+    pub is_for_all: bool,
 }

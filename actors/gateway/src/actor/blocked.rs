@@ -4,29 +4,21 @@
 //! query pending at a replica, which replies as soon as there is data. The clients then retry in
 //! order until one finds nothing. So each element is popped through the log, by exactly one client.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    time::Duration,
-};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quorate_clerk::{Message as ToClerk, Outcome, Outcomes};
+use quorate_clerk::{Outcome, Outcomes};
 use quorate_kvserver::{Database, Op, RedisCall, Reply, Value, commands};
-use quorate_runtime::{Context, Sender};
+use quorate_runtime::Sender;
 
-use super::{Gateway, Timer};
-use crate::{
-    GatewayCall,
-    connection::Seq,
-    messages::{ConnectionId, Message},
-    waiting::BlockingCall,
-};
+use super::client::Clients;
+use crate::{ConnectionId, GatewayCall, Seq, waiting::BlockingCall};
 
 /// The connection id for answers about blocked clients. No client has it.
 pub(super) const OWN: ConnectionId = ConnectionId(u64::MAX - 1);
 
 /// Identifies a queue: the command's database and its arguments without the timeout.
-type QueueKey = (Database, Vec<Bytes>);
+pub(super) type QueueKey = (Database, Vec<Bytes>);
 
 /// Clients blocked on the same command.
 #[derive(Default)]
@@ -41,6 +33,18 @@ struct Queue {
     ready: Vec<Bytes>,
 }
 
+/// What the gateway must do for the blocked clients.
+pub(super) enum Effect {
+    /// Send this readiness query to the clerk, under this id.
+    Ask(u64, Op),
+    /// Call [`BlockedClients::retry`] if the users are fresh.
+    Retry(QueueKey),
+    /// Submit a client's command again.
+    Submit(Seq, Op, Sender<Outcomes>),
+    /// Call [`BlockedClients::on_timer`] at this time, in microseconds since 1970.
+    Wake(u64),
+}
+
 /// All blocked clients.
 #[derive(Default)]
 pub(super) struct BlockedClients {
@@ -50,6 +54,8 @@ pub(super) struct BlockedClients {
     /// The readiness queries in flight, by id.
     questions: BTreeMap<u64, QueueKey>,
     last_question: u64,
+    /// The earliest timeout, for which the timer is set.
+    until_us: Option<u64>,
     /// CLIENT UNBLOCK calls whose target still has its command in flight.
     unblocking: Vec<UnblockRequest>,
 }
@@ -77,6 +83,154 @@ impl BlockedClients {
     pub(super) fn len(&self) -> u64 {
         self.clients.len() as u64
     }
+
+    /// Updates the queues when a client has blocked or unblocked.
+    pub(super) fn update(&mut self, id: ConnectionId, clients: &mut Clients) -> Vec<Effect> {
+        let client = clients.get_mut(&id);
+        let (waits, is_blocked) = client.map_or((None, false), |client| {
+            (client.connection.take_waiting(), client.connection.is_blocked())
+        });
+        let is_known = self.has(id);
+        if waits.is_none() && (is_blocked || !is_known) {
+            return vec![];
+        }
+        let former = self.clients.remove(&id);
+        let Some((seq, waiting)) = waits else {
+            // The client got data or disconnected. The next one may find more.
+            return former.and_then(|queue_key| self.try_next(queue_key, id)).into_iter().collect();
+        };
+        let queue_key = former.unwrap_or_else(|| queue_key(&waiting.call));
+        self.clients.insert(id, queue_key.clone());
+        let queue = self.queues.entry(queue_key.clone()).or_default();
+        let is_first = queue.trying.take_if(|trying| *trying == id).is_some();
+        let until_us = waiting.until_us;
+        match is_first {
+            true => queue.waiting.push_front((id, seq, waiting)),
+            false => queue.waiting.push_back((id, seq, waiting)),
+        }
+        let earlier =
+            until_us.filter(|until_us| self.until_us.is_none_or(|wakes| *until_us < wakes));
+        self.until_us = earlier.or(self.until_us);
+        earlier.map(Effect::Wake).into_iter().chain(self.ask_for(&queue_key)).collect()
+    }
+
+    /// Handles the reply to a readiness query.
+    pub(super) fn on_ready(&mut self, question: u64, outcome: Outcome) -> Option<Effect> {
+        let queue_key = self.questions.remove(&question)?;
+        let queue = self.queues.get_mut(&queue_key)?;
+        queue.pending_query.take_if(|pending| *pending == question)?;
+        match outcome {
+            Outcome::Done(Reply::Redis(ready @ (Value::Boolean(true) | Value::Array(_)))) => {
+                queue.ready = keys(ready);
+                Some(Effect::Retry(queue_key))
+            }
+            Outcome::Done(_) => self.ask_for(&queue_key),
+            // The query failed. The next periodic poll retries it.
+            _ => None,
+        }
+    }
+
+    /// Retries the first blocked client, or all of them if the command consumes nothing.
+    pub(super) fn retry(
+        &mut self,
+        queue_key: &QueueKey,
+        clients: &mut Clients,
+        clock_us: u64,
+    ) -> Vec<Effect> {
+        let mut effects = vec![];
+        let Some(queue) = self.queues.get_mut(queue_key) else { return effects };
+        let only_reads = queue_key.1[0] == "xread";
+        while let Some((id, seq, waiting)) = queue.waiting.pop_front() {
+            let Some(client) = clients.get_mut(&id) else { continue };
+            let args = commands::narrowed(&waiting.call.args, &queue.ready);
+            // The original timestamp would set the store's clock back.
+            let unix_us = clock_us;
+            let op = Op::Redis(RedisCall { args, unix_us, ..waiting.call.clone() });
+            if !client.connection.try_again(seq, waiting) {
+                continue;
+            }
+            effects.push(Effect::Submit(seq, op, client.outcomes.clone()));
+            if !only_reads {
+                queue.trying = Some(id);
+                return effects;
+            }
+        }
+        effects.extend(self.ask_for(queue_key));
+        effects
+    }
+
+    /// Returns the clients that have timed out, and the timer for the others.
+    pub(super) fn on_timer(&mut self, now_us: u64) -> (Vec<ConnectionId>, Option<Effect>) {
+        let (mut over, mut next) = (vec![], None);
+        for queue in self.queues.values() {
+            for (id, _, waiting) in &queue.waiting {
+                match waiting.until_us {
+                    Some(until_us) if until_us <= now_us => over.push(*id),
+                    Some(until_us) => next = Some(next.map_or(until_us, |n: u64| n.min(until_us))),
+                    None => {}
+                }
+            }
+        }
+        self.until_us = next;
+        (over, next.map(Effect::Wake))
+    }
+
+    /// Defers a CLIENT UNBLOCK until it is known whether the target blocks.
+    pub(super) fn unblock_later(&mut self, unblocking: UnblockRequest) {
+        self.unblocking.push(unblocking);
+    }
+
+    /// Takes the deferred CLIENT UNBLOCK calls whose targets have blocked or finished.
+    pub(super) fn take_unblocks(&mut self, clients: &Clients) -> Vec<UnblockRequest> {
+        if self.unblocking.is_empty() {
+            return vec![];
+        }
+        let is_ready = |request: &mut UnblockRequest| {
+            !clients.get(&request.client).is_some_and(|client| client.connection.may_wait())
+        };
+        self.unblocking.extract_if(.., is_ready).collect()
+    }
+
+    /// The clients that disconnected while blocked.
+    pub(super) fn disconnected(&self, clients: &Clients) -> Vec<ConnectionId> {
+        self.clients.keys().filter(|id| !clients.contains_key(id)).copied().collect()
+    }
+
+    /// Returns a readiness query for each queue that lacks one.
+    pub(super) fn ask_for_all(&mut self) -> Vec<Effect> {
+        let all: Vec<QueueKey> = self.queues.keys().cloned().collect();
+        all.iter().filter_map(|queue_key| self.ask_for(queue_key)).collect()
+    }
+
+    /// Returns a readiness query, which a replica answers once there is data.
+    fn ask_for(&mut self, queue_key: &QueueKey) -> Option<Effect> {
+        let queue = self.queues.get_mut(queue_key)?;
+        let Some((.., waiting)) = queue.waiting.front() else {
+            if queue.trying.is_none() {
+                self.queues.remove(queue_key);
+            }
+            return None;
+        };
+        if queue.pending_query.is_some() || queue.trying.is_some() {
+            return None;
+        }
+        self.last_question += 1;
+        let question = self.last_question;
+        self.questions.insert(question, queue_key.clone());
+        queue.pending_query = Some(question);
+        let read = Op::Redis(RedisCall { is_read: true, ..waiting.call.clone() });
+        Some(Effect::Ask(question, read))
+    }
+
+    fn try_next(&mut self, queue_key: QueueKey, id: ConnectionId) -> Option<Effect> {
+        let queue = self.queues.get_mut(&queue_key)?;
+        let has_tried = queue.trying.take_if(|trying| *trying == id).is_some();
+        queue.waiting.retain(|(waiting, ..)| *waiting != id);
+        match has_tried {
+            true => Some(Effect::Retry(queue_key)),
+            false => self.ask_for(&queue_key),
+        }
+    }
 }
 
 /// Extracts the keys from a readiness reply.
@@ -88,191 +242,4 @@ fn keys(answer: Value) -> Vec<Bytes> {
 
 fn queue_key(call: &RedisCall) -> QueueKey {
     (call.database, commands::awaited(&call.args))
-}
-
-impl Gateway {
-    /// Updates the queues when a client has blocked or unblocked.
-    pub(super) fn update_blocked(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
-        let client = self.clients.get_mut(&id);
-        let (waits, is_blocked) = client.map_or((None, false), |client| {
-            (client.connection.take_waiting(), client.connection.is_blocked())
-        });
-        let is_known = self.blocked.has(id);
-        if waits.is_none() && (is_blocked || !is_known) {
-            return;
-        }
-        let former = self.blocked.clients.remove(&id);
-        let Some((seq, waiting)) = waits else {
-            // The client got data or disconnected. The next one may find more.
-            if let Some(queue_key) = former {
-                self.try_next(&queue_key, id, ctx);
-            }
-            return;
-        };
-        let queue_key = former.unwrap_or_else(|| queue_key(&waiting.call));
-        self.blocked.clients.insert(id, queue_key.clone());
-        let queue = self.blocked.queues.entry(queue_key.clone()).or_default();
-        let is_first = queue.trying.take_if(|trying| *trying == id).is_some();
-        let until_us = waiting.until_us;
-        match is_first {
-            true => queue.waiting.push_front((id, seq, waiting)),
-            false => queue.waiting.push_back((id, seq, waiting)),
-        }
-        if let Some(until_us) = until_us {
-            self.wake_for_blocked(until_us, ctx);
-        }
-        self.ask_for(&queue_key, ctx);
-    }
-
-    /// Defers a CLIENT UNBLOCK until it is known whether the target blocks.
-    pub(super) fn unblock_later(&mut self, unblocking: UnblockRequest) {
-        self.blocked.unblocking.push(unblocking);
-    }
-
-    /// Executes the deferred CLIENT UNBLOCK calls whose targets have blocked or finished.
-    pub(super) fn run_deferred_unblocks(&mut self, ctx: &mut Context<Self>) {
-        if self.blocked.unblocking.is_empty() {
-            return;
-        }
-        let may_wait = |unblocking: &mut UnblockRequest| {
-            let client = self.clients.get(&unblocking.client);
-            !client.is_some_and(|client| client.connection.may_wait())
-        };
-        let known: Vec<_> = self.blocked.unblocking.extract_if(.., may_wait).collect();
-        for UnblockRequest { caller: (id, seq), call, .. } in known {
-            self.on_call(id, seq, call, ctx);
-            self.advance(id, ctx);
-        }
-    }
-
-    /// Sends a readiness query, which a replica answers once there is data.
-    fn ask_for(&mut self, queue_key: &QueueKey, ctx: &mut Context<Self>) {
-        let Some(queue) = self.blocked.queues.get_mut(queue_key) else { return };
-        let Some((.., waiting)) = queue.waiting.front() else {
-            if queue.trying.is_none() {
-                self.blocked.queues.remove(queue_key);
-            }
-            return;
-        };
-        if queue.pending_query.is_some() || queue.trying.is_some() {
-            return;
-        }
-        self.blocked.last_question += 1;
-        let question = self.blocked.last_question;
-        self.blocked.questions.insert(question, queue_key.clone());
-        queue.pending_query = Some(question);
-        let read = Op::Redis(RedisCall { is_read: true, ..waiting.call.clone() });
-        let mailbox = ctx.mailbox().clone();
-        let reply = Sender::from_fn(move |from, outcomes| {
-            mailbox.send(from, Message::Outcomes(OWN, outcomes));
-        });
-        self.config.clerk.send(ctx.name(), ToClerk::Wait { token: question, op: read, reply });
-    }
-
-    /// Handles replies to readiness queries.
-    pub(super) fn on_ready(&mut self, outcomes: Outcomes, ctx: &mut Context<Self>) {
-        self.update_time(ctx);
-        for (question, outcome) in outcomes {
-            let Some(queue_key) = self.blocked.questions.remove(&question) else { continue };
-            let queue = self.blocked.queues.get_mut(&queue_key);
-            let Some(queue) = queue.filter(|queue| queue.pending_query == Some(question)) else {
-                continue;
-            };
-            queue.pending_query = None;
-            match outcome {
-                Outcome::Done(Reply::Redis(ready @ (Value::Boolean(true) | Value::Array(_)))) => {
-                    queue.ready = keys(ready);
-                    self.try_first(&queue_key, ctx);
-                }
-                Outcome::Done(_) => self.ask_for(&queue_key, ctx),
-                // The query failed. The next periodic poll retries it.
-                _ => {}
-            }
-        }
-    }
-
-    /// Retries the first blocked client, or all of them if the command consumes nothing.
-    fn try_first(&mut self, queue_key: &QueueKey, ctx: &mut Context<Self>) {
-        if !self.has_fresh_users(ctx) {
-            // The first client's user may have been removed. The query is resent once the users are
-            // fresh.
-            self.refresh_users(ctx);
-            return;
-        }
-        let Some(queue) = self.blocked.queues.get_mut(queue_key) else { return };
-        let only_reads = queue_key.1[0] == "xread";
-        while let Some((id, seq, waiting)) = queue.waiting.pop_front() {
-            let Some(client) = self.clients.get_mut(&id) else { continue };
-            let args = commands::narrowed(&waiting.call.args, &queue.ready);
-            // The original timestamp would set the store's clock back.
-            let unix_us = self.info.clock_us;
-            let op = Op::Redis(RedisCall { args, unix_us, ..waiting.call.clone() });
-            if !client.connection.try_again(seq, waiting) {
-                continue;
-            }
-            let submit = ToClerk::Submit { ops: vec![(seq.0, op)], reply: client.outcomes.clone() };
-            self.config.clerk.send(ctx.name(), submit);
-            if !only_reads {
-                return queue.trying = Some(id);
-            }
-        }
-        self.ask_for(queue_key, ctx);
-    }
-
-    fn try_next(&mut self, queue_key: &QueueKey, id: ConnectionId, ctx: &mut Context<Self>) {
-        if let Some(queue) = self.blocked.queues.get_mut(queue_key) {
-            let has_tried = queue.trying.take_if(|trying| *trying == id).is_some();
-            queue.waiting.retain(|(waiting, ..)| *waiting != id);
-            match has_tried {
-                true => self.try_first(queue_key, ctx),
-                false => self.ask_for(queue_key, ctx),
-            }
-        }
-    }
-
-    fn wake_for_blocked(&mut self, until_us: u64, ctx: &mut Context<Self>) {
-        let left = Duration::from_micros(until_us.saturating_sub(self.info.now_us));
-        if self.blocked_until_us.is_none_or(|wakes| until_us < wakes) {
-            self.blocked_until_us = Some(until_us);
-            ctx.set_timer(Timer::Unblock, left);
-        }
-    }
-
-    /// Sends a null reply to the clients that have timed out.
-    pub(super) fn unblock(&mut self, ctx: &mut Context<Self>) {
-        self.blocked_until_us = None;
-        self.update_time(ctx);
-        let now_us = self.info.now_us;
-        let (mut over, mut next) = (vec![], None);
-        for queue in self.blocked.queues.values() {
-            for (id, _, waiting) in &queue.waiting {
-                match waiting.until_us {
-                    Some(until_us) if until_us <= now_us => over.push(*id),
-                    Some(until_us) => next = Some(next.map_or(until_us, |n: u64| n.min(until_us))),
-                    None => {}
-                }
-            }
-        }
-        if let Some(next) = next {
-            self.wake_for_blocked(next, ctx);
-        }
-        for id in over {
-            if let Some(client) = self.clients.get_mut(&id) {
-                client.connection.give_up_waiting();
-            }
-            self.advance(id, ctx);
-            // The client may have disconnected.
-            self.update_blocked(id, ctx);
-        }
-    }
-
-    /// Retries failed readiness queries, and removes clients that disconnected while blocked.
-    pub(super) fn ask_for_blocked(&mut self, ctx: &mut Context<Self>) {
-        let waiting = self.blocked.clients.keys();
-        let gone: Vec<_> = waiting.filter(|id| !self.clients.contains_key(id)).copied().collect();
-        gone.into_iter().for_each(|id| self.update_blocked(id, ctx));
-        let all: Vec<QueueKey> = self.blocked.queues.keys().cloned().collect();
-        all.iter().for_each(|queue_key| self.ask_for(queue_key, ctx));
-        self.run_deferred_unblocks(ctx);
-    }
 }

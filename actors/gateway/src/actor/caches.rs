@@ -7,16 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::{Bytes, BytesMut};
-use quorate_kvserver::{Changes, HashSlot, KeyEvent};
-use quorate_runtime::Context;
+use bytes::Bytes;
+use quorate_kvserver::{HashSlot, KeyEvent};
 
-use super::Gateway;
+use super::client::Clients;
 use crate::{
-    Publication, Seq,
-    cmd::Tracking,
-    messages::ConnectionId,
-    resp::{self, Protocol, Value},
+    ConnectionId, NodeInfo, Publication, Seq, Tracking,
+    resp::{Protocol, Value},
 };
 
 /// Maximum number of tracked keys. Excess keys are invalidated.
@@ -71,182 +68,179 @@ impl Caches {
         self.clients.remove(&id);
         self.later.remove(&id);
     }
-}
 
-impl Gateway {
     /// Executes CLIENT TRACKING. Returns `None` if the redirect target does not exist.
-    pub(super) fn track(&mut self, id: ConnectionId, tracking: Option<Tracking>) -> Option<()> {
+    pub(super) fn track(
+        &mut self,
+        id: ConnectionId,
+        tracking: Option<Tracking>,
+        clients: &mut Clients,
+    ) -> Option<()> {
         let redirect = tracking.as_ref().and_then(|tracking| tracking.redirect);
-        if redirect.is_some_and(|other| !self.clients.contains_key(&ConnectionId(other))) {
+        if redirect.is_some_and(|other| !clients.contains_key(&ConnectionId(other))) {
             return None;
         }
         match tracking {
-            Some(_) => _ = self.caches.clients.insert(id),
-            None => self.caches.forget(id),
+            Some(_) => _ = self.clients.insert(id),
+            None => self.forget(id),
         }
-        if let Some(client) = self.clients.get_mut(&id) {
+        if let Some(client) = clients.get_mut(&id) {
             client.connection.track(tracking);
         }
         Some(())
     }
 
-    /// Enables the replicas' change reports if any client needs them. Call it periodically, because
-    /// a restarted replica loses the setting.
-    pub(super) fn listen_to_changes(&mut self, ctx: &Context<Self>) {
+    /// Counts the tracked prefixes. Returns the setting for the replicas' change reports, if it must
+    /// be sent.
+    pub(super) fn listen(&mut self, clients: &Clients, node: &mut NodeInfo) -> Option<bool> {
         let tracks = |id: &ConnectionId| {
-            let client = self.clients.get(id);
+            let client = clients.get(id);
             client.is_some_and(|client| client.connection.session().tracking.is_some())
         };
-        self.caches.clients.retain(tracks);
-        let tracking =
-            |id: &ConnectionId| self.clients.get(id)?.connection.session().tracking.as_ref();
-        let prefixes = self.caches.clients.iter().filter_map(tracking);
+        self.clients.retain(tracks);
+        let tracking = |id: &ConnectionId| clients.get(id)?.connection.session().tracking.as_ref();
+        let prefixes = self.clients.iter().filter_map(tracking);
         let prefixes: BTreeSet<&Bytes> =
             prefixes.flat_map(|tracking| tracking.prefixes.iter().flatten()).collect();
-        self.info.tracking_prefixes = prefixes.len() as u64;
-        let wants = !self.caches.clients.is_empty() || self.info.channels.hear_key_events();
-        if wants || self.caches.is_listening {
-            self.config.changes.send(ctx.name(), wants);
-        }
-        self.caches.is_listening = wants;
+        node.gauges.tracking_prefixes = prefixes.len() as u64;
+        let wants = !self.clients.is_empty() || node.channels.hear_key_events();
+        let was_listening = std::mem::replace(&mut self.is_listening, wants);
+        (wants || was_listening).then_some(wants)
     }
 
     /// Records the keys that a client reads. Call it before submitting the reads.
-    pub(super) fn note_reads(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
-        let Some(client) = self.clients.get_mut(&id) else { return };
+    pub(super) fn on_reads(
+        &mut self,
+        id: ConnectionId,
+        clients: &mut Clients,
+        node: &NodeInfo,
+    ) -> Vec<Invalidation> {
+        let mut out = vec![];
+        let Some(client) = clients.get_mut(&id) else { return out };
         for (seq, keys) in client.connection.take_reads() {
             for key in keys {
-                if self.info.has_replica_of(HashSlot::of(&key)) {
-                    self.caches.add_reader(key, id, seq);
+                if node.has_replica_of(HashSlot::of(&key)) {
+                    self.add_reader(key, id, seq);
                 } else {
                     // The key has no local replica, so the client must not cache it.
-                    self.caches.later.entry(id).or_default().push((seq, Some(key)));
+                    self.later.entry(id).or_default().push((seq, Some(key)));
                 }
             }
         }
-        while self.caches.readers.len() > KEYS_MAX
-            && let Some(key) = self.caches.readers.keys().next().cloned()
-            && let Some(readers) = self.caches.take_readers(&key)
+        while self.readers.len() > KEYS_MAX
+            && let Some(key) = self.readers.keys().next().cloned()
         {
-            self.tell_readers(&key, readers, ctx);
+            out.extend(self.on_change(&key, clients));
         }
+        out
     }
 
-    /// Handles a replica's change report. `None` means that any key may have changed.
-    pub(super) fn on_changes(&mut self, changes: Option<Changes>, ctx: &mut Context<Self>) {
-        let Some(Changes { events, has_more }) = changes else { return self.invalidate_all(ctx) };
-        if self.info.channels.hear_key_events() {
-            for event in events.iter().filter(|event| !event.name.is_empty()) {
-                publications(event).iter().for_each(|message| self.deliver(message, true, ctx));
-            }
-        }
-        if self.caches.clients.is_empty() {
-            return;
-        }
-        for KeyEvent { key, .. } in &events {
-            if let Some(readers) = self.caches.take_readers(key) {
-                self.tell_readers(key, readers, ctx);
-            }
-        }
-        self.broadcast(&events, ctx);
-        if has_more {
-            self.invalidate_all(ctx);
-        }
-    }
-
-    fn tell_readers(
-        &mut self,
-        key: &Bytes,
-        readers: BTreeMap<ConnectionId, Seq>,
-        ctx: &mut Context<Self>,
-    ) {
-        for (id, seq) in readers {
-            let Some(client) = self.clients.get(&id) else { continue };
+    /// Invalidates a key for its readers.
+    pub(super) fn on_change(&mut self, key: &Bytes, clients: &Clients) -> Vec<Invalidation> {
+        let mut out = vec![];
+        for (id, seq) in self.take_readers(key).into_iter().flatten() {
+            let Some(client) = clients.get(&id) else { continue };
             if !client.connection.is_answered(seq) {
-                self.caches.later.entry(id).or_default().push((seq, Some(key.clone())));
+                self.later.entry(id).or_default().push((seq, Some(key.clone())));
             }
-            self.invalidate(id, Some(std::slice::from_ref(key)), ctx);
+            out.push(Invalidation::of(id, Some(key.clone())));
         }
+        out
     }
 
-    /// Notifies the clients that track key prefixes (BCAST).
-    fn broadcast(&mut self, events: &[KeyEvent], ctx: &mut Context<Self>) {
-        let clients: Vec<ConnectionId> = self.caches.clients.iter().copied().collect();
-        for id in clients {
-            let tracking =
-                self.clients.get(&id).and_then(|c| c.connection.session().tracking.as_ref());
-            let Some(prefixes) = tracking.and_then(|tracking| tracking.prefixes.clone()) else {
-                continue;
-            };
-            for prefix in prefixes {
-                let changed = events.iter().map(|event| &event.key);
-                let changed: BTreeSet<&Bytes> =
-                    changed.filter(|key| key.starts_with(&prefix)).collect();
-                if !changed.is_empty() {
-                    let changed: Vec<Bytes> = changed.into_iter().cloned().collect();
-                    self.invalidate(id, Some(&changed), ctx);
-                }
-            }
-        }
+    /// The clients with tracking enabled.
+    pub(super) fn trackers(&self) -> Vec<ConnectionId> {
+        self.clients.iter().copied().collect()
     }
 
     /// Invalidates all keys for all tracking clients.
-    pub(super) fn invalidate_all(&mut self, ctx: &mut Context<Self>) {
-        (self.caches.readers, self.caches.reader_count) = (BTreeMap::new(), 0);
-        let clients: Vec<ConnectionId> = self.caches.clients.iter().copied().collect();
-        for id in clients {
-            let last = self.clients.get(&id).and_then(|client| client.connection.last_open());
-            if let Some(last) = last {
-                self.caches.later.entry(id).or_default().push((last, None));
+    pub(super) fn invalidate_all(&mut self, clients: &Clients) -> Vec<Invalidation> {
+        (self.readers, self.reader_count) = (BTreeMap::new(), 0);
+        for id in &self.clients {
+            if let Some(last) = clients.get(id).and_then(|client| client.connection.last_open()) {
+                self.later.entry(*id).or_default().push((last, None));
             }
-            self.invalidate(id, None, ctx);
         }
+        self.clients.iter().map(|id| Invalidation::of(*id, None)).collect()
     }
 
     /// Invalidates all keys when a local group loses its leader, since other nodes may still change
     /// its data.
-    pub(super) fn check_cut_off(&mut self, ctx: &mut Context<Self>) {
-        let mut groups = self.info.levels.keys();
-        let is_cut_off = groups.any(|group| !self.info.leaders.contains_key(group));
-        if is_cut_off && !self.caches.is_cut_off && !self.caches.clients.is_empty() {
-            self.invalidate_all(ctx);
+    pub(super) fn on_status(&mut self, is_cut_off: bool, clients: &Clients) -> Vec<Invalidation> {
+        let was_cut_off = std::mem::replace(&mut self.is_cut_off, is_cut_off);
+        match is_cut_off && !was_cut_off && !self.clients.is_empty() {
+            true => self.invalidate_all(clients),
+            false => vec![],
         }
-        self.caches.is_cut_off = is_cut_off;
     }
 
-    /// Sends the invalidations that were deferred until after a reply.
-    pub(super) fn send_deferred_invalidations(
+    pub(super) fn has_deferred(&self) -> bool {
+        !self.later.is_empty()
+    }
+
+    /// Takes the deferred invalidations whose replies have been sent.
+    pub(super) fn take_deferred(
         &mut self,
         id: ConnectionId,
-        ctx: &mut Context<Self>,
-    ) {
-        if self.caches.later.is_empty() {
-            return;
-        }
-        let Some(waiting) = self.caches.later.remove(&id) else { return };
-        let Some(client) = self.clients.get(&id) else { return };
+        clients: &Clients,
+    ) -> Vec<Invalidation> {
+        let Some(waiting) = self.later.remove(&id) else { return vec![] };
+        let Some(client) = clients.get(&id) else { return vec![] };
         let is_ready = |(seq, _): &(Seq, Option<Bytes>)| client.connection.is_answered(*seq);
         let (due, waiting): (Vec<_>, Vec<_>) = waiting.into_iter().partition(is_ready);
         if !waiting.is_empty() {
-            self.caches.later.insert(id, waiting);
+            self.later.insert(id, waiting);
         }
-        for (_, key) in &due {
-            self.invalidate(id, key.as_ref().map(std::slice::from_ref), ctx);
+        due.into_iter().map(|(_, key)| Invalidation::of(id, key)).collect()
+    }
+}
+
+/// A notice that a client must drop keys from its cache.
+pub(super) struct Invalidation {
+    id: ConnectionId,
+    /// An array of keys, or null for all keys.
+    keys: Value,
+}
+
+impl Invalidation {
+    fn of(id: ConnectionId, key: Option<Bytes>) -> Invalidation {
+        Invalidation {
+            id,
+            keys: key.map_or(Value::Null, |key| Value::Array(vec![Value::Bulk(key)])),
         }
     }
 
-    /// Sends a client an invalidation for these keys, or for all keys if `None`.
-    fn invalidate(&mut self, id: ConnectionId, keys: Option<&[Bytes]>, ctx: &mut Context<Self>) {
-        let Some(client) = self.clients.get(&id) else { return };
-        let Some(tracking) = &client.connection.session().tracking else { return };
-        let (target, redirect) = (tracking.redirect.map_or(id, ConnectionId), tracking.redirect);
-        let Some(other) = self.clients.get(&target) else {
-            let tracking = Tracking { is_redirect_broken: true, ..tracking.clone() };
-            return self.on_broken_redirect(id, tracking, ctx);
+    /// The notices for a client that tracks key prefixes (BCAST).
+    pub(super) fn of_prefixes(
+        id: ConnectionId,
+        events: &[KeyEvent],
+        clients: &Clients,
+    ) -> Vec<Invalidation> {
+        let prefixes = clients
+            .get(&id)
+            .and_then(|client| client.connection.session().tracking.as_ref()?.prefixes.as_ref());
+        let of_prefix = |prefix: &Bytes| {
+            let changed = events.iter().map(|event| &event.key);
+            let changed: BTreeSet<&Bytes> = changed.filter(|key| key.starts_with(prefix)).collect();
+            let keys: Vec<Value> = changed.into_iter().cloned().map(Value::Bulk).collect();
+            (!keys.is_empty()).then_some(Invalidation { id, keys: Value::Array(keys) })
         };
-        let keys = match keys {
-            Some(keys) => Value::Array(keys.iter().cloned().map(Value::Bulk).collect()),
-            None => Value::Null,
+        prefixes.into_iter().flatten().filter_map(of_prefix).collect()
+    }
+
+    /// Returns the message and its receiver. Marks a redirect whose target has disconnected.
+    pub(super) fn into_push(self, clients: &mut Clients) -> Option<(ConnectionId, Value)> {
+        let Invalidation { id, keys } = self;
+        let tracking = clients.get(&id)?.connection.session().tracking.as_ref()?;
+        let (target, redirect) = (tracking.redirect.map_or(id, ConnectionId), tracking.redirect);
+        let Some(other) = clients.get(&target) else {
+            let tracking = Tracking { is_redirect_broken: true, ..tracking.clone() };
+            let connection = &mut clients.get_mut(&id)?.connection;
+            connection.track(Some(tracking));
+            let broken = vec![Value::bulk("tracking-redir-broken"), Value::count(target.0)];
+            // A RESP2 client would mistake the push for a reply. It must use CLIENT TRACKINGINFO.
+            let is_resp3 = connection.session().protocol == Protocol::Resp3;
+            return is_resp3.then_some((id, Value::Push(broken)));
         };
         let session = other.connection.session();
         let message = match session.protocol {
@@ -255,44 +249,14 @@ impl Gateway {
                 vec![Value::bulk("message"), Value::bulk(CHANNEL), keys]
             }
             // This RESP2 connection cannot receive pushes.
-            Protocol::Resp2 => return,
+            Protocol::Resp2 => return None,
         };
-        self.push_value(target, &Value::Push(message), ctx);
-    }
-
-    /// Handles a client whose redirect target has disconnected.
-    fn on_broken_redirect(
-        &mut self,
-        id: ConnectionId,
-        tracking: Tracking,
-        ctx: &mut Context<Self>,
-    ) {
-        let Some(client) = self.clients.get_mut(&id) else { return };
-        let gone = Value::count(tracking.redirect.unwrap_or_default());
-        client.connection.track(Some(tracking));
-        // A RESP2 client would mistake the push for a reply. It must use CLIENT TRACKINGINFO.
-        if client.connection.session().protocol == Protocol::Resp3 {
-            let broken = vec![Value::bulk("tracking-redir-broken"), gone];
-            self.push_value(id, &Value::Push(broken), ctx);
-        }
-    }
-
-    /// Encodes a message and pushes it to a client.
-    pub(super) fn push_value(
-        &mut self,
-        id: ConnectionId,
-        message: &Value,
-        ctx: &mut Context<Self>,
-    ) {
-        let Some(client) = self.clients.get(&id) else { return };
-        let mut bytes = BytesMut::new();
-        resp::encode(message, client.connection.session().protocol, &mut bytes);
-        self.push(id, &bytes, ctx);
+        Some((target, Value::Push(message)))
     }
 }
 
 /// The two messages of a keyspace event.
-fn publications(KeyEvent { database, key, name }: &KeyEvent) -> [Publication; 2] {
+pub(super) fn publications(KeyEvent { database, key, name }: &KeyEvent) -> [Publication; 2] {
     let publication = |kind: &str, of: &[u8], message: Bytes| {
         let channel = format!("__key{kind}@{}__:", database.number()).into_bytes();
         Publication { channel: [&channel, of].concat().into(), message, is_of_shard: false }

@@ -9,11 +9,12 @@ use std::{
     time::Duration,
 };
 
-use quorate_runtime::{Context, Timings, TimingsView};
+use quorate_runtime::{Timings, TimingsView};
+use tokio::time::Instant;
 
-use super::{Gateway, LOOK_EVERY, Timer};
+use super::timer::LOOK_EVERY;
 use crate::{
-    Counters, Errors, LoadInterval, NodeInfo, Rates, Tally, Usage,
+    Counters, Errors, LoadInterval, NodeInfo, Rates, Tally,
     command_stats::{Access, Completion},
     load::Load,
 };
@@ -110,8 +111,8 @@ impl Counts {
 
     fn since_start(&self, info: &NodeInfo) -> Counters {
         Counters {
-            expired: info.held.expired,
-            evicted: info.held.evicted,
+            expired: info.replicas.keyspace().expired,
+            evicted: info.replicas.keyspace().evicted,
             ..self.totals.counters()
         }
     }
@@ -139,47 +140,33 @@ impl Counts {
     }
 }
 
-impl Gateway {
-    pub(super) fn look(&mut self, ctx: &mut Context<Self>) {
-        self.leaders_stale = false;
-        let was_short = self.info.usage.is_memory_short;
-        self.info.usage = self.config.usage.map_or_else(Usage::default, |usage| usage());
-        match (was_short, self.info.usage.is_memory_short) {
-            (false, true) => tracing::warn!(
-                "the machine has little memory left: writes that need more are refused; delete keys, set \
-                 maxmemory, or give it more"
-            ),
-            (true, false) => {
-                tracing::info!("the machine has memory again: all writes are accepted")
-            }
-            _ => {}
-        }
-        let (now, counters) = (ctx.now(), self.config.counts.totals.counters());
+/// Derives rates from successive samples of the counters.
+pub(super) struct RateMeter {
+    /// The time and counters of the last sample.
+    last_sample: (Instant, Counters),
+}
+
+impl RateMeter {
+    pub(super) fn new(now: Instant, counters: Counters) -> RateMeter {
+        RateMeter { last_sample: (now, counters) }
+    }
+
+    /// Returns the rates since the last sample.
+    pub(super) fn sample(&mut self, now: Instant, counters: Counters) -> Option<Rates> {
         let (then, before) = &self.last_sample;
         let passed_ms = now.saturating_duration_since(*then).as_millis() as u64;
         // An early poll covers too little time for a meaningful rate.
         if passed_ms >= LOOK_EVERY.as_millis() as u64 / 2 {
             let since = counters.since(before);
             let rate = |count: u64| count * 1000 / passed_ms;
-            self.info.rates = Rates {
+            let rates = Rates {
                 commands: rate(since.commands),
                 input_bytes: rate(since.input_bytes),
                 output_bytes: rate(since.output_bytes),
             };
             self.last_sample = (now, counters);
+            return Some(rates);
         }
-        let clients = self.clients.values();
-        let (input, output) = clients.fold((0, 0), |(input, output), client| {
-            (client.input.max(input), client.unread.max(output))
-        });
-        (self.info.client_input_max, self.info.client_output_max) = (input as u64, output as u64);
-        self.config.look.send(ctx.name(), ());
-        ctx.set_timer(Timer::Look, LOOK_EVERY);
-    }
-
-    /// Updates the client count. Call it when a client connects or disconnects.
-    pub(super) fn count_clients(&mut self) {
-        self.info.counters.clients = self.clients.len() as u64;
-        self.config.counts.totals.clients.store(self.info.counters.clients, Relaxed);
+        None
     }
 }

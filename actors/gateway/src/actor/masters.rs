@@ -3,10 +3,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_runtime::Context;
 
-use super::Gateway;
-use crate::{Member, Publication, cmd::MASTER, messages::ConnectionId};
+use super::client::Clients;
+use crate::{
+    Channels, ConnectionId, Member, NodeInfo, Publication,
+    cmd::{MASTER, push_message},
+    resp::Value,
+};
 
 const CHANNEL: &[u8] = b"+switch-master";
 /// Maximum number of requested master names to remember.
@@ -35,45 +38,47 @@ impl Masters {
             self.names.insert(Bytes::copy_from_slice(&name));
         }
     }
+
+    /// Returns the messages for subscribers if the master has changed.
+    pub(super) fn announce(
+        &mut self,
+        node: &NodeInfo,
+        clients: &Clients,
+    ) -> Vec<(ConnectionId, Value)> {
+        let master = node.topology.master();
+        let is_at = |known: &Member| (&known.host, known.port) == (&master.host, master.port);
+        if self.current.as_ref().is_some_and(is_at) {
+            return vec![];
+        }
+        let Some(former) = self.current.replace(master.clone()) else { return vec![] };
+        self.names
+            .iter()
+            .flat_map(|name| switch(name, &former, master, &node.channels, clients))
+            .collect()
+    }
 }
 
-impl Gateway {
-    /// Notifies subscribers if the master has changed. Call it whenever it may have.
-    pub(super) fn announce_master(&mut self, ctx: &mut Context<Self>) {
-        let master = self.info.master();
-        let is_at = |known: &Member| (&known.host, known.port) == (&master.host, master.port);
-        if self.masters.current.as_ref().is_some_and(is_at) {
-            return;
-        }
-        let master = master.clone();
-        let Some(former) = self.masters.current.replace(master.clone()) else { return };
-        for name in self.masters.names.clone() {
-            self.announce_switch(&name, &former, &master, ctx);
-        }
+fn switch(
+    name: &Bytes,
+    former: &Member,
+    master: &Member,
+    channels: &Channels,
+    clients: &Clients,
+) -> Vec<(ConnectionId, Value)> {
+    let mut pushes = vec![];
+    let channel = Bytes::from_static(CHANNEL);
+    let mut publication = Publication { channel, message: Bytes::new(), is_of_shard: false };
+    let listeners = channels.listeners(&publication, false).into_iter();
+    let listeners: Vec<(Option<Bytes>, ConnectionId)> = listeners
+        .flat_map(|(pattern, ids)| ids.iter().map(move |id| (pattern.cloned(), ConnectionId(*id))))
+        .collect();
+    for (pattern, id) in listeners {
+        let Some(client) = clients.get(&id) else { continue };
+        let session = client.connection.session();
+        let at = |member| format!(" {} {}", session.host_of(member), member.port);
+        let places = [at(former), at(master)].concat();
+        publication.message = [name, places.as_bytes()].concat().into();
+        pushes.push((id, push_message(&publication, pattern.as_ref())));
     }
-
-    fn announce_switch(
-        &mut self,
-        name: &Bytes,
-        former: &Member,
-        master: &Member,
-        ctx: &mut Context<Self>,
-    ) {
-        let channel = Bytes::from_static(CHANNEL);
-        let mut publication = Publication { channel, message: Bytes::new(), is_of_shard: false };
-        let listeners = self.info.channels.listeners(&publication, false).into_iter();
-        let listeners: Vec<(Option<Bytes>, ConnectionId)> = listeners
-            .flat_map(|(pattern, ids)| {
-                ids.iter().map(move |id| (pattern.cloned(), ConnectionId(*id)))
-            })
-            .collect();
-        for (pattern, id) in listeners {
-            let Some(client) = self.clients.get(&id) else { continue };
-            let session = client.connection.session();
-            let at = |member| format!(" {} {}", session.host_of(member), member.port);
-            let places = [at(former), at(master)].concat();
-            publication.message = [name, places.as_bytes()].concat().into();
-            self.push_value(id, &crate::cmd::push_message(&publication, pattern.as_ref()), ctx);
-        }
-    }
+    pushes
 }

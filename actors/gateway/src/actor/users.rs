@@ -16,42 +16,35 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
-use quorate_clerk::{Message as ToClerk, Outcome, Outcomes};
+use quorate_clerk::Outcome;
 use quorate_kvserver::{KvError, Op, RedisCall, Reply, Value, users::Users};
 use quorate_protocol::NodeId;
-use quorate_runtime::{Context, Sender};
 use tokio::time::Instant;
 
-use super::{Gateway, LOOK_EVERY, LOOK_SOON, Timer};
-use crate::{
-    UsersCopy,
-    messages::{ConnectionId, Message},
-};
+use super::timer::LOOK_EVERY;
+use crate::{ConnectionId, NodeInfo};
 
 /// The connection id of the gateway's own queries.
 pub(super) const OWN: ConnectionId = ConnectionId(0);
-/// Maximum failed logins per polling interval (one second). Each one queries the store.
-const FAILED_MAX: u64 = 20;
 /// How long a copy is valid after it was requested.
 const FRESH: Duration = Duration::from_secs(2);
 /// After this time every older copy has expired, even if clock rates differ by 10%.
 const CHANGE_MAX: Duration = Duration::from_millis(2200);
 /// The interval for resending a change to nodes that have not confirmed it.
-const RESEND_EVERY: Duration = Duration::from_millis(200);
+pub(super) const RESEND_EVERY: Duration = Duration::from_millis(200);
 /// How long the copy is kept fresh after the last client request.
 const KEEP_FRESH_FOR: Duration = Duration::from_secs(2);
 
 /// The time of a query, as uptime and as wall clock time. The wall clock also advances while the
 /// machine is suspended.
 #[derive(Clone, Copy, Debug)]
-struct Moment {
-    uptime: Duration,
-    clock_us: u64,
+pub(super) struct Moment {
+    pub(super) uptime: Duration,
+    pub(super) clock_us: u64,
 }
 
 /// The refresh state of the copy.
@@ -67,11 +60,17 @@ pub(super) struct RefreshState {
     /// The send time of the newest answered query.
     fetched_at: Option<Moment>,
     /// The time of the last client request.
-    pub(super) used: Option<Instant>,
-    pub(super) failed_logins: u64,
+    used: Option<Instant>,
     /// Changes made at other nodes, each with the id of the query that will fetch it.
     remote_changes: BTreeMap<(NodeId, u64), u64>,
-    /// Changes that clients of this node have made.
+}
+
+/// A query that was answered, with its send time if that is still known.
+pub(super) struct Query(Option<Moment>);
+
+/// Changes that clients of this node have made.
+#[derive(Default)]
+pub(super) struct UserChanges {
     changes: BTreeMap<ConnectionId, Change>,
 }
 
@@ -94,7 +93,7 @@ pub(super) enum WaitCondition {
 }
 
 /// Parses the users from the store's reply.
-fn parse_users(outcome: Outcome) -> Option<Users> {
+pub(super) fn parse_users(outcome: Outcome) -> Option<Users> {
     match outcome {
         Outcome::Done(Reply::Redis(Value::Array(lines))) => {
             let line = |line| if let Value::Bulk(line) = line { line } else { Bytes::new() };
@@ -107,290 +106,129 @@ fn parse_users(outcome: Outcome) -> Option<Users> {
     }
 }
 
-impl Gateway {
-    /// The time, as of the last [`Gateway::update_time`].
-    fn moment(&self) -> Moment {
-        let uptime = Duration::from_micros(self.info.now_us.saturating_sub(self.began_us));
-        Moment { uptime, clock_us: self.info.clock_us }
+impl RefreshState {
+    /// Records that a client needed the copy.
+    pub(super) fn on_used(&mut self, now: Instant) {
+        self.used = Some(now);
     }
 
-    /// Updates the time and returns whether the copy is still valid.
-    pub(super) fn has_fresh_users(&mut self, ctx: &Context<Self>) -> bool {
-        self.update_time(ctx);
-        self.judge_users()
+    /// Whether clients are active, so that the copy is kept fresh.
+    pub(super) fn is_used(&self, now: Instant) -> bool {
+        self.used.is_some_and(|used| now - used < KEEP_FRESH_FOR)
     }
 
-    /// Returns whether the copy is still valid. The caller has just updated the time.
-    pub(super) fn judge_users(&mut self) -> bool {
-        let now = self.moment();
-        let is_fresh = self.users.fetched_at.is_some_and(|known| {
+    pub(super) fn has_fetched(&self) -> bool {
+        self.fetched_at.is_some()
+    }
+
+    /// Whether the copy is still valid.
+    pub(super) fn is_fresh(&self, now: Moment) -> bool {
+        self.fetched_at.is_some_and(|known| {
             let by_clock = Duration::from_micros(now.clock_us.saturating_sub(known.clock_us));
             now.uptime.saturating_sub(known.uptime).max(by_clock) < FRESH
-        });
-        self.info.users_copy = match self.info.users_copy {
-            _ if is_fresh => UsersCopy::Fresh,
-            UsersCopy::Fresh => UsersCopy::Old,
-            other => other,
-        };
-        is_fresh
+        })
     }
 
-    /// Queries the store for the users, and returns the query's id.
-    pub(super) fn ask_users(&mut self, ctx: &Context<Self>) -> u64 {
-        self.users.asked += 1;
-        self.update_time(ctx);
-        self.users.under_way.insert(self.users.asked, self.moment());
+    /// Returns a new query to submit, with its id.
+    pub(super) fn ask(&mut self, now: Moment, node: &NodeInfo) -> (u64, Op) {
+        self.asked += 1;
+        self.under_way.insert(self.asked, now);
         let args = ["acl", "list"].map(Bytes::from).into();
-        let slots = match self.info.is_divided() {
+        let slots = match node.is_divided() {
             true => {
-                vec![self.info.slot_of_users(self.users.turn).map_or((0, 0), |slot| (slot, slot))]
+                vec![node.topology.slot_of_users(self.turn).map_or((0, 0), |slot| (slot, slot))]
             }
             false => vec![],
         };
         let call = RedisCall { args, is_read: true, slots, ..RedisCall::default() };
-        let mailbox = ctx.mailbox().clone();
-        let reply = Sender::from_fn(move |from, outcomes: Outcomes| {
-            mailbox.send(from, Message::Outcomes(OWN, outcomes));
-        });
-        let ops = vec![(self.users.asked, Op::Redis(call))];
-        self.config.clerk.send(ctx.name(), ToClerk::Submit { ops, reply });
-        self.users.asked
+        (self.asked, Op::Redis(call))
     }
 
-    /// Returns the id of a query that will refresh the copy. Reuses the last query in flight unless
-    /// it is overdue.
-    pub(super) fn refresh_users(&mut self, ctx: &Context<Self>) -> u64 {
-        let is_young = |asked: &Moment| ctx.uptime().saturating_sub(asked.uptime) < LOOK_EVERY / 2;
-        let last = self.users.under_way.last_key_value();
-        match last.filter(|(_, asked)| is_young(asked)) {
-            Some((number, _)) => *number,
-            None => {
-                self.users.turn += u64::from(last.is_some());
-                self.ask_users(ctx)
-            }
-        }
+    /// Returns the last query in flight. If that is overdue, turns to another group instead.
+    pub(super) fn reuse_query(&mut self, uptime: Duration) -> Option<u64> {
+        let (number, asked) = self.under_way.last_key_value()?;
+        let is_young = uptime.saturating_sub(asked.uptime) < LOOK_EVERY / 2;
+        self.turn += u64::from(!is_young);
+        is_young.then_some(*number)
     }
 
-    /// Resets the failed login count and refreshes the copy if needed. Call it periodically.
-    pub(super) fn look_at_users(&mut self, ctx: &mut Context<Self>) {
-        (self.users.failed_logins, self.info.refuses_logins) = (0, false);
-        let is_used = self.users.used.is_some_and(|used| ctx.now() - used < KEEP_FRESH_FOR);
-        if self.users.fetched_at.is_none() {
-            // Retry soon: a query sent too early gets a late reply, and all clients wait for it.
-            self.ask_users(ctx);
-            ctx.set_timer(Timer::Look, LOOK_SOON);
-        } else if is_used || self.info.held.users != self.info.users.fingerprint() {
-            self.refresh_users(ctx);
+    /// Ends a query. Returns `None` if a later one was answered first.
+    pub(super) fn on_answer(&mut self, number: u64) -> Option<Query> {
+        let asked = self.under_way.remove(&number);
+        if number < self.answered {
+            return None;
         }
+        self.answered = number;
+        Some(Query(asked))
     }
 
-    /// Counts a login that failed against the local copy.
-    pub(super) fn count_failed_login(&mut self) {
-        self.users.failed_logins += 1;
-        self.info.refuses_logins = self.users.failed_logins >= FAILED_MAX;
+    pub(super) fn on_fetched(&mut self, query: Query) {
+        self.fetched_at = query.0;
     }
 
-    /// Suspends a client that needs the latest users until they arrive.
-    pub(super) fn await_users(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
-        let Some(client) = self.clients.get(&id) else { return };
-        if !client.connection.wants_users() || client.awaited_users.is_some() {
-            return;
-        }
-        let awaited = match () {
-            () if client.connection.has_changed_users() => {
-                self.begin_change(id, ctx);
-                WaitCondition::AllNodes
-            }
-            () if self.has_fresh_users(ctx) => {
-                if self.strangers.contains_key(&id) {
-                    // Count the failure before it is confirmed, because many logins may be in
-                    // flight.
-                    self.count_failed_login();
-                }
-                WaitCondition::Answer(self.ask_users(ctx))
-            }
-            () => WaitCondition::Answer(self.refresh_users(ctx)),
-        };
-        self.clients.entry(id).and_modify(|client| client.awaited_users = Some(awaited));
+    pub(super) fn on_failed(&mut self) {
+        self.turn += 1;
     }
 
-    pub(super) fn on_users(&mut self, outcomes: Outcomes, ctx: &mut Context<Self>) {
-        for (number, outcome) in outcomes {
-            let asked = self.users.under_way.remove(&number);
-            if number < self.users.answered {
-                continue;
-            }
-            self.users.answered = number;
-            let (was_fresh, users) = (self.has_fresh_users(ctx), parse_users(outcome));
-            let store_replied = users.is_some();
-            let mut has_changed = std::mem::take(&mut self.info.awaits_users);
-            match users {
-                Some(users) => {
-                    self.users.fetched_at = asked;
-                    if users != *self.info.users {
-                        has_changed = true;
-                        self.info.users = Arc::new(users);
-                        let known = self.info.users.clone();
-                        self.config.remember_users.send(ctx.name(), known);
-                        self.end_barred(ctx);
-                    }
-                }
-                None => {
-                    self.users.turn += 1;
-                    if !was_fresh {
-                        self.info.users_copy = UsersCopy::Lost;
-                    }
-                }
-            }
-            self.confirm_changes(number, store_replied, ctx);
-            let is_fresh = self.has_fresh_users(ctx);
-            // A reply that took too long is already stale.
-            let again = (store_replied && !is_fresh).then(|| self.refresh_users(ctx));
-            self.release(number, store_replied, again, ctx);
-            if is_fresh && !was_fresh {
-                self.ask_for_blocked(ctx);
-            }
-            if has_changed {
-                self.advance_all(ctx);
-            }
-        }
+    /// Whether a query for another node's change is in flight.
+    pub(super) fn is_fetching(&self, node: NodeId, change: u64) -> bool {
+        self.remote_changes.contains_key(&(node, change))
     }
 
-    /// Resumes the clients that wait for query `number`, or makes them wait for query `again`.
-    fn release(
-        &mut self,
-        number: u64,
-        store_replied: bool,
-        again: Option<u64>,
-        ctx: &mut Context<Self>,
-    ) {
-        let mut released = vec![];
-        for (id, client) in &mut self.clients {
-            if !matches!(client.awaited_users, Some(WaitCondition::Answer(asked)) if asked <= number)
-            {
-                continue;
-            }
-            client.awaited_users = again.map(WaitCondition::Answer);
-            if again.is_none() {
-                client.connection.learned_users(store_replied);
-                released.push(*id);
-            }
-        }
-        released.into_iter().for_each(|id| self.advance(id, ctx));
-        if again.is_none() {
-            self.deliver_held(store_replied, ctx);
-        }
+    /// Remembers to confirm a node's change once `query` is answered.
+    pub(super) fn confirm_after(&mut self, query: u64, node: NodeId, change: u64) {
+        self.remote_changes.insert((node, change), query);
     }
 
-    /// Ends the connections of removed users, and those with subscriptions that are now forbidden. As in Redis, other
-    /// connections go on, blocked ones included.
-    fn end_barred(&mut self, ctx: &mut Context<Self>) {
-        let mut barred = vec![];
-        for (id, client) in &mut self.clients {
-            // The client that made the change gets its answer first.
-            let is_answered = client.awaited_users != Some(WaitCondition::AllNodes);
-            if is_answered && !client.connection.may_stay(&self.info) {
-                barred.push(*id);
-            }
-        }
-        for id in barred {
-            self.close(id);
-            self.update_blocked(id, ctx);
-        }
-    }
-
-    /// Starts propagating a client's change of the users. The client gets its reply once the change
-    /// is in force on all nodes.
-    fn begin_change(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
-        let number = ctx.rng().number();
-        let missing = self.info.members().map(|member| member.node).collect();
-        let change = Change { number, missing, until: ctx.now() + CHANGE_MAX };
-        self.users.changes.insert(id, change);
-        self.send_changes(ctx);
-    }
-
-    /// Sends changes to the nodes that have not confirmed them.
-    pub(super) fn send_changes(&mut self, ctx: &mut Context<Self>) {
-        let (now, own) = (ctx.now(), ctx.name().node);
-        for change in self.users.changes.values().filter(|change| change.until > now) {
-            for node in &change.missing {
-                self.send_to_node(
-                    *node,
-                    Message::UsersChanged { node: own, change: change.number },
-                    ctx,
-                );
-            }
-        }
-        self.end_changes(ctx);
-        if !self.users.changes.is_empty() {
-            ctx.set_timer(Timer::Change, RESEND_EVERY);
-        }
-    }
-
-    /// Sends a message to the gateway of any node, including this one.
-    fn send_to_node(&self, node: NodeId, message: Message, ctx: &Context<Self>) {
-        match node == ctx.name().node {
-            true => ctx.mailbox().send(ctx.name(), message),
-            false => self.config.others.send(ctx.name(), (Some(node), message)),
-        }
-    }
-
-    /// Replies to the clients whose changes are in force on all nodes.
-    fn end_changes(&mut self, ctx: &mut Context<Self>) {
-        let now = ctx.now();
-        let holds = |change: &Change| change.missing.is_empty() || change.until <= now;
-        let ended = self.users.changes.iter().filter(|(_, change)| holds(change));
-        let ended: Vec<ConnectionId> = ended.map(|(id, _)| *id).collect();
-        for id in ended {
-            self.users.changes.remove(&id);
-            let Some(client) = self.clients.get_mut(&id) else { continue };
-            client.awaited_users = None;
-            client.connection.learned_users(true);
-            if !client.connection.may_stay(&self.info) {
-                client.connection.end();
-            }
-            self.advance(id, ctx);
-        }
-    }
-
-    /// Fetches the users after `node` changed them. The confirmation is sent when they arrive.
-    pub(super) fn on_users_changed(&mut self, node: NodeId, change: u64, ctx: &Context<Self>) {
-        if !self.users.remote_changes.contains_key(&(node, change)) {
-            let question = self.ask_users(ctx);
-            self.users.remote_changes.insert((node, change), question);
-        }
-    }
-
-    /// Confirms the changes that preceded query `number`, if it succeeded. Otherwise their senders
-    /// retry.
-    fn confirm_changes(&mut self, number: u64, store_replied: bool, ctx: &Context<Self>) {
-        let (known, remote_changes) = std::mem::take(&mut self.users.remote_changes)
+    /// Takes the changes that preceded query `number`.
+    pub(super) fn take_remote_changes(&mut self, number: u64) -> Vec<(NodeId, u64)> {
+        let (earlier, later) = std::mem::take(&mut self.remote_changes)
             .into_iter()
-            .partition(|(_, question)| *question <= number);
-        self.users.remote_changes = remote_changes;
-        let known: BTreeMap<(NodeId, u64), u64> = known;
-        for (node, change) in known.into_keys().filter(|_| store_replied) {
-            let own = ctx.name().node;
-            self.send_to_node(node, Message::UsersKnown { node: own, change }, ctx);
-        }
+            .partition::<BTreeMap<_, _>, _>(|(_, query)| *query <= number);
+        self.remote_changes = later;
+        earlier.into_keys().collect()
     }
 
-    /// Records a node's confirmation of a change.
-    pub(super) fn on_users_known(&mut self, node: NodeId, change: u64, ctx: &mut Context<Self>) {
-        let changes = self.users.changes.values_mut().filter(|known| known.number == change);
+    /// Drops the queries in flight, which a restarted clerk will never answer.
+    pub(super) fn forget_queries(&mut self) {
+        self.under_way.clear();
+        self.remote_changes.clear();
+    }
+}
+
+impl UserChanges {
+    pub(super) fn begin(
+        &mut self,
+        id: ConnectionId,
+        number: u64,
+        missing: BTreeSet<NodeId>,
+        now: Instant,
+    ) {
+        self.changes.insert(id, Change { number, missing, until: now + CHANGE_MAX });
+    }
+
+    /// The nodes to notify, each with the number of a change.
+    pub(super) fn unconfirmed(&self, now: Instant) -> impl Iterator<Item = (NodeId, u64)> {
+        let open = self.changes.values().filter(move |change| change.until > now);
+        open.flat_map(|change| change.missing.iter().map(|node| (*node, change.number)))
+    }
+
+    pub(super) fn confirm(&mut self, node: NodeId, number: u64) {
+        let changes = self.changes.values_mut().filter(|change| change.number == number);
         changes.for_each(|change| _ = change.missing.remove(&node));
-        self.end_changes(ctx);
     }
 
-    /// Repeats the query after a clerk restart, which loses all queries in flight.
-    pub(super) fn ask_users_again(&mut self, ctx: &Context<Self>) {
-        self.users.under_way.clear();
-        self.users.remote_changes.clear();
-        let asked = self.ask_users(ctx);
-        for client in self.clients.values_mut() {
-            if let Some(WaitCondition::Answer(awaited)) = &mut client.awaited_users {
-                *awaited = asked;
-            }
-        }
+    /// The clients whose changes are in force on all nodes.
+    pub(super) fn in_force(&self, now: Instant) -> Vec<ConnectionId> {
+        let holds = |change: &Change| change.missing.is_empty() || change.until <= now;
+        self.changes.iter().filter(|(_, change)| holds(change)).map(|(id, _)| *id).collect()
+    }
+
+    pub(super) fn end(&mut self, id: ConnectionId) {
+        self.changes.remove(&id);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.changes.is_empty()
     }
 }

@@ -8,7 +8,7 @@
 use quorate_clerk::{Outcome, Refusal};
 use quorate_kvserver::{KvError, Reply};
 
-use super::{Part, error};
+use super::error;
 use crate::resp::Value;
 
 /// How to convert an operation's outcome to a reply.
@@ -27,6 +27,15 @@ pub enum Shape {
     Found(usize),
     /// An array of these (EXEC), or null when a watched key has changed.
     Each(Vec<Part>),
+}
+
+/// One command's element in the reply to EXEC.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// A reply that the gateway has already computed.
+    Known(Value),
+    /// The store's reply, in this shape.
+    Stored(Shape),
 }
 
 impl Shape {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_kvserver::commands::glob;
 
-use super::table::Spec;
+use super::spec::Spec;
 use super::{Action, Call, ParseResult, error};
 use crate::Session;
 use crate::resp::{Protocol, Value};

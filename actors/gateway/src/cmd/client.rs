@@ -1,7 +1,7 @@
 //! CLIENT: reads and changes the state of a connection.
 
 use super::connection::{BAD_NAME, is_plain};
-use super::table::Spec;
+use super::spec::Spec;
 use super::{Action, Call, GatewayCall, ParseResult, Pause, connections, error, tracking};
 use crate::resp::Value;
 use crate::session::Replies;

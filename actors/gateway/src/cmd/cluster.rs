@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, fmt::Write, ops::RangeInclusive};
 use bytes::Bytes;
 use quorate_kvserver::{HASH_SLOT_COUNT, HashSlot, Op, RedisCall};
 
-use super::table::Spec;
+use super::spec::Spec;
 use super::{Action, Call, ParseResult, Shape, error};
 use crate::node::{Member, NodeInfo};
 use crate::{Session, resp::Value};
@@ -101,7 +101,7 @@ fn keys_in_slot(call: &mut Call<'_>) -> ParseResult {
 }
 
 fn myid(call: &mut Call<'_>) -> ParseResult {
-    Ok(Action::Answer(Value::bulk(call.node.own.id.clone())))
+    Ok(Action::Answer(Value::bulk(call.node.topology.own().id.clone())))
 }
 
 fn keyslot(call: &mut Call<'_>) -> ParseResult {
@@ -109,11 +109,11 @@ fn keyslot(call: &mut Call<'_>) -> ParseResult {
 }
 
 fn info(call: &mut Call<'_>) -> ParseResult {
-    let map = &call.node.map;
+    let map = call.node.topology.map();
     let assigned = map.count(|row| row.owned);
     let ok = map.count(|row| row.owned && row.reachable);
     let state = if ok == HASH_SLOT_COUNT { "ok" } else { "fail" };
-    let configuration = &call.node.configuration;
+    let configuration = call.node.topology.configuration();
     let groups = if call.node.is_divided() { configuration.groups.len() } else { 1 };
     let fields = [
         ("cluster_state", state.into()),
@@ -121,7 +121,7 @@ fn info(call: &mut Call<'_>) -> ParseResult {
         ("cluster_slots_ok", ok.to_string()),
         ("cluster_slots_pfail", "0".into()),
         ("cluster_slots_fail", (assigned - ok).to_string()),
-        ("cluster_known_nodes", (call.node.peers.len() + 1).to_string()),
+        ("cluster_known_nodes", (call.node.topology.peers().len() + 1).to_string()),
         ("cluster_size", groups.to_string()),
         ("cluster_current_epoch", configuration.number.max(1).to_string()),
         ("cluster_my_epoch", "1".into()),
@@ -158,7 +158,7 @@ fn described<'a>(
     node: &'a NodeInfo,
     session: &'a Session,
 ) -> impl Iterator<Item = (Option<&'a str>, String)> {
-    let runs = node.map.runs(|row| row.first);
+    let runs = node.topology.map().runs(|row| row.first);
     node.members().enumerate().map(move |(place, member)| {
         let own = place == 0;
         let master = master_of(node, place, member.alive);
@@ -193,12 +193,12 @@ fn described<'a>(
 /// `None` for a node that leads slots or replicates none. The slots of an unreachable node are
 /// unknown.
 fn master_of(node: &NodeInfo, place: usize, alive: bool) -> Option<&str> {
-    let rows = || node.map.ranges().iter().map(|range| &range.row);
+    let rows = || node.topology.map().ranges().iter().map(|range| &range.row);
     if rows().any(|row| row.first == place) {
         return None;
     }
     let followed = rows().find(|row| row.replicas.contains(&place) || (row.owned && !alive))?;
-    Some(&node.member(followed.first).id)
+    Some(&node.topology.member(followed.first).id)
 }
 
 /// The indexes of the node to ask for some slots, and of the nodes that also answer reads.
@@ -208,7 +208,7 @@ type SlotNodes = (usize, Vec<usize>);
 /// Clients assign one role per node, and would skip it for commands sent to all masters, such as
 /// SCRIPT LOAD and SCAN.
 fn asked(call: &Call<'_>) -> Vec<(RangeInclusive<u16>, SlotNodes)> {
-    let map = &call.node.map;
+    let map = call.node.topology.map();
     let leads: BTreeSet<usize> = map.ranges().iter().map(|range| range.row.first).collect();
     let replicas =
         |all: &[usize]| all.iter().copied().filter(|place| !leads.contains(place)).collect();
@@ -217,7 +217,7 @@ fn asked(call: &Call<'_>) -> Vec<(RangeInclusive<u16>, SlotNodes)> {
 
 fn slots(call: &mut Call<'_>) -> ParseResult {
     let node = |place: &usize| {
-        let member = call.node.member(*place);
+        let member = call.node.topology.member(*place);
         Value::Array(vec![
             Value::bulk(call.session.host_of(member).to_string()),
             Value::Integer(member.port.into()),
@@ -259,8 +259,10 @@ fn shards(call: &mut Call<'_>) -> ParseResult {
     }
     let shards = shards.into_iter().map(|((first, replicas), ranges)| {
         let ends = ranges.iter().flat_map(|range| [*range.start(), *range.end()]);
-        let replicas = replicas.iter().map(|place| node(call.node.member(*place), "replica"));
-        let members = std::iter::once(node(call.node.member(first), "master")).chain(replicas);
+        let replicas =
+            replicas.iter().map(|place| node(call.node.topology.member(*place), "replica"));
+        let members =
+            std::iter::once(node(call.node.topology.member(first), "master")).chain(replicas);
         map(vec![
             ("slots", Value::Array(ends.map(|slot| Value::Integer(slot.into())).collect())),
             ("nodes", Value::Array(members.collect())),

@@ -1,8 +1,9 @@
 //! COMMAND: the command table in machine-readable form.
 
-use super::table::{self, Keys, Spec};
+use super::spec::Spec;
 use super::{Action, Call, ParseResult, error};
 use bytes::Bytes;
+use quorate_kvserver::commands::Keys;
 use quorate_kvserver::commands::glob;
 
 use crate::resp::Value;
@@ -40,12 +41,12 @@ fn answer(items: impl IntoIterator<Item = Value>) -> ParseResult {
     Ok(Action::Answer(Value::Array(items.into_iter().collect())))
 }
 
-fn every(_: &mut Call<'_>) -> ParseResult {
-    answer(table::all().map(describe))
+fn every(call: &mut Call<'_>) -> ParseResult {
+    answer(call.table.all().map(describe))
 }
 
-fn count(_: &mut Call<'_>) -> ParseResult {
-    Ok(Action::Answer(Value::count(table::all().len() as u64)))
+fn count(call: &mut Call<'_>) -> ParseResult {
+    Ok(Action::Answer(Value::count(call.table.all().len() as u64)))
 }
 
 fn info(call: &mut Call<'_>) -> ParseResult {
@@ -53,7 +54,8 @@ fn info(call: &mut Call<'_>) -> ParseResult {
         return every(call);
     }
     answer(
-        (2..call.len()).map(|at| table::by_full_name(call.arg(at)).map_or(Value::Null, describe)),
+        (2..call.len())
+            .map(|at| call.table.by_full_name(call.arg(at)).map_or(Value::Null, describe)),
     )
 }
 
@@ -71,14 +73,14 @@ fn list(call: &mut Call<'_>) -> ParseResult {
         }
         _ => return Err(error::fixed(error::SYNTAX)),
     };
-    let all = table::all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+    let all = call.table.all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
     answer(all.filter(|spec| wanted(spec)).map(|spec| Value::bulk(spec.name)))
 }
 
 /// Parses the command and arguments passed to GETKEYS or GETKEYSANDFLAGS.
 fn with_keys(call: &mut Call<'_>) -> Result<(&'static Spec, Vec<Bytes>), Value> {
     let args = call.args.split_off(2);
-    let spec = table::find(&args).map_err(|_| error::fixed("ERR Invalid command specified"))?;
+    let spec = call.table.find(&args).map_err(|_| error::fixed("ERR Invalid command specified"))?;
     if spec.keys.is_none() {
         return Err(error::fixed("ERR The command has no key arguments"));
     }
@@ -233,8 +235,9 @@ fn key_specs(spec: &Spec, keys: Keys) -> Vec<Value> {
 }
 
 fn docs(call: &mut Call<'_>) -> ParseResult {
-    let named = (2..call.len()).filter_map(|at| table::by_full_name(call.arg(at)));
-    let specs: Vec<&Spec> = if call.len() == 2 { table::all().collect() } else { named.collect() };
+    let named = (2..call.len()).filter_map(|at| call.table.by_full_name(call.arg(at)));
+    let specs: Vec<&Spec> =
+        if call.len() == 2 { call.table.all().collect() } else { named.collect() };
     let pairs = specs.into_iter().map(|spec| (Value::bulk(spec.name), document(spec)));
     Ok(Action::Answer(Value::Map(pairs.collect())))
 }

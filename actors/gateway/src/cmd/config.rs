@@ -11,7 +11,7 @@ use quorate_kvserver::{
     users::DEFAULT,
 };
 
-use super::{Action, Call, GatewayCall, ParseResult, Shape, error, store, table::Spec, users};
+use super::{Action, Call, GatewayCall, ParseResult, Shape, error, spec::Spec, store, users};
 use crate::{Settings, resp::Value};
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::container("config", "server", SUBCOMMANDS)
@@ -65,7 +65,7 @@ fn parameters(call: &Call<'_>) -> Vec<(&'static str, String)> {
         (SLOWLOG_LEN, settings.slow_log_len_max.to_string()),
         (TIMEOUT, settings.idle_s_max.to_string()),
         ("maxclients", call.node.clients_max.to_string()),
-        ("port", call.node.own.port.to_string()),
+        ("port", call.node.topology.own().port.to_string()),
         ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),
     ];
     let fixed = fixed.into_iter().map(|(name, value)| (name, value.to_owned()));
@@ -134,7 +134,7 @@ fn set(call: &mut Call<'_>) -> ParseResult {
     if !call.len().is_multiple_of(2) {
         return Err(error::fixed(error::SYNTAX));
     }
-    let is_open = call.node.users.get(DEFAULT).is_some_and(|user| user.is_open());
+    let is_open = call.node.access.users().get(DEFAULT).is_some_and(|user| user.is_open());
     if call.len() == 4 && call.is(2, PASSWORD) && !(is_open && call.arg(3).is_empty()) {
         let password = call.take(3);
         return users::set_default_password(call, &password);

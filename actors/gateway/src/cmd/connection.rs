@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_kvserver::{Database, canonical_i64, users::DEFAULT};
 
-use super::table::Spec;
+use super::spec::Spec;
 use super::{Action, Call, ParseResult, error, users};
 use crate::identity::AuthStatus;
 use crate::resp::{Protocol, Value};
@@ -67,7 +67,7 @@ fn reset(call: &mut Call<'_>) -> ParseResult {
 }
 
 fn auth(call: &mut Call<'_>) -> ParseResult {
-    let is_open = call.node.users.get(DEFAULT).is_some_and(|user| user.is_open());
+    let is_open = call.node.access.users().get(DEFAULT).is_some_and(|user| user.is_open());
     let name = match call.len() {
         2 if is_open => {
             // A password may just have been set through another node.

@@ -2,35 +2,8 @@
 
 use bytes::Bytes;
 
-use super::{Action, Call, GatewayCall, ParseResult, error};
+use super::{Action, Call, Connections, GatewayCall, ParseResult, Selection, error};
 use crate::{NodeInfo, Session, resp::Value};
-
-/// A connection filter. All given conditions must match.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Selection {
-    ids: Option<Vec<u64>>,
-    /// The client's address, and the local address that it connected to.
-    peer: Option<Bytes>,
-    local: Option<Bytes>,
-    user: Option<Bytes>,
-    /// Whether the client has subscriptions.
-    listens: Option<bool>,
-    /// The filter names a client type that does not exist here, so nothing matches.
-    is_empty: bool,
-    /// Excludes the calling connection.
-    others_only: bool,
-}
-
-/// A request to list or close connections.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Connections {
-    /// CLIENT LIST.
-    List(Selection),
-    /// CLIENT KILL with filters. Returns the number of closed connections.
-    Kill(Selection),
-    /// CLIENT KILL with only an address. Fails if no client has it.
-    KillAt(Bytes),
-}
 
 impl Selection {
     fn fits(&self, session: &Session, own: u64) -> bool {
@@ -123,7 +96,9 @@ pub(super) fn kill(call: &mut Call<'_>) -> ParseResult {
             b"type" => selection.of_kind(&value)?,
             b"addr" => selection.peer = Some(value),
             b"laddr" => selection.local = Some(value),
-            b"user" if call.node.users.get(&value).is_some() => selection.user = Some(value),
+            b"user" if call.node.access.users().get(&value).is_some() => {
+                selection.user = Some(value)
+            }
             b"user" => {
                 return Err(Value::error([b"ERR No such user '", &value[..], b"'"].concat()));
             }

@@ -6,7 +6,7 @@ use quorate_kvserver::Database;
 
 use super::connection::REDIS_VERSION;
 use super::sentinel::NAME;
-use super::table::Spec;
+use super::spec::Spec;
 use super::{Action, Call, ParseResult};
 use crate::channels::Kind;
 use crate::resp::Value;
@@ -68,13 +68,13 @@ fn info(call: &mut Call<'_>) -> ParseResult {
 fn server(Call { node, session, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
     vec![
         ("redis_version", REDIS_VERSION.into()),
-        ("quorate_version", node.version.clone()),
+        ("quorate_version", node.program.version.clone()),
         ("redis_mode", session.mode(node).into()),
-        ("os", node.system.clone()),
+        ("os", node.program.system.clone()),
         ("arch_bits", usize::BITS.to_string()),
-        ("process_id", node.process_id.to_string()),
-        ("run_id", node.own.id.clone()),
-        ("tcp_port", node.own.port.to_string()),
+        ("process_id", node.program.process_id.to_string()),
+        ("run_id", node.topology.own().id.clone()),
+        ("tcp_port", node.topology.own().port.to_string()),
         ("server_time_usec", node.now_us.to_string()),
         ("uptime_in_seconds", node.uptime_s.to_string()),
         ("uptime_in_days", (node.uptime_s / 86_400).to_string()),
@@ -85,10 +85,10 @@ fn clients(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
     vec![
         ("connected_clients", node.counters.clients.to_string()),
         ("maxclients", node.clients_max.to_string()),
-        ("client_recent_max_input_buffer", node.client_input_max.to_string()),
-        ("client_recent_max_output_buffer", node.client_output_max.to_string()),
-        ("tracking_clients", node.tracking_clients.to_string()),
-        ("blocked_clients", node.blocked_clients.to_string()),
+        ("client_recent_max_input_buffer", node.gauges.client_input_max.to_string()),
+        ("client_recent_max_output_buffer", node.gauges.client_output_max.to_string()),
+        ("tracking_clients", node.gauges.tracking_clients.to_string()),
+        ("blocked_clients", node.gauges.blocked_clients.to_string()),
     ]
 }
 
@@ -113,28 +113,31 @@ fn memory(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
         ("used_memory_rss_human", human(resident)),
         ("used_memory_peak", peak.to_string()),
         ("used_memory_peak_human", human(peak)),
-        ("used_memory_overhead", resident.saturating_sub(node.bytes).to_string()),
-        ("used_memory_dataset", node.bytes.to_string()),
+        ("used_memory_overhead", resident.saturating_sub(node.replicas.bytes()).to_string()),
+        ("used_memory_dataset", node.replicas.bytes().to_string()),
         ("total_system_memory", all.to_string()),
         ("total_system_memory_human", human(all)),
         ("used_memory_scripts_eval", script_bytes.to_string()),
         ("number_of_cached_scripts", scripts.to_string()),
-        ("maxmemory", node.held.limit.bytes.to_string()),
-        ("maxmemory_human", human(node.held.limit.bytes)),
-        ("maxmemory_policy", node.held.limit.policy.name().into()),
+        ("maxmemory", node.replicas.keyspace().limit.bytes.to_string()),
+        ("maxmemory_human", human(node.replicas.keyspace().limit.bytes)),
+        ("maxmemory_policy", node.replicas.keyspace().limit.policy.name().into()),
         // The rest of the memory counts towards the limit.
-        ("mem_not_counted_for_evict", resident.saturating_sub(node.held.limited_bytes).to_string()),
-        ("mem_clients_normal", node.client_bytes.to_string()),
+        (
+            "mem_not_counted_for_evict",
+            resident.saturating_sub(node.replicas.keyspace().limited_bytes).to_string(),
+        ),
+        ("mem_clients_normal", node.gauges.client_bytes.to_string()),
     ]
 }
 
 /// The log is what Redis calls the append-only file, and a snapshot is its RDB file.
 fn persistence(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
-    let persistence = &node.persistence;
+    let persistence = node.replicas.persistence();
     vec![
-        ("loading", u8::from(node.loading).to_string()),
+        ("loading", u8::from(node.replicas.is_loading()).to_string()),
         ("rdb_changes_since_last_save", persistence.entries.to_string()),
-        ("rdb_last_save_time", (node.snapshot_us / 1_000_000).to_string()),
+        ("rdb_last_save_time", node.replicas.snapshot_s().to_string()),
         ("rdb_saves", persistence.snapshots.to_string()),
         ("aof_enabled", "1".into()),
         ("aof_last_write_status", if persistence.is_full { "err" } else { "ok" }.into()),
@@ -162,9 +165,9 @@ fn stats(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
         ("pubsub_channels", subjects(Kind::Channel)),
         ("pubsub_patterns", subjects(Kind::Pattern)),
         ("pubsubshard_channels", subjects(Kind::Shard)),
-        ("tracking_total_keys", node.tracked_keys.to_string()),
-        ("tracking_total_items", node.tracking_readers.to_string()),
-        ("tracking_total_prefixes", node.tracking_prefixes.to_string()),
+        ("tracking_total_keys", node.gauges.tracked_keys.to_string()),
+        ("tracking_total_items", node.gauges.tracking_readers.to_string()),
+        ("tracking_total_prefixes", node.gauges.tracking_prefixes.to_string()),
         ("total_error_replies", counters.errors.total().to_string()),
         ("total_reads_processed", counters.socket_reads.to_string()),
         ("total_writes_processed", counters.socket_writes.to_string()),
@@ -174,11 +177,14 @@ fn stats(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
 /// Quorate does not use Redis replication. The section lists no replicas, so that no tool tries to
 /// promote one.
 fn replication(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
-    vec![("role", "master".into()), ("connected_slaves", node.connected_replicas().to_string())]
+    vec![
+        ("role", "master".into()),
+        ("connected_slaves", node.topology.connected_replicas().to_string()),
+    ]
 }
 
 fn sentinel(Call { node, session, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
-    let master = node.master();
+    let master = node.topology.master();
     let (host, port) = (session.host_of(master), master.port);
     let status = if master.alive { "ok" } else { "sdown" };
     let sentinels = node.members().filter(|member| member.alive).count();
@@ -208,7 +214,7 @@ const DATABASES: [&str; Database::COUNT as usize] = [
 
 /// The databases that have keys.
 fn keyspace(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
-    let databases = DATABASES.into_iter().zip(node.held.databases);
+    let databases = DATABASES.into_iter().zip(node.replicas.keyspace().databases);
     let line = |Keys { count, expires }| format!("keys={count},expires={expires}");
     databases.filter(|(_, keys)| keys.count > 0).map(|(name, keys)| (name, line(keys))).collect()
 }

@@ -1,12 +1,12 @@
 //! MEMBERS: lists and changes the nodes. The calls go to the node's membership actor.
 
-use std::fmt;
-
 use quorate_kvserver::canonical_i64;
 use quorate_protocol::{Address, GroupId, Incarnation, NodeId, log::Index};
 
-use super::table::Spec;
-use super::{Action, Call, ParseResult, error};
+use super::spec::Spec;
+use super::{
+    Action, Call, GroupMembers, Manage, MemberView, MembershipOutcome, ParseResult, error,
+};
 use crate::resp::Value;
 
 /// Maximum address length. Addresses are stored in the log and in every node's memory.
@@ -40,90 +40,6 @@ const SUBCOMMANDS: &[Spec] = &[
 
 const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     Spec::new(name, arity, "cluster", run).flags("admin noscript loading stale").since("0.1.0")
-}
-
-/// A membership request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Manage {
-    /// List the members.
-    List,
-    /// Compute a new checksum of this group's replica, or return the one taken at this index.
-    Checksum(GroupId, Option<Index>),
-    /// Expect this node to join at this address.
-    Add(NodeId, Address),
-    /// Remove this node.
-    Remove(NodeId),
-    /// Replace this member's machine, with its old directory or an empty one. `None` keeps the
-    /// address.
-    Replace(NodeId, Option<Address>),
-    /// Give a number to the node with this ticket and address.
-    Join(Incarnation, Address),
-}
-
-/// The outcome of a membership request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Managed {
-    /// The members of each group that has a replica here.
-    Members(Vec<GroupMembers>),
-    /// A log index and the replica's checksum at that index; `None` if there is none yet.
-    Checksum(Option<(Index, u32)>),
-    /// The change was applied. Contains the new members.
-    Done(String),
-    /// The change was already in effect.
-    AlreadySo(String),
-    /// The joining node's number and initial configuration (TOML).
-    Joined(NodeId, String),
-    /// The change was rejected for this reason and will never be applied.
-    Refused(String),
-    /// No majority was reachable, so the change was not proposed.
-    NoQuorum,
-    /// The change may have been applied, or may be applied later.
-    Unknown,
-}
-
-/// The members of a group, as a replica of it knows them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GroupMembers {
-    /// The group; 0 is the shardmaster's.
-    pub group: u32,
-    /// The reporting node.
-    pub node: NodeId,
-    /// The leader, as far as this node knows.
-    pub leader: Option<NodeId>,
-    /// The replica's applied index.
-    pub applied: u64,
-    /// The members, and the nodes that are expected.
-    pub members: Vec<MemberView>,
-}
-
-/// A member of a group, or a node that is to become one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MemberView {
-    /// The node's number and generation.
-    pub node: NodeId,
-    /// "voter", "learner" (gets the log and has no vote yet), "leaving", or "expected".
-    pub role: &'static str,
-    /// Its address for other nodes.
-    pub peer: String,
-    /// Its address for clients.
-    pub client: String,
-    /// Whether the reporting node can reach it.
-    pub reachable: bool,
-}
-
-impl fmt::Display for Managed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Managed::Members(groups) => write!(f, "members of {} groups", groups.len()),
-            Managed::Checksum(_) => f.write_str("checksum"),
-            Managed::Done(members) => write!(f, "done: {members}"),
-            Managed::AlreadySo(members) => write!(f, "already so: {members}"),
-            Managed::Joined(node, _) => write!(f, "joined as {node}"),
-            Managed::Refused(why) => write!(f, "refused: {why}"),
-            Managed::NoQuorum => f.write_str("no quorum"),
-            Managed::Unknown => f.write_str("unknown"),
-        }
-    }
 }
 
 /// Parses a node number with an optional `n` prefix.
@@ -218,25 +134,27 @@ fn join(call: &mut Call<'_>) -> ParseResult {
 }
 
 /// Converts the outcome of a membership request to a reply.
-pub(crate) fn managed(managed: Managed) -> Value {
+pub(crate) fn managed(managed: MembershipOutcome) -> Value {
     match managed {
-        Managed::Members(groups) => Value::Array(groups.iter().map(describe).collect()),
-        Managed::Checksum(None) => Value::NullArray,
-        Managed::Checksum(Some((index, crc))) => {
+        MembershipOutcome::Members(groups) => Value::Array(groups.iter().map(describe).collect()),
+        MembershipOutcome::Checksum(None) => Value::NullArray,
+        MembershipOutcome::Checksum(Some((index, crc))) => {
             Value::Array(vec![Value::count(index.0), Value::Integer(crc.into())])
         }
-        Managed::Done(members) => Value::Array(vec![Value::bulk("done"), Value::bulk(members)]),
-        Managed::AlreadySo(members) => {
+        MembershipOutcome::Done(members) => {
+            Value::Array(vec![Value::bulk("done"), Value::bulk(members)])
+        }
+        MembershipOutcome::AlreadySo(members) => {
             Value::Array(vec![Value::bulk("already"), Value::bulk(members)])
         }
-        Managed::Joined(node, settings) => {
+        MembershipOutcome::Joined(node, settings) => {
             Value::Array(vec![Value::Integer(node.home().0.into()), Value::bulk(settings)])
         }
-        Managed::Refused(why) => Value::error(format!("ERR {why}; nothing was changed")),
-        Managed::NoQuorum => error::fixed(
+        MembershipOutcome::Refused(why) => Value::error(format!("ERR {why}; nothing was changed")),
+        MembershipOutcome::NoQuorum => error::fixed(
             "CLUSTERDOWN no majority of replicas could be reached; nothing was changed",
         ),
-        Managed::Unknown => error::fixed(
+        MembershipOutcome::Unknown => error::fixed(
             "INDETERMINATE the outcome is unknown: the change may have been made, or may still be; \
              ask with MEMBERS LIST before sending it again",
         ),

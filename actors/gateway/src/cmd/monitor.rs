@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 
-use super::{Action, Call, ParseResult, table::Spec};
+use super::{Action, Call, ParseResult, spec::Spec};
 use crate::{NodeInfo, Session, resp::Value};
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::new("monitor", 1, "server", monitor)

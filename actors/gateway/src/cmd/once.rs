@@ -2,7 +2,7 @@
 
 use quorate_kvserver::{Op, client_id};
 
-use super::{Action, Call, ParseResult, error, run, table, table::Spec, users, users::Rejection};
+use super::{Action, Call, ParseResult, error, spec::Spec, users, users::Rejection};
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::new("quorate.once", -4, "transactions", once)
     .flags("write noscript")
@@ -20,7 +20,7 @@ fn once(call: &mut Call<'_>) -> ParseResult {
         return Err(error::fixed("ERR the serial must be a positive integer"));
     };
     let args = call.args.split_off(3);
-    let spec = table::find(&args)?;
+    let spec = call.table.find(&args)?;
     if !spec.takes(args.len()) {
         return Err(error::wrong_arity(spec.name));
     }
@@ -34,7 +34,7 @@ fn once(call: &mut Call<'_>) -> ParseResult {
         Err(Rejection::End) => return Ok(Action::Close),
     }
     let client_id = client_id(&call.session.identity.name(), call.arg(1));
-    match run(spec, args, call.session, call.node) {
+    match call.table.run(spec, args, call.session, call.node) {
         Action::Operate { op, shape } if !op.is_read() => {
             let op = Op::Once { client_id, serial, op: Box::new(op) };
             Ok(Action::Operate { op, shape })

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quorate_kvserver::HashSlot;
 
-use super::table::Spec;
+use super::spec::Spec;
 use crate::resp::Value;
 use crate::{NodeInfo, Redirect, Session};
 
@@ -26,12 +26,12 @@ pub(super) fn elsewhere(
     if slots.any(|other| other != slot) {
         return Some(Value::error("CROSSSLOT Keys in request don't hash to the same slot"));
     }
-    let row = node.map.row(slot);
+    let row = node.topology.map().row(slot);
     let by_replica = session.reads_replicas && spec.has_flag("readonly");
     if row.first == 0 || !row.leads || by_replica && row.replicas.contains(&0) {
         return None;
     }
-    let leader = node.member(row.first);
+    let leader = node.topology.member(row.first);
     let host = session.host_of(leader);
     Some(Value::error(format!("MOVED {slot} {host}:{}", leader.port)))
 }

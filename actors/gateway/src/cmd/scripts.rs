@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_kvserver::commands::{Keys, scripts};
 
-use super::{Action, Call, ParseResult, error, store, table::Spec};
+use super::{Action, Call, ParseResult, error, spec::Spec, store};
 use crate::resp::Value;
 
 const FLAGS: &str = "noscript stale skip_monitor no_mandatory_keys movablekeys";

@@ -6,8 +6,8 @@
 //! Some clients verify that they are connected to a sentinel. They use a separate port, on which
 //! the node identifies as one.
 
-use super::{Action, Call, ParseResult, table::Spec};
-use crate::{NodeInfo, node::Member, resp::Value};
+use super::{Action, Call, ParseResult, spec::Spec};
+use crate::{node::Member, resp::Value};
 
 /// Sentinel's default master name.
 pub(crate) const NAME: &str = "mymaster";
@@ -38,11 +38,11 @@ const SUBCOMMANDS: &[Spec] = &[
     .says("name", "Describes the leader"),
     sub("sentinel|masters", 2, |call| answer(Value::Array(vec![master(call, NAME)])))
         .says("", "Describes the leader, under the name `mymaster`"),
-    sub("sentinel|myid", 2, |call| answer(Value::bulk(call.node.own.id.clone())))
+    sub("sentinel|myid", 2, |call| answer(Value::bulk(call.node.topology.own().id.clone())))
         .says("", "Returns the identity of this node"),
     named("sentinel|replicas", none).says("name", "Returns nothing: every node is a master"),
     named("sentinel|sentinels", |call| {
-        let peers = call.node.peers.iter().filter(|peer| peer.alive);
+        let peers = call.node.topology.peers().iter().filter(|peer| peer.alive);
         answer(Value::Array(
             peers.map(|peer| described(peer, &peer.id, "sentinel", call)).collect(),
         ))
@@ -64,7 +64,7 @@ const fn named(name: &'static str, run: fn(&mut Call<'_>) -> ParseResult) -> Spe
 fn get_address(call: &mut Call<'_>) -> ParseResult {
     let name = call.take(2);
     call.session.masters.push(name);
-    let master = call.node.master();
+    let master = call.node.topology.master();
     let (host, port) = (call.session.host_of(master).to_string(), master.port.to_string());
     answer(Value::Array([host, port].map(Value::bulk).into()))
 }
@@ -78,7 +78,7 @@ fn none(_: &mut Call<'_>) -> ParseResult {
 }
 
 fn described(member: &Member, name: &str, flags: &str, call: &Call<'_>) -> Value {
-    let NodeInfo { peers, .. } = call.node;
+    let peers = call.node.topology.peers();
     let others = peers.iter().filter(|peer| peer.alive).count();
     let fields = [
         ("name", name.to_string()),
@@ -94,7 +94,7 @@ fn described(member: &Member, name: &str, flags: &str, call: &Call<'_>) -> Value
 }
 
 fn master(call: &Call<'_>, name: &str) -> Value {
-    described(call.node.master(), name, "master", call)
+    described(call.node.topology.master(), name, "master", call)
 }
 
 fn role(call: &mut Call<'_>) -> ParseResult {

@@ -1,6 +1,6 @@
 //! The node's clock, and WAIT.
 
-use super::table::Spec;
+use super::spec::Spec;
 use super::{Action, Call, ParseResult, error};
 use crate::resp::Value;
 
@@ -33,7 +33,7 @@ fn waitaof(call: &mut Call<'_>) -> ParseResult {
         return Err(error::fixed("ERR value is out of range, must be positive"));
     }
     check_timeout(call, 3)?;
-    let nodes = [1, call.node.copies_elsewhere()];
+    let nodes = [1, call.node.topology.copies_elsewhere()];
     Ok(Action::Answer(Value::Array(nodes.map(Value::count).into())))
 }
 
@@ -49,5 +49,5 @@ fn check_timeout(call: &Call<'_>, at: usize) -> Result<(), Value> {
 fn wait(call: &mut Call<'_>) -> ParseResult {
     call.integer(1)?;
     check_timeout(call, 2)?;
-    Ok(Action::Answer(Value::count(call.node.copies_elsewhere())))
+    Ok(Action::Answer(Value::count(call.node.topology.copies_elsewhere())))
 }

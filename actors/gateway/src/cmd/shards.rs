@@ -7,7 +7,7 @@ use quorate_kvserver::canonical_i64;
 use quorate_protocol::GroupId;
 use quorate_shardmaster::{Command, Configuration, Reply, ShardId};
 
-use super::table::Spec;
+use super::spec::Spec;
 use super::{Action, Call, ParseResult, answers, error};
 use crate::resp::Value;
 
@@ -68,7 +68,7 @@ fn group(call: &Call<'_>, at: usize) -> Result<GroupId, Value> {
 fn join(call: &mut Call<'_>) -> ParseResult {
     let call = &*call;
     administer(call, || {
-        let known = &call.node.groups;
+        let known = call.node.topology.groups();
         let mut groups = BTreeMap::new();
         for at in 2..call.len() {
             let group = group(call, at)?;

@@ -1,6 +1,6 @@
 //! SLOWLOG and LATENCY: how long commands took.
 
-use super::{Action, Call, GatewayCall, ParseResult, error, table::Spec};
+use super::{Action, Call, GatewayCall, ParseResult, error, spec::Spec};
 use crate::SlowLogCall;
 
 pub(super) const COMMANDS: &[Spec] = &[

@@ -7,7 +7,7 @@ use quorate_kvserver::{
 };
 use quorate_shardmaster::ShardId;
 
-use super::{Action, Call, ParseResult, Shape, table::Spec};
+use super::{Action, Call, ParseResult, Shape, spec::Spec};
 use crate::{NodeInfo, Redirect, resp::Value};
 
 /// The table entries of these commands.
@@ -34,7 +34,7 @@ pub(super) fn own_slots(node: &NodeInfo) -> Vec<(u16, u16)> {
     if !node.is_divided() {
         return vec![];
     }
-    let runs = node.map.runs(|row| row.first == 0 && row.leads).into_iter();
+    let runs = node.topology.map().runs(|row| row.first == 0 && row.leads).into_iter();
     let own = runs.filter(|(_, is_own)| *is_own).map(|(slots, _)| (*slots.start(), *slots.end()));
     let own: Vec<(u16, u16)> = own.collect();
     match node.redirect {
@@ -55,7 +55,7 @@ fn scanned(call: &mut Call<'_>, slots: &[(u16, u16)]) -> Option<(u16, u16)> {
     if cursor.is_some() && u64::from(first) != at {
         call.args[1] = (u64::from(first) << 32).to_string().into();
     }
-    let shards = call.node.configuration.shards().max(1);
+    let shards = call.node.topology.configuration().shards().max(1);
     let end = *ShardId::of_slot(first, shards).slots(shards).end();
     Some((first, end.min(next.1)))
 }

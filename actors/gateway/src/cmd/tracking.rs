@@ -2,53 +2,19 @@
 
 use bytes::Bytes;
 
-use super::{Action, Call, GatewayCall, ParseResult, error};
+use super::{Action, Call, GatewayCall, ParseResult, Tracking, TrackingMode, error};
 use crate::resp::Value;
 
-/// A client's tracking options.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tracking {
-    /// The connection that receives the invalidations instead.
-    pub redirect: Option<u64>,
-    /// The redirect target has disconnected.
-    pub is_redirect_broken: bool,
-    /// The key prefixes to track (BCAST). `None` tracks the keys that the client has read.
-    pub prefixes: Option<Vec<Bytes>>,
-    /// Which reads are tracked.
-    pub counted: Counted,
-    /// CLIENT CACHING has made an exception for the next command.
-    pub is_exception: bool,
-    /// The client passed NOLOOP. It is still notified of its own writes.
-    pub without_own: bool,
+/// The options of CLIENT TRACKING, before they are checked against each other.
+struct Options {
+    next: Tracking,
+    prefixes: Vec<Bytes>,
+    is_broadcast: bool,
+    opts_in: bool,
+    opts_out: bool,
 }
 
-/// Which of a client's reads are tracked.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Counted {
-    /// All reads.
-    #[default]
-    All,
-    /// Only reads after CLIENT CACHING YES.
-    OptIn,
-    /// All reads except after CLIENT CACHING NO.
-    OptOut,
-}
-
-impl Tracking {
-    /// Whether to track the keys that the current command reads.
-    pub(crate) fn counts_reads(&self) -> bool {
-        self.prefixes.is_none()
-            && match self.counted {
-                Counted::All => true,
-                Counted::OptIn => self.is_exception,
-                Counted::OptOut => !self.is_exception,
-            }
-    }
-}
-
-/// Parses CLIENT TRACKING ON|OFF and its options. The gateway checks that the redirect target
-/// exists.
-pub(super) fn tracking(call: &mut Call<'_>) -> ParseResult {
+fn options(call: &mut Call<'_>) -> Result<Options, Value> {
     let (mut next, mut prefixes, mut is_broadcast, mut at) =
         (Tracking::default(), vec![], false, 3);
     let (mut opts_in, mut opts_out) = (false, false);
@@ -78,6 +44,13 @@ pub(super) fn tracking(call: &mut Call<'_>) -> ParseResult {
         }
         at += 1;
     }
+    Ok(Options { next, prefixes, is_broadcast, opts_in, opts_out })
+}
+
+/// Parses CLIENT TRACKING ON|OFF and its options. The gateway checks that the redirect target
+/// exists.
+pub(super) fn tracking(call: &mut Call<'_>) -> ParseResult {
+    let Options { mut next, prefixes, is_broadcast, opts_in, opts_out } = options(call)?;
     if call.is(2, "OFF") {
         return Ok(Action::Gateway(GatewayCall::Track(None)));
     }
@@ -85,12 +58,12 @@ pub(super) fn tracking(call: &mut Call<'_>) -> ParseResult {
         return Err(error::fixed(error::SYNTAX));
     }
     next.counted = match (opts_in, opts_out) {
-        (true, _) => Counted::OptIn,
-        (_, true) => Counted::OptOut,
-        _ => Counted::All,
+        (true, _) => TrackingMode::OptIn,
+        (_, true) => TrackingMode::OptOut,
+        _ => TrackingMode::All,
     };
     let former = call.session.tracking.as_ref();
-    let has_switched = |from: Counted, to: Counted| {
+    let has_switched = |from: TrackingMode, to: TrackingMode| {
         former.is_some_and(|former| former.counted == from) && next.counted == to
     };
     if !is_broadcast && !prefixes.is_empty() {
@@ -108,8 +81,8 @@ pub(super) fn tracking(call: &mut Call<'_>) -> ParseResult {
     if opts_in && opts_out {
         return Err(error::fixed("ERR You can't specify both OPTIN mode and OPTOUT mode"));
     }
-    if has_switched(Counted::OptIn, Counted::OptOut)
-        || has_switched(Counted::OptOut, Counted::OptIn)
+    if has_switched(TrackingMode::OptIn, TrackingMode::OptOut)
+        || has_switched(TrackingMode::OptOut, TrackingMode::OptIn)
     {
         return Err(error::fixed(
             "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it \
@@ -155,18 +128,18 @@ fn joined(mut known: Vec<Bytes>, given: Vec<Bytes>) -> Result<Vec<Bytes>, Value>
 
 pub(super) fn caching(call: &mut Call<'_>) -> ParseResult {
     let tracking = call.session.tracking.as_mut();
-    let Some(tracking) = tracking.filter(|tracking| tracking.counted != Counted::All) else {
+    let Some(tracking) = tracking.filter(|tracking| tracking.counted != TrackingMode::All) else {
         return Err(error::fixed(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
         ));
     };
     let (wanted, refused) = match &call.args[2] {
         word if word.eq_ignore_ascii_case(b"YES") => (
-            Counted::OptIn,
+            TrackingMode::OptIn,
             "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
         ),
         word if word.eq_ignore_ascii_case(b"NO") => (
-            Counted::OptOut,
+            TrackingMode::OptOut,
             "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
         ),
         _ => return Err(error::fixed(error::SYNTAX)),
@@ -190,11 +163,11 @@ pub(super) fn trackinginfo(call: &mut Call<'_>) -> ParseResult {
             let mut flags = vec!["on"];
             flags.extend(tracking.prefixes.is_some().then_some("bcast"));
             match (tracking.counted, tracking.is_exception) {
-                (Counted::All, _) => {}
-                (Counted::OptIn, false) => flags.push("optin"),
-                (Counted::OptIn, true) => flags.extend(["optin", "caching-yes"]),
-                (Counted::OptOut, false) => flags.push("optout"),
-                (Counted::OptOut, true) => flags.extend(["optout", "caching-no"]),
+                (TrackingMode::All, _) => {}
+                (TrackingMode::OptIn, false) => flags.push("optin"),
+                (TrackingMode::OptIn, true) => flags.extend(["optin", "caching-yes"]),
+                (TrackingMode::OptOut, false) => flags.push("optout"),
+                (TrackingMode::OptOut, true) => flags.extend(["optout", "caching-no"]),
             }
             flags.extend(tracking.without_own.then_some("noloop"));
             flags.extend(tracking.is_redirect_broken.then_some("broken_redirect"));

@@ -4,9 +4,13 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quorate_kvserver::{OPERATION_BYTES_MAX, Op, RedisCall, Watched};
+use quorate_kvserver::{Op, RedisCall};
 
-use super::{Action, Call, GatewayCall, ParseResult, Shape, error, run, table, table::Spec, users};
+use super::{
+    Action, Call, GatewayCall, ParseResult, Part, Shape, Transaction, WatchList, error,
+    spec::{Spec, Table},
+    users,
+};
 use crate::{Session, resp::Value};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -34,66 +38,13 @@ pub(super) const COMMANDS: &[Spec] = &[
         .says("key...", "Makes the next transaction fail if one of these keys changes first"),
 ];
 
-/// The commands queued between MULTI and EXEC.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Transaction {
-    /// The commands, each with its name and arguments.
-    commands: Vec<Vec<Bytes>>,
-    /// The total size of the commands.
-    bytes: usize,
-    /// A command was rejected, so none will be executed.
-    is_aborted: bool,
-}
-
-impl Transaction {
-    /// How many commands it has.
-    pub(crate) fn len(&self) -> i64 {
-        self.commands.len() as i64
-    }
-
-    /// Bytes of its commands.
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Aborts the transaction after a rejected command.
-    pub(super) fn abort(&mut self) {
-        *self = Transaction { is_aborted: true, ..Transaction::default() };
-    }
-
-    /// Queues a command for EXEC.
-    pub(super) fn queue(&mut self, args: Vec<Bytes>) -> Value {
-        let bytes = args.iter().map(|arg| 8 + arg.len()).sum::<usize>();
-        if self.bytes + bytes > OPERATION_BYTES_MAX {
-            self.abort();
-            return Value::error(format!(
-                "ERR the commands of a transaction exceed {OPERATION_BYTES_MAX} bytes together"
-            ));
-        }
-        if !self.is_aborted {
-            self.bytes += bytes;
-            self.commands.push(args);
-        }
-        Value::simple("QUEUED")
-    }
-}
-
-/// One command's element in the reply to EXEC.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Part {
-    /// A reply that the gateway has already computed.
-    Known(Value),
-    /// The store's reply, in this shape.
-    Stored(Shape),
-}
-
 /// Whether CLIENT PAUSE WRITE delays a command: it may change keys or publish to other nodes.
-pub(super) fn may_write(spec: &Spec, session: &Session) -> bool {
+pub(super) fn may_write(table: &Table, spec: &Spec, session: &Session) -> bool {
     const OTHERS: [&str; 5] = ["eval", "evalsha", "fcall", "publish", "spublish"];
     let may_write = |spec: &Spec| spec.has_flag("write") || OTHERS.contains(&spec.name);
     match &session.transaction {
         Some(transaction) if spec.name == "exec" => {
-            transaction.commands.iter().any(|args| table::find(args).is_ok_and(may_write))
+            transaction.commands().iter().any(|args| table.find(args).is_ok_and(may_write))
         }
         _ => may_write(spec),
     }
@@ -120,16 +71,19 @@ fn exec(call: &mut Call<'_>) -> ParseResult {
         return Err(error::fixed("ERR EXEC without MULTI"));
     };
     // A queued login needs the latest users, and the commands after it depend on its result.
-    let is_login = |args: &Vec<Bytes>| table::find(args).is_ok_and(|spec| spec.has_flag("no_auth"));
-    if call.session.asked_users.is_none() && transaction.commands.iter().any(is_login) {
+    let is_login =
+        |args: &Vec<Bytes>| call.table.find(args).is_ok_and(|spec| spec.has_flag("no_auth"));
+    if call.session.asked_users.is_none() && transaction.commands().iter().any(is_login) {
         return Ok(Action::AskUsers(call.args.clone()));
     }
     let transaction = call.session.transaction.take().unwrap_or_default();
     let watched = std::mem::take(&mut call.session.watched);
-    if transaction.is_aborted {
+    let Some(commands) = transaction.into_commands() else {
         return Err(error::fixed("EXECABORT Transaction discarded because of previous errors."));
-    }
-    let Some(conditions) = watched.keys else { return Ok(Action::Answer(Value::NullArray)) };
+    };
+    let Some(conditions) = watched.into_conditions() else {
+        return Ok(Action::Answer(Value::NullArray));
+    };
     // If a watched key has changed, SELECT and AUTH must be rolled back too.
     if !conditions.is_empty() {
         let Session { database, protocol, identity, .. } = &*call.session;
@@ -137,10 +91,10 @@ fn exec(call: &mut Call<'_>) -> ParseResult {
     }
     let (mut parts, mut ops, mut node) = (vec![], vec![], Cow::Borrowed(call.node));
     let before = std::mem::take(&mut call.session.published);
-    for args in transaction.commands {
-        let action = match table::find(&args) {
+    for args in commands {
+        let action = match call.table.find(&args) {
             Ok(spec) => match users::check(spec, &args, call.session, &node) {
-                Ok(()) => run(spec, args, call.session, &node),
+                Ok(()) => call.table.run(spec, args, call.session, &node),
                 Err(_) => Action::Answer(error::fixed(
                     "NOPERM the rules of this user have changed since the command was queued",
                 )),
@@ -191,28 +145,8 @@ fn discard(call: &mut Call<'_>) -> ParseResult {
 }
 
 fn unwatch(call: &mut Call<'_>) -> ParseResult {
-    call.session.watched = Watching::default();
+    call.session.watched = WatchList::default();
     Ok(Action::Answer(Value::OK))
-}
-
-/// The keys that a connection watches.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Watching {
-    /// The keys with their versions. `None` if a version is unknown, so the transaction must fail.
-    keys: Option<Vec<Watched>>,
-}
-
-impl Default for Watching {
-    fn default() -> Self {
-        Watching { keys: Some(vec![]) }
-    }
-}
-
-impl Watching {
-    /// Adds keys to watch.
-    pub(crate) fn add(&mut self, found: Option<Vec<Watched>>) {
-        self.keys = self.keys.take().zip(found).map(|(keys, found)| [keys, found].concat());
-    }
 }
 
 fn watch(call: &mut Call<'_>) -> ParseResult {

@@ -6,7 +6,9 @@ use quorate_kvserver::users::{
 };
 
 use super::{
-    Action, Call, GatewayCall, ParseResult, channels, error, is_of, store, table, table::Spec,
+    Action, Call, GatewayCall, ParseResult, channels, error,
+    spec::{Spec, Table, is_of},
+    store,
 };
 use crate::{
     NodeInfo, Session, UsersCopy,
@@ -71,10 +73,10 @@ pub(super) enum Rejection {
 
 /// Whether the cached users are current. `None` means that the store must be queried.
 fn is_certain(session: &Session, node: &NodeInfo, is_about_node: bool) -> Option<bool> {
-    match node.users_copy {
+    match node.access.users_copy() {
         UsersCopy::Fresh => Some(true),
         UsersCopy::Lost if is_about_node => Some(false),
-        _ if node.slot_of_users(0).is_none() => Some(false),
+        _ if node.topology.slot_of_users(0).is_none() => Some(false),
         _ => session.asked_users,
     }
 }
@@ -93,7 +95,7 @@ pub(super) fn before(
     session: &Session,
     node: &NodeInfo,
 ) -> Option<ParseResult> {
-    if node.users_copy == UsersCopy::Fresh || spec.has_flag("no_auth") {
+    if node.access.users_copy() == UsersCopy::Fresh || spec.has_flag("no_auth") {
         return None;
     }
     let is_about_node = is_about_node(spec);
@@ -165,7 +167,7 @@ pub(super) fn log_in(call: &mut Call<'_>, name: &Bytes, password: &Bytes) -> Opt
     if call.session.identity.log_in(name, password, call.node) {
         return None;
     }
-    if call.node.refuses_logins && call.session.asked_users.is_none() {
+    if call.node.access.refuses_logins() && call.session.asked_users.is_none() {
         return Some(Err(error::fixed("ERR too many logins have failed here: wait for a second")));
     }
     if let Some(first) = ask_first(call) {
@@ -187,9 +189,9 @@ pub(super) fn ask_first(call: &Call<'_>) -> Option<ParseResult> {
 
 fn with_latest_users(
     call: &mut Call<'_>,
-    tell: impl FnOnce(&Users, &[Bytes]) -> ParseResult,
+    answer: impl FnOnce(&Users, &[Bytes]) -> ParseResult,
 ) -> ParseResult {
-    ask_first(call).unwrap_or_else(|| tell(&call.node.users, &call.args))
+    ask_first(call).unwrap_or_else(|| answer(call.node.access.users(), &call.args))
 }
 
 fn list(call: &mut Call<'_>) -> ParseResult {
@@ -211,6 +213,7 @@ fn getuser(call: &mut Call<'_>) -> ParseResult {
 }
 
 fn dryrun(call: &mut Call<'_>) -> ParseResult {
+    let table = call.table;
     with_latest_users(call, |users, args| {
         let quoted = |before: &str, text: &[u8], behind: &str| {
             Value::error([before.as_bytes(), text, behind.as_bytes()].concat())
@@ -218,7 +221,7 @@ fn dryrun(call: &mut Call<'_>) -> ParseResult {
         let user = users.get(&args[2]);
         let user = user.ok_or_else(|| quoted("ERR User '", &args[2], "' not found"))?;
         let args = &args[3..];
-        let spec = table::find(args);
+        let spec = table.find(args);
         let spec = spec.map_err(|_| quoted("ERR Command '", &args[0], "' not found"))?;
         if !spec.takes(args.len()) {
             return Err(error::wrong_arity(spec.name));
@@ -256,7 +259,7 @@ fn cat(call: &mut Call<'_>) -> ParseResult {
     if !CATEGORIES.contains(&&*wanted) {
         return Err(Value::error([b"ERR Unknown category '", call.arg(2), b"'"].concat()));
     }
-    let all = table::all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+    let all = call.table.all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
     let found = all.filter(|spec| spec.subcommands.is_empty() || spec.name == "command");
     let found = found.filter(|spec| spec.traits().is_in(&wanted));
     Ok(Action::Answer(Value::Array(found.map(|spec| Value::bulk(spec.name)).collect())))
@@ -296,7 +299,7 @@ fn log(call: &mut Call<'_>) -> ParseResult {
 }
 
 /// Whether the commands and categories in a rule exist.
-fn is_known(rule: &Bytes) -> bool {
+fn is_known(table: &Table, rule: &Bytes) -> bool {
     let rule = String::from_utf8_lossy(rule).to_lowercase();
     let Some(name) = rule.strip_prefix(['+', '-']) else { return true };
     if let Some(category) = name.strip_prefix('@') {
@@ -304,7 +307,7 @@ fn is_known(rule: &Bytes) -> bool {
     }
     let (command, part) =
         name.split_once('|').map_or((name, None), |(name, part)| (name, Some(part)));
-    match (table::command(command.as_bytes()), part) {
+    match (table.command(command.as_bytes()), part) {
         (None, _) => false,
         (Some(_), None) => true,
         // A rule can allow a specific first argument, but cannot deny one.
@@ -322,7 +325,7 @@ fn setuser(call: &mut Call<'_>) -> ParseResult {
     for rule in &rules {
         let inner = rule.strip_prefix(b"(").and_then(|rule| rule.strip_suffix(b")"));
         let mut parts = inner.unwrap_or(rule).split(|byte| inner.is_some() && *byte == b' ');
-        if !parts.all(|part| is_known(&Bytes::copy_from_slice(part))) {
+        if !parts.all(|part| is_known(call.table, &Bytes::copy_from_slice(part))) {
             let error = UserError::Rule(rule.clone(), Problem::NoCommand);
             return Err(Value::error(format!("ERR {error}")));
         }

@@ -131,7 +131,7 @@ pub struct Decoder {
     /// The incomplete request.
     request: Option<Request>,
     /// The client has yet to log in.
-    of_stranger: bool,
+    needs_login: bool,
     /// The fatal error, if one has occurred.
     failed: Option<ProtocolError>,
 }
@@ -180,8 +180,8 @@ impl Decoder {
     }
 
     /// Sets whether the client is unauthenticated. Such a client may send only small requests.
-    pub fn bound_stranger(&mut self, is_stranger: bool) {
-        self.of_stranger = is_stranger;
+    pub fn bound_stranger(&mut self, needs_login: bool) {
+        self.needs_login = needs_login;
     }
 
     /// Bytes that were read but do not make a request yet.
@@ -223,7 +223,7 @@ impl Decoder {
                     let count = canonical_i64(&count[1..])
                         .filter(|&count| count <= ARGS_MAX as i64)
                         .ok_or(ProtocolError::InvalidMultibulkLength)?;
-                    if self.of_stranger && count > STRANGER_ARGS_MAX as i64 {
+                    if self.needs_login && count > STRANGER_ARGS_MAX as i64 {
                         return Err(ProtocolError::StrangerMultibulkLength);
                     }
                     // A count of zero or less is an empty request.
@@ -272,7 +272,7 @@ impl Decoder {
                         .and_then(|len| usize::try_from(len).ok())
                         .filter(|&len| len <= ANNOUNCED_BYTES_MAX)
                         .ok_or(ProtocolError::InvalidBulkLength)?;
-                    if self.of_stranger && len > STRANGER_BULK_BYTES_MAX {
+                    if self.needs_login && len > STRANGER_BULK_BYTES_MAX {
                         return Err(ProtocolError::StrangerBulkLength);
                     }
                     if let Some(request) = &mut self.request {

@@ -4,7 +4,7 @@ use std::{cell::Cell, collections::BTreeSet, net::TcpListener, rc::Rc, time::Dur
 
 use crate::common::{divided, request, status, words_of};
 use quorate_clerk::{Message as ToClerk, Outcome, Outcomes};
-use quorate_gateway::{Config, Counts, Gateway, Message, Publication, Redirect, Usage};
+use quorate_gateway::{Config, Counts, Gateway, Message, Publication, Redirect, Topology, Usage};
 use quorate_kvserver::{Changes, Database, KeyEvent, Machine, Op, Reply, Value};
 use quorate_protocol::{FeatureLevel, Name, NodeId, Role, log::Index};
 use quorate_rsm::{At, StateMachine};
@@ -168,7 +168,8 @@ fn encrypted_scene(
         let listen = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listen.local_addr().unwrap();
         let mut info = divided();
-        let groups = std::mem::take(&mut info.groups);
+        let groups = info.topology.groups().clone();
+        info.topology = Topology::new(info.topology.own().clone(), info.topology.peers().to_vec());
         let (looker, others) = (gateway.clone(), gateway.clone());
         let login_deadline = if encryption.is_some() { HANDSHAKE } else { LOGIN };
         let config = Rc::new(Config {

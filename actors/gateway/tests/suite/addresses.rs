@@ -1,6 +1,6 @@
 //! The node addresses reported by CLUSTER, MOVED and SENTINEL.
 
-use quorate_gateway::{Connection, Message, NodeInfo, Redirect, Session};
+use quorate_gateway::{Connection, Member, Message, NodeInfo, Redirect, Session};
 use quorate_protocol::NodeId;
 use tokio::net::TcpStream;
 
@@ -25,8 +25,10 @@ fn clients_of_other_machines_are_not_sent_to_themselves() {
         let mut server = Server::of(NodeInfo { redirect: Redirect::Always, ..node() });
         server.connection =
             Connection::new(Session::new(9, client.into(), "10.0.0.1:7001".into(), 0));
-        server.node.own.host = host.into();
-        server.node.peers.iter_mut().for_each(|peer| peer.host = host.into());
+        let at_host = |member: &Member| Member { host: host.into(), ..member.clone() };
+        let own = at_host(server.node.topology.own());
+        let peers = server.node.topology.peers().iter().map(at_host).collect();
+        server.node.on_members(own, peers);
         let bulk = format!("${}\n{expected}\n", expected.len());
         let moved = format!("-MOVED 15495 {expected}:7002\n");
         server.transcript(&[

@@ -376,7 +376,7 @@ fn shards() {
         ),
     ]);
     server.configure();
-    assert_eq!(server.node.configuration.number, 5);
+    assert_eq!(server.node.topology.configuration().number, 5);
     let query = server.command("SHARDS QUERY");
     assert!(query.starts_with("*8\\r\\n$6\\r\\nnumber\\r\\n:5\\r\\n"), "{query}");
     // g1 had 0 to 3 of the eight, then g2 was given 0, and g1 7.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_gateway::{GroupSummary, Held, Keys, NodeInfo, Persistence, Redirect};
+use quorate_gateway::{GroupSummary, Keys, KeyspaceStats, NodeInfo, Persistence, Redirect};
 use quorate_kvserver::Database;
 use quorate_protocol::{GroupId, NodeId};
 
@@ -43,8 +43,8 @@ fn it_is_a_cluster_only_where_clients_are_redirected() {
 #[test]
 fn every_database_that_has_keys_has_its_line() {
     let mut server = Server::new();
-    assert_eq!(server.node.held.databases.len(), usize::from(Database::COUNT));
-    let mut held = Held::default();
+    assert_eq!(server.node.replicas.keyspace().databases.len(), usize::from(Database::COUNT));
+    let mut held = KeyspaceStats::default();
     held.databases[0] = Keys { count: 5, expires: 1 };
     held.databases[15] = Keys { count: 2, expires: 2 };
     let group = GroupSummary { held, ready: true, ..GroupSummary::default() };
@@ -59,7 +59,8 @@ fn every_database_that_has_keys_has_its_line() {
 #[test]
 fn snapshots_and_the_log_are_told_in_the_words_of_redis() {
     let mut server = Server::new();
-    (server.node.snapshot_us, server.node.now_us) = (5_000_000, 9_000_000);
+    server.node.replicas.on_started(5_000_000);
+    server.node.now_us = 9_000_000;
     let persistence = |snapshots, entries, is_full| {
         let persistence = Persistence { snapshots, entries, log_bytes: 77, is_full };
         let mut now = status(&[(1, 2)]);

@@ -1,11 +1,10 @@
 //! Ordering, limits and shutdown of a connection with operations in flight.
 
-use crate::common::{connection, node, output, request, words_of};
+use crate::common::{connection, node, node_at, output, request, words_of};
 use bytes::BytesMut;
 use quorate_clerk::{Outcome, Refusal};
 use quorate_gateway::{Connection, OUTPUT_BYTES_MAX, OUTSTANDING_MAX, Seq, Submission, Work};
 use quorate_kvserver::{Op, Reply, Value};
-use quorate_protocol::GroupId;
 
 fn send(connection: &mut Connection, lines: &[&str]) -> Vec<Submission> {
     for line in lines {
@@ -94,8 +93,7 @@ fn a_read_waits_for_the_writes_of_its_key() {
 /// At the required feature level, reads are not held back.
 #[test]
 fn a_read_goes_through_the_log_behind_the_writes_of_its_key() {
-    let mut node = node();
-    node.levels = [(GroupId(1), Op::ATOMIC)].into();
+    let node = node_at(Op::ATOMIC);
     let mut c = connection();
     for line in ["INCR a", "GET a", "INCR a", "GET b", "MGET a b", "GET a"] {
         c.feed(&request(&line.split(' ').collect::<Vec<_>>()));

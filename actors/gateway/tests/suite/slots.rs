@@ -15,7 +15,7 @@ const SLOTS: u16 = 16_384;
 /// Builds a configuration from shard owners, with the groups of `divided`.
 fn configuration(number: u64, owners: &[u32]) -> Arc<Configuration> {
     let owners = owners.iter().map(|group| GroupId(*group)).collect();
-    Arc::new(Configuration { number, owners, groups: divided().groups })
+    Arc::new(Configuration { number, owners, groups: divided().topology.groups().clone() })
 }
 
 /// The ranges, each with the number of the node to ask, whether it leads, and the replicas.
@@ -26,7 +26,7 @@ fn ranges(node: &NodeInfo) -> Vec<(u16, u16, u32, bool, Vec<u32>)> {
         let replicas = row.replicas.iter().map(number).collect();
         (*slots.start(), *slots.end(), number(&row.first), row.leads, replicas)
     };
-    node.map.ranges().iter().map(range).collect()
+    node.topology.map().ranges().iter().map(range).collect()
 }
 
 #[test]
@@ -35,10 +35,10 @@ fn a_store_that_is_not_divided_is_one_group_on_all_nodes() {
     assert_eq!(ranges(&node), [(0, 16383, 2, true, vec![1, 3])]);
     node.on_peer(NodeId(3), false);
     assert_eq!(ranges(&node), [(0, 16383, 2, true, vec![1])]);
-    assert!(node.map.row(0).reachable);
+    assert!(node.topology.map().row(0).reachable);
     node.on_peer(NodeId(2), false);
     assert_eq!(ranges(&node), [(0, 16383, 1, false, vec![])], "a dead leader is nobody to ask");
-    assert!(!node.map.row(16383).reachable);
+    assert!(!node.topology.map().row(16383).reachable);
     node.on_status(&status(&[(1, 1)]));
     assert_eq!(ranges(&node), [(0, 16383, 1, true, vec![])]);
     // An unsharded node ignores shard configurations.
@@ -82,10 +82,10 @@ fn each_slot_is_asked_of_the_leader_of_its_group() {
         (12288, 16383, 1, false, vec![2]),
     ];
     assert_eq!(ranges(&node), expected);
-    let reachable = [0, 4096, 8192].map(|slot| node.map.row(slot).reachable);
+    let reachable = [0, 4096, 8192].map(|slot| node.topology.map().row(slot).reachable);
     assert_eq!(reachable, [true, true, false], "one of the three of g2 is there, none of g3");
     node.on_peer(NodeId(2), false);
-    let reachable = [0, 4096, 8192].map(|slot| node.map.row(slot).reachable);
+    let reachable = [0, 4096, 8192].map(|slot| node.topology.map().row(slot).reachable);
     assert_eq!(reachable, [false; 3], "this node alone is no majority of g1");
 }
 
@@ -98,7 +98,7 @@ fn what_nobody_serves_stays_where_it_was() {
     assert_eq!(ranges(&node), [(0, 8191, 2, false, vec![]), (8192, 16383, 4, false, vec![])]);
     node.on_peer(NodeId(4), false);
     assert_eq!(ranges(&node), [(0, 8191, 2, false, vec![]), (8192, 16383, 1, false, vec![])]);
-    assert!(node.map.ranges().iter().all(|range| !range.row.owned));
+    assert!(node.topology.map().ranges().iter().all(|range| !range.row.owned));
 }
 
 #[test]
@@ -106,10 +106,14 @@ fn what_is_older_than_what_is_known_changes_nothing() {
     let mut node = divided();
     let formed = Configuration { owners: vec![GroupId(0); 2], ..Configuration::default() };
     node.on_configured(Arc::new(formed));
-    assert_eq!(node.configuration.shards(), 2, "the number of shards is agreed on as number 0");
+    assert_eq!(
+        node.topology.configuration().shards(),
+        2,
+        "the number of shards is agreed on as number 0"
+    );
     node.on_configured(configuration(7, &[2, 2]));
     node.on_configured(configuration(6, &[3, 3]));
-    assert_eq!(node.configuration.number, 7);
+    assert_eq!(node.topology.configuration().number, 7);
     assert_eq!(ranges(&node), [(0, 16383, 2, false, vec![3, 4])]);
 }
 
@@ -126,21 +130,21 @@ impl Walk {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let nodes = rng.random_range(1..=7);
         let mut node = crate::common::node();
-        node.peers = (2..=nodes).map(member).collect();
+        node.on_members(member(1), (2..=nodes).map(member).collect());
         let shards = match rng.random_range(0..4) {
             0 => SLOTS,
             1 => rng.random_range(1..=SLOTS),
             _ => rng.random_range(1..=64),
         };
-        node.groups.clear();
+        let mut all = groups(&[]);
         if rng.random_range(0..5) > 0 {
             for group in 1..=rng.random_range(1..=5_u32) {
                 let mut members: Vec<u32> = (1..=u32::from(nodes)).collect();
                 members.retain(|_| rng.random());
-                node.groups.extend(groups(&[(group, &members)]));
+                all.extend(groups(&[(group, &members)]));
             }
         }
-        node.remap();
+        node.topology.on_groups(all);
         Walk { rng, node, shards, number: 0 }
     }
 
@@ -160,11 +164,14 @@ impl Walk {
             }
             _ => {
                 *number += 1;
-                let owner = |_| GroupId(rng.random_range(0..=node.groups.len() as u32));
+                let owner = |_| GroupId(rng.random_range(0..=node.topology.groups().len() as u32));
                 // Whole runs of shards of one group, or every shard by itself.
                 let owners: Vec<GroupId> = (0..*shards).map(owner).collect();
-                let configuration =
-                    Configuration { number: *number, owners, groups: node.groups.clone() };
+                let configuration = Configuration {
+                    number: *number,
+                    owners,
+                    groups: node.topology.groups().clone(),
+                };
                 node.on_configured(Arc::new(configuration));
             }
         }
@@ -176,42 +183,44 @@ impl Walk {
         let members: Vec<_> = node.members().collect();
         let alive = |n: &NodeId| members.iter().any(|m| m.node == *n && m.alive);
         let all: Vec<NodeId> = members.iter().map(|m| m.node).collect();
-        let (me, shards) = (node.own.node, node.configuration.shards());
+        let (me, shards) = (node.topology.own().node, node.topology.configuration().shards());
         for slot in 0..SLOTS {
-            let row = node.map.row(slot);
+            let row = node.topology.map().row(slot);
             let first = members[row.first].node;
             assert!(first == me || alive(&first), "h{slot}: a dead node");
             let (group, of) = match (node.is_divided(), shards) {
                 (false, _) => (Some(GroupId(1)), &all),
                 (true, 0) => (None, &all),
                 (true, _) => {
-                    let group = node.configuration.owner(ShardId::of_slot(slot, shards));
-                    let of = group.and_then(|group| node.configuration.groups.get(&group));
+                    let group = node.topology.configuration().owner(ShardId::of_slot(slot, shards));
+                    let of =
+                        group.and_then(|group| node.topology.configuration().groups.get(&group));
                     (group.filter(|_| of.is_some()), of.unwrap_or(&all))
                 }
             };
             assert_eq!(row.owned, group.is_some(), "h{slot}");
             let Some(group) = group else {
-                let last = before.members().nth(before.map.row(slot).first).map(|m| m.node);
+                let last =
+                    before.members().nth(before.topology.map().row(slot).first).map(|m| m.node);
                 let expected = last.filter(alive).unwrap_or(me);
                 assert_eq!((first, row.leads), (expected, false), "h{slot}");
                 assert!(row.replicas.is_empty() && !row.reachable, "h{slot}");
                 continue;
             };
-            let leader = node.leaders.get(&group).filter(|leader| alive(leader));
+            let leader = node.topology.leader(group).filter(|leader| alive(leader));
             let in_group = of.iter().copied().find(|n| *n == me);
             let guess = in_group.or(of.iter().copied().find(alive)).unwrap_or(me);
-            assert_eq!((first, row.leads), (*leader.unwrap_or(&guess), leader.is_some()));
+            assert_eq!((first, row.leads), (leader.unwrap_or(guess), leader.is_some()));
             let replicas: Vec<NodeId> = row.replicas.iter().map(|r| members[*r].node).collect();
             let others: Vec<NodeId> =
                 of.iter().copied().filter(|n| *n != first && alive(n)).collect();
             assert_eq!(replicas, others, "h{slot}");
         }
         let mut next = 0;
-        for (at, SlotRange { slots, row }) in node.map.ranges().iter().enumerate() {
+        for (at, SlotRange { slots, row }) in node.topology.map().ranges().iter().enumerate() {
             assert_eq!(*slots.start(), next, "a gap, or twice");
             next = slots.end() + 1;
-            let following = node.map.ranges().get(at + 1);
+            let following = node.topology.map().ranges().get(at + 1);
             assert!(following.is_none_or(|next| next.row != *row), "ranges that could be one");
         }
         assert_eq!(next, SLOTS);
@@ -253,7 +262,7 @@ fn integer(value: &Value) -> u16 {
 /// Checks that replies to clients agree with the map.
 fn check_answers(mut server: Server, seed: u64) {
     let leader_of = |node: &NodeInfo, slot: u16| {
-        let first = node.map.row(slot).first;
+        let first = node.topology.map().row(slot).first;
         node.members().nth(first).map(|member| member.port)
     };
     let slots = decoded(&mut server, &["CLUSTER", "SLOTS"]);

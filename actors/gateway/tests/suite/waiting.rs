@@ -23,7 +23,7 @@ impl Scene {
     }
 
     /// Returns the result of one socket read.
-    async fn told(&mut self) -> String {
+    async fn complete_call(&mut self) -> String {
         let mut bytes = vec![0; 4096];
         let length = self.stream.read(&mut bytes).await.unwrap();
         String::from_utf8(bytes[..length].to_vec()).unwrap()
@@ -67,7 +67,7 @@ fn who_waits_goes_on_when_a_key_becomes_something_else() {
             for step in steps {
                 scene.command(step).await;
             }
-            assert_eq!(waiting.told().await, told, "{waits}");
+            assert_eq!(waiting.complete_call().await, told, "{waits}");
         });
     }
 }
@@ -85,8 +85,8 @@ fn who_has_only_begun_to_wait_can_be_told_to_end() {
         while !scene.command("CLIENT LIST").await.contains("cmd=client|unblock") {}
         scene.command("GET x").await;
         let told = "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
-        assert_eq!(waiting.told().await, told);
-        assert_eq!(other.told().await, ":1\r\n");
+        assert_eq!(waiting.complete_call().await, told);
+        assert_eq!(other.complete_call().await, ":1\r\n");
     });
 }
 

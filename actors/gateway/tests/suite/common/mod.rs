@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::{Bytes, BytesMut};
 use quorate_clerk::{Outcome, Refusal};
 use quorate_gateway::{
-    ClusterStatus, Connection, Counters, GatewayCall, GroupSummary, Held, Managed, Member,
-    NodeInfo, Session, Submission, Work,
+    ClusterStatus, Connection, Counters, GatewayCall, GroupSummary, KeyspaceStats, Member,
+    MembershipOutcome, NodeInfo, Program, Session, Submission, Topology, Work,
 };
 use quorate_kvserver::{Op, RedisCall, Reply as StoreReply, Store, Value, users::Users};
 use quorate_protocol::{FeatureLevel, GroupId, NodeId, log::Index};
@@ -29,7 +29,7 @@ pub(crate) fn member(n: u8) -> Member {
 
 /// Groups with their leaders; 0 where none is known.
 pub(crate) fn status(leaders: &[(u32, u32)]) -> ClusterStatus {
-    let mut held = Held::default();
+    let mut held = KeyspaceStats::default();
     held.databases[0].count = 7;
     let groups = leaders.iter().map(|(group, leader)| {
         let leader = Some(NodeId(*leader)).filter(|leader| leader.0 != 0);
@@ -56,21 +56,26 @@ pub(crate) fn node() -> NodeInfo {
     node
 }
 
+/// Like [`node`], with its group at this feature level.
+pub(crate) fn node_at(level: FeatureLevel) -> NodeInfo {
+    let (mut node, mut status) = (undivided(), status(&[(1, 2)]));
+    status.groups.values_mut().for_each(|group| group.feature_level = level);
+    node.on_status(&status);
+    node
+}
+
 /// Node 1 of four. g1 runs on n1, n2, n3; g2 on n2, n3, n4; g3 on n4. No shard is assigned yet.
 pub(crate) fn divided() -> NodeInfo {
     let mut node = undivided();
-    node.peers.push(member(4));
-    node.groups = groups(&[(1, &[1, 2, 3]), (2, &[2, 3, 4]), (3, &[4])]);
-    node.remap();
+    node.topology = Topology::new(member(1), (2..=4).map(member).collect());
+    node.topology.on_groups(groups(&[(1, &[1, 2, 3]), (2, &[2, 3, 4]), (3, &[4])]));
     node
 }
 
 fn undivided() -> NodeInfo {
     NodeInfo {
-        own: member(1),
-        peers: vec![member(2), member(3)],
-        version: "0.1.0".into(),
-        process_id: 42,
+        topology: Topology::new(member(1), vec![member(2), member(3)]),
+        program: Program { version: "0.1.0".into(), process_id: 42, ..Program::default() },
         now_us: 1_700_000_012_345_678,
         clock_us: 1_700_000_012_345_678,
         uptime_s: 100_000,
@@ -86,7 +91,7 @@ pub(crate) fn connection() -> Connection {
 
 /// Delivers the current users to a waiting connection, as the gateway does. Returns `false` if it
 /// is not waiting.
-pub(crate) fn tell_users(
+pub(crate) fn deliver_users(
     connection: &mut Connection,
     node: &mut NodeInfo,
     ask: impl FnOnce(Op) -> StoreReply,
@@ -100,7 +105,7 @@ pub(crate) fn tell_users(
         other => panic!("{other:?}"),
     };
     let line = |line| if let Value::Bulk(line) = line { line } else { panic!("{line:?}") };
-    node.users = Arc::new(Users::of_lines(lines.into_iter().map(line)).expect("the store says so"));
+    node.access.adopt(Users::of_lines(lines.into_iter().map(line)).expect("the store says so"));
     connection.learned_users(true);
     true
 }
@@ -163,11 +168,11 @@ impl Server {
                     Work::Operate(_) => {
                         self.connection.complete(seq, Outcome::Refused(Refusal::NoQuorum));
                     }
-                    Work::Manage(_) => self.connection.managed(seq, Managed::Unknown),
+                    Work::Manage(_) => self.connection.managed(seq, MembershipOutcome::Unknown),
                     Work::Gateway(GatewayCall::Connections(call)) => {
                         let own = self.connection.session().clone();
                         let (answer, _) = call.answer(own.id, [&own].into_iter(), &self.node);
-                        self.connection.told(seq, answer);
+                        self.connection.complete_call(seq, answer);
                     }
                     // Only the actor handles these calls.
                     Work::Gateway(call) => panic!("{call:?}"),
@@ -179,7 +184,7 @@ impl Server {
             }
             out.extend(output(&mut self.connection));
             let (connection, node) = (&mut self.connection, &mut self.node);
-            let goes_on = tell_users(connection, node, |op| self.store.apply(&op));
+            let goes_on = deliver_users(connection, node, |op| self.store.apply(&op));
             if done && !goes_on && !self.connection.has_output() {
                 return out;
             }

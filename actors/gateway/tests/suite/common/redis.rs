@@ -17,7 +17,7 @@ use quorate_kvserver::{Changes, Machine, Op, Value, commands::StoreCommand};
 use quorate_protocol::{FeatureLevel, log::Index};
 use quorate_rsm::{At, StateMachine};
 
-use super::{connection, node, request, tell_users};
+use super::{connection, deliver_users, node_at, request};
 
 /// A Redis server that is killed on drop.
 pub(crate) struct Redis {
@@ -145,8 +145,7 @@ impl Ours {
     pub(crate) fn new() -> Ours {
         let mut machine = Machine::whole();
         machine.on_feature_level(FeatureLevel::NEWEST);
-        let (at, mut node) = (At { index: Index(0), time_ms: 0 }, node());
-        node.levels.values_mut().for_each(|level| *level = FeatureLevel::NEWEST);
+        let (at, node) = (At { index: Index(0), time_ms: 0 }, node_at(FeatureLevel::NEWEST));
         Ours { connection: connection(), node, machine, begun: Instant::now(), at }
     }
 
@@ -187,7 +186,7 @@ impl Ours {
             self.connection.drain_output(&mut out);
             let (connection, node) = (&mut self.connection, &mut self.node);
             let ask = |op: Op| self.machine.read(self.at, &op.into()).expect("the log has decided");
-            let goes_on = tell_users(connection, node, ask);
+            let goes_on = deliver_users(connection, node, ask);
             if is_done && !goes_on && !self.connection.has_output() {
                 return out.to_vec();
             }

@@ -1,0 +1,140 @@
+//! A connected client: its connection, its socket, and the bytes between them.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use bytes::{Buf, BytesMut};
+use quorate_clerk::{CallOutcomes, Outcomes};
+use quorate_runtime::{Actor, Context, Mailbox, Sender};
+use tokio::{task::spawn_local, time::Instant};
+
+use super::{counts::Totals, users::WaitCondition};
+use crate::{Connection, ConnectionId, Message, Session, Socket, socket::write_rest};
+
+pub(super) type Clients = BTreeMap<ConnectionId, Client>;
+
+/// A connected client. Dropping it closes the socket, so the client does not wait for an answer that will never come.
+pub(super) struct Client {
+    pub(super) connection: Connection,
+    pub(super) socket: Arc<Socket>,
+    pub(super) outcomes: Sender<Outcomes>,
+    pub(super) administered: Sender<CallOutcomes>,
+    /// Bytes that did not fit into the socket, which a task is writing.
+    pub(super) writing: usize,
+    /// `writing` plus the bytes of the replies queued after it.
+    pub(super) unread: usize,
+    /// The client has not read for a while. It may read only after sending all its requests.
+    pub(super) only_writes: bool,
+    /// The reader task is paused.
+    pub(super) paused: bool,
+    /// The client is in the gateway's queue of throttled clients.
+    pub(super) waits: bool,
+    /// Bytes of its unfinished requests.
+    pub(super) input: usize,
+    /// The update of the users that the client is waiting for.
+    pub(super) awaited_users: Option<WaitCondition>,
+    pub(super) tally: crate::Tally,
+    /// The time of the last read or write.
+    pub(super) active: Instant,
+    /// It has push messages, which are written at the end of the turn.
+    pub(super) has_pushed: bool,
+}
+
+impl Client {
+    pub(super) fn new(
+        session: Session,
+        socket: Arc<Socket>,
+        mailbox: &Mailbox<Message>,
+        now: Instant,
+    ) -> Client {
+        let id = ConnectionId(session.id);
+        let outcomes = outcomes_to(id, mailbox);
+        let administered = {
+            let mailbox = mailbox.clone();
+            Sender::from_fn(move |from, outcomes| {
+                mailbox.send(from, Message::Administered(id, outcomes));
+            })
+        };
+        Client {
+            connection: Connection::new(session),
+            socket,
+            outcomes,
+            administered,
+            writing: 0,
+            unread: 0,
+            only_writes: false,
+            paused: false,
+            waits: false,
+            input: 0,
+            awaited_users: None,
+            tally: crate::Tally::default(),
+            active: now,
+            has_pushed: false,
+        }
+    }
+
+    /// Writes pending output through the buffer `out`. A task writes what does not fit the socket.
+    pub(super) fn write(
+        &mut self,
+        out: &mut BytesMut,
+        totals: &Totals,
+        ctx: &Context<impl Actor<Message = Message>>,
+    ) -> io::Result<()> {
+        let id = ConnectionId(self.connection.session().id);
+        while self.writing == 0 && self.connection.has_output() {
+            out.clear();
+            self.connection.drain_output(out);
+            self.active = ctx.now();
+            totals.output_bytes.fetch_add(out.len() as u64, Relaxed);
+            totals.socket_writes.fetch_add(1, Relaxed);
+            while !out.is_empty() || self.socket.is_behind() {
+                match self.socket.try_write(out) {
+                    Ok(written) => out.advance(written),
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                        let rest = out.split();
+                        self.writing = rest.len().max(1);
+                        let mailbox = ctx.mailbox().clone();
+                        spawn_local(write_rest(id, self.socket.clone(), rest, mailbox));
+                        break;
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether it was idle for longer than `most`.
+    pub(super) fn is_idle(&self, now: Instant, most: Duration) -> bool {
+        now - self.active > most && self.may_idle_out()
+    }
+
+    /// Whether the idle timeout applies. Waiting, subscribed and monitoring clients are exempt.
+    fn may_idle_out(&self) -> bool {
+        let session = self.connection.session();
+        let waits = self.connection.outstanding() > 0 || self.writing > 0;
+        !waits && session.subscriptions.is_empty() && !session.monitors
+    }
+
+    pub(super) fn read_on(&mut self) {
+        if self.connection.wants_input() && std::mem::take(&mut self.paused) {
+            self.socket.read_on();
+        }
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.socket.close();
+    }
+}
+
+/// The address at which the clerk answers a connection's operations.
+pub(super) fn outcomes_to(id: ConnectionId, mailbox: &Mailbox<Message>) -> Sender<Outcomes> {
+    let mailbox = mailbox.clone();
+    Sender::from_fn(move |from, outcomes| mailbox.send(from, Message::Outcomes(id, outcomes)))
+}

@@ -1,0 +1,97 @@
+//! Bounds the pending input of all clients together.
+
+use std::collections::VecDeque;
+
+use super::{
+    client::{Client, Clients},
+    logins::PendingLogins,
+};
+use crate::ConnectionId;
+
+/// Maximum bytes of unanswered requests across all clients (256 MiB). Above it, clients with large
+/// inputs are read one at a time.
+const INPUT_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// A client with at most this much pending input is never throttled.
+const INPUT_BYTES_FREE: usize = 64 * 1024;
+
+/// A client must be disconnected: it sent too much before logging in.
+pub(super) struct TooMuchInput;
+
+/// Decides which clients are read.
+#[derive(Default)]
+pub(super) struct Throttle {
+    /// Bytes of all clients' unfinished requests.
+    input: usize,
+    /// Throttled clients with large inputs. Reading resumes when there is room.
+    waiting: VecDeque<ConnectionId>,
+    /// The one client that is read despite the input limit, and its input size at the last check.
+    /// This lets requests complete one at a time and free memory.
+    favoured: Option<(ConnectionId, usize)>,
+}
+
+impl Throttle {
+    /// Resumes reading from a client if its connection wants input and is not throttled.
+    pub(super) fn read_on(
+        &mut self,
+        id: ConnectionId,
+        client: &mut Client,
+        logins: &PendingLogins,
+    ) -> Result<(), TooMuchInput> {
+        let input = client.connection.input_bytes();
+        self.input = self.input - std::mem::replace(&mut client.input, input) + input;
+        let is_favoured = self.favoured.is_some_and(|(favoured, _)| favoured == id);
+        if is_favoured && input <= INPUT_BYTES_FREE {
+            self.favoured = None;
+        }
+        if !client.paused || client.waits || !client.connection.wants_input() {
+            return Ok(());
+        }
+        if input > INPUT_BYTES_FREE && self.input > INPUT_BYTES_MAX && !is_favoured {
+            if logins.has(id) {
+                // Queueing this client would delay authenticated clients.
+                return Err(TooMuchInput);
+            }
+            client.waits = true;
+            self.waiting.push_back(id);
+        } else {
+            client.read_on();
+        }
+        Ok(())
+    }
+
+    pub(super) fn resume(&mut self, clients: &mut Clients) {
+        while let Some(id) = self.waiting.front().copied() {
+            let has_room = self.input <= INPUT_BYTES_MAX;
+            if !has_room && self.favoured.is_some() {
+                return;
+            }
+            self.waiting.pop_front();
+            let Some(client) = clients.get_mut(&id) else { continue };
+            client.waits = false;
+            if !has_room {
+                self.favoured = Some((id, client.input));
+            }
+            client.read_on();
+        }
+    }
+
+    /// Revokes the favoured client's priority if it sent nothing, so that it cannot stall the
+    /// others.
+    pub(super) fn look_at_favoured(&mut self, clients: &mut Clients) {
+        let Some((id, before)) = self.favoured else { return };
+        let now = clients.get(&id).map_or(before, |client| client.input);
+        self.favoured = (now != before).then_some((id, now));
+        self.resume(clients);
+    }
+
+    /// Releases the input of a disconnected client.
+    pub(super) fn forget(&mut self, id: ConnectionId, client: &Client) {
+        self.input -= client.input;
+        self.favoured.take_if(|(favoured, _)| *favoured == id);
+    }
+
+    pub(super) fn input_bytes(&self) -> usize {
+        self.input
+    }
+}

@@ -1,0 +1,26 @@
+//! The gateway's timers and polling intervals.
+
+use std::time::Duration;
+
+/// How often the replicas are asked for their leaders and sizes.
+pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// The polling delay when a leader may have changed: after a redirect, or when a node goes up or
+/// down.
+pub(super) const LOOK_SOON: Duration = Duration::from_millis(50);
+
+/// The shortest pause between checks that the targets of redirects still lead.
+pub(super) const TRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The gateway's timers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Timer {
+    /// Ask the replicas for their leaders and sizes.
+    Look,
+    /// CLIENT PAUSE has expired.
+    Resume,
+    /// A blocked client has timed out.
+    Unblock,
+    /// Resend user change notifications to other nodes.
+    Change,
+}

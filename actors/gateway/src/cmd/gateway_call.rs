@@ -1,0 +1,104 @@
+//! Calls that the gateway executes itself, and their options.
+
+use bytes::Bytes;
+
+use crate::{AccessLogCall, Pause, Settings, SlowLogCall};
+
+/// A call that the gateway executes itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GatewayCall {
+    /// CLIENT LIST or CLIENT KILL.
+    Connections(Connections),
+    /// SLOWLOG or LATENCY.
+    SlowLog(SlowLogCall),
+    /// New node settings from CONFIG SET.
+    Configure(Settings),
+    /// CLIENT PAUSE; `None` ends the pause.
+    Pause(Option<Pause>),
+    /// CLIENT TRACKING; `None` turns it off.
+    Track(Option<Tracking>),
+    /// CLIENT UNBLOCK.
+    Unblock {
+        /// The blocked connection.
+        client: u64,
+        /// Whether the client gets an error instead of the timeout reply.
+        with_error: bool,
+    },
+    /// Resets the counters to 0.
+    ResetCounters,
+    /// Generates a random password.
+    Password {
+        /// Its length in hexadecimal digits.
+        digits: usize,
+    },
+    /// ACL LOG.
+    AccessLog(AccessLogCall),
+}
+
+/// A request to list or close connections.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Connections {
+    /// CLIENT LIST.
+    List(Selection),
+    /// CLIENT KILL with filters. Returns the number of closed connections.
+    Kill(Selection),
+    /// CLIENT KILL with only an address. Fails if no client has it.
+    KillAt(Bytes),
+}
+
+/// A connection filter. All given conditions must match.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    pub(super) ids: Option<Vec<u64>>,
+    /// The client's address, and the local address that it connected to.
+    pub(super) peer: Option<Bytes>,
+    pub(super) local: Option<Bytes>,
+    pub(super) user: Option<Bytes>,
+    /// Whether the client has subscriptions.
+    pub(super) listens: Option<bool>,
+    /// The filter names a client type that does not exist here, so nothing matches.
+    pub(super) is_empty: bool,
+    /// Excludes the calling connection.
+    pub(super) others_only: bool,
+}
+
+/// A client's tracking options.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tracking {
+    /// The connection that receives the invalidations instead.
+    pub redirect: Option<u64>,
+    /// The redirect target has disconnected.
+    pub is_redirect_broken: bool,
+    /// The key prefixes to track (BCAST). `None` tracks the keys that the client has read.
+    pub prefixes: Option<Vec<Bytes>>,
+    /// Which reads are tracked.
+    pub counted: TrackingMode,
+    /// CLIENT CACHING has made an exception for the next command.
+    pub is_exception: bool,
+    /// The client passed NOLOOP. It is still notified of its own writes.
+    pub without_own: bool,
+}
+
+/// Which of a client's reads are tracked.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TrackingMode {
+    /// All reads.
+    #[default]
+    All,
+    /// Only reads after CLIENT CACHING YES.
+    OptIn,
+    /// All reads except after CLIENT CACHING NO.
+    OptOut,
+}
+
+impl Tracking {
+    /// Whether to track the keys that the current command reads.
+    pub(crate) fn counts_reads(&self) -> bool {
+        self.prefixes.is_none()
+            && match self.counted {
+                TrackingMode::All => true,
+                TrackingMode::OptIn => self.is_exception,
+                TrackingMode::OptOut => !self.is_exception,
+            }
+    }
+}

@@ -1,0 +1,89 @@
+//! Membership requests and their outcomes.
+
+use std::fmt;
+
+use quorate_protocol::{Address, GroupId, Incarnation, NodeId, log::Index};
+
+/// A membership request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Manage {
+    /// List the members.
+    List,
+    /// Compute a new checksum of this group's replica, or return the one taken at this index.
+    Checksum(GroupId, Option<Index>),
+    /// Expect this node to join at this address.
+    Add(NodeId, Address),
+    /// Remove this node.
+    Remove(NodeId),
+    /// Replace this member's machine, with its old directory or an empty one. `None` keeps the
+    /// address.
+    Replace(NodeId, Option<Address>),
+    /// Give a number to the node with this ticket and address.
+    Join(Incarnation, Address),
+}
+
+/// The outcome of a membership request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MembershipOutcome {
+    /// The members of each group that has a replica here.
+    Members(Vec<GroupMembers>),
+    /// A log index and the replica's checksum at that index; `None` if there is none yet.
+    Checksum(Option<(Index, u32)>),
+    /// The change was applied. Contains the new members.
+    Done(String),
+    /// The change was already in effect.
+    AlreadySo(String),
+    /// The joining node's number and initial configuration (TOML).
+    Joined(NodeId, String),
+    /// The change was rejected for this reason and will never be applied.
+    Refused(String),
+    /// No majority was reachable, so the change was not proposed.
+    NoQuorum,
+    /// The change may have been applied, or may be applied later.
+    Unknown,
+}
+
+/// The members of a group, as a replica of it knows them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GroupMembers {
+    /// The group; 0 is the shardmaster's.
+    pub group: u32,
+    /// The reporting node.
+    pub node: NodeId,
+    /// The leader, as far as this node knows.
+    pub leader: Option<NodeId>,
+    /// The replica's applied index.
+    pub applied: u64,
+    /// The members, and the nodes that are expected.
+    pub members: Vec<MemberView>,
+}
+
+/// A member of a group, or a node that is to become one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberView {
+    /// The node's number and generation.
+    pub node: NodeId,
+    /// "voter", "learner" (gets the log and has no vote yet), "leaving", or "expected".
+    pub role: &'static str,
+    /// Its address for other nodes.
+    pub peer: String,
+    /// Its address for clients.
+    pub client: String,
+    /// Whether the reporting node can reach it.
+    pub reachable: bool,
+}
+
+impl fmt::Display for MembershipOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            MembershipOutcome::Members(groups) => write!(f, "members of {} groups", groups.len()),
+            MembershipOutcome::Checksum(_) => f.write_str("checksum"),
+            MembershipOutcome::Done(members) => write!(f, "done: {members}"),
+            MembershipOutcome::AlreadySo(members) => write!(f, "already so: {members}"),
+            MembershipOutcome::Joined(node, _) => write!(f, "joined as {node}"),
+            MembershipOutcome::Refused(why) => write!(f, "refused: {why}"),
+            MembershipOutcome::NoQuorum => f.write_str("no quorum"),
+            MembershipOutcome::Unknown => f.write_str("unknown"),
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! A connection's queued commands and watched keys.
+
+use bytes::Bytes;
+use quorate_kvserver::{OPERATION_BYTES_MAX, Watched};
+
+use crate::resp::Value;
+
+/// The commands queued between MULTI and EXEC.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Transaction {
+    /// The commands, each with its name and arguments.
+    commands: Vec<Vec<Bytes>>,
+    /// The total size of the commands.
+    bytes: usize,
+    /// A command was rejected, so none will be executed.
+    is_aborted: bool,
+}
+
+impl Transaction {
+    /// How many commands it has.
+    pub(crate) fn len(&self) -> i64 {
+        self.commands.len() as i64
+    }
+
+    /// Bytes of its commands.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn commands(&self) -> &[Vec<Bytes>] {
+        &self.commands
+    }
+
+    /// The commands to execute, or `None` if the transaction was aborted.
+    pub(super) fn into_commands(self) -> Option<Vec<Vec<Bytes>>> {
+        (!self.is_aborted).then_some(self.commands)
+    }
+
+    /// Aborts the transaction after a rejected command.
+    pub(super) fn abort(&mut self) {
+        *self = Transaction { is_aborted: true, ..Transaction::default() };
+    }
+
+    /// Queues a command for EXEC.
+    pub(super) fn queue(&mut self, args: Vec<Bytes>) -> Value {
+        let bytes = args.iter().map(|arg| 8 + arg.len()).sum::<usize>();
+        if self.bytes + bytes > OPERATION_BYTES_MAX {
+            self.abort();
+            return Value::error(format!(
+                "ERR the commands of a transaction exceed {OPERATION_BYTES_MAX} bytes together"
+            ));
+        }
+        if !self.is_aborted {
+            self.bytes += bytes;
+            self.commands.push(args);
+        }
+        Value::simple("QUEUED")
+    }
+}
+
+/// The keys that a connection watches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WatchList {
+    /// The keys with their versions. `None` if a version is unknown, so the transaction must fail.
+    keys: Option<Vec<Watched>>,
+}
+
+impl Default for WatchList {
+    fn default() -> Self {
+        WatchList { keys: Some(vec![]) }
+    }
+}
+
+impl WatchList {
+    /// The conditions for EXEC, or `None` if it must fail.
+    pub(super) fn into_conditions(self) -> Option<Vec<Watched>> {
+        self.keys
+    }
+
+    /// Adds keys to watch.
+    pub(crate) fn add(&mut self, found: Option<Vec<Watched>>) {
+        self.keys = self.keys.take().zip(found).map(|(keys, found)| [keys, found].concat());
+    }
+}

@@ -1,0 +1,52 @@
+//! How the gateway queues, retries and ends a connection's blocking command.
+
+use quorate_kvserver::commands;
+
+use super::{Connection, Seq};
+use crate::{resp::Value, waiting::BlockingCall};
+
+impl Connection {
+    /// Whether a command in flight will block if it finds no data.
+    pub(crate) fn may_wait(&self) -> bool {
+        self.may_wait.is_some()
+    }
+
+    /// Whether a command has just blocked, so that [`Connection::take_waiting`] returns it.
+    pub(crate) fn begins_to_wait(&self) -> bool {
+        self.waiting.is_some()
+    }
+
+    /// Takes the command that has just blocked, if any.
+    pub(crate) fn take_waiting(&mut self) -> Option<(Seq, BlockingCall)> {
+        let waiting = self.waiting.take();
+        self.is_waiting = waiting.as_ref().map_or(self.is_waiting, |(seq, _)| Some(*seq));
+        waiting
+    }
+
+    /// Whether a command is blocked, or is in flight and may block.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.is_waiting.is_some() || self.may_wait.is_some()
+    }
+
+    /// Prepares to retry a blocked command. Returns `false` if it is no longer blocked.
+    pub(crate) fn try_again(&mut self, seq: Seq, waiting: BlockingCall) -> bool {
+        let waits = self.is_waiting.take_if(|is| *is == seq).is_some();
+        self.may_wait = Some(waiting).filter(|_| waits);
+        waits
+    }
+
+    /// Ends the blocked command with the timeout reply.
+    pub(crate) fn give_up_waiting(&mut self) {
+        self.end_waiting(commands::NOTHING);
+    }
+
+    /// Unblocks the client with this reply. Returns `false` if it is not blocked.
+    pub(crate) fn end_waiting(&mut self, answer: Value) -> bool {
+        let waiting = self.waiting.take().map(|(seq, _)| seq);
+        let Some(seq) = self.is_waiting.take().or(waiting) else { return false };
+        self.awaits = false;
+        self.replies.answer(seq, answer);
+        self.replies.flush();
+        true
+    }
+}

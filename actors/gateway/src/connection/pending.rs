@@ -1,0 +1,85 @@
+//! Requests in flight, and how their outcomes are read.
+
+use quorate_clerk::{Outcome, Refusal};
+use quorate_kvserver::{KvError, Op, RedisCall, Reply};
+
+use crate::{
+    cmd::Shape, command_stats::Access, order::Footprint, resp::Protocol, slow_log::CommandStart,
+};
+
+/// The source of a pending reply.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Responder {
+    /// The clerk. Its outcome is converted with this shape.
+    Clerk(Shape),
+    /// The clerk, for a read that goes through the log.
+    Ordered(Shape),
+    /// The clerk, which returns the versions of these keys.
+    Versions(Box<RedisCall>),
+    /// The shardmaster.
+    Master,
+    /// The membership actor.
+    Membership,
+    /// The gateway itself.
+    Gateway,
+}
+
+/// The state needed to reply to a request in flight.
+#[derive(Debug)]
+pub(super) struct Pending {
+    pub(super) responder: Responder,
+    pub(super) protocol: Protocol,
+    pub(super) silent: bool,
+    pub(super) footprint: Footprint,
+    /// It changes the users.
+    pub(super) changes_users: bool,
+    /// The size of its keys and values.
+    pub(super) bytes: usize,
+    /// The number of its items.
+    pub(super) items: usize,
+    pub(super) begun: CommandStart,
+}
+
+impl Pending {
+    pub(super) fn access(&self) -> Option<Access> {
+        match &self.responder {
+            Responder::Clerk(_) if !self.footprint.is_read() => Some(Access::Write),
+            Responder::Clerk(_) | Responder::Ordered(_) | Responder::Versions(_) => {
+                Some(Access::Read)
+            }
+            Responder::Master | Responder::Membership | Responder::Gateway => None,
+        }
+    }
+}
+
+pub(super) fn changes_users(op: &Op) -> bool {
+    match op {
+        Op::Redis(call) => !call.is_read && call.args[0].eq_ignore_ascii_case(b"acl"),
+        Op::Atomic { ops, .. } => ops.iter().any(changes_users),
+        _ => false,
+    }
+}
+
+/// Converts the outcome of a read that went through the log. A read has no effects, so an unknown
+/// outcome becomes a refusal.
+pub(super) fn of_read(outcome: Outcome) -> Outcome {
+    match outcome {
+        Outcome::Done(Reply::Each(mut replies)) if replies.len() == 1 => {
+            replies.pop().map_or(Outcome::Refused(Refusal::Busy), Outcome::Done)
+        }
+        // The shard has moved to a group with a lower feature level.
+        Outcome::Done(Reply::Error(KvError::FeatureLevel { .. })) => {
+            Outcome::Refused(Refusal::Busy)
+        }
+        Outcome::Unknown | Outcome::Maybe => Outcome::Refused(Refusal::NoQuorum),
+        other => other,
+    }
+}
+
+/// The outcome of a request that was in flight when the clerk restarted.
+pub(super) fn lost<R>(is_read: bool) -> Outcome<R> {
+    match is_read {
+        true => Outcome::Refused(Refusal::NotReady),
+        false => Outcome::Unknown,
+    }
+}

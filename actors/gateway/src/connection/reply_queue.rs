@@ -1,0 +1,283 @@
+//! Keeps replies in request order (GATEWAY-1), and bounds what is in flight (GATEWAY-4).
+
+use std::collections::VecDeque;
+
+use bytes::{Bytes, BytesMut};
+use quorate_kvserver::Op;
+
+use super::{
+    pending::{Pending, Responder},
+    submission::{Seq, Work},
+};
+use crate::{
+    NodeInfo, Tally,
+    command_stats::Access,
+    order::{Footprint, UnderWay},
+    resp::{self, Protocol, Value},
+    slow_log::CommandStart,
+};
+
+/// Maximum number of decoded, unanswered requests per connection. Further requests stay in the
+/// socket.
+pub const OUTSTANDING_MAX: usize = 1024;
+
+/// Maximum number of items (keys, fields, members, values) in flight per connection. Each item
+/// takes time on every replica and delays other clients. A single request may exceed the limit.
+const ITEMS_MAX: usize = 8192;
+
+/// Maximum request bytes in flight per connection (2 MiB). Other clients' writes queue behind them
+/// in the log, on the links and on the disks. A single request may exceed the limit.
+const UNDER_WAY_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// Maximum bytes of unread replies (64 MiB). Above it, further requests stay in the socket. A
+/// client that sends all its requests before reading needs more; see [`crate::Connection::allow_output`].
+pub const OUTPUT_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// A read goes through the log only while fewer bytes than this are in flight (1 MiB). Its reply is
+/// stored with the session, and probably contains the data just written.
+const ORDERED_BYTES_MAX: usize = 1024 * 1024;
+
+/// The reply queue capacity that an idle connection keeps.
+const ANSWERS_KEPT: usize = 8;
+
+/// Maximum bytes of immediate replies queued behind pending operations (1 MiB).
+const LOCAL_BYTES_MAX: usize = 1024 * 1024;
+
+#[derive(Debug)]
+enum Answer {
+    /// The request is in flight.
+    Pending(Pending),
+    /// Its outcome has arrived.
+    Outcome(Value, Protocol),
+    /// An encoded immediate reply. Empty if the reply is suppressed.
+    Encoded(Bytes),
+    /// A push message queued between replies.
+    Pushed(Bytes),
+}
+
+/// A connection's requests in flight and its unread replies.
+#[derive(Debug)]
+pub(super) struct ReplyQueue {
+    under_way: UnderWay,
+    /// Pending requests, and the replies queued behind them.
+    answers: VecDeque<Answer>,
+    /// The sequence number of the first entry in `answers`.
+    first: Seq,
+    /// Bytes of the entries in `answers` that are already encoded.
+    local_bytes: usize,
+    /// The bytes and item count of the operations in flight.
+    operation_bytes: usize,
+    operation_items: usize,
+    /// Encoded output for the client, in order.
+    output: BytesMut,
+    /// The size limit of `output`.
+    output_bytes_max: usize,
+    tally: Tally,
+    /// Completed requests whose latency is not recorded yet. The flag marks errors.
+    ended: Vec<(CommandStart, Option<Access>, bool)>,
+}
+
+impl ReplyQueue {
+    pub(super) fn new() -> ReplyQueue {
+        ReplyQueue {
+            under_way: UnderWay::default(),
+            answers: VecDeque::new(),
+            first: Seq(0),
+            local_bytes: 0,
+            operation_bytes: 0,
+            operation_items: 0,
+            output: BytesMut::new(),
+            output_bytes_max: OUTPUT_BYTES_MAX,
+            tally: Tally::default(),
+            ended: vec![],
+        }
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.answers.len() < OUTSTANDING_MAX
+            && self.operation_items < ITEMS_MAX
+            && self.operation_bytes < UNDER_WAY_BYTES_MAX
+            && self.local_bytes < LOCAL_BYTES_MAX
+            && self.output.len() < self.output_bytes_max
+    }
+
+    /// Routes a read through the log, if possible, when it would otherwise wait for this
+    /// connection's writes.
+    pub(super) fn in_order(
+        &self,
+        work: Work,
+        pending: Pending,
+        node: &NodeInfo,
+    ) -> (Work, Pending) {
+        match (work, &pending.responder) {
+            (Work::Operate(read), Responder::Clerk(shape))
+                if pending.footprint.is_read()
+                    && self.operation_bytes < ORDERED_BYTES_MAX
+                    && self.under_way.conflicts(&pending.footprint)
+                    && node.orders(&read) =>
+            {
+                let op = Op::Atomic { conditions: vec![], ops: vec![read] };
+                let (responder, footprint) =
+                    (Responder::Ordered(shape.clone()), Footprint::of(&op));
+                (Work::Operate(op), Pending { responder, footprint, ..pending })
+            }
+            (work, _) => (work, pending),
+        }
+    }
+
+    pub(super) fn push_pending(&mut self, pending: Pending) -> Seq {
+        let seq = Seq(self.first.0 + self.answers.len() as u64);
+        self.under_way.begin(&pending.footprint);
+        self.operation_bytes += pending.bytes;
+        self.operation_items += pending.items;
+        self.answers.push_back(Answer::Pending(pending));
+        seq
+    }
+
+    pub(super) fn push_local(&mut self, value: &Value, protocol: Protocol, silent: bool) {
+        self.tally.count(value);
+        if self.answers.is_empty() {
+            self.tally.commands += 1;
+            if !silent {
+                resp::encode(value, protocol, &mut self.output);
+            }
+            return;
+        }
+        let mut bytes = BytesMut::new();
+        if !silent {
+            resp::encode(value, protocol, &mut bytes);
+        }
+        self.local_bytes += bytes.len();
+        self.answers.push_back(Answer::Encoded(bytes.freeze()));
+    }
+
+    /// Returns the pending request with this sequence number.
+    pub(super) fn pending(&self, seq: Seq) -> Option<&Pending> {
+        let place = usize::try_from(seq.0.checked_sub(self.first.0)?).ok()?;
+        match self.answers.get(place)? {
+            Answer::Pending(pending) => Some(pending),
+            Answer::Outcome(..) | Answer::Encoded(_) | Answer::Pushed(_) => None,
+        }
+    }
+
+    pub(super) fn answer(&mut self, seq: Seq, value: Value) {
+        let place = (seq.0 - self.first.0) as usize;
+        let Some(answer) = self.answers.get_mut(place) else { return };
+        let Answer::Pending(pending) = answer else { return };
+        let has_failed = matches!(value, Value::Error(_));
+        self.ended.push((pending.begun.clone(), pending.access(), has_failed));
+        self.under_way.end(&pending.footprint);
+        self.operation_bytes -= pending.bytes;
+        self.operation_items -= pending.items;
+        self.tally.count(&value);
+        *answer = match pending.silent {
+            true => Answer::Encoded(Bytes::new()),
+            false => Answer::Outcome(value, pending.protocol),
+        };
+    }
+
+    /// Moves completed replies from the front of the queue to the output, up to the output limit.
+    pub(super) fn flush(&mut self) {
+        while self.output.len() < self.output_bytes_max {
+            let is_answer = !matches!(self.answers.front(), Some(Answer::Pushed(_)));
+            match self.answers.front() {
+                None | Some(Answer::Pending(_)) => break,
+                Some(Answer::Outcome(value, protocol)) => {
+                    resp::encode(value, *protocol, &mut self.output);
+                }
+                Some(Answer::Encoded(bytes) | Answer::Pushed(bytes)) => {
+                    self.local_bytes -= bytes.len();
+                    self.output.extend_from_slice(bytes);
+                }
+            }
+            self.answers.pop_front();
+            self.first.0 += 1;
+            self.tally.commands += u64::from(is_answer);
+        }
+        if self.answers.is_empty() && self.answers.capacity() > ANSWERS_KEPT {
+            self.answers = VecDeque::new();
+        }
+    }
+
+    pub(super) fn push(&mut self, message: &[u8], protocol: Protocol) {
+        if protocol == Protocol::Resp2 && !self.answers.is_empty() {
+            self.local_bytes += message.len();
+            self.answers.push_back(Answer::Pushed(Bytes::copy_from_slice(message)));
+        } else {
+            self.output.extend_from_slice(message);
+        }
+    }
+
+    pub(super) fn drain_output(&mut self, out: &mut BytesMut) {
+        if out.is_empty() {
+            *out = std::mem::take(&mut self.output);
+        } else {
+            out.extend_from_slice(&std::mem::take(&mut self.output));
+        }
+        self.flush();
+    }
+
+    pub(super) fn allow_output(&mut self, bytes: usize) {
+        self.output_bytes_max = bytes;
+    }
+
+    pub(super) fn is_answered(&self, seq: Seq) -> bool {
+        seq < self.first
+    }
+
+    pub(super) fn last_open(&self) -> Option<Seq> {
+        let open = self.answers.len() as u64;
+        (open > 0).then(|| Seq(self.first.0 + open - 1))
+    }
+
+    pub(super) fn outstanding(&self) -> usize {
+        self.answers.iter().filter(|answer| matches!(answer, Answer::Pending(_))).count()
+    }
+
+    pub(super) fn output_bytes(&self) -> usize {
+        self.output.len() + self.local_bytes
+    }
+
+    pub(super) fn has_output(&self) -> bool {
+        !self.output.is_empty()
+    }
+
+    pub(super) fn tally(&self) -> &Tally {
+        &self.tally
+    }
+
+    /// Whether a request must wait for one in flight (GATEWAY-2).
+    pub(super) fn conflicts(&self, pending: &Pending) -> bool {
+        self.under_way.conflicts(&pending.footprint)
+    }
+
+    /// The sequence numbers of all entries in the queue.
+    pub(super) fn seqs(&self) -> impl Iterator<Item = Seq> + use<> {
+        (self.first.0..self.first.0 + self.answers.len() as u64).map(Seq)
+    }
+
+    pub(super) fn operation_bytes(&self) -> usize {
+        self.operation_bytes
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.answers.is_empty() && self.output.is_empty()
+    }
+
+    /// Counts the hits and misses in a reply.
+    pub(super) fn count_keys(&mut self, command: &'static str, answer: &Value) {
+        self.tally.count_keys(command, answer);
+    }
+
+    /// Counts a command that has no reply.
+    pub(super) fn count_silent(&mut self) {
+        self.tally.commands += 1;
+    }
+
+    /// Drains the requests completed since the last call. The flag marks errors.
+    pub(super) fn drain_ended(
+        &mut self,
+    ) -> impl Iterator<Item = (CommandStart, Option<Access>, bool)> {
+        self.ended.drain(..)
+    }
+}

@@ -1,0 +1,99 @@
+//! The state of this node's replicas, summed over their groups.
+
+use std::collections::BTreeMap;
+
+use quorate_protocol::{FeatureLevel, GroupId};
+
+use crate::{ClusterStatus, KeyspaceStats, Persistence};
+
+/// The latest report of the local replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaSummary {
+    /// Whether the node is still recovering, or already stopping.
+    loading: bool,
+    /// The feature levels of the groups with a local replica.
+    levels: BTreeMap<GroupId, FeatureLevel>,
+    /// Bytes of the keys and values in this node's replicas.
+    bytes: u64,
+    /// The replicas' keyspace statistics.
+    keyspace: KeyspaceStats,
+    /// The replicas' log and snapshot statistics.
+    persistence: Persistence,
+    /// The time of the last snapshot, in microseconds since 1970. Initially the node's start time.
+    snapshot_us: u64,
+}
+
+impl ReplicaSummary {
+    /// Replicas that have yet to recover.
+    pub fn recovering() -> ReplicaSummary {
+        ReplicaSummary { loading: true, ..ReplicaSummary::default() }
+    }
+
+    /// Records the node's start time, which stands in for the time of the last snapshot.
+    pub fn on_started(&mut self, began_us: u64) {
+        self.snapshot_us = began_us;
+    }
+
+    pub(super) fn on_status(&mut self, status: &ClusterStatus, now_us: u64) {
+        let groups = &status.groups;
+        self.bytes = groups.values().map(|group| group.bytes).sum();
+        self.keyspace = KeyspaceStats::default();
+        for keyspace in groups.values().map(|group| group.held) {
+            for (keys, more) in self.keyspace.databases.iter_mut().zip(keyspace.databases) {
+                keys.count += more.count;
+                keys.expires += more.expires;
+            }
+            self.keyspace.limited_bytes += keyspace.limited_bytes;
+            self.keyspace.expired += keyspace.expired;
+            self.keyspace.evicted += keyspace.evicted;
+            (self.keyspace.limit, self.keyspace.users) = (keyspace.limit, keyspace.users);
+        }
+        let mut persistence = Persistence::default();
+        for Persistence { snapshots, entries, log_bytes, is_full } in
+            groups.values().map(|group| group.persistence)
+        {
+            persistence.snapshots += snapshots;
+            persistence.entries += entries;
+            persistence.log_bytes += log_bytes;
+            persistence.is_full |= is_full;
+        }
+        // In the first status, the age of existing snapshots is unknown.
+        if persistence.snapshots > self.persistence.snapshots && !self.levels.is_empty() {
+            self.snapshot_us = now_us;
+        }
+        self.persistence = persistence;
+        self.loading = groups.values().any(|group| !group.ready);
+        self.levels = groups.iter().map(|(id, group)| (*id, group.feature_level)).collect();
+    }
+
+    pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> {
+        self.levels.keys().copied()
+    }
+
+    /// The feature level of a group, or `None` if it has no replica here.
+    pub(super) fn level(&self, group: GroupId) -> Option<FeatureLevel> {
+        self.levels.get(&group).copied()
+    }
+
+    /// The keyspace statistics.
+    pub fn keyspace(&self) -> &KeyspaceStats {
+        &self.keyspace
+    }
+
+    pub(crate) fn persistence(&self) -> &Persistence {
+        &self.persistence
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn is_loading(&self) -> bool {
+        self.loading
+    }
+
+    /// The time of the last snapshot, in seconds since 1970.
+    pub(crate) fn snapshot_s(&self) -> u64 {
+        self.snapshot_us / 1_000_000
+    }
+}

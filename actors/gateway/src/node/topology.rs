@@ -1,0 +1,246 @@
+//! The cluster's nodes, groups and leaders, as this node knows them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use quorate_kvserver::{HashSlot, Op};
+use quorate_protocol::{GroupId, NodeId};
+use quorate_shardmaster::{Configuration, ShardId};
+
+use crate::slots::{Row, SlotMap, View};
+
+/// A node as clients see it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Member {
+    /// Its number.
+    pub node: NodeId,
+    /// A unique, permanent id of 40 lower-case hexadecimal digits.
+    pub id: String,
+    /// Its host for clients. Empty means the host that the client connected to.
+    pub host: String,
+    /// Its Redis port.
+    pub port: u16,
+    /// Its port for other nodes.
+    pub peer_port: u16,
+    /// Whether it answers other nodes.
+    pub alive: bool,
+}
+
+/// Says which node serves which hash slot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Topology {
+    /// This node.
+    own: Member,
+    /// The other nodes.
+    peers: Vec<Member>,
+    /// All configured groups with their nodes. Empty if the store is not sharded.
+    groups: BTreeMap<GroupId, Vec<NodeId>>,
+    /// The latest shard configuration. Empty until the first one arrives.
+    configuration: Arc<Configuration>,
+    /// The known leaders of the groups with a local replica.
+    leaders: BTreeMap<GroupId, NodeId>,
+    /// The master reported to Sentinel clients.
+    master: NodeId,
+    /// The node for each hash slot. [`Topology::remap`] derives it from the other fields.
+    map: SlotMap,
+}
+
+impl Topology {
+    /// Creates the view of an unsharded cluster. Its map is not built until the first change.
+    pub fn new(own: Member, peers: Vec<Member>) -> Topology {
+        Topology { own, peers, ..Topology::default() }
+    }
+
+    /// Sets the configured groups.
+    pub fn on_groups(&mut self, groups: BTreeMap<GroupId, Vec<NodeId>>) {
+        self.groups = groups;
+        self.remap();
+    }
+
+    /// Sets the leaders of the local groups. An unreachable leader is ignored as stale.
+    pub fn on_leaders(&mut self, mut leaders: BTreeMap<GroupId, NodeId>) {
+        leaders.retain(|_, leader| self.is_alive(*leader));
+        if leaders != self.leaders {
+            self.leaders = leaders;
+            self.remap();
+        }
+    }
+
+    /// Marks a peer as up or down. A peer that is down no longer counts as a leader, since another
+    /// node may lead when it returns.
+    pub fn on_peer(&mut self, node: NodeId, up: bool) {
+        if let Some(member) = self.peers.iter_mut().find(|member| member.node == node)
+            && std::mem::replace(&mut member.alive, up) != up
+        {
+            self.leaders.retain(|_, leader| up || *leader != node);
+            self.remap();
+        }
+    }
+
+    /// Sets the peers, and this node as they see it.
+    pub fn on_members(&mut self, own: Member, peers: Vec<Member>) {
+        if (&self.own, &self.peers) != (&own, &peers) {
+            (self.own, self.peers) = (own, peers);
+            self.remap();
+        }
+    }
+
+    /// Adopts a configuration, unless it is older than the current one.
+    pub fn on_configured(&mut self, configuration: Arc<Configuration>) {
+        let older = configuration.number < self.configuration.number;
+        if !older && configuration != self.configuration {
+            self.configuration = configuration;
+            self.remap();
+        }
+    }
+
+    /// Rebuilds the slot map.
+    pub fn remap(&mut self) {
+        self.own.alive = true;
+        let nodes: Vec<(NodeId, bool)> = self.members().map(|m| (m.node, m.alive)).collect();
+        let configuration = self.is_divided().then_some(&*self.configuration);
+        let view = View { nodes: &nodes, configuration, leaders: &self.leaders };
+        self.map = SlotMap::new(&view, &self.map);
+        // Until the new leader is known, the last one is a good guess, unless it is gone.
+        let row = self.map.row(0);
+        if row.leads || !self.is_alive(self.master) {
+            self.master = self.member(row.first).node;
+        }
+    }
+
+    /// This node.
+    pub fn own(&self) -> &Member {
+        &self.own
+    }
+
+    /// The other nodes.
+    pub fn peers(&self) -> &[Member] {
+        &self.peers
+    }
+
+    /// All configured groups with their nodes.
+    pub fn groups(&self) -> &BTreeMap<GroupId, Vec<NodeId>> {
+        &self.groups
+    }
+
+    /// The latest shard configuration.
+    pub fn configuration(&self) -> &Configuration {
+        &self.configuration
+    }
+
+    /// The node for each hash slot.
+    pub fn map(&self) -> &SlotMap {
+        &self.map
+    }
+
+    /// The leader of a local group, if it is known.
+    pub fn leader(&self, group: GroupId) -> Option<NodeId> {
+        self.leaders.get(&group).copied()
+    }
+
+    /// All nodes, this one first. [`crate::Row`] refers to nodes by their index in this order.
+    pub fn members(&self) -> impl Iterator<Item = &Member> {
+        std::iter::once(&self.own).chain(&self.peers)
+    }
+
+    /// The node at this index.
+    pub(crate) fn member(&self, place: usize) -> &Member {
+        place.checked_sub(1).and_then(|peer| self.peers.get(peer)).unwrap_or(&self.own)
+    }
+
+    /// Whether the store is divided into shards.
+    pub fn is_divided(&self) -> bool {
+        !self.groups.is_empty()
+    }
+
+    /// The master reported to Sentinel clients: the leader of the first hash slot. Any node would
+    /// work, but all nodes must report the same one.
+    pub(crate) fn master(&self) -> &Member {
+        self.members().find(|member| member.node == self.master).unwrap_or(&self.own)
+    }
+
+    /// Whether every group that an operation needs is reachable. Unassigned slots are left to the
+    /// clerk.
+    pub fn reaches(&self, op: &Op) -> bool {
+        if let [only] = self.map.ranges()
+            && only.row.reachable
+        {
+            return true;
+        }
+        let reaches = |slot: u16| {
+            let row = self.map.row(slot);
+            row.reachable || !row.owned
+        };
+        if let Some(key) = op.key() {
+            return reaches(HashSlot::of(key).number());
+        }
+        let reaches_all = |(first, last): (u16, u16)| {
+            let asked = |range: &crate::SlotRange| {
+                *range.slots.start() <= last && first <= *range.slots.end()
+            };
+            let ranges = self.map.ranges().iter().filter(|range| asked(range));
+            ranges.map(|range| *range.slots.start()).all(reaches)
+        };
+        op.slots().all(reaches_all) && op.keys().all(|key| reaches(HashSlot::of(key).number()))
+    }
+
+    /// A hash slot of a reachable group. Any group can be asked for the users.
+    pub(crate) fn slot_of_users(&self, turn: u64) -> Option<u16> {
+        let ranges = self.map.ranges().iter();
+        let mut slots: BTreeMap<Option<GroupId>, u16> = BTreeMap::new();
+        for range in ranges.filter(|range| range.row.reachable || !range.row.owned) {
+            let first = *range.slots.start();
+            let shard = ShardId::of_slot(first, self.configuration.shards().max(1));
+            slots.entry(self.configuration.owner(shard)).or_insert(first);
+        }
+        slots.values().nth((turn % slots.len().max(1) as u64) as usize).copied()
+    }
+
+    /// The number of reachable peers that share a group with this node.
+    pub(crate) fn connected_replicas(&self) -> u64 {
+        let rows = self.map.ranges().iter().map(|range| &range.row).filter(|row| row.owned);
+        let nodes = |row: &Row| -> BTreeSet<usize> {
+            row.replicas.iter().copied().chain([row.first]).collect()
+        };
+        let shared = rows.map(nodes).filter(|nodes| nodes.contains(&0)).flatten();
+        let others: BTreeSet<usize> = shared.filter(|place| *place != 0).collect();
+        others.into_iter().filter(|place| self.member(*place).alive).count() as u64
+    }
+
+    /// The minimum number of other nodes that hold an acknowledged write, for any key: a majority
+    /// minus one.
+    pub(crate) fn copies_elsewhere(&self) -> u64 {
+        let nodes = 1 + self.peers.len();
+        let smallest = self.configuration.groups.values().map(Vec::len).min();
+        (smallest.unwrap_or(nodes) / 2) as u64
+    }
+
+    /// The group that serves a hash slot, as far as is known.
+    pub(super) fn group_of(&self, slot: HashSlot) -> Option<GroupId> {
+        match self.configuration.shards() {
+            _ if !self.is_divided() => Some(GroupId(1)),
+            0 => None,
+            shards => self.configuration.owner(ShardId::of_slot(slot.number(), shards)),
+        }
+    }
+
+    fn is_alive(&self, node: NodeId) -> bool {
+        node == self.own.node || self.peers.iter().any(|peer| peer.node == node && peer.alive)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_acknowledged_write_is_on_a_majority() {
+        for (nodes, elsewhere) in [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2), (7, 3)] {
+            let node =
+                Topology { peers: vec![Member::default(); nodes - 1], ..Topology::default() };
+            assert_eq!(node.copies_elsewhere(), elsewhere, "{nodes} nodes");
+        }
+    }
+}
