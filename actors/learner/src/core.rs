@@ -1,7 +1,6 @@
 //! The rules of the learner.
 
-use crate::config::{Mode, Timing};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quorate_acceptor::{
     Ballot, Entry, Message as ToAcceptor, Progress, Report, Round, Slot, Value, is_own,
@@ -13,16 +12,19 @@ use quorate_protocol::{
 };
 
 use crate::{
+    chosen_values::ChosenValues,
+    config::{Mode, Timing},
+    done_marks::DoneMarks,
+    fetches::Fetches,
     known_members::Members,
     messages::{Fate, Library, Message, Notice, View},
+    votes::Votes,
 };
 
 /// Maximum entries in one reply to Learn.
 pub(crate) const TAUGHT_ENTRIES_MAX: usize = 512;
 /// Maximum bytes of values in one reply to Learn.
 pub(crate) const TAUGHT_BYTES_MAX: usize = 1024 * 1024;
-/// A peer's reply that it has forgotten a slot expires after this many passes over all peers.
-pub(crate) const FORGETFUL_ROUNDS: usize = 4;
 /// Maximum entries delivered to the rsm in one message.
 const CHOSEN_ENTRIES_MAX: usize = 512;
 
@@ -59,33 +61,14 @@ pub struct Learner {
     pub(crate) timing: Timing,
     /// Whether the local acceptor has replied to Recall.
     pub(crate) recalled: bool,
-    /// The known chosen values that are not yet forgotten.
-    pub(crate) chosen: BTreeMap<Slot, Value>,
-    /// Every slot below is known to be chosen.
-    pub(crate) below: Slot,
-    /// One past the highest slot seen.
-    pub(crate) bound: Slot,
-    /// Votes of the newest ballot that are not known to be chosen, by round.
-    pub(crate) voted: BTreeMap<Round, Vec<Entry>>,
-    /// The highest ballot seen. All its rounds up to and including `through` are chosen.
-    pub(crate) ballot: Ballot,
-    pub(crate) through: Round,
+    pub(crate) values: ChosenValues,
+    pub(crate) votes: Votes,
+    pub(crate) fetches: Fetches,
     /// The highest claim that everything below a slot is chosen, and the node that made it.
     pub(crate) claimed: (Slot, NodeId),
-    pub(crate) fetches: u32,
-    pub(crate) fetch_armed: bool,
-    /// The nodes that were asked for `below` and do not know it either.
-    pub(crate) ignorant: BTreeSet<NodeId>,
-    /// The nodes that were asked for `below` and have forgotten it, so a checkpoint is needed.
-    pub(crate) forgetful: BTreeSet<NodeId>,
     /// The next slot to deliver; `None` until the rsm subscribes.
     pub(crate) next: Option<Slot>,
-    /// The labs' library only: per node, first slot that it still needs.
-    pub(crate) done: BTreeMap<NodeId, Slot>,
-    /// For each peer, the highest Done from this node that it has acknowledged.
-    pub(crate) done_acks: BTreeMap<NodeId, Slot>,
-    pub(crate) done_tries: u32,
-    pub(crate) forgotten: Slot,
+    pub(crate) done: DoneMarks,
 }
 
 impl Learner {
@@ -106,28 +89,18 @@ impl Learner {
             mode,
             timing,
             recalled: false,
-            chosen: BTreeMap::new(),
-            below: first,
-            bound: Slot(0),
-            voted: BTreeMap::new(),
-            ballot: Ballot::NONE,
-            through: Round(0),
+            values: ChosenValues::new(first),
+            votes: Votes::new(),
+            fetches: Fetches::default(),
             claimed: (first, me),
-            fetches: 0,
-            fetch_armed: false,
-            ignorant: BTreeSet::new(),
-            forgetful: BTreeSet::new(),
             next: None,
-            done: BTreeMap::new(),
-            done_acks: BTreeMap::new(),
-            done_tries: 0,
-            forgotten: Slot(0),
+            done: DoneMarks::default(),
         }
     }
 
     /// The labs' status(seq), min() and max(), from local knowledge only.
     pub fn view(&self, slot: Slot) -> View {
-        View { fate: self.fate(slot), min: self.forgotten, bound: self.bound }
+        View { fate: self.fate(slot), min: self.forgotten(), bound: self.bound() }
     }
 
     /// Requests the local acceptor's votes. Retries until the reply arrives, because an actor crash
@@ -140,28 +113,28 @@ impl Learner {
 
     /// Every slot below is known to be chosen.
     pub fn below(&self) -> Slot {
-        self.below
+        self.values.below()
     }
 
     /// The known chosen values that are not yet forgotten.
     pub fn chosen(&self) -> &BTreeMap<Slot, Value> {
-        &self.chosen
+        self.values.by_slot()
     }
 
     /// First slot that is not forgotten: the labs' min().
     pub fn forgotten(&self) -> Slot {
-        self.forgotten
+        self.values.forgotten()
     }
 
     /// One past the highest slot seen: the labs' max() plus 1.
     pub fn bound(&self) -> Slot {
-        self.bound
+        self.values.bound()
     }
 
     /// Returns the status of an instance, as known on this node.
     pub fn fate(&self, slot: Slot) -> Fate {
-        match self.chosen.get(&slot) {
-            _ if slot < self.forgotten => Fate::Forgotten,
+        match self.chosen().get(&slot) {
+            _ if slot < self.forgotten() => Fate::Forgotten,
             Some(value) => Fate::Decided(value.clone()),
             None => Fate::Pending,
         }
@@ -171,47 +144,24 @@ impl Learner {
         self.members.others(self.me)
     }
 
-    pub(crate) fn observe_slot(&mut self, slot: Slot) {
-        self.bound = self.bound.max(slot.next());
-    }
-
     /// Records `entries` as chosen, and reports the new ones to the local proposer.
     pub(crate) fn decide(&mut self, entries: impl IntoIterator<Item = Entry>, out: &mut Out<Self>) {
-        let mut new_slots = vec![];
-        for (slot, value) in entries {
-            self.observe_slot(slot);
-            if slot < self.forgotten {
-                continue;
-            }
-            if let Some(known) = self.chosen.get(&slot) {
-                assert_eq!(
-                    known.as_ref().map(|p| p.id),
-                    value.as_ref().map(|p| p.id),
-                    "LEARNER-1: two values chosen for slot {slot}"
-                );
-                continue;
-            }
-            new_slots.push((slot, value.as_ref().map(|proposal| proposal.id)));
-            self.chosen.insert(slot, value);
-        }
+        let new_slots = self.values.insert(entries);
         if new_slots.is_empty() {
             return;
         }
-        while self.chosen.contains_key(&self.below) {
-            self.below = self.below.next();
-        }
         self.learn_members(out);
-        let (below, known) = (self.below, self.known_to_proposer());
+        let (below, known) = (self.below(), self.known_to_proposer());
         out.send(Outbound::Proposer(self.me, Notice::Decided { slots: new_slots, below, known }));
     }
 
     /// Returns the half-open range of slots that are ready for the rsm, if any.
     fn ready_range(&self) -> Option<(Slot, Slot)> {
         let (next, membership) = (self.next?, self.members.membership.as_ref()?);
-        let below = self.below.min(membership.known());
+        let below = self.below().min(membership.known());
         // A position includes its configuration.
         let is_ready = next.0 > membership.base().index.0 && next < below;
-        (is_ready && self.chosen.contains_key(&next)).then_some((next, below))
+        (is_ready && self.chosen().contains_key(&next)).then_some((next, below))
     }
 
     /// Delivers the slots that a new value or configuration has made ready.
@@ -224,7 +174,7 @@ impl Learner {
         while next < below {
             let mut batch = vec![];
             while next < below && batch.len() < CHOSEN_ENTRIES_MAX {
-                let Some(value) = self.chosen.get(&next) else { break };
+                let Some(value) = self.chosen().get(&next) else { break };
                 let for_machine = |proposal: &&Proposal| !is_own(proposal.id);
                 let proposal = value.as_ref().filter(for_machine).cloned();
                 batch.push(Chosen { index: Index(next.0), proposal });
@@ -241,34 +191,17 @@ impl Learner {
     }
 
     fn on_ballot(&mut self, ballot: Ballot, out: &mut Out<Self>) {
-        if ballot > self.ballot {
-            self.ballot = ballot;
+        if self.votes.observe_ballot(ballot) {
             self.members.observe_node(ballot.proposer.map_or(self.me, |proposer| proposer.node));
-            self.through = Round(0);
-            // Votes of older ballots are proposed again, or asked for by slot.
-            if !is_planted(Bug::FormerVotesKept) {
-                self.voted.clear();
-            }
             out.send(Outbound::Proposer(self.me, Notice::Ballot(ballot)));
         }
-    }
-
-    /// Marks the newest ballot's rounds through `round` as chosen, and returns their buffered
-    /// entries.
-    fn chosen_through(&mut self, round: Round) -> Vec<Entry> {
-        if round <= self.through {
-            return vec![];
-        }
-        self.through = round;
-        let rest = self.voted.split_off(&round.next());
-        std::mem::replace(&mut self.voted, rest).into_values().flatten().collect()
     }
 
     /// Handles a progress report from the proposer of `ballot`.
     fn on_progress(&mut self, ballot: Ballot, progress: Progress, out: &mut Out<Self>) {
         self.on_ballot(ballot, out);
-        if ballot == self.ballot || is_planted(Bug::ProgressOfAnyBallot) {
-            let entries = self.chosen_through(progress.through);
+        if ballot == self.votes.ballot() || is_planted(Bug::ProgressOfAnyBallot) {
+            let entries = self.votes.chosen_through(progress.through);
             self.decide(entries, out);
         }
         if let Some(proposer) = ballot.proposer
@@ -284,15 +217,10 @@ impl Learner {
             Report::Voted { ballot, round, entries, progress } => {
                 self.on_ballot(ballot, out);
                 for (slot, _) in &entries {
-                    self.observe_slot(*slot);
+                    self.values.observe_slot(*slot);
                 }
-                if ballot == self.ballot {
-                    let next = self.through.next();
-                    if round < next || (round == next && is_planted(Bug::VoteTakenForChosen)) {
-                        self.decide(entries, out);
-                    } else {
-                        self.voted.insert(round, entries);
-                    }
+                if let Some(entries) = self.votes.on_vote(ballot, round, entries) {
+                    self.decide(entries, out);
                 }
                 self.on_progress(ballot, progress, out);
             }
@@ -301,72 +229,60 @@ impl Learner {
                 self.recalled = true;
                 out.cancel_timer(Timer::Recall);
                 let marks: BTreeMap<Ballot, Round> = marks.into_iter().collect();
-                self.forgotten = self.forgotten.max(forgotten);
                 // Peers may have sent values for forgotten slots before the acceptor replied.
-                self.drop_forgotten();
-                self.below = self.below.max(self.forgotten);
-                self.claimed.0 = self.claimed.0.max(self.below);
-                self.observe_slot(Slot(forgotten.0.saturating_sub(1)));
+                self.values.drop_below(forgotten);
+                self.votes.forget(self.forgotten());
+                self.claimed.0 = self.claimed.0.max(self.below());
                 if let Some(newest) = votes.iter().map(|(_, vote)| vote.ballot).max() {
                     self.on_ballot(newest, out);
                 }
-                let mut known = vec![];
-                for (slot, vote) in votes {
-                    self.observe_slot(slot);
-                    let through = marks.get(&vote.ballot).copied().unwrap_or_default();
-                    let heard = if vote.ballot == self.ballot { self.through } else { Round(0) };
-                    if vote.round <= through.max(heard) {
-                        known.push((slot, vote.value));
-                    } else if vote.ballot == self.ballot {
-                        self.voted.entry(vote.round).or_default().push((slot, vote.value));
-                    }
+                for (slot, _) in &votes {
+                    self.values.observe_slot(*slot);
                 }
-                let mark = marks.get(&self.ballot).copied().unwrap_or_default();
-                known.extend(self.chosen_through(mark));
+                let known = self.votes.on_recalled(votes, &marks);
                 self.decide(known, out);
                 self.want_fetch(out);
                 // Report even if nothing is new: the proposer and the rsm are waiting for this
                 // learner.
-                self.tell_decided(out);
+                self.report_decided(out);
                 out.send(Outbound::Proposer(self.me, Notice::Recalled));
                 out.send(Outbound::Log(Event::SubscribeAgain));
             }
         }
     }
 
-    fn tell_decided(&mut self, out: &mut Out<Self>) {
-        let slots = self.chosen.range(self.below..);
+    fn report_decided(&mut self, out: &mut Out<Self>) {
+        let slots = self.chosen().range(self.below()..);
         let slots = slots.map(|(slot, v)| (*slot, v.as_ref().map(|p| p.id))).collect();
         self.learn_members(out);
-        self.tell_members(out);
-        let (below, known) = (self.below, self.known());
+        self.report_members(out);
+        let (below, known) = (self.below(), self.known());
         out.send(Outbound::Proposer(self.me, Notice::Decided { slots, below, known }));
-        out.send(Outbound::Proposer(self.me, Notice::Forgotten { below: self.forgotten }));
+        out.send(Outbound::Proposer(self.me, Notice::Forgotten { below: self.forgotten() }));
     }
 
     fn on_log(&mut self, request: Request, out: &mut Out<Self>) {
         match request {
             Request::Subscribe { from } => {
                 let from = Slot(from.0);
-                if from < self.forgotten {
-                    out.alarm(format!("asked for slot {from}, forgotten below {}", self.forgotten));
+                if from < self.forgotten() {
+                    out.alarm(format!(
+                        "asked for slot {from}, forgotten below {}",
+                        self.forgotten()
+                    ));
                 }
                 self.next = Some(from);
                 // A checkpoint may be ahead of the local acceptor's votes. The rsm may also need
                 // slots that are no longer known here: it restarted before saving them, and this
                 // learner restarted too.
-                let (reached, known) = (self.below, self.known());
-                self.below = from.max(self.forgotten);
-                while self.chosen.contains_key(&self.below) {
-                    self.below = self.below.next();
-                }
-                self.observe_slot(Slot(from.0.saturating_sub(1)));
-                if self.below < reached && self.claimed.0 < reached {
+                let (reached, known) = (self.below(), self.known());
+                self.values.resume_at(from);
+                if self.below() < reached && self.claimed.0 < reached {
                     self.claimed = (reached, self.me);
                 }
                 self.on_subscribed(from, out);
-                if (self.below, self.known()) > (reached, known) {
-                    self.tell_decided(out);
+                if (self.below(), self.known()) > (reached, known) {
+                    self.report_decided(out);
                 }
                 self.want_fetch(out);
             }
@@ -374,11 +290,11 @@ impl Learner {
             // known slots end before `saved`, Subscribe resumes after it. The votes in between
             // remain useful to peers.
             Request::Forget { saved, below } => {
-                let (reached, known) = (self.below, self.known());
+                let (reached, known) = (self.below(), self.known());
                 self.forget_below(Slot(below.0), out);
                 self.on_saved(saved, out);
-                if (self.below, self.known()) > (reached, known) {
-                    self.tell_decided(out);
+                if (self.below(), self.known()) > (reached, known) {
+                    self.report_decided(out);
                 }
             }
             Request::Propose(_)
@@ -417,16 +333,15 @@ impl Core for Learner {
             }
             Message::Done { below } => {
                 self.on_done_there(from.node, below, out);
-                let own = self.done.get(&self.me).copied().unwrap_or_default();
+                let own = self.done.of(self.me);
                 let answer = Message::DoneToo { heard: below, below: own };
                 out.send(Outbound::Learner(from.node, answer));
             }
-            Message::DoneToo { heard, below } => {
-                let known = self.done_acks.entry(from.node).or_default();
-                *known = (*known).max(heard);
+            Message::DoneToo { heard: acked, below } => {
+                self.done.on_ack(from.node, acked);
                 self.on_done_there(from.node, below, out);
             }
-            Message::AskDecided if self.recalled => self.tell_decided(out),
+            Message::AskDecided if self.recalled => self.report_decided(out),
             // The reply follows once the local acceptor has replied to Recall.
             Message::AskDecided => {}
             Message::Log(request) => self.on_log(request, out),
@@ -438,22 +353,16 @@ impl Core for Learner {
     fn on_timer(&mut self, timer: Timer, out: &mut Out<Self>) {
         match timer {
             Timer::Fetch => self.fetch(out),
-            Timer::Done => self.tell_done(out),
+            Timer::Done => self.send_done(out),
             Timer::Recall => self.start(out),
         }
     }
 
     fn invariants(&self) {
+        self.votes.invariants();
+        self.values.invariants();
         assert!(
-            self.voted.first_key_value().is_none_or(|(round, _)| *round > self.through),
-            "LEARNER-2: a chosen round is still buffered"
-        );
-        assert!(
-            self.chosen.first_key_value().is_none_or(|(slot, _)| *slot >= self.forgotten),
-            "LEARNER-3: a forgotten slot is kept"
-        );
-        assert!(
-            self.next.is_none_or(|next| next <= self.below),
+            self.next.is_none_or(|next| next <= self.below()),
             "LEARNER-4: delivered slots beyond the chosen prefix"
         );
         assert_eq!(
@@ -462,12 +371,12 @@ impl Core for Learner {
             "LEARNER-4: ready slots were not delivered to the rsm"
         );
         if self.mode == Mode::Log {
-            assert!(self.below.0 >= 1, "LEARNER-5: a log begins at 1");
+            assert!(self.below().0 >= 1, "LEARNER-5: a log begins at 1");
             assert!(
-                self.known() <= self.below,
+                self.known() <= self.below(),
                 "LEARNER-6: the members are known below {}, but the chosen values only below {}",
                 self.known(),
-                self.below
+                self.below()
             );
         }
     }

@@ -10,7 +10,7 @@ use quorate_protocol::{
 
 use crate::{
     config::Mode,
-    core::{FORGETFUL_ROUNDS, Learner, Outbound, TAUGHT_BYTES_MAX, TAUGHT_ENTRIES_MAX, Timer},
+    core::{Learner, Outbound, TAUGHT_BYTES_MAX, TAUGHT_ENTRIES_MAX, Timer},
     messages::{Message, Notice},
 };
 
@@ -19,23 +19,18 @@ impl Learner {
     /// constant progress would keep it from ever firing.
     pub(crate) fn want_fetch(&mut self, out: &mut Out<Self>) {
         if self.lacks() {
-            if !self.fetch_armed {
-                self.fetch_armed = true;
-                let after = self.timing.fetch_after * (1 << self.fetches.min(8));
-                let after = after.min(self.timing.fetch_after_max);
+            if let Some(after) = self.fetches.arm(&self.timing) {
                 out.set_timer(Timer::Fetch, after, after * 2);
             }
         } else {
-            self.fetches = 0;
-            self.fetch_armed = false;
-            self.ignorant.clear();
-            self.forgetful.clear();
+            self.fetches.reset();
+            self.fetches.disarm();
             out.cancel_timer(Timer::Fetch);
         }
     }
 
     pub(crate) fn fetch(&mut self, out: &mut Out<Self>) {
-        self.fetch_armed = false;
+        self.fetches.disarm();
         if !self.lacks() {
             return;
         }
@@ -46,23 +41,13 @@ impl Learner {
         let known = self.others().into_iter().chain(self.members.initial()).chain([self.claimed.1]);
         let others: BTreeSet<NodeId> = known.map(NodeId::home).filter(|node| *node != me).collect();
         let others: Vec<NodeId> = others.into_iter().collect();
-        let node = match self.fetches as usize {
-            0 if self.claimed.1.home() != me => self.claimed.1.home(),
-            n if !others.is_empty() => others[n % others.len()],
-            _ => return,
-        };
+        let claimant = Some(self.claimed.1.home()).filter(|node| *node != me);
+        let Some(node) = self.fetches.target(claimant, &others) else { return };
         // A learner loses its state on restart, and old votes do not show whether they were chosen.
         // So no learner may know a chosen slot, which must then be proposed again (PMS 2.3). But a
         // node that has forgotten the slot has it in a checkpoint. Wait for that checkpoint as long
         // as such a node replies.
-        let ignorant = |node| node == self.me || self.ignorant.contains(&node);
-        if (self.fetches as usize).is_multiple_of((others.len() * FORGETFUL_ROUNDS).max(1)) {
-            self.forgetful.clear();
-        }
-        if self.fetches as usize > others.len()
-            && self.members.has_quorum(ignorant)
-            && self.forgetful.is_empty()
-        {
+        if self.fetches.count_attempt(self.me, &self.members, others.len()) {
             let from = self.reach();
             if from < self.chosen_below() {
                 let before = self.members().filter(|_| self.known() == from);
@@ -71,7 +56,6 @@ impl Learner {
                 out.send(Outbound::Proposer(self.me, Notice::Gap));
             }
         }
-        self.fetches += 1;
         let from = self.reach();
         let below = match self.is_newcomer() {
             true => Slot(u64::MAX),
@@ -85,13 +69,13 @@ impl Learner {
         let (mut entries, mut bytes) = (vec![], 0);
         // A slot that is only in a checkpoint may be impossible to propose again, since its voters may be dead. The
         // same may hold for a later slot, which a newcomer cannot ask for until it knows how the log begins.
-        let (saved, known) = (self.saved(), self.chosen.range(from..self.saved().max(from)));
+        let (saved, known) = (self.saved(), self.chosen().range(from..self.saved().max(from)));
         let is_whole = from >= saved || known.count() as u64 == saved.0 - from.0;
-        let is_here = from < self.forgotten || (self.chosen.contains_key(&from) && is_whole);
-        let forgotten = if is_here { self.forgotten } else { self.forgotten.max(self.saved()) };
+        let is_here = from < self.forgotten() || (self.chosen().contains_key(&from) && is_whole);
+        let forgotten = if is_here { self.forgotten() } else { self.forgotten().max(self.saved()) };
         // Slots after a gap are useless to the requester until a checkpoint fills the gap.
         let below = if from < forgotten { from } else { below.max(from) };
-        for (slot, value) in self.chosen.range(from..below) {
+        for (slot, value) in self.chosen().range(from..below) {
             bytes += value.as_ref().map_or(0, |proposal| proposal.command.len());
             let full = bytes > TAUGHT_BYTES_MAX || entries.len() == TAUGHT_ENTRIES_MAX;
             if full && !entries.is_empty() {
@@ -99,8 +83,11 @@ impl Learner {
             }
             entries.push((*slot, value.clone()));
         }
-        if self.mode == Mode::Instances && entries.is_empty() && from < self.forgotten {
-            out.alarm(format!("{asker} asks for slot {from}, forgotten below {}", self.forgotten));
+        if self.mode == Mode::Instances && entries.is_empty() && from < self.forgotten() {
+            out.alarm(format!(
+                "{asker} asks for slot {from}, forgotten below {}",
+                self.forgotten()
+            ));
         }
         // Reply even with no entries, so the requester learns that this node lacks them too.
         let base = self.members.membership.as_ref().map(Membership::base);
@@ -123,23 +110,21 @@ impl Learner {
         self.decide(entries, out);
         if self.mode == Mode::Log && forgotten > self.reach() {
             // All slots below `forgotten` are chosen and covered by that node's checkpoint.
-            self.forgetful.insert(node);
+            self.fetches.on_forgotten(node);
             let index = Index(forgotten.0 - 1);
             return out.send(Outbound::Log(Event::Behind { ask: node, index }));
         }
         let has_begun = self.members.membership.is_some() && !had_begun;
         if has_begun {
-            let (below, known) = (self.below, self.known_to_proposer());
+            let (below, known) = (self.below(), self.known_to_proposer());
             let decided = Notice::Decided { slots: vec![], below, known };
             out.send(Outbound::Proposer(self.me, decided));
         }
         if self.reach() == before && from == before && !has_begun {
-            self.ignorant.insert(node);
+            self.fetches.on_unknown(node);
         }
         if self.reach() > before {
-            self.fetches = 0;
-            self.ignorant.clear();
-            self.forgetful.clear();
+            self.fetches.reset();
             // Fetch any remaining slots immediately.
             self.fetch(out);
         }
@@ -148,11 +133,11 @@ impl Learner {
     pub(crate) fn teach(&mut self, node: NodeId, slots: Vec<Slot>, out: &mut Out<Self>) {
         let known = slots
             .into_iter()
-            .filter_map(|slot| self.chosen.get(&slot).map(|value| (slot, value.clone())));
+            .filter_map(|slot| self.chosen().get(&slot).map(|value| (slot, value.clone())));
         let entries: Vec<Entry> = known.collect();
         if !entries.is_empty() {
             let from = entries[0].0;
-            let (forgotten, before) = (self.forgotten, None);
+            let (forgotten, before) = (self.forgotten(), None);
             out.send(Outbound::Learner(node, Message::Taught { from, entries, forgotten, before }));
         }
     }

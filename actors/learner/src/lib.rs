@@ -46,13 +46,17 @@
 
 #[cfg(feature = "actor")]
 mod actor;
+mod chosen_values;
 mod config;
 mod core;
+mod done_marks;
 mod exchange;
+mod fetches;
 mod forget;
 mod known_members;
 mod members;
 mod messages;
+mod votes;
 
 pub use crate::config::{Mode, Timing};
 #[cfg(feature = "actor")]

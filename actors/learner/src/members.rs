@@ -21,7 +21,7 @@ impl Learner {
         match (&self.members.membership, self.mode) {
             (Some(membership), _) => membership.known(),
             (None, Mode::Log) => Slot(1),
-            (None, Mode::Instances) => self.below,
+            (None, Mode::Instances) => self.below(),
         }
     }
 
@@ -42,9 +42,9 @@ impl Learner {
     /// Returns the first slot to fetch. Its value may be needed only to derive the configurations.
     pub(crate) fn reach(&self) -> Slot {
         // The node's state covers the slots that its acceptor has forgotten, and has their configuration.
-        match self.known() < self.forgotten {
-            true => self.below,
-            false => self.below.min(self.known()),
+        match self.known() < self.forgotten() {
+            true => self.below(),
+            false => self.below().min(self.known()),
         }
     }
 
@@ -57,7 +57,7 @@ impl Learner {
     /// is gone. Later slots are useless until those are known.
     pub(crate) fn end(&self) -> Slot {
         let last = match self.mode {
-            Mode::Log => self.chosen.last_key_value().map(|(slot, _)| slot.next()),
+            Mode::Log => self.chosen().last_key_value().map(|(slot, _)| slot.next()),
             Mode::Instances => None,
         };
         self.chosen_below().max(last.unwrap_or_default())
@@ -65,16 +65,16 @@ impl Learner {
 
     /// Every slot below is chosen, whether it is known here or not.
     pub(crate) fn chosen_below(&self) -> Slot {
-        self.claimed.0.max(self.below)
+        self.claimed.0.max(self.below())
     }
 
     /// Whether this node joined later and has not yet learned the log up to where it becomes a
     /// voter. It must fetch the earlier slots, since they may never be announced to it.
     pub(crate) fn is_newcomer(&self) -> bool {
         let Some(membership) = &self.members.membership else {
-            return self.mode == Mode::Log && self.forgotten <= Slot(1) && self.recalled;
+            return self.mode == Mode::Log && self.forgotten() <= Slot(1) && self.recalled;
         };
-        if self.me.life() == 0 || self.known() < self.forgotten {
+        if self.me.life() == 0 || self.known() < self.forgotten() {
             return false;
         }
         let newest = membership.newest().configuration;
@@ -90,7 +90,7 @@ impl Learner {
             }
             self.members.saved = Some(saved);
             self.learn_members(out);
-            self.tell_configuration(out);
+            self.report_configuration(out);
             self.want_saved(out);
         }
     }
@@ -151,8 +151,8 @@ impl Learner {
     /// delivered or covered by the local state.
     pub(crate) fn on_before(&mut self, before: Position, out: &mut Out<Self>) {
         let is_news = before.index.0 >= self.known().0
-            || (self.members.membership.is_none() && self.forgotten <= Slot(1));
-        let is_past = self.next.is_some_and(|next| before.index.0 < next.0.min(self.below.0));
+            || (self.members.membership.is_none() && self.forgotten() <= Slot(1));
+        let is_past = self.next.is_some_and(|next| before.index.0 < next.0.min(self.below().0));
         if is_news && is_past && !before.configuration.voters.is_empty() {
             self.members.replace(before);
             self.learn_members(out);
@@ -161,7 +161,7 @@ impl Learner {
 
     /// Updates the configurations from the chosen values, and reports changes.
     pub(crate) fn learn_members(&mut self, out: &mut Out<Self>) {
-        let (below, members) = (self.below, &mut self.members);
+        let (below, members) = (self.below(), &mut self.members);
         let known = members.membership.as_ref().map_or(0, |membership| membership.known().0);
         if let Some(saved) = &members.saved
             && known <= saved.index.0
@@ -172,7 +172,7 @@ impl Learner {
         let Some(membership) = &mut members.membership else { return };
         while membership.known() < below {
             let slot = membership.known();
-            let Some(value) = self.chosen.get(&slot) else { break };
+            let Some(value) = self.values.by_slot().get(&slot) else { break };
             match membership.learn(value) {
                 Ok(is_newer) => members.needs_report |= is_newer,
                 // No correct leader proposes this. Every replica ignores it.
@@ -182,24 +182,24 @@ impl Learner {
         let known = membership.known();
         members.needs_report |= members.pending.is_some_and(|until| known >= until);
         if members.needs_report && self.recalled {
-            self.tell_members(out);
+            self.report_members(out);
         }
     }
 
     /// Reports the members to the local proposer, and to the rsm once all chosen values are accounted for.
-    pub(crate) fn tell_members(&mut self, out: &mut Out<Self>) {
+    pub(crate) fn report_members(&mut self, out: &mut Out<Self>) {
         let Some(position) = self.members() else { return };
         let members = &mut self.members;
         members.nodes = position.configuration.members().into_iter().collect();
         members.pending = pending_until(&position);
         out.send(Outbound::Proposer(self.me, Notice::Members(position.clone())));
         // Report again until the membership has caught up with the chosen slots.
-        members.needs_report = position.index.0 + 1 < self.below.0;
-        self.tell_configuration(out);
+        members.needs_report = position.index.0 + 1 < self.values.below().0;
+        self.report_configuration(out);
     }
 
     /// Reports a new configuration to the rsm's node. A removed member is outgoing until its vote is no longer needed.
-    fn tell_configuration(&mut self, out: &mut Out<Self>) {
+    fn report_configuration(&mut self, out: &mut Out<Self>) {
         let Some(Position { mut configuration, .. }) = self.members() else { return };
         if let Some(voters) = self.leaving(&configuration) {
             configuration.outgoing = voters;
