@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Incarnation, Member, NodeId,
     planted_bugs::{Bug, is_planted},
+    quorum::is_majority,
 };
 
 /// The members of a group. While `outgoing` is not empty, the configuration is joint (Raft, section
@@ -107,7 +108,7 @@ pub enum ChangeError {
     Impossible(&'static str),
 }
 
-fn next_life(last: Option<&Generation>) -> Result<u16, ChangeError> {
+fn next_generation(last: Option<&Generation>) -> Result<u16, ChangeError> {
     let next = last.map_or(0, |life| life.number).checked_add(1);
     next.ok_or(ChangeError::Impossible("it has rejoined too many times"))
 }
@@ -152,8 +153,7 @@ impl Configuration {
         may: impl Fn(&BTreeSet<NodeId>) -> bool,
     ) -> bool {
         let majority = |voters: &BTreeSet<NodeId>| {
-            let agreed = voters.iter().filter(|node| agrees(**node)).count();
-            2 * (agreed + usize::from(is_planted(Bug::RaftQuorumTooSmall))) > voters.len()
+            is_majority(voters, &agrees, usize::from(is_planted(Bug::RaftQuorumTooSmall)))
         };
         let decide = |voters: &BTreeSet<NodeId>| majority(voters) || may(voters);
         decide(&self.voters) && (!self.is_joint() || decide(&self.outgoing))
@@ -280,7 +280,7 @@ impl Configuration {
                         return Err(ChangeError::Impossible("it is a member already"));
                     }
                     (None, _) => {
-                        let number = next_life(self.lives.get(&machine))?;
+                        let number = next_generation(self.lives.get(&machine))?;
                         let incarnation = member.incarnation;
                         let address =
                             self.lives.get(&machine).and_then(|life| life.address.clone());
@@ -300,7 +300,7 @@ impl Configuration {
                 }
                 // Add an unowned generation, so the removed node can be told that its own is
                 // obsolete.
-                let number = next_life(self.lives.get(&machine))?;
+                let number = next_generation(self.lives.get(&machine))?;
                 let incarnation = Incarnation(0);
                 next.lives.insert(machine, Generation { number, incarnation, address: None });
             }

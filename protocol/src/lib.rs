@@ -7,6 +7,7 @@ mod configuration;
 mod core;
 mod decode;
 mod durable_core;
+mod election;
 mod encode;
 mod ids;
 pub mod log;
@@ -15,6 +16,7 @@ mod message;
 mod name;
 pub mod pending;
 pub mod planted_bugs;
+mod quorum;
 mod version;
 
 pub use crate::configuration::{
@@ -25,10 +27,12 @@ pub use crate::decode::{Unreadable, decode};
 pub use crate::encode::encode;
 pub use adaptive_timeout::AdaptiveTimeout;
 pub use durable_core::{Durability, DurableCore};
+pub use election::election_backoff;
 pub use ids::{Fenced, GroupId, Incarnation, Member, NodeId};
-pub use log_clock::LogClock;
+pub use log_clock::{LeaderClock, LogClock};
 pub use message::{Class, Message, WireMessage};
 pub use name::{Name, ParseNameError, Role};
+pub use quorum::is_majority;
 pub use version::{FeatureLevel, Protocol};
 
 /// The former name of [`Generation`].

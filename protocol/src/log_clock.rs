@@ -42,6 +42,24 @@ impl LogClock {
     }
 }
 
+/// The clock with which a leader of either engine timestamps new entries, once log time is enabled.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LeaderClock(Option<LogClock>);
+
+impl LeaderClock {
+    /// Starts the clock if necessary, and advances it to at least `ms`.
+    #[inline]
+    pub fn keep_time(&mut self, ms: u64, now: Duration) {
+        self.0.get_or_insert_with(|| LogClock::new(now)).learn(ms, now);
+    }
+
+    /// Returns the timestamp for a new entry, or 0 if the clock has not started.
+    #[inline]
+    pub fn timestamp_ms(&self, now: Duration) -> u64 {
+        self.0.map_or(0, |clock| clock.now_ms(now))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::{
-    Configuration, Core, Durability, DurableCore, Fenced, Name, NodeId, Out,
+    Configuration, Core, Durability, DurableCore, Fenced, Name, NodeId, Out, election_backoff,
     log::{Event, Index, Position, Request},
     planted_bugs::{Bug, is_planted},
 };
@@ -20,8 +20,6 @@ use crate::{
     shared::Shared,
 };
 
-/// Maximum number of times that the election timeout doubles.
-const DOUBLED_MAX: u64 = 4;
 /// Size of the hard state: term, vote and base.
 const HARD_STATE_BYTES: u64 = 64;
 
@@ -76,6 +74,32 @@ pub(crate) fn to(node: NodeId, message: Message) -> Outbound {
     Outbound::Peers(vec![node], message)
 }
 
+/// Builds the log from the recovered entries after `base`. `term` is the current term.
+fn rebuild_log(
+    base: Position,
+    mut entries: BTreeMap<LogIndex, Entry>,
+    term: Term,
+) -> Result<Log, String> {
+    let mut log = Log::new(base);
+    for (log_index, entry) in entries.split_off(&log.base_place().next()) {
+        if log_index != log.last().next() {
+            return Err(format!(
+                "the log ends at {}, but the next entry is at {log_index}",
+                log.last()
+            ));
+        }
+        if entry.term < log.last_term() || entry.term > term {
+            return Err(format!(
+                "the entry at {log_index} has term {} after term {}; the current term is {term}",
+                entry.term,
+                log.last_term()
+            ));
+        }
+        log.append(entry);
+    }
+    Ok(log)
+}
+
 impl Peer {
     /// Recovers a peer from `records`, given in the order in which they became durable.
     ///
@@ -122,23 +146,7 @@ impl Peer {
             configuration: config.formation.clone(),
             ..Position::default()
         });
-        let mut log = Log::new(base);
-        for (log_index, entry) in entries.split_off(&log.base_place().next()) {
-            if log_index != log.last().next() {
-                return Err(format!(
-                    "the log ends at {}, but the next entry is at {log_index}",
-                    log.last()
-                ));
-            }
-            if entry.term < log.last_term() || entry.term > term {
-                return Err(format!(
-                    "the entry at {log_index} has term {} after term {}; the current term is {term}",
-                    entry.term,
-                    log.last_term()
-                ));
-            }
-            log.append(entry);
-        }
+        let log = rebuild_log(base, entries, term)?;
         let commit = log.base_place();
         let forwarding = Forwarding::new(config.me);
         let shared = Shared {
@@ -244,15 +252,14 @@ impl Peer {
         }
     }
 
-    /// Sets the election timer. Each term without a leader doubles the timeout, because persisting
-    /// votes may take longer than the previous timeout.
+    /// Sets the election timer. The timeout grows with each term without a leader.
     pub(crate) fn arm_election(&self, out: &mut Out<Self>) {
         let (at_least, at_most) = self.shared.config.timing.election;
         let terms = self.shared.term.0.saturating_sub(self.shared.last_leader_term.0);
         // The terms skipped by a testimony had no elections.
         let without = terms % self.shared.config.limits.terms_left_free.max(1);
-        let times = 1 << without.saturating_sub(1).min(DOUBLED_MAX);
-        out.set_timer(Timer::Election, at_least * times, at_most * times);
+        let backoff = |timeout| election_backoff(timeout, without);
+        out.set_timer(Timer::Election, backoff(at_least), backoff(at_most));
     }
 
     /// Becomes or remains a follower of `leader`. `term` must not be below the current term.
@@ -310,7 +317,7 @@ impl Peer {
             }
             Request::KeepTime { ms } => {
                 if let Role::Leader(leader) = &mut self.role {
-                    leader.keep_time(ms, out.now);
+                    leader.clock.keep_time(ms, out.now);
                 }
             }
             Request::ReadBarrier { id } => {

@@ -1,13 +1,10 @@
 //! The leader: replicates, commits by counting, answers reads (sections 5.3, 5.4 and 8), and changes the members
 //! (section 6).
 
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_protocol::{
-    Configuration, LogClock, NodeId, Out,
+    Configuration, LeaderClock, NodeId, Out,
     log::{Index, Proposal, ProposalId},
     planted_bugs::{Bug, is_planted},
 };
@@ -42,7 +39,7 @@ pub(crate) struct Leader {
     forwarders: VecDeque<(LogIndex, NodeId)>,
     reads: ReadBarriers,
     /// Timestamps new commands, once log time is enabled.
-    clock: Option<LogClock>,
+    pub(crate) clock: LeaderClock,
     linger_is_set: bool,
     transfer: Option<NodeId>,
     /// The target configuration of the membership change in progress.
@@ -62,7 +59,7 @@ impl Leader {
             inbox: vec![],
             forwarders: VecDeque::new(),
             reads: ReadBarriers::default(),
-            clock: None,
+            clock: LeaderClock::default(),
             linger_is_set: false,
             transfer: None,
             target: None,
@@ -91,7 +88,7 @@ impl Leader {
         let term = shared.term;
         for payload in &mut payloads {
             if let Payload::Command(proposal) = payload {
-                proposal.time_ms = self.clock.map_or(0, |clock| clock.now_ms(out.now));
+                proposal.time_ms = self.clock.timestamp_ms(out.now);
                 self.proposed.insert(proposal.id);
             }
         }
@@ -103,11 +100,6 @@ impl Leader {
         let result = Match::Through(shared.log.last());
         out.send(to(shared.me(), Message::Appended { term, round: 0, result }));
         out.want_drained();
-    }
-
-    /// Advances the log clock to `ms`.
-    pub(crate) fn keep_time(&mut self, ms: u64, now: Duration) {
-        self.clock.get_or_insert_with(|| LogClock::new(now)).learn(ms, now);
     }
 
     fn has_room(&self, shared: &Shared) -> bool {
@@ -261,8 +253,8 @@ impl Leader {
             if shared.is_down(*node) {
                 continue;
             }
-            let (sends, tells) = progress.next_messages(shared, self.beats, beat);
-            if tells {
+            let (sends, needs_snapshot) = progress.next_messages(shared, self.beats, beat);
+            if needs_snapshot {
                 behind.push(*node);
             }
             for batch in sends {

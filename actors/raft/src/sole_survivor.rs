@@ -94,11 +94,11 @@ impl Peer {
             };
         let shared = &mut self.shared;
         let (by, lost, me) = (testimony.by, testimony.lost, shared.me());
-        let is_strange = by == me || lost == me || by == lost;
+        let is_malformed = by == me || lost == me || by == lost;
         // A disk that was declared lost may have reappeared.
         let is_over = fenced.holds(me) || shared.fenced.holds(by);
         let voters = three(shared.configuration(), &[me, by, lost])
-            .filter(|_| !is_strange && !is_over)
+            .filter(|_| !is_malformed && !is_over)
             .cloned();
         let ours = (shared.log.last_term(), shared.log.last());
         let has_all =
