@@ -113,8 +113,7 @@ impl Leader {
             // A higher ballot chose the slot: phase 1 would have found votes from a lower one.
             return LeadStatus::Overtaken;
         }
-        self.recovered_values = self.recovered_values.split_off(&known);
-        self.lined_up = self.lined_up.max(known);
+        self.recovered_values.skip_to(known);
         // Reads wait for these slots, and no round of this ballot will mark them as chosen.
         self.below = self.below.max(known);
         LeadStatus::Active
@@ -136,7 +135,7 @@ impl Leader {
 
     /// Whether proposals, barriers or recovered slots are waiting.
     pub(crate) fn waits(&self) -> bool {
-        !self.queue.is_empty() || !self.barriers.is_empty() || self.lined_up < self.end
+        !self.queue.is_empty() || !self.barriers.is_empty() || !self.recovered_values.is_empty()
     }
 
     /// Whether no newer configuration can exist. A configuration that phase 1 found or this leader
@@ -186,16 +185,9 @@ impl Leader {
     /// Queues the values recovered in phase 1 as rounds of bounded size, up to the slot limit.
     /// Fills holes with no-ops.
     pub(crate) fn line_up_recovered(&mut self, config: &Config) {
-        let stop = self.end.min(self.limit());
+        let limit = self.limit();
         let (mut entries, mut bytes) = (vec![], 0);
-        while self.lined_up < stop {
-            let slot = match (self.mode, self.recovered_values.first_key_value()) {
-                (Mode::Log, _) => self.lined_up,
-                (Mode::Instances, Some((slot, _))) => *slot,
-                (Mode::Instances, None) => break,
-            };
-            self.lined_up = slot.next();
-            let value = self.recovered_values.remove(&slot).flatten();
+        while let Some((slot, value)) = self.recovered_values.take_next(self.mode, limit) {
             bytes += value.as_ref().map_or(0, |proposal| proposal.command.len());
             entries.push((slot, value));
             if bytes > config.limits.bytes_per_round_max
@@ -214,7 +206,8 @@ impl Leader {
     /// slots are chosen.
     pub(crate) fn propose_no_op_if_idle(&mut self) {
         let is_silent = self.queue.is_empty() && self.rounds.last() == Round(0);
-        let is_ready = is_silent && self.lined_up >= self.end && self.next_slot < self.limit();
+        let is_ready =
+            is_silent && self.recovered_values.is_empty() && self.next_slot < self.limit();
         if self.mode == Mode::Log && is_ready {
             let slot = self.next_slot;
             self.next_slot = slot.next();

@@ -6,17 +6,22 @@ use quorate_acceptor::{Answer, Ballot, Message as ToAcceptor, Round, Slot, is_ow
 use quorate_learner::{Message as ToLearner, Mode};
 use quorate_protocol::{
     Change, Core, Fenced, Name, Never, NodeId, Out,
-    log::{Event, Index, Position, Proposal, ProposalId, Request},
+    log::{Event, Index, Proposal, ProposalId, Request},
     pending::PendingRequests,
     planted_bugs::{Bug, is_planted},
 };
 
 use crate::{
+    ballots::Ballots,
     campaign::Campaign,
     config::Config,
+    known_slots::KnownSlots,
     leader::Leader,
     messages::{Message, PendingProposal},
+    positions::Positions,
+    reconfiguration::Reconfiguration,
     repair::RepairBackoff,
+    retries::Retries,
     sole_survivor::SoleSurvivor,
 };
 
@@ -46,17 +51,14 @@ pub enum Outbound {
     Log(Event),
 }
 
-/// Maximum number of times that the retry timeout doubles.
-const DOUBLED_MAX: u32 = 4;
-
 /// Whether the nodes that agree are a majority of the voters; `extra` is for a planted error.
 pub(crate) fn is_majority(
     voters: &BTreeSet<NodeId>,
     agree: &BTreeSet<NodeId>,
     extra: usize,
 ) -> bool {
-    let needed = voters.len() / 2 + usize::from(!is_planted(Bug::PaxosQuorumTooSmall));
-    voters.intersection(agree).count() + extra >= needed
+    let extra = extra + usize::from(is_planted(Bug::PaxosQuorumTooSmall));
+    quorate_protocol::is_majority(voters, |node| agree.contains(&node), extra)
 }
 
 #[derive(Clone, Debug)]
@@ -74,12 +76,11 @@ pub(crate) enum Phase {
 pub struct Proposer {
     pub(crate) config: Config,
     pub(crate) phase: Phase,
-    /// The highest ballot seen. Requests are forwarded to its proposer.
-    pub(crate) highest: Ballot,
-    /// Whether the local acceptor has reported its promise. No ballot that this proposer used
-    /// before a restart exceeds that promise.
-    pub(crate) promised_known: bool,
-    pub(crate) decided_known: bool,
+    pub(crate) ballots: Ballots,
+    pub(crate) slots: KnownSlots,
+    pub(crate) positions: Positions,
+    pub(crate) reconfiguration: Reconfiguration,
+    pub(crate) retries: Retries,
     /// Lost members that this proposer ignores, even if a configuration lists them as voters.
     pub(crate) fenced: Fenced,
     /// The testimony of the other survivor of three voters, if this one may continue alone (PROPOSER-8).
@@ -87,42 +88,11 @@ pub struct Proposer {
     /// Local requests that are not yet known to be chosen.
     pub(crate) pending: PendingRequests<PendingProposal>,
     /// Offers that this leader has assigned a slot and that are not yet known to be chosen.
-    pub(crate) offers: BTreeSet<ProposalId>,
-    /// The local learner knows every slot below this one, or did before it restarted.
-    pub(crate) below: Slot,
-    /// A barrier reply showed that every slot below this one is chosen. Reads wait until the local
-    /// learner has these slots.
-    pub(crate) chosen: Slot,
-    /// The first slot to propose again: it is chosen and needed here, but no learner knows its
-    /// value.
-    pub(crate) missing: Option<Slot>,
-    /// The position before `missing`.
-    pub(crate) missing_before: Option<Position>,
+    offers: BTreeSet<ProposalId>,
     pub(crate) repair: RepairBackoff,
-    pub(crate) forgotten: Slot,
-    /// Log mode only: the position that the local learner last reported.
-    pub(crate) reported: Option<Position>,
-    /// The furthest position that the local learner has reported, including before it restarted.
-    pub(crate) view: Option<Position>,
-    /// A requested membership change that has not yet been passed to a leader.
-    pub(crate) change: Option<Change>,
-    /// Whether a configuration's slots are complete and the next configuration needs a leader, so
-    /// that all members learn of it.
-    pub(crate) hands_over: bool,
-    /// Promises showed that all earlier slots are chosen, and that different voters take over at
-    /// this slot.
-    pub(crate) campaign_from: Slot,
-    /// The number of requests to campaign sent so far. Used to rotate through the voters.
-    pub(crate) appeals: usize,
-    /// The labs' library only: decided instances that are not forgotten.
-    pub(crate) decided: BTreeSet<Slot>,
     /// Machines whose link is known to be down.
     pub(crate) down: BTreeSet<NodeId>,
-    /// The number of retries to the leader without progress.
-    pub(crate) attempts: u32,
-    /// The number of ballots seen, including this proposer's, since a leader was last known.
-    pub(crate) failed_ballots: u32,
-    pub(crate) reported_leader: Option<Option<NodeId>>,
+    reported_leader: Option<Option<NodeId>>,
 }
 
 impl Proposer {
@@ -130,32 +100,21 @@ impl Proposer {
     /// [`Proposer::start`].
     pub fn new(config: Config) -> Self {
         let pending = PendingRequests::new(config.me.node);
+        let slots = KnownSlots::new(config.mode);
         Proposer {
             config,
             phase: Phase::Following,
-            highest: Ballot::NONE,
-            promised_known: false,
-            decided_known: false,
+            ballots: Ballots::new(),
+            slots,
+            positions: Positions::default(),
+            reconfiguration: Reconfiguration::default(),
+            retries: Retries::default(),
             fenced: Fenced::default(),
             testimony: None,
             pending,
             offers: BTreeSet::new(),
-            below: Slot(0),
-            chosen: Slot(0),
-            missing: None,
-            missing_before: None,
             repair: RepairBackoff::new(Slot(0)),
-            forgotten: Slot(0),
-            reported: None,
-            view: None,
-            change: None,
-            hands_over: false,
-            campaign_from: Slot(0),
-            appeals: 0,
-            decided: BTreeSet::new(),
             down: BTreeSet::new(),
-            attempts: 0,
-            failed_ballots: 0,
             reported_leader: None,
         }
     }
@@ -169,17 +128,17 @@ impl Proposer {
 
     pub(crate) fn ask_own_node(&mut self, out: &mut Out<Self>) {
         let me = self.config.me.node;
-        if !self.promised_known {
+        if !self.ballots.knows_local_promise() {
             out.send(Outbound::Acceptors(vec![me], ToAcceptor::AskPromised));
         }
-        if !self.decided_known {
+        if !self.slots.has_learner_report() {
             out.send(Outbound::Learner(me, ToLearner::AskDecided));
         }
     }
 
     pub(crate) fn ready(&self) -> bool {
-        let knows_members = self.view.is_some() || self.config.mode == Mode::Instances;
-        self.promised_known && self.decided_known && knows_members
+        let knows_members = self.positions.knows_members() || self.config.mode == Mode::Instances;
+        self.ballots.knows_local_promise() && self.slots.has_learner_report() && knows_members
     }
 
     /// Whether this proposer leads.
@@ -189,7 +148,7 @@ impl Proposer {
 
     /// The highest ballot seen.
     pub fn highest(&self) -> Ballot {
-        self.highest
+        self.ballots.highest()
     }
 
     /// Returns the votes counted for each recent round. Empty unless this proposer leads.
@@ -208,8 +167,8 @@ impl Proposer {
 
     /// The node to forward to: the proposer of the highest ballot, if it is another known member.
     pub(crate) fn leader(&self) -> Option<NodeId> {
-        let proposer = self.highest.proposer.map(|p| p.node)?;
-        let is_there = !self.has_left(proposer) && !self.fenced.holds(proposer);
+        let proposer = self.ballots.highest().proposer.map(|p| p.node)?;
+        let is_there = !self.positions.has_left(proposer) && !self.fenced.holds(proposer);
         (proposer != self.config.me.node && is_there).then_some(proposer)
     }
 
@@ -218,20 +177,15 @@ impl Proposer {
     }
 
     pub(crate) fn wants_something(&self) -> bool {
-        !self.pending.is_empty()
-            || self.missing.is_some()
-            || self.change.is_some()
-            || self.hands_over
+        !self.pending.is_empty() || self.slots.has_missing() || self.reconfiguration.needs_leader()
     }
 
     pub(crate) fn arm_retry(&mut self, out: &mut Out<Self>) {
-        // Back off: syncing a promise may take longer than any timeout so far.
-        let doubled = self.failed_ballots.saturating_sub(1).min(DOUBLED_MAX);
-        let after = self.pending.watch(self.config.timing.retry * (1 << doubled));
+        let after = self.pending.watch(self.ballots.backoff(self.config.timing.retry));
         out.set_timer(Timer::Retry, after, after * 2);
     }
 
-    pub(crate) fn tell_leader(&mut self, out: &mut Out<Self>) {
+    pub(crate) fn report_leader(&mut self, out: &mut Out<Self>) {
         let leader = match &self.phase {
             Phase::Leading(_) => Some(self.config.me.node),
             // Treat an unreachable leader as no leader.
@@ -250,7 +204,7 @@ impl Proposer {
             return out.alarm(format!("{id} is reserved for the engine's internal entries"));
         }
         if let Some(slot) = wanted.slot
-            && (slot < self.forgotten || self.decided.contains(&slot))
+            && self.slots.is_settled(slot)
         {
             return;
         }
@@ -265,7 +219,7 @@ impl Proposer {
             Request::Offer(proposal) => self.on_offer(proposal, out),
             Request::KeepTime { ms } => {
                 if let Phase::Leading(lead) = &mut self.phase {
-                    lead.keep_time(ms, out.now);
+                    lead.clock.keep_time(ms, out.now);
                 }
             }
             Request::ReadBarrier { id } => {
@@ -306,6 +260,12 @@ impl Proposer {
         };
         out.send(Outbound::Log(Event::Offered { id, at }));
         out.want_drained();
+    }
+
+    /// Stops tracking a local proposal or offer that is chosen.
+    pub(crate) fn settle(&mut self, id: ProposalId) {
+        self.offers.remove(&id);
+        self.pending.settle(id);
     }
 
     /// Reports all unchosen offers as dropped when leadership ends.
@@ -355,7 +315,7 @@ impl Proposer {
         appeal: Option<Ballot>,
         out: &mut Out<Self>,
     ) {
-        let mut change = self.change.take();
+        let mut change = self.reconfiguration.take_request();
         if change.is_some() {
             // A membership change gets no reply; its sender retries it. The barrier detects whether
             // there is a leader.
@@ -415,7 +375,7 @@ impl Proposer {
             Answer::Nack { promised, .. } => self.observe_ballot(promised, out),
             Answer::Testified { lost, known } => self.on_testified(lost, &known, out),
             Answer::Promised { promised, fenced } => {
-                self.promised_known = true;
+                self.ballots.on_local_promise();
                 self.fenced.fence_all(&fenced);
                 self.observe_ballot(promised, out);
                 out.want_drained();
@@ -433,9 +393,9 @@ impl Proposer {
 
     fn answer_barrier(&mut self, id: ProposalId, from: Slot, out: &mut Out<Self>) {
         if self.pending.settle_barrier(id) {
-            self.attempts = 0;
+            self.retries.reset();
         }
-        self.chosen = self.chosen.max(from);
+        self.slots.on_barrier(from);
         out.send(Outbound::Log(Event::Barrier { id, from: Index(from.0) }));
     }
 
@@ -453,22 +413,20 @@ impl Proposer {
         if let (Some(over), Phase::Following) = (appeal, &self.phase)
             && self.accepts_appeal(over)
         {
-            self.hands_over = true;
+            self.reconfiguration.begin_handover();
             self.campaign(out);
         }
         let known: Vec<Slot> =
-            proposals.iter().filter_map(|w| w.slot).filter(|s| self.decided.contains(s)).collect();
+            proposals.iter().filter_map(|w| w.slot).filter(|s| self.slots.is_decided(*s)).collect();
         if !known.is_empty() {
             let me = self.config.me.node;
             out.send(Outbound::Learner(me, ToLearner::Teach { node: from, slots: known }));
         }
         match &mut self.phase {
             Phase::Leading(lead) => {
-                lead.on_asked(from);
+                lead.peers.on_request(from);
                 for wanted in proposals {
-                    let settled =
-                        |slot: Slot| slot < self.forgotten || self.decided.contains(&slot);
-                    if wanted.slot.is_none_or(|slot| !settled(slot)) {
+                    if wanted.slot.is_none_or(|slot| !self.slots.is_settled(slot)) {
                         lead.enqueue(wanted, Some(from));
                     }
                 }
@@ -483,11 +441,13 @@ impl Proposer {
             }
             Phase::Campaigning(campaign) => {
                 campaign.on_forward(from, proposals, barrier);
-                self.change = change.or(self.change.take());
+                if let Some(change) = change {
+                    self.reconfiguration.request(change);
+                }
             }
             // Do not campaign for another node's proposals. That node can campaign itself.
             Phase::Following => {
-                let ballot = self.highest;
+                let ballot = self.ballots.highest();
                 out.send(Outbound::Proposer(from, Message::Redirect { ballot }));
             }
         }
@@ -513,7 +473,8 @@ impl Proposer {
         let me = self.config.me.node;
         out.send(Outbound::Learner(me, ToLearner::Inform { ballot, progress }));
         // A majority confirmed the sender's ballot, so it leads even if pending requests are slow.
-        (self.attempts, self.failed_ballots) = (0, 0);
+        self.retries.reset();
+        self.ballots.on_leader_known();
         self.answer_barrier(id, from, out);
     }
 }
@@ -559,7 +520,7 @@ impl Core for Proposer {
             Timer::Resend => {
                 if let Phase::Leading(lead) = &mut self.phase {
                     lead.resend(&self.config, out);
-                    if lead.is_isolated && !lead.is_alone() && self.testimony.is_some() {
+                    if lead.lacks_quorum() && self.testimony.is_some() {
                         // The other survivor returned but is silent again.
                         self.campaign_on(out);
                     }
@@ -579,7 +540,7 @@ impl Core for Proposer {
     fn invariants(&self) {
         if let Phase::Leading(lead) = &self.phase {
             assert!(
-                lead.ballot() == self.highest,
+                lead.ballot() == self.ballots.highest(),
                 "PROPOSER-3: leads below the highest ballot seen"
             );
             lead.invariants();

@@ -10,7 +10,7 @@ use quorate_acceptor::{
 };
 use quorate_learner::{Message as ToLearner, Mode};
 use quorate_protocol::{
-    AdaptiveTimeout, LogClock, NodeId, Out,
+    AdaptiveTimeout, LeaderClock, NodeId, Out,
     log::{Proposal, ProposalId},
     planted_bugs::{Bug, is_planted},
 };
@@ -22,25 +22,11 @@ use crate::{
     configuration_window::ConfigurationWindow,
     core::{Outbound, Proposer, Timer, is_majority},
     messages::{Message, PendingProposal},
+    peers::Peers,
     proposal_queue::ProposalQueue,
+    recovered_values::RecoveredValues,
     rounds::{Rounds, SlotStatus},
 };
-
-/// The leader's state for another member.
-#[derive(Clone, Debug, Default)]
-struct Peer {
-    /// The end of the chosen rounds announced to this peer, inclusive.
-    announced: Round,
-    /// The last announced round that the peer has acknowledged.
-    acked: Round,
-    down: bool,
-    /// The number of resend timeouts to skip before the next resend. `last_pause` is its last
-    /// starting value.
-    pause: u32,
-    last_pause: u32,
-    /// Whether the peer has sent a request since the last resend, which shows that it is alive.
-    has_sent_request: bool,
-}
 
 /// High-water marks of the messages sent: Accept round, Confirm id and chosen round.
 #[derive(Clone, Copy, Debug, Default)]
@@ -64,12 +50,9 @@ pub(crate) struct Leader {
     alone: bool,
     /// Log mode only: the slots of this configuration.
     pub(crate) window: ConfigurationWindow,
-    /// Values recovered in phase 1 and not yet assigned to a round, in `lined_up..end`.
-    pub(crate) recovered_values: BTreeMap<Slot, Value>,
-    pub(crate) lined_up: Slot,
-    pub(crate) end: Slot,
+    pub(crate) recovered_values: RecoveredValues,
     /// The highest slot proposed in this ballot.
-    pub(crate) last_proposed: Slot,
+    last_proposed: Slot,
     pub(crate) next_slot: Slot,
     pub(crate) rounds: Rounds,
     /// Every slot below this one is chosen. Stays 0 if slots are independent instances.
@@ -77,22 +60,22 @@ pub(crate) struct Leader {
     /// One past the highest slot recovered in phase 1 or chosen since. Reads must wait for all
     /// earlier slots. This includes slots after a gap, since the local learner may fill the gap
     /// from another ballot.
-    pub(crate) recovered: Slot,
+    recovered: Slot,
     pub(crate) queue: ProposalQueue,
     /// Timestamps new entries, once log time is enabled.
-    clock: Option<LogClock>,
+    pub(crate) clock: LeaderClock,
     /// The labs' library only: instances with a queued, in-flight or chosen value in this ballot.
     /// They stay until forgotten. A second value would violate PROPOSER-2, and an acceptor that
     /// missed the first would vote for it.
-    pub(crate) assigned_slots: BTreeSet<Slot>,
+    assigned_slots: BTreeSet<Slot>,
     /// The nodes that repeated a proposal which is already chosen.
-    pub(crate) inform_again: BTreeSet<NodeId>,
-    peers: BTreeMap<NodeId, Peer>,
+    inform_again: BTreeSet<NodeId>,
+    pub(crate) peers: Peers,
     pub(crate) barriers: ReadBarriers,
     resend_armed: bool,
     timeout: AdaptiveTimeout,
     /// Whether no majority replied within the last resend timeout.
-    pub(crate) is_isolated: bool,
+    is_isolated: bool,
     /// The send marks when the resend timer was set. Only messages up to these are old enough to
     /// resend.
     old: SendMarks,
@@ -131,8 +114,6 @@ impl Leader {
             voters,
             alone,
             window,
-            lined_up: first,
-            end,
             last_proposed: Slot(0),
             next_slot: end,
             rounds: Rounds::default(),
@@ -141,11 +122,11 @@ impl Leader {
             queue: ProposalQueue::with_in_flight(
                 recovered_values.values().flatten().map(|p| p.id).collect(),
             ),
-            clock: None,
+            clock: LeaderClock::default(),
             assigned_slots: recovered_values.keys().copied().collect(),
-            recovered_values,
+            recovered_values: RecoveredValues::new(recovered_values, first..end),
             inform_again: BTreeSet::new(),
-            peers: BTreeMap::new(),
+            peers: Peers::default(),
             barriers: ReadBarriers::default(),
             resend_armed: false,
             timeout: AdaptiveTimeout::default(),
@@ -162,8 +143,7 @@ impl Leader {
 
     pub(crate) fn add_peers(&mut self, members: BTreeSet<NodeId>, down: &BTreeSet<NodeId>) {
         for node in members.into_iter().filter(|node| *node != self.me) {
-            let new = || Peer { down: down.contains(&node.home()), ..Peer::default() };
-            self.peers.entry(node).or_insert_with(new);
+            self.peers.add(node, down);
         }
     }
 
@@ -174,6 +154,11 @@ impl Leader {
     /// Whether this node's vote alone is a quorum.
     pub(crate) fn is_alone(&self) -> bool {
         self.alone
+    }
+
+    /// Whether this leader needs a majority, and none replied within the last resend timeout.
+    pub(crate) fn lacks_quorum(&self) -> bool {
+        self.is_isolated && !self.alone
     }
 
     /// The first slot that this ballot covers.
@@ -192,7 +177,7 @@ impl Leader {
     }
 
     fn members(&self) -> Vec<NodeId> {
-        self.peers.keys().copied().chain([self.me]).collect()
+        self.peers.nodes().chain([self.me]).collect()
     }
 
     /// Queues a proposal, unless it is a duplicate. `from` is the node that waits for the result.
@@ -260,7 +245,7 @@ impl Leader {
             let round = self.line_up(entries, waiters);
             self.send_round(round, out);
         }
-        if self.lined_up >= self.end {
+        if self.recovered_values.is_empty() {
             self.fill_up(config, out);
         }
         let from = match is_planted(Bug::ReadBelowRecovered) {
@@ -276,14 +261,9 @@ impl Leader {
         self.arm_resend(config, out);
     }
 
-    /// Advances the log clock to at least `ms`.
-    pub(crate) fn keep_time(&mut self, ms: u64, now: Duration) {
-        self.clock.get_or_insert_with(|| LogClock::new(now)).learn(ms, now);
-    }
-
     fn next_batch(&mut self, config: &Config, now: Duration) -> (Vec<Entry>, BTreeSet<NodeId>) {
         let (mut entries, mut waiters, mut bytes) = (vec![], BTreeSet::new(), 0);
-        if self.lined_up < self.end {
+        if !self.recovered_values.is_empty() {
             return (entries, waiters);
         }
         let limit = self.limit();
@@ -299,7 +279,7 @@ impl Leader {
                 break;
             }
             let Some((mut wanted, from)) = self.queue.take_first() else { break };
-            wanted.proposal.time_ms = self.clock.map_or(0, |clock| clock.now_ms(now));
+            wanted.proposal.time_ms = self.clock.timestamp_ms(now);
             let slot = wanted.slot.unwrap_or(self.next_slot);
             self.next_slot = self.next_slot.max(slot.next());
             waiters.extend(from);
@@ -313,9 +293,7 @@ impl Leader {
         let Some(entries) = self.rounds.send(round) else { return };
         let message = ToAcceptor::Accept { ballot: self.ballot, round, entries, progress };
         out.send(Outbound::Acceptors(members, message));
-        for peer in self.peers.values_mut() {
-            peer.announced = peer.announced.max(progress.through);
-        }
+        self.peers.announce_to_all(progress.through);
     }
 
     pub(crate) fn on_accepted(
@@ -328,7 +306,7 @@ impl Leader {
         if self.rounds.votes(round).is_none() {
             return;
         }
-        if from != self.me && !self.peers.contains_key(&from) {
+        if from != self.me && !self.peers.contains(from) {
             out.alarm(format!("{from} voted but is not a member"));
             return;
         }
@@ -336,10 +314,7 @@ impl Leader {
         // The other voter is back. From now on both votes are needed, and clients need not wait.
         let is_joined = self.alone && from != self.me && self.voters.contains(&from);
         self.alone &= !is_joined;
-        if let Some(peer) = self.peers.get_mut(&from) {
-            peer.acked = peer.acked.max(carried);
-            (peer.pause, peer.last_pause) = (0, 0);
-        }
+        self.peers.on_ack(from, carried);
         let extra = usize::from(again && is_planted(Bug::VoteCountedTwice));
         let is_chosen = self.rounds.votes(round).is_some_and(|votes| {
             (self.alone && votes.contains(&self.me)) || is_majority(&self.voters, votes, extra)
@@ -391,7 +366,7 @@ impl Leader {
         self.pump(config, out);
         waiters.append(&mut self.inform_again);
         self.inform(waiters, out);
-        if self.peers.values().any(|peer| peer.announced < self.rounds.through()) {
+        if self.peers.need_announcement(self.rounds.through()) {
             let linger = config.timing.linger;
             out.set_timer(Timer::Linger, linger, linger);
         }
@@ -401,12 +376,7 @@ impl Leader {
     fn inform(&mut self, waiters: BTreeSet<NodeId>, out: &mut Out<Proposer>) {
         let (ballot, progress) = (self.ballot, self.progress());
         for node in waiters {
-            // A node outside the group has no other way to learn it.
-            let announced = self.peers.get_mut(&node).map(|peer| &mut peer.announced);
-            if announced.as_ref().is_none_or(|announced| **announced < progress.through) {
-                if let Some(announced) = announced {
-                    *announced = progress.through;
-                }
+            if self.peers.announce_to(node, progress.through) {
                 out.send(Outbound::Learner(node, ToLearner::Inform { ballot, progress }));
             }
         }
@@ -423,12 +393,9 @@ impl Leader {
     /// Announces the progress to every reachable member that has not been sent it yet.
     pub(crate) fn announce(&mut self, out: &mut Out<Proposer>) {
         let (ballot, progress) = (self.ballot, self.progress());
-        for (node, peer) in &mut self.peers {
-            if peer.announced < progress.through && !peer.down {
-                peer.announced = progress.through;
-                out.send(Outbound::Learner(*node, ToLearner::Announce { ballot, progress }));
-            }
-        }
+        self.peers.announce_to_reachable(progress.through, |node| {
+            out.send(Outbound::Learner(node, ToLearner::Announce { ballot, progress }));
+        });
     }
 
     pub(crate) fn forget(&mut self, below: Slot) {
@@ -439,10 +406,7 @@ impl Leader {
     }
 
     pub(crate) fn on_known(&mut self, from: NodeId, progress: Progress) {
-        if let Some(peer) = self.peers.get_mut(&from) {
-            peer.acked = peer.acked.max(progress.through);
-            (peer.pause, peer.last_pause) = (0, 0);
-        }
+        self.peers.on_ack(from, progress.through);
     }
 
     pub(crate) fn on_confirmed(
@@ -478,26 +442,14 @@ impl Leader {
         }
     }
 
-    /// Records that a member sent a request and is therefore alive.
-    pub(crate) fn on_asked(&mut self, from: NodeId) {
-        if let Some(peer) = self.peers.get_mut(&from) {
-            peer.has_sent_request = true;
-        }
-    }
-
-    pub(crate) fn on_link(&mut self, node: NodeId, up: bool) {
-        for (_, peer) in self.peers.iter_mut().filter(|(peer, _)| peer.home() == node.home()) {
-            peer.down = !up;
-            (peer.pause, peer.last_pause) = (0, 0);
-        }
-    }
-
-    /// Whether a reachable member has unacknowledged messages up to the given marks.
-    fn owes(&self, (node, peer): (NodeId, &Peer), sent: SendMarks) -> bool {
-        !peer.down
-            && (peer.acked < sent.through
+    /// Returns the reachable peers that have unacknowledged messages up to the given marks.
+    fn owing(&self, sent: SendMarks) -> impl Iterator<Item = NodeId> {
+        self.peers.reachable().filter_map(move |(node, acked)| {
+            let owes = acked < sent.through
                 || self.rounds.owed_by(node, sent.round)
-                || self.barriers.owed_by(node, sent.confirm).next().is_some())
+                || self.barriers.owed_by(node, sent.confirm).next().is_some();
+            owes.then_some(node)
+        })
     }
 
     fn sent(&self) -> SendMarks {
@@ -509,7 +461,7 @@ impl Leader {
     pub(crate) fn arm_resend(&mut self, config: &Config, out: &mut Out<Proposer>) {
         let all = self.sent();
         let own = self.rounds.owed_by(self.me, all.round) || self.barriers.is_asking(u64::MAX);
-        let owed = own || self.peers.iter().any(|(node, peer)| self.owes((*node, peer), all));
+        let owed = own || self.owing(all).next().is_some();
         if owed && !self.resend_armed {
             self.resend_armed = true;
             self.old = all;
@@ -533,25 +485,13 @@ impl Leader {
             false => self.timeout.shrink(),
         }
         let mut now = vec![self.me];
-        let owing: Vec<NodeId> = self
-            .peers
-            .iter()
-            .filter(|(node, peer)| self.owes((**node, peer), old))
-            .map(|(node, _)| *node)
-            .collect();
-        // While a majority is missing, keep sending to a live node whose answers were lost.
+        let owing: Vec<NodeId> = self.owing(old).collect();
         let is_stuck = self.rounds.through() < old.round;
         self.is_isolated = is_stuck || self.barriers.is_asking(old.confirm);
         for node in owing {
-            let Some(peer) = self.peers.get_mut(&node) else { continue };
-            let has_sent_request = std::mem::take(&mut peer.has_sent_request);
-            if peer.pause > 0 && !(is_stuck && has_sent_request) {
-                peer.pause -= 1;
-                continue;
+            if self.peers.on_resend_timeout(node, is_stuck, pause_max) {
+                now.push(node);
             }
-            peer.last_pause = (peer.last_pause * 2 + 1).min(pause_max);
-            peer.pause = peer.last_pause;
-            now.push(node);
         }
         for node in now {
             self.resend_to(node, out);
@@ -562,8 +502,8 @@ impl Leader {
     /// Resends after a reconnect, since messages sent while the link was down are lost.
     pub(crate) fn resend_all_to(&mut self, node: NodeId, out: &mut Out<Proposer>) {
         self.old = self.sent();
-        let home = |peer: &&NodeId| peer.home() == node.home();
-        let members: Vec<NodeId> = self.peers.keys().filter(home).copied().collect();
+        let home = |peer: &NodeId| peer.home() == node.home();
+        let members: Vec<NodeId> = self.peers.nodes().filter(home).collect();
         members.into_iter().for_each(|member| self.resend_to(member, out));
     }
 
@@ -581,14 +521,12 @@ impl Leader {
             let message = ToAcceptor::Confirm { ballot, id };
             out.send(Outbound::Acceptors(vec![node], message));
         }
-        if let Some(peer) = self.peers.get_mut(&node) {
-            if !sent && peer.acked < old.through {
-                out.send(Outbound::Learner(node, ToLearner::Announce { ballot, progress }));
-                sent = true;
-            }
-            if sent {
-                peer.announced = peer.announced.max(progress.through);
-            }
+        if !sent && self.peers.owes_ack(node, old.through) {
+            out.send(Outbound::Learner(node, ToLearner::Announce { ballot, progress }));
+            sent = true;
+        }
+        if sent {
+            self.peers.announce_to(node, progress.through);
         }
     }
 

@@ -71,18 +71,25 @@
 
 #[cfg(feature = "actor")]
 mod actor;
+mod ballots;
 mod barriers;
 mod campaign;
 mod config;
 mod configuration_window;
 mod core;
+mod known_slots;
 mod leader;
 mod members;
 mod messages;
 mod notices;
+mod peers;
 mod phases;
+mod positions;
 mod proposal_queue;
+mod reconfiguration;
+mod recovered_values;
 mod repair;
+mod retries;
 mod rounds;
 mod sole_survivor;
 mod timeouts;

@@ -1,10 +1,10 @@
 //! Configurations: which voters a campaign asks, when leadership ends, and how the members change.
 
-use quorate_acceptor::{Ballot, Slot, foreseen, is_former, ruler};
+use quorate_acceptor::{Ballot, Slot, ruler};
 use quorate_learner::Mode;
 use quorate_protocol::{
     Change, Configuration, NodeId, Out,
-    log::{Index, Position, ProposalId},
+    log::{Position, ProposalId},
 };
 
 use crate::{
@@ -16,29 +16,21 @@ use crate::{
 /// Maximum retries to a leader that must first bring a pending configuration into effect.
 const ATTEMPTS_PENDING_MAX: u32 = 5;
 
-/// Returns the first slot after `position`.
-fn known(position: &Position) -> Slot {
-    Slot(position.index.0 + 1)
-}
-
 impl Proposer {
     /// The slot where a campaign would begin, its configuration, and the position there; `None` while the configuration
     /// is unknown.
     pub(crate) fn configuration_window(&self) -> Option<(Slot, Configuration, Option<Position>)> {
         if self.config.mode == Mode::Instances {
-            let first = self.missing.map_or(self.below, |missing| missing.min(self.below));
+            let first = self.slots.first_needed();
             return Some((first, self.config.formation.clone(), None));
         }
         // A missing slot needs its own configuration, not a later one. The learner supplies it, and may know less now
         // than before.
-        if let (Some(missing), Some(before)) = (self.missing, &self.missing_before)
-            && missing == known(before)
-        {
+        if let Some((missing, before)) = self.slots.missing_with_position() {
             return Some((missing, ruler(before, missing).0, Some(before.clone())));
         }
-        let view = self.view.as_ref()?;
-        let first = self.below.max(known(view)).max(self.campaign_from);
-        (first < foreseen(view)).then(|| (first, ruler(view, first).0, Some(view.clone())))
+        let (first, view) = self.positions.campaign_start(self.slots.below())?;
+        Some((first, ruler(view, first).0, Some(view.clone())))
     }
 
     /// Whether this node is a voter in the configuration that it would campaign in.
@@ -51,29 +43,21 @@ impl Proposer {
     /// Returns the maximum retries to the leader before campaigning. A leader does not reply while
     /// a configuration is pending.
     pub(crate) fn attempts_max(&self) -> u32 {
-        let is_pending = self.view.as_ref().is_some_and(|view| view.configuration.is_joint());
-        if is_pending { ATTEMPTS_PENDING_MAX } else { 1 }
-    }
-
-    /// Whether `node` is a former member.
-    pub(crate) fn has_left(&self, node: NodeId) -> bool {
-        self.view.as_ref().is_some_and(|view| is_former(&view.configuration, node))
+        if self.positions.is_change_pending() { ATTEMPTS_PENDING_MAX } else { 1 }
     }
 
     /// Handles a position reported by the local learner.
-    pub(crate) fn on_members(&mut self, position: Position, out: &mut Out<Self>) {
-        if self.view.as_ref().is_none_or(|view| view.index <= position.index) {
-            self.view = Some(position.clone());
+    pub(crate) fn on_members(&mut self, position: &Position, out: &mut Out<Self>) {
+        if self.positions.on_members(position) {
             // A leader is making progress, and pending requests may have been waiting for this
             // change.
-            self.attempts = 0;
+            self.retries.reset();
             out.want_drained();
         }
         let status = match &mut self.phase {
-            Phase::Leading(lead) => lead.on_members(&position, &self.down),
+            Phase::Leading(lead) => lead.on_members(position, &self.down),
             Phase::Following | Phase::Campaigning(_) => LeadStatus::Active,
         };
-        self.reported = Some(position);
         self.apply_status(status, out);
         if let Phase::Campaigning(campaign) = &self.phase
             && self.configuration_window().is_some_and(|(_, configuration, _)| {
@@ -88,12 +72,8 @@ impl Proposer {
     /// Handles the local learner's report that all slots before `below` are learned and hold no new
     /// configuration.
     pub(crate) fn on_known(&mut self, below: Slot, out: &mut Out<Self>) {
-        let Some(reported) = &mut self.reported else { return };
-        reported.index = Index(below.0.saturating_sub(1));
-        if let Some(view) = &mut self.view
-            && (view.index < reported.index)
-        {
-            (view.index, view.log_index) = (reported.index, reported.index.0);
+        if !self.positions.advance(below) {
+            return;
         }
         if let Phase::Leading(lead) = &mut self.phase {
             let status = lead.on_below(below);
@@ -115,7 +95,7 @@ impl Proposer {
                     // Tell removed members before they stop getting messages.
                     lead.announce(out);
                 }
-                self.hands_over = true;
+                self.reconfiguration.begin_handover();
                 self.campaign_on(out);
             }
         }
@@ -143,7 +123,7 @@ impl Proposer {
         }
         match &mut self.phase {
             Phase::Leading(lead) => lead.reconfigure(&change),
-            Phase::Campaigning(_) | Phase::Following => self.change = Some(change),
+            Phase::Campaigning(_) | Phase::Following => self.reconfiguration.request(change),
         }
         out.want_drained();
     }
@@ -161,12 +141,10 @@ impl Proposer {
             configuration_window.into_iter().flat_map(|(_, configuration, _)| configuration.voters);
         let others: Vec<NodeId> =
             voters.filter(|node| *node != me && !self.is_down(*node)).collect();
-        if !others.is_empty() {
-            self.appeals = self.appeals.wrapping_add(1);
-            let to = others[self.appeals % others.len()];
+        if let Some(to) = self.retries.next_appeal(&others) {
             self.pending.begin_anew();
             let open = self.pending.take_unsent();
-            self.forward(to, open, Some(self.highest), out);
+            self.forward(to, open, Some(self.ballots.highest()), out);
         }
         self.arm_retry(out);
     }
@@ -174,8 +152,8 @@ impl Proposer {
     /// Whether to campaign at a non-voter's request. Returns `false` if a reachable leader has a
     /// ballot above `over`.
     pub(crate) fn accepts_appeal(&self, over: Ballot) -> bool {
-        let knows_better =
-            self.highest > over && self.leader().is_some_and(|leader| !self.is_down(leader));
+        let knows_better = self.ballots.highest() > over
+            && self.leader().is_some_and(|leader| !self.is_down(leader));
         self.ready() && !knows_better && self.may_campaign()
     }
 }

@@ -1,6 +1,6 @@
 //! Notices from the local learner: chosen slots, missing slots, and active proposers.
 
-use quorate_acceptor::{Ballot, Progress, Round, Slot};
+use quorate_acceptor::{Ballot, Slot};
 use quorate_learner::{Message as ToLearner, Mode, Notice};
 use quorate_protocol::{
     NodeId, Out,
@@ -24,7 +24,7 @@ impl Proposer {
                 self.on_decided(slots, (below, known), out);
                 self.on_known(known, out);
             }
-            Notice::Members(position) => self.on_members(position, out),
+            Notice::Members(position) => self.on_members(&position, out),
             Notice::Missing { from, before } => self.on_missing(from, before, out),
             Notice::Gap => {
                 // A leader will fill the gap, so probe whether there is one.
@@ -37,7 +37,9 @@ impl Proposer {
                 // once.
                 let (ballot, progress) = match &self.phase {
                     Phase::Leading(lead) => (lead.ballot(), lead.progress()),
-                    Phase::Following | Phase::Campaigning(_) => (self.highest, self.progress()),
+                    Phase::Following | Phase::Campaigning(_) => {
+                        (self.ballots.highest(), self.slots.progress())
+                    }
                 };
                 let me = self.config.me.node;
                 if ballot > Ballot::NONE {
@@ -52,14 +54,17 @@ impl Proposer {
             }
             Notice::Ballot(ballot) => self.observe_ballot(ballot, out),
             Notice::Forgotten { below } => {
-                if self.config.mode == Mode::Log && below > self.below && !self.pending.is_empty() {
+                if self.config.mode == Mode::Log
+                    && below > self.slots.below()
+                    && !self.pending.is_empty()
+                {
                     // A snapshot does not list the local proposals that it includes. The rsm knows
                     // them, and retries the rest.
                     self.pending.retain(|_| false);
                     out.send(Outbound::Log(Event::ProposeAgain));
                 }
                 self.forget(below);
-                let forgotten = self.forgotten;
+                let forgotten = self.slots.forgotten();
                 if let Phase::Leading(lead) = &mut self.phase {
                     lead.forget(forgotten);
                 }
@@ -67,45 +72,31 @@ impl Proposer {
         }
     }
 
-    /// Returns the chosen prefix, as reported by the local learner or any leader.
-    fn progress(&self) -> Progress {
-        let below = match self.config.mode {
-            Mode::Log => self.below.max(self.chosen),
-            Mode::Instances => Slot(0),
-        };
-        Progress { through: Round(0), below }
-    }
-
     /// Drops the state and pending proposals for the slots before `below`.
     pub(crate) fn forget(&mut self, below: Slot) {
-        self.forgotten = self.forgotten.max(below);
-        let forgotten = self.forgotten;
-        if self.config.mode == Mode::Log {
-            self.below = self.below.max(forgotten);
-            self.missing = self.missing.filter(|missing| *missing >= forgotten);
-        }
-        self.decided = self.decided.split_off(&forgotten);
+        self.slots.forget(below);
+        let forgotten = self.slots.forgotten();
         self.pending.retain(|wanted| wanted.slot.is_none_or(|slot| slot >= forgotten));
     }
 
     /// Recovers a chosen slot that no learner knows. Phase 1 finds its value, and the new ballot
     /// chooses that value again.
     fn on_missing(&mut self, from: Slot, before: Option<Position>, out: &mut Out<Self>) {
-        if !self.ready() || from < self.forgotten {
+        if !self.ready() || from < self.slots.forgotten() {
             return;
         }
         let under_way = match &self.phase {
             Phase::Following if is_planted(Bug::RepairsDuel) => false,
             Phase::Following => {
                 let has_rival = self.leader().is_some_and(|leader| !self.is_down(leader));
-                has_rival && !self.repair.on_notice(from, self.highest)
+                has_rival && !self.repair.on_notice(from, self.ballots.highest())
             }
             Phase::Campaigning(campaign) => campaign.first() <= from,
             // A ballot does not propose again for a slot that it has already chosen.
             Phase::Leading(lead) => lead.first() <= from && lead.progress().below <= from,
         };
         if !under_way {
-            (self.missing, self.missing_before) = (Some(from), before);
+            self.slots.on_missing(from, before);
             self.campaign(out);
         }
     }
@@ -116,32 +107,23 @@ impl Proposer {
         (below, known): (Slot, Slot),
         out: &mut Out<Self>,
     ) {
-        self.below = self.below.max(below);
-        self.missing = self.missing.filter(|missing| *missing >= known);
-        if !self.decided_known {
-            self.decided_known = true;
+        if self.slots.on_decided(&slots, (below, known)) {
             out.want_drained();
         }
         let open = self.pending.len();
-        for (slot, id) in &slots {
-            if let Some(id) = id {
-                self.offers.remove(id);
-                self.pending.settle(*id);
-            }
-            if self.config.mode == Mode::Instances {
-                self.decided.insert(*slot);
-            }
+        for id in slots.iter().filter_map(|(_, id)| *id) {
+            self.settle(id);
         }
         if self.config.mode == Mode::Instances {
-            let decided = &self.decided;
-            self.pending.retain(|wanted| wanted.slot.is_none_or(|slot| !decided.contains(&slot)));
+            self.pending
+                .retain(|wanted| wanted.slot.is_none_or(|slot| !self.slots.is_decided(slot)));
         }
         if self.pending.len() < open {
-            self.attempts = 0;
+            self.retries.reset();
         }
         if !slots.is_empty() {
             // Some node leads.
-            self.failed_ballots = 0;
+            self.ballots.on_leader_known();
         }
     }
 }

@@ -33,16 +33,12 @@ impl Proposer {
                 self.appeal(out)
             };
         }
-        let is_ours = self.highest.proposer == Some(me);
-        let step = u64::from(!(is_ours && is_planted(Bug::BallotReused)));
-        let ballot = Ballot::new(self.highest.round + step, me);
-        self.highest = ballot;
-        self.failed_ballots += 1;
+        let ballot = self.ballots.begin(me);
         let campaign = Campaign::new(ballot, first, configuration, position);
         out.send(Outbound::Acceptors(vec![me.node], campaign.prepare()));
         self.phase = Phase::Campaigning(Box::new(campaign));
         self.arm_campaign(0, out);
-        self.tell_leader(out);
+        self.report_leader(out);
     }
 
     pub(crate) fn arm_campaign(&mut self, tries: u32, out: &mut Out<Self>) {
@@ -102,27 +98,25 @@ impl Proposer {
         if self.config.mode == Mode::Instances {
             self.forget(forgotten);
         }
-        let known = if self.missing.is_some() { campaign.first() } else { self.below };
-        let first = known.max(self.forgotten).max(forgotten).max(campaign.first());
-        self.missing = self.missing.filter(|missing| *missing >= first);
+        let first = self.slots.begin_leading(campaign.first(), forgotten);
         let mut lead = Leader::new(&self.config, *campaign, (first, alone), &self.down);
-        let reported =
-            self.reported.as_ref().map_or(Slot(0), |reported| Slot(reported.index.0 + 1));
-        if self.config.mode == Mode::Log && first > self.below.min(reported) {
+        let reported = self.positions.reported_below().unwrap_or(Slot(0));
+        if self.config.mode == Mode::Log && first > self.slots.below().min(reported) {
             // Report the chosen prefix to the local learner, even if there is nothing to propose.
             let (ballot, progress) = (lead.ballot(), lead.progress());
             let me = self.config.me.node;
             out.send(Outbound::Learner(me, ToLearner::Inform { ballot, progress }));
         }
         // Apply the local learner's progress since the campaign began.
-        let reported = self.reported.as_ref().filter(|_| self.config.mode == Mode::Log);
+        let reported = self.positions.reported().filter(|_| self.config.mode == Mode::Log);
         let status =
             reported.map_or(LeadStatus::Active, |reported| lead.on_members(reported, &self.down));
         if status == LeadStatus::Finished {
             // Otherwise each next campaign would ask the same voters, until the learner has fetched a snapshot.
-            self.campaign_from = self.campaign_from.max(first);
+            self.positions.skip_to(first);
         }
-        (self.attempts, self.failed_ballots) = (0, 0);
+        self.retries.reset();
+        self.ballots.on_leader_known();
         out.cancel_timer(Timer::Campaign);
         out.cancel_timer(Timer::Retry);
         self.pending.unwatch();
@@ -133,19 +127,19 @@ impl Proposer {
         if let Some(id) = self.pending.barrier() {
             lead.barriers.add(self.config.me.node, id);
         }
-        if let Some(change) = self.change.take() {
+        if let Some(change) = self.reconfiguration.take_request() {
             lead.reconfigure(&change);
         }
         if status == LeadStatus::Active {
             lead.pump(&self.config, out);
         }
         self.phase = Phase::Leading(Box::new(lead));
-        self.tell_leader(out);
+        self.report_leader(out);
         for (from, proposals, barrier) in forwarded {
             self.on_forward(from, (proposals, barrier), (None, None), out);
         }
         if let Phase::Leading(lead) = &mut self.phase
-            && std::mem::take(&mut self.hands_over)
+            && self.reconfiguration.end_handover()
         {
             lead.propose_no_op_if_idle();
             out.want_drained();
@@ -155,13 +149,10 @@ impl Proposer {
 
     /// Steps down if `ballot` is the highest so far. Pending requests then go to its proposer.
     pub(crate) fn observe_ballot(&mut self, ballot: Ballot, out: &mut Out<Self>) {
-        if ballot <= self.highest {
-            return;
+        if self.ballots.observe(ballot) {
+            self.reconfiguration.end_handover();
+            self.step_down(out);
         }
-        self.highest = ballot;
-        self.failed_ballots += 1;
-        self.hands_over = false;
-        self.step_down(out);
     }
 
     /// Follows the proposer of the highest known ballot, or none if that ballot is its own.
@@ -173,13 +164,13 @@ impl Proposer {
                 out.cancel_timer(timer);
             }
         }
-        self.attempts = 0;
+        self.retries.reset();
         self.pending.begin_anew();
         if self.wants_something() {
             self.arm_retry(out);
             out.want_drained();
         }
-        self.tell_leader(out);
+        self.report_leader(out);
     }
 
     /// Stops leading or campaigning, although no higher ballot is known.
@@ -192,6 +183,6 @@ impl Proposer {
         if self.wants_something() {
             self.arm_retry(out);
         }
-        self.tell_leader(out);
+        self.report_leader(out);
     }
 }

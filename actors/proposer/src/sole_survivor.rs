@@ -78,7 +78,7 @@ impl Proposer {
         let is_isolated = match &self.phase {
             Phase::Following => false,
             Phase::Campaigning(campaign) => campaign.promised_by(me) && campaign.is_unanswered(),
-            Phase::Leading(lead) => lead.is_isolated && !lead.is_alone(),
+            Phase::Leading(lead) => lead.lacks_quorum(),
         };
         if is_isolated && self.ready() && is_one_of_three && lost != me {
             self.fenced.fence(lost);
@@ -119,7 +119,7 @@ impl Proposer {
         let is_over = evidence.known.fenced.holds(me) || self.fenced.holds(by);
         // If the promise is not higher, the two nodes have communicated since, or each has
         // testified to the other.
-        if self.ready() && is_ours && !is_over && evidence.known.promised > self.highest {
+        if self.ready() && is_ours && !is_over && evidence.known.promised > self.ballots.highest() {
             self.fenced.fence(lost);
             let promised = evidence.known.promised;
             self.testimony = Some(evidence);

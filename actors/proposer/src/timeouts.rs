@@ -15,7 +15,7 @@ impl Proposer {
     pub(crate) fn on_link_down(&mut self, node: NodeId, out: &mut Out<Self>) {
         self.down.insert(node.home());
         match &mut self.phase {
-            Phase::Leading(lead) => lead.on_link(node, false),
+            Phase::Leading(lead) => lead.peers.on_link(node, false),
             Phase::Campaigning(_) => {}
             Phase::Following => {
                 if self.leader().is_some_and(|leader| leader.home() == node.home()) {
@@ -23,7 +23,7 @@ impl Proposer {
                 }
             }
         }
-        self.tell_leader(out);
+        self.report_leader(out);
     }
 
     /// Schedules an early campaign if requests are pending. Called when there appears to be no
@@ -31,8 +31,8 @@ impl Proposer {
     pub(crate) fn hurry(&mut self, out: &mut Out<Self>) {
         if self.wants_something() {
             self.pending.watch(Duration::ZERO);
-            self.attempts = u32::MAX;
-            let last = self.highest.proposer.map(|member| member.node);
+            self.retries.exhaust();
+            let last = self.ballots.highest().proposer.map(|member| member.node);
             let turn = self.configuration_window().map_or(0, |(_, configuration, _)| {
                 configuration.turn(self.config.me.node, last, |node| self.is_down(node))
             });
@@ -45,7 +45,7 @@ impl Proposer {
         self.down.remove(&node.home());
         match &mut self.phase {
             Phase::Leading(lead) => {
-                lead.on_link(node, true);
+                lead.peers.on_link(node, true);
                 lead.resend_all_to(node, out);
                 lead.arm_resend(&self.config, out);
             }
@@ -60,7 +60,7 @@ impl Proposer {
             }
             Phase::Following => {}
         }
-        self.tell_leader(out);
+        self.report_leader(out);
     }
 
     pub(crate) fn on_retry(&mut self, out: &mut Out<Self>) {
@@ -73,23 +73,22 @@ impl Proposer {
             return;
         }
         let leads = self.leader().is_some_and(|leader| !self.is_down(leader));
-        let stuck = self.missing.is_some()
+        let stuck = self.slots.has_missing()
             || (!leads && !self.pending.is_empty())
-            || self.change.is_some()
-            || self.hands_over
+            || self.reconfiguration.needs_leader()
             || !overdue.is_empty();
         if !stuck {
             return self.arm_retry(out);
         }
-        self.attempts = self.attempts.saturating_add(1);
+        let attempts = self.retries.next_attempt();
         match self.leader() {
-            Some(leader) if self.attempts <= self.attempts_max() && !self.is_down(leader) => {
+            Some(leader) if attempts <= self.attempts_max() && !self.is_down(leader) => {
                 // A barrier distinguishes a dead leader from a slow one.
                 let probe_id = self.probe_barrier();
                 self.probe(probe_id);
                 let barrier = overdue.barrier.or(self.pending.take_unsent_barrier());
                 self.forward(leader, (overdue.requests, barrier), None, out);
-                if self.attempts < self.attempts_max() {
+                if attempts < self.attempts_max() {
                     return self.arm_retry(out);
                 }
                 // A live leader answers the barrier immediately, even under load.
@@ -104,9 +103,9 @@ impl Proposer {
     /// have been replaced, and a new leader may not contact this node.
     fn fetch_from_silent(&self, silent: &[NodeId], out: &mut Out<Self>) {
         if self.config.mode == Mode::Log {
-            let known =
-                self.reported.as_ref().map_or(Slot(1), |reported| Slot(reported.index.0 + 1));
-            let learn = ToLearner::Learn { from: known.min(self.below), below: Slot(u64::MAX) };
+            let known = self.positions.reported_below().unwrap_or(Slot(1));
+            let learn =
+                ToLearner::Learn { from: known.min(self.slots.below()), below: Slot(u64::MAX) };
             for node in silent.iter().filter(|node| **node != self.config.me.node) {
                 out.send(Outbound::Learner(node.home(), learn.clone()));
             }
@@ -132,7 +131,7 @@ impl Proposer {
             self.arm_campaign(tries, out);
         } else {
             self.phase = Phase::Following;
-            self.tell_leader(out);
+            self.report_leader(out);
         }
     }
 }
