@@ -15,10 +15,8 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use clap::Args as ClapArgs;
-use quorate_gateway::resp::Value;
-use quorate_gateway::resp::client::encode_command;
+use quorate_client::{Value, encode};
 use tokio::task::{JoinSet, LocalSet};
 
 use self::client::Shared;
@@ -26,7 +24,7 @@ use self::history::History;
 use self::plan::{Load, Source, key};
 use self::report::{Report, Tally};
 use crate::exit::{Done, Failure, Kind as Exit};
-use crate::resp::Client;
+use crate::remote::Client;
 use crate::{clock, output};
 
 /// How long to wait for pending replies after the run ends.
@@ -76,10 +74,10 @@ fn measure(args: Args) -> Result<Report, Failure> {
     let history = history.map(|path| History::create(&path)).transpose().map_err(Failure::usage)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(Exit::Refused, error.to_string()))?;
+    if load.fill {
+        fill(&nodes[0], &load).map_err(|text| Failure::new(Exit::Unreachable, text))?;
+    }
     LocalSet::new().block_on(&runtime, async move {
-        if load.fill {
-            fill(&nodes[0], &load).map_err(|text| Failure::new(Exit::Unreachable, text))?;
-        }
         let from = clock::now() + load.warmed();
         let until = from + load.measured();
         let tally = Rc::new(RefCell::new(Tally::new(from, until)));
@@ -113,16 +111,16 @@ fn fill(node: &str, load: &Load) -> Result<(), String> {
     let mut client = Client::connect(node, FILL_LIMIT).map_err(|trouble| trouble.to_string())?;
     let mut source = Source::new(load, u64::MAX);
     for first in (0..load.keys).step_by(FILL as usize) {
-        let (mut out, batch) = (BytesMut::new(), first..load.keys.min(first + FILL));
+        let (mut out, batch) = (Vec::new(), first..load.keys.min(first + FILL));
         for number in batch.clone() {
-            encode_command(&[&b"SET"[..], &key(number), source.value()], &mut out);
+            encode(&[b"SET", &key(number), source.value()], &mut out);
         }
         let answers = client.ask_all(&out, (batch.end - batch.start) as usize);
         for answer in answers.map_err(|trouble| trouble.to_string())? {
             match answer {
-                Value::Simple(_) => {}
+                Value::Bytes(status) if status == b"OK" => {}
                 Value::Error(text) => {
-                    return Err(format!("{node}: {}", String::from_utf8_lossy(&text)));
+                    return Err(format!("{node}: {text}"));
                 }
                 other => return Err(format!("{node} replied {other:?} to SET")),
             }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use quorate_gateway::resp::Value;
+use quorate_client::Value;
 use serde_json::{Value as Json, json};
 
 use crate::output::bytes;
@@ -63,7 +63,7 @@ pub(crate) fn parts(kind: &str, answer: &Value) -> Option<Vec<(Json, String)>> {
 
 fn bulk(value: &Value) -> Option<&[u8]> {
     match value {
-        Value::Bulk(bytes) => Some(bytes),
+        Value::Bytes(bytes) => Some(bytes),
         _ => None,
     }
 }
@@ -93,12 +93,13 @@ mod tests {
     use super::*;
 
     fn array(items: &[&[u8]]) -> Value {
-        Value::Array(items.iter().map(|item| Value::bulk(item.to_vec())).collect())
+        Value::Array(items.iter().map(|item| Value::Bytes(item.to_vec())).collect())
     }
 
     #[test]
     fn every_kind_is_shown_in_lines_and_in_json() {
-        let entry = Value::Array(vec![Value::bulk("5-1"), array(&[b"a", b"1", b"b", b"2"])]);
+        let entry =
+            Value::Array(vec![Value::Bytes("5-1".into()), array(&[b"a", b"1", b"b", b"2"])]);
         for (kind, answer, line, json) in [
             ("list", array(&[b"one\ntwo"]), r"one\ntwo", r#""one\ntwo""#),
             ("set", array(&[&[b'x', 0xff]]), r"x\xff", r#"{"hex":"78ff"}"#),
@@ -121,6 +122,9 @@ mod tests {
             assert_eq!((parts[0].1.as_str(), parts[0].0.to_string().as_str()), (line, json));
             assert!(request(kind, b"key").is_some_and(|request| request[1] == b"key"));
         }
-        assert!(parts("list", &Value::OK).is_none() && request("string", b"key").is_none());
+        assert!(
+            parts("list", &Value::Bytes("OK".into())).is_none()
+                && request("string", b"key").is_none()
+        );
     }
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_gateway::resp::Value;
+use quorate_client::Value;
 use quorate_node::client_id;
 
-use crate::resp::Client;
+use crate::remote::Client;
 use crate::status::{self, Status};
 
 /// The offset from a node's client port to its debug port in `quorate local`.
@@ -47,7 +47,7 @@ pub(crate) fn endpoints(node: &str) -> Vec<Endpoint> {
     let answer =
         Client::connect(node, LIMIT).and_then(|mut node| node.ask(&[b"CLUSTER", b"NODES"]));
     match answer {
-        Ok(Value::Bulk(text)) => read(node, &String::from_utf8_lossy(&text)),
+        Ok(Value::Bytes(text)) => read(node, &String::from_utf8_lossy(&text)),
         _ => vec![],
     }
 }

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::resp::connect;
+use crate::tcp::connect;
 
 /// How long a request may take, connecting included.
 const LIMIT: Duration = Duration::from_secs(3);

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args as ClapArgs;
-use quorate_gateway::resp::Value;
+use quorate_client::{ErrorCode, Value};
 use quorate_node::config::{NodeConfig, TlsConfig};
 use rand::{TryRngCore, rngs::OsRng};
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,8 @@ use tempfile::NamedTempFile;
 
 use crate::encryption;
 use crate::exit::{Failure, Kind};
-use crate::resp::{Client, RequestError, connect};
+use crate::remote::{Client, RequestError};
+use crate::tcp::connect;
 
 const LOCK: &str = "lock";
 const JOINING: &str = "joining.json";
@@ -283,14 +284,13 @@ fn locate(via: &str, node: u32, peer: &str, resp: &str) -> Result<(), Failure> {
         let words = ["MEMBERS", how, &number, peer, resp].map(str::as_bytes);
         match Client::connect(via, LIMIT).and_then(|mut node| node.ask(&words)) {
             Ok(Value::Array(_)) => return Ok(()),
-            Ok(Value::Error(text)) if text.starts_with(b"INDETERMINATE") => {
-                let text = String::from_utf8_lossy(&text).into_owned();
+            Ok(Value::Error(text)) if ErrorCode::of(&text) == ErrorCode::Indeterminate => {
                 return Err(Failure::new(
                     Kind::Unknown,
                     format!("{text}; run the same command again"),
                 ));
             }
-            Ok(Value::Error(text)) => refusal = String::from_utf8_lossy(&text).into_owned(),
+            Ok(Value::Error(text)) => refusal = text,
             Ok(other) => refusal = format!("{via} replied {other:?}"),
             Err(RequestError::Unreachable(text)) => {
                 return Err(Failure::new(Kind::Unreachable, text));
@@ -321,7 +321,7 @@ fn bind(flag: &str, address: SocketAddr) -> Result<TcpListener, Failure> {
 fn same_cluster(via: &str, config: &NodeConfig, dir: &Path) -> Result<(), Failure> {
     let answer =
         Client::connect(via, CONNECT).and_then(|mut node| node.ask(&[b"CLUSTER", b"MYID"]));
-    let Ok(Value::Bulk(id)) = answer else { return Ok(()) };
+    let Ok(Value::Bytes(id)) = answer else { return Ok(()) };
     let own = quorate_node::client_id(&config.cluster_id, config.node);
     match id.len() == own.len() && id[..8] != own.as_bytes()[..8] {
         false => Ok(()),
@@ -446,7 +446,7 @@ fn ask(args: &Join, via: &str, joining: &Joining) -> Result<(i64, NodeConfig), F
     let again = "run the same command again: it gets the same number";
     match answer {
         Ok(Value::Array(parts)) => match &parts[..] {
-            [Value::Integer(number), Value::Bulk(settings)] => {
+            [Value::Integer(number), Value::Bytes(settings)] => {
                 let text = String::from_utf8_lossy(settings);
                 let settings = NodeConfig::of_toml(&text).map_err(|error| {
                     refused(format!("{via} sent settings of another version: {error}"))
@@ -455,13 +455,12 @@ fn ask(args: &Join, via: &str, joining: &Joining) -> Result<(i64, NodeConfig), F
             }
             other => Err(refused(format!("{via} replied {other:?} to MEMBERS JOIN"))),
         },
-        Ok(Value::Error(text)) => {
-            let text = String::from_utf8_lossy(&text).into_owned();
-            match text.starts_with("INDETERMINATE") {
-                true => Err(Failure::new(Kind::Unknown, format!("{text}; {again}"))),
-                false => Err(refused(text)),
+        Ok(Value::Error(text)) => match ErrorCode::of(&text) {
+            ErrorCode::Indeterminate => {
+                Err(Failure::new(Kind::Unknown, format!("{text}; {again}")))
             }
-        }
+            _ => Err(refused(text)),
+        },
         Ok(other) => Err(refused(format!("{via} replied {other:?} to MEMBERS JOIN"))),
         Err(RequestError::Unreachable(text)) => Err(Failure::new(Kind::Unreachable, text)),
         Err(RequestError::Refused(text)) => Err(Failure::new(Kind::Refused, text)),

@@ -8,11 +8,11 @@ use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_gateway::resp::Value;
+use quorate_client::{ErrorCode, Value};
 use serde_json::{Value as Json, json};
 
 use crate::exit::{Done, Failure, Kind};
-use crate::resp::{Client, RequestError};
+use crate::remote::{Client, RequestError};
 use crate::{collection, output};
 
 /// Connection and output options.
@@ -100,18 +100,18 @@ pub(crate) fn get(args: Get) -> Done {
     let Get { key, version, target } = args;
     let key = key.into_vec();
     let name: &[u8] = if version { b"VGET" } else { b"GET" };
-    let answer = target.ask(&[name, &key], Effect::Read);
-    if answer.as_ref().is_err_and(|failure| failure.text.starts_with("WRONGTYPE")) {
+    let answer = target.exchange(&[name, &key], Effect::Read)?;
+    if answer.error_code() == Some(ErrorCode::WrongType) {
         return get_collection(&key, version, &target);
     }
-    let found = match answer? {
-        Value::Null | Value::NullArray => None,
-        Value::Bulk(value) if !version => Some((value, None)),
+    let found = match target.check(answer, Effect::Read)? {
+        Value::Null => None,
+        Value::Bytes(value) if !version => Some((value, None)),
         Value::Array(items) if version => match &items[..] {
-            [Value::Bulk(value), Value::Integer(version)] => Some((value.clone(), Some(*version))),
-            _ => return Err(target.strange(&Value::Array(items), Effect::Read)),
+            [Value::Bytes(value), Value::Integer(version)] => Some((value.clone(), Some(*version))),
+            _ => return Err(target.unexpected(&Value::Array(items), Effect::Read)),
         },
-        other => return Err(target.strange(&other, Effect::Read)),
+        other => return Err(target.unexpected(&other, Effect::Read)),
     };
     let Some((value, version)) = found else {
         if !target.json {
@@ -142,8 +142,8 @@ pub(crate) fn get(args: Get) -> Done {
 /// Prints a collection, one line per element.
 fn get_collection(key: &[u8], with_version: bool, target: &Target) -> Done {
     let kind = match target.ask(&[b"TYPE", key], Effect::Read)? {
-        Value::Simple(kind) => String::from_utf8_lossy(&kind).into_owned(),
-        other => return Err(target.strange(&other, Effect::Read)),
+        Value::Bytes(kind) => String::from_utf8_lossy(&kind).into_owned(),
+        other => return Err(target.unexpected(&other, Effect::Read)),
     };
     let Some(request) = collection::request(&kind, key) else {
         let text = format!("the key has just changed, and is of type {kind} now: try again");
@@ -154,14 +154,14 @@ fn get_collection(key: &[u8], with_version: bool, target: &Target) -> Done {
         true => match target.ask(&[b"VERSION", key], Effect::Read)? {
             Value::Array(versions) => match versions[..] {
                 [Value::Integer(version)] => Some(version),
-                _ => return Err(target.strange(&Value::Array(versions), Effect::Read)),
+                _ => return Err(target.unexpected(&Value::Array(versions), Effect::Read)),
             },
-            other => return Err(target.strange(&other, Effect::Read)),
+            other => return Err(target.unexpected(&other, Effect::Read)),
         },
     };
     let answer = target.ask(&request, Effect::Read)?;
     let Some(parts) = collection::parts(&kind, &answer) else {
-        return Err(target.strange(&answer, Effect::Read));
+        return Err(target.unexpected(&answer, Effect::Read));
     };
     if target.json {
         let parts: Vec<Json> = parts.into_iter().map(|(part, _)| part).collect();
@@ -184,10 +184,10 @@ pub(crate) fn put(args: Put) -> Done {
     let Put { key, value, target } = args;
     let (key, value) = (key.into_vec(), input(value)?);
     match target.ask(&[b"SET", &key, &value], Effect::Write)? {
-        Value::Simple(text) if text == "OK" => {
+        Value::Bytes(text) if text == b"OK" => {
             target.say(&json!({ "key": output::bytes(&key), "ok": true }), "OK")
         }
-        other => Err(target.strange(&other, Effect::Write)),
+        other => Err(target.unexpected(&other, Effect::Write)),
     }
 }
 
@@ -200,7 +200,7 @@ pub(crate) fn append(args: Append) -> Done {
             let text = format!("OK, {length} bytes now");
             target.say(&json!({ "key": output::bytes(&key), "ok": true, "length": length }), &text)
         }
-        other => Err(target.strange(&other, Effect::Write)),
+        other => Err(target.unexpected(&other, Effect::Write)),
     }
 }
 
@@ -214,7 +214,7 @@ pub(crate) fn delete(args: Delete) -> Done {
             let found = removed > 0;
             target.say(&json!({ "key": output::bytes(&key), "ok": true, "found": found }), text)
         }
-        other => Err(target.strange(&other, Effect::Write)),
+        other => Err(target.unexpected(&other, Effect::Write)),
     }
 }
 
@@ -228,7 +228,7 @@ pub(crate) fn cas(args: Cas) -> Done {
             let answer = json!({ "key": output::bytes(&key), "ok": true, "version": version });
             target.say(&answer, &format!("OK, version {version}"))
         }
-        other => Err(target.strange(&other, Effect::Write)),
+        other => Err(target.unexpected(&other, Effect::Write)),
     }
 }
 
@@ -255,19 +255,25 @@ pub(crate) enum Effect {
 impl Target {
     /// Sends a command once. An error reply becomes a failure.
     pub(crate) fn ask(&self, args: &[&[u8]], effect: Effect) -> Result<Value, Failure> {
+        self.check(self.exchange(args, effect)?, effect)
+    }
+
+    /// Sends a command once and returns the reply, even if it is an error.
+    fn exchange(&self, args: &[&[u8]], effect: Effect) -> Result<Value, Failure> {
         let timeout = Duration::from_millis(self.timeout_ms);
         let answer = Client::connect(&self.node, timeout).and_then(|mut client| client.ask(args));
+        answer.map_err(|trouble| troubled(&trouble, effect).in_json(self.json))
+    }
+
+    fn check(&self, answer: Value, effect: Effect) -> Result<Value, Failure> {
         match answer {
-            Ok(Value::Error(text)) => {
-                Err(refused(&String::from_utf8_lossy(&text), effect).in_json(self.json))
-            }
-            Ok(value) => Ok(value),
-            Err(trouble) => Err(troubled(&trouble, effect).in_json(self.json)),
+            Value::Error(text) => Err(refused(&text, effect).in_json(self.json)),
+            value => Ok(value),
         }
     }
 
     /// Returns the failure for a reply of an unexpected type.
-    pub(crate) fn strange(&self, value: &Value, effect: Effect) -> Failure {
+    pub(crate) fn unexpected(&self, value: &Value, effect: Effect) -> Failure {
         let kind = if effect == Effect::Write { Kind::Unknown } else { Kind::Refused };
         let text = format!("{} may not be a Quorate node: it replied {value:?}", self.node);
         Failure::new(kind, text).in_json(self.json)
@@ -283,9 +289,8 @@ impl Target {
 
 /// Converts an error reply to a failure.
 fn refused(text: &str, effect: Effect) -> Failure {
-    let word = text.split(' ').next().unwrap_or_default();
-    let kind = match (word, effect) {
-        ("INDETERMINATE", Effect::Write) => Kind::Unknown,
+    let kind = match (ErrorCode::of(text), effect) {
+        (ErrorCode::Indeterminate, Effect::Write) => Kind::Unknown,
         _ => Kind::Refused,
     };
     let text = match kind {

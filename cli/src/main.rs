@@ -30,11 +30,12 @@ mod packaged;
 mod password;
 mod progress;
 mod recover;
-mod resp;
+mod remote;
 mod restore;
 mod shards;
 mod sim;
 mod status;
+mod tcp;
 mod verify;
 
 use std::path::PathBuf;

@@ -5,12 +5,12 @@ pub(crate) mod content;
 use std::time::Duration;
 
 use clap::{Args as ClapArgs, Subcommand};
-use quorate_gateway::resp::Value;
+use quorate_client::{ErrorCode, Value};
 use serde_json::{Value as Json, json};
 
 use crate::exit::{Done, Failure, Kind};
 use crate::output;
-use crate::resp::{Client, RequestError};
+use crate::remote::{Client, RequestError};
 
 /// The reply timeout. The node's own deadline expires first.
 const LIMIT: Duration = Duration::from_secs(12);
@@ -118,7 +118,7 @@ fn manage(args: Args) -> Done {
         (answer, Action::List) => list(&args, &answer),
         (Value::Array(parts), _) => {
             let text = |at: usize| match parts.get(at) {
-                Some(Value::Bulk(text)) => String::from_utf8_lossy(text).into_owned(),
+                Some(Value::Bytes(text)) => String::from_utf8_lossy(text).into_owned(),
                 _ => String::new(),
             };
             let (before, members) = (text(0) == "already", text(1));
@@ -143,10 +143,9 @@ fn ask(node: &str, limit: Duration, words: &[String]) -> Result<Value, Failure> 
     let answer = Client::connect(node, limit).and_then(|mut client| client.ask(&words));
     match answer {
         Ok(Value::Error(text)) => {
-            let text = String::from_utf8_lossy(&text).into_owned();
-            let kind = match text.starts_with("INDETERMINATE") {
-                true => Kind::Unknown,
-                false => Kind::Refused,
+            let kind = match ErrorCode::of(&text) {
+                ErrorCode::Indeterminate => Kind::Unknown,
+                _ => Kind::Refused,
             };
             Err(Failure::new(kind, text))
         }
@@ -195,7 +194,7 @@ fn read(answer: &Value) -> Option<Vec<Group>> {
         _ => None,
     };
     let text = |value: &Value| match value {
-        Value::Bulk(text) => String::from_utf8(text.to_vec()).ok(),
+        Value::Bytes(text) => String::from_utf8(text.to_vec()).ok(),
         _ => None,
     };
     let member = |value: &Value| {
@@ -364,12 +363,12 @@ mod tests {
     fn a_list_shows_who_is_there_and_how_far() {
         let int = Value::Integer;
         let member = |number: i64, life: i64, role: &'static str, reachable: i64| {
-            let address = |port: i64| Value::bulk(format!("h:{port}"));
+            let address = |port: i64| Value::Bytes(format!("h:{port}").into());
             let (peer, client) = (address(number), address(number + 10));
             Value::Array(vec![
                 int(number),
                 int(life),
-                Value::bulk(role),
+                Value::Bytes(role.into()),
                 peer,
                 client,
                 int(reachable),

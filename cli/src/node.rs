@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::exit;
 use std::time::Duration;
 
@@ -89,36 +89,15 @@ pub(crate) fn run(args: Args) -> Done {
     let forms = args.config.filter(|_| config.bootstrap).map(|file| (file, config.clone()));
     let (cluster, dir) = (config.cluster_id.clone(), config.dir.clone());
     let on_ready = move |ready: Ready| {
-        let Ready { node, resp, peer, debug, new, awaited } = ready;
-        if !awaited.is_empty() {
-            tell_when_member(node, resp, json);
+        if !ready.awaited.is_empty() {
+            report_admission(ready.node, ready.resp, json);
         } else if let Some(note) =
             forms.and_then(|(file, config)| formed_marker::remember(&file, &config))
         {
             let _ = writeln!(io::stderr(), "quorate: {note}");
         }
-        let debug = format!("http://{debug}");
-        let line = if json {
-            json!({
-                "event": "ready", "node": node, "cluster": cluster, "pid": std::process::id(),
-                "dir": dir, "new": new, "resp": resp.to_string(), "peer": peer.to_string(),
-                "debug": debug, "awaited": awaited,
-            })
-            .to_string()
-        } else {
-            let how = match (new, awaited.is_empty()) {
-                (_, false) => "blank: it serves once its group has taken it in",
-                (true, true) => "new",
-                (false, true) => "resumed",
-            };
-            format!(
-                "node {node} of {cluster} is ready: clients {resp}, nodes {peer}, debug {debug}, \
-                 data in {} ({how})",
-                dir.display()
-            )
-        };
         // The node keeps running even if the output is closed.
-        let _ = say(&line);
+        let _ = say(&ready_line(ready, &cluster, &dir, json));
     };
     drop(ports);
     let ended = process::run(config, on_ready, async move {
@@ -145,8 +124,33 @@ pub(crate) fn run(args: Args) -> Done {
     Ok(())
 }
 
+/// Formats the line that announces a ready node.
+fn ready_line(ready: Ready, cluster: &str, dir: &Path, json: bool) -> String {
+    let Ready { node, resp, peer, debug, new, awaited } = ready;
+    let debug = format!("http://{debug}");
+    if json {
+        json!({
+            "event": "ready", "node": node, "cluster": cluster, "pid": std::process::id(),
+            "dir": dir, "new": new, "resp": resp.to_string(), "peer": peer.to_string(),
+            "debug": debug, "awaited": awaited,
+        })
+        .to_string()
+    } else {
+        let how = match (new, awaited.is_empty()) {
+            (_, false) => "blank: it serves once its group has taken it in",
+            (true, true) => "new",
+            (false, true) => "resumed",
+        };
+        format!(
+            "node {node} of {cluster} is ready: clients {resp}, nodes {peer}, debug {debug}, \
+             data in {} ({how})",
+            dir.display()
+        )
+    }
+}
+
 /// Spawns a thread that reports when the node has been admitted.
-fn tell_when_member(node: u32, mut resp: SocketAddr, json: bool) {
+fn report_admission(node: u32, mut resp: SocketAddr, json: bool) {
     if resp.ip().is_unspecified() {
         let loopback = if resp.is_ipv4() { "127.0.0.1" } else { "::1" };
         resp.set_ip(loopback.parse().unwrap_or(resp.ip()));

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::Args as ClapArgs;
-use quorate_gateway::resp::Value;
+use quorate_client::Value;
 use serde_json::json;
 
 use crate::exit::Done;
@@ -29,16 +29,16 @@ pub(crate) fn run(args: Args) -> Done {
             (given, false)
         }
         None => match target.ask(&[b"ACL", b"GENPASS"], Effect::Read)? {
-            Value::Bulk(password) => (password.to_vec(), true),
-            other => return Err(target.strange(&other, Effect::Read)),
+            Value::Bytes(password) => (password, true),
+            other => return Err(target.unexpected(&other, Effect::Read)),
         },
     };
     match target.ask(&[b"CONFIG", b"SET", b"requirepass", &password], Effect::Write)? {
-        Value::Simple(text) if text == "OK" && is_ours => {
+        Value::Bytes(text) if text == b"OK" && is_ours => {
             let password = String::from_utf8_lossy(&password);
             target.say(&json!({ "ok": true, "password": password }), &password)
         }
-        Value::Simple(text) if text == "OK" => target.say(&json!({ "ok": true }), "OK"),
-        other => Err(target.strange(&other, Effect::Write)),
+        Value::Bytes(text) if text == b"OK" => target.say(&json!({ "ok": true }), "OK"),
+        other => Err(target.unexpected(&other, Effect::Write)),
     }
 }

@@ -6,10 +6,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use clap::Args as ClapArgs;
-use quorate_gateway::resp::Value;
-use quorate_gateway::resp::client::encode_command;
+use quorate_client::{ErrorCode, Value, encode};
 use quorate_kvserver::{Database, Pair};
 use serde_json::json;
 
@@ -17,7 +15,7 @@ use crate::backup::{described, groups_of, open_file};
 use crate::exit::{Done, Failure, Kind};
 use crate::output::{bytes as shown, say, thousands};
 use crate::progress::Progress;
-use crate::resp::{Client, RequestError, moved_to};
+use crate::remote::{Client, RequestError};
 use crate::{clock, verify};
 
 /// The maximum pairs and bytes per batch. The last pair may exceed the byte limit.
@@ -81,7 +79,7 @@ fn restore(args: Args) -> Done {
     }
     let mut progress = Progress::new("restored", end.keys, json);
     let mut batch = Batch::default();
-    let mut others = Conflicts::default();
+    let mut conflicts = Conflicts::default();
     loop {
         let block = decoder.next_block().map_err(|error| {
             // The file passed verification a moment ago.
@@ -93,7 +91,7 @@ fn restore(args: Args) -> Done {
             batch.bytes += pair.key.len() + pair.value.len();
             batch.pairs.push(pair);
             if batch.pairs.len() >= PAIRS || batch.bytes >= BYTES {
-                sender.send(std::mem::take(&mut batch), &mut others)?;
+                sender.send(std::mem::take(&mut batch), &mut conflicts)?;
                 progress.at(sender.restored);
             }
         }
@@ -101,15 +99,15 @@ fn restore(args: Args) -> Done {
             break;
         }
     }
-    sender.send(batch, &mut others)?;
+    sender.send(batch, &mut conflicts)?;
     drop(progress);
     let (restored, took) = (sender.restored, begun.elapsed());
-    if others.count > 0 {
+    if conflicts.count > 0 {
         let text = format!(
             "{} keys differ from the backup and were left as they are ({}); the other {} are \
              restored. Check whether another client writes to this cluster",
-            thousands(others.count),
-            others.named.join(", "),
+            thousands(conflicts.count),
+            conflicts.named.join(", "),
             thousands(restored)
         );
         return Err(Failure::new(Kind::Refused, text));
@@ -166,7 +164,7 @@ enum PairResult {
     Stored,
     /// A transient failure or an unknown outcome. A retry is safe.
     Again(String),
-    Other,
+    Conflict,
     Never(String),
 }
 
@@ -174,15 +172,16 @@ fn classify(answer: &Value) -> PairResult {
     match answer {
         Value::Integer(_) => PairResult::Stored,
         Value::Error(text) => {
-            let text = String::from_utf8_lossy(text).into_owned();
-            match text.split(' ').next().unwrap_or_default() {
-                "VERSION" => PairResult::Other,
-                "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "BUSY" | "INDETERMINATE" => {
-                    PairResult::Again(text)
-                }
+            match ErrorCode::of(text) {
+                ErrorCode::Version => PairResult::Conflict,
+                ErrorCode::TryAgain
+                | ErrorCode::ClusterDown
+                | ErrorCode::Loading
+                | ErrorCode::Busy
+                | ErrorCode::Indeterminate => PairResult::Again(text.clone()),
                 // A new cluster reaches the feature level shortly after it is ready.
-                _ if text.contains("needs feature level") => PairResult::Again(text),
-                _ => PairResult::Never(text),
+                ErrorCode::FeatureLevel => PairResult::Again(text.clone()),
+                _ => PairResult::Never(text.clone()),
             }
         }
         other => PairResult::Never(format!("the node replied {other:?}; is it a node of Quorate?")),
@@ -202,19 +201,22 @@ impl Sender {
     fn count(&mut self) -> Result<u64, Failure> {
         match self.ask(&[b"DBSIZE"])? {
             Value::Integer(count) => Ok(count.unsigned_abs()),
+            Value::Error(text) => Err(Failure::new(Kind::Refused, text)),
             answer => Err(Failure::new(Kind::Refused, format!("{answer:?} is not a key count"))),
         }
     }
 
     /// Loads a function library, unless one with the same name exists.
     fn load(&mut self, text: &[u8]) -> Done {
-        self.ask(&[b"FUNCTION", b"LOAD", text]).map(drop).or_else(|failure| {
-            let is_there = failure.text.contains("already exists");
-            if is_there { Ok(()) } else { Err(failure) }
-        })
+        match self.ask(&[b"FUNCTION", b"LOAD", text])? {
+            Value::Error(text) if ErrorCode::of(&text) != ErrorCode::AlreadyExists => {
+                Err(Failure::new(Kind::Refused, text))
+            }
+            _ => Ok(()),
+        }
     }
 
-    /// Sends a command, retrying transient failures.
+    /// Sends a command, retrying transient failures. A permanent error is returned as the reply.
     fn ask(&mut self, command: &[&[u8]]) -> Result<Value, Failure> {
         let begun = clock::now();
         loop {
@@ -222,8 +224,8 @@ impl Sender {
             let (why, kind) = match answer {
                 Ok(answer @ Value::Error(_)) => match classify(&answer) {
                     PairResult::Again(text) => (text, Kind::Refused),
-                    PairResult::Never(text) => return Err(Failure::new(Kind::Refused, text)),
-                    PairResult::Stored | PairResult::Other => {
+                    PairResult::Never(_) => return Ok(answer),
+                    PairResult::Stored | PairResult::Conflict => {
                         (format!("{answer:?}"), Kind::Refused)
                     }
                 },
@@ -241,37 +243,13 @@ impl Sender {
     }
 
     /// Sends a batch until every pair is stored or known to conflict.
-    fn send(&mut self, batch: Batch, others: &mut Conflicts) -> Done {
+    fn send(&mut self, batch: Batch, conflicts: &mut Conflicts) -> Done {
         let mut pairs = batch.pairs;
         let mut moved = clock::now();
         while !pairs.is_empty() {
-            let mut requests = BytesMut::new();
+            let mut requests = Vec::new();
             for pair in &pairs {
-                let version = pair.version.0.to_string();
-                let deadline = pair.extras.deadline;
-                let end = deadline.map(|at| at.shifted(self.taken_ms as i64).ms().to_string());
-                let mut command: Vec<&[u8]> =
-                    vec![b"VRESTORE", &pair.key, &pair.value, version.as_bytes()];
-                if self.has_calendar {
-                    // Send this with every pair. A store below feature level 2 then refuses the
-                    // pair instead of misreading a field's deadline.
-                    let is_calendar = deadline.is_some_and(|at| at.is_calendar());
-                    command.extend([&b"CALENDAR"[..], if is_calendar { b"1" } else { b"0" }]);
-                }
-                command.extend(end.iter().flat_map(|end| [&b"PXAT"[..], end.as_bytes()]));
-                let database = pair.extras.database;
-                let number = (database != Database::FIRST).then(|| database.number().to_string());
-                command.extend(number.iter().flat_map(|number| [&b"DB"[..], number.as_bytes()]));
-                let part = pair.extras.part.map(|part| {
-                    [part.form.into(), part.from, part.is_last.into()]
-                        .map(|number: u64| number.to_string())
-                });
-                let part = part.iter().flatten().map(String::as_bytes);
-                command.extend(pair.extras.part.map(|_| &b"PART"[..]).into_iter().chain(part));
-                // A part of a collection needs the backup time for its field deadlines.
-                let taken = pair.extras.part.map(|_| self.taken_ms.to_string());
-                command.extend(taken.iter().flat_map(|taken| [&b"SINCE"[..], taken.as_bytes()]));
-                encode_command(&command, &mut requests);
+                self.encode_pair(pair, &mut requests);
             }
             let (count, mut elsewhere) = (pairs.len(), None);
             let answers = self.client().and_then(|client| client.ask_all(&requests, count));
@@ -284,9 +262,9 @@ impl Sender {
                     let mut open = vec![];
                     let mut why = String::new();
                     for (pair, answer) in pairs.into_iter().zip(answers) {
-                        if let Some(node) = moved_to(&answer) {
+                        if let Some(ErrorCode::Moved(Some(node))) = answer.error_code() {
                             why = format!("its keys are at {node}");
-                            elsewhere = Some(node);
+                            elsewhere = Some(node.to_string());
                             open.push(pair);
                             continue;
                         }
@@ -295,10 +273,10 @@ impl Sender {
                                 let is_whole = pair.extras.part.is_none_or(|part| part.is_last);
                                 self.restored += u64::from(is_whole);
                             }
-                            PairResult::Other => {
-                                others.count += 1;
-                                if others.named.len() < NAMED {
-                                    others.named.push(shown(&pair.key).to_string());
+                            PairResult::Conflict => {
+                                conflicts.count += 1;
+                                if conflicts.named.len() < NAMED {
+                                    conflicts.named.push(shown(&pair.key).to_string());
                                 }
                             }
                             PairResult::Again(text) => {
@@ -332,6 +310,33 @@ impl Sender {
         Ok(())
     }
 
+    /// Appends the VRESTORE command for a pair.
+    fn encode_pair(&self, pair: &Pair, out: &mut Vec<u8>) {
+        let version = pair.version.0.to_string();
+        let deadline = pair.extras.deadline;
+        let end = deadline.map(|at| at.shifted(self.taken_ms as i64).ms().to_string());
+        let mut command: Vec<&[u8]> = vec![b"VRESTORE", &pair.key, &pair.value, version.as_bytes()];
+        if self.has_calendar {
+            // Send this with every pair. A store below feature level 2 then refuses the
+            // pair instead of misreading a field's deadline.
+            let is_calendar = deadline.is_some_and(|at| at.is_calendar());
+            command.extend([&b"CALENDAR"[..], if is_calendar { b"1" } else { b"0" }]);
+        }
+        command.extend(end.iter().flat_map(|end| [&b"PXAT"[..], end.as_bytes()]));
+        let database = pair.extras.database;
+        let number = (database != Database::FIRST).then(|| database.number().to_string());
+        command.extend(number.iter().flat_map(|number| [&b"DB"[..], number.as_bytes()]));
+        let part = pair.extras.part.map(|part| {
+            [part.form.into(), part.from, part.is_last.into()].map(|number: u64| number.to_string())
+        });
+        let part = part.iter().flatten().map(String::as_bytes);
+        command.extend(pair.extras.part.map(|_| &b"PART"[..]).into_iter().chain(part));
+        // A part of a collection needs the backup time for its field deadlines.
+        let taken = pair.extras.part.map(|_| self.taken_ms.to_string());
+        command.extend(taken.iter().flat_map(|taken| [&b"SINCE"[..], taken.as_bytes()]));
+        encode(&command, out);
+    }
+
     fn stopped(&self, why: &str) -> Failure {
         let text = format!(
             "the restore is incomplete: {} keys are stored for certain, some more may be: {why}. When the cluster is \
@@ -348,9 +353,9 @@ mod tests {
 
     #[test]
     fn only_what_may_be_otherwise_later_is_sent_again() {
-        let error = |text: &str| Value::Error(text.to_string().into());
+        let error = |text: &str| Value::Error(text.into());
         assert!(matches!(classify(&Value::Integer(3)), PairResult::Stored));
-        assert!(matches!(classify(&error("VERSION stored version is 2")), PairResult::Other));
+        assert!(matches!(classify(&error("VERSION stored version is 2")), PairResult::Conflict));
         let early = "ERR the command needs feature level 1, which is reached once all nodes run it";
         assert!(matches!(classify(&error(early)), PairResult::Again(_)));
         for text in ["TRYAGAIN busy", "CLUSTERDOWN none", "LOADING", "INDETERMINATE who knows"] {

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use clap::{Args as ClapArgs, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
+use quorate_client::{ErrorCode, Value};
 use quorate_dashboard::GroupStatus;
-use quorate_gateway::resp::Value;
 use serde_json::json;
 
 use crate::discovery::{self, Endpoint};
 use crate::exit::{Done, Failure, Kind};
-use crate::resp::{Client, RequestError};
+use crate::remote::{Client, RequestError};
 use crate::{clock, output, status};
 
 /// The reply timeout. The node's own deadline expires first.
@@ -142,10 +142,9 @@ fn ask(node: &str, words: &[String]) -> Result<Value, Failure> {
     let answer = Client::connect(node, LIMIT).and_then(|mut client| client.ask(&words));
     match answer {
         Ok(Value::Error(text)) => {
-            let text = String::from_utf8_lossy(&text).into_owned();
-            let kind = match text.starts_with("INDETERMINATE") {
-                true => Kind::Unknown,
-                false => Kind::Refused,
+            let kind = match ErrorCode::of(&text) {
+                ErrorCode::Indeterminate => Kind::Unknown,
+                _ => Kind::Refused,
             };
             Err(Failure::new(kind, text))
         }
@@ -286,12 +285,8 @@ fn show(configuration: &Value, json: bool) -> Done {
 
 fn read(configuration: &Value) -> Option<serde_json::Value> {
     let field = |name: &str| match configuration {
-        Value::Map(pairs) => {
-            let found = pairs.iter().find(|(key, _)| *key == Value::bulk(name.to_owned()));
-            found.map(|(_, value)| value)
-        }
         Value::Array(items) => {
-            let place = items.iter().position(|item| *item == Value::bulk(name.to_owned()))?;
+            let place = items.iter().position(|item| *item == Value::Bytes(name.into()))?;
             items.get(place + 1)
         }
         _ => None,
@@ -355,19 +350,21 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_is_read_in_both_protocols() {
+    fn a_configuration_is_read_from_names_and_values() {
         let int = Value::Integer;
         let group = Value::Array(vec![int(1), Value::Array(vec![int(1), int(2)]), int(4)]);
-        let pairs = vec![
-            (Value::bulk("number"), int(7)),
-            (Value::bulk("shards"), int(4)),
-            (Value::bulk("groups"), Value::Array(vec![group])),
-            (Value::bulk("owners"), Value::Array(vec![Value::Array(vec![int(0), int(3), int(1)])])),
+        let pairs = [
+            (Value::Bytes("number".into()), int(7)),
+            (Value::Bytes("shards".into()), int(4)),
+            (Value::Bytes("groups".into()), Value::Array(vec![group])),
+            (
+                Value::Bytes("owners".into()),
+                Value::Array(vec![Value::Array(vec![int(0), int(3), int(1)])]),
+            ),
         ];
         let flat = pairs.iter().flat_map(|(key, value)| [key.clone(), value.clone()]).collect();
-        let map = read(&Value::Map(pairs)).unwrap();
+        let map = read(&Value::Array(flat)).unwrap();
         assert_eq!(map["groups"][0], json!({ "group": 1, "nodes": [1, 2], "shards": 4 }));
-        assert_eq!(read(&Value::Array(flat)).unwrap(), map);
         assert_eq!(read(&int(7)), None);
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args as ClapArgs;
+use quorate_client::Value;
 use quorate_dashboard::GroupStatus;
-use quorate_gateway::resp::Value;
 use quorate_node::config::NodeConfig;
 use quorate_protocol::FeatureLevel;
 use serde::Deserialize;
@@ -13,7 +13,7 @@ use serde_json::{Value as Json, json};
 use std::time::Duration;
 
 use crate::exit::{Done, Failure, Kind};
-use crate::resp::Client;
+use crate::remote::Client;
 use crate::{clock, discovery, http, output};
 
 /// How long a node may take to answer PING.
@@ -153,8 +153,8 @@ pub(crate) fn ask(url: &str) -> Result<Status, String> {
 fn ping(address: &str) -> Result<(), String> {
     let answer = Client::connect(address, LIMIT).and_then(|mut client| client.ask(&[b"PING"]));
     match answer.map_err(|trouble| trouble.to_string())? {
-        Value::Simple(text) if text == "PONG" => Ok(()),
-        Value::Error(text) => Err(String::from_utf8_lossy(&text).into_owned()),
+        Value::Bytes(text) if text == b"PONG" => Ok(()),
+        Value::Error(text) => Err(text),
         other => Err(format!("{address} replied {other:?} to PING")),
     }
 }

@@ -2,13 +2,10 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use tokio_rustls::{
-    TlsConnector,
-    rustls::{
-        ClientConfig, RootCertStore,
-        crypto::aws_lc_rs,
-        pki_types::{CertificateDer, pem::PemObject},
-    },
+use tokio_rustls::rustls::{
+    ClientConfig, RootCertStore,
+    crypto::aws_lc_rs,
+    pki_types::{CertificateDer, pem::PemObject},
 };
 
 use crate::{Client, Error, Result, nodes::Settings};
@@ -23,7 +20,7 @@ const DEADLINE_MAX: Duration = Duration::from_secs(30 * 60);
 pub struct Builder {
     nodes: String,
     login: Option<(String, String)>,
-    tls: Option<TlsConnector>,
+    tls: Option<Arc<ClientConfig>>,
     deadline: Duration,
 }
 
@@ -59,7 +56,7 @@ impl Builder {
             .map_err(|error| wrong(error.to_string()))?
             .with_root_certificates(roots)
             .with_no_client_auth();
-        Ok(Builder { tls: Some(TlsConnector::from(Arc::new(config))), ..self })
+        Ok(Builder { tls: Some(Arc::new(config)), ..self })
     }
 
     /// Sets the deadline of each command, including retries. The default is 10 s and the maximum is

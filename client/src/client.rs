@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use crate::{
     Builder, Error, Result, Scan, Value,
+    code::ErrorCode,
     nodes::{Kind, Nodes, Settings},
     protocol::unexpected,
     session::Sessions,
@@ -278,7 +279,7 @@ impl Client {
         let args: [&[u8]; 4] = [b"VPUT", key.as_ref(), value.as_ref(), version.as_bytes()];
         match self.write(&args).await {
             Err(Error::Wrong(error))
-                if ["VERSION ", "NOKEY "].iter().any(|w| error.starts_with(w)) =>
+                if matches!(ErrorCode::of(&error), ErrorCode::Version | ErrorCode::NoKey) =>
             {
                 Ok(None)
             }

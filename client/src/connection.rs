@@ -1,16 +1,14 @@
 //! A pipelined connection to a node. Callers send concurrently, and replies arrive in request
 //! order.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tokio::{
-    io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, ReadHalf, WriteHalf},
-    net::TcpStream,
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf},
     sync::{mpsc, oneshot},
 };
-use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
-use crate::protocol::{self, Value};
+use crate::protocol::{Decoder, Value};
 
 /// The capacity of the send queue. Callers wait when it is full.
 const QUEUE_MAX: usize = 1024;
@@ -56,24 +54,14 @@ impl PendingReply {
 pub(crate) struct Connection(mpsc::Sender<Request>);
 
 impl Connection {
-    /// Connects to `host:port`, over TLS if `tls` is set.
-    pub(crate) async fn open(address: &str, tls: Option<&TlsConnector>) -> io::Result<Connection> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        let Some(tls) = tls else { return Ok(Connection::over(stream)) };
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_string());
-        let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        Ok(Connection::over(tls.connect(name, stream).await?))
-    }
-
-    fn over(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Connection {
+    /// Shares a stream that is ready for commands.
+    pub(crate) fn over(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Connection {
         let (input, output) = tokio::io::split(stream);
         let (requests, waiting) = mpsc::channel(QUEUE_MAX);
         // The node's read-ahead bounds this queue, since writes block beyond it.
         let (sent, unanswered) = mpsc::unbounded_channel();
         tokio::spawn(write(output, waiting, sent));
-        tokio::spawn(read(BufReader::new(input), unanswered));
+        tokio::spawn(read(input, unanswered));
         Connection(requests)
     }
 
@@ -133,20 +121,21 @@ fn refuse(reply: Reply) {
 
 /// Reads answers, and passes them to their callers.
 async fn read<S: AsyncRead>(
-    mut input: BufReader<ReadHalf<S>>,
+    mut input: ReadHalf<S>,
     mut unanswered: mpsc::UnboundedReceiver<Reply>,
 ) {
+    let mut decoder = Decoder::default();
     loop {
         let next = tokio::select! {
             next = unanswered.recv() => next,
             // Detect a closed connection while idle, so that no command is sent to a dead node.
-            bytes = input.fill_buf() => match bytes {
-                Ok([_, ..]) => unanswered.recv().await,
-                _ => None,
+            filled = decoder.fill(&mut input), if decoder.is_empty() => match filled {
+                Ok(()) => unanswered.recv().await,
+                Err(_) => None,
             },
         };
         let Some(reply) = next else { return };
-        let answer = protocol::read(&mut input).await;
+        let answer = decoder.read(&mut input).await;
         let is_over = answer.is_err();
         // The caller may be gone.
         let _ = reply.send(answer.map_err(|error| RequestError::Lost(error.to_string())));

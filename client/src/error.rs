@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::code::ErrorCode;
+
 /// Why a command failed, and whether it may have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
@@ -45,16 +47,22 @@ pub(crate) enum Meaning {
 }
 
 impl Meaning {
-    /// Classifies an error by its first word.
+    /// Classifies an error by its code.
     pub(crate) fn of(error: &str) -> Meaning {
-        let word = error.split(' ').next().unwrap_or_default();
-        match word {
-            "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "MOVED" => Meaning::NotNow,
+        match ErrorCode::of(error) {
+            ErrorCode::TryAgain
+            | ErrorCode::ClusterDown
+            | ErrorCode::Loading
+            | ErrorCode::Moved(_) => Meaning::NotNow,
             // A new cluster reaches the feature level within seconds.
-            "ERR" if error.starts_with("ERR the command needs feature level") => Meaning::NotNow,
-            "MISCONF" | "OOM" | "NOAUTH" | "NOPERM" | "WRONGPASS" | "DENIED" => Meaning::NotHere,
-            "INDETERMINATE" => Meaning::Perhaps,
-            "FORGOTTEN" => Meaning::Settled,
+            ErrorCode::FeatureLevel => Meaning::NotNow,
+            ErrorCode::Full
+            | ErrorCode::NoAuth
+            | ErrorCode::NoPerm
+            | ErrorCode::WrongPass
+            | ErrorCode::Denied => Meaning::NotHere,
+            ErrorCode::Indeterminate => Meaning::Perhaps,
+            ErrorCode::Forgotten => Meaning::Settled,
             _ => Meaning::Wrong,
         }
     }
@@ -63,7 +71,7 @@ impl Meaning {
 /// Converts a final error reply to the caller's error. `is_open` means that an earlier attempt may
 /// have taken effect.
 pub(crate) fn final_error(meaning: Meaning, error: String, is_open: bool) -> Error {
-    let is_full = error.starts_with("MISCONF") || error.starts_with("OOM");
+    let is_full = ErrorCode::of(&error) == ErrorCode::Full;
     match meaning {
         Meaning::Perhaps | Meaning::Settled => Error::Unknown(error),
         Meaning::NotNow | Meaning::NotHere if is_open => Error::Unknown(error),

@@ -17,11 +17,15 @@
 //! [`Client::transaction`] are not retried once they may have taken effect. [`Error`] says whether
 //! a failed command may have taken effect.
 //!
+//! A [`DirectConnection`] sends raw commands to one node, without retries.
+//!
 //! All futures are `Send` and run on any tokio runtime.
 
 mod builder;
 mod client;
+mod code;
 mod connection;
+mod direct;
 mod error;
 mod lock;
 mod nodes;
@@ -32,8 +36,10 @@ mod transaction;
 
 pub use builder::Builder;
 pub use client::{Client, Only, SetOptions, Ttl, Versioned};
+pub use code::ErrorCode;
+pub use direct::DirectConnection;
 pub use error::{Error, Result};
 pub use lock::Lock;
-pub use protocol::Value;
+pub use protocol::{Value, encode};
 pub use scan::Scan;
 pub use transaction::Commands;

@@ -12,13 +12,14 @@ use tokio::{
     sync::Mutex,
     time::{Instant, sleep_until, timeout},
 };
-use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::ClientConfig;
 
 use crate::{
-    Error, Result, Value,
+    code::ErrorCode,
     connection::{Connection, RequestError},
-    error::{Meaning, final_error},
-    protocol::encode,
+    direct::DirectConnection,
+    error::{Error, Meaning, Result, final_error},
+    protocol::{Value, encode},
     session::random,
 };
 
@@ -45,7 +46,7 @@ pub(crate) enum Kind {
 pub(crate) struct Settings {
     /// A user name and a password.
     pub(crate) login: Option<(String, String)>,
-    pub(crate) tls: Option<TlsConnector>,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
     /// The deadline of a command, including retries.
     pub(crate) deadline: Duration,
 }
@@ -162,50 +163,38 @@ impl Nodes {
 
     async fn log_in(&self, address: &str) -> Result<Connection, RequestError> {
         let not_sent = |why: String| RequestError::NotSent(format!("{address}: {why}"));
-        let connection = Connection::open(address, self.settings.tls.as_ref()).await;
-        let connection = connection.map_err(|error| not_sent(error.to_string()))?;
+        let failed = |error: std::io::Error| not_sent(error.to_string());
+        // The callers limit the time of the whole setup.
+        let mut node = DirectConnection::open(address, Duration::MAX).await.map_err(failed)?;
+        if let Some(config) = &self.settings.tls {
+            node = node.encrypt(config.clone()).await.map_err(failed)?;
+        }
         if let Some((user, password)) = &self.settings.login {
-            let words: [&[u8]; 3] = [b"AUTH", user.as_bytes(), password.as_bytes()];
-            if let Some(error) = first_words(&connection, &words).await.map_err(not_sent)? {
-                return Err(match error.starts_with("WRONGPASS") {
-                    true => RequestError::Barred(error),
-                    false => not_sent(error),
+            let reply = node.log_in(Some(user.as_bytes()), password.as_bytes()).await;
+            if let Value::Error(error) = reply.map_err(failed)? {
+                return Err(match ErrorCode::of(&error) {
+                    ErrorCode::WrongPass => RequestError::Barred(error),
+                    _ => not_sent(error),
                 });
             }
         }
         // READONLY lets replicas serve reads even if redirects are enabled. The reads are just as
         // fresh.
-        match first_words(&connection, &[b"READONLY"]).await.map_err(not_sent)? {
-            Some(error) if error.starts_with("NOAUTH") || error.starts_with("DENIED") => {
-                Err(RequestError::Barred(error))
+        if let Value::Error(error) = node.command(&[b"READONLY"]).await.map_err(failed)? {
+            match ErrorCode::of(&error) {
+                ErrorCode::NoAuth | ErrorCode::Denied => return Err(RequestError::Barred(error)),
+                // Without READONLY, reads are only slower.
+                ErrorCode::NoPerm => {}
+                _ => return Err(not_sent(error)),
             }
-            // Tolerate NOPERM: without READONLY, reads are only slower.
-            Some(error) if !error.starts_with("NOPERM") => Err(not_sent(error)),
-            _ => Ok(connection),
         }
+        Ok(Connection::over(node.into_stream()))
     }
 
     /// Returns the retry state for a command that starts now.
     pub(crate) fn retry_state(&self) -> RetryState<'_> {
         let end = Instant::now() + self.settings.deadline;
         RetryState { nodes: self, at: self.first.load(Relaxed), tries: 0, end }
-    }
-}
-
-/// Sends a setup command on a new connection. Returns the error reply, if any.
-async fn first_words(connection: &Connection, words: &[&[u8]]) -> Result<Option<String>, String> {
-    let mut command = vec![];
-    encode(words, &mut command);
-    let answer = match connection.send(command.into()).await {
-        Ok(awaited) => awaited.within(CONNECT_TIME).await,
-        Err(trouble) => Err(trouble),
-    };
-    match answer {
-        Ok(Value::Error(error)) => Ok(Some(error)),
-        Ok(_) => Ok(None),
-        Err(RequestError::NotSent(why) | RequestError::Lost(why) | RequestError::Barred(why)) => {
-            Err(why)
-        }
     }
 }
 
@@ -238,7 +227,10 @@ impl RetryState<'_> {
     pub(crate) async fn go_on(&mut self, why: &str) -> bool {
         let count = self.nodes.nodes.len();
         self.tries += 1;
-        let leader = why.strip_prefix("MOVED ").and_then(|rest| rest.split(' ').nth(1));
+        let leader = match ErrorCode::of(why) {
+            ErrorCode::Moved(leader) => leader,
+            _ => None,
+        };
         let named = leader
             .and_then(|leader| self.nodes.nodes.iter().position(|node| node.address == leader));
         let next = named.unwrap_or((self.at + 1) % count);

@@ -1,20 +1,30 @@
 //! The client side of the Redis protocol, version 2.
 
-use std::io::{self, ErrorKind};
+use std::{
+    fmt,
+    io::{self, ErrorKind},
+};
 
-use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
+use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::{Error, Result};
+use crate::{
+    code::ErrorCode,
+    error::{Error, Result},
+};
 
 /// The maximum line length. Only error lines are long.
-const LINE_BYTES_MAX: u64 = 64 * 1024;
+const LINE_BYTES_MAX: usize = 64 * 1024;
 /// The maximum nesting depth of arrays.
 const DEPTH_MAX: usize = 64;
-/// The maximum capacity to preallocate for an announced length.
-const ANNOUNCED_MAX: usize = 64 * 1024;
+/// The maximum number of elements to preallocate for an announced array.
+const ANNOUNCED_MAX: usize = 1024;
+/// The minimum free space for a read.
+const READ_BYTES: usize = 8 * 1024;
+/// The maximum capacity that an empty buffer keeps.
+const IDLE_BYTES_MAX: usize = 2 << 20;
 
 /// A reply from a node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum Value {
     /// No value.
     Null,
@@ -24,11 +34,32 @@ pub enum Value {
     Bytes(Vec<u8>),
     /// An array of replies.
     Array(Vec<Value>),
-    /// An error nested in the reply to a transaction or a script.
+    /// An error. A `Client` returns it only nested in the reply to a transaction or a script.
     Error(String),
 }
 
+/// Shows strings as text, since error messages quote unexpected replies.
+impl fmt::Debug for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Value::Null => f.write_str("Null"),
+            Value::Integer(number) => write!(f, "Integer({number})"),
+            Value::Bytes(bytes) => write!(f, "Bytes(b\"{}\")", bytes.escape_ascii()),
+            Value::Array(values) => f.debug_tuple("Array").field(values).finish(),
+            Value::Error(text) => write!(f, "Error({text:?})"),
+        }
+    }
+}
+
 impl Value {
+    /// Returns the code of an error reply, or `None` for any other reply.
+    pub fn error_code(&self) -> Option<ErrorCode<'_>> {
+        match self {
+            Value::Error(text) => Some(ErrorCode::of(text)),
+            _ => None,
+        }
+    }
+
     /// Expects an integer reply.
     pub(crate) fn integer(self) -> Result<i64> {
         match self {
@@ -66,53 +97,119 @@ pub(crate) fn unexpected() -> Error {
 }
 
 /// Appends a command to `out`.
-pub(crate) fn encode(args: &[&[u8]], out: &mut Vec<u8>) {
-    out.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
+pub fn encode(args: &[&[u8]], out: &mut Vec<u8>) {
+    encode_length(b'*', args.len(), out);
     for arg in args {
-        out.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+        encode_length(b'$', arg.len(), out);
         out.extend_from_slice(arg);
         out.extend_from_slice(b"\r\n");
     }
 }
 
-/// Reads a reply.
-///
-/// # Errors
-/// The connection is closed, or the reply is malformed.
-pub(crate) async fn read(input: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Value> {
-    // Arrays that are not complete, each with its length.
-    let mut open: Vec<(Vec<Value>, usize)> = vec![];
+/// Avoids `format!`, which would cost more than the rest of encoding.
+fn encode_length(kind: u8, mut length: usize, out: &mut Vec<u8>) {
+    out.push(kind);
+    let first = out.len();
     loop {
-        let line = line(input).await?;
-        let (kind, text) = line.split_first().ok_or_else(|| broken("an empty line"))?;
-        let mut value = match kind {
-            b'+' => Value::Bytes(text.to_vec()),
-            b'-' => Value::Error(String::from_utf8_lossy(text).into_owned()),
-            b':' => Value::Integer(number(text)?),
-            b'$' => match usize::try_from(number(text)?) {
-                Ok(length) => Value::Bytes(bytes(input, length).await?),
-                Err(_) => Value::Null,
-            },
-            b'*' => match usize::try_from(number(text)?) {
-                Ok(0) => Value::Array(vec![]),
-                Ok(_) if open.len() == DEPTH_MAX => return Err(broken("too many arrays")),
-                Ok(length) => {
-                    open.push((Vec::with_capacity(length.min(ANNOUNCED_MAX / 64)), length));
-                    continue;
-                }
-                Err(_) => Value::Null,
-            },
-            _ => return Err(broken("an unknown kind of answer")),
-        };
+        out.push(b'0' + (length % 10) as u8);
+        length /= 10;
+        if length == 0 {
+            break;
+        }
+    }
+    out[first..].reverse();
+    out.extend_from_slice(b"\r\n");
+}
+
+/// An incremental decoder of replies.
+#[derive(Default)]
+pub(crate) struct Decoder {
+    buffer: Vec<u8>,
+    /// The number of bytes of `buffer` that are decoded.
+    consumed: usize,
+    /// Arrays that are not complete, each with its length.
+    open: Vec<(Vec<Value>, usize)>,
+}
+
+impl Decoder {
+    /// Reads a reply.
+    ///
+    /// # Errors
+    /// The connection is closed, or the reply is malformed.
+    pub(crate) async fn read(&mut self, input: &mut (impl AsyncRead + Unpin)) -> io::Result<Value> {
         loop {
-            let Some((mut values, length)) = open.pop() else { return Ok(value) };
+            if let Some(value) = self.decode()? {
+                return Ok(value);
+            }
+            self.fill(input).await?;
+        }
+    }
+
+    /// Waits for more bytes. Cancelling it loses none.
+    pub(crate) async fn fill(&mut self, input: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+        self.buffer.drain(..self.consumed);
+        self.consumed = 0;
+        if self.buffer.is_empty() {
+            self.buffer.shrink_to(IDLE_BYTES_MAX);
+        }
+        self.buffer.reserve(READ_BYTES);
+        match input.read_buf(&mut self.buffer).await? {
+            0 => Err(ended()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether all received bytes are decoded.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.consumed == self.buffer.len()
+    }
+
+    /// Returns the next reply, or `None` if more bytes are needed.
+    pub(crate) fn decode(&mut self) -> io::Result<Option<Value>> {
+        loop {
+            let mut rest = &self.buffer[self.consumed..];
+            let Some(line) = take_line(&mut rest)? else { return Ok(None) };
+            let (kind, text) = line.split_first().ok_or_else(|| broken("an empty line"))?;
+            let value = match kind {
+                b'+' => Some(Value::Bytes(text.to_vec())),
+                b'-' => Some(Value::Error(String::from_utf8_lossy(text).into_owned())),
+                b':' => Some(Value::Integer(number(text)?)),
+                b'$' => match usize::try_from(number(text)?) {
+                    Ok(length) => {
+                        let Some(bytes) = take_bytes(&mut rest, length)? else { return Ok(None) };
+                        Some(Value::Bytes(bytes.to_vec()))
+                    }
+                    Err(_) => Some(Value::Null),
+                },
+                b'*' => match usize::try_from(number(text)?) {
+                    Ok(0) => Some(Value::Array(vec![])),
+                    Ok(_) if self.open.len() == DEPTH_MAX => return Err(broken("too many arrays")),
+                    Ok(length) => {
+                        self.open.push((Vec::with_capacity(length.min(ANNOUNCED_MAX)), length));
+                        None
+                    }
+                    Err(_) => Some(Value::Null),
+                },
+                _ => return Err(broken("an unknown kind of answer")),
+            };
+            self.consumed = self.buffer.len() - rest.len();
+            if let Some(reply) = value.and_then(|value| self.place(value)) {
+                return Ok(Some(reply));
+            }
+        }
+    }
+
+    /// Adds a value to its enclosing array. Returns the reply if it is now complete.
+    fn place(&mut self, mut value: Value) -> Option<Value> {
+        while let Some((mut values, length)) = self.open.pop() {
             values.push(value);
             if values.len() < length {
-                open.push((values, length));
-                break;
+                self.open.push((values, length));
+                return None;
             }
             value = Value::Array(values);
         }
+        Some(value)
     }
 }
 
@@ -124,30 +221,26 @@ fn ended() -> io::Error {
     io::Error::new(ErrorKind::UnexpectedEof, "the node has closed the connection")
 }
 
-/// Reads a line and strips the CRLF.
-async fn line(input: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Vec<u8>> {
-    let mut line = vec![];
-    input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await?;
-    match line.strip_suffix(b"\r\n") {
-        Some(text) => Ok(text.to_vec()),
-        None if line.len() as u64 == LINE_BYTES_MAX => Err(broken("a long line")),
-        None if line.ends_with(b"\n") => Err(broken("a line without CRLF")),
-        None => Err(ended()),
-    }
+/// Takes a line, if it is complete, and strips the CRLF.
+fn take_line<'a>(input: &mut &'a [u8]) -> io::Result<Option<&'a [u8]>> {
+    let Some(end) = input.iter().take(LINE_BYTES_MAX).position(|&byte| byte == b'\n') else {
+        return if input.len() < LINE_BYTES_MAX { Ok(None) } else { Err(broken("a long line")) };
+    };
+    let line = input[..end].strip_suffix(b"\r").ok_or_else(|| broken("a line without CRLF"))?;
+    *input = &input[end + 1..];
+    Ok(Some(line))
 }
 
-async fn bytes(input: &mut (impl AsyncBufRead + Unpin), length: usize) -> io::Result<Vec<u8>> {
-    let with_end = length as u64 + 2;
-    let mut bytes = Vec::with_capacity(length.min(ANNOUNCED_MAX) + 2);
-    input.take(with_end).read_to_end(&mut bytes).await?;
-    if bytes.len() as u64 != with_end {
-        return Err(ended());
+/// Takes a string, if it is complete, and strips the CRLF.
+fn take_bytes<'a>(input: &mut &'a [u8], length: usize) -> io::Result<Option<&'a [u8]>> {
+    match input.split_at_checked(length) {
+        Some((bytes, [b'\r', b'\n', rest @ ..])) => {
+            *input = rest;
+            Ok(Some(bytes))
+        }
+        Some((_, [_, _, ..])) => Err(broken("a value that is longer than announced")),
+        _ => Ok(None),
     }
-    if !bytes.ends_with(b"\r\n") {
-        return Err(broken("a value that is longer than announced"));
-    }
-    bytes.truncate(length);
-    Ok(bytes)
 }
 
 fn number(text: &[u8]) -> io::Result<i64> {
@@ -161,8 +254,9 @@ mod tests {
 
     async fn all(mut bytes: &[u8]) -> io::Result<Vec<Value>> {
         let mut values = vec![];
-        while !bytes.is_empty() {
-            values.push(read(&mut bytes).await?);
+        let mut decoder = Decoder::default();
+        while !bytes.is_empty() || !decoder.is_empty() {
+            values.push(decoder.read(&mut bytes).await?);
         }
         Ok(values)
     }
@@ -189,7 +283,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_no_answer_is_an_error() {
         let deep = "*1\r\n".repeat(DEPTH_MAX + 1);
-        let long = format!("+{}", "x".repeat(LINE_BYTES_MAX as usize));
+        let long = format!("+{}", "x".repeat(LINE_BYTES_MAX));
         for (bytes, kind) in [
             ("+OK", ErrorKind::UnexpectedEof),
             ("$5\r\nab\r\n", ErrorKind::UnexpectedEof),
@@ -205,6 +299,18 @@ mod tests {
         ] {
             let shown = &bytes[..bytes.len().min(40)];
             assert_eq!(all(bytes.as_bytes()).await.unwrap_err().kind(), kind, "{shown}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_reply_may_be_split_anywhere() {
+        let mut bytes = vec![];
+        encode(&[b"twelve bytes", b"\r\n"], &mut bytes);
+        let expected =
+            Value::Array(vec![Value::Bytes("twelve bytes".into()), Value::Bytes("\r\n".into())]);
+        for at in 1..bytes.len() {
+            let (first, second) = bytes.split_at(at);
+            assert_eq!(Decoder::default().read(&mut first.chain(second)).await.unwrap(), expected);
         }
     }
 

@@ -5,18 +5,14 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
-use quorate_gateway::resp::Value;
-use quorate_gateway::resp::client::{AnswerDecoder, encode_command};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
+use quorate_client::{DirectConnection, Value, encode};
 
 use super::history::History;
 use super::pace::Pace;
 use super::plan::{Kind, Load, Source, key};
 use super::report::Tally;
-use crate::{clock, encryption, login};
+use crate::login::{self, LoginError};
+use crate::{clock, encryption};
 
 /// The connect timeout.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -48,7 +44,7 @@ pub(crate) async fn run(shared: Rc<Shared>, number: u64) {
         first: number * u64::from(shared.pipeline),
         first_key: shared.history.as_ref().map_or(0, |history| history.borrow().first_key()),
         batch: Vec::new(),
-        out: BytesMut::new(),
+        out: Vec::new(),
         answered: 0,
         shared,
     };
@@ -76,7 +72,7 @@ struct Client {
     /// The offset added to key numbers.
     first_key: u64,
     batch: Vec<OpenOperation>,
-    out: BytesMut,
+    out: Vec<u8>,
     /// The number of replies received for the batch.
     answered: usize,
 }
@@ -84,60 +80,15 @@ struct Client {
 impl Client {
     /// Sends requests on one connection until the run ends or the connection is lost.
     async fn serve(&mut self, node: &str, until: Instant) -> Result<(), &'static str> {
-        let connected = tokio::time::timeout(CONNECT, TcpStream::connect(node)).await;
-        let stream = match connected {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                return Err("connection refused");
-            }
-            Ok(Err(_)) => return Err("cannot connect"),
-            Err(_) => return Err("connecting takes too long"),
-        };
-        stream.set_nodelay(true).map_err(|_| "connection lost")?;
-        match encryption::config() {
-            None => self.serve_on(stream, until).await,
-            Some(config) => {
-                let name =
-                    encryption::server_name(node).map_err(|_| "no name for a certificate")?;
-                let connecting = TlsConnector::from(config).connect(name, stream);
-                let stream = connecting.await.map_err(|_| "no encrypted connection")?;
-                self.serve_on(stream, until).await
-            }
-        }
-    }
-
-    async fn serve_on(
-        &mut self,
-        mut stream: impl AsyncRead + AsyncWrite + Unpin,
-        until: Instant,
-    ) -> Result<(), &'static str> {
-        let mut decoder = AnswerDecoder::new();
-        if let Some(words) = login::words() {
-            let mut out = BytesMut::new();
-            encode_command(&words, &mut out);
-            stream.write_all(&out).await.map_err(|_| "connection lost")?;
-            let answer = loop {
-                match decoder.decode().map_err(|_| "no answer of Redis")? {
-                    Some(answer) => break answer,
-                    None => {
-                        let read = stream.read_buf(decoder.buffer()).await;
-                        if read.map_err(|_| "connection lost")? == 0 {
-                            return Err("connection lost");
-                        }
-                    }
-                }
-            };
-            login::check("", &answer).map_err(|_| "the password is refused")?;
-        }
+        let mut connection = connect(node).await?;
         loop {
             let begun = self.pace.next().await;
             if clock::now() >= until {
                 return Ok(());
             }
             self.ask();
-            stream.write_all(&self.out).await.map_err(|_| "connection lost")?;
-            stream.flush().await.map_err(|_| "connection lost")?;
-            let has_errors = self.read_replies(&mut stream, &mut decoder, begun).await?;
+            connection.send(&self.out).await.map_err(|_| "connection lost")?;
+            let has_errors = self.read_replies(&mut connection, begun).await?;
             if has_errors {
                 tokio::time::sleep(PAUSE).await;
             }
@@ -157,8 +108,8 @@ impl Client {
                 Kind::Get => &[],
             };
             match kind {
-                Kind::Put => encode_command(&[&b"SET"[..], &key, value], &mut self.out),
-                Kind::Get => encode_command(&[&b"GET"[..], &key], &mut self.out),
+                Kind::Put => encode(&[b"SET", &key, value], &mut self.out),
+                Kind::Get => encode(&[b"GET", &key], &mut self.out),
             }
             let op = self.shared.history.as_ref().map_or(0, |history| {
                 history.borrow_mut().invoke(self.first + place, kind, &key, value)
@@ -170,22 +121,16 @@ impl Client {
     /// Waits for the replies to the batch. Returns whether any was an error.
     async fn read_replies(
         &mut self,
-        stream: &mut (impl AsyncRead + Unpin),
-        decoder: &mut AnswerDecoder,
+        connection: &mut DirectConnection,
         begun: Instant,
     ) -> Result<bool, &'static str> {
         let mut has_errors = false;
         while self.answered < self.batch.len() {
-            let buffer = decoder.buffer();
-            buffer.reserve(4096);
-            match stream.read_buf(buffer).await {
-                Ok(0) | Err(_) => return Err("connection lost"),
-                Ok(_) => {}
-            }
+            let mut next = Some(connection.receive().await.map_err(label)?);
+            // Replies from the same read share one arrival time.
             let arrived = clock::now();
             let mut tally = self.shared.tally.borrow_mut();
-            while self.answered < self.batch.len() {
-                let Some(answer) = decoder.decode().map_err(|_| "malformed answer")? else { break };
+            while let Some(answer) = next.take() {
                 let asked = &self.batch[self.answered];
                 if let Some(history) = &self.shared.history {
                     let client = self.first + self.answered as u64;
@@ -193,7 +138,7 @@ impl Client {
                 }
                 self.answered += 1;
                 match (asked.kind, &answer) {
-                    (Kind::Put, Value::Simple(_)) | (Kind::Get, Value::Bulk(_)) => {
+                    (kind, Value::Bytes(bytes)) if matches!(kind, Kind::Get) || bytes == b"OK" => {
                         tally.record(asked.kind, begun, arrived);
                     }
                     (Kind::Get, Value::Null) => {
@@ -202,13 +147,15 @@ impl Client {
                     }
                     (_, Value::Error(text)) => {
                         has_errors = true;
-                        let word = text.split(|&byte| byte == b' ').next().unwrap_or_default();
-                        tally.record_error(&String::from_utf8_lossy(word));
+                        tally.record_error(text.split(' ').next().unwrap_or_default());
                     }
                     _ => {
                         has_errors = true;
                         tally.record_error("unexpected answer");
                     }
+                }
+                if self.answered < self.batch.len() {
+                    next = connection.receive_buffered().map_err(label)?;
                 }
             }
         }
@@ -223,5 +170,37 @@ impl Client {
             }
         }
         self.answered = self.batch.len();
+    }
+}
+
+/// Opens a connection and logs in. An error is the label under which the report counts it.
+async fn connect(node: &str) -> Result<DirectConnection, &'static str> {
+    let opened = DirectConnection::open(node, CONNECT).await;
+    let mut connection = opened.map_err(|error| match error.kind() {
+        io::ErrorKind::ConnectionRefused => "connection refused",
+        io::ErrorKind::TimedOut => "connecting takes too long",
+        _ => "cannot connect",
+    })?;
+    if let Some(config) = encryption::config() {
+        connection = connection.encrypt(config).await.map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidInput => "no name for a certificate",
+            _ => "no encrypted connection",
+        })?;
+    }
+    match login::log_in(&mut connection, node).await {
+        Ok(()) => Ok(connection),
+        Err(LoginError::Rejected(_)) => Err("the password is refused"),
+        Err(LoginError::Lost(error)) if error.kind() == io::ErrorKind::InvalidData => {
+            Err("no answer of Redis")
+        }
+        Err(LoginError::Lost(_)) => Err("connection lost"),
+    }
+}
+
+/// Returns the report's label for a failed read.
+fn label(error: io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::InvalidData => "malformed answer",
+        _ => "connection lost",
     }
 }

@@ -5,7 +5,7 @@ use std::io::{self, BufWriter};
 use std::path::Path;
 use std::time::Instant;
 
-use quorate_gateway::resp::Value;
+use quorate_client::{ErrorCode, Value};
 use quorate_history::{Input, Output, Recorder};
 use rand::TryRngCore;
 use rand::rngs::OsRng;
@@ -65,8 +65,8 @@ impl History {
     pub(crate) fn complete(&mut self, client: u64, op: u64, kind: Kind, answer: &Value) {
         let now = self.now();
         let output = match (kind, answer) {
-            (Kind::Put, Value::Simple(_)) => Some(Output::Done),
-            (Kind::Get, Value::Bulk(value)) => {
+            (Kind::Put, Value::Bytes(status)) if status == b"OK" => Some(Output::Done),
+            (Kind::Get, Value::Bytes(value)) => {
                 Some(Output::Value { value: value[..].into(), version: None })
             }
             (Kind::Get, Value::Null) => Some(Output::Absent),
@@ -109,8 +109,8 @@ impl History {
 }
 
 /// Whether an error says that the command was certainly not executed.
-fn was_refused(text: &[u8]) -> bool {
-    [&b"TRYAGAIN "[..], b"CLUSTERDOWN ", b"LOADING "].iter().any(|word| text.starts_with(word))
+fn was_refused(text: &str) -> bool {
+    matches!(ErrorCode::of(text), ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Loading)
 }
 
 #[cfg(test)]
@@ -129,11 +129,11 @@ mod tests {
         let put = history.invoke(1, Kind::Put, b"k", b"v");
         let lost = history.invoke(2, Kind::Put, b"k", b"w");
         let refused = history.invoke(3, Kind::Put, b"k", b"x");
-        history.complete(1, put, Kind::Put, &Value::OK);
+        history.complete(1, put, Kind::Put, &Value::Bytes("OK".into()));
         history.lose(2, lost);
-        history.complete(3, refused, Kind::Put, &Value::error("TRYAGAIN busy"));
+        history.complete(3, refused, Kind::Put, &Value::Error("TRYAGAIN busy".into()));
         let get = history.invoke(1, Kind::Get, b"k", b"");
-        history.complete(1, get, Kind::Get, &Value::bulk("w"));
+        history.complete(1, get, Kind::Get, &Value::Bytes("w".into()));
         history.finish().unwrap();
         let history = read(BufReader::new(File::open(&path).unwrap())).unwrap();
         assert_eq!(history.ops.len(), 3);

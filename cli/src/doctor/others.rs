@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_gateway::resp::Value;
+use quorate_client::Value;
 use quorate_node::config::Peer;
 
 use super::finding::Finding;
 use crate::members::{self, Group, content};
-use crate::resp::{Client, connect};
+use crate::remote::Client;
+use crate::tcp::connect;
 use crate::{clock, output};
 
 const NODES: &str = "nodes";
@@ -82,11 +83,11 @@ pub(super) fn members(client: &str) -> Option<Vec<Peer>> {
 pub(super) fn ask(client: &str) -> Result<Answer, String> {
     let mut node = Client::connect(client, LIMIT).map_err(|trouble| trouble.to_string())?;
     let mut ask = |words: &[&[u8]]| match node.ask(words).map_err(|trouble| trouble.to_string())? {
-        Value::Error(text) => Err(String::from_utf8_lossy(&text).into_owned()),
+        Value::Error(text) => Err(text),
         answer => Ok(answer),
     };
     let info = match ask(&[b"INFO", b"server"])? {
-        Value::Bulk(text) | Value::Verbatim(text) => String::from_utf8_lossy(&text).into_owned(),
+        Value::Bytes(text) => String::from_utf8_lossy(&text).into_owned(),
         other => return Err(format!("{client} replied {other:?} to INFO")),
     };
     let begun = clock::wall_ms();
@@ -107,7 +108,7 @@ pub(super) fn ask(client: &str) -> Result<Answer, String> {
 
 fn number(value: &Value) -> Option<i64> {
     match value {
-        Value::Bulk(text) => std::str::from_utf8(text).ok()?.parse().ok(),
+        Value::Bytes(text) => std::str::from_utf8(text).ok()?.parse().ok(),
         _ => None,
     }
 }

@@ -404,8 +404,8 @@ fn must_be_ours(path: &Path) -> Result<(), String> {
         return Ok(());
     }
     let entries = fs::read_dir(path).map_err(|error| refused(path, &error))?;
-    let stranger = entries.flatten().find(|entry| entry.file_name() != LOCK);
-    stranger.map_or(Ok(()), |entry| {
+    let foreign_entry = entries.flatten().find(|entry| entry.file_name() != LOCK);
+    foreign_entry.map_or(Ok(()), |entry| {
         Err(format!(
             "{} holds {}, but no local cluster: choose another --dir",
             path.display(),

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use quorate_gateway::resp::Value;
+use quorate_client::{ErrorCode, Value};
 
-use crate::resp::Client;
+use crate::remote::Client;
 
 /// The reply timeout. It is longer than a leader election.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -55,8 +55,8 @@ pub(crate) fn look(nodes: &[String], writes: bool) -> ClusterView {
         found.map(|(node, _)| node)
     };
     let serving: Vec<&String> = of(Answer::Serves).collect();
-    let told_by = serving.first().copied().or_else(|| of(Answer::Alone).next());
-    let missing = told_by.map_or(vec![], |node| missing_beside(node, nodes.len()));
+    let source = serving.first().copied().or_else(|| of(Answer::Alone).next());
+    let missing = source.map_or(vec![], |node| missing_beside(node, nodes.len()));
     if let (Some(first), Some(last), true) = (serving.first(), serving.last(), writes)
         && store(first, last).is_err()
     {
@@ -70,9 +70,11 @@ pub(crate) fn look(nodes: &[String], writes: bool) -> ClusterView {
 fn ask(node: &str) -> Answer {
     let Ok(mut client) = Client::connect(node, LIMIT) else { return Answer::Silent };
     match client.ask(&[b"PING"]) {
-        Ok(Value::Simple(_)) => {}
+        Ok(Value::Bytes(_)) => {}
         // The node learned the password from a majority.
-        Ok(Value::Error(text)) if text.starts_with(b"NOAUTH") => return Answer::Serves,
+        Ok(Value::Error(text)) if ErrorCode::of(&text) == ErrorCode::NoAuth => {
+            return Answer::Serves;
+        }
         _ => return Answer::Silent,
     }
     match client.ask(&[b"DBSIZE"]) {
@@ -86,7 +88,7 @@ fn missing_beside(node: &str, nodes: usize) -> Vec<String> {
     let answer =
         Client::connect(node, LIMIT).and_then(|mut node| node.ask(&[b"CLUSTER", b"NODES"]));
     match answer {
-        Ok(Value::Bulk(text)) => missing_in(&String::from_utf8_lossy(&text), nodes),
+        Ok(Value::Bytes(text)) => missing_in(&String::from_utf8_lossy(&text), nodes),
         _ => vec![],
     }
 }
@@ -107,9 +109,9 @@ fn missing_in(text: &str, nodes: usize) -> Vec<String> {
 /// Whether a value that one node stores can be read from another.
 fn store(first: &str, last: &str) -> Result<(), String> {
     let connect = |node| Client::connect(node, WRITE).map_err(|trouble| trouble.to_string());
-    expect(&mut connect(first)?, &[b"SET", KEY, b"yes"], &Value::OK)?;
+    expect(&mut connect(first)?, &[b"SET", KEY, b"yes"], &Value::Bytes("OK".into()))?;
     let mut last = connect(last)?;
-    expect(&mut last, &[b"GET", KEY], &Value::bulk("yes"))?;
+    expect(&mut last, &[b"GET", KEY], &Value::Bytes("yes".into()))?;
     expect(&mut last, &[b"DEL", KEY], &Value::Integer(1))
 }
 

@@ -1,6 +1,6 @@
 //! Compares replicas by checksums taken at the same log index.
 
-use quorate_gateway::resp::Value;
+use quorate_client::Value;
 
 use super::{Group, LIMIT, Member, ask, name};
 

@@ -1,0 +1,23 @@
+//! Plain TCP connections, for HTTP requests and reachability checks.
+
+use std::io;
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::Duration;
+
+/// Connects to the first reachable address of `host:port`.
+///
+/// # Errors
+/// No address is reachable.
+pub(crate) fn connect(address: &str, limit: Duration) -> io::Result<TcpStream> {
+    let mut last = io::Error::other("the name has no address");
+    for address in address.to_socket_addrs()? {
+        match TcpStream::connect_timeout(&address, limit) {
+            Ok(stream) => {
+                stream.set_nodelay(true)?;
+                return Ok(stream);
+            }
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
