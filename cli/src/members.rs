@@ -163,7 +163,7 @@ fn ask(node: &str, limit: Duration, words: &[String]) -> Result<Value, Failure> 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Member {
     pub(crate) number: i64,
-    pub(crate) life: i64,
+    pub(crate) generation: i64,
     pub(crate) role: String,
     pub(crate) peer: String,
     pub(crate) client: String,
@@ -198,10 +198,12 @@ fn read(answer: &Value) -> Option<Vec<Group>> {
         _ => None,
     };
     let member = |value: &Value| {
-        let [number, life, role, peer, client, reachable] = &items(value)?[..] else { return None };
+        let [number, generation, role, peer, client, reachable] = &items(value)?[..] else {
+            return None;
+        };
         Some(Member {
             number: integer(number)?,
-            life: integer(life)?,
+            generation: integer(generation)?,
             role: text(role)?,
             peer: text(peer)?,
             client: text(client)?,
@@ -297,16 +299,16 @@ pub(crate) fn lag(group: &Group, member: &Member) -> Option<i64> {
 }
 
 pub(crate) fn name(member: &Member) -> String {
-    match member.life {
+    match member.generation {
         0 => format!("n{}", member.number),
-        life => format!("n{}.{life}", member.number),
+        generation => format!("n{}.{generation}", member.number),
     }
 }
 
 fn to_json(group: &Group) -> Json {
     let member = |member: &Member| {
         json!({
-            "node": member.number, "life": member.life, "name": name(member), "role": member.role,
+            "node": member.number, "life": member.generation, "name": name(member), "role": member.role,
             "leads": member.number == group.leader, "reachable": member.reachable,
             "applied": member.applied, "lag": lag(group, member), "content": content::word(group, member),
             "peer": member.peer, "client": member.client,
@@ -362,12 +364,12 @@ mod tests {
     #[test]
     fn a_list_shows_who_is_there_and_how_far() {
         let int = Value::Integer;
-        let member = |number: i64, life: i64, role: &'static str, reachable: i64| {
+        let member = |number: i64, generation: i64, role: &'static str, reachable: i64| {
             let address = |port: i64| Value::Bytes(format!("h:{port}").into());
             let (peer, client) = (address(number), address(number + 10));
             Value::Array(vec![
                 int(number),
-                int(life),
+                int(generation),
                 Value::Bytes(role.into()),
                 peer,
                 client,

@@ -79,19 +79,7 @@ fn recover(args: Args) -> Done {
         progress.at(keys);
     }
     drop(progress);
-    let engine = all.iter().find_map(|remains| remains.engine);
-    let engine = engine.map_or_else(String::new, |engine| engine.to_string());
-    // The stored cluster id ends with the engine's name, except for Paxos.
-    let cluster_id = survivors[0].identity().cluster_id.as_str();
-    let cluster_id = cluster_id.strip_suffix(&format!(" on {engine}")).unwrap_or(cluster_id);
-    let heading = Heading {
-        cluster_id: cluster_id.to_string(),
-        engine,
-        program: env!("CARGO_PKG_VERSION").to_string(),
-        taken_ms: clock::wall_ms(),
-        recovered: true,
-        ..Heading::default()
-    };
+    let heading = common_heading(&all, &survivors);
     let groups: Vec<Json> = all.iter().map(standing).collect();
     let mut lines: Vec<String> = all.iter().map(|remains| line(remains, &survivors)).collect();
     let open = |remains: &Remains| {
@@ -154,6 +142,23 @@ fn recover(args: Args) -> Done {
     answer["shards_lost"] = json!(missing.iter().map(|shard| shard.0).collect::<Vec<_>>());
     answer["shards_old"] = json!(old.iter().map(|shard| shard.0).collect::<Vec<_>>());
     print_result(&answer, &lines, json)
+}
+
+/// Returns the part of the heading that all groups share.
+fn common_heading(all: &[Remains], survivors: &[Survivor]) -> Heading {
+    let engine = all.iter().find_map(|remains| remains.engine);
+    let engine = engine.map_or_else(String::new, |engine| engine.to_string());
+    // The stored cluster id ends with the engine's name, except for Paxos.
+    let cluster_id = survivors[0].identity().cluster_id.as_str();
+    let cluster_id = cluster_id.strip_suffix(&format!(" on {engine}")).unwrap_or(cluster_id);
+    Heading {
+        cluster_id: cluster_id.to_string(),
+        engine,
+        program: env!("CARGO_PKG_VERSION").to_string(),
+        taken_ms: clock::wall_ms(),
+        recovered: true,
+        ..Heading::default()
+    }
 }
 
 /// Checks that the survivors are distinct nodes of the same cluster.

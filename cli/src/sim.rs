@@ -146,11 +146,11 @@ fn one(args: &Args, schedule: &Schedule, name: &str) -> Done {
     }
     match played {
         Ok(played) => {
-            let said = match args.json {
+            let summary = match args.json {
                 true => story(&played, took).to_string(),
                 false => format!("{name}: {}", sentence(&played, took)),
             };
-            let _ = say(&said);
+            let _ = say(&summary);
             Ok(())
         }
         Err(failed) => Err(report(args, schedule, &failed, name)),
@@ -287,13 +287,13 @@ fn soak(args: &Args) -> Done {
         };
         let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
         let is_terminal = io::stderr().is_terminal();
-        let mut said = clock::now();
+        let mut last_report = clock::now();
         while workers.iter().any(|worker| !worker.is_finished()) {
             clock::pause(Duration::from_millis(20));
             // A terminal updates one line in place. A log gets a new line, less often.
             let pause = if is_terminal { PROGRESS } else { 60 * PROGRESS };
-            if clock::now().duration_since(said) >= pause {
-                said = clock::now();
+            if clock::now().duration_since(last_report) >= pause {
+                last_report = clock::now();
                 let (front, end) = if is_terminal { ("\r\x1b[K", "") } else { ("", "\n") };
                 let text = sum.text(clock::now().duration_since(begun), jobs);
                 let _ = write!(io::stderr(), "{front}{text}{end}");
@@ -310,7 +310,7 @@ fn soak(args: &Args) -> Done {
         return Err(report(args, &schedule, &failed, &name));
     }
     let engines = engines.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
-    let said = match args.json {
+    let summary = match args.json {
         true => {
             let mut story = sum.json(took, jobs);
             story["verdict"] = json!("no violation");
@@ -318,7 +318,7 @@ fn soak(args: &Args) -> Done {
         }
         false => format!("{engines}: no violation; {}", sum.text(took, jobs)),
     };
-    let _ = say(&said);
+    let _ = say(&summary);
     Ok(())
 }
 

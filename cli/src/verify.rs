@@ -73,27 +73,7 @@ fn verify(args: &Args) -> Done {
 /// Reads every file of a data directory.
 fn directory(path: &Path, json: bool) -> Done {
     let disk = RealDisk;
-    let peek = match peek(&disk, path) {
-        Ok(peek) => peek,
-        Err(LayoutError::InUse { path }) => {
-            let text = format!(
-                "{} is in use by a node: writes in progress could look like damage. Stop the node, \
-                 which checks its files by itself while it runs, or verify a copy",
-                path.display()
-            );
-            return Err(Failure::usage(text));
-        }
-        Err(LayoutError::NoIdentity { path, .. } | LayoutError::NotADirectory { path }) => {
-            let text = format!(
-                "{} is not a node's data directory: it has no identity. With `quorate local --dir DIR`, \
-                 the first node uses DIR/n1/data",
-                path.display()
-            );
-            return Err(Failure::usage(text));
-        }
-        Err(LayoutError::File(FileError::Disk(error))) => return Err(unreadable(&error, path)),
-        Err(error) => return Err(Failure::new(Kind::Refused, error.to_string())),
-    };
+    let peek = peek(&disk, path).map_err(|error| cannot_open(error, path))?;
     let failed = |error: DiskError| unreadable(&error, path);
     let found = inspect(&disk, path, &mut |_| {}).map_err(failed)?;
     let Inspection { files, bytes, damage, notes, is_corrupt } = found;
@@ -149,6 +129,30 @@ fn directory(path: &Path, json: bool) -> Done {
     match found.is_right() {
         true => Ok(()),
         false => Err(Failure::new(Kind::Refused, "").silent()),
+    }
+}
+
+/// Explains why a directory cannot be opened.
+fn cannot_open(error: LayoutError, path: &Path) -> Failure {
+    match error {
+        LayoutError::InUse { path } => {
+            let text = format!(
+                "{} is in use by a node: writes in progress could look like damage. Stop the node, \
+                 which checks its files by itself while it runs, or verify a copy",
+                path.display()
+            );
+            Failure::usage(text)
+        }
+        LayoutError::NoIdentity { path, .. } | LayoutError::NotADirectory { path } => {
+            let text = format!(
+                "{} is not a node's data directory: it has no identity. With `quorate local --dir DIR`, \
+                 the first node uses DIR/n1/data",
+                path.display()
+            );
+            Failure::usage(text)
+        }
+        LayoutError::File(FileError::Disk(error)) => unreadable(&error, path),
+        error => Failure::new(Kind::Refused, error.to_string()),
     }
 }
 

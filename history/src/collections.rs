@@ -172,7 +172,7 @@ fn with_effect(
             let mut further = way.clone();
             let answer = further.stored.take(&calls[*one].ask);
             let fits = match &calls[*one].returned {
-                Some((_, told)) => *told == answer,
+                Some((_, recorded)) => *recorded == answer,
                 // A call with an unknown outcome matters only if it changes the state.
                 None => further.stored != way.stored,
             };

@@ -146,7 +146,7 @@ struct Line {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key: Option<Data>,
     /// Missing, null or bytes. An absent key needs an explicit null.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "null_is_said")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "explicit_null")]
     value: Option<Option<Data>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
@@ -158,7 +158,7 @@ struct Line {
     err: Option<CasError>,
 }
 
-fn null_is_said<'de, D: Deserializer<'de>>(
+fn explicit_null<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Option<Data>>, D::Error> {
     Option::<Data>::deserialize(deserializer).map(Some)

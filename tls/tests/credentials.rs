@@ -33,18 +33,18 @@ fn a_node_starts_only_with_what_others_will_take() {
         Tls::new(NodeId(2), changed).err().unwrap()
     };
     let third = credentials(&authority, &kept, 3);
-    let stranger = credentials(&other, &other_kept, 2);
+    let foreign = credentials(&other, &other_kept, 2);
     for (error, says) in [
         (with(|own, _| own.authorities = b"no PEM".to_vec(), &third), "the ca file holds no"),
         (with(|own, _| own.key = vec![], &third), "the key cannot be read"),
         (with(|own, third| own.key = third.key.clone(), &third), "certificate cannot be used"),
         (with(|own, third| *own = third.clone(), &third), "must have the name n2.quorate"),
-        (with(|own, it| own.certificate = it.certificate.clone(), &stranger), "UnknownIssuer"),
+        (with(|own, it| own.certificate = it.certificate.clone(), &foreign), "UnknownIssuer"),
     ] {
         assert!(error.contains(says), "{says}: {error}");
     }
     assert!(tls.renew(third).is_err());
-    assert_eq!(tls.renew(stranger), Ok(true));
+    assert_eq!(tls.renew(foreign), Ok(true));
 }
 
 /// A CA restored from its key issues certificates that the original CA certificate verifies.

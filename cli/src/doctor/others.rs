@@ -290,7 +290,7 @@ mod tests {
         let member = |(reachable, number): (&bool, i64)| Member {
             checksum: None,
             number,
-            life: 0,
+            generation: 0,
             role: "voter".into(),
             peer: String::new(),
             client: String::new(),
