@@ -2,15 +2,94 @@
 
 use std::path::PathBuf;
 
-use quorate_persistence::{FileEvent, FilesMessage, Writer};
-use quorate_protocol::{Configuration, FeatureLevel, GroupId, Name, NodeId, Out};
+use quorate_persistence::{FileEvent, FilesMessage, Room, Writer};
+use quorate_protocol::{
+    Configuration, FeatureLevel, GroupId, Name, NodeId, Out, Protocol, log::Request,
+};
 use quorate_runtime::{Directory, Effects, Mailbox, PlainActor, PlainCore, Sender};
 
 use crate::{
-    core::{Membership, Outbound},
-    messages::Message,
+    core::{self, MembershipCore},
+    messages::{ChangeOutcome, Inbound},
     record::MembershipRecord,
 };
+
+/// The actors of a running replica that the membership actor of its node sends to.
+#[derive(Clone, Debug)]
+pub struct Replica {
+    /// Sends requests to the engine.
+    pub engine: Sender<Request>,
+    /// Reports disk space to the rsm, which accepts writes only while there is space.
+    pub room: Sender<Room>,
+    /// Asks the rsm to report and raise the group's feature level.
+    pub raise: Sender<Raise>,
+}
+
+/// A request to an rsm: raise the group to this feature level if it is lower, and report the
+/// current level.
+pub type Raise = (FeatureLevel, Sender<FeatureLevel>);
+
+type Operator = Sender<ChangeOutcome>;
+
+/// The core as the actor runs it. Its addresses are mailboxes.
+pub type Membership = MembershipCore<Replica, Operator>;
+
+/// A message in the membership actor's mailbox.
+pub type Message = Inbound<Replica, Operator>;
+
+/// A message from the membership actor, and its receiver.
+pub type Outbound = core::Outbound<Replica, Operator>;
+
+quorate_runtime::kinds!(Message {
+    JoinRequest as "Petition",
+    Members as "Told",
+    Configured,
+    Begun,
+    Recorded,
+    Manage,
+    Reached,
+    ChangeRequest as "Wish",
+    Testify,
+    Testimony,
+    Testified,
+    Room,
+    Short,
+    Supports,
+    AskSupport,
+    Level
+});
+
+impl quorate_runtime::WireMessage for Message {
+    fn class(&self) -> quorate_runtime::Class {
+        match self {
+            Message::Members { .. } => quorate_runtime::Class::Answer,
+            _ => quorate_runtime::Class::Request,
+        }
+    }
+
+    fn is_urgent(&self) -> bool {
+        true
+    }
+
+    fn protocol(&self) -> Protocol {
+        match self {
+            Message::Supports { .. } | Message::AskSupport { .. } => Protocol(7),
+            _ => Protocol::OLDEST,
+        }
+    }
+}
+
+impl From<FeatureLevel> for Message {
+    fn from(level: FeatureLevel) -> Self {
+        Message::Level(level)
+    }
+}
+
+impl From<Room> for Message {
+    fn from(room: Room) -> Self {
+        Message::Room { is_full: room == Room::Full }
+    }
+}
 
 /// The actors that a membership actor sends to.
 #[derive(Clone)]
@@ -58,9 +137,11 @@ impl Effects<Membership> for Wiring {
                     self.peers.send(me, me.group, machine, message.clone());
                 }
             }
-            Outbound::Engine(engine, request) => engine.send(me, request),
-            Outbound::Room(rsm, room) => rsm.send(me, room),
-            Outbound::Raise(rsm, level) => rsm.send(me, (level, self.level.clone())),
+            Outbound::Engine(replica, request) => replica.engine.send(me, request),
+            Outbound::Room { replica, is_full } => {
+                replica.room.send(me, if is_full { Room::Full } else { Room::Free });
+            }
+            Outbound::Raise(replica, level) => replica.raise.send(me, (level, self.level.clone())),
             Outbound::Record(node, configuration) => {
                 let writer = Writer::of(MembershipRecord::new(node, configuration).encode());
                 let (path, reply) = self.record.clone();

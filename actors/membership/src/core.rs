@@ -1,26 +1,26 @@
 //! The rules of membership.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
-use quorate_persistence::Room;
 use quorate_protocol::{
-    Change, Configuration, Core, FeatureLevel, Fenced, Incarnation, Member, Name, Never, NodeId,
-    Out,
+    Change, ChangeError, Configuration, Core, FeatureLevel, Incarnation, Member, Name, Never,
+    NodeId, Out,
     log::{Request, Testimony},
 };
-use quorate_runtime::Sender;
 
 use crate::{
-    feature_level::Support,
-    messages::{ChangeOutcome, Message, Raise, Replica},
-    pending_change::{PendingChange, RemovalNotices},
+    disk_space::{FullDisks, REPORT_TIMEOUT},
+    feature_level::{Levels, News, REPORT_INTERVAL},
+    join_requests::JoinRequests,
+    messages::{ChangeOutcome, Inbound},
+    peers::Peers,
+    pending_change::PendingChange,
+    removal_notices::RemovalNotices,
+    sole_survivor::Testimonies,
 };
 
-/// Maximum number of unanswered requests by which a founder checks that it is still a member.
-const MEMBERSHIP_CHECKS_MAX: u32 = 8;
+/// Maximum number of pending operator changes per node.
+const CHANGES_MAX: usize = 16;
 
 /// The startup configuration of a membership actor.
 #[derive(Clone, Debug)]
@@ -67,15 +67,20 @@ pub enum Timer {
 
 /// An outgoing message, and its receiver.
 #[derive(Clone, Debug)]
-pub enum Outbound {
+pub enum Outbound<R, O> {
     /// To the membership actors on these machines.
-    Peers(Vec<NodeId>, Message),
+    Peers(Vec<NodeId>, Inbound<R, O>),
     /// To the engine of this node.
-    Engine(Sender<Request>, Request),
+    Engine(R, Request),
     /// To the local rsm: whether there is disk space for writes.
-    Room(Sender<Room>, Room),
+    Room {
+        /// The replica of that rsm.
+        replica: R,
+        /// True if no majority has space.
+        is_full: bool,
+    },
     /// To the local rsm: report the group's feature level, and raise it to this one if it is lower.
-    Raise(Sender<Raise>, FeatureLevel),
+    Raise(R, FeatureLevel),
     /// To the files actor: save this member's id and configuration.
     Record(NodeId, Configuration),
     /// To the node: start the replica as this member.
@@ -87,77 +92,51 @@ pub enum Outbound {
     /// To the node: a chosen configuration that a peer has reported.
     Reported(Configuration),
     /// To an operator.
-    ChangeOutcome(Sender<ChangeOutcome>, ChangeOutcome),
+    ChangeOutcome(O, ChangeOutcome),
 }
 
-/// The membership of one node in one group.
+/// The membership of one node in one group. See [`Inbound`] for `R` and `O`.
 #[derive(Clone, Debug)]
-pub struct Membership {
-    pub(crate) config: Config,
-    pub(crate) state: MembershipState,
-    pub(crate) replica: Option<Replica>,
+pub struct MembershipCore<R, O> {
+    config: Config,
+    state: MembershipState,
+    replica: Option<R>,
     /// The newest configuration that this node knows to be chosen.
-    pub(crate) configuration: Configuration,
+    configuration: Configuration,
     /// Whether the local engine has reported a configuration. Reports from peers do not count.
-    pub(crate) is_configured: bool,
-    /// Machines that peers have reported as members.
-    reported_members: BTreeSet<NodeId>,
-    /// The last non-joint configuration that each machine has reported.
-    reported: BTreeMap<NodeId, Configuration>,
-    /// Which machines can be reached.
-    pub(crate) up: BTreeSet<NodeId>,
-    /// Machines with a full disk, and whether each has reported that since the last expiry check.
-    pub(crate) short: BTreeMap<NodeId, bool>,
-    /// Changes that operators wait for.
-    pub(crate) pending_changes: Vec<PendingChange>,
-    /// Removed machines that may not know it.
-    pub(crate) removal_notices: RemovalNotices,
-    /// The testimony of each machine, collected while this node waits for admission.
-    pub(crate) testimonies: BTreeMap<NodeId, Testimony>,
-    /// The voters that the local engine has reported to ignore.
-    pub(crate) fenced: Fenced,
-    /// Machines that have asked to join, with the incarnation in their latest request.
-    pub(crate) newcomers: BTreeMap<NodeId, Incarnation>,
-    /// Whether join requests can stop: this node is a voter, or its membership is confirmed.
-    settled: bool,
-    pub(crate) join_attempts: u32,
-    pub(crate) warned: bool,
+    is_configured: bool,
+    peers: Peers,
+    join_requests: JoinRequests,
+    testimonies: Testimonies,
+    pending_changes: Vec<PendingChange<O>>,
+    removal_notices: RemovalNotices,
+    full_disks: FullDisks,
+    levels: Levels,
+    warned: bool,
     /// The latest known generation of this machine.
-    pub(crate) last_life: u16,
-    /// The group's feature level, as last reported by the local rsm.
-    pub(crate) level: FeatureLevel,
-    /// The latest feature level report of each machine.
-    pub(crate) supported: BTreeMap<NodeId, Support>,
-    /// The id of the latest `AskSupport`. Each run of the process uses different ids.
-    pub(crate) support_question: u64,
+    last_generation: u16,
 }
 
-impl Membership {
+impl<R: Clone, O> MembershipCore<R, O> {
     /// Creates the core for a node that is a member or wants to join.
     pub fn new(config: Config, state: MembershipState) -> Self {
-        let support_question = config.life;
-        Membership {
+        let peers = Peers::new(config.me.node);
+        let levels = Levels::new(config.me.node, config.supports, config.life);
+        MembershipCore {
             config,
             state,
             replica: None,
             configuration: Configuration::default(),
             is_configured: false,
-            reported_members: BTreeSet::new(),
-            reported: BTreeMap::new(),
-            up: BTreeSet::new(),
-            short: BTreeMap::new(),
+            peers,
+            join_requests: JoinRequests::default(),
+            testimonies: Testimonies::default(),
             pending_changes: vec![],
-            removal_notices: RemovalNotices::new(),
-            testimonies: BTreeMap::new(),
-            fenced: Fenced::default(),
-            newcomers: BTreeMap::new(),
-            settled: false,
-            join_attempts: 0,
+            removal_notices: RemovalNotices::default(),
+            full_disks: FullDisks::default(),
+            levels,
             warned: false,
-            last_life: 0,
-            level: FeatureLevel::FIRST,
-            supported: BTreeMap::new(),
-            support_question,
+            last_generation: 0,
         }
     }
 
@@ -165,15 +144,16 @@ impl Membership {
     /// machines.
     pub fn knowing(
         self,
-        replica: Option<Replica>,
+        replica: Option<R>,
         configuration: Option<Configuration>,
         up: BTreeSet<NodeId>,
     ) -> Self {
+        let peers = self.peers.reaching(up);
         let mut membership =
-            Membership { replica, is_configured: configuration.is_some(), up, ..self };
+            MembershipCore { replica, is_configured: configuration.is_some(), peers, ..self };
         membership.configuration = configuration.unwrap_or_default();
         if membership.is_configured {
-            membership.note(membership.config.me.node, &membership.configuration.clone());
+            membership.peers.note(membership.config.me.node, &membership.configuration);
         }
         membership
     }
@@ -200,34 +180,24 @@ impl Membership {
         }
     }
 
-    pub(crate) fn others(&self) -> Vec<NodeId> {
-        let members = self.configuration.members();
-        let machines =
-            self.config.nodes.iter().chain(&self.reported_members).copied().chain(members);
-        let machines: BTreeSet<NodeId> = machines.map(NodeId::home).collect();
-        let me = self.config.me.node.home();
-        machines.into_iter().filter(|node| *node != me).collect()
+    fn others(&self) -> Vec<NodeId> {
+        self.peers.others(&self.config.nodes, &self.configuration)
     }
 
     fn ask(&mut self, out: &mut Out<Self>) {
         let others = self.others();
-        if self.settled || self.state == MembershipState::Gone || others.is_empty() {
+        if self.state == MembershipState::Gone || others.is_empty() {
             return;
         }
-        let wants = self.is_joiner().then_some(self.last_life);
-        self.join_attempts += 1;
-        if wants.is_none() && self.join_attempts > MEMBERSHIP_CHECKS_MAX {
-            // No peer answers, so the founder stops checking its membership.
-            return;
-        }
+        let wants = self.is_joiner().then_some(self.last_generation);
+        let Some(intervals) = self.join_requests.attempt(wants.is_some()) else { return };
         let incarnation = self.config.me.incarnation;
-        let join_request = Message::JoinRequest { incarnation, wants };
+        let join_request = Inbound::JoinRequest { incarnation, wants };
         out.send(Outbound::Peers(others.clone(), join_request));
         if wants.is_some() {
             self.seek_testimony(&others, out);
         }
-        let shift = if wants.is_some() { 0 } else { self.join_attempts.min(MEMBERSHIP_CHECKS_MAX) };
-        let after = self.config.retry * (1 << shift);
+        let after = self.config.retry * intervals;
         out.set_timer(Timer::Again, after, after * 3 / 2);
     }
 
@@ -241,13 +211,8 @@ impl Membership {
         if !self.is_configured {
             return;
         }
-        match wants {
-            Some(_) if self.configuration.member_at(from).is_some() => {
-                self.newcomers.insert(from, incarnation);
-            }
-            // The machine has its old directory, possibly restored.
-            _ => _ = self.newcomers.remove(&from),
-        }
+        let replaces = wants.is_some() && self.configuration.member_at(from).is_some();
+        self.testimonies.note_join_request(Member { node: from, incarnation }, replaces);
         if let (Some(life), Some(replica)) = (wants, &self.replica) {
             let member = Member { node: from.in_life(life), incarnation };
             let change = match self.configuration.member_at(from) {
@@ -258,38 +223,20 @@ impl Membership {
             if let Some(change) = change
                 && self.configuration.after(&change).is_ok()
             {
-                let engine = replica.engine.clone();
-                out.send(Outbound::Engine(engine, Request::Reconfigure(change)));
+                out.send(Outbound::Engine(replica.clone(), Request::Reconfigure(change)));
             }
         }
         self.warn_of_fenced(Member { node: from, incarnation }, wants.is_none(), out);
         let configuration = self.configuration.clone();
-        out.send(Outbound::Peers(vec![from], Message::Members { configuration }));
-    }
-
-    /// Records the configuration that a node's engine reports. The node may be this one.
-    fn note(&mut self, machine: NodeId, configuration: &Configuration) {
-        if !configuration.is_joint() {
-            self.reported.insert(machine.home(), configuration.clone());
-        }
-    }
-
-    /// Whether a majority of the remaining members has confirmed the removal of a machine (MEMBERSHIP-3).
-    pub(crate) fn is_dispensable(&self, machine: NodeId, now: &Configuration) -> bool {
-        let knows = |reported: &Configuration| {
-            reported.member_at(machine).is_none()
-                && reported.last_life(machine) >= now.last_life(machine)
-        };
-        now.member_at(machine).is_none()
-            && now.has_quorum(|node| self.reported.get(&node.home()).is_some_and(knows))
+        out.send(Outbound::Peers(vec![from], Inbound::Members { configuration }));
     }
 
     /// Updates the membership state from a chosen configuration.
     fn on_configuration(&mut self, configuration: &Configuration, out: &mut Out<Self>) {
         let me = self.config.me;
         let last = configuration.last_life(me.node);
-        let is_news = last > self.last_life;
-        self.last_life = self.last_life.max(last);
+        let is_news = last > self.last_generation;
+        self.last_generation = self.last_generation.max(last);
         match &self.state {
             MembershipState::Blank => {
                 if let Some(node) = configuration.admitted(me) {
@@ -319,7 +266,7 @@ impl Membership {
             MembershipState::Member(node)
                 if last > node.life()
                     && (configuration.member_at(*node).is_some_and(|next| next != *node)
-                        || self.is_dispensable(*node, configuration)) =>
+                        || self.peers.is_dispensable(*node, configuration)) =>
             {
                 let text = format!(
                     "{node} is a member no more: {}. The group cannot use its directory; set it \
@@ -340,31 +287,334 @@ impl Membership {
             MembershipState::Member(node) => {
                 let votes = configuration.voters.contains(node) && !configuration.is_joint();
                 if votes || !self.is_joiner() {
-                    self.settled = true;
-                    self.testimonies.clear();
+                    self.join_requests.settle();
+                    self.testimonies.drop_collected();
                     out.cancel_timer(Timer::Again);
                 }
             }
         }
     }
+
+    fn on_manage(&mut self, change: Change, reply: O, out: &mut Out<Self>) {
+        match self.immediate_outcome(&change) {
+            Some(outcome) => out.send(Outbound::ChangeOutcome(reply, outcome)),
+            None => {
+                self.broadcast_change(&change, out);
+                if self.pending_changes.is_empty() {
+                    self.arm_changes(out);
+                }
+                self.pending_changes.push(PendingChange::new(change, reply));
+            }
+        }
+    }
+
+    /// Returns the outcome of a change if it is known immediately, or `None` if the change must be
+    /// proposed.
+    fn immediate_outcome(&self, change: &Change) -> Option<ChangeOutcome> {
+        let now = &self.configuration;
+        let refused = |text: String| Some(ChangeOutcome::Refused(text));
+        if !self.is_configured || self.replica.is_none() || self.state == MembershipState::Gone {
+            return refused("this node is not an up-to-date member: ask another one".into());
+        }
+        if let Change::Remove(node) = change {
+            let is_unknown = !now.lives.contains_key(&node.home());
+            if now.member_at(*node).is_none() && is_unknown {
+                return refused(format!("{} is no member; the members are {now}", node.home()));
+            }
+            if let Some(why) = self.peers.danger_without(node.home(), now) {
+                return refused(why);
+            }
+        }
+        match now.after(change) {
+            Ok(_) if self.pending_changes.len() >= CHANGES_MAX => {
+                refused(format!("{CHANGES_MAX} changes are pending: try again when they complete"))
+            }
+            Ok(_) => None,
+            // MEMBERSHIP-3. The remaining members must first confirm the removal.
+            Err(ChangeError::AlreadySo) if self.peers.awaits_removal_notice(change, now) => None,
+            Err(ChangeError::AlreadySo) => Some(ChangeOutcome::AlreadySo(now.clone())),
+            Err(ChangeError::Impossible(why)) => refused(why.into()),
+        }
+    }
+
+    /// Sends a change to all members. The leader makes it.
+    fn broadcast_change(&self, change: &Change, out: &mut Out<Self>) {
+        self.pass_on(change, out);
+        let others = self.others();
+        if !others.is_empty() {
+            out.send(Outbound::Peers(others, Inbound::ChangeRequest { change: change.clone() }));
+        }
+    }
+
+    /// Passes a change to the local engine if it applies to the known configuration.
+    fn pass_on(&self, change: &Change, out: &mut Out<Self>) {
+        if let Some(replica) = self.replica.as_ref().filter(|_| self.is_configured)
+            && self.configuration.after(change).is_ok()
+        {
+            let request = Request::Reconfigure(change.clone());
+            out.send(Outbound::Engine(replica.clone(), request));
+        }
+    }
+
+    /// Handles an operator's change that a peer has forwarded. The peer waits until it is made.
+    fn on_change_request(&mut self, from: NodeId, change: &Change, out: &mut Out<Self>) {
+        self.pass_on(change, out);
+        let now = &self.configuration;
+        if self.is_configured && !now.is_joint() && now.after(change) == Err(ChangeError::AlreadySo)
+        {
+            let configuration = now.clone();
+            out.send(Outbound::Peers(vec![from], Inbound::Members { configuration }));
+        }
+    }
+
+    /// Replies to the pending changes that have completed or become impossible.
+    fn settle_changes(&mut self, now: &Configuration, out: &mut Out<Self>) {
+        for pending in std::mem::take(&mut self.pending_changes) {
+            match pending.outcome(now, &self.peers, self.state == MembershipState::Gone) {
+                Some(outcome) => {
+                    out.send(Outbound::ChangeOutcome(pending.into_operator(), outcome))
+                }
+                None => self.pending_changes.push(pending),
+            }
+        }
+        if self.pending_changes.is_empty() {
+            out.cancel_timer(Timer::PendingChanges);
+        }
+    }
+
+    fn arm_changes(&self, out: &mut Out<Self>) {
+        let retry = self.config.retry;
+        out.set_timer(Timer::PendingChanges, retry, retry * 3 / 2);
+    }
+
+    fn repeat_changes(&mut self, out: &mut Out<Self>) {
+        for mut pending in std::mem::take(&mut self.pending_changes) {
+            let Some(change) = pending.retry() else {
+                out.send(Outbound::ChangeOutcome(pending.into_operator(), ChangeOutcome::Unknown));
+                continue;
+            };
+            self.broadcast_change(change, out);
+            self.pending_changes.push(pending);
+        }
+        if !self.pending_changes.is_empty() {
+            self.arm_changes(out);
+        }
+    }
+
+    /// Notifies removed members, since they no longer get the log.
+    fn notify_removed(&mut self, former: &Configuration, out: &mut Out<Self>) {
+        let me = self.config.me.node.home();
+        let now = &self.configuration;
+        if self.removal_notices.on_change(me, former, now) {
+            self.repeat_removal_notices(out);
+        }
+    }
+
+    fn repeat_removal_notices(&mut self, out: &mut Out<Self>) {
+        let Some((to, intervals)) = self.removal_notices.next_round() else { return };
+        let configuration = self.configuration.clone();
+        out.send(Outbound::Peers(to, Inbound::Members { configuration }));
+        let after = self.config.retry * intervals;
+        out.set_timer(Timer::RemovalNotices, after, after * 3 / 2);
+    }
+
+    fn on_reached(&mut self, node: NodeId, up: bool, out: &mut Out<Self>) {
+        let machine = node.home();
+        self.peers.on_reached(machine, up);
+        if !up {
+            self.removal_notices.forget(machine);
+            // It may come back with an older version.
+            self.levels.forget(machine);
+        }
+        if !self.full_disks.is_empty() {
+            // A node that returns reports its disk space again.
+            self.full_disks.note(machine, false);
+            self.report_disk_space(out);
+        }
+        if up {
+            self.send_members(vec![machine], out);
+            self.report_support_to(machine, 0, out);
+        }
+    }
+
+    /// Sends the configuration to machines, which may have been removed or may lack addresses.
+    fn send_members(&self, machines: Vec<NodeId>, out: &mut Out<Self>) {
+        if self.is_configured && !self.configuration.lives.is_empty() && !machines.is_empty() {
+            let configuration = self.configuration.clone();
+            out.send(Outbound::Peers(machines, Inbound::Members { configuration }));
+        }
+    }
+
+    /// Handles the local journal's disk space report and forwards it to the peers.
+    fn on_room(&mut self, short: bool, out: &mut Out<Self>) {
+        out.send(Outbound::Peers(self.others(), Inbound::Short { short }));
+        self.on_short(self.config.me.node, short, out);
+    }
+
+    fn on_short(&mut self, node: NodeId, short: bool, out: &mut Out<Self>) {
+        if short && self.full_disks.is_empty() {
+            out.set_timer(Timer::Room, REPORT_TIMEOUT, REPORT_TIMEOUT);
+        }
+        self.full_disks.note(node, short);
+        self.report_disk_space(out);
+    }
+
+    fn expire_disk_reports(&mut self, out: &mut Out<Self>) {
+        self.full_disks.expire();
+        if !self.full_disks.is_empty() {
+            out.set_timer(Timer::Room, REPORT_TIMEOUT, REPORT_TIMEOUT);
+        }
+        self.report_disk_space(out);
+    }
+
+    /// Tells the rsm whether a majority has disk space for its proposals. Every disk space report
+    /// repeats this, because the rsm may have restarted.
+    fn report_disk_space(&self, out: &mut Out<Self>) {
+        let Some(replica) = &self.replica else { return };
+        let is_full = !self.full_disks.majority_has_room(&self.configuration, &self.peers);
+        out.send(Outbound::Room { replica: replica.clone(), is_full });
+    }
+
+    /// Reports the supported level to the peers if it is above the group's level. Requests a raise
+    /// if all members support it.
+    fn report_support(&mut self, out: &mut Out<Self>) {
+        if !self.levels.can_rise() {
+            return self.levels.forget_all();
+        }
+        if self.is_configured {
+            self.ask_support(out);
+            self.ask_level(out);
+            out.send(Outbound::Peers(self.other_members(), self.supports(0)));
+        }
+        self.levels.expire();
+        out.set_timer(Timer::Level, REPORT_INTERVAL, REPORT_INTERVAL * 5 / 4);
+    }
+
+    /// Builds this node's report. `question` is the id of the request, or 0 if there was none.
+    fn supports(&self, question: u64) -> Inbound<R, O> {
+        let (level, life) = (self.config.supports, self.config.life);
+        Inbound::Supports { level, life, question }
+    }
+
+    /// Handles a peer's report of its supported level.
+    fn on_supports(
+        &mut self,
+        node: NodeId,
+        (level, life, question): (FeatureLevel, u64, u64),
+        out: &mut Out<Self>,
+    ) {
+        let machine = node.home();
+        let news = self.levels.note(machine, level, life, question);
+        if !self.is_configured || !self.levels.can_rise() {
+            return;
+        }
+        if news == News::Machine {
+            self.report_support_to(machine, 0, out);
+        }
+        if matches!(news, News::Machine | News::Process) {
+            self.ask_support(out);
+        } else if news == News::Answer {
+            // This may be the last missing reply.
+            self.ask_level(out);
+        }
+    }
+
+    /// Reports the supported level to one machine now, if it is above the group's level.
+    fn report_support_to(&self, machine: NodeId, question: u64, out: &mut Out<Self>) {
+        if self.is_configured && self.levels.can_rise() {
+            out.send(Outbound::Peers(vec![machine], self.supports(question)));
+        }
+    }
+
+    /// Asks all peers to confirm their support, if all have reported a higher level and this node
+    /// is the one that raises it. Invalidates earlier replies.
+    fn ask_support(&mut self, out: &mut Out<Self>) {
+        let others = self.other_members();
+        if let Some(question) = self.levels.next_question(&others) {
+            out.send(Outbound::Peers(others, Inbound::AskSupport { question }));
+        }
+    }
+
+    /// Asks the rsm for the group's level, and requests a raise if all members support a higher
+    /// one.
+    fn ask_level(&self, out: &mut Out<Self>) {
+        if let Some(replica) = &self.replica {
+            let common = self.levels.common_level(&self.other_members());
+            out.send(Outbound::Raise(replica.clone(), common));
+        }
+    }
+
+    fn other_members(&self) -> Vec<NodeId> {
+        let members = self.configuration.members().into_iter().map(NodeId::home);
+        members.filter(|node| *node != self.config.me.node.home()).collect()
+    }
+
+    /// Relays the collected testimonies and periodically requests new ones. Called after each join
+    /// request.
+    fn seek_testimony(&mut self, others: &[NodeId], out: &mut Out<Self>) {
+        for (by, testimony) in self.testimonies.collected() {
+            let others = others.iter().copied().filter(|node| node != by).collect();
+            out.send(Outbound::Peers(others, Inbound::Testimony(testimony.clone())));
+        }
+        if self.testimonies.should_ask(self.join_requests.attempts()) {
+            let (incarnation, life) = (self.config.me.incarnation, self.last_generation);
+            out.send(Outbound::Peers(others.to_vec(), Inbound::Testify { incarnation, life }));
+        }
+    }
+
+    /// Handles a request for a testimony from a machine that cannot get admitted.
+    fn on_testify(&mut self, member: Member, out: &mut Out<Self>) {
+        let now = &self.configuration;
+        let lost = self.testimonies.lost_voter(member, now);
+        if let (true, Some(lost), Some(replica)) = (self.is_configured, lost, &self.replica) {
+            let request = Request::Testify { lost };
+            out.send(Outbound::Engine(replica.clone(), request));
+        }
+    }
+
+    /// Warns if a join request comes from a member that this node has testified to be lost. Its
+    /// directory has reappeared.
+    fn warn_of_fenced(&mut self, member: Member, is_founder: bool, out: &mut Out<Self>) {
+        let node = match is_founder {
+            true => Some(member.node),
+            false => self.configuration.admitted(member),
+        };
+        if let Some(node) = node.filter(|node| self.testimonies.is_fenced(*node))
+            && !std::mem::replace(&mut self.warned, true)
+        {
+            let me = self.config.me.node;
+            out.send(Outbound::Warn(format!(
+                "{node} restarted with data that was declared lost, and {me} ignores it. Start {node} with an empty \
+                 directory: then it joins again"
+            )));
+        }
+    }
+
+    /// Stores a testimony about this machine's previous generation. Passes any other, which a
+    /// newcomer has relayed, to the engine.
+    fn on_testimony(&mut self, testimony: Testimony, out: &mut Out<Self>) {
+        let me = self.config.me.node.home();
+        if testimony.lost.home() == me {
+            self.testimonies.keep(testimony);
+        } else if let Some(replica) = &self.replica {
+            out.send(Outbound::Engine(replica.clone(), Request::TakeTestimony(testimony)));
+        }
+    }
 }
 
-impl Core for Membership {
-    type Inbound = Message;
-    type Outbound = Outbound;
+impl<R: Clone, O> Core for MembershipCore<R, O> {
+    type Inbound = Inbound<R, O>;
+    type Outbound = Outbound<R, O>;
     type Timer = Timer;
     type Record = Never;
 
-    fn on_message(&mut self, from: Name, message: Message, out: &mut Out<Self>) {
+    fn on_message(&mut self, from: Name, message: Inbound<R, O>, out: &mut Out<Self>) {
         match message {
-            Message::JoinRequest { incarnation, wants } => {
+            Inbound::JoinRequest { incarnation, wants } => {
                 self.on_join_request(from.node, incarnation, wants, out);
             }
-            Message::Members { configuration } => {
-                // The leader may be a member that this node did not know yet.
-                let members = configuration.members().into_iter().map(NodeId::home);
-                self.reported_members = members.collect();
-                self.note(from.node, &configuration);
+            Inbound::Members { configuration } => {
+                self.peers.on_members(from.node, &configuration);
                 out.send(Outbound::Reported(configuration.clone()));
                 self.on_configuration(&configuration, out);
                 if !self.pending_changes.is_empty() {
@@ -372,46 +622,46 @@ impl Core for Membership {
                     self.settle_changes(&now, out);
                 }
             }
-            Message::Configured(configuration) => {
+            Inbound::Configured(configuration) => {
                 // A newly admitted replica knows no voters until it has caught up.
                 if !configuration.voters.is_empty() {
-                    self.note(self.config.me.node, &configuration);
+                    self.peers.note(self.config.me.node, &configuration);
                     self.on_configuration(&configuration, out);
                     let former = std::mem::replace(&mut self.configuration, configuration);
                     if std::mem::replace(&mut self.is_configured, true) {
                         self.notify_removed(&former, out);
                     } else {
                         // Peers that connected earlier have not received the configuration.
-                        self.send_members(self.up.iter().copied().collect(), out);
+                        self.send_members(self.peers.reachable().iter().copied().collect(), out);
                         self.report_support(out);
                     }
                     let now = self.configuration.clone();
                     self.settle_changes(&now, out);
                 }
             }
-            Message::Begun(replica) => self.replica = Some(replica),
-            Message::Manage { change, reply } => self.on_manage(change, reply, out),
-            Message::Reached(node, up) => self.on_reached(node, up, out),
-            Message::ChangeRequest { change } => self.on_change_request(from.node, &change, out),
-            Message::Testify { incarnation, life } => {
+            Inbound::Begun(replica) => self.replica = Some(replica),
+            Inbound::Manage { change, reply } => self.on_manage(change, reply, out),
+            Inbound::Reached(node, up) => self.on_reached(node, up, out),
+            Inbound::ChangeRequest { change } => self.on_change_request(from.node, &change, out),
+            Inbound::Testify { incarnation, life } => {
                 self.on_testify(Member { node: from.node.in_life(life), incarnation }, out);
             }
-            Message::Testimony(testimony) => self.on_testimony(testimony, out),
-            Message::Testified(testimony) => {
-                self.fenced.fence(testimony.lost);
+            Inbound::Testimony(testimony) => self.on_testimony(testimony, out),
+            Inbound::Testified(testimony) => {
+                self.testimonies.fence(testimony.lost);
                 let newcomer = vec![testimony.lost.home()];
-                out.send(Outbound::Peers(newcomer, Message::Testimony(testimony)));
+                out.send(Outbound::Peers(newcomer, Inbound::Testimony(testimony)));
             }
-            Message::Room(room) => self.on_room(room, out),
-            Message::Short { short } => self.on_short(from.node, short, out),
-            Message::Supports { level, life, question } => {
+            Inbound::Room { is_full } => self.on_room(is_full, out),
+            Inbound::Short { short } => self.on_short(from.node, short, out),
+            Inbound::Supports { level, life, question } => {
                 self.on_supports(from.node, (level, life, question), out);
             }
-            Message::AskSupport { question } => {
+            Inbound::AskSupport { question } => {
                 self.report_support_to(from.node.home(), question, out);
             }
-            Message::Level(level) => self.level = level,
-            Message::Recorded => {
+            Inbound::Level(level) => self.levels.on_group_level(level),
+            Inbound::Recorded => {
                 if let MembershipState::Named(node, configuration) = &self.state {
                     let (node, configuration) = (*node, configuration.clone());
                     self.state = MembershipState::Member(node);

@@ -55,17 +55,21 @@
 //!   may finish its quorum after they have answered. So each member that a newcomer asks makes a
 //!   promise itself.
 
+#[cfg(feature = "actor")]
 mod actor;
-mod core;
+pub mod core;
 mod disk_space;
 mod feature_level;
+mod join_requests;
 mod messages;
-mod operator;
+mod peers;
 mod pending_change;
 mod record;
+mod removal_notices;
 mod sole_survivor;
 
-pub use crate::core::{Config, Membership, MembershipState, Outbound, Timer};
-pub use actor::{MembershipActor, Wiring, recorded};
-pub use messages::{ChangeOutcome, Message, Raise, Replica};
+pub use crate::core::{Config, MembershipState, Timer};
+#[cfg(feature = "actor")]
+pub use actor::{Membership, MembershipActor, Message, Outbound, Raise, Replica, Wiring, recorded};
+pub use messages::{ChangeOutcome, Inbound};
 pub use record::MembershipRecord;

@@ -2,32 +2,14 @@
 
 use std::fmt;
 
-use quorate_persistence::Room;
-use quorate_protocol::{
-    Change, Configuration, FeatureLevel, Incarnation, NodeId, Protocol,
-    log::{Request, Testimony},
-};
-use quorate_runtime::Sender;
+use quorate_protocol::{Change, Configuration, FeatureLevel, Incarnation, NodeId, log::Testimony};
 use serde::{Deserialize, Serialize};
 
-/// The actors of a running replica that the membership actor of its node sends to.
-#[derive(Clone, Debug)]
-pub struct Replica {
-    /// Sends requests to the engine.
-    pub engine: Sender<Request>,
-    /// Reports disk space to the rsm, which accepts writes only while there is space.
-    pub room: Sender<Room>,
-    /// Asks the rsm to report and raise the group's feature level.
-    pub raise: Sender<Raise>,
-}
-
-/// A request to an rsm: raise the group to this feature level if it is lower, and report the
-/// current level.
-pub type Raise = (FeatureLevel, Sender<FeatureLevel>);
-
-/// A message to the membership actor of a group on a node.
+/// A message to the membership actor of a group on a node. `R` is the address of the local
+/// replica, and `O` that of an operator. The core only stores addresses and hands them back.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Message {
+#[serde(rename = "Message")]
+pub enum Inbound<R, O> {
     /// From another node: it asks for the members, and may ask to join them. Answered by Members.
     #[serde(rename = "Petition")]
     JoinRequest {
@@ -48,7 +30,7 @@ pub enum Message {
     Configured(Configuration),
     /// From the node: the replica has started.
     #[serde(skip)]
-    Begun(Replica),
+    Begun(R),
     /// From the files actor: the membership record is durable.
     #[serde(skip)]
     Recorded,
@@ -59,7 +41,7 @@ pub enum Message {
         change: Change,
         /// Receives one reply, or none if this actor crashes first. In that case the change may
         /// have been made.
-        reply: Sender<ChangeOutcome>,
+        reply: O,
     },
     /// From the cluster: whether a machine is reachable.
     #[serde(skip)]
@@ -88,7 +70,10 @@ pub enum Message {
     /// From the local journal: whether the disk has free space. Repeated every second while it is
     /// full.
     #[serde(skip)]
-    Room(Room),
+    Room {
+        /// True if the disk is full.
+        is_full: bool,
+    },
     /// From another node: whether its disk is full.
     Short {
         /// True if the disk is full.
@@ -114,18 +99,6 @@ pub enum Message {
     Level(FeatureLevel),
 }
 
-impl From<FeatureLevel> for Message {
-    fn from(level: FeatureLevel) -> Self {
-        Message::Level(level)
-    }
-}
-
-impl From<Room> for Message {
-    fn from(room: Room) -> Self {
-        Message::Room(room)
-    }
-}
-
 /// The outcome of a change that an operator has asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeOutcome {
@@ -139,67 +112,30 @@ pub enum ChangeOutcome {
     Unknown,
 }
 
-quorate_runtime::kinds!(Message {
-    JoinRequest as "Petition",
-    Members as "Told",
-    Configured,
-    Begun,
-    Recorded,
-    Manage,
-    Reached,
-    ChangeRequest as "Wish",
-    Testify,
-    Testimony,
-    Testified,
-    Room,
-    Short,
-    Supports,
-    AskSupport,
-    Level
-});
-
-impl quorate_runtime::WireMessage for Message {
-    fn class(&self) -> quorate_runtime::Class {
-        match self {
-            Message::Members { .. } => quorate_runtime::Class::Answer,
-            _ => quorate_runtime::Class::Request,
-        }
-    }
-
-    fn is_urgent(&self) -> bool {
-        true
-    }
-
-    fn protocol(&self) -> Protocol {
-        match self {
-            Message::Supports { .. } | Message::AskSupport { .. } => Protocol(7),
-            _ => Protocol::OLDEST,
-        }
-    }
-}
-
-impl fmt::Display for Message {
+impl<R, O> fmt::Display for Inbound<R, O> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Message::JoinRequest { incarnation, wants } => {
+            Inbound::JoinRequest { incarnation, wants } => {
                 write!(f, "JoinRequest {incarnation}")?;
                 wants.map_or(Ok(()), |life| write!(f, " after life {life}"))
             }
-            Message::Members { configuration } => write!(f, "Members {configuration}"),
-            Message::Configured(configuration) => write!(f, "Configured {configuration}"),
-            Message::Begun(_) => f.write_str("Begun"),
-            Message::Recorded => f.write_str("Recorded"),
-            Message::Manage { change, .. } => write!(f, "Manage {change}"),
-            Message::Reached(node, up) => write!(f, "Reached {node} up={up}"),
-            Message::ChangeRequest { change } => write!(f, "ChangeRequest {change}"),
-            Message::Testify { incarnation, .. } => write!(f, "Testify {incarnation}"),
-            Message::Testimony(testimony) => write!(f, "Testimony {testimony}"),
-            Message::Testified(testimony) => write!(f, "Testified {testimony}"),
-            Message::Room(room) => write!(f, "Room {room}"),
-            Message::Short { short } => write!(f, "Short {short}"),
-            Message::Supports { level, .. } => write!(f, "Supports {level}"),
-            Message::AskSupport { .. } => f.write_str("AskSupport"),
-            Message::Level(level) => write!(f, "Level {level}"),
+            Inbound::Members { configuration } => write!(f, "Members {configuration}"),
+            Inbound::Configured(configuration) => write!(f, "Configured {configuration}"),
+            Inbound::Begun(_) => f.write_str("Begun"),
+            Inbound::Recorded => f.write_str("Recorded"),
+            Inbound::Manage { change, .. } => write!(f, "Manage {change}"),
+            Inbound::Reached(node, up) => write!(f, "Reached {node} up={up}"),
+            Inbound::ChangeRequest { change } => write!(f, "ChangeRequest {change}"),
+            Inbound::Testify { incarnation, .. } => write!(f, "Testify {incarnation}"),
+            Inbound::Testimony(testimony) => write!(f, "Testimony {testimony}"),
+            Inbound::Testified(testimony) => write!(f, "Testified {testimony}"),
+            Inbound::Room { is_full } => {
+                f.write_str(if *is_full { "Room Full" } else { "Room Free" })
+            }
+            Inbound::Short { short } => write!(f, "Short {short}"),
+            Inbound::Supports { level, .. } => write!(f, "Supports {level}"),
+            Inbound::AskSupport { .. } => f.write_str("AskSupport"),
+            Inbound::Level(level) => write!(f, "Level {level}"),
         }
     }
 }

@@ -4,14 +4,10 @@
 //! times. After waiting a while, it asks each for a testimony and carries it to the other. With
 //! that, one of them can continue alone and admit the newcomer.
 
-use quorate_protocol::{
-    Change, Incarnation, Member, NodeId, Out,
-    log::{Request, Testimony},
-};
+use std::collections::BTreeMap;
 
-use crate::{
-    core::{Membership, Outbound},
-    messages::Message,
+use quorate_protocol::{
+    Change, Configuration, Fenced, Incarnation, Member, NodeId, log::Testimony,
 };
 
 /// Number of unsuccessful join requests after which the newcomer asks for testimonies.
@@ -20,24 +16,48 @@ const FIRST_AFTER: u32 = 8;
 /// but too briefly.
 const AGAIN_AFTER: u32 = 128;
 
-impl Membership {
-    /// Relays the collected testimonies and periodically requests new ones. Called after each join
-    /// request.
-    pub(crate) fn seek_testimony(&mut self, others: &[NodeId], out: &mut Out<Self>) {
-        for (by, testimony) in &self.testimonies {
-            let others = others.iter().copied().filter(|node| node != by).collect();
-            out.send(Outbound::Peers(others, Message::Testimony(testimony.clone())));
-        }
-        let after = if self.testimonies.is_empty() { FIRST_AFTER } else { AGAIN_AFTER };
-        if self.join_attempts.is_multiple_of(after) {
-            let (incarnation, life) = (self.config.me.incarnation, self.last_life);
-            out.send(Outbound::Peers(others.to_vec(), Message::Testify { incarnation, life }));
+/// What a node needs to carry testimonies as a newcomer, or to give one as a voter.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Testimonies {
+    /// The testimony of each machine, collected while this node waits for admission.
+    collected: BTreeMap<NodeId, Testimony>,
+    /// The voters that the local engine has reported to ignore.
+    fenced: Fenced,
+    /// Machines that have asked to join, with the incarnation in their latest request.
+    newcomers: BTreeMap<NodeId, Incarnation>,
+}
+
+impl Testimonies {
+    /// Whether a newcomer asks for testimonies along with this join request.
+    pub(crate) fn should_ask(&self, join_attempts: u32) -> bool {
+        let after = if self.collected.is_empty() { FIRST_AFTER } else { AGAIN_AFTER };
+        join_attempts.is_multiple_of(after)
+    }
+
+    pub(crate) fn keep(&mut self, testimony: Testimony) {
+        self.collected.insert(testimony.by.home(), testimony);
+    }
+
+    pub(crate) fn collected(&self) -> &BTreeMap<NodeId, Testimony> {
+        &self.collected
+    }
+
+    pub(crate) fn drop_collected(&mut self) {
+        self.collected.clear();
+    }
+
+    /// Records whether a machine asks to replace its member.
+    pub(crate) fn note_join_request(&mut self, from: Member, replaces: bool) {
+        if replaces {
+            self.newcomers.insert(from.node, from.incarnation);
+        } else {
+            // The machine has its old directory, possibly restored.
+            self.newcomers.remove(&from.node);
         }
     }
 
-    /// Handles a request for a testimony from a machine that cannot get admitted.
-    pub(crate) fn on_testify(&mut self, member: Member, out: &mut Out<Self>) {
-        let now = &self.configuration;
+    /// Returns the voter that `member` replaces, if this node may testify that it is lost.
+    pub(crate) fn lost_voter(&self, member: Member, now: &Configuration) -> Option<NodeId> {
         let voters = now.voters.union(&now.outgoing).copied();
         let lost = voters.filter(|node| node.home() == member.node.home()).min();
         // A request from a directory that was lost since is stale, like its join request.
@@ -50,41 +70,14 @@ impl Membership {
             let is_missed = *node != member.node.home() && now.member_at(*node).is_some();
             is_missed && now.admitted(other).is_none()
         };
-        if let (true, Some(lost), Some(replica)) = (self.is_configured, lost, &self.replica)
-            && takes_its_place
-            && !self.newcomers.iter().any(is_blank)
-        {
-            let request = Request::Testify { lost };
-            out.send(Outbound::Engine(replica.engine.clone(), request));
-        }
+        lost.filter(|_| takes_its_place && !self.newcomers.iter().any(is_blank))
     }
 
-    /// Warns if a join request comes from a member that this node has testified to be lost. Its
-    /// directory has reappeared.
-    pub(crate) fn warn_of_fenced(&mut self, member: Member, is_founder: bool, out: &mut Out<Self>) {
-        let node = match is_founder {
-            true => Some(member.node),
-            false => self.configuration.admitted(member),
-        };
-        if let Some(node) = node.filter(|node| self.fenced.holds(*node))
-            && !std::mem::replace(&mut self.warned, true)
-        {
-            let me = self.config.me.node;
-            out.send(Outbound::Warn(format!(
-                "{node} restarted with data that was declared lost, and {me} ignores it. Start {node} with an empty \
-                 directory: then it joins again"
-            )));
-        }
+    pub(crate) fn fence(&mut self, lost: NodeId) {
+        self.fenced.fence(lost);
     }
 
-    /// Stores a testimony about this machine's previous generation. Passes any other, which a
-    /// newcomer has relayed, to the engine.
-    pub(crate) fn on_testimony(&mut self, testimony: Testimony, out: &mut Out<Self>) {
-        let me = self.config.me.node.home();
-        if testimony.lost.home() == me {
-            self.testimonies.insert(testimony.by.home(), testimony);
-        } else if let Some(replica) = &self.replica {
-            out.send(Outbound::Engine(replica.engine.clone(), Request::TakeTestimony(testimony)));
-        }
+    pub(crate) fn is_fenced(&self, node: NodeId) -> bool {
+        self.fenced.holds(node)
     }
 }

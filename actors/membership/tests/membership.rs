@@ -481,7 +481,7 @@ fn a_removal_is_done_when_a_majority_of_those_who_stay_says_so() {
 /// Returns the last disk space report to the rsm, and the report to the peers.
 fn rooms(outbound: &[Outbound]) -> (Option<Room>, Option<bool>) {
     let room = outbound.iter().rev().find_map(|outbound| match outbound {
-        Outbound::Room(_, room) => Some(*room),
+        Outbound::Room { is_full, .. } => Some(if *is_full { Room::Full } else { Room::Free }),
         _ => None,
     });
     let short = outbound.iter().find_map(|outbound| match outbound {
@@ -495,7 +495,7 @@ fn rooms(outbound: &[Outbound]) -> (Option<Room>, Option<bool>) {
 fn writes_are_refused_when_no_majority_has_room() {
     let mut one = knowing(1, &formed());
     let short = |short| Message::Short { short };
-    let outbound = receive(&mut one, 1, Message::Room(Room::Full));
+    let outbound = receive(&mut one, 1, Message::from(Room::Full));
     assert_eq!(rooms(&outbound), (Some(Room::Free), Some(true)), "the others have room");
     assert_eq!(rooms(&receive(&mut one, 2, short(true))).0, Some(Room::Full));
     assert_eq!(rooms(&receive(&mut one, 2, short(false))).0, Some(Room::Free));
@@ -509,7 +509,7 @@ fn writes_are_refused_when_no_majority_has_room() {
     assert_eq!(look(&mut three), Some(Room::Full));
     receive(&mut three, 1, short(true));
     assert_eq!(look(&mut three), Some(Room::Free));
-    let outbound = receive(&mut one, 1, Message::Room(Room::Free));
+    let outbound = receive(&mut one, 1, Message::from(Room::Free));
     assert_eq!(rooms(&outbound), (Some(Room::Free), Some(false)));
     // With one node down, a majority needs both others.
     receive(&mut one, 2, short(true));
