@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::{
-    Answer,
     arguments::{integer, is},
+    context::Answer,
     errors, glob,
 };
-use crate::{ANSWER_BYTES_MAX, Value};
+use crate::{ANSWER_BYTES_MAX, Value, number::mix};
 
 pub(super) fn bulk(bytes: &[u8]) -> Value {
     Value::Bulk(Bytes::copy_from_slice(bytes))
@@ -112,7 +112,7 @@ impl<'a> Scan<'a> {
 /// is negative.
 pub(super) fn chosen(count: i64, len: usize, mut chance: u64) -> Vec<usize> {
     let mut draw = |below: usize| {
-        chance = super::mix(chance.wrapping_add(1));
+        chance = mix(chance.wrapping_add(1));
         (chance % below as u64) as usize
     };
     match usize::try_from(count) {
@@ -154,6 +154,10 @@ pub(super) fn counted<'a>(
     let count = count.ok_or_else(|| Value::error(none.to_string()))?;
     let keys = args.get(at + 1..(at + 1).saturating_add(count));
     keys.map(|keys| (keys, at + 1 + count)).ok_or_else(|| Value::error(errors::SYNTAX))
+}
+
+pub(super) fn with_score((member, score): (&[u8], f64)) -> (Value, Value) {
+    (bulk(member), Value::Double(score))
 }
 
 #[cfg(test)]

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 
 use super::{
-    Answer, Reader, Run, StoreCommand, Writer,
     arguments::{integer, is},
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
     errors,
 };
 use crate::{Deadline, VALUE_BYTES_MAX, Value, canonical_i64, store::Text};

@@ -7,11 +7,12 @@
 use bytes::Bytes;
 
 use super::{
-    Answer, Reader, Run, StoreCommand, Writer,
     answers::counted,
-    lists, sorted_sets, stream_groups,
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
+    key_positions::Keys,
+    lists, sort_options, sorted_sets, stream_groups,
     streams::{self, ReadOptions},
-    table::Keys,
 };
 use crate::{
     RedisCall, Value,
@@ -254,3 +255,15 @@ pub fn narrowed(args: &[Bytes], ready: &[Bytes]) -> Vec<Bytes> {
 
 /// The reply on timeout.
 pub const NOTHING: Value = Value::NullArray;
+
+impl StoreCommand {
+    /// Whether this call is read-only and does not block.
+    pub fn only_reads(&self, args: &[Bytes]) -> bool {
+        match self.run {
+            // Reads of unnamed keys go through the log, which decides whether they have expired.
+            Run::Read(_) => !sort_options::reads_others(self.name, args),
+            Run::ReadOrWait(_) => waits_us(args).is_none(),
+            Run::Write(_) => false,
+        }
+    }
+}

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::{
-    Answer, ReadFloat, Reader, Writer,
-    answers::{bulk, counted, many, pairs},
-    arguments::{integer, is},
+    answers::{bulk, counted, many, pairs, with_score},
+    arguments::{self, integer, is},
+    context::{Answer, Reader, Writer},
     errors,
-    sorted_sets::with_score,
+    floats::ReadFloat,
 };
 use crate::{
     Value,
@@ -187,7 +187,7 @@ pub(super) fn zintercard(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let sets = sets.collect::<Result<Vec<_>, _>>()?;
     let most = match &args[at..] {
         [] => 0,
-        [word, _] if is(word, "LIMIT") => errors::limit(args, at + 1)?,
+        [word, _] if is(word, "LIMIT") => arguments::limit(args, at + 1)?,
         _ => return Err(Value::error(errors::SYNTAX)),
     };
     let least = sets.iter().min_by_key(|set| set.len());

@@ -2,7 +2,11 @@
 
 use bytes::Bytes;
 
-use super::{Answer, Reader, Run, StoreCommand, Writer, errors, glob};
+use super::{
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
+    errors, glob,
+};
 use crate::{EvictionPolicy, MemoryLimit, Value};
 
 /// The Redis names of the parameters.

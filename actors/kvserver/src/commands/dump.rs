@@ -10,15 +10,17 @@ use bytes::{Buf, BufMut, Bytes};
 use crc::{CRC_64_REDIS, Crc};
 
 use super::{
-    Answer, Reader, Run, StoreCommand, Writer,
     arguments::{integer, is},
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
     errors,
     expiry::{ExpiryTime, live_until},
     packed::{put_collection, take_collection},
     packed_hashes,
+    rdb::{BAD, put_text, take_text},
 };
 use crate::{
-    VALUE_BYTES_MAX, Value, canonical_i64,
+    Value,
     store::{Collection, Content, Entry, Typed, Unix},
 };
 
@@ -28,10 +30,6 @@ pub(super) const WRITTEN_VERSION: u16 = 10;
 const DEADLINES_VERSION: u16 = 12;
 /// Valkey's format versions since it diverged from Redis.
 const VALKEY_VERSIONS: std::ops::RangeInclusive<u16> = 80..=82;
-
-/// Prefix bytes and sizes of the integer encodings, which replace a length.
-const INTEGERS: [(u8, usize); 3] = [(0xc0, 1), (0xc1, 2), (0xc2, 4)];
-const COMPRESSED: u8 = 0xc3;
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
     StoreCommand::new("dump", 2, "generic", Run::Read(dump))
@@ -143,40 +141,6 @@ pub fn encode(value: &[u8]) -> Bytes {
     sealed(bytes, WRITTEN_VERSION)
 }
 
-/// Adds a string.
-pub(super) fn put_text(bytes: &mut Vec<u8>, value: &[u8]) {
-    let number = canonical_i64(value).and_then(|number| i32::try_from(number).ok());
-    match (number, value.len()) {
-        (Some(number), _) => {
-            let fits = |bits: usize| i64::from(number) >> (bits - 1) == i64::from(number >> 31);
-            let (head, len) =
-                *INTEGERS.iter().find(|(_, len)| fits(8 * len)).unwrap_or(&INTEGERS[2]);
-            bytes.push(head);
-            bytes.extend_from_slice(&number.to_le_bytes()[..len]);
-        }
-        (None, len) => {
-            put_length(bytes, len);
-            bytes.extend_from_slice(value);
-        }
-    }
-}
-
-/// Adds a length.
-pub(super) fn put_length(bytes: &mut Vec<u8>, length: usize) {
-    match length {
-        ..0x40 => bytes.push(length as u8),
-        0x40..0x4000 => bytes.put_u16(0x4000 | length as u16),
-        0x4000..=0xffff_ffff => {
-            bytes.push(0x80);
-            bytes.put_u32(length as u32);
-        }
-        _ => {
-            bytes.push(0x81);
-            bytes.put_u64(length as u64);
-        }
-    }
-}
-
 /// Appends the version and the checksum to a payload.
 pub(super) fn sealed(mut bytes: Vec<u8>, version: u16) -> Bytes {
     bytes.put_u16_le(version);
@@ -186,7 +150,6 @@ pub(super) fn sealed(mut bytes: Vec<u8>, version: u16) -> Bytes {
 }
 
 const DAMAGED: &str = "ERR DUMP payload version or checksum are wrong";
-pub(super) const BAD: &str = "ERR Bad data format";
 
 /// Decodes the DUMP payload of a string.
 ///
@@ -218,78 +181,12 @@ pub(super) fn unsealed(bytes: &[u8], is_corrected: bool) -> Result<(&[u8], u16),
     Ok((value, version))
 }
 
-/// Consumes and decodes a string.
-pub(super) fn take_text(value: &mut &[u8]) -> Result<Vec<u8>, &'static str> {
-    let head = *value.first().ok_or(BAD)?;
-    if let Some((_, len)) = INTEGERS.iter().find(|(kind, _)| *kind == head) {
-        let number = value.get(1..1 + len).ok_or(BAD)?;
-        let sign = if number.last().is_some_and(|byte| byte >> 7 == 1) { 0xff } else { 0 };
-        let mut wide = [sign; 4];
-        wide[..*len].copy_from_slice(number);
-        value.advance(1 + len);
-        Ok(i32::from_le_bytes(wide).to_string().into_bytes())
-    } else if head == COMPRESSED {
-        value.advance(1);
-        let (packed, len) = (length(value)?, length(value)?);
-        let packed = value.split_off(..packed).ok_or(BAD)?;
-        unpack(packed, len).ok_or(BAD)
-    } else {
-        let len = length(value)?;
-        Ok(value.split_off(..len).ok_or(BAD)?.to_vec())
-    }
-}
-
-/// Reads a length-encoded number.
-pub(super) fn take_number(bytes: &mut &[u8]) -> Result<u64, &'static str> {
-    let head = bytes.try_get_u8().map_err(|_| BAD)?;
-    let length = match head >> 6 {
-        0 => Ok(u64::from(head)),
-        1 => bytes.try_get_u8().map(|low| u64::from(head & 0x3f) << 8 | u64::from(low)),
-        _ if head == 0x80 => bytes.try_get_u32().map(u64::from),
-        _ if head == 0x81 => bytes.try_get_u64(),
-        _ => return Err(BAD),
-    };
-    length.map_err(|_| BAD)
-}
-
-/// Reads a length. Fails if it exceeds the maximum value size.
-pub(super) fn length(bytes: &mut &[u8]) -> Result<usize, &'static str> {
-    let length = take_number(bytes)?;
-    match usize::try_from(length).ok().filter(|length| *length <= VALUE_BYTES_MAX) {
-        Some(length) => Ok(length),
-        None => Err(errors::STRING_TOO_LONG),
-    }
-}
-
-/// Decompresses LZF, which consists of literal runs and back references.
-fn unpack(mut packed: &[u8], len: usize) -> Option<Vec<u8>> {
-    let mut found = vec![];
-    while let Ok(control) = packed.try_get_u8() {
-        let control = usize::from(control);
-        if control < 32 {
-            found.extend_from_slice(packed.split_off(..control + 1)?);
-        } else {
-            let more = if control >> 5 == 7 { usize::from(packed.try_get_u8().ok()?) } else { 0 };
-            let back = (control & 31) << 8 | usize::from(packed.try_get_u8().ok()?);
-            let from = found.len().checked_sub(back + 1)?;
-            // A back reference may overlap its own output.
-            for at in from..from + (control >> 5) + more + 2 {
-                found.push(found[at]);
-            }
-        }
-        if found.len() > len {
-            return None;
-        }
-    }
-    (found.len() == len).then_some(found)
-}
-
 #[cfg(test)]
 mod tests {
     use rand::{Rng, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
-    use super::*;
+    use super::{super::rdb::COMPRESSED, *};
 
     #[test]
     fn what_redis_gives_is_read() {

@@ -1,8 +1,5 @@
 //! Error messages. They match Redis wherever Redis has the same error.
 
-use bytes::Bytes;
-
-use super::arguments::integer;
 use crate::{VALUE_BYTES_MAX, Value, Version};
 
 /// An integer of 64 bits was expected.
@@ -44,20 +41,6 @@ pub(super) fn check_count(count: i64, with_more: bool) -> Result<(), Value> {
         true => Ok(()),
         false => Err(Value::error("ERR value is out of range")),
     }
-}
-
-/// Parses a positive number.
-pub(super) fn positive(args: &[Bytes], at: usize, what: &str) -> Result<usize, Value> {
-    let number = integer(args, at).ok().and_then(|number| usize::try_from(number).ok());
-    number
-        .filter(|number| *number > 0)
-        .ok_or_else(|| Value::error(format!("ERR {what} should be greater than 0")))
-}
-
-/// Parses a LIMIT; 0 means unlimited.
-pub(super) fn limit(args: &[Bytes], at: usize) -> Result<usize, Value> {
-    let number = integer(args, at).ok().and_then(|number| usize::try_from(number).ok());
-    number.ok_or_else(|| Value::error("ERR LIMIT can't be negative"))
 }
 
 /// EVAL_RO and related commands run only scripts that are declared read-only.

@@ -4,13 +4,15 @@
 use bytes::Bytes;
 
 use super::{
-    Answer, ReadFloat, Reader, Run, StoreCommand, Writer,
     answers::{bulk, many},
     arguments::{integer, is},
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
     errors,
+    floats::ReadFloat,
     geohash::{Area, Point},
+    key_positions::Keys,
     sorted_sets::zadd,
-    table::Keys,
 };
 use crate::{
     Value,

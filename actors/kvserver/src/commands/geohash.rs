@@ -262,7 +262,7 @@ mod tests {
     fn ranges_hold_all_that_is_near() {
         let mut state = 7_u64;
         let mut draw = |from: f64, to: f64| {
-            state = super::super::mix(state.wrapping_add(1));
+            state = crate::number::mix(state.wrapping_add(1));
             from + (state >> 11) as f64 / (1_u64 << 53) as f64 * (to - from)
         };
         let mut near = 0;

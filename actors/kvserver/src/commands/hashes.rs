@@ -3,9 +3,10 @@
 use bytes::Bytes;
 
 use super::{
-    Answer, Reader, Run, StoreCommand, Writer,
     answers::{Scan, bulk, chosen, many, pairs},
     arguments::{integer, is},
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
     decimal, errors,
 };
 use crate::{Value, canonical_i64, store::Hash};

@@ -10,7 +10,10 @@
 
 use bytes::Bytes;
 
-use super::{Answer, Reader, Run, StoreCommand, Writer};
+use super::{
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
+};
 use crate::{Value, store::Entry};
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
@@ -76,7 +79,7 @@ impl Registers {
 
     /// Decodes a key's registers. Returns `None` if the key is absent.
     fn of(entry: Option<&Entry>) -> Result<Option<Registers>, Value> {
-        let Some(entry) = super::string(entry)? else { return Ok(None) };
+        let Some(entry) = super::context::string(entry)? else { return Ok(None) };
         let value = entry.value();
         if value.len() < HEAD_BYTES || !value.starts_with(MAGIC) || value[4] > SPARSE {
             return Err(Value::error(NOT_ONE));

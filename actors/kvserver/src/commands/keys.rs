@@ -3,13 +3,14 @@
 use bytes::Bytes;
 
 use super::{
-    Answer, Reader, Run, StoreCommand, Writer,
     arguments::{integer, is},
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
     errors, glob,
 };
 use crate::{
     ANSWER_BYTES_MAX, Database, HASH_SLOT_COUNT, Value, canonical_i64,
-    store::{Collection, ENTRY_BYTES, Entry, Fields, List, Now, Order, Set},
+    store::{Collection, ENTRY_BYTES, Entry, Fields, List, Order, Set},
 };
 
 /// Defines an OBJECT subcommand that inspects an existing key.
@@ -390,9 +391,4 @@ fn scan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         }
     };
     Ok(Value::Array(vec![Value::bulk(next.to_string()), Value::Array(found)]))
-}
-
-/// Whether an entry belongs to `database` and has not expired.
-pub(super) fn is_visible(entry: &Entry, database: Database, now: Now) -> bool {
-    entry.address().database == database && !entry.has_expired(now)
 }

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::{
-    Answer, Reader,
     arguments::{integer, is},
+    context::{Answer, Reader},
     errors,
 };
 use crate::{VALUE_BYTES_MAX, Value, store::Text};

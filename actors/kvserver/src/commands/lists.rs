@@ -3,11 +3,12 @@
 use bytes::Bytes;
 
 use super::{
-    Answer, Reader, Run, StoreCommand, Writer,
     answers::{bulk, counted, how_many, many, place, places},
-    arguments::{integer, is},
+    arguments::{self, integer, is},
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
     errors,
-    table::Keys,
+    key_positions::Keys,
 };
 use crate::{
     Value,
@@ -206,7 +207,9 @@ pub(super) fn read_lmpop(args: &[Bytes]) -> Result<(&[Bytes], End, usize), Value
     let end = End::read(args.get(at).map_or(&[], |word| word))?;
     match &args[at + 1..] {
         [] => Ok((keys, end, 1)),
-        [word, _] if is(word, "COUNT") => Ok((keys, end, errors::positive(args, at + 2, "count")?)),
+        [word, _] if is(word, "COUNT") => {
+            Ok((keys, end, arguments::positive(args, at + 2, "count")?))
+        }
         _ => Err(Value::error(errors::SYNTAX)),
     }
 }

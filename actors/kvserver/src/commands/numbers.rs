@@ -1,12 +1,8 @@
 //! The numbers that identify commands in the log.
 
-use std::sync::LazyLock;
-
-use super::{StoreCommand, find};
-
 /// A name's index is its number in the log and must never change. Append new commands.
 #[rustfmt::skip]
-const NAMES: &[&str] = &[
+pub(super) const NAMES: &[&str] = &[
     "acl", "append", "bitcount", "bitfield", "bitfield_ro", "bitop", "bitpos", "blmove", "blmpop",
     "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin", "config", "copy", "dbsize",
     "decr", "decrby", "del", "delifeq", "dump", "eval", "eval_ro", "exists", "expire", "expireat",
@@ -32,22 +28,17 @@ const NAMES: &[&str] = &[
     "zrevrangebyscore", "zrevrank", "zscan", "zscore", "zunion", "zunionstore",
 ];
 
-static BY_NUMBER: LazyLock<Vec<Option<&'static StoreCommand>>> =
-    LazyLock::new(|| NAMES.iter().map(|name| find(name.as_bytes())).collect());
-
 /// The number of a command.
 pub(super) fn of(name: &str) -> u16 {
     NAMES.iter().zip(0..).find(|(known, _)| **known == name).map_or(u16::MAX, |(_, number)| number)
 }
 
-/// The command that has this number.
-pub(crate) fn numbered(number: u16) -> Option<&'static StoreCommand> {
-    BY_NUMBER.get(usize::from(number)).copied()?
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{super::all, *};
+    use super::{
+        super::{all, numbered},
+        *,
+    };
     use crate::users::sum_of;
 
     #[test]

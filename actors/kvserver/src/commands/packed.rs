@@ -15,14 +15,11 @@
 use bytes::{Buf, BufMut};
 
 use super::{
-    dump::{BAD, length, put_length, put_text, take_text},
+    floats::digits,
     packed_hashes, packed_streams,
-    sorted_sets::digits,
+    rdb::{BAD, UNKNOWN_TYPE, elements, length, put_length, put_text, signed, take_text},
 };
 use crate::store::{Collection, Hash, List, Set, SortedSet, Stream, Typed, Unix};
-
-pub(super) const UNKNOWN_TYPE: &str =
-    "ERR Bad data format: nothing of this type can be stored here";
 
 /// Adds a collection, its type first.
 pub(super) fn put_collection(bytes: &mut Vec<u8>, collection: &Collection, unix: Unix) {
@@ -163,32 +160,6 @@ pub(super) fn take_collection(
     if collection.is_empty() { Err(BAD) } else { Ok(collection) }
 }
 
-/// Decodes a signed little-endian integer of up to eight bytes.
-fn signed(bytes: &[u8]) -> i64 {
-    let sign = if bytes.last().is_some_and(|byte| byte >> 7 == 1) { 0xff } else { 0 };
-    let mut wide = [sign; 8];
-    wide[..bytes.len()].copy_from_slice(bytes);
-    i64::from_le_bytes(wide)
-}
-
-/// Decodes the elements of a listpack.
-pub(super) fn elements(mut pack: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let whole = pack.len();
-    if pack.try_get_u32_le().ok()? as usize != whole {
-        return None;
-    }
-    pack.try_get_u16_le().ok()?;
-    let mut elements = vec![];
-    while *pack.first()? != 0xff {
-        let (element, used) = element(pack)?;
-        elements.push(element);
-        // Each element is followed by its length, at seven bits per byte.
-        let back = (1..5).take_while(|steps| used >> (7 * steps) > 0).count() + 1;
-        pack = pack.get(used + back..)?;
-    }
-    (pack.len() == 1).then_some(elements)
-}
-
 fn take_listpack(pack: &[u8], maker: &mut CollectionBuilder) -> Option<()> {
     let elements = elements(pack)?;
     let step = if maker.takes_pairs() { 2 } else { 1 };
@@ -198,28 +169,4 @@ fn take_listpack(pack: &[u8], maker: &mut CollectionBuilder) -> Option<()> {
         let pair = pair?;
         maker.take(&pair[0], pair.get(1).map_or(&[], |other| other))
     })
-}
-
-/// The first element of a listpack, and how many bytes it takes.
-fn element(pack: &[u8]) -> Option<(Vec<u8>, usize)> {
-    let text = |from: usize, length: usize| {
-        Some((pack.get(from..from.checked_add(length)?)?.to_vec(), from + length))
-    };
-    let integer = |number: i64, used: usize| Some((number.to_string().into_bytes(), used));
-    let head = *pack.first()?;
-    match head {
-        0..=0x7f => integer(head.into(), 1),
-        0x80..=0xbf => text(1, usize::from(head & 0x3f)),
-        0xc0..=0xdf => {
-            let number = i64::from(head & 0x1f) << 8 | i64::from(*pack.get(1)?);
-            integer(if number >= 1 << 12 { number - (1 << 13) } else { number }, 2)
-        }
-        0xe0..=0xef => text(2, usize::from(head & 0x0f) << 8 | usize::from(*pack.get(1)?)),
-        0xf0 => text(5, pack.get(1..)?.try_get_u32_le().ok()? as usize),
-        0xf1..=0xf4 => {
-            let size = [2, 3, 4, 8][usize::from(head - 0xf1)];
-            integer(signed(pack.get(1..1 + size)?), 1 + size)
-        }
-        _ => None,
-    }
 }

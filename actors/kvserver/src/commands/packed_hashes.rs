@@ -12,9 +12,8 @@
 use bytes::{Buf, BufMut};
 
 use super::{
-    dump::{BAD, length, put_length, put_text, take_number, take_text},
     field_expiry::UNIX_MS_MAX,
-    packed::{UNKNOWN_TYPE, elements},
+    rdb::{BAD, UNKNOWN_TYPE, elements, length, put_length, put_text, take_number, take_text},
 };
 use crate::{
     canonical_i64,

@@ -16,10 +16,7 @@
 
 use bytes::{Buf, BufMut};
 
-use super::{
-    dump::{BAD, length, put_length, put_text, take_number, take_text},
-    packed::elements,
-};
+use super::rdb::{BAD, elements, length, put_length, put_text, take_number, take_text};
 use crate::store::{Consumer, Group, Head, Id, Pending, Stream, fields};
 
 /// The type number that DUMP writes.

@@ -3,14 +3,16 @@
 use bytes::Bytes;
 
 use super::{
-    Answer, Reader, Run, StoreCommand, Writer,
     answers::{Scan, bulk, chosen, counted, how_many, many},
-    arguments::{integer, is},
-    errors, mix,
-    table::Keys,
+    arguments::{self, integer, is},
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
+    errors,
+    key_positions::Keys,
 };
 use crate::{
     Value,
+    number::mix,
     store::{Set, Typed},
 };
 
@@ -238,7 +240,7 @@ fn sintercard(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let (keys, at) = counted(args, 1, NONE)?;
     let most = match &args[at..] {
         [] => 0,
-        [word, _] if is(word, "LIMIT") => errors::limit(args, at + 1)?,
+        [word, _] if is(word, "LIMIT") => arguments::limit(args, at + 1)?,
         _ => return Err(Value::error(errors::SYNTAX)),
     };
     let found = intersection(&sets(reader, keys)?).len();

@@ -3,11 +3,13 @@
 use bytes::Bytes;
 
 use super::{
-    Answer, ReadFloat, Reader, Run, StoreCommand, Writer,
     answers::{bulk, many},
-    arguments::{integer, is},
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
     errors,
-    table::Keys,
+    floats::ReadFloat,
+    key_positions::Keys,
+    sort_options::Sort,
 };
 use crate::{
     Value,
@@ -31,65 +33,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         ),
 ];
 
-/// The arguments of SORT.
-#[derive(Default)]
-struct Sort<'a> {
-    /// The BY pattern. `None` sorts by the elements themselves.
-    by: Option<&'a [u8]>,
-    /// Keep the existing order.
-    is_unsorted: bool,
-    is_text: bool,
-    is_descending: bool,
-    skipped: usize,
-    /// Maximum number of results; `None` means all.
-    count: Option<usize>,
-    /// The GET patterns. Without any, SORT returns the elements themselves.
-    get: Vec<&'a [u8]>,
-    destination: Option<&'a Bytes>,
-}
-
-impl<'a> Sort<'a> {
-    /// Parses the arguments after the key. Patterns can refer to any key, so they require
-    /// `has_all`.
-    fn read(args: &'a [Bytes], may_store: bool, has_all: bool) -> Result<Sort<'a>, Value> {
-        let refused =
-            |word: &str| Value::error(format!("ERR {word} option of SORT denied in cluster mode."));
-        let (mut sort, mut at) = (Sort::default(), 2);
-        while let Some(word) = args.get(at) {
-            let next = args.get(at + 1);
-            match next {
-                _ if is(word, "ASC") => sort.is_descending = false,
-                _ if is(word, "DESC") => sort.is_descending = true,
-                _ if is(word, "ALPHA") => sort.is_text = true,
-                Some(_) if is(word, "LIMIT") && at + 2 < args.len() => {
-                    let (skipped, count) = (integer(args, at + 1)?, integer(args, at + 2)?);
-                    sort.skipped = usize::try_from(skipped).unwrap_or(0);
-                    sort.count = usize::try_from(count).ok();
-                    at += 2;
-                }
-                Some(key) if may_store && is(word, "STORE") => {
-                    (sort.destination, at) = (Some(key), at + 1);
-                }
-                Some(pattern) if is(word, "BY") => {
-                    sort.by = Some(pattern);
-                    sort.is_unsorted |= !pattern.contains(&b'*');
-                    if !sort.is_unsorted && !has_all {
-                        return Err(refused("BY"));
-                    }
-                    at += 1;
-                }
-                Some(_) if is(word, "GET") && !has_all => return Err(refused("GET")),
-                Some(pattern) if is(word, "GET") => {
-                    sort.get.push(pattern);
-                    at += 1;
-                }
-                _ => return Err(Value::error(errors::SYNTAX)),
-            }
-            at += 1;
-        }
-        Ok(sort)
-    }
-
+impl Sort<'_> {
     /// Returns the sorted results. `find` looks up a key.
     fn run<'e>(
         &self,
@@ -182,17 +126,6 @@ fn follow<'e>(
         Some(at) => Hash::of(entry.collection()?)?.fields().get(&behind[at + 2..]),
         None => entry.string(),
     }
-}
-
-/// Whether a call reads keys that it does not name.
-pub(crate) fn reads_others(command: &str, args: &[Bytes]) -> bool {
-    let reads = |sort: Sort<'_>| sort.by.is_some() && !sort.is_unsorted || !sort.get.is_empty();
-    ["sort", "sort_ro"].contains(&command) && Sort::read(args, true, true).is_ok_and(reads)
-}
-
-/// The key that a call writes.
-pub(super) fn destination(args: &[Bytes]) -> Option<&Bytes> {
-    Sort::read(args, true, true).ok()?.destination
 }
 
 fn sort(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {

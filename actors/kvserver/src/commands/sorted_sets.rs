@@ -5,12 +5,14 @@ use std::ops::{Bound, Range};
 use bytes::Bytes;
 
 use super::{
-    Answer, ReadFloat, Reader, Run, StoreCommand, Writer,
-    answers::{Scan, bulk, chosen, counted, many, pairs, places},
-    arguments::{integer, is},
+    answers::{Scan, bulk, chosen, counted, many, pairs, places, with_score},
+    arguments::{self, integer, is},
     combined_sets::{SetOperation, combined, store, zintercard},
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
     errors,
-    table::Keys,
+    floats::{digits, float},
+    key_positions::Keys,
 };
 use crate::{
     Value,
@@ -219,35 +221,8 @@ const fn read(
     StoreCommand::new(name, arity, "sorted-set", Run::Read(run)).flags("readonly").since("1.2.0")
 }
 
-/// Parses a number as C does, except for hexadecimal. Overflow gives infinity.
-fn float(text: &[u8]) -> Option<f64> {
-    let number: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-    (!number.is_nan()).then_some(number)
-}
-
-/// Like `float`, but rejects overflow and underflow. Used for everything except range bounds.
-fn float_in_range(text: &[u8]) -> Option<f64> {
-    let number = float(text)?;
-    let mut digits = text.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
-    let is_in_range = match number {
-        0.0 => !digits.any(|byte| (b'1'..=b'9').contains(byte)),
-        // Accept infinity only if it is spelled out.
-        number if number.is_infinite() => !digits.any(u8::is_ascii_digit),
-        _ => true,
-    };
-    is_in_range.then_some(number)
-}
-
-pub(super) fn read_float(is_corrected: bool) -> ReadFloat {
-    if is_corrected { float_in_range } else { float }
-}
-
 fn score(score: Option<f64>) -> Value {
     score.map_or(Value::Null, Value::Double)
-}
-
-pub(super) fn with_score((member, score): (&[u8], f64)) -> (Value, Value) {
-    (bulk(member), Value::Double(score))
 }
 
 pub(super) fn zadd(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
@@ -430,7 +405,7 @@ pub(super) fn read_zmpop(args: &[Bytes]) -> Result<(&[Bytes], bool, usize), Valu
     match &args[at + 1..] {
         [] => Ok((keys, highest, 1)),
         [word, _] if is(word, "COUNT") => {
-            Ok((keys, highest, errors::positive(args, at + 2, "count")?))
+            Ok((keys, highest, arguments::positive(args, at + 2, "count")?))
         }
         _ => Err(Value::error(errors::SYNTAX)),
     }
@@ -731,49 +706,4 @@ fn zscan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let found = found.into_iter().filter(|(member, _)| scan.fits(member));
     // Scores are strings in both RESP2 and RESP3, as in Redis.
     Scan::answer(next, found.flat_map(|(member, score)| [bulk(member), Value::bulk(digits(score))]))
-}
-
-/// Formats a score as the shortest string that round-trips.
-pub fn digits(number: f64) -> String {
-    const WHOLE: f64 = (i64::MAX / 2) as f64;
-    if number.is_nan() {
-        return "nan".into();
-    }
-    if number.is_infinite() {
-        return if number > 0.0 { "inf".into() } else { "-inf".into() };
-    }
-    if number.fract() == 0.0 && number.abs() < WHOLE {
-        return (number as i64).to_string();
-    }
-    let text = format!("{number:e}");
-    let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
-    let exponent: i32 = exponent.parse().unwrap_or(0);
-    // Use plain notation unless it needs many zeros.
-    if (-7..21).contains(&exponent) {
-        return number.to_string();
-    }
-    let sign = if exponent < 0 { '-' } else { '+' };
-    format!("{digits}e{sign}{:02}", exponent.unsigned_abs())
-}
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn scores_are_shown_as_redis_shows_them() {
-        for (score, text) in [
-            (0.0, "0"),
-            (-0.0, "0"),
-            (3.0, "3"),
-            (-1.5, "-1.5"),
-            (0.1, "0.1"),
-            (1e15, "1000000000000000"),
-            (f64::INFINITY, "inf"),
-            (f64::NEG_INFINITY, "-inf"),
-            (1e300, "1e+300"),
-            (2.5e-10, "2.5e-10"),
-        ] {
-            assert_eq!(digits(score), text);
-        }
-    }
 }

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{
-    Answer, Reader, StoreCommand, Writer,
     answers::many,
     arguments::{integer, is},
+    command::StoreCommand,
+    context::{Answer, Reader, Writer},
     errors,
     streams::{self, ReadOptions, behind, id, id_or_end, ids, interval_end, interval_start, now},
     streams::{read, shown, shown_id, write},

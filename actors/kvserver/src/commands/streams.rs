@@ -5,11 +5,12 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 
 use super::{
-    Answer, Reader, Run, StoreCommand, Writer,
     answers::many,
     arguments::{integer, is},
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
     errors,
-    table::Keys,
+    key_positions::Keys,
 };
 use crate::{
     ANSWER_BYTES_MAX, Value,

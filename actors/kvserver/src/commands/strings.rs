@@ -3,8 +3,9 @@
 use bytes::Bytes;
 
 use super::{
-    Answer, Reader, Run, StoreCommand, Writer,
     arguments::{integer, is},
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
     decimal, errors,
     expiry::{ExpiryTime, Time, live_until},
 };
@@ -356,7 +357,7 @@ fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         !if_absent && !if_present && !wants_old && !matches!(expiry_option, ExpiryOption::Keyword);
     let stored = if is_plain { None } else { writer.entry(key).cloned() };
     let old = match wants_old {
-        true => value_or_null(super::string(stored.as_ref())?),
+        true => value_or_null(super::context::string(stored.as_ref())?),
         false => Value::Null,
     };
     if if_absent && stored.is_some() || if_present && stored.is_none() {

@@ -2,7 +2,12 @@
 
 use bytes::Bytes;
 
-use super::{Answer, Reader, Run, StoreCommand, Writer, errors, scripts::functions::change};
+use super::{
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
+    errors,
+    scripts::functions::change,
+};
 use crate::{Value, users};
 
 pub(super) const COMMANDS: &[StoreCommand] =

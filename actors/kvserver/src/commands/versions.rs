@@ -4,8 +4,9 @@ use bytes::Bytes;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use super::{
-    Answer, Reader, Run, StoreCommand, Writer,
     arguments::{integer, is},
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
     errors,
     expiry::ExpiryTime,
 };

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     CollectionPart, Deadline, FunctionLibraries, MemoryLimit,
-    messages::{Database, Key, Op, Reply, Version, Watched},
+    keyspace::{Database, Key, Version, Watched},
+    messages::{Op, Reply},
     users::Users,
 };
 

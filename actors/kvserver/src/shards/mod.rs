@@ -7,9 +7,10 @@
 
 mod checkpoint;
 mod messages;
+mod piece_builder;
 mod table;
 
-use std::{any::Any, cmp::Ordering, ops::RangeInclusive, sync::Arc};
+use std::{any::Any, ops::RangeInclusive, sync::Arc};
 
 use quorate_protocol::{
     FeatureLevel, GroupId,
@@ -24,13 +25,14 @@ pub use self::messages::{
 };
 use self::{
     checkpoint::MachineRestore,
+    piece_builder::PieceBuilder,
     table::{ShardState, Table},
 };
 use crate::{
     FunctionLibraries, HashSlot, Key, KvError, Op, RedisCall, Reply, Store, Value,
     backup::Capture,
     snapshot_parts,
-    store::{Address, CORRECTIONS, Content, Entry, Slots, Text, hash},
+    store::{Address, CORRECTIONS, Content, Entry, Slots},
     users::Users,
 };
 
@@ -308,95 +310,22 @@ impl Machine {
                 _ => PieceExtras::default(),
             },
         };
-        let bytes_max = bytes_max as usize;
-        let mut bytes = 0;
-        let client = match after {
-            Cursor::Start => Some(None),
-            Cursor::Client(client_id) => Some(Some(*client_id)),
-            Cursor::Key(_) | Cursor::Hash(..) | Cursor::Items { .. } => None,
-        };
-        if let Some(client) = client {
-            for (client_id, image) in sessions.after(client) {
-                if bytes >= bytes_max && bytes > 0 {
-                    return Some(piece);
-                }
-                bytes += image.weight() + image.replies().map(Reply::weight).sum::<usize>();
-                piece.sessions.push((client_id, image));
-                piece.next = Some(Cursor::Client(client_id));
-            }
-        }
-        let pair = |entry: &Entry| {
-            let Address { database, key } = entry.address();
-            let value = entry.text().map(Text::into_bytes).unwrap_or_default();
-            let key = Key::copy_from_slice(key);
-            let deadline = entry.deadline().map(|at| at.since(self.store.time_ms()));
-            let extras = PairExtras { database, deadline, part: None };
-            Pair { key, value, version: entry.version(), extras }
-        };
         // Another replica may have started the transfer at a different feature level.
-        let by_key = match after {
+        let by_key = || match after {
             Cursor::Key(key) => Some(Some(key)),
             Cursor::Hash(..) | Cursor::Items { .. } => None,
             // A new group may have received collections while still at the first feature level.
             _ => (self.store.level().is_first() && !self.has_collections(shard)).then_some(None),
         };
-        let slots = self.slots(shard);
-        if let Some(last) = by_key {
-            for entry in self.store.entries_by_key(slots, last) {
-                if bytes >= bytes_max && bytes > 0 {
-                    return Some(piece);
-                }
-                bytes += entry.weight() as usize + 16;
-                piece.pairs.push(pair(&entry));
-                piece.next = piece.pairs.last().map(|pair| Cursor::Key(pair.key.clone()));
-            }
-        } else {
-            let from = match after {
-                Cursor::Hash(slot, hash) => match hash.checked_add(1) {
-                    Some(hash) => (*slot, hash),
-                    None => (*slot + 1, 0),
-                },
-                Cursor::Items { place, .. } => *place,
-                _ => (0, 0),
+        let mut builder = PieceBuilder::new(&self.store, &mut piece, bytes_max as usize);
+        let is_last = builder.add_sessions(sessions, after)
+            && match by_key() {
+                Some(last) => builder.add_by_key(self.slots(shard), last),
+                None => builder.add_by_hash(self.slots(shard), after),
             };
-            let mut last = None;
-            for (slot, entry) in self.store.entries_from(slots, from) {
-                let place = (slot, hash(entry.key()));
-                // Keys with the same hash go in the same piece.
-                if bytes >= bytes_max && bytes > 0 && last != Some(place) {
-                    return Some(piece);
-                }
-                let first = match after {
-                    Cursor::Items { place: within, key: (database, key), from }
-                        if *within == place =>
-                    {
-                        match entry.address().cmp(&Address { database: *database, key }) {
-                            Ordering::Less => continue,
-                            Ordering::Equal => *from as usize,
-                            Ordering::Greater => 0,
-                        }
-                    }
-                    _ => 0,
-                };
-                let mut pair = pair(entry);
-                if let Some(collection) = entry.collection() {
-                    let room = bytes_max.saturating_sub(bytes);
-                    let (part, items, to) = collection.part(first, room, self.store.time_ms());
-                    (pair.value, pair.extras.part) = (items, Some(part));
-                    if !part.is_last {
-                        let key = (pair.extras.database, pair.key.clone());
-                        piece.next = Some(Cursor::Items { place, key, from: to as u64 });
-                        piece.pairs.push(pair);
-                        return Some(piece);
-                    }
-                }
-                bytes += pair.key.len() + pair.value.len() + 16;
-                piece.pairs.push(pair);
-                piece.next = Some(Cursor::Hash(place.0, place.1));
-                last = Some(place);
-            }
+        if is_last {
+            piece.next = None;
         }
-        piece.next = None;
         Some(piece)
     }
 }

@@ -8,7 +8,7 @@
 
 use super::{
     items::{Items, Key},
-    slot::hash,
+    key_hash::hash,
 };
 use crate::canonical_i64;
 

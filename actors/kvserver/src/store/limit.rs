@@ -15,7 +15,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{Address, Entry, Slot, Store};
-use crate::{HashSlot, Key, Watched, commands::mix};
+use crate::{HashSlot, Key, Watched, number::mix};
 
 /// Overhead per entry: its header, allocator overhead, and its row in the hash slot including spare
 /// capacity.

@@ -15,6 +15,7 @@ mod fields;
 mod functions;
 mod hash;
 mod items;
+mod key_hash;
 mod limit;
 mod operations;
 mod part;
@@ -51,8 +52,9 @@ pub(crate) use self::{
     fields::{Fields, Order},
     hash::Hash,
     items::Items,
+    key_hash::hash,
     limit::ENTRY_BYTES,
-    slot::{Slot, Totals, hash},
+    slot::{Slot, Totals},
     sorted_set::SortedSet,
     stream::{Consumer, Group, Head, Id, Pending, Stream, fields},
     unix::Unix,

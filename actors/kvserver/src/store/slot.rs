@@ -13,6 +13,7 @@ use super::{
     Deadline, Earliest, Now,
     collection::{Collection, Kind},
     entry::{Address, Content, Entry},
+    key_hash::hash,
     limit::AccessStats,
 };
 use crate::{Database, Version};
@@ -20,11 +21,6 @@ use crate::{Database, Version};
 const LEAF_MAX: usize = 64;
 
 const NEVER: Earliest = Earliest::NEVER;
-
-/// The hash that orders entries. It must be the same on all replicas and must never change.
-pub(crate) fn hash(key: &[u8]) -> u32 {
-    crc32fast::hash(key)
-}
 
 #[derive(Clone, Debug)]
 struct Row {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{CommandTraits, KeyUse, Problem};
-use crate::commands::{glob, sort::reads_others};
+use crate::commands::{glob, sort_options::reads_others};
 
 /// Keys that may be used.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,8 +12,13 @@ use super::{Job, ScriptNames, counted_keys, script_of};
 use crate::{
     Value,
     commands::{
-        Answer, Keys, Reader, Run, StoreCommand, Writer, arguments::is, dump, errors, glob, mix,
+        Keys,
+        arguments::is,
+        command::{Run, StoreCommand},
+        context::{Answer, Reader, Writer},
+        dump, errors, glob, rdb,
     },
+    number::mix,
     store::{Collision, Function, FunctionLibraries, LIBRARIES_BYTES_MAX},
 };
 
@@ -418,7 +423,7 @@ fn dumped(reader: &Reader<'_>, _: &[Bytes]) -> Answer {
     let mut bytes = vec![];
     for (_, text) in reader.functions().texts() {
         bytes.put_u8(DUMPED);
-        dump::put_text(&mut bytes, text);
+        rdb::put_text(&mut bytes, text);
     }
     Ok(Value::Bulk(dump::sealed(bytes, dump::WRITTEN_VERSION)))
 }
@@ -442,7 +447,7 @@ fn restore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             return Err(Value::error("ERR given type is not a function"));
         }
         rest = behind;
-        let text = dump::take_text(&mut rest);
+        let text = rdb::take_text(&mut rest);
         texts.push(Bytes::from(
             text.map_err(|_| Value::error("ERR failed loading functions payload"))?,
         ));

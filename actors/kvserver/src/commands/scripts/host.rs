@@ -13,7 +13,8 @@ use quorate_protocol::planted_bugs::{Bug, is_planted};
 use super::{Registry, former_rights::keys_used, name_of, replies};
 use crate::{
     ANSWER_BYTES_MAX, Database, HashSlot, Publication, RedisCall, Value,
-    commands::{self, Keys, Run, Writer, errors, mix},
+    commands::{self, Keys, command::Run, context::Writer, errors},
+    number::mix,
     users::{CommandTraits, Denied, User},
 };
 

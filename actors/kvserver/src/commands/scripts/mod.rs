@@ -20,7 +20,13 @@ use quorate_lua::{Failure, Libraries, Limits, Machine, Program, Thrown, Value as
 use sha1::{Digest, Sha1};
 
 use self::{functions::Registry, host::Redis};
-use super::{Answer, Keys, Run, StoreCommand, Writer, arguments::integer, errors};
+use super::{
+    Keys,
+    arguments::integer,
+    command::{Run, StoreCommand},
+    context::{Answer, Writer},
+    errors,
+};
 use crate::{ANSWER_BYTES_MAX, Value};
 
 /// A script's resource limits. They allow about half a second, because a script blocks other
