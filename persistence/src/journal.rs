@@ -44,7 +44,11 @@
 //! visible but not durable. It changes no content, except to truncate a torn tail. The first commit
 //! after `open` starts a new segment.
 
+mod allocation;
+mod error;
 mod look;
+mod recovery;
+mod scan;
 mod segment;
 
 use std::collections::VecDeque;
@@ -56,26 +60,19 @@ use bytes::Bytes;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use crate::disk::{Disk, DiskError, DiskFile};
+pub use error::JournalError;
 pub use look::{JournalSummary, Torn, commits, look};
+use scan::Segment;
+pub(crate) use scan::verify;
+pub use segment::COMMIT_BYTES_MAX;
+use segment::{FRAME_BYTES, HEADER_BYTES};
+pub(crate) use segment::{segment_name, sequence_of};
 
 /// The former name of [`JournalSummary`].
 pub type Looked = JournalSummary;
 
-use segment::{BadHeader, BlockScan, FRAME_BYTES, HEADER_BYTES, SegmentHeader};
-
-/// Blocks above this size count as large.
-const BULK_BYTES: usize = 256 * 1024;
-/// Number of large blocks per segment, and the maximum factor by which a segment grows to fit them.
-const BULK_BLOCKS: usize = 8;
-
-/// Maximum size of one commit's records, including frames: 1 GiB.
-pub const COMMIT_BYTES_MAX: usize = 1 << 30;
-
 /// Buffer capacity retained between commits. Any excess is freed.
 const BUFFER_BYTES_KEPT: usize = 256 * 1024;
-
-/// The buffer for one write when zero-filling a new segment.
-static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
 /// How a journal lays out its files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,16 +127,6 @@ pub struct Journal {
     poison: Option<JournalError>,
 }
 
-struct Segment {
-    first_sequence: u64,
-    /// Length of the file in bytes.
-    len: u64,
-    /// Bytes of its synced blocks.
-    live: u64,
-    /// Highest mark of any record in it.
-    mark: u64,
-}
-
 /// The last segment, open for writing.
 struct Current {
     file: Box<dyn DiskFile>,
@@ -160,127 +147,6 @@ struct Spare {
 struct Unsynced {
     bytes: usize,
     mark: u64,
-}
-
-pub(crate) fn segment_name(first_sequence: u64) -> String {
-    format!("{first_sequence:020}.seg")
-}
-
-/// Parses the first sequence number from a segment's name. Returns `None` for any other file.
-pub(crate) fn sequence_of(name: &str) -> Option<u64> {
-    let digits = name.strip_suffix(".seg")?;
-    let sequence = digits.parse().ok()?;
-    (segment_name(sequence) == name).then_some(sequence)
-}
-
-/// The salt of the segment that begins with `first_sequence` (the mixer of SplitMix64).
-fn salt_of(seed: u64, first_sequence: u64) -> u64 {
-    let mut salt = seed.wrapping_add(first_sequence.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    salt = (salt ^ (salt >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    salt = (salt ^ (salt >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    salt ^ (salt >> 31)
-}
-
-fn write_zeros(file: &mut dyn DiskFile, from: usize, to: usize) -> Result<(), DiskError> {
-    let mut at = from;
-    while at < to {
-        let bytes = ZEROS.len().min(to - at);
-        file.write_at(at as u64, &ZEROS[..bytes])?;
-        at += bytes;
-    }
-    Ok(())
-}
-
-/// The result of scanning a segment.
-struct SegmentScan {
-    segment: Segment,
-    sequence_next: u64,
-    /// Where the last good block ends.
-    end: u64,
-    /// Whether a torn tail follows and must be truncated.
-    torn: bool,
-}
-
-/// Reads one segment and appends its records to `records`, if given.
-///
-/// `below` is the first sequence number of the next segment, if any. That segment's writer had
-/// synced or read exactly the blocks before it, and never wrote to this segment again
-/// (`begin_segment`). Later data in this segment was therefore never durable. It may still exist,
-/// whole or in part, if a failed sync also lost the truncation meant to undo it.
-fn scan(
-    file: &Path,
-    content: &[u8],
-    first_sequence: u64,
-    below: Option<u64>,
-    mut records: Option<&mut Vec<Bytes>>,
-) -> Result<SegmentScan, JournalError> {
-    let corrupt = |offset: usize, what| JournalError::Corrupt {
-        file: file.to_path_buf(),
-        offset: offset as u64,
-        what,
-    };
-    let header = SegmentHeader::decode(content).map_err(|bad| match bad {
-        BadHeader::Damaged => corrupt(0, "the header of the segment is damaged"),
-        BadHeader::Newer(found) => {
-            JournalError::NewerFormat { file: file.to_path_buf(), found, known: segment::FORMAT }
-        }
-    })?;
-    if header.first_sequence != first_sequence {
-        return Err(corrupt(0, "the segment's name does not match its header"));
-    }
-    let (mut offset, mut sequence, mut mark_max) = (HEADER_BYTES, first_sequence, 0);
-    let torn = loop {
-        if Some(sequence) == below {
-            break false;
-        }
-        match segment::read_block(content, offset, header.salt, sequence) {
-            BlockScan::Block { payload, end } => {
-                let payload = &content[payload];
-                let frames = segment::records(payload)
-                    .ok_or_else(|| corrupt(offset, "the records do not fill their block"))?;
-                // Copy each block, so that a record does not keep its whole segment in memory.
-                let mut kept =
-                    records.as_mut().map(|records| (records, Bytes::copy_from_slice(payload)));
-                for (range, mark) in frames {
-                    if let Some((records, payload)) = &mut kept {
-                        records.push(payload.slice(range));
-                    }
-                    mark_max = mark.max(mark_max);
-                }
-                (offset, sequence) = (end, sequence + 1);
-            }
-            BlockScan::End => break false,
-            BlockScan::Damaged(what) => return Err(corrupt(offset, what)),
-            BlockScan::Torn if below.is_some() => {
-                return Err(corrupt(offset, "a closed segment ends in a torn block"));
-            }
-            BlockScan::Torn => {
-                let above = sequence.saturating_sub(1);
-                match segment::later_block(content, offset, header.salt, above) {
-                    Some(_) => return Err(corrupt(offset, "a bad block before a good one")),
-                    None => break true,
-                }
-            }
-        }
-    };
-    let live = (offset - HEADER_BYTES) as u64;
-    let segment = Segment { first_sequence, len: content.len() as u64, live, mark: mark_max };
-    Ok(SegmentScan { segment, sequence_next: sequence, end: offset as u64, torn })
-}
-
-/// Verifies a closed segment whose successor starts with block `below`.
-pub(crate) fn verify(disk: &dyn Disk, file: &Path, below: u64) -> Result<(), JournalError> {
-    let name = file.file_name().and_then(|name| name.to_str());
-    let first = name.and_then(sequence_of).unwrap_or_default();
-    let content = disk.read(file)?;
-    let scanned = scan(file, &content, first, Some(below), None)?;
-    match scanned.sequence_next == below {
-        true => Ok(()),
-        false => {
-            let (file, offset) = (file.to_path_buf(), scanned.end);
-            Err(JournalError::Corrupt { file, offset, what: "blocks are missing at its end" })
-        }
-    }
 }
 
 impl Journal {
@@ -318,64 +184,6 @@ impl Journal {
     /// after `sync`.
     pub fn commits(&self) -> u64 {
         self.sequence_next.saturating_sub(1)
-    }
-
-    fn recover(&mut self) -> Result<Vec<Bytes>, JournalError> {
-        let names = match self.disk.list(&self.dir) {
-            Err(error) if error.is_not_found() => return Ok(Vec::new()),
-            names => names?,
-        };
-        // The names are sorted and zero-padded, so they are in sequence order.
-        let firsts: Vec<u64> = names.iter().filter_map(|name| sequence_of(name)).collect();
-        let mut records = Vec::new();
-        for (index, first) in firsts.iter().enumerate() {
-            let file = self.dir.join(segment_name(*first));
-            if index > 0 && *first != self.sequence_next {
-                let what = "blocks are missing before this segment";
-                return Err(JournalError::Corrupt { file, offset: 0, what });
-            }
-            let below = firsts.get(index + 1).copied();
-            let content = self.disk.read(&file)?;
-            let scanned = scan(&file, &content, *first, below, Some(&mut records))?;
-            if below.is_none() {
-                self.settle(&file, &scanned, &content)?;
-            }
-            self.sequence_next = scanned.sequence_next;
-            self.bytes_since_trim += scanned.segment.live;
-            self.segments.push_back(scanned.segment);
-            if scanned.torn
-                && let Some(last) = self.segments.back_mut()
-            {
-                last.len = scanned.end;
-            }
-        }
-        self.disk.sync_dir(&self.dir)?;
-        self.counts.syncs += 1;
-        Ok(records)
-    }
-
-    /// Makes the last segment durable as it was read, without its torn tail. This requires a
-    /// rewrite: data that a previous process failed to sync may be readable but not on disk, and
-    /// another sync would skip it (DISK-4).
-    fn settle(
-        &mut self,
-        file: &Path,
-        scanned: &SegmentScan,
-        read: &[u8],
-    ) -> Result<(), JournalError> {
-        let mut handle = self.disk.open_existing(file)?;
-        if scanned.torn {
-            tracing::warn!(
-                file = %file.display(),
-                offset = scanned.end,
-                "cutting a torn tail: a block that was being written when the node went down"
-            );
-            handle.truncate(scanned.end)?;
-        }
-        handle.write_at(0, &read[..scanned.end as usize])?;
-        handle.sync_data()?;
-        self.counts.syncs += 1;
-        Ok(())
     }
 
     /// Buffers a record for the next commit. `mark` is the highest log slot in the record, or 0 for
@@ -488,41 +296,6 @@ impl Journal {
         };
         self.sequence_next += 1;
         self.bytes_since_trim += unsynced.bytes as u64;
-        Ok(())
-    }
-
-    /// Zero-fills up to `bytes_max` of the next segment once the current one is half full. Call it
-    /// between commits, so that no commit waits for a whole segment to be filled.
-    ///
-    /// # Errors
-    /// Any error poisons the journal, except a full disk, which changes nothing.
-    pub fn prepare(&mut self, bytes_max: usize) -> Result<(), JournalError> {
-        self.check()?;
-        let half_full = |current: &Current| 2 * current.end >= current.capacity;
-        if !self.options.zero_fill || !self.current.as_ref().is_some_and(half_full) {
-            return Ok(());
-        }
-        match self.fill_spare(bytes_max) {
-            // The spare file was dropped, which freed its space.
-            Err(error) if error.is_full() => Ok(()),
-            filled => filled.map_err(|error| self.poisoned_by(error)),
-        }
-    }
-
-    fn fill_spare(&mut self, bytes_max: usize) -> Result<(), DiskError> {
-        let capacity = self.options.segment_bytes as usize;
-        let mut spare = match self.spare.take() {
-            Some(spare) => spare,
-            None => Spare { file: self.disk.create_temp(&self.dir)?, filled: HEADER_BYTES },
-        };
-        let end = capacity.min(spare.filled.saturating_add(bytes_max));
-        if spare.filled < end {
-            write_zeros(spare.file.as_mut(), spare.filled, end)?;
-            spare.file.sync_data()?;
-            self.counts.syncs += 1;
-            spare.filled = end;
-        }
-        self.spare = Some(spare);
         Ok(())
     }
 
@@ -674,68 +447,6 @@ impl Journal {
             Err(worse) => self.poisoned_by(worse),
         }
     }
-
-    /// Creates a segment of at least `bytes_min` bytes for the next block (JOURNAL-4).
-    fn begin_segment(&mut self, bytes_min: usize) -> Result<(), JournalError> {
-        let first_sequence = self.sequence_next;
-        let usual = self.options.segment_bytes as usize;
-        // For large blocks, zero-filling saves little and takes as long as the blocks themselves.
-        // Each new segment also costs several syncs.
-        let is_bulk = self.options.zero_fill && bytes_min > BULK_BYTES;
-        let capacity = match is_bulk {
-            true => (BULK_BLOCKS * bytes_min).min(BULK_BLOCKS * usual).max(bytes_min).max(usual),
-            false => bytes_min.max(usual),
-        };
-        let zeros = self.options.zero_fill && !is_bulk;
-        let salt = salt_of(self.options.seed, first_sequence);
-        self.current = None;
-        // A last segment without blocks has the same name, so replace it.
-        let unused = match self.segments.back() {
-            Some(last) if last.first_sequence == first_sequence => self.segments.pop_back(),
-            _ => None,
-        };
-        let file = match self
-            .make_segment(SegmentHeader { salt, first_sequence }, zeros.then_some(capacity))
-        {
-            Ok(file) => file,
-            Err(error) => {
-                self.segments.extend(unused);
-                return Err(match error.is_full() {
-                    true => JournalError::Disk(error),
-                    false => self.poisoned_by(error),
-                });
-            }
-        };
-        let len = if zeros { capacity } else { HEADER_BYTES } as u64;
-        self.segments.push_back(Segment { first_sequence, len, live: 0, mark: 0 });
-        self.current = Some(Current { file, salt, end: HEADER_BYTES, capacity });
-        if !is_planted(Bug::SegmentNameNotSynced) {
-            self.disk.sync_dir(&self.dir).map_err(|error| self.poisoned_by(error))?;
-        }
-        self.counts.syncs += 1;
-        Ok(())
-    }
-
-    /// Creates a segment file and renames it into place. A failure changes nothing.
-    fn make_segment(
-        &mut self,
-        header: SegmentHeader,
-        zeros_until: Option<usize>,
-    ) -> Result<Box<dyn DiskFile>, DiskError> {
-        self.disk.create_dir_all(&self.dir)?;
-        let spare = self.spare.take();
-        let (mut file, filled) = match spare {
-            Some(Spare { file, filled }) => (file, filled),
-            None => (self.disk.create_temp(&self.dir)?, HEADER_BYTES),
-        };
-        file.write_at(0, &header.encode())?;
-        if let Some(end) = zeros_until {
-            write_zeros(file.as_mut(), filled, end)?;
-        }
-        self.counts.syncs += 1;
-        file.sync_data()?;
-        file.persist(&self.dir.join(segment_name(header.first_sequence)))
-    }
 }
 
 impl fmt::Debug for Journal {
@@ -748,69 +459,3 @@ impl fmt::Debug for Journal {
             .finish_non_exhaustive()
     }
 }
-
-/// Why a journal cannot be opened or written.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum JournalError {
-    /// The disk failed or is full.
-    Disk(DiskError),
-    /// Committed data is damaged or missing.
-    Corrupt {
-        /// The segment file.
-        file: PathBuf,
-        /// The byte offset of the damaged block or header.
-        offset: u64,
-        /// A description of the corruption.
-        what: &'static str,
-    },
-    /// A newer version of the program has written the file.
-    NewerFormat {
-        /// The segment file.
-        file: PathBuf,
-        /// The format of the file.
-        found: u32,
-        /// The newest format that this version reads.
-        known: u32,
-    },
-    /// The records of one commit take more than [`COMMIT_BYTES_MAX`].
-    TooLarge {
-        /// The size that the commit would have, in bytes.
-        bytes: usize,
-    },
-}
-
-impl JournalError {
-    /// Returns whether the disk was full. In that case nothing has changed, and the commit may be
-    /// retried.
-    pub fn is_full(&self) -> bool {
-        matches!(self, JournalError::Disk(error) if error.is_full())
-    }
-}
-
-impl From<DiskError> for JournalError {
-    fn from(error: DiskError) -> JournalError {
-        JournalError::Disk(error)
-    }
-}
-
-impl fmt::Display for JournalError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            JournalError::Disk(error) => error.fmt(f),
-            JournalError::Corrupt { file, offset, what } => {
-                write!(f, "{} is corrupt at offset {offset}: {what}", file.display())
-            }
-            JournalError::NewerFormat { file, found, known } => write!(
-                f,
-                "{} has journal format {found}, this version knows formats up to {known}: \
-                 use the newer version",
-                file.display()
-            ),
-            JournalError::TooLarge { bytes } => {
-                write!(f, "{bytes} bytes in one commit, at most {COMMIT_BYTES_MAX} are possible")
-            }
-        }
-    }
-}
-
-impl std::error::Error for JournalError {}

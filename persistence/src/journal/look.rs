@@ -4,7 +4,11 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{JournalError, scan, segment_name, sequence_of};
+use super::{
+    error::JournalError,
+    scan::scan,
+    segment::{segment_name, sequence_of},
+};
 use crate::disk::Disk;
 
 /// A block that was being written when the node went down. It was never acknowledged.

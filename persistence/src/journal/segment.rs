@@ -31,6 +31,9 @@ use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use crate::disk::SECTOR_BYTES;
 
+/// Maximum size of one commit's records, including frames: 1 GiB.
+pub const COMMIT_BYTES_MAX: usize = 1 << 30;
+
 /// The format that this version writes, and the newest that it reads.
 pub(crate) const FORMAT: u32 = 1;
 /// The size of a segment header and of a block header. Block lengths are multiples of it.
@@ -235,6 +238,25 @@ pub(crate) fn records(payload: &[u8]) -> Option<Vec<(Range<usize>, u64)>> {
         at = from + len;
     }
     Some(found)
+}
+
+pub(crate) fn segment_name(first_sequence: u64) -> String {
+    format!("{first_sequence:020}.seg")
+}
+
+/// Parses the first sequence number from a segment's name. Returns `None` for any other file.
+pub(crate) fn sequence_of(name: &str) -> Option<u64> {
+    let digits = name.strip_suffix(".seg")?;
+    let sequence = digits.parse().ok()?;
+    (segment_name(sequence) == name).then_some(sequence)
+}
+
+/// The salt of the segment that begins with `first_sequence` (the mixer of SplitMix64).
+pub(super) fn salt_of(seed: u64, first_sequence: u64) -> u64 {
+    let mut salt = seed.wrapping_add(first_sequence.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    salt = (salt ^ (salt >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    salt = (salt ^ (salt >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    salt ^ (salt >> 31)
 }
 
 #[cfg(test)]

@@ -1,0 +1,129 @@
+//! Creates segment files, and fills the next one with zeros ahead of time.
+
+use quorate_protocol::planted_bugs::{Bug, is_planted};
+
+use super::{
+    Current, Journal, Spare,
+    error::JournalError,
+    scan::Segment,
+    segment::{HEADER_BYTES, SegmentHeader, salt_of, segment_name},
+};
+use crate::disk::{DiskError, DiskFile};
+
+/// Blocks above this size count as large.
+const BULK_BYTES: usize = 256 * 1024;
+
+/// Number of large blocks per segment, and the maximum factor by which a segment grows to fit them.
+const BULK_BLOCKS: usize = 8;
+
+/// The buffer for one write when zero-filling a new segment.
+static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
+
+impl Journal {
+    /// Zero-fills up to `bytes_max` of the next segment once the current one is half full. Call it
+    /// between commits, so that no commit waits for a whole segment to be filled.
+    ///
+    /// # Errors
+    /// Any error poisons the journal, except a full disk, which changes nothing.
+    pub fn prepare(&mut self, bytes_max: usize) -> Result<(), JournalError> {
+        self.check()?;
+        let half_full = |current: &Current| 2 * current.end >= current.capacity;
+        if !self.options.zero_fill || !self.current.as_ref().is_some_and(half_full) {
+            return Ok(());
+        }
+        match self.fill_spare(bytes_max) {
+            // The spare file was dropped, which freed its space.
+            Err(error) if error.is_full() => Ok(()),
+            filled => filled.map_err(|error| self.poisoned_by(error)),
+        }
+    }
+
+    fn fill_spare(&mut self, bytes_max: usize) -> Result<(), DiskError> {
+        let capacity = self.options.segment_bytes as usize;
+        let mut spare = match self.spare.take() {
+            Some(spare) => spare,
+            None => Spare { file: self.disk.create_temp(&self.dir)?, filled: HEADER_BYTES },
+        };
+        let end = capacity.min(spare.filled.saturating_add(bytes_max));
+        if spare.filled < end {
+            write_zeros(spare.file.as_mut(), spare.filled, end)?;
+            spare.file.sync_data()?;
+            self.counts.syncs += 1;
+            spare.filled = end;
+        }
+        self.spare = Some(spare);
+        Ok(())
+    }
+
+    /// Creates a segment of at least `bytes_min` bytes for the next block (JOURNAL-4).
+    pub(super) fn begin_segment(&mut self, bytes_min: usize) -> Result<(), JournalError> {
+        let first_sequence = self.sequence_next;
+        let usual = self.options.segment_bytes as usize;
+        // For large blocks, zero-filling saves little and takes as long as the blocks themselves.
+        // Each new segment also costs several syncs.
+        let is_bulk = self.options.zero_fill && bytes_min > BULK_BYTES;
+        let capacity = match is_bulk {
+            true => (BULK_BLOCKS * bytes_min).min(BULK_BLOCKS * usual).max(bytes_min).max(usual),
+            false => bytes_min.max(usual),
+        };
+        let zeros = self.options.zero_fill && !is_bulk;
+        let salt = salt_of(self.options.seed, first_sequence);
+        self.current = None;
+        // A last segment without blocks has the same name, so replace it.
+        let unused = match self.segments.back() {
+            Some(last) if last.first_sequence == first_sequence => self.segments.pop_back(),
+            _ => None,
+        };
+        let file = match self
+            .make_segment(SegmentHeader { salt, first_sequence }, zeros.then_some(capacity))
+        {
+            Ok(file) => file,
+            Err(error) => {
+                self.segments.extend(unused);
+                return Err(match error.is_full() {
+                    true => JournalError::Disk(error),
+                    false => self.poisoned_by(error),
+                });
+            }
+        };
+        let len = if zeros { capacity } else { HEADER_BYTES } as u64;
+        self.segments.push_back(Segment { first_sequence, len, live: 0, mark: 0 });
+        self.current = Some(Current { file, salt, end: HEADER_BYTES, capacity });
+        if !is_planted(Bug::SegmentNameNotSynced) {
+            self.disk.sync_dir(&self.dir).map_err(|error| self.poisoned_by(error))?;
+        }
+        self.counts.syncs += 1;
+        Ok(())
+    }
+
+    /// Creates a segment file and renames it into place. A failure changes nothing.
+    fn make_segment(
+        &mut self,
+        header: SegmentHeader,
+        zeros_until: Option<usize>,
+    ) -> Result<Box<dyn DiskFile>, DiskError> {
+        self.disk.create_dir_all(&self.dir)?;
+        let spare = self.spare.take();
+        let (mut file, filled) = match spare {
+            Some(Spare { file, filled }) => (file, filled),
+            None => (self.disk.create_temp(&self.dir)?, HEADER_BYTES),
+        };
+        file.write_at(0, &header.encode())?;
+        if let Some(end) = zeros_until {
+            write_zeros(file.as_mut(), filled, end)?;
+        }
+        self.counts.syncs += 1;
+        file.sync_data()?;
+        file.persist(&self.dir.join(segment_name(header.first_sequence)))
+    }
+}
+
+fn write_zeros(file: &mut dyn DiskFile, from: usize, to: usize) -> Result<(), DiskError> {
+    let mut at = from;
+    while at < to {
+        let bytes = ZEROS.len().min(to - at);
+        file.write_at(at as u64, &ZEROS[..bytes])?;
+        at += bytes;
+    }
+    Ok(())
+}

@@ -1,0 +1,113 @@
+//! Reads the blocks of one segment, and finds a torn tail or damage.
+
+use std::path::Path;
+
+use bytes::Bytes;
+
+use super::{
+    error::JournalError,
+    segment::{self, BadHeader, BlockScan, HEADER_BYTES, SegmentHeader, sequence_of},
+};
+use crate::disk::Disk;
+
+pub(super) struct Segment {
+    pub(super) first_sequence: u64,
+    /// Length of the file in bytes.
+    pub(super) len: u64,
+    /// Bytes of its synced blocks.
+    pub(super) live: u64,
+    /// Highest mark of any record in it.
+    pub(super) mark: u64,
+}
+
+/// The result of scanning a segment.
+pub(super) struct SegmentScan {
+    pub(super) segment: Segment,
+    pub(super) sequence_next: u64,
+    /// Where the last good block ends.
+    pub(super) end: u64,
+    /// Whether a torn tail follows and must be truncated.
+    pub(super) torn: bool,
+}
+
+/// Reads one segment and appends its records to `records`, if given.
+///
+/// `below` is the first sequence number of the next segment, if any. That segment's writer had
+/// synced or read exactly the blocks before it, and never wrote to this segment again
+/// (`begin_segment`). Later data in this segment was therefore never durable. It may still exist,
+/// whole or in part, if a failed sync also lost the truncation meant to undo it.
+pub(super) fn scan(
+    file: &Path,
+    content: &[u8],
+    first_sequence: u64,
+    below: Option<u64>,
+    mut records: Option<&mut Vec<Bytes>>,
+) -> Result<SegmentScan, JournalError> {
+    let corrupt = |offset: usize, what| JournalError::Corrupt {
+        file: file.to_path_buf(),
+        offset: offset as u64,
+        what,
+    };
+    let header = SegmentHeader::decode(content).map_err(|bad| match bad {
+        BadHeader::Damaged => corrupt(0, "the header of the segment is damaged"),
+        BadHeader::Newer(found) => {
+            JournalError::NewerFormat { file: file.to_path_buf(), found, known: segment::FORMAT }
+        }
+    })?;
+    if header.first_sequence != first_sequence {
+        return Err(corrupt(0, "the segment's name does not match its header"));
+    }
+    let (mut offset, mut sequence, mut mark_max) = (HEADER_BYTES, first_sequence, 0);
+    let torn = loop {
+        if Some(sequence) == below {
+            break false;
+        }
+        match segment::read_block(content, offset, header.salt, sequence) {
+            BlockScan::Block { payload, end } => {
+                let payload = &content[payload];
+                let frames = segment::records(payload)
+                    .ok_or_else(|| corrupt(offset, "the records do not fill their block"))?;
+                // Copy each block, so that a record does not keep its whole segment in memory.
+                let mut kept =
+                    records.as_mut().map(|records| (records, Bytes::copy_from_slice(payload)));
+                for (range, mark) in frames {
+                    if let Some((records, payload)) = &mut kept {
+                        records.push(payload.slice(range));
+                    }
+                    mark_max = mark.max(mark_max);
+                }
+                (offset, sequence) = (end, sequence + 1);
+            }
+            BlockScan::End => break false,
+            BlockScan::Damaged(what) => return Err(corrupt(offset, what)),
+            BlockScan::Torn if below.is_some() => {
+                return Err(corrupt(offset, "a closed segment ends in a torn block"));
+            }
+            BlockScan::Torn => {
+                let above = sequence.saturating_sub(1);
+                match segment::later_block(content, offset, header.salt, above) {
+                    Some(_) => return Err(corrupt(offset, "a bad block before a good one")),
+                    None => break true,
+                }
+            }
+        }
+    };
+    let live = (offset - HEADER_BYTES) as u64;
+    let segment = Segment { first_sequence, len: content.len() as u64, live, mark: mark_max };
+    Ok(SegmentScan { segment, sequence_next: sequence, end: offset as u64, torn })
+}
+
+/// Verifies a closed segment whose successor starts with block `below`.
+pub(crate) fn verify(disk: &dyn Disk, file: &Path, below: u64) -> Result<(), JournalError> {
+    let name = file.file_name().and_then(|name| name.to_str());
+    let first = name.and_then(sequence_of).unwrap_or_default();
+    let content = disk.read(file)?;
+    let scanned = scan(file, &content, first, Some(below), None)?;
+    match scanned.sequence_next == below {
+        true => Ok(()),
+        false => {
+            let (file, offset) = (file.to_path_buf(), scanned.end);
+            Err(JournalError::Corrupt { file, offset, what: "blocks are missing at its end" })
+        }
+    }
+}
