@@ -54,7 +54,7 @@ pub(crate) enum Delayed {
 #[derive(Default)]
 struct InboundConnections {
     /// Connections before their handshakes, oldest first.
-    strangers: BTreeMap<u64, AbortHandle>,
+    unidentified: BTreeMap<u64, AbortHandle>,
     /// The one connection per peer that may deliver envelopes.
     admitted: BTreeMap<NodeId, (u64, AbortHandle)>,
 }
@@ -312,9 +312,9 @@ impl Hub {
     /// many.
     pub(crate) fn admit(&self, connection: u64, task: AbortHandle) {
         let mut inbound = self.inbound.borrow_mut();
-        inbound.strangers.insert(connection, task);
-        if inbound.strangers.len() > self.bounds.strangers_max
-            && let Some((_, oldest)) = inbound.strangers.pop_first()
+        inbound.unidentified.insert(connection, task);
+        if inbound.unidentified.len() > self.bounds.strangers_max
+            && let Some((_, oldest)) = inbound.unidentified.pop_first()
         {
             oldest.abort();
             drop(inbound);
@@ -327,7 +327,7 @@ impl Hub {
     /// one was just closed.
     pub(crate) fn accept_peer(&self, connection: u64, peer: NodeId) -> bool {
         let mut inbound = self.inbound.borrow_mut();
-        let Some(task) = inbound.strangers.remove(&connection) else { return false };
+        let Some(task) = inbound.unidentified.remove(&connection) else { return false };
         if let Some((_, former)) = inbound.admitted.insert(peer, (connection, task)) {
             former.abort();
         }
@@ -340,7 +340,7 @@ impl Hub {
     /// Unregisters a closed incoming connection.
     pub(crate) fn leave(&self, connection: u64, peer: Option<NodeId>) {
         let mut inbound = self.inbound.borrow_mut();
-        inbound.strangers.remove(&connection);
+        inbound.unidentified.remove(&connection);
         if let Some(peer) = peer {
             if inbound.admitted.get(&peer).is_some_and(|(admitted, _)| *admitted == connection) {
                 inbound.admitted.remove(&peer);

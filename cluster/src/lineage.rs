@@ -162,7 +162,7 @@ impl Lineage {
     /// Returns whether the process at a node's address has never connected back. It may belong to
     /// another cluster.
     pub fn is_one_sided(&self, node: NodeId) -> bool {
-        self.reached.get(&node).is_some_and(|(_, is_heard)| !is_heard)
+        self.reached.get(&node).is_some_and(|(_, has_called)| !has_called)
     }
 
     fn check_past(&self, member: Member, history: &History) -> Result<(), Mismatch> {

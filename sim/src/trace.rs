@@ -249,7 +249,7 @@ impl Observer for Trace {
         self.hold(|checkers| checkers.on_step(actor, core));
     }
 
-    fn on_say(&self, actor: Name, said: &dyn Any) {
-        self.hold(|checkers| checkers.on_say(actor, said));
+    fn on_say(&self, actor: Name, outbound: &dyn Any) {
+        self.hold(|checkers| checkers.on_say(actor, outbound));
     }
 }

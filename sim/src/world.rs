@@ -204,7 +204,7 @@ impl Drop for WriteTrace {
 
 /// Sends a request to an actor and waits for the reply. Returns `None` if the actor crashes first.
 pub(crate) async fn ask<A: Send + 'static>(question: impl FnOnce(Sender<A>)) -> Option<A> {
-    let (tell, told) = oneshot::channel();
+    let (tell, answer) = oneshot::channel();
     let tell = Mutex::new(Some(tell));
     question(Sender::from_fn(move |_, answer| {
         let tell = tell.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
@@ -213,7 +213,7 @@ pub(crate) async fn ask<A: Send + 'static>(question: impl FnOnce(Sender<A>)) -> 
             let _ = tell.send(answer);
         }
     }));
-    told.await.ok()
+    answer.await.ok()
 }
 
 impl World {

@@ -113,7 +113,7 @@ impl Monitor {
         }
     }
 
-    fn on_told(&mut self, from: NodeId, figures: Figures, ctx: &mut Context<Self>) {
+    fn on_figures(&mut self, from: NodeId, figures: Figures, ctx: &mut Context<Self>) {
         self.requests_in_flight.remove(&from);
         self.reports.insert(from, (ctx.now(), figures));
         self.answer_if_complete(ctx);
@@ -181,7 +181,7 @@ impl Actor for Monitor {
             Message::Look(reply) => self.on_look(reply, ctx),
             Message::Ask => self.on_ask(from.node, ctx),
             Message::Measured(figures) => self.on_measured(&figures, ctx),
-            Message::Told(figures) => self.on_told(from.node, figures, ctx),
+            Message::Told(figures) => self.on_figures(from.node, figures, ctx),
         }
     }
 

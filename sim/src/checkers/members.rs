@@ -98,8 +98,8 @@ impl Members {
     }
 
     /// Checks a configuration that `node` reports.
-    pub(super) fn on_report(&self, node: NodeId, told: &Configuration) -> Checked {
-        for (machine, life) in &told.lives {
+    pub(super) fn on_report(&self, node: NodeId, reported: &Configuration) -> Checked {
+        for (machine, life) in &reported.lives {
             let name = machine.in_life(life.number);
             if self.given.get(&name) != Some(&life.incarnation) {
                 let text = format!("{node} says that {name} is {}: not chosen", life.incarnation);

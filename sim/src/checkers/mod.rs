@@ -207,7 +207,7 @@ impl Checkers {
     }
 
     /// Checks a message that a core sends.
-    pub(crate) fn on_say(&mut self, actor: Name, said: &dyn Any) -> Checked {
+    pub(crate) fn on_say(&mut self, actor: Name, outbound: &dyn Any) -> Checked {
         if self.outdated == Some(actor.node.home()) {
             return Ok(());
         }
@@ -218,16 +218,16 @@ impl Checkers {
         else {
             return Ok(());
         };
-        if let Some(said) = said.downcast_ref::<acceptor::Outbound>() {
-            match said {
+        if let Some(outbound) = outbound.downcast_ref::<acceptor::Outbound>() {
+            match outbound {
                 acceptor::Outbound::Answer(_, answer) => paxos.on_answer(node, answer),
                 acceptor::Outbound::Report(acceptor::Report::Voted { ballot, entries, .. }) => {
                     paxos.on_vote(node, *ballot, entries, members)
                 }
                 _ => Ok(()),
             }
-        } else if let Some(said) = said.downcast_ref::<proposer::Outbound>() {
-            match said {
+        } else if let Some(outbound) = outbound.downcast_ref::<proposer::Outbound>() {
+            match outbound {
                 proposer::Outbound::Acceptors(_, message) => {
                     if let acceptor::Message::Prepare { ballot, .. } = message {
                         elections.on_campaign(ballot.round)?;
@@ -243,8 +243,8 @@ impl Checkers {
                 }
                 _ => Ok(()),
             }
-        } else if let Some(said) = said.downcast_ref::<learner::Outbound>() {
-            match said {
+        } else if let Some(outbound) = outbound.downcast_ref::<learner::Outbound>() {
+            match outbound {
                 learner::Outbound::Log(Event::Configured { configuration }) => {
                     members.on_report(node, configuration)
                 }
@@ -254,8 +254,8 @@ impl Checkers {
                 }
                 _ => Ok(()),
             }
-        } else if let Some(said) = said.downcast_ref::<raft_peer::Outbound>() {
-            match said {
+        } else if let Some(outbound) = outbound.downcast_ref::<raft_peer::Outbound>() {
+            match outbound {
                 raft_peer::Outbound::Peers(to, message) => {
                     if let raft_peer::Message::RequestVote { term, pre_vote: false, .. } = message {
                         elections.on_campaign(term.0)?;
