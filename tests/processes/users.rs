@@ -323,3 +323,18 @@ fn a_node_that_has_not_heard_of_a_change_serves_nobody() {
         }
     });
 }
+
+#[test]
+fn one_selector_must_allow_both_a_command_and_its_channel() {
+    let cluster = Cluster::started(1);
+    let mut client = cluster.connect(0);
+    let mut run =
+        |line: &str| redis::Cmd::new().arg(line.split(' ').collect::<Vec<_>>()).exec(&mut client);
+    run("ACL SETUSER u on >p +eval &a (+publish &b)").unwrap();
+    run("AUTH u p").unwrap();
+    for publish in ["PUBLISH", "EVAL redis.call('publish',ARGV[1],ARGV[2]) 0"] {
+        run(&format!("{publish} b text")).unwrap();
+        let error = run(&format!("{publish} a text")).unwrap_err().to_string();
+        assert!(error.contains("channel"), "{error}");
+    }
+}

@@ -152,9 +152,8 @@ fn denied_to(user: &User, spec: &Spec, args: &[Bytes]) -> Option<Denied> {
     let traits = spec.traits();
     let uses = spec.keys.map_or(vec![], |keys| keys.uses_in(args));
     let denied = user.check(traits, args, &uses).err();
-    let is_pattern = spec.name == "psubscribe";
-    let may_use = |channel: &&Bytes| !user.may_use_channel(channel, is_pattern);
-    denied.or_else(|| channels::used(spec, args).find(may_use).cloned().map(Denied::Channel))
+    let channels: Vec<&Bytes> = channels::used(spec, args).collect();
+    denied.or_else(|| user.denied_channel(traits, args, &channels).cloned().map(Denied::Channel))
 }
 
 /// Authenticates the connection. Returns `None` on success, and otherwise the next action. If the

@@ -146,6 +146,23 @@ impl User {
         selectors.any(|selector| selector.allows_channel(name, is_pattern))
     }
 
+    /// Returns a denied channel, unless one selector allows both the command and all its channels.
+    pub fn denied_channel<'a>(
+        &self,
+        command: CommandTraits<'_>,
+        args: &[Bytes],
+        channels: &[&'a Bytes],
+    ) -> Option<&'a Bytes> {
+        let mut denied = *channels.first()?;
+        let selectors = std::iter::once(&self.root).chain(&self.others);
+        for selector in selectors.filter(|selector| selector.check(command, args, &[]).is_ok()) {
+            denied = channels
+                .iter()
+                .find(|name| !selector.allows_channel(name, command.name == "psubscribe"))?;
+        }
+        Some(denied)
+    }
+
     fn apply(&mut self, rule: &Bytes) -> Result<(), Problem> {
         if let Some(result) = self.root.apply(rule) {
             return result;

@@ -63,6 +63,14 @@ const ELSEWHERE: &[(&str, &str, &[&str])] = &[
     ("pubsub", "pubsub", &["pubsub"]),
 ];
 
+fn channels<'a>(command: &str, args: &'a [Bytes]) -> &'a [Bytes] {
+    match command {
+        "publish" | "spublish" => args.get(1..2).unwrap_or_default(),
+        "psubscribe" | "ssubscribe" | "subscribe" => &args[1..],
+        _ => &[],
+    }
+}
+
 /// Returns the traits of a command that the store does not implement.
 fn elsewhere(name: &str) -> Option<CommandTraits<'_>> {
     let row = ELSEWHERE.iter().find(|(.., names)| names.contains(&name));
@@ -211,14 +219,9 @@ impl<'a, 'w> Redis<'a, 'w> {
         let traits = traits
             .ok_or_else(|| Value::error("ERR Invalid command passed to redis.acl_check_cmd()"))?;
         let Some(user) = &self.user else { return Ok(true) };
-        let channels = match &*name {
-            "publish" | "spublish" => args.get(1..2),
-            "psubscribe" | "ssubscribe" | "subscribe" => args.get(1..),
-            _ => None,
-        };
         let may_use = |channel| user.may_use_channel(channel, name == "psubscribe");
         Ok(self.refused(traits, command.map(|command| command.keys), args).is_none()
-            && channels.unwrap_or_default().iter().all(|channel| may_use(channel)))
+            && channels(&name, args).iter().all(|channel| may_use(channel)))
     }
 
     /// Returns an error if the ACL denies the command to the script's user.
@@ -233,7 +236,14 @@ impl<'a, 'w> Redis<'a, 'w> {
             true => keys.map_or(vec![], |keys| keys.uses_in(args)),
             false => keys_used(command, keys, args),
         };
-        let denied = user.check(command, args, &uses).err()?;
+        let channel = || {
+            let channels = Vec::from_iter(channels(command.name, args));
+            user.denied_channel(command, args, &channels).filter(|_| self.writer.is_corrected())
+        };
+        let denied = user
+            .check(command, args, &uses)
+            .err()
+            .or_else(|| channel().cloned().map(Denied::Channel))?;
         Some(Value::error(match denied {
             Denied::Command => errors::SCRIPT_WITHOUT_COMMAND,
             Denied::Key(_) => errors::SCRIPT_WITHOUT_KEY,
