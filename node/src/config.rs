@@ -333,7 +333,7 @@ impl Sharding {
         }
         if groups.is_empty() || groups.len() > GROUPS_MAX {
             let found = groups.len();
-            return invalid(format!("{found} groups in `sharding`; 1 to {GROUPS_MAX}"));
+            return invalid(format!("{found} groups in `sharding`; expected 1 to {GROUPS_MAX}"));
         }
         check_members("the shardmaster", &self.shardmaster, numbers)
     }

@@ -158,17 +158,17 @@ impl Client {
     /// Sends operations together and returns their outcomes in order, or `None` if the clerk
     /// crashed.
     pub async fn pipeline(&self, ops: Vec<Op>) -> Option<Vec<Outcome>> {
-        let (tell, mut told) = unbounded_channel();
+        let (sender, mut receiver) = unbounded_channel();
         let reply = Sender::from_fn(move |_, outcomes: quorate_clerk::Outcomes| {
             // The receiver may be gone.
-            outcomes.into_iter().for_each(|outcome| _ = tell.send(outcome));
+            outcomes.into_iter().for_each(|outcome| _ = sender.send(outcome));
         });
         let count = ops.len();
         let ops = (0..).zip(ops).collect();
         self.clerk.send(self.clerk.name(), ToClerk::Submit { ops, reply });
         let mut done = BTreeMap::new();
         while done.len() < count {
-            let (token, outcome) = told.recv().await?;
+            let (token, outcome) = receiver.recv().await?;
             done.insert(token, outcome);
         }
         Some(done.into_values().collect())

@@ -331,22 +331,22 @@ impl Logs {
     /// # Panics
     /// If its engine is not Raft.
     pub async fn status(&self, node: NodeId) -> Option<Status> {
-        let told = {
+        let receiver = {
             let running = self.running.borrow();
             let peer = running.get(&node)?.engine.raft.clone();
             let peer = peer.expect("only rows of Raft ask for terms");
-            let (tell, told) = oneshot::channel();
-            let tell = Mutex::new(Some(tell));
+            let (sender, receiver) = oneshot::channel();
+            let sender = Mutex::new(Some(sender));
             let reply = Sender::from_fn(move |_, status| {
-                if let Some(tell) = lock(&tell).take() {
+                if let Some(sender) = lock(&sender).take() {
                     // The receiver may be gone.
-                    let _ = tell.send(status);
+                    let _ = sender.send(status);
                 }
             });
             peer.inspect(quorate_raft::Peer::status, reply);
-            told
+            receiver
         };
-        timeout(Duration::from_millis(100), told).await.ok()?.ok()
+        timeout(Duration::from_millis(100), receiver).await.ok()?.ok()
     }
 
     /// The leader according to `node`.

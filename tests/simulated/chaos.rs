@@ -63,8 +63,8 @@ fn swarm_of_faults_on_groups_of_raft() {
 #[test]
 fn every_profile_on_both_engines() {
     let kinds = Profile::HELP.rsplit_once("any of ").expect("the help names them").1;
-    let kinds = kinds.split(',').map(str::trim).take_while(|word| !word.starts_with("with"));
-    let mut profiles: Vec<&str> = kinds.map(|kind| kind.trim_end_matches(" with")).collect();
+    let kinds = kinds.split(',').map(str::trim).take_while(|word| !word.contains(' '));
+    let mut profiles: Vec<&str> = kinds.collect();
     assert!(profiles.len() >= 18, "{profiles:?}");
     profiles.extend(["all", "none", "network", "process", "disk"]);
     for engine in Engine::ALL {

@@ -61,8 +61,8 @@ pub trait Observer: Send + Sync {
     fn on_alarm(&self, actor: Name, alarm: &str);
     /// `actor` has taken a step, or has just recovered; `core` is its [`quorate_protocol::Core`].
     fn on_step(&self, _actor: Name, _core: &dyn Any) {}
-    /// `actor` sends a message, after any wait for the disk. `said` is its core's `Outbound`.
-    fn on_say(&self, _actor: Name, _said: &dyn Any) {}
+    /// `actor` sends a message, after any wait for the disk. `outbound` is its core's `Outbound`.
+    fn on_say(&self, _actor: Name, _outbound: &dyn Any) {}
 }
 
 /// When an injected crash happens.

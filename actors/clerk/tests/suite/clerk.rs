@@ -1,4 +1,4 @@
-//! What the clerk promises (CLERK-1 to CLERK-5), against servers that the test plays.
+//! Tests CLERK-1 to CLERK-8 against scripted servers.
 
 use std::{
     sync::{Arc, Mutex},
@@ -17,7 +17,7 @@ use quorate_runtime::{
 
 /// A copy of a request, and which server it went to.
 #[derive(Clone)]
-struct Sent {
+struct Attempt {
     node: NodeId,
     copy: u64,
     request: Request<Op>,
@@ -25,7 +25,7 @@ struct Sent {
 
 /// What the clerk has sent.
 #[derive(Clone, Default)]
-struct Wire(Arc<Mutex<Vec<Sent>>>);
+struct Wire(Arc<Mutex<Vec<Attempt>>>);
 
 impl Transport for Wire {
     fn send(&self, envelope: Envelope) {
@@ -43,7 +43,7 @@ impl Transport for Wire {
         };
         let mut sent = self.0.lock().unwrap();
         let node = envelope.to.node;
-        sent.extend(requests.into_iter().map(|(copy, request)| Sent { node, copy, request }));
+        sent.extend(requests.into_iter().map(|(copy, request)| Attempt { node, copy, request }));
     }
 }
 
@@ -57,21 +57,22 @@ struct Scene {
 impl Scene {
     fn submit(&self, ops: Vec<(u64, Op)>) {
         let outcomes = self.outcomes.clone();
-        let reply = Sender::from_fn(move |_, told: Outcomes| outcomes.lock().unwrap().extend(told));
+        let reply =
+            Sender::from_fn(move |_, reported: Outcomes| outcomes.lock().unwrap().extend(reported));
         self.clerk.send(self.clerk.name(), Message::Submit { ops, reply });
     }
 
-    fn answer(&self, sent: &Sent, answer: Answer<Reply>) {
-        let Sent { copy, request: Request { client_id, .. }, .. } = *sent;
+    fn answer(&self, sent: &Attempt, answer: Answer<Reply>) {
+        let Attempt { copy, request: Request { client_id, .. }, .. } = *sent;
         let served = Served { client_id, answers: vec![(copy, answer)] };
         self.clerk.send(Name::of_node(sent.node, Role::KvServer), Message::Served(served));
     }
 
-    fn sent(&self) -> Vec<Sent> {
+    fn sent(&self) -> Vec<Attempt> {
         std::mem::take(&mut self.wire.0.lock().unwrap())
     }
 
-    fn told(&self) -> Outcomes {
+    fn reported(&self) -> Outcomes {
         std::mem::take(&mut self.outcomes.lock().unwrap())
     }
 
@@ -130,13 +131,13 @@ fn what_is_sent_again_keeps_its_serial_and_goes_to_the_next_server() {
         let again = scene.sent();
         let (first, again) = (&first[0], &again[0]);
         assert_eq!((first.node, again.node), (NodeId(1), NodeId(2)));
-        let identity = |sent: &Sent| (sent.request.client_id, sent.request.serial);
+        let identity = |sent: &Attempt| (sent.request.client_id, sent.request.serial);
         assert_eq!(identity(first), identity(again));
-        // Both copies are answered: the user hears once.
+        // Both attempts are answered, and the user gets one outcome.
         scene.answer(first, Answer::Done(stored(1)));
         scene.answer(again, Answer::Done(stored(1)));
         scene.after(1).await;
-        assert_eq!(scene.told(), [(7, Outcome::Done(stored(1)))]);
+        assert_eq!(scene.reported(), [(7, Outcome::Done(stored(1)))]);
         scene.after(1000).await;
         assert!(scene.sent().is_empty(), "nothing is sent for who has been answered");
     });
@@ -169,12 +170,12 @@ fn an_unknown_outcome_is_said_to_be_unknown() {
         scene.answer(&sent[0], Answer::Forgotten);
         scene.answer(&sent[1], Answer::Forgotten);
         scene.after(1).await;
-        assert_eq!(scene.told(), [(1, Outcome::Unknown), (2, Outcome::Maybe)]);
+        assert_eq!(scene.reported(), [(1, Outcome::Unknown), (2, Outcome::Maybe)]);
         scene.submit(vec![(4, put("c"))]);
         scene.after(1500).await;
         // The deadline: a read had no effect, a write may have one.
         let no_quorum = Outcome::Refused(Refusal::NoQuorum);
-        assert_eq!(scene.told(), [(3, no_quorum), (4, Outcome::Unknown)]);
+        assert_eq!(scene.reported(), [(3, no_quorum), (4, Outcome::Unknown)]);
     });
 }
 
@@ -185,19 +186,19 @@ fn what_waits_behind_large_values_has_their_time_too() {
         scene.submit(vec![(1, put(&large)), (2, put(&large)), (3, put(&large)), (4, put("small"))]);
         scene.after(1).await;
         let sent = scene.sent();
-        // 20 MB in a second: slower than most disks, and quicker than what is taken for dead.
+        // 20 MB a second is slower than most disks, but fast enough not to time out.
         for large in &sent[..3] {
             scene.after(750).await;
             scene.answer(large, Answer::Done(stored(1)));
         }
-        // Nothing large is under way any more, and it has waited for longer than a short operation may.
+        // No large operation is pending now, and the limit for a small one has passed.
         scene.after(300).await;
         scene.answer(&sent[3], Answer::Done(stored(4)));
         scene.after(1).await;
-        let told = scene.told();
-        let last = told.iter().find(|(token, _)| *token == 4);
+        let reported = scene.reported();
+        let last = reported.iter().find(|(token, _)| *token == 4);
         assert_eq!(last, Some(&(4, Outcome::Done(stored(4)))));
-        assert_eq!(told.len(), 4);
+        assert_eq!(reported.len(), 4);
     });
 }
 
@@ -213,7 +214,7 @@ fn what_servers_may_have_forgotten_is_not_sent_again() {
         scene.node.gate().open();
         scene.after(1000).await;
         assert!(scene.sent().is_empty());
-        assert_eq!(scene.told(), [(1, Outcome::Unknown)]);
+        assert_eq!(scene.reported(), [(1, Outcome::Unknown)]);
     });
 }
 
@@ -222,20 +223,20 @@ fn refused_means_that_no_copy_can_take_effect() {
     scene(None, async |scene| {
         scene.submit((0..5).map(|token| (token, put("a"))).collect());
         scene.after(1).await;
-        assert_eq!(scene.told(), [(4, Outcome::Refused(Refusal::Busy))], "four is the bound");
+        assert_eq!(scene.reported(), [(4, Outcome::Refused(Refusal::Busy))], "four is the bound");
         let sent = scene.sent();
         scene.answer(&sent[0], Answer::Busy);
         scene.after(1).await;
-        assert_eq!(scene.told(), [(0, Outcome::Refused(Refusal::Busy))], "the only copy");
+        assert_eq!(scene.reported(), [(0, Outcome::Refused(Refusal::Busy))], "the only copy");
         scene.after(200).await;
-        // A second copy is under way: that the first was refused says nothing of it.
+        // A second attempt is in flight. The refusal of the first proves nothing about it.
         scene.answer(&sent[1], Answer::Busy);
         scene.after(1).await;
-        assert!(scene.told().is_empty());
+        assert!(scene.reported().is_empty());
         let long = put(&"x".repeat(quorate_kvserver::VALUE_BYTES_MAX + 1));
         scene.submit(vec![(9, long)]);
         scene.after(1).await;
-        assert_eq!(scene.told(), [(9, Outcome::Refused(Refusal::TooLong))]);
+        assert_eq!(scene.reported(), [(9, Outcome::Refused(Refusal::TooLong))]);
     });
 }
 
@@ -253,10 +254,10 @@ fn a_clerk_that_starts_anew_takes_no_answer_of_its_former_life() {
         assert_ne!(present.request.client_id, former.request.client_id);
         scene.answer(&former, Answer::Done(stored(1)));
         scene.after(1).await;
-        assert!(scene.told().is_empty(), "that was for the former life");
+        assert!(scene.reported().is_empty(), "that was for the former life");
         scene.answer(&present, Answer::Done(stored(2)));
         scene.after(1).await;
-        assert_eq!(scene.told(), [(2, Outcome::Done(stored(2)))]);
+        assert_eq!(scene.reported(), [(2, Outcome::Done(stored(2)))]);
     });
 }
 
@@ -264,7 +265,7 @@ fn at(version: u64) -> Op {
     Op::command(["vput", "k", "v", &version.to_string()].map(str::to_owned))
 }
 
-/// What a server of a former release answers.
+/// The reply of a server from an earlier release.
 fn other_version() -> Answer<Reply> {
     Answer::Done(Reply::Error(KvError::Version { stored: Version(9) }))
 }
@@ -278,17 +279,18 @@ fn without_a_session_err_version_is_certain_only_of_what_was_sent_once() {
         scene.answer(&sent[0], other_version());
         scene.after(1).await;
         let certain = Reply::Redis(errors::other_version(Version(9)));
-        assert_eq!(scene.told(), [(1, Outcome::Done(certain))]);
+        assert_eq!(scene.reported(), [(1, Outcome::Done(certain))]);
         scene.after(1000).await;
-        assert!(scene.told().is_empty(), "time alone says nothing");
+        assert!(scene.reported().is_empty(), "time alone says nothing");
         assert!(scene.sent().len() > 3, "it is sent again for ever");
         let no_key = Reply::Redis(Value::error(errors::NO_KEY));
         scene.answer(&sent[1], other_version());
         scene.answer(&sent[2], Answer::Done(Reply::Error(KvError::NoKey)));
         scene.answer(&sent[3], Answer::Done(stored(4)));
         scene.after(1).await;
-        let told = [(2, Outcome::Maybe), (3, Outcome::Done(no_key)), (4, Outcome::Done(stored(4)))];
-        assert_eq!(scene.told(), told);
+        let reported =
+            [(2, Outcome::Maybe), (3, Outcome::Done(no_key)), (4, Outcome::Done(stored(4)))];
+        assert_eq!(scene.reported(), reported);
     });
 }
 
@@ -299,7 +301,7 @@ fn without_a_session_a_copy_that_was_refused_does_not_count() {
         scene.after(1).await;
         let sent = scene.sent();
         scene.answer(&sent[0], Answer::Busy);
-        // Who stops may have handed it on.
+        // A stopping server may already have proposed the write.
         scene.answer(&sent[1], Answer::Stopped);
         scene.after(60).await;
         let again = scene.sent();
@@ -309,11 +311,11 @@ fn without_a_session_a_copy_that_was_refused_does_not_count() {
         scene.answer(&again[1], other_version());
         scene.after(1).await;
         let certain = Reply::Redis(errors::other_version(Version(9)));
-        assert_eq!(scene.told(), [(1, Outcome::Done(certain)), (2, Outcome::Maybe)]);
+        assert_eq!(scene.reported(), [(1, Outcome::Done(certain)), (2, Outcome::Maybe)]);
     });
 }
 
-/// A network may repeat an answer: it is about one copy, not about one that was sent since.
+/// The network may duplicate an answer. It applies only to its own attempt, not to a later one.
 #[test]
 fn without_a_session_a_refusal_that_is_repeated_says_nothing_of_the_next_copy() {
     scene_with(false, None, async |scene| {
@@ -330,7 +332,7 @@ fn without_a_session_a_refusal_that_is_repeated_says_nothing_of_the_next_copy() 
         // The second copy may have made that version.
         scene.answer(&later[0], other_version());
         scene.after(1).await;
-        assert_eq!(scene.told(), [(1, Outcome::Maybe)]);
+        assert_eq!(scene.reported(), [(1, Outcome::Maybe)]);
     });
 }
 
@@ -341,7 +343,7 @@ fn without_a_session_nothing_is_taken_that_could_be_carried_out_twice() {
         scene.submit(vec![(1, append), (2, put("a")), (3, get())]);
         scene.after(1).await;
         let refused = Outcome::Refused(Refusal::NeedsSession);
-        assert_eq!(scene.told(), [(1, refused.clone()), (2, refused)]);
+        assert_eq!(scene.reported(), [(1, refused.clone()), (2, refused)]);
         assert_eq!(scene.sent().len(), 1);
     });
 }
@@ -353,7 +355,7 @@ fn reads_that_wait_take_neither_the_server_nor_the_room_of_operations() {
             let reply = Sender::from_fn(|_, _| {});
             scene.clerk.send(scene.clerk.name(), Message::Wait { token, op: get(), reply });
         }
-        let nodes = |sent: Vec<Sent>| sent.iter().map(|sent| sent.node.0).collect::<Vec<_>>();
+        let nodes = |sent: Vec<Attempt>| sent.iter().map(|sent| sent.node.0).collect::<Vec<_>>();
         scene.after(850).await;
         assert_eq!(nodes(scene.sent()), [1; 10], "a replica may hold them for so long");
         scene.after(100).await;

@@ -1,4 +1,4 @@
-//! The suites of this crate, in one program: what they call is compiled and linked once.
+//! All suites of this crate share one binary, which saves compiling and linking.
 
 mod clerk;
 mod shards;

@@ -1,5 +1,5 @@
-//! What the clerk promises where the store is divided: each part of an operation goes to the group of its
-//! shard, under one serial for ever, in the order in which writes were asked for.
+//! The clerk in a divided store. Each part of an operation goes to its shard's group and keeps its
+//! serial. Writes keep their order.
 
 use std::{
     collections::BTreeMap,
@@ -23,12 +23,12 @@ use quorate_shardmaster::{Configuration, Message as ToMaster, Notice, ShardId};
 const A: GroupId = GroupId(100);
 const B: GroupId = GroupId(101);
 const RETRY_MS: u64 = 100;
-/// One operation waits so long at most.
+/// The deadline of an operation.
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// A copy of a request, and whom it went to.
+/// An attempt of a request, and its receiver.
 #[derive(Clone, Debug)]
-struct Sent {
+struct Attempt {
     group: GroupId,
     node: NodeId,
     copy: u64,
@@ -37,10 +37,10 @@ struct Sent {
 
 /// What the clerk has sent: to the groups, and to the shardmasters.
 #[derive(Clone, Default)]
-struct Wire(Arc<Mutex<Heard>>);
+struct Wire(Arc<Mutex<Traffic>>);
 
-/// What went to kvservers, and above which configurations shardmasters were asked for one.
-type Heard = (Vec<Sent>, Vec<(NodeId, u64)>);
+/// The requests to kvservers, and the configuration requests to shardmasters.
+type Traffic = (Vec<Attempt>, Vec<(NodeId, u64)>);
 
 impl Transport for Wire {
     fn send(&self, envelope: Envelope) {
@@ -58,10 +58,10 @@ impl Transport for Wire {
                 let requests = requests.into_iter();
                 sent.extend(requests.map(|(copy, mut request)| {
                     if let Op::Redis(call) = &mut request.command {
-                        // How it was written is no part of what is asked for.
+                        // The comparison ignores the encoding.
                         call.form = Form::default();
                     }
-                    Sent { group, node, copy, request }
+                    Attempt { group, node, copy, request }
                 }));
             }
             other => panic!("{other}"),
@@ -80,13 +80,14 @@ struct Scene {
 impl Scene {
     async fn submit(&self, ops: Vec<(u64, Op)>) {
         let outcomes = self.outcomes.clone();
-        let reply = Sender::from_fn(move |_, told: Outcomes| outcomes.lock().unwrap().extend(told));
+        let reply =
+            Sender::from_fn(move |_, reported: Outcomes| outcomes.lock().unwrap().extend(reported));
         self.clerk.send(self.clerk.name(), Message::Submit { ops, reply });
         self.after(1).await;
     }
 
-    async fn answer(&self, sent: &Sent, answer: Answer<Reply>) {
-        let Sent { copy, request: Request { client_id, .. }, .. } = *sent;
+    async fn answer(&self, sent: &Attempt, answer: Answer<Reply>) {
+        let Attempt { copy, request: Request { client_id, .. }, .. } = *sent;
         let served = Served { client_id, answers: vec![(copy, answer)] };
         let from = Name::new(sent.node, sent.group, Role::KvServer);
         self.clerk.send(from, Message::Served(served));
@@ -96,29 +97,29 @@ impl Scene {
     async fn configure(&self, number: u64, owners: [GroupId; 4]) {
         let groups = [A, B].map(|group| (group, nodes(group)));
         let owners = owners.to_vec();
-        let told = Configuration { number, owners, groups: groups.into() };
+        let reported = Configuration { number, owners, groups: groups.into() };
         let from = Name::new(NodeId(1), GroupId(0), Role::ShardMaster);
-        self.clerk.send(from, Message::Notice(Notice::Told(Arc::new(told))));
+        self.clerk.send(from, Message::Notice(Notice::Told(Arc::new(reported))));
         self.after(1).await;
     }
 
-    fn sent(&self) -> Vec<Sent> {
+    fn sent(&self) -> Vec<Attempt> {
         std::mem::take(&mut self.wire.0.lock().unwrap().0)
     }
 
     /// The one request that was sent.
-    fn one(&self) -> Sent {
+    fn one(&self) -> Attempt {
         let sent = self.sent();
         let [one] = &sent[..] else { panic!("{sent:?}") };
         one.clone()
     }
 
-    /// The numbers above which a configuration was asked for, and of whom.
+    /// The configuration requests: each shardmaster, and the number that the clerk had.
     fn asked(&self) -> Vec<(NodeId, u64)> {
         std::mem::take(&mut self.wire.0.lock().unwrap().1)
     }
 
-    fn told(&self) -> Outcomes {
+    fn reported(&self) -> Outcomes {
         std::mem::take(&mut self.outcomes.lock().unwrap())
     }
 
@@ -131,7 +132,7 @@ fn nodes(group: GroupId) -> Vec<NodeId> {
     (1..=3).map(|node| NodeId(10 * group.0 + node)).collect()
 }
 
-/// A clerk that has heard of no configuration yet, and has no replica of anything beside it.
+/// A clerk without a configuration, on a node without replicas.
 fn unplaced(test: impl AsyncFnOnce(Scene)) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -160,7 +161,7 @@ fn unplaced(test: impl AsyncFnOnce(Scene)) {
     });
 }
 
-/// The same with four shards: 0 and 1 are with A, 2 and 3 with B.
+/// A clerk that knows four shards: A has 0 and 1, and B has 2 and 3.
 fn scene(test: impl AsyncFnOnce(Scene)) {
     unplaced(async |scene| {
         scene.configure(1, [A, A, B, B]).await;
@@ -208,8 +209,8 @@ fn values(values: &[Option<&str>]) -> Reply {
 }
 
 /// The parts of the one operation that was submitted, by the shard of their first key.
-fn by_shard(sent: Vec<Sent>) -> BTreeMap<u16, Sent> {
-    let shard = |sent: &Sent| {
+fn by_shard(sent: Vec<Attempt>) -> BTreeMap<u16, Attempt> {
+    let shard = |sent: &Attempt| {
         let slot = sent.request.command.hash_slots().next().expect("a key, or a range");
         ShardId::of_slot(slot.number(), 4).0
     };
@@ -229,12 +230,16 @@ fn what_comes_before_the_first_configuration_waits_for_it() {
         let to: Vec<GroupId> = sent.iter().map(|sent| sent.group).collect();
         assert_eq!(to, [A, B]);
         scene.answer(&sent[0], Answer::Done(stored(1))).await;
-        assert_eq!(scene.told(), [(1, Outcome::Done(stored(1)))]);
+        assert_eq!(scene.reported(), [(1, Outcome::Done(stored(1)))]);
     });
     unplaced(async |scene| {
         scene.submit(vec![(1, put(0, "a"))]).await;
         scene.after(DEADLINE.as_millis() as u64 + RETRY_MS).await;
-        assert_eq!(scene.told(), [(1, Outcome::Refused(Refusal::NoQuorum))], "no effect, for sure");
+        assert_eq!(
+            scene.reported(),
+            [(1, Outcome::Refused(Refusal::NoQuorum))],
+            "no effect, for sure"
+        );
     });
 }
 
@@ -250,11 +255,11 @@ fn values_of_several_shards_come_back_in_the_order_of_their_keys() {
         assert_eq!([sent[&0].group, sent[&1].group, sent[&3].group], [A, A, B]);
         scene.answer(&sent[&3], Answer::Done(values(&[Some("3"), None, Some("3")]))).await;
         scene.answer(&sent[&0], Answer::Done(values(&[Some("0x"), Some("0")]))).await;
-        assert!(scene.told().is_empty(), "one part is missing");
+        assert!(scene.reported().is_empty(), "one part is missing");
         scene.answer(&sent[&1], Answer::Done(values(&[None]))).await;
         let all = values(&[Some("3"), Some("0x"), None, None, Some("0"), Some("3")]);
-        assert_eq!(scene.told(), [(7, Outcome::Done(all))], "once, when all are there");
-        // Of one shard, it is one operation, as it was asked for.
+        assert_eq!(scene.reported(), [(7, Outcome::Done(all))], "once, when all are there");
+        // An operation on one shard is not split.
         let both = of_keys("mget", &[key(2), named(2, "x")]);
         scene.submit(vec![(8, both.clone())]).await;
         assert_eq!(scene.one().request.command, both);
@@ -273,7 +278,7 @@ fn numbers_of_several_shards_are_added_up() {
             let sent = by_shard(scene.sent());
             scene.answer(&sent[&0], Answer::Done(count(2))).await;
             scene.answer(&sent[&2], Answer::Done(count(5))).await;
-            assert_eq!(scene.told(), [(1, Outcome::Done(count(7)))]);
+            assert_eq!(scene.reported(), [(1, Outcome::Done(count(7)))]);
         }
         scene.submit(vec![(2, Op::count((0, HASH_SLOT_COUNT - 1)))]).await;
         let sent = by_shard(scene.sent());
@@ -286,7 +291,7 @@ fn numbers_of_several_shards_are_added_up() {
             scene.answer(sent, Answer::Done(count(10))).await;
         }
         assert_eq!((sent.len(), next), (4, HASH_SLOT_COUNT), "every slot, once");
-        assert_eq!(scene.told(), [(2, Outcome::Done(count(40)))]);
+        assert_eq!(scene.reported(), [(2, Outcome::Done(count(40)))]);
     });
 }
 
@@ -331,12 +336,12 @@ fn a_command_about_all_keys_is_asked_of_every_shard() {
             for (sent, answer) in sent.values().zip(answers) {
                 scene.answer(sent, Answer::Done(Reply::Redis(answer))).await;
             }
-            assert_eq!(scene.told(), [(1, Outcome::Done(Reply::Redis(whole)))], "{name}");
+            assert_eq!(scene.reported(), [(1, Outcome::Done(Reply::Redis(whole)))], "{name}");
         }
     });
 }
 
-/// CLERK-2, of an operation in parts: refused means that none of it had an effect.
+/// CLERK-2: a split operation is refused only if no part took effect.
 #[test]
 fn an_operation_some_of_whose_parts_were_carried_out_is_unknown() {
     let put_many = || of_keys("mset", &[key(0), "a".into(), key(2), "b".into()]);
@@ -347,7 +352,7 @@ fn an_operation_some_of_whose_parts_were_carried_out_is_unknown() {
         let done = Reply::Redis(Value::OK);
         scene.answer(&sent[&0], Answer::Done(done.clone())).await;
         scene.answer(&sent[&2], Answer::Done(done.clone())).await;
-        assert_eq!(scene.told(), [(1, Outcome::Done(done))]);
+        assert_eq!(scene.reported(), [(1, Outcome::Done(done))]);
 
         let busy = Outcome::Refused(Refusal::Busy);
         for (first, second, outcome) in [
@@ -361,18 +366,19 @@ fn an_operation_some_of_whose_parts_were_carried_out_is_unknown() {
             let sent = by_shard(scene.sent());
             scene.answer(&sent[&0], first).await;
             scene.answer(&sent[&2], second).await;
-            assert_eq!(scene.told(), [(2, outcome)]);
+            assert_eq!(scene.reported(), [(2, outcome)]);
         }
         // A read leaves no trace, whatever became of its parts.
         scene.submit(vec![(3, of_keys("mget", &[key(0), key(2)]))]).await;
         let sent = by_shard(scene.sent());
         scene.answer(&sent[&0], Answer::Done(values(&[None]))).await;
         scene.answer(&sent[&2], Answer::Busy).await;
-        assert_eq!(scene.told(), [(3, Outcome::Refused(Refusal::Busy))]);
+        assert_eq!(scene.reported(), [(3, Outcome::Refused(Refusal::Busy))]);
     });
 }
 
-/// CLERK-1. ErrWrongGroup had no effect, so the same operation is sent to somebody else, as the same.
+/// CLERK-1. ErrWrongGroup had no effect, so the operation goes to another group under the same
+/// serial.
 #[test]
 fn a_detour_keeps_the_serial() {
     scene(async |scene| {
@@ -383,7 +389,7 @@ fn a_detour_keeps_the_serial() {
         let second = scene.one();
         assert_eq!(second.group, B, "who is said to have it, and at once");
         assert!(scene.asked().is_empty(), "nobody knows of a newer configuration");
-        // B has heard of more than we have, and says nothing of who may have it.
+        // B has a newer configuration, and names no other group.
         scene.answer(&second, wrong_group(GroupId(0), 2)).await;
         assert_eq!(scene.asked(), [(NodeId(1), 1)]);
         scene.after(RETRY_MS).await;
@@ -399,19 +405,20 @@ fn a_detour_keeps_the_serial() {
             assert_eq!(one.command, other.command);
         }
         scene.answer(&fourth, Answer::Done(stored(1))).await;
-        assert_eq!(scene.told(), [(1, Outcome::Done(stored(1)))]);
+        assert_eq!(scene.reported(), [(1, Outcome::Done(stored(1)))]);
         scene.after(1000).await;
         assert!(scene.sent().is_empty());
     });
 }
 
-/// What was refused everywhere had no effect, and it is said why; what may have been taken in is unknown.
+/// An operation that all servers refused is reported as refused. If one may have accepted it, its
+/// outcome is unknown.
 #[test]
 fn what_finds_no_group_in_time_was_not_carried_out() {
     scene(async |scene| {
         scene.submit(vec![(1, put(0, "a"))]).await;
-        let (mut asked, mut told) = (0, vec![]);
-        while told.is_empty() && asked < 10_000 {
+        let (mut asked, mut reported) = (0, vec![]);
+        while reported.is_empty() && asked < 10_000 {
             let sent = scene.sent();
             asked += sent.len();
             for sent in sent {
@@ -419,24 +426,25 @@ fn what_finds_no_group_in_time_was_not_carried_out() {
                 scene.answer(&sent, wrong_group(other, 1)).await;
             }
             scene.after(1).await;
-            told = scene.told();
+            reported = scene.reported();
         }
-        assert_eq!(told, [(1, Outcome::Refused(Refusal::Moving))]);
+        assert_eq!(reported, [(1, Outcome::Refused(Refusal::Moving))]);
         assert!((20..1000).contains(&asked), "asked {asked} times in {DEADLINE:?}");
     });
     scene(async |scene| {
         scene.submit(vec![(1, put(0, "a")), (2, put(2, "b"))]).await;
         let sent = scene.sent();
         scene.answer(&sent[0], wrong_group(GroupId(0), 1)).await;
-        // Nobody answers any more.
+        // No server answers from here on.
         scene.after(DEADLINE.as_millis() as u64 + RETRY_MS).await;
-        let told: BTreeMap<u64, Outcome> = scene.told().into_iter().collect();
-        assert_eq!(told[&1], Outcome::Unknown, "its later copies may have been taken in");
-        assert_eq!(told[&2], Outcome::Unknown);
+        let reported: BTreeMap<u64, Outcome> = scene.reported().into_iter().collect();
+        assert_eq!(reported[&1], Outcome::Unknown, "its later copies may have been taken in");
+        assert_eq!(reported[&2], Outcome::Unknown);
     });
 }
 
-/// A network may repeat an answer. That one copy was not carried out says nothing of a later one.
+/// The network may duplicate an answer. The refusal of one attempt proves nothing about a later
+/// one.
 #[test]
 fn an_answer_that_is_repeated_makes_no_later_copy_void() {
     scene(async |scene| {
@@ -450,12 +458,12 @@ fn an_answer_that_is_repeated_makes_no_later_copy_void() {
         scene.after(50).await;
         assert!(scene.sent().is_empty(), "it is news of nothing");
         scene.after(DEADLINE.as_millis() as u64).await;
-        assert_eq!(scene.told(), [(1, Outcome::Unknown)]);
+        assert_eq!(scene.reported(), [(1, Outcome::Unknown)]);
     });
 }
 
-/// A shard was with another group than its configuration has it, which is true for a while only: when that
-/// group is silent, the owner is asked again. Otherwise a clerk would ask a group that has left for ever.
+/// A redirection is temporary. If its group is silent, the clerk asks the configured owner again.
+/// Otherwise it would keep asking a group that has left.
 #[test]
 fn who_was_said_to_have_a_shard_and_is_silent_is_not_asked_for_ever() {
     scene(async |scene| {
@@ -467,7 +475,7 @@ fn who_was_said_to_have_a_shard_and_is_silent_is_not_asked_for_ever() {
         let second = scene.one();
         assert_eq!(second.group, A, "it is on its way from there");
         scene.answer(&second, Answer::Done(stored(1))).await;
-        assert_eq!(scene.told().len(), 1);
+        assert_eq!(scene.reported().len(), 1);
         // It has arrived at B, and A has been stopped.
         scene.submit(vec![(2, put(0, "b"))]).await;
         assert_eq!(scene.one().group, A, "where it was last");
@@ -491,8 +499,8 @@ fn a_group_that_is_silent_is_asked_at_another_node() {
     });
 }
 
-/// A pipeline of writes takes effect in its order, whoever is asked and however often: each names the one
-/// before it of the same shard that somebody waits for.
+/// Pipelined writes keep their order across retries. Each names the preceding pending write of its
+/// shard.
 #[test]
 fn writes_of_a_shard_follow_each_other() {
     scene(async |scene| {
@@ -503,11 +511,11 @@ fn writes_of_a_shard_follow_each_other() {
         let serial = |at: usize| sent[at].request.serial;
         let after: Vec<u64> = sent.iter().map(|sent| sent.request.after).collect();
         assert_eq!(after, [0, 0, 0, serial(0), serial(3), serial(1)]);
-        // Within a shard nothing is acknowledged that somebody waits for (CLERK-4).
+        // The clerk acknowledges no pending serial of the shard (CLERK-4).
         let acked: Vec<u64> = sent.iter().map(|sent| sent.request.acked_below).collect();
         let (first, second) = (serial(0), serial(1));
         assert_eq!(acked, [first, second, first, first, first, second]);
-        // The first is answered; what is sent again does not wait for it any more, and keeps its order.
+        // The first write is answered. The retries no longer depend on it, and keep their order.
         scene.answer(&sent[0], Answer::Done(stored(1))).await;
         scene.answer(&sent[4], Answer::Early).await;
         scene.after(10).await;
@@ -525,6 +533,6 @@ fn writes_of_a_shard_follow_each_other() {
             }
             assert!(request.acked_below <= request.serial, "C4");
         }
-        assert_eq!(scene.told().len(), 1, "each is told once");
+        assert_eq!(scene.reported().len(), 1, "each is told once");
     });
 }

@@ -1,5 +1,4 @@
-//! The client side: encodes requests and decodes replies. The command line and the benchmark use
-//! it.
+//! The client side: encodes requests and decodes replies. Tests use it.
 
 use std::fmt;
 
