@@ -37,6 +37,16 @@ pub(crate) struct Args {
     /// The file to create; it must not exist
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
+    #[command(flatten)]
+    nodes: Nodes,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// The running store to read.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct Nodes {
     /// Debug URLs of the nodes; a sharded store needs all of them [default: the `quorate local`
     /// cluster on port 7001]
     #[arg(long, value_name = "URL", value_delimiter = ',', num_args = 1..)]
@@ -47,9 +57,25 @@ pub(crate) struct Args {
     /// Milliseconds to keep retrying while shards move or groups have no majority
     #[arg(long, value_name = "N", default_value_t = 30_000)]
     wait_ms: u64,
-    /// Print the result as JSON
-    #[arg(long)]
-    json: bool,
+}
+
+impl Nodes {
+    /// Writes a backup of the store.
+    pub(crate) fn save(self, file: &mut impl Write, json: bool) -> Result<(Heading, End), Failure> {
+        let Nodes { mut debug, dir, wait_ms } = self;
+        if let Some(dir) = dir {
+            debug.extend(status::debug_urls(&dir).map_err(Failure::usage)?);
+        }
+        if debug.is_empty() {
+            debug = discovery::local_endpoints().into_iter().map(|endpoint| endpoint.url).collect();
+        }
+        let (plan, streams) = look(&debug, Duration::from_millis(wait_ms), json)?;
+        let headings: Vec<Heading> = streams.iter().map(|open| open.heading.clone()).collect();
+        let heading = plan.heading(&headings);
+        let total = heading.groups.iter().map(|point| point.keys).sum();
+        let mut progress = Progress::new("saved", total, json);
+        join(&plan, &heading, streams, file, &mut progress).map(|end| (heading, end))
+    }
 }
 
 /// Runs `quorate backup`.
@@ -59,23 +85,10 @@ pub(crate) fn run(args: Args) -> Done {
 }
 
 fn make(args: Args) -> Done {
-    let Args { out, mut debug, dir, wait_ms, json } = args;
+    let Args { out, nodes, json } = args;
     let new_file = NewFile::at(&out)?;
-    if let Some(dir) = dir {
-        debug.extend(status::debug_urls(&dir).map_err(Failure::usage)?);
-    }
-    if debug.is_empty() {
-        debug = discovery::local_endpoints().into_iter().map(|endpoint| endpoint.url).collect();
-    }
     let begun = clock::now();
-    let (plan, streams) = look(&debug, Duration::from_millis(wait_ms), json)?;
-    let headings: Vec<Heading> = streams.iter().map(|open| open.heading.clone()).collect();
-    let heading = plan.heading(&headings);
-    let total = heading.groups.iter().map(|point| point.keys).sum();
-    let mut progress = Progress::new("saved", total, json);
-    let (end, bytes) =
-        new_file.write(|file| join(&plan, &heading, streams, file, &mut progress))?;
-    drop(progress);
+    let ((heading, end), bytes) = new_file.write(|file| nodes.save(file, json))?;
     let took = begun.elapsed();
     let text = match json {
         true => {
@@ -263,7 +276,7 @@ fn join(
             write(plan, &block, &mut encoder, file).map_err(unwritten)?;
             progress.at(encoder.written().keys);
         }
-        Ok(())
+        Done::Ok(())
     })?;
     let end = encoder.written();
     file.write_all(&encoder.end()).map_err(unwritten)?;

@@ -14,9 +14,11 @@ mod discovery;
 mod doctor;
 mod encryption;
 mod exit;
+mod export;
 mod fork;
 mod formed_marker;
 mod http;
+mod import;
 mod join;
 mod kv;
 mod local;
@@ -113,6 +115,12 @@ enum Command {
     /// Restore a backup into a new cluster
     #[command(after_help = exit::HELP)]
     Restore(restore::Args),
+    /// Copy a running Redis, or an RDB or AOF file, into an empty store
+    #[command(after_help = exit::HELP)]
+    Import(import::Args),
+    /// Write an RDB file that Redis or Valkey can load
+    #[command(after_help = exit::HELP)]
+    Export(export::Args),
     /// Check every byte of a backup or of a stopped node's directory
     #[command(after_help = verify::HELP)]
     Verify(verify::Args),
@@ -167,6 +175,8 @@ fn main() -> ExitCode {
         Command::Certs(args) => certs::run(args),
         Command::Backup(args) => backup::run(args),
         Command::Restore(args) => restore::run(args),
+        Command::Import(args) => import::run(&args),
+        Command::Export(args) => export::run(args),
         Command::Verify(args) => verify::run(args),
         Command::Recover(args) => recover::run(args),
         Command::Fork(args) => fork::run(&args),

@@ -10,6 +10,8 @@ use crate::output::thousands;
 
 /// The interval between progress lines without a terminal.
 const LINE: Duration = Duration::from_secs(5);
+/// The minimum time between two updates of the bar.
+const REDRAW: Duration = Duration::from_millis(50);
 
 /// Shows how many keys are done.
 pub(crate) struct Progress {
@@ -17,6 +19,7 @@ pub(crate) struct Progress {
     bar: Option<ProgressBar>,
     is_quiet: bool,
     total: u64,
+    start: Instant,
     last_print: Instant,
 }
 
@@ -33,17 +36,34 @@ impl Progress {
             }
             bar
         });
-        Progress { doing, bar, is_quiet: json && !is_terminal, total, last_print: clock::now() }
+        Progress {
+            doing,
+            bar,
+            is_quiet: json && !is_terminal,
+            total,
+            start: clock::now(),
+            last_print: clock::now(),
+        }
     }
 
     /// Sets the number of keys processed.
     pub(crate) fn at(&mut self, keys: u64) {
         let text = |doing: &str, total: u64| match total {
             0 => format!("{doing} {} keys", thousands(keys)),
-            total => format!("{doing} {} of {} keys", thousands(keys), thousands(total)),
+            total => {
+                let left = self.start.elapsed().as_secs_f64() * total.saturating_sub(keys) as f64
+                    / keys.max(1) as f64;
+                format!(
+                    "{doing} {} of {} keys, {left:.0} s left",
+                    thousands(keys),
+                    thousands(total)
+                )
+            }
         };
         match &self.bar {
+            Some(_) if self.last_print.elapsed() < REDRAW => {}
             Some(bar) => {
+                self.last_print = clock::now();
                 bar.set_position(keys.min(self.total.max(1)));
                 bar.set_message(text(self.doing, self.total));
             }

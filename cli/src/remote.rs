@@ -62,6 +62,34 @@ impl Client {
         Ok(Client { node: node.to_string(), connection, runtime, timeout })
     }
 
+    /// Uses a connection to a server with other credentials than Quorate's.
+    pub(crate) fn over(
+        address: &str,
+        timeout: Duration,
+        open: impl Future<Output = io::Result<DirectConnection>>,
+    ) -> io::Result<Client> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        Ok(Client {
+            node: address.to_string(),
+            connection: runtime.block_on(open)?,
+            runtime,
+            timeout,
+        })
+    }
+
+    pub(crate) fn address(&self) -> &str {
+        &self.node
+    }
+
+    /// Reads undecoded bytes; `None` if none arrive within `limit`.
+    pub(crate) fn read_bytes(
+        &mut self,
+        buffer: &mut [u8],
+        limit: Duration,
+    ) -> Option<io::Result<usize>> {
+        self.runtime.block_on(within(limit, self.connection.read_bytes(buffer))).ok()
+    }
+
     /// Executes a request at most once. It follows MOVED, since a redirected request had no effect.
     ///
     /// # Errors
@@ -76,7 +104,7 @@ impl Client {
         self.ask_here(args)
     }
 
-    fn ask_here(&mut self, args: &[&[u8]]) -> Result<Value, RequestError> {
+    pub(crate) fn ask_here(&mut self, args: &[&[u8]]) -> Result<Value, RequestError> {
         let mut request = vec![];
         encode(args, &mut request);
         match self.send(&request).and_then(|()| self.receive()) {
@@ -105,7 +133,7 @@ impl Client {
         })
     }
 
-    fn send(&mut self, requests: &[u8]) -> io::Result<()> {
+    pub(crate) fn send(&mut self, requests: &[u8]) -> io::Result<()> {
         for part in requests.chunks(WRITE_BYTES) {
             self.runtime.block_on(within(self.timeout, self.connection.send(part)))??;
         }
@@ -113,6 +141,9 @@ impl Client {
     }
 
     fn receive(&mut self) -> io::Result<Value> {
+        if let Some(reply) = self.connection.receive_buffered()? {
+            return Ok(reply);
+        }
         self.runtime.block_on(within(self.timeout, self.connection.receive()))?
     }
 }

@@ -14,6 +14,8 @@ pub enum ErrorCode<'a> {
     Busy,
     /// Another node serves the key. Holds its address, unless the reply is malformed.
     Moved(Option<&'a str>),
+    /// A Redis Cluster is moving the key's slot.
+    Ask,
     /// The cluster has not reached the command's feature level.
     FeatureLevel,
     /// The disk (`MISCONF`) or the memory (`OOM`) is full.
@@ -52,6 +54,7 @@ impl ErrorCode<'_> {
             "TRYAGAIN" => ErrorCode::TryAgain,
             "CLUSTERDOWN" => ErrorCode::ClusterDown,
             "LOADING" => ErrorCode::Loading,
+            "ASK" => ErrorCode::Ask,
             "BUSY" => ErrorCode::Busy,
             "MOVED" => ErrorCode::Moved(rest.split(' ').nth(1)),
             "MISCONF" | "OOM" => ErrorCode::Full,

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use tokio::{
-    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpStream, lookup_host},
     time::timeout,
 };
@@ -109,6 +109,15 @@ impl DirectConnection {
     /// The reply is malformed.
     pub fn receive_buffered(&mut self) -> io::Result<Option<Value>> {
         self.decoder.decode()
+    }
+
+    /// Reads undecoded bytes, for a command such as PSYNC. Receive all earlier replies before
+    /// sending that command.
+    ///
+    /// # Errors
+    /// The connection is broken.
+    pub async fn read_bytes(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.stream.read(buffer).await
     }
 
     /// Returns the stream. No reply may be pending.

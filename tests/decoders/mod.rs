@@ -3,6 +3,7 @@
 #![allow(dead_code, unused_imports, reason = "each of the two users has its own part of this")]
 
 mod disk;
+mod imports;
 mod nodes;
 mod people;
 mod redis;
@@ -13,7 +14,7 @@ use crate::damage::Target;
 macro_rules! for_all {
     ($callback:ident) => {
         $callback! {
-            requests answers connections dumps
+            requests answers connections dumps rdb_files append_only_files
             frames acceptors proposers learners rafts memberships snapshots kvservers clerks monitors
             known_votes known_logs
             votes terms pins lineages rosters journal_begins journal_ends atomic_files identities machines
@@ -39,6 +40,8 @@ pub(crate) fn target(name: &str) -> Option<Target> {
         "answers" => redis::answers(),
         "connections" => redis::connections(),
         "dumps" => redis::dumps(),
+        "rdb_files" => imports::rdb_files(),
+        "append_only_files" => imports::append_only_files(),
         "frames" => nodes::frames_and_handshakes(),
         "acceptors" => nodes::acceptors(),
         "proposers" => nodes::proposers(),

@@ -5,46 +5,14 @@ use std::{
     collections::BTreeMap,
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
-    process::{Child, Command, Stdio},
     time::Duration,
 };
 
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
-use crate::common::{Cluster, clients::installed, free_address, wait_until};
+use crate::common::{Cluster, redis_server::Redis};
 
 const CLIENTS: usize = 6;
-
-pub(crate) struct Redis {
-    process: Child,
-    pub(crate) address: SocketAddr,
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-impl Redis {
-    /// Returns `None` if Redis is not installed.
-    pub(crate) fn start() -> Option<Redis> {
-        if !installed("redis-server") {
-            return None;
-        }
-        let address = free_address();
-        let port = address.port().to_string();
-        let mut command = Command::new("redis-server");
-        command.args(["--port", &port, "--bind", &address.ip().to_string()]);
-        command.args(["--save", "", "--appendonly", "no", "--daemonize", "no"]);
-        let process = command.stdout(Stdio::null()).spawn().expect("it was there just now");
-        let redis = Redis { process, address };
-        wait_until("redis-server listens", || TcpStream::connect(address).ok());
-        Some(redis)
-    }
-}
 
 fn request(words: &[String]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();

@@ -18,6 +18,7 @@ mod doctor;
 mod encryption;
 mod groups;
 mod healing;
+mod import;
 mod kubernetes;
 mod large_values;
 mod libraries;

@@ -9,7 +9,7 @@ use std::{
 use quorate_node::config::Engine;
 
 use crate::{
-    beside_redis::Redis,
+    common::redis_server::Redis,
     common::{Cluster, http_post_json, now, on_each_engine, quorate, run, wait_until},
 };
 

@@ -37,6 +37,11 @@ impl Database {
     /// The default database of a new connection.
     pub const FIRST: Database = Database(0);
 
+    /// All databases, in order.
+    pub fn all() -> impl Iterator<Item = Database> {
+        (0..Database::COUNT).map(Database)
+    }
+
     /// Returns the database with this zero-based number, if it exists.
     pub fn numbered(number: u64) -> Option<Database> {
         u8::try_from(number).ok().filter(|number| *number < Database::COUNT).map(Database)

@@ -4,6 +4,7 @@
 
 pub mod clients;
 pub mod load;
+pub mod redis_server;
 
 use std::{
     collections::BTreeSet,

@@ -15,7 +15,7 @@ use super::{
     context::{Answer, Reader, Writer},
     errors,
     expiry::{ExpiryTime, live_until},
-    packed::{put_collection, take_collection},
+    packed::{put_collection, put_elements, take_collection},
     packed_hashes,
     rdb::{BAD, put_text, take_text},
 };
@@ -57,21 +57,61 @@ fn dumped(entry: &Entry, unix: Unix, is_corrected: bool) -> Bytes {
         return encode(entry.string().unwrap_or_default());
     };
     let mut bytes = vec![];
-    put_collection(&mut bytes, collection, unix);
+    put_collection(&mut bytes, collection, unix, is_corrected);
     // Valkey uses this type number for something else, and rejects this version.
     let has_deadlines = bytes[0] == packed_hashes::WRITTEN && is_corrected;
     sealed(bytes, if has_deadlines { DEADLINES_VERSION } else { WRITTEN_VERSION })
 }
 
+/// The server that an export is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flavor {
+    /// Redis 7.0 has no deadlines for hash fields, so they are dropped.
+    Redis70,
+    /// Redis 7.4.
+    Redis74,
+    /// Valkey 9 has its own format for those deadlines, and does not pad listpacks.
+    Valkey9,
+}
+
+/// Encodes a value for an RDB file. Its field deadlines are Unix times.
+pub(crate) fn exported(value: &DumpValue, flavor: Flavor) -> Vec<u8> {
+    let mut bytes = vec![];
+    match value {
+        DumpValue::String(text) => {
+            bytes.push(0);
+            put_text(&mut bytes, text);
+        }
+        DumpValue::Collection(collection) => match (&**collection, flavor) {
+            (Collection::Hash(hash), Flavor::Valkey9) if hash.deadlines_len() > 0 => {
+                packed_hashes::put_hash_of_valkey(&mut bytes, hash)
+            }
+            (Collection::Hash(_), Flavor::Redis70) => put_elements(&mut bytes, collection),
+            _ => put_collection(&mut bytes, collection, Unix::default(), flavor != Flavor::Valkey9),
+        },
+    }
+    bytes
+}
+
 /// A decoded DUMP payload.
-enum DumpValue {
+pub(crate) enum DumpValue {
     String(Vec<u8>),
     Collection(triomphe::Arc<Collection>),
 }
 
 impl DumpValue {
     fn decode(bytes: &[u8], unix: Unix, is_corrected: bool) -> Result<DumpValue, &'static str> {
-        let (mut value, version) = unsealed(bytes, is_corrected)?;
+        let (value, version) = unsealed(bytes, is_corrected)?;
+        DumpValue::take(value, version, unix, is_corrected)
+    }
+
+    /// Decodes a payload without its version and checksum.
+    pub(crate) fn take(
+        mut value: &[u8],
+        version: u16,
+        unix: Unix,
+        is_corrected: bool,
+    ) -> Result<DumpValue, &'static str> {
         let restored = match value.try_get_u8().map_err(|_| BAD)? {
             0 => DumpValue::String(take_text(&mut value)?),
             // Valkey's type numbers differ from Redis' starting with this one.
@@ -80,14 +120,14 @@ impl DumpValue {
                 DumpValue::Collection(triomphe::Arc::new(hash.into_collection()))
             }
             kind => {
-                let collection = take_collection(kind, &mut value, unix)?;
+                let collection = take_collection(kind, &mut value, unix, is_corrected)?;
                 DumpValue::Collection(triomphe::Arc::new(collection))
             }
         };
         if value.is_empty() { Ok(restored) } else { Err(BAD) }
     }
 
-    fn content(&self) -> Content<'_> {
+    pub(crate) fn content(&self) -> Content<'_> {
         match self {
             DumpValue::String(value) => Content::String(value),
             DumpValue::Collection(collection) => Content::Collection(collection),

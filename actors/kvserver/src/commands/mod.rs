@@ -33,7 +33,7 @@ mod numbers;
 mod packed;
 mod packed_hashes;
 mod packed_streams;
-mod rdb;
+pub mod rdb;
 pub mod scripts;
 mod sets;
 mod sort;

@@ -22,7 +22,12 @@ use super::{
 use crate::store::{Collection, Hash, List, Set, SortedSet, Stream, Typed, Unix};
 
 /// Adds a collection, its type first.
-pub(super) fn put_collection(bytes: &mut Vec<u8>, collection: &Collection, unix: Unix) {
+pub(super) fn put_collection(
+    bytes: &mut Vec<u8>,
+    collection: &Collection,
+    unix: Unix,
+    may_pad: bool,
+) {
     if let Collection::Hash(hash) = collection
         && hash.deadlines_len() > 0
     {
@@ -31,8 +36,13 @@ pub(super) fn put_collection(bytes: &mut Vec<u8>, collection: &Collection, unix:
     }
     if let Collection::Stream(stream) = collection {
         bytes.push(packed_streams::WRITTEN);
-        return packed_streams::put_stream(bytes, stream);
+        return packed_streams::put_stream(bytes, stream, may_pad);
     }
+    put_elements(bytes, collection);
+}
+
+/// Adds a collection other than a stream, without field deadlines.
+pub(super) fn put_elements(bytes: &mut Vec<u8>, collection: &Collection) {
     bytes.push(match collection {
         Collection::List(_) => 1,
         Collection::Set(_) => 2,
@@ -106,12 +116,13 @@ pub(super) fn take_collection(
     kind: u8,
     value: &mut &[u8],
     unix: Unix,
+    may_pad: bool,
 ) -> Result<Collection, &'static str> {
     if packed_hashes::READ.contains(&kind) {
-        return packed_hashes::take_hash(kind, value, unix).map(Hash::into_collection);
+        return packed_hashes::take_hash(kind, value, unix, may_pad).map(Hash::into_collection);
     }
     if packed_streams::READ.contains(&kind) {
-        return packed_streams::take_stream(kind, value).map(Stream::into_collection);
+        return packed_streams::take_stream(kind, value, may_pad).map(Stream::into_collection);
     }
     let mut maker = match kind {
         1 | 18 => CollectionBuilder::List(List::default()),
@@ -149,19 +160,19 @@ pub(super) fn take_collection(
                 let (container, node) = (length(value)?, take_text(value)?);
                 match container {
                     1 => maker.take(&node, b"").ok_or(BAD)?,
-                    2 => take_listpack(&node, &mut maker).ok_or(BAD)?,
+                    2 => take_listpack(&node, &mut maker, may_pad).ok_or(BAD)?,
                     _ => return Err(BAD),
                 }
             }
         }
-        _ => take_listpack(&take_text(value)?, &mut maker).ok_or(BAD)?,
+        _ => take_listpack(&take_text(value)?, &mut maker, may_pad).ok_or(BAD)?,
     }
     let collection = maker.finish();
     if collection.is_empty() { Err(BAD) } else { Ok(collection) }
 }
 
-fn take_listpack(pack: &[u8], maker: &mut CollectionBuilder) -> Option<()> {
-    let elements = elements(pack)?;
+fn take_listpack(pack: &[u8], maker: &mut CollectionBuilder, may_pad: bool) -> Option<()> {
+    let elements = elements(pack, may_pad)?;
     let step = if maker.takes_pairs() { 2 } else { 1 };
     let elements = elements.chunks(step);
     let mut elements = elements.map(|pair| (pair.len() == step).then_some(pair));

@@ -41,6 +41,17 @@ pub(super) fn put_hash(bytes: &mut Vec<u8>, hash: &Hash, unix: Unix) {
     }
 }
 
+/// Adds a hash in Valkey's format, its type first. Its deadlines are Unix times.
+pub(super) fn put_hash_of_valkey(bytes: &mut Vec<u8>, hash: &Hash) {
+    bytes.push(OF_VALKEY);
+    put_length(bytes, hash.fields().len());
+    for (field, value) in hash.fields().iter() {
+        put_text(bytes, field);
+        put_text(bytes, value);
+        bytes.put_i64_le(hash.deadline(field).map_or(-1, |deadline| deadline.ms() as i64));
+    }
+}
+
 /// Adds a decoded field and its deadline to `hash`.
 fn add(hash: &mut Hash, field: &[u8], value: &[u8], at: Option<i64>, unix: Unix) -> Option<()> {
     let is_new = hash.put(field, value);
@@ -70,14 +81,19 @@ pub(super) fn take_hash_of_valkey(
 }
 
 /// Consumes and decodes a hash with type number `kind`.
-pub(super) fn take_hash(kind: u8, value: &mut &[u8], unix: Unix) -> Result<Hash, &'static str> {
+pub(super) fn take_hash(
+    kind: u8,
+    value: &mut &[u8],
+    unix: Unix,
+    may_pad: bool,
+) -> Result<Hash, &'static str> {
     let mut hash = Hash::default();
     let mut take = |field: &[u8], value: &[u8], at: i64| {
         add(&mut hash, field, value, (at != 0).then_some(at), unix).ok_or(BAD)
     };
     let earliest = value.try_get_i64_le().map_err(|_| BAD)?;
     if kind == PACKED {
-        let fields = elements(&take_text(value)?).ok_or(BAD)?;
+        let fields = elements(&take_text(value)?, may_pad).ok_or(BAD)?;
         for field in fields.chunks(3) {
             let [field, value, at] = field else { return Err(BAD) };
             take(field, value, canonical_i64(at).ok_or(BAD)?)?;

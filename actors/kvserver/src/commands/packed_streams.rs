@@ -16,7 +16,9 @@
 
 use bytes::{Buf, BufMut};
 
-use super::rdb::{BAD, elements, length, put_length, put_text, take_number, take_text};
+use super::rdb::{
+    BAD, PADDED_LENGTHS, elements, length, put_length, put_text, take_number, take_text,
+};
 use crate::store::{Consumer, Group, Head, Id, Pending, Stream, fields};
 
 /// The type number that DUMP writes.
@@ -37,13 +39,15 @@ const NODE_BYTES: usize = 4096;
 struct Listpack {
     bytes: Vec<u8>,
     elements: usize,
+    may_pad: bool,
 }
 
 impl Listpack {
     /// Finishes the element that starts at `from` by appending its length.
     fn end(&mut self, from: usize) {
         let length = self.bytes.len() - from;
-        let steps = (1..5).take_while(|steps| length >> (7 * steps) > 0).count();
+        let steps = (1..5).take_while(|steps| length >> (7 * steps) > 0).count()
+            + usize::from(self.may_pad && PADDED_LENGTHS.contains(&length));
         for step in (0..=steps).rev() {
             let part = (length >> (7 * step)) as u8 & 0x7f;
             self.bytes.push(if step == steps { part } else { part | 0x80 });
@@ -99,8 +103,8 @@ fn put_raw(bytes: &mut Vec<u8>, text: &[u8]) {
     bytes.extend_from_slice(text);
 }
 
-fn node(entries: &[(Id, &[u8])]) -> Vec<u8> {
-    let mut pack = Listpack::default();
+fn node(entries: &[(Id, &[u8])], may_pad: bool) -> Vec<u8> {
+    let mut pack = Listpack { may_pad, ..Listpack::default() };
     let first = entries.first().map_or(Id::MIN, |(id, _)| *id);
     [entries.len() as i64, 0, 0, 0].into_iter().for_each(|number| pack.put_integer(number));
     for (id, packed) in entries {
@@ -116,7 +120,7 @@ fn node(entries: &[(Id, &[u8])]) -> Vec<u8> {
 }
 
 /// Adds a stream, without its type.
-pub(super) fn put_stream(bytes: &mut Vec<u8>, stream: &Stream) {
+pub(super) fn put_stream(bytes: &mut Vec<u8>, stream: &Stream, may_pad: bool) {
     let (mut nodes, mut open, mut held) = (vec![], vec![], 0);
     for (id, packed) in stream.all() {
         open.push((id, packed));
@@ -130,7 +134,7 @@ pub(super) fn put_stream(bytes: &mut Vec<u8>, stream: &Stream) {
     put_length(bytes, nodes.len());
     for entries in nodes {
         put_raw(bytes, &entries[0].0.0.to_be_bytes());
-        put_raw(bytes, &node(&entries));
+        put_raw(bytes, &node(&entries, may_pad));
     }
     let head = stream.head();
     put_length(bytes, stream.len());
@@ -162,8 +166,8 @@ fn take_id(value: &mut &[u8]) -> Result<Id, &'static str> {
 }
 
 /// Decodes a node's entries into `stream`. Returns `None` if the node is invalid.
-fn take_node(first: Id, pack: &[u8], stream: &mut Stream) -> Option<()> {
-    let elements = elements(pack)?;
+fn take_node(first: Id, pack: &[u8], stream: &mut Stream, may_pad: bool) -> Option<()> {
+    let elements = elements(pack, may_pad)?;
     let mut rest = &elements[..];
     let mut next = || {
         let (element, others) = rest.split_first()?;
@@ -206,13 +210,18 @@ fn take_node(first: Id, pack: &[u8], stream: &mut Stream) -> Option<()> {
 }
 
 /// Consumes and decodes a stream with type number `kind`.
-pub(super) fn take_stream(kind: u8, value: &mut &[u8]) -> Result<Stream, &'static str> {
+pub(super) fn take_stream(
+    kind: u8,
+    value: &mut &[u8],
+    may_pad: bool,
+) -> Result<Stream, &'static str> {
     let mut stream = Stream::new();
     stream.set_head(Head::default());
     for _ in 0..length(value)? {
         let first = take_text(value)?;
         let first = first.try_into().map_err(|_| BAD)?;
-        take_node(Id(u128::from_be_bytes(first)), &take_text(value)?, &mut stream).ok_or(BAD)?;
+        take_node(Id(u128::from_be_bytes(first)), &take_text(value)?, &mut stream, may_pad)
+            .ok_or(BAD)?;
     }
     if length(value)? != stream.len() {
         return Err(BAD);
@@ -296,16 +305,16 @@ mod tests {
         let mut rng = ChaCha8Rng::seed_from_u64(5);
         for _ in 0..300 {
             let (stream, mut bytes) = (sample(&mut rng), vec![]);
-            put_stream(&mut bytes, &stream);
+            put_stream(&mut bytes, &stream, true);
             let mut rest = &bytes[..];
-            assert_eq!(take_stream(WRITTEN, &mut rest), Ok(stream));
+            assert_eq!(take_stream(WRITTEN, &mut rest, true), Ok(stream));
             assert!(rest.is_empty());
             for _ in 0..20 {
                 let mut damaged = bytes.clone();
                 let at = rng.random_range(0..damaged.len());
                 damaged[at] = rng.random();
                 damaged.truncate(rng.random_range(0..=damaged.len()));
-                let _ = take_stream(READ[rng.random_range(0..3)], &mut &damaged[..]);
+                let _ = take_stream(READ[rng.random_range(0..3)], &mut &damaged[..], true);
             }
         }
     }

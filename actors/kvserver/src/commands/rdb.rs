@@ -14,9 +14,12 @@ pub(super) const UNKNOWN_TYPE: &str =
 const INTEGERS: [(u8, usize); 3] = [(0xc0, 1), (0xc1, 2), (0xc2, 4)];
 
 pub(super) const COMPRESSED: u8 = 0xc3;
+/// Redis 7 writes a zero before these lengths at the end of a listpack element. DUMP and RESTORE
+/// know that from feature level 2 on (`may_pad`).
+pub(super) const PADDED_LENGTHS: [usize; 2] = [(1 << 14) - 1, (1 << 21) - 1];
 
 /// Adds a string.
-pub(super) fn put_text(bytes: &mut Vec<u8>, value: &[u8]) {
+pub fn put_text(bytes: &mut Vec<u8>, value: &[u8]) {
     let number = canonical_i64(value).and_then(|number| i32::try_from(number).ok());
     match (number, value.len()) {
         (Some(number), _) => {
@@ -34,7 +37,7 @@ pub(super) fn put_text(bytes: &mut Vec<u8>, value: &[u8]) {
 }
 
 /// Adds a length.
-pub(super) fn put_length(bytes: &mut Vec<u8>, length: usize) {
+pub fn put_length(bytes: &mut Vec<u8>, length: usize) {
     match length {
         ..0x40 => bytes.push(length as u8),
         0x40..0x4000 => bytes.put_u16(0x4000 | length as u16),
@@ -50,7 +53,7 @@ pub(super) fn put_length(bytes: &mut Vec<u8>, length: usize) {
 }
 
 /// Consumes and decodes a string.
-pub(super) fn take_text(value: &mut &[u8]) -> Result<Vec<u8>, &'static str> {
+pub fn take_text(value: &mut &[u8]) -> Result<Vec<u8>, &'static str> {
     let head = *value.first().ok_or(BAD)?;
     if let Some((_, len)) = INTEGERS.iter().find(|(kind, _)| *kind == head) {
         let number = value.get(1..1 + len).ok_or(BAD)?;
@@ -71,7 +74,7 @@ pub(super) fn take_text(value: &mut &[u8]) -> Result<Vec<u8>, &'static str> {
 }
 
 /// Reads a length-encoded number.
-pub(super) fn take_number(bytes: &mut &[u8]) -> Result<u64, &'static str> {
+pub fn take_number(bytes: &mut &[u8]) -> Result<u64, &'static str> {
     let head = bytes.try_get_u8().map_err(|_| BAD)?;
     let length = match head >> 6 {
         0 => Ok(u64::from(head)),
@@ -124,7 +127,7 @@ pub(super) fn signed(bytes: &[u8]) -> i64 {
 }
 
 /// Decodes the elements of a listpack.
-pub(super) fn elements(mut pack: &[u8]) -> Option<Vec<Vec<u8>>> {
+pub(super) fn elements(mut pack: &[u8], may_pad: bool) -> Option<Vec<Vec<u8>>> {
     let whole = pack.len();
     if pack.try_get_u32_le().ok()? as usize != whole {
         return None;
@@ -136,7 +139,8 @@ pub(super) fn elements(mut pack: &[u8]) -> Option<Vec<Vec<u8>>> {
         elements.push(element);
         // Each element is followed by its length, at seven bits per byte.
         let back = (1..5).take_while(|steps| used >> (7 * steps) > 0).count() + 1;
-        pack = pack.get(used + back..)?;
+        let is_padded = may_pad && PADDED_LENGTHS.contains(&used) && pack.get(used) == Some(&0);
+        pack = pack.get(used + back + usize::from(is_padded)..)?;
     }
     (pack.len() == 1).then_some(elements)
 }

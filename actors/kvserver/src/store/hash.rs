@@ -95,6 +95,14 @@ impl Hash {
         }
     }
 
+    /// Treats all deadlines as Unix times.
+    pub(crate) fn use_calendar(&mut self) {
+        let Some(deadlines) = self.deadlines.take() else { return };
+        for (field, score) in deadlines.iter() {
+            self.set_deadline(field, Some(Deadline::by_calendar(of_score(score).ms())));
+        }
+    }
+
     /// The earliest deadline of a field.
     pub(crate) fn due(&self) -> Earliest {
         let Some(deadlines) = &self.deadlines else { return Earliest::NEVER };

@@ -1,0 +1,140 @@
+//! A key's value outside a store, as an import or an export handles it.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher};
+
+use bytes::Bytes;
+use triomphe::Arc;
+
+use crate::{
+    CollectionPart, Deadline, Kind, Pair, VALUE_BYTES_MAX,
+    commands::dump::{self, DumpValue, Flavor},
+    store::{Collection, Id, Stream, Unix},
+};
+
+/// The size at which [`Object::parts`] starts a new part.
+const PART_BYTES: usize = 256 * 1024;
+
+/// A value of any type. The deadlines of hash fields are Unix times.
+pub struct Object(pub(crate) DumpValue);
+
+impl Object {
+    /// Decodes a type byte and the value after it. Returns `None` if they are invalid.
+    pub fn decode(bytes: &[u8], rdb_version: u16) -> Option<Object> {
+        let mut value = DumpValue::take(bytes, rdb_version, Unix::default(), true).ok()?;
+        if let DumpValue::Collection(collection) = &mut value
+            && let Collection::Hash(hash) = Arc::make_mut(collection)
+        {
+            hash.use_calendar();
+        }
+        Some(Object(value))
+    }
+
+    /// Encodes a type byte and the value after it.
+    pub fn encode(&self, flavor: Flavor) -> Vec<u8> {
+        dump::exported(&self.0, flavor)
+    }
+
+    /// Starts with the first pair that a backup of Unix time `taken_ms` has for a key.
+    pub fn begin(pair: &Pair, taken_ms: i64) -> Option<Object> {
+        Some(Object(match pair.extras.part {
+            None => DumpValue::String(pair.value.to_vec()),
+            Some(part) => {
+                DumpValue::Collection(Arc::new(Collection::begin(part, &pair.value, taken_ms)?))
+            }
+        }))
+    }
+
+    /// Adds the key's next pair. Returns `None` if it does not continue the value.
+    pub fn extend(mut self, pair: &Pair, taken_ms: i64) -> Option<Object> {
+        let DumpValue::Collection(collection) = &mut self.0 else { return None };
+        Arc::make_mut(collection).extend(pair.extras.part?, &pair.value, taken_ms).then_some(self)
+    }
+
+    /// The value's type.
+    pub fn kind(&self) -> Kind {
+        self.collection().map_or(Kind::String, Collection::kind)
+    }
+
+    /// The approximate size in memory.
+    pub fn bytes(&self) -> usize {
+        match &self.0 {
+            DumpValue::String(text) => text.len(),
+            DumpValue::Collection(collection) => collection.bytes() as usize,
+        }
+    }
+
+    /// The Unix time at which the first hash field expires.
+    pub fn first_field_deadline(&self) -> Option<u64> {
+        self.collection()?.due().time_ms(Unix::default())
+    }
+
+    /// The text of a string.
+    pub fn as_string(&self) -> Option<&[u8]> {
+        match &self.0 {
+            DumpValue::String(text) => Some(text),
+            DumpValue::Collection(_) => None,
+        }
+    }
+
+    /// The parts of a collection, as VRESTORE takes them. A string has none.
+    pub fn parts(&self) -> impl Iterator<Item = (CollectionPart, Bytes)> {
+        let mut from = 0;
+        std::iter::from_fn(move || {
+            let collection = self.collection().filter(|all| from < all.carried_len())?;
+            let mut next = collection.part(from, PART_BYTES, 0);
+            // An item of nearly the maximum size must travel alone.
+            let mut bytes_max = PART_BYTES;
+            while next.1.len() > VALUE_BYTES_MAX && bytes_max > 0 {
+                bytes_max /= 2;
+                next = collection.part(from, bytes_max, 0);
+            }
+            from = next.2;
+            Some((next.0, next.1))
+        })
+    }
+
+    /// A hash of the content, independent of encoding and of the order in sets and hashes. It is
+    /// comparable only within one process.
+    pub fn digest(&self) -> u64 {
+        let content = match self.collection() {
+            None => sum(self.as_string()),
+            Some(Collection::List(list)) => sum(list.0.iter().enumerate()),
+            Some(Collection::Set(set)) => sum(set.0.iter()),
+            // Adding zero makes -0 equal to 0. Redis keeps the sign in only some encodings.
+            Some(Collection::SortedSet(set)) => {
+                sum(set.iter().map(|(member, score)| (member, (score + 0.0).to_bits())))
+            }
+            Some(Collection::Hash(hash)) => sum(hash
+                .fields()
+                .iter()
+                .map(|pair| (pair, hash.deadline(pair.0).map(Deadline::ms)))),
+            Some(Collection::Stream(stream)) => digest_stream(stream),
+        };
+        sum([(self.kind().name(), content)])
+    }
+
+    fn collection(&self) -> Option<&Collection> {
+        match &self.0 {
+            DumpValue::String(_) => None,
+            DumpValue::Collection(collection) => Some(collection),
+        }
+    }
+}
+
+/// Omits idle times and counters, which Redis changes without telling its replicas.
+fn digest_stream(stream: &Stream) -> u64 {
+    let groups = stream.groups().map(|(name, group)| {
+        let pending =
+            sum(stream.pending_from(&name, Id::MIN).map(|(id, entry)| (id.0, entry.consumer)));
+        (name, group.last.0, pending)
+    });
+    sum([(sum(stream.all().map(|(id, fields)| (id.0, fields))), stream.head().last.0, sum(groups))])
+}
+
+fn sum(items: impl IntoIterator<Item: std::hash::Hash>) -> u64 {
+    items.into_iter().fold(0, |total, item| {
+        let mut hasher = DefaultHasher::new();
+        item.hash(&mut hasher);
+        total.wrapping_add(hasher.finish())
+    })
+}

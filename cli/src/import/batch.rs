@@ -1,0 +1,86 @@
+//! Commands for the store that are sent, and retried, together.
+
+use bytes::Bytes;
+use quorate_kvserver::{Database, KeyRecord};
+
+/// A key with its database.
+pub(super) type Key = (Database, Bytes);
+
+const COMMANDS_MAX: usize = 2048;
+/// The size at which a batch is full.
+pub(super) const BYTES_MAX: usize = 4 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// A read, or a command that is not about keys.
+    Plain,
+    Write,
+    /// A write that only a retry needs.
+    Cleanup,
+}
+
+pub(super) struct Command {
+    pub(super) mode: Mode,
+    pub(super) database: Database,
+    pub(super) args: Vec<Bytes>,
+}
+
+#[derive(Default)]
+pub(super) struct Batch {
+    commands: Vec<Command>,
+    bytes: usize,
+}
+
+impl Batch {
+    /// One command in the first database.
+    pub(super) fn of(mode: Mode, args: &[&[u8]]) -> Batch {
+        let mut batch = Batch::default();
+        batch.push(
+            mode,
+            Database::FIRST,
+            args.iter().copied().map(Bytes::copy_from_slice).collect(),
+        );
+        batch
+    }
+
+    pub(super) fn commands(&self) -> &[Command] {
+        &self.commands
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.commands.len() >= COMMANDS_MAX || self.bytes >= BYTES_MAX
+    }
+
+    pub(super) fn push(&mut self, mode: Mode, database: Database, args: Vec<Bytes>) {
+        self.bytes += args.iter().map(Bytes::len).sum::<usize>();
+        self.commands.push(Command { mode, database, args });
+    }
+
+    /// Adds a command whose only argument is a key.
+    pub(super) fn push_key(&mut self, mode: Mode, name: &'static str, (database, key): &Key) {
+        self.push(mode, *database, vec![name.into(), key.clone()]);
+    }
+
+    /// Adds the commands that store a key. `removal` is the mode for deleting its old value.
+    pub(super) fn put(&mut self, record: &KeyRecord, removal: Mode) {
+        let KeyRecord { database, key, object, deadline_ms } = record;
+        let number = |number: u64| Bytes::from(number.to_string());
+        let deadline = deadline_ms.iter().flat_map(|ms| ["PXAT".into(), number(*ms)]);
+        if let Some(text) = object.as_string() {
+            let args = ["SET".into(), key.clone(), Bytes::copy_from_slice(text)];
+            return self.push(Mode::Write, *database, args.into_iter().chain(deadline).collect());
+        }
+        self.push(removal, *database, vec!["DEL".into(), key.clone()]);
+        for (part, items) in object.parts() {
+            let mut args = vec!["VRESTORE".into(), key.clone(), items, "1".into(), "PART".into()];
+            args.extend([part.form.into(), part.from, part.is_last.into()].map(number));
+            args.extend(
+                deadline_ms
+                    .iter()
+                    .flat_map(|_| ["CALENDAR".into(), "1".into()])
+                    .chain(deadline.clone()),
+            );
+            self.push(Mode::Write, *database, args);
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! The import of an RDB file, an AOF, or a directory of AOFs. All is read before anything is written.
+
+use std::{
+    fmt::Display,
+    fs::{self, File},
+    io::BufReader,
+    path::{Path, PathBuf},
+};
+
+use quorate_kvserver::OfflineStore;
+use quorate_rdb::{Error, Item, Problem, aof};
+use serde_json::json;
+
+use super::{
+    load::{Loader, read},
+    report::Report,
+    target::Target,
+};
+use crate::{
+    clock,
+    exit::{Done, Failure, Kind},
+    output::thousands,
+};
+
+pub(super) fn import(
+    path: &Path,
+    until_damage: bool,
+    target: &mut Target,
+    report: &mut Report,
+) -> Done {
+    let files = files(path)?;
+    let keys = match &files[..] {
+        [(path, file)] => import_snapshot(path, file, until_damage, target, report)?,
+        _ => None,
+    };
+    let keys = keys.map_or_else(|| import_commands(&files, until_damage, target, report), Ok)?;
+    target.finish()?;
+    report.event(
+        "done",
+        &format!("{}: {} keys imported", path.display(), thousands(keys)),
+        json!({ "keys": keys }),
+    );
+    Ok(())
+}
+
+/// Streams an RDB file. Returns `None` if the file has commands.
+fn import_snapshot(
+    path: &Path,
+    file: &File,
+    until_damage: bool,
+    target: &mut Target,
+    report: &mut Report,
+) -> Result<Option<u64>, Failure> {
+    let Ok(mut reader) = read(file) else { return Ok(None) };
+    let (mut items, mut has_omissions, mut progress) = (0, false, report.progress("checked", 0));
+    let result = reader.try_for_each(|item| {
+        has_omissions |= matches!(item?, Item::Unsupported(..));
+        items += 1;
+        progress.at(items);
+        Ok(())
+    });
+    drop(progress);
+    if let Err(error) = result {
+        on_damage(path, &error, until_damage, report)?;
+    } else if reader.has_sequel().map_err(|error| failure(path, error))? {
+        return Ok(None);
+    }
+    let again = || {
+        read(file).map(|reader| reader.take(items as usize)).map_err(|error| failure(path, error))
+    };
+    for item in again()?.take_while(|_| has_omissions) {
+        if let Ok(Item::Unsupported(why, key)) = item {
+            report.omit(why, key);
+        }
+    }
+    report.check_omissions()?;
+    let mut loader = Loader::begin(target, report.progress("imported", items))?;
+    for item in again()? {
+        loader.push(&item.map_err(|error| failure(path, error))?, target)?;
+    }
+    loader.finish(target).map(Some)
+}
+
+/// Replays the files in memory, where no key expires between two commands.
+fn import_commands(
+    files: &[(PathBuf, File)],
+    until_damage: bool,
+    target: &mut Target,
+    report: &mut Report,
+) -> Result<u64, Failure> {
+    let mut store = OfflineStore::new(clock::wall_ms());
+    for (path, file) in files {
+        std::io::Seek::rewind(&mut &*file).map_err(|error| failure(path, error))?;
+        report.event(
+            "reading",
+            &format!("Reading {}", path.display()),
+            json!({ "file": path.display().to_string() }),
+        );
+        if let Err(error) =
+            aof::replay(BufReader::new(file), &mut store, &mut |why, key| report.omit(why, key))
+        {
+            on_damage(path, &error, until_damage, report)?;
+            break;
+        }
+    }
+    report.check_omissions()?;
+    let mut loader = Loader::begin(target, report.progress("imported", store.key_count()))?;
+    for item in store.libraries().cloned().map(Item::Library).chain(store.records().map(Item::Key))
+    {
+        loader.push(&item, target)?;
+    }
+    loader.finish(target)
+}
+
+fn on_damage(path: &Path, error: &Error, until_damage: bool, report: &mut Report) -> Done {
+    if !error.problem.is_located() {
+        return Err(failure(path, error));
+    }
+    if !until_damage {
+        return Err(failure(
+            path,
+            format!("{error}; nothing was written. --until-damage imports what precedes it"),
+        ));
+    }
+    let text = format!("{}: {error}; importing what precedes it", path.display());
+    report.event(
+        "damage",
+        &text,
+        json!({ "file": path.display().to_string(), "offset": error.offset }),
+    );
+    Ok(())
+}
+
+/// Opens all files at once, since a running Redis may replace them.
+fn files(path: &Path) -> Result<Vec<(PathBuf, File)>, Failure> {
+    let open = |path: PathBuf| {
+        File::open(&path).map_err(|error| failure(&path, error)).map(|file| (path, file))
+    };
+    let is_manifest = |path: &Path| path.extension().is_some_and(|ending| ending == "manifest");
+    if path.is_dir() {
+        let entries = fs::read_dir(path).map_err(|error| failure(path, error))?.flatten();
+        return match &entries
+            .map(|entry| entry.path())
+            .filter(|path| is_manifest(path) && path.is_file())
+            .collect::<Vec<_>>()[..]
+        {
+            [manifest] => files(manifest),
+            _ => Err(failure(
+                path,
+                "the directory needs exactly one *.manifest; name Redis' appendonlydir, or a file",
+            )),
+        };
+    }
+    if !is_manifest(path) {
+        return match fs::metadata(path) {
+            Ok(metadata) if !metadata.is_file() => {
+                Err(failure(path, "the import reads its input twice; save it to a file first"))
+            }
+            Ok(metadata) if metadata.len() == 0 => {
+                Err(failure(path, Error { offset: 0, problem: Problem::Truncated }))
+            }
+            _ => Ok(vec![open(path.into())?]),
+        };
+    }
+    let text = fs::read_to_string(path).map_err(|error| failure(path, error))?;
+    match aof::manifest(&text) {
+        Ok(names) if names.is_empty() => Err(failure(path, "the manifest names no file")),
+        Ok(names) => names.into_iter().map(|name| open(path.with_file_name(name))).collect(),
+        Err(line) => Err(failure(path, format!("line {line} of the manifest is invalid"))),
+    }
+}
+
+fn failure(path: &Path, why: impl Display) -> Failure {
+    Failure::new(Kind::Refused, format!("{}: {why}", path.display()))
+}

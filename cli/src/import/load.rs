@@ -1,0 +1,63 @@
+//! Writes the content of a snapshot to the store.
+
+use std::{
+    fs::File,
+    io::{BufReader, Seek},
+};
+
+use quorate_rdb::{Error, Item, Reader};
+
+use super::{
+    batch::{Batch, Mode},
+    target::Target,
+};
+use crate::{
+    clock,
+    exit::{Done, Failure},
+    progress::Progress,
+};
+
+/// Reads an RDB file from its start.
+pub(super) fn read(mut file: &File) -> Result<Reader<BufReader<&File>>, Error> {
+    file.rewind().map_err(|error| Error { offset: 0, problem: error.into() })?;
+    Reader::new(BufReader::with_capacity(1 << 20, file))
+}
+
+pub(super) struct Loader {
+    batch: Batch,
+    keys: u64,
+    start_ms: u64,
+    progress: Progress,
+}
+
+impl Loader {
+    pub(super) fn begin(target: &mut Target, progress: Progress) -> Result<Loader, Failure> {
+        target.begin()?;
+        Ok(Loader { batch: Batch::default(), keys: 0, start_ms: clock::wall_ms(), progress })
+    }
+
+    pub(super) fn push(&mut self, item: &Item, target: &mut Target) -> Done {
+        match item {
+            // The store drops a key that has expired by its own clock.
+            Item::Key(record) => {
+                self.batch.put(record, Mode::Cleanup);
+                self.keys += u64::from(record.deadline_ms.is_none_or(|ms| ms > self.start_ms));
+            }
+            Item::Library(source) => {
+                _ = target
+                    .run(&Batch::of(Mode::Plain, &[b"FUNCTION", b"LOAD", b"REPLACE", source]))?
+            }
+            Item::Unsupported(..) => {}
+        }
+        if self.batch.is_full() {
+            target.run(&std::mem::take(&mut self.batch))?;
+            self.progress.at(self.keys);
+        }
+        Ok(())
+    }
+
+    /// Returns the number of keys that had not expired.
+    pub(super) fn finish(self, target: &mut Target) -> Result<u64, Failure> {
+        target.run(&self.batch).map(|_| self.keys)
+    }
+}

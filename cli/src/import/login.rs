@@ -1,0 +1,150 @@
+//! The address of a Redis server, and how to log in there.
+
+use std::{
+    error::Error,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use clap::Args as ClapArgs;
+use percent_encoding::percent_decode_str;
+use quorate_client::{DirectConnection, Value};
+use rustls::{
+    ClientConfig,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    sign::{CertifiedKey, SingleCertAndKey},
+};
+use url::Url;
+
+use super::stop::Stop;
+use crate::{exit::Failure, remote::Client};
+
+/// Redis gives up on a silent master after the same time.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default, ClapArgs)]
+pub(super) struct TlsArgs {
+    /// The certificate authorities to trust for rediss://
+    #[arg(long, value_name = "FILE", default_value = "/etc/ssl/certs/ca-certificates.crt")]
+    source_ca: PathBuf,
+    /// A client certificate for rediss://, which Redis demands by default
+    #[arg(long, value_name = "FILE", requires = "source_key")]
+    source_cert: Option<PathBuf>,
+    /// The private key of that certificate
+    #[arg(long, value_name = "FILE", requires = "source_cert")]
+    source_key: Option<PathBuf>,
+}
+
+impl TlsArgs {
+    fn config(&self) -> Result<Arc<ClientConfig>, Box<dyn Error>> {
+        let read =
+            |path: &Path| fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
+        let mut config = quorate_tls::of_client(&read(&self.source_ca)?)?;
+        if let (Some(certificate), Some(key)) = (&self.source_cert, &self.source_key) {
+            let chain =
+                CertificateDer::pem_slice_iter(&read(certificate)?).collect::<Result<_, _>>()?;
+            let key = CertifiedKey::from_der(
+                chain,
+                PrivateKeyDer::from_pem_slice(&read(key)?)?,
+                config.crypto_provider(),
+            )?;
+            Arc::make_mut(&mut config).client_auth_cert_resolver =
+                Arc::new(SingleCertAndKey::from(key));
+        }
+        Ok(config)
+    }
+}
+
+pub(super) struct Login {
+    address: String,
+    user: Option<Vec<u8>>,
+    password: Option<Vec<u8>>,
+    tls: Option<Arc<ClientConfig>>,
+}
+
+impl Login {
+    /// Errors never repeat the URL, since it may hold a password.
+    pub(super) fn parse(url: &str, tls: &TlsArgs) -> Result<Login, Failure> {
+        let invalid = || {
+            Failure::usage(
+                "the source must look like redis://USER:PASSWORD@HOST:PORT or rediss://..; the import takes all databases, so name none",
+            )
+        };
+        let url = Url::parse(url).ok().filter(|url| url.path().len() <= 1).ok_or_else(invalid)?;
+        let tls = match url.scheme() {
+            "redis" | "valkey" => None,
+            "rediss" | "valkeys" => Some(tls.config().map_err(|error| {
+                Failure::usage(format!(
+                    "check --source-ca, --source-cert and --source-key: {error}"
+                ))
+            })?),
+            _ => return Err(invalid()),
+        };
+        let decode = |text| percent_decode_str(text).collect::<Vec<u8>>();
+        let variable = || {
+            std::env::var_os("REDISCLI_AUTH")
+                .filter(|text| !text.is_empty())
+                .map(|text| text.into_encoded_bytes())
+        };
+        Ok(Login {
+            address: format!(
+                "{}:{}",
+                url.host_str().ok_or_else(invalid)?,
+                url.port().unwrap_or(6379)
+            ),
+            user: Some(decode(url.username())).filter(|user| !user.is_empty()),
+            password: url.password().map(decode).or_else(variable),
+            tls,
+        })
+    }
+
+    pub(super) fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Connects to this server, or to another node of its cluster.
+    pub(super) fn connect(&self, address: &str) -> Result<Client, Stop> {
+        let open = async {
+            let connection = DirectConnection::open(address, CONNECT_TIMEOUT).await?;
+            match &self.tls {
+                Some(config) => {
+                    tokio::time::timeout(CONNECT_TIMEOUT, connection.encrypt(config.clone()))
+                        .await?
+                }
+                None => io::Result::Ok(connection),
+            }
+        };
+        let mut client = Client::over(address, TIMEOUT, open).map_err(|error| {
+            Stop::Reconnect(format!("Redis at {address} cannot be reached: {error}"))
+        })?;
+        if let Some(password) = &self.password {
+            let args: Vec<&[u8]> = [Some(&b"AUTH"[..]), self.user.as_deref(), Some(password)]
+                .into_iter()
+                .flatten()
+                .collect();
+            if let Value::Error(error) = client.ask_here(&args)? {
+                return Err(Stop::of_reply(address, &error));
+            }
+        }
+        Ok(client)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_gives_the_address_and_the_login() {
+        let login = Login::parse("redis://me:p%40ss@[::1]", &TlsArgs::default()).unwrap();
+        assert_eq!(login.address, "[::1]:6379");
+        assert_eq!((login.user, login.password), (Some(b"me".into()), Some(b"p@ss".into())));
+        for url in ["redis://:secret@localhost/3", "http://:secret@localhost", "redis://:secret@"] {
+            let failure = Login::parse(url, &TlsArgs::default()).err().unwrap();
+            assert!(!failure.text.contains("secret"));
+        }
+    }
+}

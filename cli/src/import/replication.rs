@@ -1,0 +1,175 @@
+//! The replica's side of PSYNC, on one thread for each master.
+
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, Read, Write},
+    sync::{Weak, mpsc::SyncSender},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use quorate_client::encode;
+use quorate_rdb::aof::read_command;
+
+use super::{changes::Position, login::TIMEOUT, stop::Stop};
+use crate::{clock, remote::Client};
+
+const ACK_EVERY: Duration = Duration::from_millis(200);
+
+pub(super) enum Event {
+    /// This many more bytes of the snapshot have arrived.
+    Download(u64),
+    /// The snapshot, and the position at which it was taken.
+    Snapshot(File, Position),
+    /// A command, and the offset of its end.
+    Command(Vec<Bytes>, u64),
+    End(Stop),
+}
+
+/// Starts replicating after `position`, or with a snapshot. The thread ends when `owner` is gone.
+pub(super) fn spawn(
+    client: Client,
+    master: usize,
+    position: Option<Position>,
+    events: SyncSender<(usize, Event)>,
+    owner: Weak<()>,
+) {
+    std::thread::spawn(move || {
+        let address = client.address().to_string();
+        let link = Link { client, owner, offset: None, last_ack: clock::now() };
+        let emit =
+            |event| events.send((master, event)).map_err(|_| io::ErrorKind::BrokenPipe.into());
+        let stop = replicate(BufReader::with_capacity(1 << 18, link), position, &emit)
+            .unwrap_or_else(|error| {
+                Stop::Reconnect(format!("the replication from {address} has ended: {error}"))
+            });
+        emit(Event::End(stop))
+    });
+}
+
+type Emit<'a> = &'a dyn Fn(Event) -> io::Result<()>;
+
+fn replicate(
+    mut input: BufReader<Link>,
+    position: Option<Position>,
+    emit: Emit<'_>,
+) -> io::Result<Stop> {
+    // Valkey 9 sends field deadlines only to a replica of its version. Redis rejects this option.
+    input.get_mut().send(&[b"REPLCONF", b"version", b"9.0.0"])?;
+    read_line(&mut input)?;
+    input.get_mut().send(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
+    let mut reply = read_line(&mut input)?;
+    if reply == "+OK" {
+        let (id, next) = position
+            .as_ref()
+            .map_or(("?", "-1".into()), |at| (&at.id, (at.offset + 1).to_string()));
+        input.get_mut().send(&[b"PSYNC", id.as_bytes(), next.as_bytes()])?;
+        reply = read_line(&mut input)?;
+    }
+    if let Some(error) = reply.strip_prefix('-') {
+        let error =
+            format!("{error}; if this server allows no replicas, import an RDB file instead");
+        return Ok(Stop::of_reply(input.get_ref().client.address(), &error));
+    }
+    let mut offset = match (&reply.split(' ').collect::<Vec<_>>()[..], position) {
+        // Under a new id, the server may lack writes that the import has already copied.
+        (["+CONTINUE", id], Some(position)) if *id == position.id => position.offset,
+        (["+FULLRESYNC", id, offset], None) => {
+            let offset = offset.parse().map_err(io::Error::other)?;
+            match download(&mut input, emit)? {
+                Ok(file) => emit(Event::Snapshot(
+                    file,
+                    Position { id: id.to_string(), offset, database: 0 },
+                ))?,
+                Err(error) => {
+                    return Ok(Stop::refused(format!(
+                        "the snapshot cannot be saved: {error}; set TMPDIR to a directory with room for it"
+                    )));
+                }
+            }
+            offset
+        }
+        _ => return Err(io::Error::other("the server no longer has the missing commands")),
+    };
+    loop {
+        input.get_mut().offset = Some(offset);
+        let args = read_command(&mut input, &mut offset).map_err(io::Error::other)?;
+        emit(Event::Command(args.ok_or_else(closed)?, offset))?;
+    }
+}
+
+/// Saves the snapshot at full speed, since the master buffers all writes meanwhile. The outer error
+/// comes from the link, and the inner one from the disk.
+fn download(input: &mut BufReader<Link>, emit: Emit<'_>) -> io::Result<io::Result<File>> {
+    // The master gives either the length, or a mark that it repeats at the end.
+    let header = read_line(input)?;
+    let mark = header.strip_prefix("$EOF:").map(str::as_bytes);
+    let mut left = match mark {
+        Some(_) => u64::MAX,
+        None => header.trim_start_matches('$').parse().map_err(io::Error::other)?,
+    };
+    let (mut file, mut tail) = (tempfile::tempfile(), vec![]);
+    while left > 0 && file.is_ok() && mark.is_none_or(|mark| !tail.ends_with(mark)) {
+        let chunk = input.fill_buf()?;
+        let length = left.min(chunk.len() as u64) as usize;
+        if length == 0 {
+            return Err(closed());
+        }
+        file = file.and_then(|mut file| file.write_all(&chunk[..length]).map(|()| file));
+        tail.drain(..tail.len().saturating_sub(header.len()));
+        tail.extend(&chunk[length.saturating_sub(header.len())..length]);
+        input.consume(length);
+        left -= length as u64;
+        emit(Event::Download(length as u64))?;
+    }
+    Ok(file)
+}
+
+/// Skips the empty lines that a master sends while it prepares a snapshot.
+fn read_line(input: &mut impl BufRead) -> io::Result<String> {
+    loop {
+        let mut line = String::new();
+        if input.take(4096).read_line(&mut line)? == 0 {
+            return Err(closed());
+        }
+        if !line.trim().is_empty() {
+            return Ok(line.trim().into());
+        }
+    }
+}
+
+fn closed() -> io::Error {
+    io::Error::other("the server has closed the connection")
+}
+
+/// A connection that acknowledges its offset while it is being read.
+struct Link {
+    client: Client,
+    owner: Weak<()>,
+    offset: Option<u64>,
+    last_ack: Instant,
+}
+
+impl Link {
+    fn send(&mut self, args: &[&[u8]]) -> io::Result<()> {
+        let mut request = vec![];
+        encode(args, &mut request);
+        self.client.send(&request)
+    }
+}
+
+impl Read for Link {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let start = clock::now();
+        while start.elapsed() < TIMEOUT && self.owner.strong_count() > 0 {
+            if let Some(offset) = self.offset.filter(|_| self.last_ack.elapsed() >= ACK_EVERY) {
+                self.last_ack = clock::now();
+                self.send(&[b"REPLCONF", b"ACK", offset.to_string().as_bytes()])?;
+            }
+            if let Some(result) = self.client.read_bytes(buffer, ACK_EVERY) {
+                return result;
+            }
+        }
+        Err(io::ErrorKind::TimedOut.into())
+    }
+}

@@ -1,0 +1,330 @@
+//! Ordinary connections to the source: one server, or all masters of a Redis Cluster.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_client::{ErrorCode, Value, encode};
+use quorate_kvserver::{Database, HASH_SLOT_COUNT, HashSlot};
+use quorate_rdb::{Item, decode_dump};
+
+use super::{batch::Key, changes::Position, login::Login, report::show, stop::Stop};
+use crate::remote::Client;
+
+/// The fields of a reply to INFO.
+pub(super) struct Info(BTreeMap<String, String>);
+
+impl Info {
+    fn of(reply: &Value) -> Info {
+        let text = text(reply);
+        Info(
+            text.lines()
+                .filter_map(|line| line.split_once(':'))
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect(),
+        )
+    }
+
+    fn get(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    fn number(&self, name: &str) -> Result<u64, Stop> {
+        self.get(name).parse().map_err(|_| {
+            Stop::refused(format!("the server's INFO lacks {name}; import an RDB file instead"))
+        })
+    }
+}
+
+/// How much to read about a key.
+#[derive(Clone, Copy)]
+pub(super) enum Query {
+    Value,
+    /// The value, and the replication offset at which the key has it.
+    ValueAtOffset,
+    /// Only the reply to this command, such as LLEN.
+    Length(&'static str),
+}
+
+/// The reply to a [`Query`].
+pub(super) struct Reading {
+    pub(super) reply: Value,
+    pub(super) deadline_ms: Option<i64>,
+    /// The master, and its offset.
+    pub(super) offset: Option<(usize, u64)>,
+}
+
+impl Reading {
+    /// Decodes the value; `None` if the key is absent.
+    pub(super) fn item(&self, (database, key): &Key) -> Result<Option<Item>, Stop> {
+        let Value::Bytes(payload) = &self.reply else { return Ok(None) };
+        decode_dump(database.number().into(), key.clone(), payload, self.deadline_ms).map_err(
+            |error| Stop::refused(format!("the DUMP of key {} cannot be read: {error}", show(key))),
+        )
+    }
+}
+
+pub(super) struct Source {
+    masters: Vec<Client>,
+    /// The master of each hash slot. Empty for a single server.
+    owners: Vec<usize>,
+    /// Whether all masters have PEXPIRETIME, which came with Redis 7.0.
+    has_expire_time: bool,
+}
+
+impl Source {
+    /// Connects to the named server or, failing that, to another known node of its cluster.
+    pub(super) fn connect(login: &Login, others: &[String]) -> Result<Source, Stop> {
+        let first = others.iter().fold(login.connect(login.address()), |result, other| {
+            result.or_else(|_| login.connect(other))
+        });
+        let mut source = Source { masters: vec![first?], owners: vec![], has_expire_time: true };
+        if source.info(0, "cluster")?.get("cluster_enabled") == "1" {
+            let (addresses, owners) = source.layout()?;
+            source.masters =
+                addresses.iter().map(|address| login.connect(address)).collect::<Result<_, _>>()?;
+            source.owners = owners;
+        }
+        for master in source.masters() {
+            let info = source.info(master, "default")?;
+            let major: u32 = info
+                .get("redis_version")
+                .split('.')
+                .next()
+                .and_then(|major| major.parse().ok())
+                .unwrap_or(0);
+            // Earlier versions replicate scripts instead of their effects.
+            if major < 5 {
+                return Err(Stop::refused(
+                    "following a server needs Redis 5 or newer; import its RDB file instead",
+                ));
+            }
+            source.has_expire_time &= major >= 7;
+        }
+        source.offsets().map(|_| source)
+    }
+
+    /// The sorted addresses of a cluster's masters, and the master of each slot.
+    fn layout(&mut self) -> Result<(Vec<String>, Vec<usize>), Stop> {
+        let mut slots = vec![None; HASH_SLOT_COUNT.into()];
+        for range in array(&self.ask(0, &[b"CLUSTER", b"SLOTS"])?) {
+            let [Value::Integer(first), Value::Integer(last), node, ..] = array(range) else {
+                continue;
+            };
+            let [host, Value::Integer(port), ..] = array(node) else { continue };
+            let address = match text(host) {
+                host if host.is_empty() => format!(
+                    "{}:{port}",
+                    self.masters[0].address().rsplit_once(':').unwrap_or_default().0
+                ),
+                host if host.contains(':') => format!("[{host}]:{port}"),
+                host => format!("{host}:{port}"),
+            };
+            slots.get_mut(*first as usize..=*last as usize).unwrap_or_default().fill(Some(address));
+        }
+        let slots: Vec<String> = slots.into_iter().collect::<Option<_>>().ok_or_else(|| {
+            Stop::Reconnect("some slots of the Redis Cluster have no master".into())
+        })?;
+        let mut addresses = slots.clone();
+        addresses.sort();
+        addresses.dedup();
+        let owners =
+            slots.iter().map(|owner| addresses.partition_point(|other| other < owner)).collect();
+        Ok((addresses, owners))
+    }
+
+    /// Fails if a cluster has gained or lost a master.
+    pub(super) fn check_masters(&mut self) -> Result<(), Stop> {
+        match self.owners.is_empty() || self.layout()?.0 == self.addresses() {
+            true => Ok(()),
+            false => Err(Stop::Reconnect("the masters of the Redis Cluster have changed".into())),
+        }
+    }
+
+    pub(super) fn masters(&self) -> std::ops::Range<usize> {
+        0..self.masters.len()
+    }
+
+    pub(super) fn addresses(&self) -> Vec<String> {
+        self.masters.iter().map(|client| client.address().into()).collect()
+    }
+
+    pub(super) fn owner(&self, key: &[u8]) -> usize {
+        self.owners.get(usize::from(HashSlot::of(key).number())).copied().unwrap_or(0)
+    }
+
+    /// Sends a command. An error reply is a failure.
+    pub(super) fn ask(&mut self, master: usize, args: &[&[u8]]) -> Result<Value, Stop> {
+        let mut request = vec![];
+        encode(args, &mut request);
+        Ok(self.exchange(master, &request, 1)?.remove(0))
+    }
+
+    /// Sends a command in a database.
+    pub(super) fn ask_in(
+        &mut self,
+        master: usize,
+        database: Database,
+        args: &[&[u8]],
+    ) -> Result<Value, Stop> {
+        self.ask(master, &[b"SELECT", database.number().to_string().as_bytes()])?;
+        self.ask(master, args)
+    }
+
+    /// A key may change its type at any time, so WRONGTYPE counts as a reply.
+    fn exchange(
+        &mut self,
+        master: usize,
+        requests: &[u8],
+        count: usize,
+    ) -> Result<Vec<Value>, Stop> {
+        let replies = self.masters[master].ask_all(requests, count)?;
+        let mut all = replies.iter().chain(replies.iter().flat_map(array));
+        match all.find(|reply| reply.error_code().is_some_and(|code| code != ErrorCode::WrongType))
+        {
+            Some(Value::Error(error)) => Err(Stop::of_reply(self.masters[master].address(), error)),
+            _ => Ok(replies),
+        }
+    }
+
+    fn info(&mut self, master: usize, section: &str) -> Result<Info, Stop> {
+        self.ask(master, &[b"INFO", section.as_bytes()]).map(|reply| Info::of(&reply))
+    }
+
+    /// The current end of each master's replication stream.
+    pub(super) fn offsets(&mut self) -> Result<Vec<u64>, Stop> {
+        self.masters()
+            .map(|master| match self.info(master, "replication")? {
+                info if info.get("role") == "master" => info.number("master_repl_offset"),
+                _ => Err(Stop::Reconnect(format!(
+                    "{} is not a master; name the server that takes the writes",
+                    self.masters[master].address()
+                ))),
+            })
+            .collect()
+    }
+
+    /// Whether all masters still have the commands after these positions.
+    pub(super) fn can_resume(&mut self, positions: &[Position]) -> Result<bool, Stop> {
+        for (master, position) in self.masters().zip(positions) {
+            let info = self.info(master, "replication")?;
+            if info.get("master_replid") != position.id
+                || info.number("repl_backlog_first_byte_offset")? > position.offset + 1
+            {
+                return Ok(false);
+            }
+        }
+        Ok(positions.len() == self.masters.len())
+    }
+
+    /// For each database that has keys: all keys, and those with a deadline.
+    pub(super) fn counts(&mut self) -> Result<BTreeMap<Database, (u64, u64)>, Stop> {
+        let mut counts = BTreeMap::new();
+        for master in self.masters() {
+            let info = self.info(master, "keyspace")?;
+            for database in Database::all() {
+                let mut numbers = info
+                    .get(&format!("db{}", database.number()))
+                    .split([',', '='])
+                    .filter_map(|part| part.parse::<u64>().ok());
+                if let (Some(keys), Some(expiring)) = (numbers.next(), numbers.next()) {
+                    let total = counts.entry(database).or_insert((0, 0));
+                    *total = (total.0 + keys, total.1 + expiring);
+                }
+            }
+        }
+        Ok(counts)
+    }
+
+    /// Reads keys from their masters. The results are in the order of the queries.
+    pub(super) fn read(&mut self, queries: &[(Key, Query)]) -> Result<Vec<Reading>, Stop> {
+        let mut groups: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        for (place, ((database, key), _)) in queries.iter().enumerate() {
+            groups.entry((self.owner(key), *database)).or_default().push(place);
+        }
+        let mut readings = BTreeMap::new();
+        for ((master, database), places) in groups {
+            let mut requests = vec![];
+            encode(&[b"SELECT", database.number().to_string().as_bytes()], &mut requests);
+            let counts: Vec<usize> =
+                places.iter().map(|place| self.encode(&queries[*place], &mut requests)).collect();
+            let mut replies = self
+                .exchange(master, &requests, 1 + counts.iter().sum::<usize>())?
+                .into_iter()
+                .skip(1);
+            for (place, count) in places.into_iter().zip(counts) {
+                readings.insert(
+                    place,
+                    reading(master, queries[place].1, replies.by_ref().take(count).collect())?,
+                );
+            }
+        }
+        Ok(readings.into_values().collect())
+    }
+
+    /// Returns the number of commands.
+    fn encode(&self, ((_, key), query): &(Key, Query), requests: &mut Vec<u8>) -> usize {
+        let is_atomic = matches!(query, Query::ValueAtOffset);
+        let name = if let Query::Length(name) = query { name } else { "DUMP" };
+        let commands: [(bool, &[&[u8]]); 7] = [
+            (is_atomic, &[b"MULTI"]),
+            (true, &[name.as_bytes(), key]),
+            (self.has_expire_time, &[b"PEXPIRETIME", key]),
+            (!self.has_expire_time, &[b"PTTL", key]),
+            (!self.has_expire_time, &[b"TIME"]),
+            (is_atomic, &[b"INFO", b"replication"]),
+            (is_atomic, &[b"EXEC"]),
+        ];
+        commands
+            .iter()
+            .filter(|(is_needed, _)| *is_needed)
+            .inspect(|(_, args)| encode(args, requests))
+            .count()
+    }
+}
+
+fn reading(master: usize, query: Query, mut replies: Vec<Value>) -> Result<Reading, Stop> {
+    let unexpected = || Stop::refused("the server's reply about a key has an unexpected form");
+    let mut offset = None;
+    if let Query::ValueAtOffset = query {
+        let Some(Value::Array(results)) = replies.pop() else { return Err(unexpected()) };
+        replies = results;
+        offset = Some((
+            master,
+            Info::of(&replies.pop().ok_or_else(unexpected)?).number("master_repl_offset")?,
+        ));
+    }
+    let deadline_ms = match &replies[..] {
+        [_, Value::Integer(-1), ..] => None,
+        // The key is absent. It may have expired between the two commands.
+        [_, Value::Integer(-2), ..] => Some(1),
+        [_, Value::Integer(time)] => Some(*time),
+        [_, Value::Integer(left), now] => {
+            match array(now).iter().map(|part| text(part).parse::<i64>()).collect::<Vec<_>>()[..] {
+                [Ok(seconds), Ok(micros)] => {
+                    Some(left.saturating_add(seconds * 1000 + micros / 1000))
+                }
+                _ => return Err(unexpected()),
+            }
+        }
+        _ => return Err(unexpected()),
+    };
+    Ok(Reading { reply: replies.swap_remove(0), deadline_ms, offset })
+}
+
+/// The elements of a reply; none unless it is an array.
+pub(super) fn array(reply: &Value) -> &[Value] {
+    if let Value::Array(items) = reply { items } else { &[] }
+}
+
+/// A string or an integer as an argument for a command.
+pub(super) fn bytes(reply: &Value) -> Bytes {
+    match reply {
+        Value::Bytes(bytes) => Bytes::copy_from_slice(bytes),
+        Value::Integer(number) => number.to_string().into(),
+        _ => Bytes::new(),
+    }
+}
+
+fn text(reply: &Value) -> String {
+    String::from_utf8_lossy(&bytes(reply)).into_owned()
+}

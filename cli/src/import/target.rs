@@ -1,0 +1,294 @@
+//! The store that an import writes to, and the marker key that holds its progress.
+//!
+//! All writes share one session of `QUORATE.ONCE`, and a retry takes new serials. So a write that
+//! lingers at a frozen node, or comes from a killed import, can never replace a newer one.
+
+use std::time::Duration;
+
+use quorate_client::{ErrorCode, Value, encode};
+use quorate_kvserver::Database;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    batch::{BYTES_MAX, Batch, Mode},
+    changes::Position,
+    report::show,
+};
+use crate::{
+    clock,
+    exit::{Done, Failure, Kind},
+    output::thousands,
+    remote::{Client, RequestError},
+};
+
+/// This key exists in the first database while an import is unfinished.
+pub(crate) const MARKER: &[u8] = b"quorate:import";
+
+const TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Each run of an import has this many serials.
+const SERIALS_PER_RUN: u64 = 1 << 40;
+
+#[derive(Serialize, Deserialize)]
+struct Marker {
+    session: String,
+    run: u16,
+    /// The store has all changes up to these positions. Empty until the snapshots are loaded.
+    positions: Vec<Position>,
+}
+
+pub(super) struct Target {
+    /// The first one is in use.
+    nodes: Vec<String>,
+    client: Option<Client>,
+    patience: Duration,
+    marker: Marker,
+    writes: u64,
+    is_unfinished: bool,
+}
+
+impl Target {
+    /// Connects, and checks that the store is empty or has an import to resume.
+    pub(super) fn open(
+        nodes: Vec<String>,
+        patience: Duration,
+        resumes: bool,
+    ) -> Result<Target, Failure> {
+        let marker = Marker {
+            session: format!("import-{}-{}", clock::wall_ms(), std::process::id()),
+            run: 0,
+            positions: vec![],
+        };
+        let mut target =
+            Target { nodes, client: None, patience, marker, writes: 0, is_unfinished: false };
+        target.check_node()?;
+        let mut probe = Batch::of(Mode::Plain, &[b"GET", MARKER]);
+        // VGET outside the first database needs feature level 2, as the import does.
+        probe.push_key(
+            Mode::Plain,
+            "VGET",
+            &(Database::all().last().unwrap_or_default(), MARKER.into()),
+        );
+        let marker = match target.run(&probe)?.first() {
+            Some(Value::Bytes(text)) => serde_json::from_slice::<Marker>(text).ok(),
+            _ => None,
+        };
+        match marker {
+            Some(marker) if resumes => {
+                target.marker = Marker { run: marker.run.saturating_add(1), ..marker };
+                target.save(target.marker.positions.clone())?;
+            }
+            Some(_) => {
+                return Err(refused(
+                    "the store holds an unfinished import; add --continue to resume it, unless programs already write to the store",
+                ));
+            }
+            None => target.check_empty()?,
+        }
+        Ok(target)
+    }
+
+    fn check_node(&mut self) -> Done {
+        let info = Batch::of(Mode::Plain, &[b"INFO", b"cluster"]);
+        let mut result = self.attempt(&info, false);
+        for _ in 1..self.nodes.len() {
+            result = result.or_else(|_| self.attempt(&info, false));
+        }
+        match result.as_deref() {
+            Err(RequestError::Refused(why)) => Err(refused(why)),
+            Err(error) => Err(Failure::new(Kind::Unreachable, error.to_string())),
+            Ok([Value::Bytes(text)])
+                if String::from_utf8_lossy(text).contains("cluster_enabled:1") =>
+            {
+                Err(refused(
+                    "this node redirects its clients; remove `redirect` from its node.toml until the import is finished",
+                ))
+            }
+            Ok(_) => Ok(()),
+        }
+    }
+
+    fn check_empty(&mut self) -> Done {
+        match self.counts()?.iter().sum() {
+            0 => Ok(()),
+            keys => Err(refused(format!(
+                "an import needs an empty store, and this one holds {} keys; nothing was written",
+                thousands(keys)
+            ))),
+        }
+    }
+
+    pub(super) fn is_unfinished(&self) -> bool {
+        self.is_unfinished
+    }
+
+    pub(super) fn positions(&self) -> &[Position] {
+        &self.marker.positions
+    }
+
+    /// The number of keys in each database, without the marker.
+    pub(super) fn counts(&mut self) -> Result<Vec<u64>, Failure> {
+        let mut batch = Batch::default();
+        Database::all()
+            .for_each(|database| batch.push(Mode::Plain, database, vec!["DBSIZE".into()]));
+        let count = |reply| match reply {
+            Value::Integer(count) => Ok(count.unsigned_abs()),
+            other => Err(refused(format!("{other:?} is not a number of keys"))),
+        };
+        let mut counts = self.run(&batch)?.into_iter().map(count).collect::<Result<Vec<_>, _>>()?;
+        counts[0] = counts[0].saturating_sub(self.is_unfinished.into());
+        Ok(counts)
+    }
+
+    /// Prepares for a snapshot. Only the data of an unfinished import is ever deleted.
+    pub(super) fn begin(&mut self) -> Done {
+        if self.is_unfinished {
+            self.save(vec![])?;
+            self.run(&Batch::of(Mode::Plain, &[b"FUNCTION", b"FLUSH"]))?;
+            self.run(&Batch::of(Mode::Write, &[b"FLUSHALL"]))?;
+        } else {
+            self.check_empty()?;
+        }
+        self.save(vec![])
+    }
+
+    pub(super) fn flush(&mut self, database: Database) -> Done {
+        let mut batch = Batch::default();
+        batch.push(Mode::Write, database, vec!["FLUSHDB".into()]);
+        self.run_with_marker(batch)
+    }
+
+    pub(super) fn save(&mut self, positions: Vec<Position>) -> Done {
+        (self.marker.positions, self.is_unfinished) = (positions, true);
+        self.run_with_marker(Batch::default())
+    }
+
+    fn run_with_marker(&mut self, mut batch: Batch) -> Done {
+        let text = serde_json::to_vec(&self.marker).expect("the marker is plain data");
+        batch.push(Mode::Write, Database::FIRST, vec!["SET".into(), MARKER.into(), text.into()]);
+        self.run(&batch).map(drop)
+    }
+
+    /// Removes the marker. No later import touches the store.
+    pub(super) fn finish(&mut self) -> Done {
+        self.run(&Batch::of(Mode::Write, &[b"DEL", MARKER]))?;
+        self.is_unfinished = false;
+        Ok(())
+    }
+
+    /// Sends a batch until all of it succeeds. The batch must be idempotent as a whole.
+    pub(super) fn run(&mut self, batch: &Batch) -> Result<Vec<Value>, Failure> {
+        let mut first_failure = None;
+        loop {
+            let is_retry = first_failure.is_some();
+            let why = match self.attempt(batch, is_retry) {
+                Err(error) => error.to_string(),
+                Ok(replies) => match passing_error(batch, &replies, is_retry)? {
+                    None => return Ok(replies),
+                    Some(why) => {
+                        self.turn();
+                        why
+                    }
+                },
+            };
+            if first_failure.get_or_insert_with(clock::now).elapsed() >= self.patience {
+                return Err(refused(format!(
+                    "{why}; tried for {} ms (--wait-ms)",
+                    self.patience.as_millis()
+                )));
+            }
+            clock::pause(RETRY_DELAY);
+        }
+    }
+
+    /// Sends a batch once.
+    pub(super) fn attempt(
+        &mut self,
+        batch: &Batch,
+        is_retry: bool,
+    ) -> Result<Vec<Value>, RequestError> {
+        let (mut replies, mut requests, mut is_select, mut selected) =
+            (vec![], vec![], vec![], None);
+        let mut commands = batch
+            .commands()
+            .iter()
+            .filter(|command| is_retry || command.mode != Mode::Cleanup)
+            .peekable();
+        while let Some(command) = commands.next() {
+            if selected.replace(command.database) != Some(command.database) {
+                encode(
+                    &[b"SELECT", command.database.number().to_string().as_bytes()],
+                    &mut requests,
+                );
+                is_select.push(true);
+            }
+            self.writes += 1;
+            let serial = (u64::from(self.marker.run) * SERIALS_PER_RUN + self.writes).to_string();
+            let once = [b"QUORATE.ONCE", self.marker.session.as_bytes(), serial.as_bytes()];
+            let once = once.into_iter().filter(|_| command.mode != Mode::Plain);
+            encode(
+                &once.chain(command.args.iter().map(|arg| &arg[..])).collect::<Vec<_>>(),
+                &mut requests,
+            );
+            is_select.push(false);
+            if requests.len() >= BYTES_MAX || commands.peek().is_none() {
+                let all = self.exchange(&requests, is_select.len()).inspect_err(|_| self.turn())?;
+                for (reply, is_select) in all.into_iter().zip(is_select.drain(..)) {
+                    match reply {
+                        Value::Error(why) if is_select => {
+                            return Err(RequestError::Refused(format!("Quorate replied: {why}")));
+                        }
+                        _ if is_select => {}
+                        reply => replies.push(reply),
+                    }
+                }
+                requests.clear();
+            }
+        }
+        Ok(replies)
+    }
+
+    fn exchange(&mut self, requests: &[u8], count: usize) -> Result<Vec<Value>, RequestError> {
+        let client =
+            self.client.take().map_or_else(|| Client::connect(&self.nodes[0], TIMEOUT), Ok)?;
+        self.client.insert(client).ask_all(requests, count)
+    }
+
+    fn turn(&mut self) {
+        self.client = None;
+        self.nodes.rotate_left(1);
+    }
+}
+
+/// Returns the first error if a retry may help, and fails otherwise.
+fn passing_error(
+    batch: &Batch,
+    replies: &[Value],
+    is_retry: bool,
+) -> Result<Option<String>, Failure> {
+    let commands =
+        batch.commands().iter().filter(|command| is_retry || command.mode != Mode::Cleanup);
+    for (command, reply) in commands.zip(replies) {
+        let Value::Error(error) = reply else { continue };
+        let subject = command.args.get(1).map(|key| format!(" {}", show(key))).unwrap_or_default();
+        let text =
+            format!("Quorate replied to {}{subject}: {error}", command.args[0].escape_ascii());
+        return match ErrorCode::of(error) {
+            ErrorCode::Forgotten => Ok(Some(format!("{text}; another import may have taken over"))),
+            // VERSION: the key changed between its parts, or two masters of a cluster both had it.
+            ErrorCode::TryAgain
+            | ErrorCode::ClusterDown
+            | ErrorCode::Loading
+            | ErrorCode::Busy
+            | ErrorCode::Indeterminate
+            | ErrorCode::FeatureLevel
+            | ErrorCode::Version => Ok(Some(text)),
+            _ => Err(refused(text)),
+        };
+    }
+    Ok(None)
+}
+
+fn refused(text: impl Into<String>) -> Failure {
+    Failure::new(Kind::Refused, text)
+}

@@ -1,0 +1,40 @@
+//! Copies ACL users.
+
+use bytes::Bytes;
+
+use super::{
+    batch::{Batch, Mode},
+    source::{Source, array, bytes},
+    stop::Stop,
+    target::Target,
+};
+
+pub(super) fn copy(source: &mut Source, target: &mut Target) -> Result<(), Stop> {
+    let reply = target.run(&Batch::of(Mode::Plain, &[b"COMMAND", b"LIST"]))?;
+    let commands: Vec<Bytes> = reply.iter().flat_map(array).map(bytes).collect();
+    for line in array(&source.ask(0, &[b"ACL", b"LIST"])?).iter().map(bytes) {
+        let mut words = line.split(|byte| *byte == b' ').skip(1);
+        // The rules of `default` could open a protected store, or lock the import out.
+        let Some(name) = words.next().filter(|name| name != b"default") else { continue };
+        let mut args: Vec<&[u8]> = vec![b"ACL", b"SETUSER", name, b"reset"];
+        for word in words {
+            // A selector may end with a rule about a command.
+            let (rule, bracket) = word.split_at(word.len() - usize::from(word.ends_with(b")")));
+            args.push(if names_missing_command(rule, &commands) { bracket } else { word });
+        }
+        args.retain(|arg| !arg.is_empty());
+        target.run(&Batch::of(Mode::Plain, &args))?;
+    }
+    Ok(())
+}
+
+/// The store refuses a rule about a command that it lacks. Omitting the rule grants nothing.
+fn names_missing_command(rule: &[u8], commands: &[Bytes]) -> bool {
+    let [b'+' | b'-', name @ ..] = rule else { return false };
+    let parent = name.split(|byte| *byte == b'|').next().unwrap_or(name);
+    let has_subcommands =
+        commands.iter().any(|command| command.starts_with(&[parent, b"|"].concat()));
+    // Otherwise the part after the bar is an argument.
+    let command = if has_subcommands { name } else { parent };
+    !name.starts_with(b"@") && !commands.iter().any(|other| other == command)
+}

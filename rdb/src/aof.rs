@@ -1,0 +1,188 @@
+//! Append-only files. A replication stream has the same format.
+
+use std::io::{BufRead, Read};
+
+use bytes::Bytes;
+use quorate_kvserver::{Database, OfflineStore, Value, canonical_i64};
+
+use crate::{
+    item::{Error, Item, Problem, Unsupported},
+    reader::{Reader, decode_dump},
+};
+
+const LINE_BYTES_MAX: u64 = 4096;
+/// Redis accepts no larger command from a client.
+const COMMAND_BYTES_MAX: u64 = 1 << 30;
+
+/// Reads a command, and adds its length to `offset`. Returns `None` at the end of the input.
+///
+/// # Errors
+/// The command is invalid or incomplete. `offset` is then unchanged.
+pub fn read_command(
+    input: &mut impl BufRead,
+    offset: &mut u64,
+) -> Result<Option<Vec<Bytes>>, Error> {
+    let mut input = input.take(COMMAND_BYTES_MAX);
+    let args = read_arguments(&mut input).map_err(|problem| Error { offset: *offset, problem })?;
+    *offset += COMMAND_BYTES_MAX - input.limit();
+    Ok(args)
+}
+
+fn read_arguments(input: &mut impl BufRead) -> Result<Option<Vec<Bytes>>, Problem> {
+    // Annotations hold timestamps.
+    while input.fill_buf()?.starts_with(b"#") {
+        input.skip_until(b'\n')?;
+    }
+    if input.fill_buf()?.is_empty() {
+        return Ok(None);
+    }
+    let mut args = vec![];
+    for _ in 0..read_length(input, b'*')? {
+        let length = read_length(input, b'$')?;
+        let (mut arg, mut end) = (Vec::with_capacity(length.min(1 << 16) as usize), [0; 2]);
+        input.take(length).read_to_end(&mut arg)?;
+        input.read_exact(&mut end)?;
+        if &end != b"\r\n" {
+            return Err(Problem::Invalid("argument"));
+        }
+        args.push(arg.into());
+    }
+    if args.is_empty() { Err(Problem::Invalid("command")) } else { Ok(Some(args)) }
+}
+
+fn read_length(input: &mut impl BufRead, prefix: u8) -> Result<u64, Problem> {
+    let mut line = vec![];
+    if input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? < LINE_BYTES_MAX as usize
+        && !line.ends_with(b"\n")
+    {
+        return Err(Problem::Truncated);
+    }
+    let digits = line.strip_prefix(&[prefix]).and_then(|line| line.strip_suffix(b"\r\n"));
+    digits.and_then(unsigned).ok_or(Problem::Invalid("length"))
+}
+
+fn unsigned(digits: &[u8]) -> Option<u64> {
+    canonical_i64(digits)?.try_into().ok()
+}
+
+/// Returns the files that a manifest names, in the order of loading.
+///
+/// # Errors
+/// The number of the first invalid line.
+pub fn manifest(text: &str) -> Result<Vec<&str>, usize> {
+    let mut files = vec![];
+    for (at, line) in text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate() {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        let (name, rest) =
+            line.strip_prefix("file ").and_then(|line| line.rsplit_once(" seq ")).ok_or(at + 1)?;
+        let name = name.trim_matches('"');
+        match rest.split(' ').skip_while(|word| *word != "type").nth(1) {
+            _ if name.contains(['/', '\\']) => return Err(at + 1),
+            Some("b") => files.insert(0, name),
+            Some("i") => files.push(name),
+            Some("h") => {}
+            _ => return Err(at + 1),
+        }
+    }
+    Ok(files)
+}
+
+/// Replays one file into a store. `omit` gets each thing that Quorate lacks, with its key.
+///
+/// # Errors
+/// The file is damaged. The store then has all complete commands and transactions before that.
+pub fn replay(
+    mut input: impl BufRead,
+    store: &mut OfflineStore,
+    omit: &mut dyn FnMut(Unsupported, Option<Bytes>),
+) -> Result<(), Error> {
+    let mut player = Player { store, omit, database: 0 };
+    let mut offset = 0;
+    let first = input.fill_buf().map_err(|error| Error { offset, problem: error.into() })?.first();
+    if !matches!(first, None | Some(b'*' | b'#')) {
+        let mut reader = Reader::new(&mut input)?;
+        reader.try_for_each(|item| item.map(|item| player.load(item)))?;
+        offset = reader.offset();
+    }
+    let (mut transaction, mut complete) = (None::<Vec<_>>, offset);
+    while let Some(args) = read_command(&mut input, &mut offset)? {
+        match (&args[0].to_ascii_lowercase()[..], &mut transaction) {
+            (b"multi", None) => transaction = Some(vec![]),
+            (b"exec", _) => {
+                transaction.take().into_iter().flatten().for_each(|args| player.execute(args))
+            }
+            (_, Some(queue)) => queue.push(args),
+            (_, None) => player.execute(args),
+        }
+        if transaction.is_none() {
+            complete = offset;
+        }
+    }
+    transaction.map_or(Ok(()), |_| Err(Error { offset: complete, problem: Problem::Truncated }))
+}
+
+struct Player<'a> {
+    store: &'a mut OfflineStore,
+    omit: &'a mut dyn FnMut(Unsupported, Option<Bytes>),
+    database: u64,
+}
+
+impl Player<'_> {
+    fn load(&mut self, item: Item) {
+        match item {
+            Item::Key(record) if self.store.insert(&record) => {}
+            Item::Key(record) => (self.omit)(Unsupported::Size, Some(record.key)),
+            Item::Library(source) => self.execute(vec!["function".into(), "load".into(), source]),
+            Item::Unsupported(why, key) => (self.omit)(why, key),
+        }
+    }
+
+    fn execute(&mut self, args: Vec<Bytes>) {
+        let (name, key) = (args[0].to_ascii_uppercase(), args.get(1).cloned());
+        let result = match (&name[..], Database::numbered(self.database)) {
+            (b"SELECT", _) => {
+                key.as_deref().and_then(unsigned).map(|number| self.database = number)
+            }
+            (b"SCRIPT" | b"PUBLISH", _) => Some(()),
+            (b"RESTORE" | b"RESTORE-ASKING", _) => self.restore(&args),
+            (b"HSETEX", _) => self.set_expiring_fields(&args),
+            (_, None) => return (self.omit)(Unsupported::Database(self.database), key),
+            (_, Some(database)) => {
+                (!matches!(self.store.execute(database, args), Value::Error(_))).then_some(())
+            }
+        };
+        if result.is_none() {
+            (self.omit)(
+                Unsupported::Command(name[..name.len().min(64)].escape_ascii().to_string()),
+                key,
+            );
+        }
+    }
+
+    /// The store's RESTORE lacks the encodings before Redis 7.0.
+    fn restore(&mut self, args: &[Bytes]) -> Option<()> {
+        let [_, key, time, payload, options @ ..] = args else { return None };
+        self.load(decode_dump(self.database, key.clone(), payload, None).ok()??);
+        if time != "0" {
+            let is_absolute = options.iter().any(|option| option.eq_ignore_ascii_case(b"ABSTTL"));
+            self.execute(vec![
+                if is_absolute { "PEXPIREAT" } else { "PEXPIRE" }.into(),
+                key.clone(),
+                time.clone(),
+            ]);
+        }
+        Some(())
+    }
+
+    /// Valkey 9 writes fields with a deadline as `HSETEX key PXAT time FIELDS count field value..`.
+    fn set_expiring_fields(&mut self, args: &[Bytes]) -> Option<()> {
+        let [_, key, option, time, word, count, pairs @ ..] = args else { return None };
+        (option.eq_ignore_ascii_case(b"PXAT") && word.eq_ignore_ascii_case(b"FIELDS")).then(|| {
+            self.execute([&["HSET".into(), key.clone()], pairs].concat());
+            let rest = [key, time, word, count].into_iter().chain(pairs.iter().step_by(2));
+            self.execute(["HPEXPIREAT".into()].into_iter().chain(rest.cloned()).collect());
+        })
+    }
+}

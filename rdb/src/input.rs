@@ -1,0 +1,233 @@
+//! Finds where a value ends in a stream, and keeps its bytes for decoding.
+
+use std::io::BufRead;
+
+use crc::{Digest, Table};
+use quorate_kvserver::{VALUE_BYTES_MAX, commands::rdb::take_text};
+
+use crate::{
+    format::{CHECKSUM, VALKEY_9, kind},
+    item::Problem,
+};
+
+/// The maximum size of one value, after decompression.
+const VALUE_TOTAL_MAX: u64 = 2 << 30;
+/// A module id has nine of these characters, then ten bits for a version.
+const MODULE_ALPHABET: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+
+type Result<T = ()> = std::result::Result<T, Problem>;
+
+pub(crate) struct Input<R> {
+    source: R,
+    offset: u64,
+    checksum: Digest<'static, u64, Table<16>>,
+    /// The bytes since [`Input::capture`], unless they exceed a limit.
+    buffer: Vec<u8>,
+    /// Their size after decompression. It is `u64::MAX` once any limit is exceeded.
+    size: u64,
+}
+
+impl<R: BufRead> Input<R> {
+    pub(crate) fn new(source: R) -> Self {
+        Input { source, offset: 0, checksum: CHECKSUM.digest(), buffer: vec![], size: 0 }
+    }
+
+    pub(crate) fn into_source(self) -> R {
+        self.source
+    }
+
+    pub(crate) fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    pub(crate) fn checksum(&self) -> u64 {
+        self.checksum.clone().finalize()
+    }
+
+    /// Starts a new capture with these bytes.
+    pub(crate) fn capture(&mut self, first: &[u8]) {
+        first.clone_into(&mut self.buffer);
+        self.size = 0;
+    }
+
+    /// The captured bytes; `None` if they exceed a limit.
+    pub(crate) fn captured(&self) -> Option<&[u8]> {
+        (self.size <= VALUE_TOTAL_MAX).then_some(&self.buffer)
+    }
+
+    fn read(&mut self, mut count: u64, mut visit: impl FnMut(&[u8])) -> Result {
+        self.size = self.size.saturating_add(count);
+        while count > 0 {
+            let chunk = self.source.fill_buf()?;
+            let length = count.min(chunk.len() as u64) as usize;
+            if length == 0 {
+                return Err(Problem::Truncated);
+            }
+            let chunk = &chunk[..length];
+            visit(chunk);
+            self.checksum.update(chunk);
+            if self.size <= VALUE_TOTAL_MAX {
+                self.buffer.extend_from_slice(chunk);
+            }
+            self.source.consume(length);
+            self.offset += length as u64;
+            count -= length as u64;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn skip(&mut self, count: u64) -> Result {
+        self.read(count, |_| {})
+    }
+
+    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
+        let (mut array, mut at) = ([0; N], 0);
+        self.read(N as u64, |chunk| {
+            array[at..at + chunk.len()].copy_from_slice(chunk);
+            at += chunk.len();
+        })?;
+        Ok(array)
+    }
+
+    pub(crate) fn byte(&mut self) -> Result<u8> {
+        self.array().map(|[byte]| byte)
+    }
+
+    pub(crate) fn number(&mut self) -> Result<u64> {
+        let head = self.byte()?;
+        self.number_after(head)
+    }
+
+    fn number_after(&mut self, head: u8) -> Result<u64> {
+        Ok(match head {
+            0..0x40 => head.into(),
+            0x40..0x80 => u16::from_be_bytes([head & 0x3f, self.byte()?]).into(),
+            0x80 => u32::from_be_bytes(self.array()?).into(),
+            0x81 => u64::from_be_bytes(self.array()?),
+            _ => return Err(Problem::Invalid("length")),
+        })
+    }
+
+    pub(crate) fn skip_numbers(&mut self, count: u64) -> Result {
+        (0..count).try_for_each(|_| self.number().map(drop))
+    }
+
+    /// Notes a length or count that the kvserver would refuse.
+    fn limited(&mut self, length: u64) -> u64 {
+        if length > VALUE_BYTES_MAX as u64 {
+            self.size = u64::MAX;
+        }
+        length
+    }
+
+    pub(crate) fn skip_string(&mut self) -> Result {
+        let length = match self.byte()? {
+            head @ 0xc0..=0xc2 => 1 << (head & 3),
+            0xc3 => {
+                let (compressed, plain) = (self.number()?, self.number()?);
+                self.size = self.limited(plain).saturating_add(self.size);
+                compressed
+            }
+            head => self.number_after(head)?,
+        };
+        let length = self.limited(length);
+        self.skip(length)
+    }
+
+    /// Reads a string; `None` if it is too long.
+    pub(crate) fn string(&mut self) -> Result<Option<Vec<u8>>> {
+        self.capture(&[]);
+        self.skip_string()?;
+        let text = self.captured().map(|mut bytes| take_text(&mut bytes));
+        text.transpose().map_err(|_| Problem::Invalid("string"))
+    }
+
+    /// Reads a count, and skips that many elements.
+    pub(crate) fn each(&mut self, mut skip: impl FnMut(&mut Self) -> Result) -> Result {
+        let count = self.number()?;
+        (0..self.limited(count)).try_for_each(|_| skip(self))
+    }
+
+    pub(crate) fn skip_pair(&mut self) -> Result {
+        self.skip_string()?;
+        self.skip_string()
+    }
+
+    pub(crate) fn skip_value(&mut self, value_kind: u8, version: u16) -> Result {
+        match value_kind {
+            kind::STRING
+            | kind::HASH_ZIPMAP
+            | kind::LIST_ZIPLIST
+            | kind::INTSET
+            | kind::ZSET_ZIPLIST
+            | kind::HASH_ZIPLIST
+            | kind::HASH_LISTPACK
+            | kind::ZSET_LISTPACK
+            | kind::SET_LISTPACK => self.skip_string(),
+            kind::LIST | kind::SET | kind::QUICKLIST_1 => self.each(Self::skip_string),
+            kind::HASH => self.each(Self::skip_pair),
+            kind::ZSET => self.each(|input| input.skip_string().and_then(|()| input.skip(8))),
+            kind::ZSET_TEXT => self.each(|input| {
+                input.skip_string()?;
+                // Higher lengths stand for NaN and the infinities.
+                let length = input.byte()?;
+                input.skip(if length < 253 { length.into() } else { 0 })
+            }),
+            kind::QUICKLIST_2 => {
+                self.each(|input| input.number().and_then(|_| input.skip_string()))
+            }
+            kind::STREAM_1 | kind::STREAM_2 | kind::STREAM_3 => self.skip_stream(value_kind),
+            kind::VALKEY_HASH_EXPIRING if version == VALKEY_9 => {
+                self.each(|input| input.skip_pair().and_then(|()| input.skip(8)))
+            }
+            kind::HASH_EXPIRING => {
+                self.skip(8)?;
+                self.each(|input| input.number().and_then(|_| input.skip_pair()))
+            }
+            kind::HASH_LISTPACK_EXPIRING => self.skip(8).and_then(|()| self.skip_string()),
+            _ => Err(Problem::Invalid("type")),
+        }
+    }
+
+    fn skip_stream(&mut self, value_kind: u8) -> Result {
+        let has_counters = value_kind != kind::STREAM_1;
+        self.each(Self::skip_pair)?;
+        let entries = self.number()?;
+        self.limited(entries);
+        self.skip_numbers(if has_counters { 7 } else { 2 })?;
+        self.each(|group| {
+            group.skip_string()?;
+            group.skip_numbers(if has_counters { 3 } else { 2 })?;
+            group.each(|pending| pending.skip(16 + 8).and_then(|()| pending.skip_numbers(1)))?;
+            group.each(|consumer| {
+                consumer.skip_string()?;
+                consumer.skip(if value_kind == kind::STREAM_3 { 16 } else { 8 })?;
+                consumer.each(|id| id.skip(16))
+            })
+        })
+    }
+
+    pub(crate) fn module_name(&mut self) -> Result<String> {
+        let id = self.number()?;
+        Ok((0..9)
+            .map(|at| char::from(MODULE_ALPHABET[(id >> (58 - 6 * at)) as usize & 63]))
+            .collect())
+    }
+
+    /// Skips a module's data, in which a tag precedes each field. Returns the module's name.
+    pub(crate) fn skip_module(&mut self) -> Result<String> {
+        self.size = u64::MAX;
+        let name = self.module_name()?;
+        loop {
+            match self.number()? {
+                0 => return Ok(name),
+                1 | 2 => self.skip_numbers(1)?,
+                3 => self.skip(4)?,
+                4 => self.skip(8)?,
+                5 => self.skip_string()?,
+                _ => return Err(Problem::Invalid("module field")),
+            }
+        }
+    }
+}

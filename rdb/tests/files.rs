@@ -1,0 +1,169 @@
+//! Old encodings, round trips, and damage at every byte.
+
+use bytes::Bytes;
+use quorate_kvserver::{Database, KeyRecord, OfflineStore};
+use quorate_rdb::{Error, Item, Reader, Unsupported, Writer, aof};
+use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand_chacha::ChaCha8Rng;
+
+type Summary = (Database, Bytes, u64, Option<u64>);
+
+fn summary(record: KeyRecord) -> Summary {
+    (record.database, record.key, record.object.digest(), record.deadline_ms)
+}
+
+fn read(file: &[u8]) -> Result<Vec<Summary>, Error> {
+    let items: Vec<Item> =
+        Reader::new(std::io::BufReader::with_capacity(7, file))?.collect::<Result<_, _>>()?;
+    Ok(items
+        .into_iter()
+        .filter_map(|item| if let Item::Key(record) = item { Some(summary(record)) } else { None })
+        .collect())
+}
+
+fn store_of(lines: &str) -> OfflineStore {
+    let mut store = OfflineStore::new(0);
+    for line in lines.split(';') {
+        store.execute(
+            Database::FIRST,
+            line.split(' ').map(|word| word.to_string().into()).collect(),
+        );
+    }
+    store
+}
+
+fn contents(lines: &str) -> Vec<Summary> {
+    store_of(lines).records().map(summary).collect()
+}
+
+fn ziplist(entries: &[&[u8]]) -> Vec<u8> {
+    let body: Vec<u8> = entries.iter().flat_map(|entry| [&[0], *entry].concat()).collect();
+    let length = body.len() as u8 + 11;
+    [&[length, length, 0, 0, 0, 0, 0, 0, 0, entries.len() as u8, 0], &body[..], &[0xff]].concat()
+}
+
+#[test]
+fn old_encodings_give_the_values_of_their_commands() {
+    let integers = ziplist(&[
+        b"\xf1",
+        b"\xfd",
+        b"\xfe\x80",
+        b"\xc0\x00\x80",
+        b"\xf0\xff\xff\xff",
+        b"\xd0\0\0\0\x01",
+        b"\xe0\0\0\0\0\x01\0\0\0",
+        b"\x40\x01a",
+        b"\x80\0\0\0\x01b",
+    ]);
+    let pair = ziplist(&[b"\x01a", b"\x031.5"]);
+    for (kind, value, command) in [
+        (10, integers, "rpush k 0 12 -128 -32768 -1 16777216 4294967296 a b"),
+        (12, pair.clone(), "zadd k 1.5 a"),
+        (13, pair.clone(), "hset k a 1.5"),
+        (14, [&[2], &pair[..], &pair].concat(), "rpush k a 1.5 a 1.5"),
+        (9, b"\x09\x01\x01a\x01\x02b..\xff".into(), "hset k a b"),
+        (3, b"\x03\x01a\x012\x01b\xfe\x01c\xff".into(), "zadd k 2 a inf b -inf c"),
+        (10, ziplist(&[]), "del k"),
+    ] {
+        let file = [&b"REDIS0002\xfd\x10\0\0\0"[..], &[kind, 1, b'k'], &value, &[0xff]].concat();
+        assert_eq!(
+            read(&file).unwrap(),
+            contents(&format!("{command};expireat k 16")),
+            "{command}"
+        );
+    }
+}
+
+#[test]
+fn digests_differ_where_values_do() {
+    let values = [
+        "set k a",
+        "set k b",
+        "sadd k a",
+        "rpush k a",
+        "rpush k a b",
+        "rpush k b a",
+        "hset k a b",
+        "hset k b a",
+        "hset k a b;hpexpireat k 9 fields 1 a",
+        "zadd k 1 a",
+        "zadd k 2 a",
+        "xadd k 1 a b",
+        "xadd k 2 a b",
+        "xadd k 1 a b;xgroup create k g 1",
+        "xadd k 1 a b;xgroup create k g 0;xreadgroup group g c streams k >",
+    ];
+    assert_eq!(std::collections::BTreeSet::from(values.map(contents)).len(), values.len());
+    assert_eq!(contents("hset k a 1 b 2"), contents("hset k b 2 a 1"));
+}
+
+#[test]
+fn a_file_comes_back_and_every_cut_or_flipped_bit_is_noticed() {
+    let commands = [
+        "set a#",
+        "rpush l",
+        "sadd s",
+        "hset h #",
+        "zadd z #",
+        "xadd x * #",
+        "pexpireat a#",
+        "xgroup create x g#",
+        "hpexpireat h 9000 fields 1 #;strlen",
+    ];
+    for seed in 0..12 {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let mut line = |_| {
+            format!(
+                "{} {}",
+                commands
+                    .choose(&mut rng)
+                    .unwrap()
+                    .replace('#', &rng.random_range(0..3).to_string()),
+                rng.random::<i64>() >> rng.random_range(8..64)
+            )
+        };
+        let lines = (0..30).map(&mut line).collect::<Vec<_>>().join(";");
+        let mut file = vec![];
+        let mut writer = Writer::new(&mut file, [12, 80][seed as usize % 2], &[]).unwrap();
+        store_of(&lines).records().for_each(|record| writer.push(&record).unwrap());
+        writer.finish().unwrap();
+        assert_eq!(read(&file).unwrap(), contents(&lines), "seed {seed}");
+        // A version below 5 has no checksum, so the header is not protected.
+        for at in 9..file.len() {
+            assert!(read(&file[..at]).unwrap_err().offset <= at as u64, "seed {seed}");
+            let mut damaged = file.clone();
+            damaged[at] ^= 1 << rng.random_range(0..8);
+            assert!(read(&damaged).is_err(), "seed {seed}, byte {at}");
+        }
+    }
+}
+
+#[test]
+fn a_string_above_the_limit_is_named_and_skipped() {
+    let file =
+        [&b"REDIS0003\0\x01k\x80\x01\0\0\x01"[..], &vec![0; (16 << 20) + 1], b"\0\x01a\x01b\xff"]
+            .concat();
+    let items: Vec<_> = Reader::new(&file[..]).unwrap().collect();
+    assert!(
+        matches!(&items[..], [Ok(Item::Unsupported(Unsupported::Size, Some(key))), Ok(Item::Key(_))] if key == "k")
+    );
+}
+
+#[test]
+fn a_manifest_names_its_base_first_and_stays_in_its_directory() {
+    let text = "\u{feff}file b seq 2 type i startoffset 5\r\n# note\r\nfile old seq 1 type h\r\nfile \"a a\" seq 2 type b\r\n";
+    assert_eq!(aof::manifest(text), Ok(vec!["a a", "b"]));
+    assert_eq!(aof::manifest("\nfile ../a seq 1 type b"), Err(2));
+}
+
+#[test]
+fn the_mark_of_a_transfer_is_no_sequel() {
+    for (rest, has_sequel) in
+        [("", false), (&"a7".repeat(20), false), ("*1\r\n", true), ("a", true)]
+    {
+        let file = [b"REDIS0003\xff", rest.as_bytes()].concat();
+        let mut reader = Reader::new(&file[..]).unwrap();
+        assert!(reader.next().is_none());
+        assert_eq!(reader.has_sequel().unwrap(), has_sequel, "{rest}");
+    }
+}
