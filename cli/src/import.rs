@@ -118,31 +118,28 @@ fn import(args: &Args) -> Done {
 fn import_server(args: &Args, login: &Login, target: &mut Target, report: &mut Report) -> Done {
     let orders = (!args.switch).then(switch_orders);
     let mut source = Source::connect(login, &[]).map_err(Failure::from)?;
-    let mut last_progress = clock::now();
+    let mut first_failure = None;
     loop {
         let (masters, positions) = (source.addresses(), target.positions().to_vec());
         let follower = Follower::start(login, source, target, report);
         let Err(mut stop) =
-            follower.and_then(|follower| follow(follower, args.users, orders.as_ref()))
+            follower.and_then(|follower| follow(follower, login, args.users, orders.as_ref()))
         else {
             return Ok(());
         };
         if target.positions() != positions {
-            last_progress = clock::now();
+            first_failure = None;
         }
+        let since = *first_failure.get_or_insert_with(clock::now);
         if let Stop::Reconnect(why) = &stop {
             report.event("interrupted", &format!("{why}; reconnecting"), json!({ "reason": why }));
         }
         source = loop {
-            if matches!(stop, Stop::Fatal(_))
-                || last_progress.elapsed().as_millis() > args.wait_ms.into()
-            {
+            if matches!(stop, Stop::Fatal(_)) || since.elapsed().as_millis() > args.wait_ms.into() {
                 return Err(stop.into());
             }
             // Each attempt may make Redis fork, so the delay grows.
-            clock::pause(
-                (last_progress.elapsed() / 2).clamp(RECONNECT_DELAY, RECONNECT_DELAY * 20),
-            );
+            clock::pause((since.elapsed() / 2).clamp(RECONNECT_DELAY, RECONNECT_DELAY * 20));
             match Source::connect(login, &masters) {
                 Ok(source) => break source,
                 Err(error) => stop = error,
@@ -153,6 +150,7 @@ fn import_server(args: &Args, login: &Login, target: &mut Target, report: &mut R
 
 fn follow(
     mut follower: Follower<'_>,
+    login: &Login,
     copies_users: bool,
     orders: Option<&Receiver<()>>,
 ) -> Result<(), Stop> {
@@ -171,7 +169,8 @@ fn follow(
         clock::pause(ROUND);
         follower.follow()?;
     }
-    switch::switch(&mut follower)
+    // The order holds for this moment only, so a failed switch is not retried.
+    switch::switch(&mut follower, login).map_err(|stop| Stop::Fatal(stop.into()))
 }
 
 /// Yields each line `switch` of the standard input. The end of the input is not an order.

@@ -25,7 +25,20 @@ pub fn read_command(
     let mut input = input.take(COMMAND_BYTES_MAX);
     let args = read_arguments(&mut input).map_err(|problem| Error { offset: *offset, problem })?;
     *offset += COMMAND_BYTES_MAX - input.limit();
-    Ok(args)
+    Ok(args.map(without_trim_limit))
+}
+
+/// Redis logs `MAXLEN ~ n LIMIT m` as an exact trim and keeps the limit, which no client may send.
+fn without_trim_limit(mut args: Vec<Bytes>) -> Vec<Bytes> {
+    let is = |at: usize, word: &str| {
+        args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
+    };
+    let at = 2 + usize::from(is(2, "NOMKSTREAM"));
+    let is_trim = (is(0, "XADD") || is(0, "XTRIM")) && (is(at, "MAXLEN") || is(at, "MINID"));
+    if is_trim && is(at + 1, "=") && is(at + 3, "LIMIT") && args.len() > at + 4 {
+        args.drain(at + 3..at + 5);
+    }
+    args
 }
 
 fn read_arguments(input: &mut impl BufRead) -> Result<Option<Vec<Bytes>>, Problem> {

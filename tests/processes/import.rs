@@ -37,7 +37,7 @@ const WRITES: &[&str] = &[
     "SADD set:# #",
     "SPOP set:#",
     "ZADD zset:# #.5 m#",
-    "XADD stream:# * f #",
+    "XADD stream:# MAXLEN ~ 9 LIMIT 500 * f #",
     "SETBIT bits:# # 1",
     "GEOADD places # # p#",
     "RPUSH {big}:list #",
@@ -245,6 +245,16 @@ impl Import {
         panic!("no event {name}");
     }
 
+    fn signal(&self, name: &str) {
+        assert!(
+            Command::new("kill")
+                .args([name, &self.process.child.id().to_string()])
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+
     fn order_switch(&mut self) {
         writeln!(self.process.child.stdin.as_mut().unwrap(), "switch").unwrap();
     }
@@ -326,11 +336,18 @@ fn a_redis_cluster_moves_into_a_divided_store() {
         .get_connection()
         .unwrap();
     fill(&mut source, &[]);
+    let other: String = call(&mut masters[1].connect(), "CLUSTER MYID");
+    call::<()>(&mut masters[0].connect(), &format!("CLUSTER SETSLOT 7 MIGRATING {other}"));
+    ends(&mut import(url(masters[2].address), &cluster), 4, "moving a slot");
+    call::<()>(&mut masters[0].connect(), "CLUSTER SETSLOT 7 STABLE");
     let writer = write_until_refused(source, &[]);
     let running = Import::start(&mut import(url(masters[1].address), &cluster));
     running.expect("ready");
     await_writes(&cluster);
     running.switch();
+    let error =
+        command("EVAL redis.call('del',KEYS[1]) 1 b").exec(&mut masters[0].connect()).unwrap_err();
+    assert!(error.to_string().contains("NOREPLICAS"), "{error}");
     assert_eq!(ask::<u64>(&cluster, 1, &["GET", "acknowledged"]), writer.join().unwrap());
     assert_equal(&Vec::from_iter(&masters), cluster.connect(1));
 }
@@ -372,21 +389,12 @@ fn keys_that_redis_prolongs_come_back_after_the_store_has_expired_them() {
     call::<()>(source, "SET small x");
     let running = Import::start(&mut import(url(redis.address), &cluster));
     running.expect("ready");
-    let signal = |name: &str| {
-        assert!(
-            Command::new("kill")
-                .args([name, &running.process.child.id().to_string()])
-                .status()
-                .unwrap()
-                .success()
-        )
-    };
     let keys = ["large", "small"];
     keys.iter().for_each(|key| call(source, &format!("EXPIRE {key} 10")));
     wait_until("the deadlines arrive", || {
         (ask::<i64>(&cluster, 0, &["TTL", "small"]) > 0).then_some(())
     });
-    signal("-STOP");
+    running.signal("-STOP");
     for key in keys {
         call::<()>(source, &format!("APPEND {key} y"));
         call::<()>(source, &format!("EXPIRE {key} 9000"));
@@ -394,9 +402,31 @@ fn keys_that_redis_prolongs_come_back_after_the_store_has_expired_them() {
     wait_until("the store expires them", || {
         (!ask::<bool>(&cluster, 0, &["EXISTS", "large", "small"])).then_some(())
     });
-    signal("-CONT");
+    running.signal("-CONT");
     running.switch();
     assert_equal(&[&redis], cluster.connect(0));
+}
+
+#[test]
+fn a_suspended_import_leaves_a_store_in_use_alone() {
+    let Some(redis) = Redis::start() else { return };
+    let (cluster, source) = (Cluster::started(1), &mut redis.connect());
+    for change in ["FLUSHALL", "SWAPDB 0 1", "SET key older"] {
+        ask::<()>(&cluster, 0, &["FLUSHALL"]);
+        let running = Import::start(&mut import(url(redis.address), &cluster));
+        running.expect("ready");
+        call::<()>(source, "SET key old");
+        assert_eq!(call::<u64>(source, "WAIT 1 500"), 0, "the import is no replica");
+        wait_until("the key arrives", || ask::<Option<String>>(&cluster, 0, &["GET", "key"]));
+        running.signal("-STOP");
+        ends(import(url(redis.address), &cluster).args(["--continue", "--switch"]), 0, "Now: ");
+        ask::<()>(&cluster, 0, &["SET", "key", "new"]);
+        call::<()>(source, "CONFIG SET min-replicas-to-write 0");
+        call::<()>(source, change);
+        running.signal("-CONT");
+        assert!(running.expect("error").to_string().contains("has taken over"));
+        assert_eq!(ask::<String>(&cluster, 0, &["GET", "key"]), "new");
+    }
 }
 
 #[test]

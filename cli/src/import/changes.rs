@@ -226,15 +226,15 @@ impl Changes {
         };
     }
 
-    /// The size of a key's value, if it is known to be large.
-    pub(super) fn large_size(&self, key: &Key) -> Option<usize> {
-        self.large.get(key).map(|large| large.bytes)
+    pub(super) fn is_large(&self, key: &Key) -> bool {
+        self.large.contains_key(key)
     }
 
-    /// The type of a value that is compared only by its length.
+    /// The type of a value that is compared only by its length. Expiring fields would change that.
     pub(super) fn too_large_to_compare(&self, key: &Key) -> Option<Kind> {
         self.large
             .get(key)
+            .filter(|large| large.field_deadline_ms == u64::MAX)
             .filter(|large| large.bytes > COMPARED_BYTES_MAX[usize::from(!large.has_replays)])
             .map(|large| large.kind)
     }

@@ -230,9 +230,7 @@ impl<'a> Follower<'a> {
                 }
             }
             Err(Exception::NeedsSnapshot) => {
-                if self.target.is_unfinished() {
-                    self.target.save(vec![])?;
-                }
+                self.target.invalidate()?;
                 return Err(Stop::Reconnect(format!(
                     "{} at Redis requires a new snapshot",
                     args[0].escape_ascii()
@@ -261,6 +259,10 @@ impl<'a> Follower<'a> {
     }
 
     fn write(&mut self) -> Result<(), Stop> {
+        if self.changes.pending() == 0 && self.target.positions() == self.changes.positions() {
+            return Ok(());
+        }
+        self.target.check_owner()?;
         let Work { flushes, functions, replays, mut copies } = self.changes.take_work();
         flushes.into_iter().try_for_each(|database| self.target.flush(database))?;
         if functions {
@@ -271,10 +273,7 @@ impl<'a> Follower<'a> {
         copies.extend(self.replay(replays));
         self.copy(copies)?;
         self.report.check_omissions()?;
-        if self.target.positions() != self.changes.positions() {
-            self.target.save(self.changes.positions().to_vec())?;
-        }
-        Ok(())
+        Ok(self.target.save(self.changes.positions().to_vec())?)
     }
 
     /// Sends commands once. Returns the keys whose result is in doubt.
@@ -294,7 +293,7 @@ impl<'a> Follower<'a> {
 
     fn copy(&mut self, keys: BTreeSet<Key>) -> Result<(), Stop> {
         for page in
-            self.pages(keys, |key| self.changes.large_size(key).map(|_| Query::ValueAtOffset))
+            self.pages(keys, |changes, key| changes.is_large(key).then_some(Query::ValueAtOffset))?
         {
             let mut batch = Batch::default();
             for ((key, _), reading) in page.iter().zip(self.source.read(&page)?) {
@@ -319,29 +318,33 @@ impl<'a> Follower<'a> {
 
     /// Groups keys so that the replies for a group are of bounded size.
     fn pages(
-        &self,
+        &mut self,
         keys: BTreeSet<Key>,
-        special: impl Fn(&Key) -> Option<Query>,
-    ) -> Vec<Vec<(Key, Query)>> {
+        special: fn(&Changes, &Key) -> Option<Query>,
+    ) -> Result<Vec<Vec<(Key, Query)>>, Stop> {
+        let queries: Vec<_> = keys.into_iter().map(|key| (key, Query::Size)).collect();
         let (mut pages, mut bytes): (Vec<Vec<_>>, _) = (vec![], 0);
-        for key in keys {
-            let (query, size) =
-                (special(&key).unwrap_or(Query::Value), self.changes.large_size(&key).unwrap_or(0));
-            bytes += size;
-            match pages.last_mut() {
-                Some(page) if page.len() < PAGE && bytes <= BYTES_MAX => page.push((key, query)),
-                _ => {
-                    pages.push(vec![(key, query)]);
-                    bytes = size;
+        for chunk in queries.chunks(PAGE) {
+            for ((key, _), reading) in chunk.iter().zip(self.source.read(chunk)?) {
+                let size = if let Value::Integer(size) = reading.reply { size as usize } else { 0 };
+                let query = (key.clone(), special(&self.changes, key).unwrap_or(Query::Value));
+                bytes += size;
+                match pages.last_mut() {
+                    Some(page) if page.len() < PAGE && bytes <= BYTES_MAX => page.push(query),
+                    _ => {
+                        pages.push(vec![query]);
+                        bytes = size;
+                    }
                 }
             }
         }
-        pages
+        Ok(pages)
     }
 
     fn differences(&mut self, keys: BTreeSet<Key>) -> Result<Vec<Key>, Stop> {
         let mut all = vec![];
-        for page in self.pages(keys, |key| self.changes.too_large_to_compare(key).map(length_query))
+        for page in
+            self.pages(keys, |changes, key| changes.too_large_to_compare(key).map(length_query))?
         {
             all.extend(differences(&mut self.source, self.target, &page, |key, item| {
                 if let Item::Unsupported(why, name) = item
@@ -439,6 +442,7 @@ impl<'a> Follower<'a> {
     /// Drains and compares while the source takes no writes. Returns the number of keys.
     pub(super) fn conclude(&mut self) -> Result<u64, Stop> {
         self.source.check_masters()?;
+        self.target.check_owner()?;
         let expected = self.source.counts()?;
         self.catch_up()?;
         self.copy_group_counters()?;

@@ -50,6 +50,7 @@ impl Loader {
             Item::Unsupported(..) => {}
         }
         if self.batch.is_full() {
+            target.check_owner()?;
             target.run(&std::mem::take(&mut self.batch))?;
             self.progress.at(self.keys);
         }
@@ -58,6 +59,7 @@ impl Loader {
 
     /// Returns the number of keys that had not expired.
     pub(super) fn finish(self, target: &mut Target) -> Result<u64, Failure> {
+        target.check_owner()?;
         target.run(&self.batch).map(|_| self.keys)
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn spawn(
 ) {
     std::thread::spawn(move || {
         let address = client.address().to_string();
-        let link = Link { client, owner, offset: None, last_ack: clock::now() };
+        let link = Link { client, owner, is_online: false, last_ack: clock::now() };
         let emit =
             |event| events.send((master, event)).map_err(|_| io::ErrorKind::BrokenPipe.into());
         let stop = replicate(BufReader::with_capacity(1 << 18, link), position, &emit)
@@ -91,8 +91,8 @@ fn replicate(
         }
         _ => return Err(io::Error::other("the server no longer has the missing commands")),
     };
+    input.get_mut().is_online = true;
     loop {
-        input.get_mut().offset = Some(offset);
         let args = read_command(&mut input, &mut offset).map_err(io::Error::other)?;
         emit(Event::Command(args.ok_or_else(closed)?, offset))?;
     }
@@ -142,11 +142,12 @@ fn closed() -> io::Error {
     io::Error::other("the server has closed the connection")
 }
 
-/// A connection that acknowledges its offset while it is being read.
+/// A connection that sends heartbeats while it is being read. They acknowledge nothing, since WAIT
+/// must not count the import as a replica.
 struct Link {
     client: Client,
     owner: Weak<()>,
-    offset: Option<u64>,
+    is_online: bool,
     last_ack: Instant,
 }
 
@@ -162,9 +163,9 @@ impl Read for Link {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let start = clock::now();
         while start.elapsed() < TIMEOUT && self.owner.strong_count() > 0 {
-            if let Some(offset) = self.offset.filter(|_| self.last_ack.elapsed() >= ACK_EVERY) {
+            if self.is_online && self.last_ack.elapsed() >= ACK_EVERY {
                 self.last_ack = clock::now();
-                self.send(&[b"REPLCONF", b"ACK", offset.to_string().as_bytes()])?;
+                self.send(&[b"REPLCONF", b"ACK", b"0"])?;
             }
             if let Some(result) = self.client.read_bytes(buffer, ACK_EVERY) {
                 return result;

@@ -43,6 +43,8 @@ pub(super) enum Query {
     ValueAtOffset,
     /// Only the reply to this command, such as LLEN.
     Length(&'static str),
+    /// Only its approximate size in bytes.
+    Size,
 }
 
 /// The reply to a [`Query`].
@@ -67,8 +69,8 @@ pub(super) struct Source {
     masters: Vec<Client>,
     /// The master of each hash slot. Empty for a single server.
     owners: Vec<usize>,
-    /// Whether all masters have PEXPIRETIME, which came with Redis 7.0.
-    has_expire_time: bool,
+    /// Whether all masters run version 7.0 or newer.
+    is_redis_7: bool,
 }
 
 impl Source {
@@ -77,7 +79,7 @@ impl Source {
         let first = others.iter().fold(login.connect(login.address()), |result, other| {
             result.or_else(|_| login.connect(other))
         });
-        let mut source = Source { masters: vec![first?], owners: vec![], has_expire_time: true };
+        let mut source = Source { masters: vec![first?], owners: vec![], is_redis_7: true };
         if source.info(0, "cluster")?.get("cluster_enabled") == "1" {
             let (addresses, owners) = source.layout()?;
             source.masters =
@@ -86,20 +88,17 @@ impl Source {
         }
         for master in source.masters() {
             let info = source.info(master, "default")?;
-            let major: u32 = info
-                .get("redis_version")
-                .split('.')
-                .next()
-                .and_then(|major| major.parse().ok())
-                .unwrap_or(0);
-            // Earlier versions replicate scripts instead of their effects.
-            if major < 5 {
+            let version: Vec<u32> =
+                info.get("redis_version").split('.').flat_map(str::parse).collect();
+            // Earlier versions cannot pause writes alone.
+            if version < vec![6, 2] {
                 return Err(Stop::refused(
-                    "following a server needs Redis 5 or newer; import its RDB file instead",
+                    "following a server needs Redis 6.2 or newer; import its RDB file instead",
                 ));
             }
-            source.has_expire_time &= major >= 7;
+            source.is_redis_7 &= version >= vec![7];
         }
+        source.check_masters()?;
         source.offsets().map(|_| source)
     }
 
@@ -132,12 +131,28 @@ impl Source {
         Ok((addresses, owners))
     }
 
-    /// Fails if a cluster has gained or lost a master.
+    /// Fails if a cluster has gained or lost a master, or is moving a slot.
     pub(super) fn check_masters(&mut self) -> Result<(), Stop> {
-        match self.owners.is_empty() || self.layout()?.0 == self.addresses() {
+        if self.owners.is_empty() {
+            return Ok(());
+        }
+        for master in self.masters() {
+            // Some keys of such a slot may be on a master that CLUSTER SLOTS does not list yet.
+            if text(&self.ask(master, &[b"CLUSTER", b"NODES"])?).contains("->-") {
+                return Err(Stop::Reconnect(
+                    "the Redis Cluster is moving a slot; wait, or run `redis-cli --cluster fix`"
+                        .into(),
+                ));
+            }
+        }
+        match self.layout()?.0 == self.addresses() {
             true => Ok(()),
             false => Err(Stop::Reconnect("the masters of the Redis Cluster have changed".into())),
         }
+    }
+
+    pub(super) fn is_redis_7(&self) -> bool {
+        self.is_redis_7
     }
 
     pub(super) fn masters(&self) -> std::ops::Range<usize> {
@@ -216,7 +231,7 @@ impl Source {
         Ok(positions.len() == self.masters.len())
     }
 
-    /// For each database that has keys: all keys, and those with a deadline.
+    /// For each database that has keys: all keys, and those that may expire.
     pub(super) fn counts(&mut self) -> Result<BTreeMap<Database, (u64, u64)>, Stop> {
         let mut counts = BTreeMap::new();
         for master in self.masters() {
@@ -228,7 +243,8 @@ impl Source {
                     .filter_map(|part| part.parse::<u64>().ok());
                 if let (Some(keys), Some(expiring)) = (numbers.next(), numbers.next()) {
                     let total = counts.entry(database).or_insert((0, 0));
-                    *total = (total.0 + keys, total.1 + expiring);
+                    // The average time to live follows, and then the hashes with field deadlines.
+                    *total = (total.0 + keys, total.1 + expiring + numbers.nth(1).unwrap_or(0));
                 }
             }
         }
@@ -263,14 +279,18 @@ impl Source {
 
     /// Returns the number of commands.
     fn encode(&self, ((_, key), query): &(Key, Query), requests: &mut Vec<u8>) -> usize {
+        if let Query::Size = query {
+            encode(&[b"MEMORY", b"USAGE", key], requests);
+            return 1;
+        }
         let is_atomic = matches!(query, Query::ValueAtOffset);
         let name = if let Query::Length(name) = query { name } else { "DUMP" };
         let commands: [(bool, &[&[u8]]); 7] = [
             (is_atomic, &[b"MULTI"]),
             (true, &[name.as_bytes(), key]),
-            (self.has_expire_time, &[b"PEXPIRETIME", key]),
-            (!self.has_expire_time, &[b"PTTL", key]),
-            (!self.has_expire_time, &[b"TIME"]),
+            (self.is_redis_7, &[b"PEXPIRETIME", key]),
+            (!self.is_redis_7, &[b"PTTL", key]),
+            (!self.is_redis_7, &[b"TIME"]),
             (is_atomic, &[b"INFO", b"replication"]),
             (is_atomic, &[b"EXEC"]),
         ];
@@ -294,7 +314,7 @@ fn reading(master: usize, query: Query, mut replies: Vec<Value>) -> Result<Readi
         ));
     }
     let deadline_ms = match &replies[..] {
-        [_, Value::Integer(-1), ..] => None,
+        [_] | [_, Value::Integer(-1), ..] => None,
         // The key is absent. It may have expired between the two commands.
         [_, Value::Integer(-2), ..] => Some(1),
         [_, Value::Integer(time)] => Some(*time),

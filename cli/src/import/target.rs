@@ -62,18 +62,15 @@ impl Target {
         let mut target =
             Target { nodes, client: None, patience, marker, writes: 0, is_unfinished: false };
         target.check_node()?;
-        let mut probe = Batch::of(Mode::Plain, &[b"GET", MARKER]);
+        let mut probe = Batch::default();
         // VGET outside the first database needs feature level 2, as the import does.
         probe.push_key(
             Mode::Plain,
             "VGET",
             &(Database::all().last().unwrap_or_default(), MARKER.into()),
         );
-        let marker = match target.run(&probe)?.first() {
-            Some(Value::Bytes(text)) => serde_json::from_slice::<Marker>(text).ok(),
-            _ => None,
-        };
-        match marker {
+        target.run(&probe)?;
+        match target.stored_marker()? {
             Some(marker) if resumes => {
                 target.marker = Marker { run: marker.run.saturating_add(1), ..marker };
                 target.save(target.marker.positions.clone())?;
@@ -105,6 +102,36 @@ impl Target {
                 ))
             }
             Ok(_) => Ok(()),
+        }
+    }
+
+    fn stored_marker(&mut self) -> Result<Option<Marker>, Failure> {
+        Ok(match self.run(&Batch::of(Mode::Plain, &[b"GET", MARKER]))?.first() {
+            Some(Value::Bytes(text)) => serde_json::from_slice(text).ok(),
+            _ => None,
+        })
+    }
+
+    /// Fails if another import has taken over or finished, as after a long pause of this process.
+    pub(super) fn check_owner(&mut self) -> Done {
+        let stored = self.stored_marker()?;
+        self.is_unfinished = stored.is_some_and(|stored| {
+            (&stored.session, stored.run) == (&self.marker.session, self.marker.run)
+        });
+        match self.is_unfinished {
+            true => Ok(()),
+            false => Err(refused(
+                "the store was flushed, or another import has taken over; this one stops",
+            )),
+        }
+    }
+
+    /// Notes that only a new snapshot can bring the store up to date.
+    pub(super) fn invalidate(&mut self) -> Done {
+        if self.is_unfinished {
+            self.check_owner().and_then(|()| self.save(vec![]))
+        } else {
+            Ok(())
         }
     }
 
@@ -143,7 +170,7 @@ impl Target {
     /// Prepares for a snapshot. Only the data of an unfinished import is ever deleted.
     pub(super) fn begin(&mut self) -> Done {
         if self.is_unfinished {
-            self.save(vec![])?;
+            self.invalidate()?;
             self.run(&Batch::of(Mode::Plain, &[b"FUNCTION", b"FLUSH"]))?;
             self.run(&Batch::of(Mode::Write, &[b"FLUSHALL"]))?;
         } else {
@@ -187,6 +214,12 @@ impl Target {
                     None => return Ok(replies),
                     Some(why) => {
                         self.turn();
+                        if replies
+                            .iter()
+                            .any(|reply| reply.error_code() == Some(ErrorCode::Forgotten))
+                        {
+                            self.check_owner()?;
+                        }
                         why
                     }
                 },
@@ -274,7 +307,6 @@ fn passing_error(
         let text =
             format!("Quorate replied to {}{subject}: {error}", command.args[0].escape_ascii());
         return match ErrorCode::of(error) {
-            ErrorCode::Forgotten => Ok(Some(format!("{text}; another import may have taken over"))),
             // VERSION: the key changed between its parts, or two masters of a cluster both had it.
             ErrorCode::TryAgain
             | ErrorCode::ClusterDown
@@ -282,6 +314,7 @@ fn passing_error(
             | ErrorCode::Busy
             | ErrorCode::Indeterminate
             | ErrorCode::FeatureLevel
+            | ErrorCode::Forgotten
             | ErrorCode::Version => Ok(Some(text)),
             _ => Err(refused(text)),
         };
