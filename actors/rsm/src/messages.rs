@@ -68,11 +68,12 @@ pub struct Checksum {
     pub crc: u32,
 }
 
-/// To the listener: the result of [`StateMachine::take_changes`]. `None` means that anything may
-/// have changed, because tracking has just started or a snapshot was installed.
+/// To the listener: the result of [`take_changes`](crate::StateMachine::take_changes). `None`
+/// means that anything may have changed: tracking has just started, or a snapshot was installed.
 pub struct Changed(pub Option<Box<dyn Any + Send>>);
 
-/// To the watcher: the machine ([`StateMachine::change_count`]) or the leader has changed.
+/// To the watcher: the machine ([`change_count`](crate::StateMachine::change_count)) or the leader
+/// has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateChanged {
     /// The leader, as far as this node knows.
