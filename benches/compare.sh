@@ -48,19 +48,14 @@ asking() {
   fi
 }
 
-# cpu SYSTEM: ticks that its servers have taken so far.
+# cpu SYSTEM: the milliseconds that its servers have used so far.
 cpu() {
-  local pids=
   case $1 in
-    paxos | raft)
-      pids="${quorate_pids[$1,1]} ${quorate_pids[$1,2]} ${quorate_pids[$1,3]}"
-      ;;
-    redis) pids=$redis_pid ;;
-    etcd) pids=${etcd_pids[*]} ;;
+    redis) cpu_ms "$redis_pid" ;;
+    etcd) cpu_ms "${etcd_pids[@]}" ;;
+    *) cpu_ms "${quorate_pids[$1,1]}" "${quorate_pids[$1,2]}" "${quorate_pids[$1,3]}" ;;
   esac
-  for pid in $pids; do cat "/proc/$pid/stat"; done | awk '{ sum += $14 + $15 } END { print sum }'
 }
-tick_ms=$((1000 / $(getconf CLK_TCK)))
 
 for system in $systems; do
   echo "filling $system with $keys keys" >&2
@@ -76,12 +71,12 @@ for workload in $workloads; do
         # shellcheck disable=SC2046
         json=$(load "$system" --workload "$workload" $(asking "$system" "$clients") --keys "$keys" \
           --value-size "$value_size" --seconds "$seconds" --warmup "$warmup")
-        ticks=$(($(cpu "$system") - before))
+        used_ms=$(($(cpu "$system") - before))
         ops=$(field ops_per_second <<<"$json")
         errors=$(grep -o '"errors":{[^}]*}' <<<"$json")
         # Of warm-up and measurement together, as if both went at one rate.
         cost=$(awk "BEGIN { printf \"%.0f\", \
-          $ticks * $tick_ms * 1000 / ($ops * ($seconds + $warmup) + 1) }")
+          $used_ms * 1000 / ($ops * ($seconds + $warmup) + 1) }")
         echo "$workload $clients $system $ops $(field p50_us <<<"$json")" \
           "$(field p99_us <<<"$json") $cost" >>"$results"
         echo "$workload, $clients clients, round $round, $system: $ops ops/s" \

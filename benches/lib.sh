@@ -123,7 +123,7 @@ start_etcd() {
   for i in 0 1 2; do wait_for 30 "etcd" etcd_is_healthy "$i"; done
 }
 
-# No -q: who stops reading early would fail the pipe.
+# No -q: a reader that stops early would fail the pipe.
 etcd_is_healthy() { http_get "${etcd_ports[$1]}" /health | grep '"health":"true"' >/dev/null; }
 
 # The member that leads, 0 to 2.
@@ -259,6 +259,13 @@ load() {
     etcd) $etcd_load --json --node "$etcd_urls" "$@" ;;
     *) $quorate bench --json --node "${quorate_nodes[$system]}" "$@" ;;
   esac 2>>"$work/load.log"
+}
+
+# cpu_ms PID...: the processor time that these processes have used so far.
+cpu_ms() {
+  local pid
+  for pid in "$@"; do cat "/proc/$pid/stat"; done |
+    awk -v ticks="$(getconf CLK_TCK)" '{ sum += $14 + $15 } END { printf "%d\n", sum * 1000 / ticks }'
 }
 
 # field NAME < JSON: a number.
