@@ -1,8 +1,8 @@
 //! The disk of this machine: `std::fs`, temporary files by `tempfile`, locks by `fs4`.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::MetadataExt;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::{FileExt as _, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{OnceLock, mpsc};
 use std::thread;
@@ -197,9 +197,8 @@ struct NamedFile {
 /// A file that is removed on drop.
 struct TempFile(NamedTempFile);
 
-fn write_all_at(mut file: &File, path: &Path, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-    with_context("write", path, file.seek(SeekFrom::Start(offset)))?;
-    with_context("write", path, file.write_all(bytes))
+fn write_all_at(file: &File, path: &Path, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+    with_context("write", path, file.write_all_at(bytes, offset))
 }
 
 impl DiskFile for NamedFile {

@@ -428,10 +428,12 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
             false => self.next(),
         };
         let awaiting = self.reads.take_awaiting(machine.fulfilled(), all);
-        let reads = self.reads.take_passed(reached).chain(awaiting);
+        let mut reads = self.reads.take_passed(reached);
+        reads.extend(awaiting);
+        machine.prefetch(reads.iter().map(|read| &read.request.command));
         let time_ms = self.time.now_ms(out.now);
         let at = At { index: Index(self.next().0.saturating_sub(1)), time_ms };
-        let (mut answered, mut undecided) = (vec![], vec![]);
+        let (mut answered, mut undecided) = (Vec::with_capacity(reads.len()), vec![]);
         for Read { request, waiter } in reads {
             let is_read = M::is_read(&request.command);
             let reply = is_read.then(|| machine.read(at, &request.command)).flatten();

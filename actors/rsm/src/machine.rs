@@ -99,6 +99,10 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
         None
     }
 
+    /// Announces the commands or reads that are executed next, so that the machine can load their
+    /// data into the processor's cache together. This must have no other effect.
+    fn prefetch<'a>(&self, _commands: impl ExactSizeIterator<Item = &'a Self::Command>) {}
+
     /// Executes a command. Called once per command, in log order.
     fn apply(&mut self, at: At, command: Self::Command) -> Self::Reply;
 

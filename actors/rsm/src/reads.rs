@@ -95,19 +95,18 @@ impl<M: StateMachine, A> WaitingReads<M, A> {
     /// Completes barrier `seq` and all earlier ones. Their reads now wait for the entries before
     /// `from`.
     pub(crate) fn on_barrier(&mut self, seq: u64, from: Index) {
-        let later = self.by_barrier.split_off(&(seq + 1));
-        for (_, reads) in std::mem::replace(&mut self.by_barrier, later) {
-            self.by_index.entry(from).or_default().extend(reads);
+        while let Some(first) = self.by_barrier.first_entry().filter(|first| *first.key() <= seq) {
+            join(self.by_index.entry(from).or_default(), first.remove());
         }
     }
 
     /// Takes the reads that need only entries before `next`.
-    pub(crate) fn take_passed(
-        &mut self,
-        next: Index,
-    ) -> impl Iterator<Item = Read<M, A>> + use<M, A> {
-        let later = self.by_index.split_off(&Index(next.0.saturating_add(1)));
-        std::mem::replace(&mut self.by_index, later).into_values().flatten()
+    pub(crate) fn take_passed(&mut self, next: Index) -> Vec<Read<M, A>> {
+        let mut passed = vec![];
+        while let Some(first) = self.by_index.first_entry().filter(|first| *first.key() <= next) {
+            join(&mut passed, first.remove());
+        }
+        passed
     }
 
     /// Parks a blocking read that has no data yet.
@@ -140,4 +139,9 @@ impl<M: StateMachine, A> WaitingReads<M, A> {
         let reads = reads.chain(fresh).chain(awaiting);
         reads.map(|read| read.waiter)
     }
+}
+
+/// Appends `more`. The usual case, an empty list, copies nothing.
+fn join<T>(list: &mut Vec<T>, more: Vec<T>) {
+    if list.is_empty() { *list = more } else { list.extend(more) }
 }

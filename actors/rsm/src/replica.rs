@@ -221,6 +221,7 @@ impl<M: StateMachine> Replica<M> {
             BatchResult { outcomes, writes: 0, duplicates: 0, wants_checksum: batch.checksum };
         // The sessions of its clients may have expired.
         let is_stale = batch.time_ms.saturating_add(STALE_MS) < at.time_ms;
+        self.machine.prefetch(batch.requests.iter().map(|request| &request.command));
         for request in batch.requests {
             let outcome = self.execute(at, request, is_stale, ownership, &mut result);
             if is_own {

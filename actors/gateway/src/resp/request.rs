@@ -217,10 +217,10 @@ impl Decoder {
             match self.buffer.first() {
                 None => return Ok(None),
                 Some(b'*') => {
-                    let Some(count) = self.length_line(ProtocolError::CountLineTooBig)? else {
+                    let Some((_, count)) = self.length_line(ProtocolError::CountLineTooBig)? else {
                         return Ok(None);
                     };
-                    let count = canonical_i64(&count[1..])
+                    let count = count
                         .filter(|&count| count <= ARGS_MAX as i64)
                         .ok_or(ProtocolError::InvalidMultibulkLength)?;
                     if self.needs_login && count > STRANGER_ARGS_MAX as i64 {
@@ -262,13 +262,14 @@ impl Decoder {
             let to_come = match request.next {
                 Some(to_come) => to_come,
                 None => {
-                    let Some(line) = self.length_line(ProtocolError::LengthLineTooBig)? else {
+                    let Some((first, len)) = self.length_line(ProtocolError::LengthLineTooBig)?
+                    else {
                         return Ok(None);
                     };
-                    if line[0] != b'$' {
-                        return Err(ProtocolError::ExpectedBulk { got: line[0] });
+                    if first != b'$' {
+                        return Err(ProtocolError::ExpectedBulk { got: first });
                     }
-                    let len = canonical_i64(&line[1..])
+                    let len = len
                         .and_then(|len| usize::try_from(len).ok())
                         .filter(|&len| len <= ANNOUNCED_BYTES_MAX)
                         .ok_or(ProtocolError::InvalidBulkLength)?;
@@ -300,17 +301,20 @@ impl Decoder {
         }
     }
 
-    /// Consumes a line that ends with a carriage return and one more byte. The returned line is
-    /// never empty.
-    fn length_line(&mut self, too_big: ProtocolError) -> Result<Option<Bytes>, ProtocolError> {
+    /// Consumes a line that ends with a carriage return and one more byte. Returns its first byte,
+    /// and the rest if that is a number.
+    fn length_line(
+        &mut self,
+        too_big: ProtocolError,
+    ) -> Result<Option<(u8, Option<i64>)>, ProtocolError> {
         match self.line.find(b'\r', LINE_BYTES_MAX, &self.buffer) {
             LineScan::No => Ok(None),
             LineScan::TooLong => Err(too_big),
             LineScan::At(end) if self.buffer.len() < end + 2 => Ok(None),
             // For an empty line, return the carriage return as its first byte.
             LineScan::At(end) => {
-                let line = self.buffer.split_to(end.max(1)).freeze();
-                self.buffer.advance(if end == 0 { 1 } else { 2 });
+                let line = (self.buffer[0], canonical_i64(&self.buffer[1..end.max(1)]));
+                self.buffer.advance(end + 2);
                 Ok(Some(line))
             }
         }

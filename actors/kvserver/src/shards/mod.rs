@@ -447,6 +447,15 @@ impl StateMachine for Machine {
         (!surplus.is_empty()).then_some(Command::Evict(surplus))
     }
 
+    fn prefetch<'a>(&self, commands: impl ExactSizeIterator<Item = &'a Command>) {
+        if commands.len() > 1 {
+            self.store.prefetch(commands.filter_map(|command| match command {
+                Command::Op(op) => op.key(),
+                _ => None,
+            }));
+        }
+    }
+
     fn apply(&mut self, at: At, command: Command) -> Reply {
         self.apply_among(at, command, &mut Scopes::default())
     }

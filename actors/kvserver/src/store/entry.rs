@@ -6,13 +6,13 @@
 //! A lookup touches only that allocation. The overhead is 36 bytes, including the reference count.
 //! A [`Collection`] has a separate allocation.
 
-use std::{fmt, iter::repeat_n};
+use std::{fmt, hint::black_box, iter::repeat_n};
 
 use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 
 use super::{
-    Deadline, Earliest, Now,
+    Deadline, Earliest, LINE_BYTES, Now,
     collection::{Collection, Kind},
 };
 use crate::{Database, Version};
@@ -109,6 +109,12 @@ impl Entry {
 
     fn bytes(&self) -> &[u8] {
         &self.0.slice
+    }
+
+    /// Loads the first bytes into the processor's cache.
+    pub(super) fn touch(&self, bytes: usize) {
+        let lines = self.bytes().iter().take(bytes).step_by(LINE_BYTES);
+        black_box(lines.fold(0, |all, byte| all ^ byte));
     }
 
     /// Overwrites the string in place, without allocating, and returns whether that succeeded. The

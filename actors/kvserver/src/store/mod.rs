@@ -74,6 +74,11 @@ use crate::{
 /// MiB, to fit one message. This rejects a short request that names a large key many times.
 pub const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024 - 64 * 1024;
 
+/// How much of an entry is prefetched. The processor follows a longer read by itself.
+const PREFETCH_BYTES: usize = 512;
+/// The size of a line in the processor's cache.
+const LINE_BYTES: usize = 64;
+
 /// The first feature level at which versions are never reused and keys may have deadlines.
 pub(crate) const LASTING_VERSIONS: FeatureLevel = FeatureLevel(1);
 
@@ -318,6 +323,20 @@ impl Store {
         let entry = self.entry(Address { database: Database::FIRST, key });
         let text = entry.and_then(Entry::text)?;
         Some(Versioned { version: text.version(), value: text.into_bytes() })
+    }
+
+    /// Loads the entries of these keys into the processor's cache. A lookup misses the cache three
+    /// times in a row. Here each step runs for all keys before the next, so their misses overlap.
+    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
+        let slot_of =
+            |key: &Key| Some((self.slots[HashSlot::of(key).index()].as_ref()?, hash(key)));
+        let slots: Vec<(&Arc<Slot>, u32)> = keys.filter_map(slot_of).collect();
+        slots.iter().for_each(|(slot, _)| Slot::touch(slot));
+        slots.iter().for_each(|(slot, hash)| slot.touch_rows(*hash));
+        let entries: Vec<&Entry> =
+            slots.iter().filter_map(|(slot, hash)| slot.guess(*hash)).collect();
+        entries.iter().for_each(|entry| entry.touch(1));
+        entries.iter().for_each(|entry| entry.touch(PREFETCH_BYTES));
     }
 
     /// Returns a key's entry unless it has expired.

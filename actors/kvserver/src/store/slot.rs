@@ -7,10 +7,10 @@
 //!
 //! Cloning a slot copies a pointer. Changing a shared slot copies one leaf and the list of leaves.
 
-use std::{cmp::Ordering, iter, sync::Arc};
+use std::{cmp::Ordering, hint::black_box, iter, sync::Arc};
 
 use super::{
-    Deadline, Earliest, Now,
+    Deadline, Earliest, LINE_BYTES, Now,
     collection::{Collection, Kind},
     entry::{Address, Content, Entry},
     key_hash::hash,
@@ -339,6 +339,30 @@ impl Slot {
         next.due = leaf.due;
         next.first = leaf.rows.first().map_or(next.first, |row| row.hash);
         answer
+    }
+
+    /// Loads a slot's own fields into the processor's cache.
+    pub(super) fn touch(slot: &Arc<Slot>) {
+        let lengths = Arc::strong_count(slot) ^ slot.first.rows.len() ^ slot.rest.len();
+        black_box(lengths as u64 ^ slot.held.keys ^ slot.held.kinds[0] ^ slot.highest.0);
+    }
+
+    /// The rows among which a key with this hash probably is.
+    fn rows_near(&self, hash: u32) -> &[Row] {
+        let leaf = self.leaf(self.rest.partition_point(|next| next.first <= hash));
+        leaf.map_or(&[], |leaf| &leaf.rows)
+    }
+
+    /// Loads the rows that a search for this hash reads into the processor's cache.
+    pub(super) fn touch_rows(&self, hash: u32) {
+        let lines = self.rows_near(hash).iter().step_by(LINE_BYTES / size_of::<Row>());
+        black_box(lines.fold(0, |all, row| all ^ row.hash));
+    }
+
+    /// Returns an entry with this hash, without reading it.
+    pub(super) fn guess(&self, hash: u32) -> Option<&Entry> {
+        let rows = self.rows_near(hash);
+        Some(&rows[rows.binary_search_by_key(&hash, |row| row.hash).ok()?].entry)
     }
 
     /// An entry, and when it was used.
