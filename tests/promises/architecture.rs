@@ -299,7 +299,8 @@ fn only_the_cluster_connects_nodes() {
     let excused = [
         "cluster/src/",
         // These serve clients on listeners that `node` has bound.
-        "actors/gateway/src/actor.rs",
+        "actors/gateway/src/actor/config.rs",
+        "actors/gateway/src/actor/listeners.rs",
         "actors/gateway/src/encrypted.rs",
         "actors/gateway/src/socket.rs",
         "actors/dashboard/src/",

@@ -222,7 +222,7 @@ impl Connection {
         };
         self.replies.count_keys(command, &answer);
         if matches!(answer, Value::Telling(..)) {
-            self.session.published.extend(answer.take_published());
+            self.session.outbox.published.extend(answer.take_published());
         }
         if let Some(mut waiting) = self.may_wait.take() {
             if !self.ending && commands::goes_on_waiting(&mut waiting.call, &answer) {
@@ -275,11 +275,11 @@ impl Connection {
             if !is_done {
                 let session = &mut self.session;
                 (session.database, session.protocol, session.identity) = *before;
-                session.own_calls.clear();
+                session.outbox.own_calls.clear();
             }
         }
         let mut answer = shape.answer(outcome);
-        self.session.published.extend(answer.take_published());
+        self.session.outbox.published.extend(answer.take_published());
         answer
     }
 

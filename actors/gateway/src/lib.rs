@@ -6,7 +6,7 @@
 //! ```text
 //!   socket          Connection            clerk
 //!      | -- bytes --> |                     |
-//!      |              | -- Submission --> * |   one batch per socket read
+//!      |              | -- Submission --> * |   one batch per turn, for all clients
 //!      |              | <---- Outcome ---   |   in any order
 //!      | <- replies - |                     |   in request order
 //! ```

@@ -33,7 +33,7 @@ pub enum Message {
     /// From the writer task: the client has not read for a while.
     #[serde(skip)]
     Unread(ConnectionId),
-    /// From the clerk: outcomes of operations. Tokens are request sequence numbers.
+    /// From the clerk: outcomes of operations. The id names the part of the gateway that asked.
     #[serde(skip)]
     Outcomes(ConnectionId, Outcomes),
     /// From the clerk: the shardmaster's replies. Tokens are request sequence numbers.

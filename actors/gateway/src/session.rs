@@ -41,15 +41,13 @@ pub struct Session {
     /// Address of the client.
     pub peer: String,
     /// Whether the client is on another machine.
-    pub(crate) is_elsewhere: bool,
+    pub(crate) is_remote: bool,
     /// Address that the client has connected to.
     pub local: String,
     /// The host part of `local`.
     local_host: String,
     /// Whether the client connected to the sentinel port.
     pub(crate) is_at_sentinel: bool,
-    /// Requested master names that the gateway has not taken yet.
-    pub(crate) masters: Vec<Bytes>,
     /// The time of connecting, in microseconds since 1970.
     pub since_us: u64,
     /// The RESP version.
@@ -65,8 +63,6 @@ pub struct Session {
     /// Its last command, and when it came, in microseconds since 1970.
     pub(crate) last_command: &'static str,
     pub(crate) last_us: u64,
-    /// Gateway calls from a transaction. They run once EXEC has taken effect.
-    pub(crate) own_calls: Vec<GatewayCall>,
     /// The commands queued since MULTI.
     pub transaction: Option<Transaction>,
     /// The keys that it watches.
@@ -85,17 +81,38 @@ pub struct Session {
     pub(crate) subscriptions: Subscriptions,
     /// Its CLIENT TRACKING options.
     pub(crate) tracking: Option<Tracking>,
-    /// Whether it is in MONITOR mode, and its own requests not yet sent to monitoring clients.
+    /// Whether it is in MONITOR mode.
     pub(crate) monitors: bool,
-    pub(crate) monitor_lines: Vec<String>,
-    /// Published messages that the gateway has not taken yet.
-    pub(crate) published: Vec<Publication>,
-    /// Loaded scripts that the gateway has not taken yet.
-    pub(crate) scripts: Vec<Bytes>,
     /// Set once the current request has queried the users: whether the store replied.
     pub(crate) asked_users: Option<bool>,
-    /// ACL denials that the gateway has not taken yet.
+    pub(crate) outbox: Outbox,
+}
+
+/// What a connection's commands leave for the gateway to take.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Outbox {
+    pub(crate) published: Vec<Publication>,
+    /// Its requests, for monitoring clients.
+    pub(crate) monitor_lines: Vec<String>,
+    /// The scripts that it has loaded.
+    pub(crate) scripts: Vec<Bytes>,
+    /// The master names that it has asked for.
+    pub(crate) masters: Vec<Bytes>,
+    /// Gateway calls from a transaction. They run once EXEC has taken effect.
+    pub(crate) own_calls: Vec<GatewayCall>,
+    /// Denials for ACL LOG.
     pub(crate) refused: Vec<Denial>,
+}
+
+impl Outbox {
+    /// Whether it holds more than entries for the log.
+    pub(crate) fn has_effects(&self) -> bool {
+        !(self.published.is_empty()
+            && self.monitor_lines.is_empty()
+            && self.scripts.is_empty()
+            && self.masters.is_empty()
+            && self.own_calls.is_empty())
+    }
 }
 
 impl Session {
@@ -104,18 +121,16 @@ impl Session {
         let ip = |text: &str| text.parse().map(|at: SocketAddr| at.ip().to_canonical()).ok();
         Session {
             id,
-            is_elsewhere: ip(&peer).is_some_and(|ip| !ip.is_loopback()),
+            is_remote: ip(&peer).is_some_and(|ip| !ip.is_loopback()),
             local_host: ip(&local).map_or_else(String::new, |ip| ip.to_string()),
             peer,
             local,
             is_at_sentinel: false,
-            masters: vec![],
             since_us,
             protocol: Protocol::default(),
             replies: Replies::default(),
             database: Database::FIRST,
             before_exec: None,
-            own_calls: vec![],
             asked_us: 0,
             last_command: NO_COMMAND,
             last_us: since_us,
@@ -129,11 +144,8 @@ impl Session {
             subscriptions: Subscriptions::default(),
             tracking: None,
             monitors: false,
-            monitor_lines: vec![],
-            published: vec![],
-            scripts: vec![],
             asked_users: None,
-            refused: vec![],
+            outbox: Outbox::default(),
         }
     }
 
@@ -141,7 +153,7 @@ impl Session {
     /// password.
     pub(crate) fn is_denied(&self, node: &NodeInfo) -> bool {
         node.access.is_protected()
-            && self.is_elsewhere
+            && self.is_remote
             && self.identity.is_anonymous(node.access.users())
     }
 
@@ -168,7 +180,7 @@ impl Session {
             Ok(ip) => ip.to_canonical().is_loopback(),
             Err(_) => member.host.eq_ignore_ascii_case("localhost"),
         };
-        match member.host.is_empty() || self.is_elsewhere && is_loopback() {
+        match member.host.is_empty() || self.is_remote && is_loopback() {
             true => &self.local_host,
             false => &member.host,
         }

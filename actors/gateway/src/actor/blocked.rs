@@ -7,9 +7,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quorate_clerk::{Outcome, Outcomes};
+use quorate_clerk::Outcome;
 use quorate_kvserver::{Database, Op, RedisCall, Reply, Value, commands};
-use quorate_runtime::Sender;
 
 use super::client::Clients;
 use crate::{ConnectionId, GatewayCall, Seq, waiting::BlockingCall};
@@ -40,7 +39,7 @@ pub(super) enum Effect {
     /// Call [`BlockedClients::retry`] if the users are fresh.
     Retry(QueueKey),
     /// Submit a client's command again.
-    Submit(Seq, Op, Sender<Outcomes>),
+    Submit(ConnectionId, Seq, Op),
     /// Call [`BlockedClients::on_timer`] at this time, in microseconds since 1970.
     Wake(u64),
 }
@@ -149,7 +148,7 @@ impl BlockedClients {
             if !client.connection.try_again(seq, waiting) {
                 continue;
             }
-            effects.push(Effect::Submit(seq, op, client.outcomes.clone()));
+            effects.push(Effect::Submit(id, seq, op));
             if !only_reads {
                 queue.trying = Some(id);
                 return effects;

@@ -21,7 +21,6 @@ pub(super) type Clients = BTreeMap<ConnectionId, Client>;
 pub(super) struct Client {
     pub(super) connection: Connection,
     pub(super) socket: Arc<Socket>,
-    pub(super) outcomes: Sender<Outcomes>,
     pub(super) administered: Sender<CallOutcomes>,
     /// Bytes that did not fit into the socket, which a task is writing.
     pub(super) writing: usize,
@@ -52,7 +51,6 @@ impl Client {
         now: Instant,
     ) -> Client {
         let id = ConnectionId(session.id);
-        let outcomes = outcomes_to(id, mailbox);
         let administered = {
             let mailbox = mailbox.clone();
             Sender::from_fn(move |from, outcomes| {
@@ -62,7 +60,6 @@ impl Client {
         Client {
             connection: Connection::new(session),
             socket,
-            outcomes,
             administered,
             writing: 0,
             unread: 0,
@@ -77,28 +74,26 @@ impl Client {
         }
     }
 
-    /// Writes pending output through the buffer `out`. A task writes what does not fit the socket.
+    /// Writes pending output. A task writes what does not fit the socket.
     pub(super) fn write(
         &mut self,
-        out: &mut BytesMut,
         totals: &Totals,
         ctx: &Context<impl Actor<Message = Message>>,
     ) -> io::Result<()> {
         let id = ConnectionId(self.connection.session().id);
         while self.writing == 0 && self.connection.has_output() {
-            out.clear();
-            self.connection.drain_output(out);
+            let mut out = BytesMut::new();
+            self.connection.drain_output(&mut out);
             self.active = ctx.now();
             totals.output_bytes.fetch_add(out.len() as u64, Relaxed);
             totals.socket_writes.fetch_add(1, Relaxed);
             while !out.is_empty() || self.socket.is_behind() {
-                match self.socket.try_write(out) {
+                match self.socket.try_write(&out) {
                     Ok(written) => out.advance(written),
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                        let rest = out.split();
-                        self.writing = rest.len().max(1);
+                        self.writing = out.len().max(1);
                         let mailbox = ctx.mailbox().clone();
-                        spawn_local(write_rest(id, self.socket.clone(), rest, mailbox));
+                        spawn_local(write_rest(id, self.socket.clone(), out, mailbox));
                         break;
                     }
                     Err(error) => return Err(error),
@@ -133,7 +128,7 @@ impl Drop for Client {
     }
 }
 
-/// The address at which the clerk answers a connection's operations.
+/// The address at which the clerk answers the operations of the part with this id.
 pub(super) fn outcomes_to(id: ConnectionId, mailbox: &Mailbox<Message>) -> Sender<Outcomes> {
     let mailbox = mailbox.clone();
     Sender::from_fn(move |from, outcomes| mailbox.send(from, Message::Outcomes(id, outcomes)))

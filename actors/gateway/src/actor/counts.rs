@@ -1,7 +1,7 @@
 //! The gateway's counters and periodic measurements.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -84,6 +84,7 @@ pub struct Counts {
     /// The values at the last CONFIG RESETSTAT.
     reset: RefCell<Counters>,
     pub(super) load: RefCell<Load>,
+    last_token: Cell<u64>,
 }
 
 impl Counts {
@@ -97,6 +98,13 @@ impl Counts {
     /// started.
     pub fn load(&self, uptime: Duration) -> Vec<LoadInterval> {
         self.load.borrow_mut().past(uptime)
+    }
+
+    /// Names an operation for the clerk. Outcomes may arrive after a restart of the gateway, so no
+    /// token is used twice.
+    pub(super) fn next_token(&self) -> u64 {
+        self.last_token.set(self.last_token.get() + 1);
+        self.last_token.get()
     }
 
     /// Updates the counters that INFO reports.

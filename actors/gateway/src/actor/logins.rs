@@ -32,10 +32,6 @@ impl PendingLogins {
         self.0.contains_key(&id)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// The client that connected first.
     pub(super) fn oldest(&self) -> Option<ConnectionId> {
         self.0.keys().next().copied()

@@ -1,32 +1,115 @@
-//! Bounds the messages that wait for subscribers.
+//! Messages that clients get without a request.
+//!
+//! A client's messages of one turn are written together, because the socket write dominates the cost.
 
-use crate::Publication;
+use std::collections::BTreeSet;
 
-/// Messages that wait until the clients' rights are known.
-#[derive(Default)]
-pub(super) struct Backlog {
-    /// The flag marks keyspace events.
-    messages: Vec<(Publication, bool)>,
-    bytes: usize,
-}
+use bytes::{Bytes, BytesMut};
+
+use super::client::Clients;
+use crate::{
+    ConnectionId, Publication,
+    cmd::push_message,
+    resp::{self, Protocol, Value},
+};
 
 /// Maximum output to buffer until the end of a turn.
-pub(super) const PUSHED_BYTES_MAX: usize = 256 * 1024;
+const PUSHED_BYTES_MAX: usize = 256 * 1024;
 /// A subscriber with more unread bytes is disconnected: 32 MiB, as in Redis.
 pub(super) const BACKLOG_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-impl Backlog {
+#[derive(Default)]
+pub(super) struct Pushes {
+    /// Clients whose messages are written at the end of the turn.
+    unwritten: Vec<ConnectionId>,
+    /// Clients with too much output to wait for that.
+    full: BTreeSet<ConnectionId>,
+    /// Messages that wait until the clients' rights are known. The flag marks keyspace events.
+    held: Vec<(Publication, bool)>,
+    held_bytes: usize,
+}
+
+impl Pushes {
+    /// Queues an encoded message.
+    pub(super) fn push(&mut self, id: ConnectionId, bytes: &[u8], clients: &mut Clients) {
+        let Some(client) = clients.get_mut(&id) else { return };
+        client.connection.push(bytes);
+        if client.connection.output_bytes() > PUSHED_BYTES_MAX {
+            self.full.insert(id);
+        } else if !std::mem::replace(&mut client.has_pushed, true) {
+            self.unwritten.push(id);
+        }
+    }
+
+    /// Encodes a message for its client, and queues it.
+    pub(super) fn push_value(
+        &mut self,
+        (id, message): (ConnectionId, Value),
+        clients: &mut Clients,
+    ) {
+        if let Some(protocol) = protocol_of(id, clients) {
+            self.push(id, &encode(&message, protocol), clients);
+        }
+    }
+
+    /// Queues a publication for its listeners, which are grouped by their patterns.
+    pub(super) fn publish(
+        &mut self,
+        publication: &Publication,
+        listeners: &[(Option<&Bytes>, &BTreeSet<u64>)],
+        clients: &mut Clients,
+    ) {
+        for (pattern, ids) in listeners {
+            let message = push_message(publication, *pattern);
+            // The message is encoded once for each protocol.
+            let mut forms = [None, None];
+            for id in ids.iter().copied().map(ConnectionId) {
+                let Some(protocol) = protocol_of(id, clients) else { continue };
+                let form = &mut forms[usize::from(protocol == Protocol::Resp3)];
+                self.push(id, form.get_or_insert_with(|| encode(&message, protocol)), clients);
+            }
+        }
+    }
+
+    pub(super) fn has_unwritten(&self) -> bool {
+        !self.unwritten.is_empty()
+    }
+
+    /// Takes the clients to write to at the end of a turn.
+    pub(super) fn take_unwritten(&mut self, clients: &mut Clients) -> Vec<ConnectionId> {
+        for id in &self.unwritten {
+            clients.entry(*id).and_modify(|client| client.has_pushed = false);
+        }
+        std::mem::take(&mut self.unwritten)
+    }
+
+    /// Takes the clients to write to now.
+    pub(super) fn take_full(&mut self) -> BTreeSet<ConnectionId> {
+        std::mem::take(&mut self.full)
+    }
+
     /// Keeps a message until the users are known. Messages beyond the bound are lost, as on a
     /// broken link.
     pub(super) fn hold(&mut self, publication: &Publication, is_key_event: bool) {
         let bytes = publication.channel.len() + publication.message.len();
-        if self.bytes + bytes <= BACKLOG_BYTES_MAX {
-            self.bytes += bytes;
-            self.messages.push((publication.clone(), is_key_event));
+        if self.held_bytes + bytes <= BACKLOG_BYTES_MAX {
+            self.held_bytes += bytes;
+            self.held.push((publication.clone(), is_key_event));
         }
     }
 
-    pub(super) fn take(&mut self) -> Vec<(Publication, bool)> {
-        std::mem::take(self).messages
+    pub(super) fn take_held(&mut self) -> Vec<(Publication, bool)> {
+        self.held_bytes = 0;
+        std::mem::take(&mut self.held)
     }
+}
+
+fn protocol_of(id: ConnectionId, clients: &Clients) -> Option<Protocol> {
+    clients.get(&id).map(|client| client.connection.session().protocol)
+}
+
+fn encode(message: &Value, protocol: Protocol) -> BytesMut {
+    let mut bytes = BytesMut::new();
+    resp::encode(message, protocol, &mut bytes);
+    bytes
 }

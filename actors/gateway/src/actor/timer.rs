@@ -9,9 +9,6 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// down.
 pub(super) const LOOK_SOON: Duration = Duration::from_millis(50);
 
-/// The shortest pause between checks that the targets of redirects still lead.
-pub(super) const TRY_PAUSE: Duration = Duration::from_secs(1);
-
 /// The gateway's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {

@@ -39,12 +39,18 @@ pub(super) const RESEND_EVERY: Duration = Duration::from_millis(200);
 /// How long the copy is kept fresh after the last client request.
 const KEEP_FRESH_FOR: Duration = Duration::from_secs(2);
 
-/// The time of a query, as uptime and as wall clock time. The wall clock also advances while the
-/// machine is suspended.
+/// The time of a query by the monotonic clock and by the wall clock. The wall clock also advances
+/// while the machine is suspended.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Moment {
-    pub(super) uptime: Duration,
-    pub(super) clock_us: u64,
+    now_us: u64,
+    clock_us: u64,
+}
+
+impl Moment {
+    pub(super) fn of(node: &NodeInfo) -> Moment {
+        Moment { now_us: node.now_us, clock_us: node.clock_us }
+    }
 }
 
 /// The refresh state of the copy.
@@ -124,8 +130,8 @@ impl RefreshState {
     /// Whether the copy is still valid.
     pub(super) fn is_fresh(&self, now: Moment) -> bool {
         self.fetched_at.is_some_and(|known| {
-            let by_clock = Duration::from_micros(now.clock_us.saturating_sub(known.clock_us));
-            now.uptime.saturating_sub(known.uptime).max(by_clock) < FRESH
+            let by_clock_us = now.clock_us.saturating_sub(known.clock_us);
+            Duration::from_micros(now.now_us.saturating_sub(known.now_us).max(by_clock_us)) < FRESH
         })
     }
 
@@ -145,9 +151,10 @@ impl RefreshState {
     }
 
     /// Returns the last query in flight. If that is overdue, turns to another group instead.
-    pub(super) fn reuse_query(&mut self, uptime: Duration) -> Option<u64> {
+    pub(super) fn reuse_query(&mut self, now: Moment) -> Option<u64> {
         let (number, asked) = self.under_way.last_key_value()?;
-        let is_young = uptime.saturating_sub(asked.uptime) < LOOK_EVERY / 2;
+        let is_young =
+            Duration::from_micros(now.now_us.saturating_sub(asked.now_us)) < LOOK_EVERY / 2;
         self.turn += u64::from(!is_young);
         is_young.then_some(*number)
     }

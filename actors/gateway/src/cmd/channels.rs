@@ -122,7 +122,7 @@ fn publish(call: &mut Call<'_>, is_of_shard: bool) -> ParseResult {
     let publication = Publication { channel: call.take(1), message: call.take(2), is_of_shard };
     let listeners = call.node.channels.listeners(&publication, false);
     let receivers = listeners.iter().map(|(_, clients)| clients.len() as u64).sum();
-    call.session.published.push(publication);
+    call.session.outbox.published.push(publication);
     Ok(Action::Answer(Value::count(receivers)))
 }
 

@@ -135,6 +135,9 @@ pub fn read(args: Vec<Bytes>, session: &mut Session, node: &NodeInfo) -> Action 
         _ => TABLE.run(spec, args, session, node),
     };
     // MONITOR shows a retried request only on the retry.
-    session.monitor_lines.extend(monitor_lines.filter(|_| !matches!(action, Action::AskUsers(_))));
+    session
+        .outbox
+        .monitor_lines
+        .extend(monitor_lines.filter(|_| !matches!(action, Action::AskUsers(_))));
     action
 }

@@ -69,7 +69,7 @@ fn load(call: &mut Call<'_>) -> ParseResult {
     let name = scripts::check(&text)?;
     match call.node.scripts.load(&name, &text) {
         true => {
-            call.session.scripts.push(text);
+            call.session.outbox.scripts.push(text);
             Ok(Action::Answer(Value::bulk(name.to_string())))
         }
         false => Err(error::fixed(

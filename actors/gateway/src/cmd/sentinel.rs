@@ -63,7 +63,7 @@ const fn named(name: &'static str, run: fn(&mut Call<'_>) -> ParseResult) -> Spe
 /// A client that asks for a master by name may subscribe to its changes.
 fn get_address(call: &mut Call<'_>) -> ParseResult {
     let name = call.take(2);
-    call.session.masters.push(name);
+    call.session.outbox.masters.push(name);
     let master = call.node.topology.master();
     let (host, port) = (call.session.host_of(master).to_string(), master.port.to_string());
     answer(Value::Array([host, port].map(Value::bulk).into()))

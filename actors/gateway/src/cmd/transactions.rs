@@ -90,7 +90,7 @@ fn exec(call: &mut Call<'_>) -> ParseResult {
         call.session.before_exec = Some(Box::new((*database, *protocol, identity.clone())));
     }
     let (mut parts, mut ops, mut node) = (vec![], vec![], Cow::Borrowed(call.node));
-    let before = std::mem::take(&mut call.session.published);
+    let before = std::mem::take(&mut call.session.outbox.published);
     for args in commands {
         let action = match call.table.find(&args) {
             Ok(spec) => match users::check(spec, &args, call.session, &node) {
@@ -104,7 +104,7 @@ fn exec(call: &mut Call<'_>) -> ParseResult {
         parts.push(match action {
             Action::Answer(value) => {
                 // The messages are published only if EXEC takes effect.
-                let published = std::mem::take(&mut call.session.published);
+                let published = std::mem::take(&mut call.session.outbox.published);
                 Part::Known(match published.is_empty() {
                     true => value,
                     false => Value::Telling(Box::new(value), published),
@@ -118,20 +118,20 @@ fn exec(call: &mut Call<'_>) -> ParseResult {
                 if let GatewayCall::Configure(settings) = own {
                     node.to_mut().settings = settings;
                 }
-                call.session.own_calls.push(own);
+                call.session.outbox.own_calls.push(own);
                 Part::Known(Value::OK)
             }
             _ => Part::Known(Value::OK),
         });
     }
-    call.session.published = before;
+    call.session.outbox.published = before;
     if ops.is_empty() && conditions.is_empty() {
         let known = parts.into_iter().filter_map(|part| match part {
             Part::Known(value) => Some(value),
             Part::Stored(_) => None,
         });
         let mut answer = Value::Array(known.collect());
-        call.session.published.extend(answer.take_published());
+        call.session.outbox.published.extend(answer.take_published());
         return Ok(Action::Answer(answer));
     }
     Ok(Action::Operate { op: Op::Atomic { conditions, ops }, shape: Shape::Each(parts) })

@@ -361,6 +361,6 @@ impl Session {
     fn refused_to(&mut self, user: &Bytes, reason: &'static str, object: Bytes) {
         let context = if self.transaction.is_some() { "multi" } else { "toplevel" };
         let user = Bytes::copy_from_slice(user);
-        self.refused.push(Denial { reason, context, object, user });
+        self.outbox.refused.push(Denial { reason, context, object, user });
     }
 }

@@ -16,12 +16,8 @@ impl Connection {
         self.wants_users
             || session.monitors
             || session.subscriptions.has_changes()
-            || !(self.reads.is_empty()
-                && session.published.is_empty()
-                && session.monitor_lines.is_empty()
-                && session.masters.is_empty()
-                && session.own_calls.is_empty()
-                && session.scripts.is_empty())
+            || !self.reads.is_empty()
+            || session.outbox.has_effects()
     }
 
     /// Whether there may be a request to read.
@@ -41,12 +37,12 @@ impl Connection {
 
     /// Takes the denials for ACL LOG.
     pub(crate) fn take_refused(&mut self) -> Vec<Denial> {
-        std::mem::take(&mut self.session.refused)
+        std::mem::take(&mut self.session.outbox.refused)
     }
 
     /// Takes the subscription changes and published messages since the last call.
     pub(crate) fn take_messages(&mut self) -> (Vec<(Subject, bool)>, Vec<Publication>) {
-        let published = std::mem::take(&mut self.session.published);
+        let published = std::mem::take(&mut self.session.outbox.published);
         (self.session.subscriptions.take_changes(), published)
     }
 
@@ -57,24 +53,24 @@ impl Connection {
 
     /// Takes the client's commands since the last call, for MONITOR.
     pub(crate) fn take_monitor_lines(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.session.monitor_lines)
+        std::mem::take(&mut self.session.outbox.monitor_lines)
     }
 
     /// Takes the names of the masters that the client has asked for since the last time.
     pub(crate) fn take_masters(&mut self) -> Vec<Bytes> {
-        std::mem::take(&mut self.session.masters)
+        std::mem::take(&mut self.session.outbox.masters)
     }
 
     /// Takes a transaction's gateway calls, once the transaction has taken effect.
     pub(crate) fn take_own_calls(&mut self) -> Vec<GatewayCall> {
         match self.session.before_exec {
-            None => std::mem::take(&mut self.session.own_calls),
+            None => std::mem::take(&mut self.session.outbox.own_calls),
             Some(_) => vec![],
         }
     }
 
     /// Takes the scripts that the client has loaded since the last time.
     pub(crate) fn take_scripts(&mut self) -> Vec<Bytes> {
-        std::mem::take(&mut self.session.scripts)
+        std::mem::take(&mut self.session.outbox.scripts)
     }
 }

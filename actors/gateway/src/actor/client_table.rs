@@ -1,0 +1,240 @@
+//! Admits and disconnects clients, and bounds the memory that they hold together.
+
+use std::{
+    ops::{Deref, DerefMut},
+    rc::Rc,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use bytes::BytesMut;
+use quorate_runtime::{Actor, Context};
+use tokio::{task::spawn_local, time::Instant};
+
+use super::{
+    client::{Client, Clients},
+    config::Config,
+    logins::{self, PendingLogins},
+    throttle::Throttle,
+};
+use crate::{
+    ConnectionId, Message, NodeInfo, Session, Socket,
+    connection::OUTPUT_BYTES_MAX,
+    socket::{ReadBuffer, read},
+};
+
+/// Maximum bytes of unread replies across all clients (1 GiB). Above it, the gateway disconnects
+/// the non-reading client with the largest backlog.
+const UNREAD_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// Redis' error for a client that exceeds the connection limit.
+const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+
+/// The connected clients. Other parts change a client, but only this one adds or removes it.
+pub(super) struct ClientTable {
+    config: Rc<Config>,
+    clients: Clients,
+    logins: PendingLogins,
+    throttle: Throttle,
+    read_buffer: ReadBuffer,
+    /// Bytes of answers that clients have not read.
+    unread: usize,
+    /// Disconnected clients that the gateway has not taken yet.
+    closed: Vec<ConnectionId>,
+}
+
+impl ClientTable {
+    pub(super) fn new(config: Rc<Config>) -> ClientTable {
+        // The connections from before a restart are closed.
+        config.counts.totals.clients.store(0, Relaxed);
+        ClientTable {
+            config,
+            clients: Clients::new(),
+            logins: PendingLogins::default(),
+            throttle: Throttle::default(),
+            read_buffer: ReadBuffer::default(),
+            unread: 0,
+            closed: vec![],
+        }
+    }
+
+    /// Admits a client if there is room. At the limit, it replaces the oldest unauthenticated one.
+    pub(super) fn open(
+        &mut self,
+        id: ConnectionId,
+        socket: Arc<Socket>,
+        node: &mut NodeInfo,
+        ctx: &Context<impl Actor<Message = Message>>,
+    ) {
+        if self.clients.len() >= self.config.clients_max {
+            self.config.counts.totals.rejected.fetch_add(1, Relaxed);
+            match self.logins.oldest() {
+                Some(oldest) => self.turn_away(oldest, TOO_MANY, node),
+                None => return socket.refuse(TOO_MANY),
+            }
+        }
+        let (peer, local) = (socket.peer.to_string(), socket.local.to_string());
+        let mut session = Session::new(id.0, peer, local, node.now_us);
+        session.is_at_sentinel = socket.is_sentinel;
+        if session.needs_login(node) {
+            self.logins.add(id, ctx.now());
+        }
+        let mailbox = ctx.mailbox().clone();
+        self.clients.insert(id, Client::new(session, socket.clone(), &mailbox, ctx.now()));
+        self.count(node);
+        let begin = self.config.encryption.clone().map(|how| (how, self.config.login_deadline));
+        spawn_local(read(id, socket, self.read_buffer.clone(), mailbox, begin));
+    }
+
+    pub(super) fn on_input(&mut self, id: ConnectionId, bytes: BytesMut, now: Instant) {
+        let totals = &self.config.counts.totals;
+        totals.input_bytes.fetch_add(bytes.len() as u64, Relaxed);
+        totals.socket_reads.fetch_add(1, Relaxed);
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        (client.paused, client.active) = (true, now);
+        let buffer = client.connection.buffer();
+        if buffer.is_empty() {
+            *buffer = bytes;
+        } else {
+            buffer.extend_from_slice(&bytes);
+        }
+    }
+
+    /// Notes whether a client has yet to log in, and since when.
+    pub(super) fn note_login(&mut self, id: ConnectionId, needs_login: bool, now: Instant) {
+        if needs_login { self.logins.add(id, now) } else { self.logins.remove(id) }
+    }
+
+    pub(super) fn needs_login(&self, id: ConnectionId) -> bool {
+        self.logins.has(id)
+    }
+
+    /// Resumes reading from a client, as far as the bound on all input allows.
+    pub(super) fn read_on(&mut self, id: ConnectionId, node: &mut NodeInfo) {
+        if let Some(client) = self.clients.get_mut(&id)
+            && self.throttle.read_on(id, client, &self.logins).is_err()
+        {
+            self.turn_away(id, logins::TOO_MUCH, node);
+        }
+        self.throttle.resume(&mut self.clients);
+    }
+
+    /// Writes a client's pending output, immediately if it fits into the socket. `report` sees the
+    /// client afterwards, and whether it has yet to log in.
+    pub(super) fn write(
+        &mut self,
+        id: ConnectionId,
+        node: &mut NodeInfo,
+        ctx: &Context<impl Actor<Message = Message>>,
+        report: impl FnOnce(&mut Client, bool, &mut NodeInfo),
+    ) {
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        if client.write(&self.config.counts.totals, ctx).is_err() {
+            return self.close(id, node);
+        }
+        report(client, self.logins.has(id), node);
+        let unread = client.writing + client.connection.output_bytes();
+        self.unread = self.unread - std::mem::replace(&mut client.unread, unread) + unread;
+        if client.connection.is_finished() && client.writing == 0 {
+            self.close(id, node);
+        }
+        self.shed_unread(node);
+    }
+
+    /// Disconnects non-reading clients while the total of unread replies exceeds the limit.
+    fn shed_unread(&mut self, node: &mut NodeInfo) {
+        while self.unread > UNREAD_BYTES_MAX {
+            let only_write = self.clients.iter().filter(|(_, client)| client.only_writes);
+            let Some((id, client)) = only_write.max_by_key(|(_, client)| client.unread) else {
+                return;
+            };
+            let (id, client, bytes) = (*id, client.socket.peer, client.unread);
+            tracing::warn!(%client, bytes, "client disconnected: it does not read its answers");
+            self.close(id, node);
+        }
+    }
+
+    /// Handles a client that has not read for a while. It may read only after sending all its
+    /// requests, so leaving them in the socket would deadlock both sides.
+    pub(super) fn on_unread(&mut self, id: ConnectionId, node: &mut NodeInfo) {
+        if self.logins.has(id) {
+            self.close(id, node);
+        } else if let Some(client) = self.clients.get_mut(&id) {
+            client.only_writes = true;
+            client.connection.allow_output(UNREAD_BYTES_MAX);
+        }
+    }
+
+    pub(super) fn on_written(&mut self, id: ConnectionId) {
+        if let Some(client) = self.clients.get_mut(&id) {
+            (client.writing, client.only_writes) = (0, false);
+            client.connection.allow_output(OUTPUT_BYTES_MAX);
+        }
+    }
+
+    /// Disconnects clients that missed the login deadline or have been idle for too long. Call it
+    /// periodically.
+    pub(super) fn look(&mut self, node: &mut NodeInfo, now: Instant) {
+        self.throttle.look_at_favoured(&mut self.clients);
+        for id in self.logins.overdue(now, self.config.login_deadline) {
+            self.turn_away(id, logins::TOO_LATE, node);
+        }
+        let most = Duration::from_secs(node.settings.idle_s_max);
+        if !most.is_zero() {
+            let idle = self.clients.iter().filter(|(_, client)| client.is_idle(now, most));
+            let idle: Vec<ConnectionId> = idle.map(|(id, _)| *id).collect();
+            idle.into_iter().for_each(|id| self.close(id, node));
+        }
+    }
+
+    /// Sends an error and closes the connection immediately.
+    fn turn_away(&mut self, id: ConnectionId, why: &[u8], node: &mut NodeInfo) {
+        if let Some(client) = self.clients.get(&id) {
+            client.socket.refuse(why);
+        }
+        self.close(id, node);
+    }
+
+    /// Disconnects a client, and ends its subscriptions.
+    pub(super) fn close(&mut self, id: ConnectionId, node: &mut NodeInfo) {
+        self.logins.remove(id);
+        let Some(mut client) = self.clients.remove(&id) else { return };
+        client.connection.unsubscribe();
+        for (subject, listens) in client.connection.take_messages().0 {
+            node.channels.set(id.0, &subject, listens);
+        }
+        node.monitors.remove(&id.0);
+        self.unread -= client.unread;
+        self.throttle.forget(id, &client);
+        self.closed.push(id);
+        self.count(node);
+    }
+
+    /// Takes the clients that were disconnected since the last call.
+    pub(super) fn take_closed(&mut self) -> impl Iterator<Item = ConnectionId> {
+        self.closed.drain(..)
+    }
+
+    /// Bytes of all unfinished requests and unread replies.
+    pub(super) fn bytes(&self) -> usize {
+        self.throttle.input_bytes() + self.unread
+    }
+
+    fn count(&self, node: &mut NodeInfo) {
+        node.counters.clients = self.clients.len() as u64;
+        self.config.counts.totals.clients.store(node.counters.clients, Relaxed);
+    }
+}
+
+impl Deref for ClientTable {
+    type Target = Clients;
+
+    fn deref(&self) -> &Clients {
+        &self.clients
+    }
+}
+
+impl DerefMut for ClientTable {
+    fn deref_mut(&mut self) -> &mut Clients {
+        &mut self.clients
+    }
+}

@@ -1,0 +1,48 @@
+//! Keeps the gateway's knowledge of the leaders current.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use quorate_clerk::{Message as ToClerk, Outcomes};
+use quorate_kvserver::Op;
+use quorate_runtime::Sender;
+use tokio::time::Instant;
+
+use crate::Topology;
+
+/// The shortest pause between two probes.
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct LeaderWatch {
+    /// A leader may have changed since the replicas were last asked.
+    is_stale: bool,
+    last_probe: Option<Instant>,
+}
+
+impl LeaderWatch {
+    /// Notes that a leader may have changed. Returns whether that is news.
+    pub(super) fn mark_stale(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_stale, true)
+    }
+
+    /// Notes that the replicas were asked.
+    pub(super) fn on_look(&mut self) {
+        self.is_stale = false;
+    }
+
+    /// Returns a read for each leader that clients are redirected to. A group detects a frozen
+    /// leader only when it gets a request, and a redirecting node sends none of its own.
+    pub(super) fn probe(&mut self, topology: &Topology, now: Instant) -> Option<ToClerk> {
+        if self.last_probe.is_some_and(|last_probe| now - last_probe < PROBE_PAUSE) {
+            return None;
+        }
+        self.last_probe = Some(now);
+        let mut firsts: BTreeMap<usize, u16> = BTreeMap::new();
+        for range in topology.map().ranges().iter().filter(|range| range.row.first != 0) {
+            firsts.entry(range.row.first).or_insert(*range.slots.start());
+        }
+        let read = |slot: &u16| (u64::from(*slot), Op::count((*slot, *slot)));
+        let reply = Sender::from_fn(|_, _: Outcomes| {});
+        Some(ToClerk::Submit { ops: firsts.values().map(read).collect(), reply })
+    }
+}

@@ -1,0 +1,98 @@
+//! What the gateway records for operators: statistics, the slow log and the ACL log.
+
+use std::{rc::Rc, time::Duration};
+
+use tokio::time::Instant;
+
+use super::{
+    client::{Client, Clients},
+    counts::{Counts, RateMeter},
+};
+use crate::{
+    AccessLogCall, NodeInfo, SlowLogCall, Usage, access_log::AccessLog, resp::Value,
+    slow_log::SlowLog,
+};
+
+pub(super) struct Reports {
+    counts: Rc<Counts>,
+    slow_log: SlowLog,
+    access_log: AccessLog,
+    meter: RateMeter,
+}
+
+impl Reports {
+    pub(super) fn new(counts: Rc<Counts>, now: Instant) -> Reports {
+        let meter = RateMeter::new(now, counts.totals.counters());
+        Reports { counts, slow_log: SlowLog::default(), access_log: AccessLog::default(), meter }
+    }
+
+    /// Records a client's replies since the last call. Returns whether any was a redirect.
+    pub(super) fn add(
+        &mut self,
+        client: &mut Client,
+        needs_login: bool,
+        node: &mut NodeInfo,
+        uptime: Duration,
+    ) -> bool {
+        let connection = &mut client.connection;
+        for completion in connection.drain_answered() {
+            self.counts.totals.time(&completion);
+            self.counts.load.borrow_mut().add(&completion, uptime);
+            node.commands.add(completion);
+        }
+        for slow in connection.take_slow() {
+            let session = connection.session();
+            self.slow_log.add(slow, (&session.peer, &session.name), node);
+        }
+        for denial in connection.take_refused() {
+            let session = connection.session();
+            if denial.reason == "auth" && !needs_login {
+                node.access.count_failed_login();
+            }
+            self.access_log.add(denial, session.describe(node), node.now_us);
+        }
+        self.counts.add(connection.tally(), &mut client.tally) > 0
+    }
+
+    /// Updates the node's periodic measurements.
+    pub(super) fn sample(
+        &mut self,
+        node: &mut NodeInfo,
+        usage: Usage,
+        clients: &Clients,
+        now: Instant,
+    ) {
+        match (node.usage.is_memory_short, usage.is_memory_short) {
+            (false, true) => tracing::warn!(
+                "the machine has little memory left: writes that need more are refused; delete keys, set \
+                 maxmemory, or give it more"
+            ),
+            (true, false) => {
+                tracing::info!("the machine has memory again: all writes are accepted")
+            }
+            _ => {}
+        }
+        node.usage = usage;
+        if let Some(rates) = self.meter.sample(now, self.counts.totals.counters()) {
+            node.rates = rates;
+        }
+        let largest = |bytes: fn(&Client) -> usize| clients.values().map(bytes).max().unwrap_or(0);
+        node.gauges.client_input_max = largest(|client| client.input) as u64;
+        node.gauges.client_output_max = largest(|client| client.unread) as u64;
+    }
+
+    /// Executes SLOWLOG or LATENCY.
+    pub(super) fn slow_log(&mut self, call: &SlowLogCall, node: &NodeInfo) -> Value {
+        self.slow_log.answer(call, node)
+    }
+
+    /// Executes ACL LOG.
+    pub(super) fn access_log(&mut self, call: AccessLogCall, node: &NodeInfo) -> Value {
+        self.access_log.answer(call, node.now_us)
+    }
+
+    /// Applies changed settings.
+    pub(super) fn on_settings(&mut self, node: &NodeInfo) {
+        self.slow_log.trim(node);
+    }
+}

@@ -1,0 +1,138 @@
+//! Passes the clients' requests to the actors that execute them.
+//!
+//! The operations of one turn go to the clerk in one message, and their outcomes return together.
+//! A message for each client would cost more than executing its command.
+
+use std::{collections::BTreeMap, rc::Rc};
+
+use quorate_clerk::{Message as ToClerk, Outcome, Outcomes, Refusal};
+use quorate_kvserver::{KvError, Op, Reply};
+use quorate_runtime::{Actor, Context, Sender};
+
+use super::{
+    client::{Client, outcomes_to},
+    config::Config,
+};
+use crate::{
+    ConnectionId, GatewayCall, MembershipOutcome, Message, NodeInfo, Seq, Submission, Work,
+};
+
+/// The id under which the clerk answers the clients' operations. No client has it.
+const OWN: ConnectionId = ConnectionId(u64::MAX - 2);
+
+pub(super) struct Requests {
+    config: Rc<Config>,
+    /// The operations of this turn, with their tokens.
+    batch: Vec<(u64, Op)>,
+    /// The request behind each token that has no outcome yet.
+    origins: BTreeMap<u64, (ConnectionId, Seq)>,
+    /// One address for all batches, since the clerk joins the outcomes for one address.
+    reply: Option<Sender<Outcomes>>,
+    is_stopped: bool,
+}
+
+impl Requests {
+    pub(super) fn new(config: Rc<Config>) -> Requests {
+        Requests { config, batch: vec![], origins: BTreeMap::new(), reply: None, is_stopped: false }
+    }
+
+    /// Refuses all further requests.
+    pub(super) fn stop(&mut self) {
+        self.is_stopped = true;
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.is_stopped
+    }
+
+    /// Passes on a client's new requests. Returns those for the gateway itself, and whether any was
+    /// refused.
+    pub(super) fn read(
+        &mut self,
+        id: ConnectionId,
+        client: &mut Client,
+        node: &NodeInfo,
+        ctx: &mut Context<impl Actor<Message = Message>>,
+    ) -> (Vec<(Seq, GatewayCall)>, bool) {
+        let (mut own_calls, mut calls, mut has_refused) = (vec![], vec![], false);
+        for Submission { seq, work } in client.connection.advance(node) {
+            match work {
+                Work::Operate(op)
+                    if !self.is_stopped && !node.lacks_memory_for(&op) && node.reaches(&op) =>
+                {
+                    self.push(id, seq, op, ctx);
+                }
+                Work::Administer(call) if !self.is_stopped => calls.push((seq.0, call)),
+                Work::Manage(call) if !self.is_stopped => {
+                    let mailbox = ctx.mailbox().clone();
+                    let reply = Sender::from_fn(move |from, managed| {
+                        mailbox.send(from, Message::Managed(id, seq.0, managed));
+                    });
+                    self.config.members.send(ctx.name(), (call, reply));
+                }
+                Work::Gateway(call) => own_calls.push((seq, call)),
+                refused => {
+                    has_refused = true;
+                    self.refuse(client, seq, &refused, node);
+                }
+            }
+        }
+        if !calls.is_empty() {
+            // The clerk gets a client's requests in their order.
+            self.flush(ctx);
+            let administer = ToClerk::Administer { calls, reply: client.administered.clone() };
+            self.config.clerk.send(ctx.name(), administer);
+        }
+        (own_calls, has_refused)
+    }
+
+    /// The request was never submitted, so it was certainly not executed.
+    fn refuse(&self, client: &mut Client, seq: Seq, work: &Work, node: &NodeInfo) {
+        let why = if self.is_stopped { Refusal::NotReady } else { Refusal::NoQuorum };
+        let connection = &mut client.connection;
+        match work {
+            Work::Operate(op) if node.lacks_memory_for(op) => {
+                connection.complete(seq, Outcome::Done(Reply::Error(KvError::OutOfMemory)));
+            }
+            Work::Administer(_) => connection.administered(seq, Outcome::Refused(why)),
+            Work::Manage(_) => {
+                connection.managed(seq, MembershipOutcome::Refused("the node stops".into()));
+            }
+            _ => connection.complete(seq, Outcome::Refused(why)),
+        }
+    }
+
+    /// Adds an operation to this turn's batch.
+    pub(super) fn push(
+        &mut self,
+        id: ConnectionId,
+        seq: Seq,
+        op: Op,
+        ctx: &mut Context<impl Actor>,
+    ) {
+        let token = self.config.counts.next_token();
+        self.origins.insert(token, (id, seq));
+        self.batch.push((token, op));
+        ctx.request_flush();
+    }
+
+    /// Sends this turn's batch to the clerk.
+    pub(super) fn flush(&mut self, ctx: &Context<impl Actor<Message = Message>>) {
+        if !self.batch.is_empty() {
+            let reply = self.reply.get_or_insert_with(|| outcomes_to(OWN, ctx.mailbox())).clone();
+            let ops = std::mem::take(&mut self.batch);
+            self.config.clerk.send(ctx.name(), ToClerk::Submit { ops, reply });
+        }
+    }
+
+    /// Returns the request that an outcome belongs to, unless it was abandoned.
+    pub(super) fn settle(&mut self, token: u64) -> Option<(ConnectionId, Seq)> {
+        self.origins.remove(&token)
+    }
+
+    /// Forgets all operations, since a restarted clerk may never answer them.
+    pub(super) fn abandon(&mut self) {
+        self.batch.clear();
+        self.origins.clear();
+    }
+}
