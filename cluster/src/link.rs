@@ -16,7 +16,6 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt, split},
     net::{TcpStream, lookup_host},
-    task::yield_now,
     time::{Instant, sleep, timeout},
 };
 
@@ -290,11 +289,7 @@ async fn write_all(hub: &Hub, queue: &Queue, stream: Stream, protocol: Protocol)
         let came = if out.is_empty() {
             tokio::select! { biased;
                 came = reader.read(&mut unexpected) => came,
-                () = queue.filled.notified() => {
-                    // Let other tasks queue their messages first, so one write takes them all.
-                    yield_now().await;
-                    continue;
-                }
+                () = queue.filled.notified() => continue,
             }
         } else {
             tokio::select! { biased;
