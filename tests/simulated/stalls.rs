@@ -55,12 +55,15 @@ fn clients_that_wait_delay_no_put_while_a_node_is_down() {
     }
 }
 
-/// `chaos.rs` plays the same schedule without the planted bug.
+/// The duel depends on the exact timing, so the schedule is played with several seeds.
 #[test]
 fn proposers_that_depose_each_other_are_found_before_a_client_gives_up() {
     let text = include_str!("../regressions/two-proposers-miss-one-slot.json");
+    let schedule = |seed| Schedule { seed, ..Schedule::parse(text).unwrap() };
     plant(Some(Bug::RepairsDuel));
-    let played = play(&Schedule::parse(text).unwrap());
+    let failure = (1..=100).find_map(|seed| Some((seed, play(&schedule(seed)).err()?)));
     plant(None);
-    assert_eq!(played.unwrap_err().violation.rule, "elections-end");
+    let (seed, failed) = failure.expect("no seed finds the planted bug");
+    assert_eq!(failed.violation.rule, "elections-end");
+    assert!(play(&schedule(seed)).is_ok(), "seed {seed} fails without the bug too");
 }
