@@ -1,6 +1,6 @@
 //! The Redis protocol: requests, replies and connection handling.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_clerk::Outcome;
@@ -162,8 +162,8 @@ struct ConnectionSummary {
     sum: u64,
 }
 
-/// Feeds chunks to a connection. Every operation completes with an unknown outcome.
-fn connected(pieces: &[&[u8]]) -> ConnectionSummary {
+/// Building this takes far longer than decoding an input.
+static TOPOLOGY: LazyLock<Topology> = LazyLock::new(|| {
     let member = |number: u16| {
         let (id, host, port) = (format!("{number:040x}"), "127.0.0.1".to_string(), 7000 + number);
         let node = NodeId(number.into());
@@ -174,10 +174,16 @@ fn connected(pieces: &[&[u8]]) -> ConnectionSummary {
     topology.on_groups([(GroupId(1), nodes.clone()), (GroupId(2), nodes)].into());
     // Half of the keys are redirected.
     topology.on_leaders([(GroupId(1), NodeId(1)), (GroupId(2), NodeId(2))].into());
-    let mut node = NodeInfo { topology, redirect: Redirect::Always, ..NodeInfo::default() };
     let owners = vec![GroupId(1), GroupId(2)];
-    let configuration = Configuration { number: 1, owners, groups: node.topology.groups().clone() };
-    node.on_configured(Arc::new(configuration));
+    let configuration = Configuration { number: 1, owners, groups: topology.groups().clone() };
+    topology.on_configured(Arc::new(configuration));
+    topology
+});
+
+/// Feeds chunks to a connection. Every operation completes with an unknown outcome.
+fn connected(pieces: &[&[u8]]) -> ConnectionSummary {
+    let node =
+        NodeInfo { topology: TOPOLOGY.clone(), redirect: Redirect::Always, ..NodeInfo::default() };
     let session = Session::new(9, "10.0.0.5:1234".into(), "10.0.0.1:7001".into(), 0);
     let (mut connection, mut client) = (Connection::new(session), AnswerDecoder::new());
     let mut summary = ConnectionSummary::default();
