@@ -1,6 +1,12 @@
 //! Tests the actor with real sockets and a mock clerk.
 
-use std::{cell::Cell, collections::BTreeSet, net::TcpListener, rc::Rc, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+    net::TcpListener,
+    rc::Rc,
+    time::Duration,
+};
 
 use crate::common::{divided, request, status, words_of};
 use quorate_clerk::{Message as ToClerk, Outcome, Outcomes};
@@ -8,7 +14,7 @@ use quorate_gateway::{Config, Counts, Gateway, Message, Publication, Redirect, T
 use quorate_kvserver::{Changes, Database, KeyEvent, Machine, Op, Reply, Value};
 use quorate_protocol::{FeatureLevel, Name, NodeId, Role, log::Index};
 use quorate_rsm::{At, StateMachine};
-use quorate_runtime::{Actor, Context, Limits, Mailbox, Node, PendingActor, Sender};
+use quorate_runtime::{Actor, Context, CrashMode, Limits, Mailbox, Node, PendingActor, Sender};
 use quorate_shardmaster::{Command, ShardMaster};
 use quorate_tls::{Authority, Credentials, Encryption, Tls, of_client};
 use tokio::{
@@ -28,7 +34,7 @@ struct Clerk {
     gateway: Mailbox<Message>,
     /// Readiness queries that wait for data.
     awaited: Vec<(u64, Op, Sender<Outcomes>)>,
-    /// Operations on the key `late`, delayed until the next request.
+    /// Operations on the key `late`, delayed until a client's next request.
     late: Vec<(Operations, Sender<Outcomes>)>,
 }
 
@@ -77,8 +83,12 @@ impl Actor for Clerk {
                 if ops.iter().any(is_late) {
                     return self.late.push((ops, reply));
                 }
+                let is_from_client =
+                    !ops.iter().any(|(_, op)| words_of(op).eq_ignore_ascii_case("acl list"));
                 self.submit(ops, reply, ctx.name());
-                for (ops, reply) in std::mem::take(&mut self.late) {
+                for (ops, reply) in
+                    if is_from_client { std::mem::take(&mut self.late) } else { vec![] }
+                {
                     self.submit(ops, reply, ctx.name());
                 }
                 for (token, op, reply) in std::mem::take(&mut self.awaited) {
@@ -109,6 +119,8 @@ impl Actor for Clerk {
 thread_local! {
     /// Whether the machine has little memory left.
     static IS_SHORT: Cell<bool> = const { Cell::new(false) };
+    /// The node of the running scene.
+    static NODE: RefCell<Option<Node>> = const { RefCell::new(None) };
 }
 
 pub(crate) struct Scene {
@@ -162,6 +174,7 @@ fn encrypted_scene(
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let me = NodeId(1);
         let node = Node::new(me, 0, 1, Limits::default(), |fatal| panic!("{fatal}"), None);
+        NODE.set(Some(node.clone()));
         let clerk = PendingActor::<Clerk>::new(&node, Name::of_node(me, Role::Clerk));
         let pending = PendingActor::<Gateway>::new(&node, Name::of_node(me, Role::Gateway));
         let gateway = pending.mailbox();
@@ -232,6 +245,30 @@ fn administration_and_redirections_over_a_socket() {
         let refused = "-LOADING the node is not ready; the command was not executed\r\n";
         assert_eq!(scene.command("GET a").await, refused);
         assert_eq!(scene.command("SHARDS QUERY").await, refused);
+    });
+}
+
+#[test]
+fn an_outcome_from_before_a_restart_reaches_no_new_client() {
+    scene(&[(1, 1)], async |mut scene| {
+        let (address, gateway) = (scene.stream.peer_addr().unwrap(), scene.gateway.clone());
+        // The reply to PING shows that the gateway has read the write before it.
+        let append = async |scene: &mut Scene, text| {
+            let both = [request(&["PING"]), request(&["APPEND", "late", text])].concat();
+            scene.stream.write_all(&both).await.unwrap();
+            assert_eq!(scene.heard().await, "+PONG\r\n");
+        };
+        let connect = async || Scene {
+            gateway: gateway.clone(),
+            stream: TcpStream::connect(address).await.unwrap(),
+        };
+        append(&mut scene, "abc").await;
+        NODE.take().unwrap().crash(gateway.name(), CrashMode::Now).unwrap();
+        assert_eq!(scene.heard().await, "", "the crash closes the connection");
+        let (mut second, mut third) = (connect().await, connect().await);
+        append(&mut second, "d").await;
+        assert_eq!(third.command("GET other").await, "$-1\r\n");
+        assert_eq!(second.heard().await, ":4\r\n", "the first write returned 3");
     });
 }
 
@@ -426,7 +463,7 @@ fn only_so_many_logins_fail_in_a_second() {
             assert_eq!(failed, 20);
             let stream = TcpStream::connect(address).await.unwrap();
             let mut client = Scene { gateway: scene.gateway.clone(), stream };
-            assert_eq!(client.command("AUTH secret").await, "+OK\r\n", "who knows it comes in");
+            assert_eq!(client.command("AUTH secret").await, "+OK\r\n", "the password is accepted");
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
     });
