@@ -4,7 +4,7 @@
 # write of any client was acknowledged: median, lowest, highest, and all of them.
 #
 # A process that is killed closes its connections, which the others see at once. HOW=STOP freezes
-# it instead: nobody is told, as when a machine loses its network.
+# it instead: the others get no notice, as when a machine loses its network.
 #
 # Environment: RUNS, CLIENTS, SYSTEMS, HOW, DIR (where the data goes, on a disk), KEEP=1.
 set -euo pipefail

@@ -4,7 +4,7 @@
 # own. In a chat one process says things at a node, and one hears them at another.
 #
 # A job counts as lost when the library has acknowledged it, and it is not done though no other one was done for two
-# minutes and a half. It is late if it is done when those who do jobs have been started anew: until then they had it, and did not know.
+# minutes and a half. It is late if it is done only after the workers restart: they had taken it without getting the reply.
 #
 # Environment: ENGINE, MINUTES, LIBRARIES, CHATS, A_SECOND (jobs of each library), DIR (where the data goes, on a disk),
 # PACKAGES (where those of the libraries are kept for the next run), KEEP=1, SKIP_BUILD=1.

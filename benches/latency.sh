@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # How long a put takes at half of the highest load, for Quorate on both engines and for etcd, three nodes each, data on
 # disk. The highest load of each is what 256 clients put that ask again at once. Then 64 clients put half of that a
-# second, by the clock: who has to wait for its turn since answers come late counts that too. They also put half of
+# second, by the clock. A request that starts late, after a slow reply, counts that delay too. They also put half of
 # etcd's highest load on each. The systems take turns; shown are medians, with the lowest and the highest.
 #
 # Environment: SYSTEMS, ROUNDS, SECONDS_EACH, KEYS, DIR (where the data goes, on a disk), KEEP=1.

@@ -57,7 +57,7 @@ cd "$work/project"
 # follow PAGE START: does what the page tells, and is heard only when it fails.
 follow() {
   local command
-  command=$(told "$1" "$2") || exit
+  command=$(page_command "$1" "$2") || exit
   timeout -k 5 120 bash -c "$command" 2>"$work/log" || die "$command: $(<"$work/log")"
 }
 

@@ -54,7 +54,7 @@ wait_for() {
 # follow PAGE START: does what the page tells.
 follow() {
   local command
-  command=$(told "$1" "$2") || exit
+  command=$(page_command "$1" "$2") || exit
   eval "$command" || die "$1: \`$command\` fails with $?"
 }
 
@@ -70,7 +70,7 @@ running=()
 # begin PAGE START: starts what goes on until it is stopped, and waits until it is ready.
 begin() {
   local command
-  command=$(told "$1" "$2") || exit
+  command=$(page_command "$1" "$2") || exit
   # What cargo would build is there.
   command=${command/cargo run --release --/quorate}
   rm -f log
@@ -89,7 +89,7 @@ stop() {
 # glance PAGE START: begins what takes long, and looks at it for some seconds.
 glance() {
   local command status=0
-  command=$(told "$1" "$2") || exit
+  command=$(page_command "$1" "$2") || exit
   timeout 5 bash -c "exec $command" >log 2>&1 || status=$?
   [ $status = 0 ] || [ $status = 124 ] || die "$1: \`$command\` fails with $status"
 }
@@ -107,7 +107,7 @@ hears blue tour.md 'quorate get'
 hears ready tour.md 'quorate status'
 follow tour.md 'quorate bench --node' >bench &
 bench=$!
-kill_node=$(told tour.md 'kill -9 PID')
+kill_node=$(page_command tour.md 'kill -9 PID')
 eval "${kill_node/PID/$(awk '$3 == "127.0.0.1:7003" { print $2 }' log)}"
 wait_for 'word of the lost node' grep -q 'Start it again' log
 wait "$bench" || die "the bench ends with $?"

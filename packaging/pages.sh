@@ -2,9 +2,9 @@
 
 pages=$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../docs
 
-# told PAGE START: the first command of a page that begins so, with $password in place of the dots, and $net as the
+# page_command PAGE START: the first command of a page that begins so, with $password in place of the dots, and $net as the
 # network of the machines.
-told() {
+page_command() {
   local line
   line=$(awk '
     /^ *```/ { fence = !fence; next }

@@ -110,7 +110,7 @@ on() {
 # follow MACHINE PAGE START: does there what the page tells.
 follow() {
   local command
-  command=$(told "$2" "$3") || exit
+  command=$(page_command "$2" "$3") || exit
   on "$1" "$command"
 }
 
@@ -173,7 +173,7 @@ well() {
 # abreast NODES: the same, and none is behind.
 abreast() { well "$1" && awk 'NR > 1 && $7 != 0 { exit 1 }' "$work/members"; }
 
-start_command=$(told machines.md 'quorate node --config')
+start_command=$(page_command machines.md 'quorate node --config')
 
 # found: makes a cluster of the first three machines, which has no password yet.
 found() {
@@ -183,7 +183,7 @@ found() {
   awk '/^ *```toml/ { fence = 1; next } /^ *```/ { fence = 0 } fence { sub(/^   /, ""); print }' \
     "$pages/machines.md" >"$work/1/etc/quorate/node.toml"
   for i in 1 2 3; do give "$i" "$i"; done
-  adapt=$(told machines.md "sed -i '2s")
+  adapt=$(page_command machines.md "sed -i '2s")
   for i in 2 3; do
     cp "$work/1/etc/quorate/node.toml" "$work/$i/etc/quorate"
     # The page has it for the second machine.
@@ -236,7 +236,7 @@ append() {
     done' - "$work" >"$work/append" 2>&1
 }
 
-# load: sixteen clients, who write down what they see.
+# load: sixteen clients that record a history.
 load() {
   exec nsenter --target "${machine[1]}" --net --mount env QUORATE_PASSWORD="$password" \
     quorate bench --workload mixed --keys 200 --seconds 600 --history "$work/seen.jsonl" \
@@ -287,9 +287,9 @@ done
 ok 'without a password other machines are refused'
 protect
 ok 'a protected cluster of three machines serves'
-[ "$(on 1 "REDISCLI_AUTH=$password $(told encryption.md 'redis-cli --tls')")" = green ] ||
+[ "$(on 1 "REDISCLI_AUTH=$password $(page_command encryption.md 'redis-cli --tls')")" = green ] ||
   die 'redis-cli is not served'
-[ "$(on 1 "QUORATE_PASSWORD=$password $(told encryption.md 'quorate get colour')")" = green ] ||
+[ "$(on 1 "QUORATE_PASSWORD=$password $(page_command encryption.md 'quorate get colour')")" = green ] ||
   die 'a client that encrypts is not served'
 ok 'clients encrypt'
 
@@ -361,7 +361,7 @@ ok 'a debug port that is open wants its token'
 boot 4
 mkdir -p "$work/4/etc/quorate"
 cp "$work/1/etc/quorate/ca.crt" "$work/4/etc/quorate"
-join=$(told members.md 'QUORATE_PASSWORD=... quorate node --join')
+join=$(page_command members.md 'QUORATE_PASSWORD=... quorate node --join')
 if answer=$(on 4 "$join" 2>&1) || [[ $answer != *'this is its node 4'* ]]; then
   die "a node without a certificate is not told to get one: $answer"
 fi
@@ -370,7 +370,7 @@ give 4 4
 start 4 "$join"
 wait_for 'the fourth member' well 'n1 n2 n3.1 n4.1'
 stop 4
-joined_command=$(told members.md 'quorate node --config')
+joined_command=$(page_command members.md 'quorate node --config')
 start 4 "$joined_command"
 wait_for 'the fourth member to come back' well 'n1 n2 n3.1 n4.1'
 ok 'a fourth machine has joined'
@@ -387,7 +387,7 @@ for i in 1 2 3 4; do
     printf '\n[[nodes]]\nnode = 4\npeer = "10.7.0.4:7201"\nresp = "10.7.0.4:7001"\njoined = true\n' >>"$file"
   fi
 done
-on 1 "$(told machines.md 'quorate certs') 4=${net}4" >/dev/null
+on 1 "$(page_command machines.md 'quorate certs') 4=${net}4" >/dev/null
 for i in 1 2 3 4; do give "$i" "$i"; done
 for i in 1 2 3; do start "$i" "$start_command"; done
 start 4 "$joined_command"
@@ -398,7 +398,7 @@ grep -q ' 10.7.0.4:7201  *10.7.0.4:7001$' "$work/members" || die "n4 is still el
 all_there
 ok 'all addresses have changed'
 
-remove=$(told members.md 'quorate members remove 4')
+remove=$(page_command members.md 'quorate members remove 4')
 on 1 "QUORATE_PASSWORD=$password $remove" >/dev/null
 wait_for 'n4 to end' ended 4
 wait "${node[4]}" && status=0 || status=$?
@@ -420,7 +420,7 @@ ok 'a backup is restored in a new cluster'
 wait_for 'the last disk to have everything' abreast 'n1 n2 n3'
 stop 1 2 3
 new_disk 1 2
-recover=$(told backups.md 'quorate recover --from data/n3/data --force-new-group')
+recover=$(page_command backups.md 'quorate recover --from data/n3/data --force-new-group')
 answer=$(on 3 "${recover//data\/n3\/data//var/lib/quorate}" 2>&1) || die "nothing is recovered: $answer"
 mv "$work/3/etc/quorate/saved.backup" "$work"
 new_disk 3

@@ -29,7 +29,7 @@ trap 'exit 130' INT TERM
 # follow PAGE START: does in /etc/quorate what the page tells.
 follow() {
   local command
-  command=$(told "$1" "$2") || exit
+  command=$(page_command "$1" "$2") || exit
   inside bash -c "cd /etc/quorate && $command"
 }
 
@@ -48,7 +48,7 @@ for i in 1 2 3; do
   ip link set "port$i" master switch up
   nsenter --target "${init[$i]}" --net ip link set eth0 up
   nsenter --target "${init[$i]}" --net ip addr add "10.0.0.$i/24" dev eth0
-  # Whoever types these commands may be root already.
+  # The user may be root already.
   cat >"$work/$i/usr/bin/sudo" <<'SUDO'
 #!/bin/sh
 [ "$1" != -u ] || { user=$2 && shift 2 && exec runuser -u "$user" -- "$@"; }
@@ -102,7 +102,7 @@ for i in 2 3; do
   chmod +x "$work/$i/usr/bin/editor"
   # It edits on a terminal only.
   inside env SYSTEMD_EDITOR=/usr/bin/editor \
-    script -qec "$(told packages.md 'sudo systemctl edit')" /dev/null >"$work/edited" 2>&1 ||
+    script -qec "$(page_command packages.md 'sudo systemctl edit')" /dev/null >"$work/edited" 2>&1 ||
     die "systemctl edit: $(<"$work/edited")"
   inside systemctl start quorate
   at=1

@@ -2,7 +2,7 @@
 //
 // node jobs.mjs MODULES LIBRARY put|work HOST:PORT FILE A_SECOND
 //
-// The file gets the number of each job that was acknowledged, or done, a line each. Who hears a chat writes 0 first.
+// The file gets the number of each job that was acknowledged, or done, a line each. A chat listener writes 0 first.
 import { appendFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 
@@ -68,7 +68,7 @@ const libraries = {
     // What is stored has a place in the stream. What could not be stored is said to clients of the same server all the same.
     client.on('said', (number, place) => place && note(number))
     return {
-      // Who has said something hears it when it is stored: that is the acknowledgement.
+      // A sender receives its own message once it is stored. That is the acknowledgement.
       put: () => number => {
         server.emit('said', number)
         return Promise.reject()

@@ -2,7 +2,7 @@
 
 python jobs.py LIBRARY put|work HOST:PORT FILE A_SECOND
 
-The file gets the number of each job that was acknowledged, or done, a line each. Who hears a chat writes 0 first.
+The file gets the number of each job that was acknowledged, or done, a line each. A chat listener writes 0 first.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ def put_all(put, a_second):
     for number in numbers(a_second):
         try:
             put(number)
-        except Exception as error:  # Nobody knows whether it was put.
+        except Exception as error:  # The job may or may not be queued.
             print(number, error, file=sys.stderr)
         else:
             note(number)

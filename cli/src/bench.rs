@@ -101,7 +101,7 @@ fn measure(args: Args) -> Result<Report, Failure> {
         let finished = shared.history.map_or(Ok(()), |history| history.into_inner().finish());
         finished.map_err(|text| Failure::new(Exit::Refused, text))?;
         drop(shared.tally);
-        let tally = Rc::into_inner(tally).expect("nobody counts any more").into_inner();
+        let tally = Rc::into_inner(tally).expect("all clients have ended").into_inner();
         Ok(tally.report("quorate", &shared.load, pipeline))
     })
 }

@@ -15,7 +15,7 @@ pub(crate) fn pause(duration: std::time::Duration) {
 }
 
 /// The time of day, in milliseconds since 1970.
-#[expect(clippy::disallowed_methods, reason = "for a person, who wants to know when it was")]
+#[expect(clippy::disallowed_methods, reason = "people read the time of day")]
 pub(crate) fn wall_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }

@@ -225,7 +225,7 @@ fn is_ours(dir: &Path) -> Result<(), Failure> {
     match names.into_iter().find(|name| ![LOCK, JOINING, CERTS].contains(&&**name)) {
         None => Ok(()),
         Some(found) => Err(refused(format!(
-            "{} holds {found:?} and is no directory of a node that has joined: name an empty one with --dir",
+            "{} holds {found:?} and is not the directory of a joined node: name an empty one with --dir",
             dir.display()
         ))),
     }
@@ -252,7 +252,7 @@ fn moved(
             ports.push(port);
         }
     }
-    let mut note = format!("node {} goes on in {}", config.node, dir.display());
+    let mut note = format!("node {} resumes in {}", config.node, dir.display());
     let has_moved =
         (next.listen_resp, next.listen_peer) != (config.listen_resp, config.listen_peer);
     if has_moved || args.advertise.is_some() {

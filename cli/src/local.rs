@@ -39,8 +39,7 @@ const SOON: Duration = Duration::from_millis(20);
 /// The probe interval after the grace period.
 const LATER: Duration = Duration::from_secs(1);
 /// The message shown when all nodes of the directory were removed.
-const ELSEWHERE: &str =
-    "none of these nodes is a member any more: the cluster may be running elsewhere";
+const ELSEWHERE: &str = "all of these nodes were removed: the cluster may be running elsewhere";
 /// The maximum number of attempts to choose ports, when other programs bind them first.
 const ATTEMPTS: u32 = 5;
 
@@ -450,7 +449,7 @@ impl<'a> Cluster<'a> {
         if self.is_ready {
             self.screen.note(match was_reported {
                 true => "a majority is back: reads and writes are answered again",
-                false => "the others go on: reads and writes are answered",
+                false => "the other nodes continue: reads and writes are answered",
             });
         } else {
             let absent = self.absent(view);
@@ -504,7 +503,7 @@ impl<'a> Cluster<'a> {
         }
         let what = match home.divided() {
             Some(_) => "not every group has a majority, and the keys of those without",
-            None => "no majority of the members is there, and reads and writes",
+            None => "no majority of the members is up, and reads and writes",
         };
         format!(
             "{what} are not answered: {}. Service resumes when enough nodes are back with their directories. \

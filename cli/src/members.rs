@@ -91,7 +91,7 @@ fn manage(args: Args) -> Done {
         Action::Remove { number } => {
             words.extend(["REMOVE".into(), number.clone()]);
             format!(
-                "{} is a member no more: it is notified and stops; its directory is then no longer needed",
+                "{} is no longer a member: it is notified and stops; its directory is then no longer needed",
                 named(number)
             )
         }
@@ -124,7 +124,7 @@ fn manage(args: Args) -> Done {
             let (before, members) = (text(0) == "already", text(1));
             let line = match (args.json, before) {
                 (true, _) => json!({ "members": members, "already_so": before }).to_string(),
-                (false, true) => format!("it is so already, with the members {members}. {done}"),
+                (false, true) => format!("nothing changed; the members are {members}. {done}"),
                 (false, false) => format!("the members are {members}. {done}"),
             };
             let _ = output::say(&line);

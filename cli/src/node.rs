@@ -137,7 +137,7 @@ fn ready_line(ready: Ready, cluster: &str, dir: &Path, json: bool) -> String {
         .to_string()
     } else {
         let how = match (new, awaited.is_empty()) {
-            (_, false) => "blank: it serves once its group has taken it in",
+            (_, false) => "blank: it serves once its group has admitted it",
             (true, true) => "new",
             (false, true) => "resumed",
         };

@@ -120,7 +120,7 @@ fn change(args: Args) -> Done {
             let took_ms = begun.elapsed().as_millis() as u64;
             let line = json!({ "number": number, "settled": settled, "took_ms": took_ms });
             let text = match settled {
-                Some(true) => format!("all shards are in their places after {took_ms} ms"),
+                Some(true) => format!("all shards reached their groups after {took_ms} ms"),
                 _ => return done(args.json, &line.to_string()),
             };
             let _ = output::say(if args.json { line.to_string() } else { text }.as_str());
@@ -275,9 +275,9 @@ fn show(configuration: &Value, json: bool) -> Done {
     });
     let rows: Vec<Vec<String>> = rows.collect();
     text += &output::table(&["group", "nodes", "shards", "which"], &rows);
-    let nobodys = ranges(&json!(0));
-    if !nobodys.is_empty() {
-        text += &format!("\nno group serves {nobodys}: `quorate shards join` a group\n");
+    let unserved = ranges(&json!(0));
+    if !unserved.is_empty() {
+        text += &format!("\nno group serves {unserved}: `quorate shards join` a group\n");
     }
     let _ = output::say(text.trim_end());
     Ok(())

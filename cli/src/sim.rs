@@ -376,7 +376,7 @@ fn report(args: &Args, schedule: &Schedule, failed: &Failed, name: &str) -> Fail
     );
     text += &match &saved {
         Ok(()) => format!(
-            "they are in {}; what happens in them, in space and time, is in {}\n\
+            "the steps are in {}, and their transcript is in {}\n\
              replay: quorate sim --replay {}",
             file.display(),
             drawing.display(),
@@ -420,7 +420,7 @@ fn command(args: &Args, schedule: &Schedule) -> String {
 
 fn make_folder(path: &Path) -> Done {
     fs::create_dir_all(path).map_err(|error| {
-        Failure::usage(format!("{} cannot be made: {error}; see --out", path.display()))
+        Failure::usage(format!("{} cannot be created: {error}; see --out", path.display()))
     })
 }
 

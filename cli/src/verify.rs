@@ -219,7 +219,7 @@ fn is_forbidden(path: &Path) -> bool {
 fn as_whom(dir: &Path) -> String {
     match fs::metadata(dir) {
         Ok(found) => format!(
-            "try again as the user that the node runs as, who owns the directory (user id {}), or as root",
+            "try again as the node's user, which owns the directory (user id {}), or as root",
             found.uid()
         ),
         Err(_) => "try again as the user that the node runs as, or as root".into(),

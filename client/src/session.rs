@@ -60,7 +60,8 @@ impl Sessions {
 impl Name<'_> {
     /// Returns the `QUORATE.ONCE` prefix for the command.
     pub(crate) fn words(&self) -> [String; 3] {
-        let Session { name, serial } = self.session.as_ref().expect("it is there until the end");
+        let Session { name, serial } =
+            self.session.as_ref().expect("the session exists until the drop");
         ["QUORATE.ONCE".into(), name.clone(), serial.to_string()]
     }
 }

@@ -101,8 +101,8 @@ fn beginning(window: &Window) -> String {
         Some((value, version)) => format!("{} v{version}", ValueDisplay(value)),
     };
     match &window.told_by {
-        None => format!("key {key}, at first {held}"),
-        Some(op) => format!("key {key}, at first {held}, as {} tells", named(op)),
+        None => format!("key {key} starts as {held}"),
+        Some(op) => format!("key {key} starts as {held}, according to {}", named(op)),
     }
 }
 

@@ -88,7 +88,7 @@ impl<'de> Visitor<'de> for DataVisitor {
             return Err(de::Error::custom("expected {\"hex\": \"..\"}, found {}"));
         };
         if name != "hex" || map.next_key::<String>()?.is_some() {
-            return Err(de::Error::custom("bytes have the one field \"hex\""));
+            return Err(de::Error::custom("an object for bytes needs exactly one field, \"hex\""));
         }
         match unhex(&hex) {
             Some(bytes) => Ok(Data(bytes.into())),

@@ -236,7 +236,7 @@ impl AdminService {
                 None => Ok(Change::Locate(*node, address.clone())),
             },
             Manage::Replace(node, address) => match (now.member_at(*node), address) {
-                (None, _) => refused(format!("{node} is no member: `add` it")),
+                (None, _) => refused(format!("{node} is not a member: `add` it")),
                 // The group admits the node on its own request, without operator action.
                 (Some(_), None) => Err(Managed::AlreadySo(now.to_string())),
                 (Some(_), Some(address)) => Ok(Change::Locate(*node, address.clone())),

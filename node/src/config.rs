@@ -320,7 +320,7 @@ impl Sharding {
     fn check(&self, numbers: &BTreeSet<u32>) -> Result<(), ConfigError> {
         let invalid = |text: String| Err(ConfigError::Invalid(text));
         if !(1..=SHARDS_MAX).contains(&self.shards) {
-            return invalid(format!("`shards` = {}; 1 to {SHARDS_MAX}", self.shards));
+            return invalid(format!("`shards` = {}; expected 1 to {SHARDS_MAX}", self.shards));
         }
         let mut groups = BTreeSet::new();
         for GroupSpec { group, nodes } in &self.groups {
@@ -339,16 +339,16 @@ impl Sharding {
     }
 }
 
-/// Validates the replica placement of the group named `who`.
-fn check_members(who: &str, nodes: &[u32], numbers: &BTreeSet<u32>) -> Result<(), ConfigError> {
+/// Validates the replica placement of a group.
+fn check_members(group: &str, nodes: &[u32], numbers: &BTreeSet<u32>) -> Result<(), ConfigError> {
     let once: BTreeSet<&u32> = nodes.iter().collect();
     if nodes.is_empty() || once.len() != nodes.len() {
-        let text = format!("{who} must name at least one node, and each once");
+        let text = format!("{group} must name at least one node, and each once");
         return Err(ConfigError::Invalid(text));
     }
     match nodes.iter().find(|node| !numbers.contains(node)) {
         Some(node) => {
-            let text = format!("{who} names node {node}, which is not in `nodes`; add it");
+            let text = format!("{group} names node {node}, which is not in `nodes`; add it");
             Err(ConfigError::Invalid(text))
         }
         None => Ok(()),
@@ -437,14 +437,20 @@ impl NodeConfig {
             return invalid("`cluster_id` must have 1 to 128 bytes".into());
         }
         if self.log_bytes_max < 1024 {
-            return invalid(format!("`log_bytes_max` = {}; at least 1024", self.log_bytes_max));
+            return invalid(format!(
+                "`log_bytes_max` = {}; expected at least 1024",
+                self.log_bytes_max
+            ));
         }
         if self.log_bytes_max > LOG_BYTES_MAX {
-            let text = format!("`log_bytes_max` = {}; at most {LOG_BYTES_MAX}", self.log_bytes_max);
+            let text = format!(
+                "`log_bytes_max` = {}; expected at most {LOG_BYTES_MAX}",
+                self.log_bytes_max
+            );
             return invalid(text);
         }
         if self.clients_max == 0 || self.clients_max > CLIENTS_MAX {
-            let text = format!("`clients_max` = {}; 1 to {CLIENTS_MAX}", self.clients_max);
+            let text = format!("`clients_max` = {}; expected 1 to {CLIENTS_MAX}", self.clients_max);
             return invalid(text);
         }
         for (key, ms) in [
@@ -452,7 +458,7 @@ impl NodeConfig {
             ("login_deadline_ms", self.login_deadline_ms),
         ] {
             if ms == 0 || ms > DEADLINE_MS_MAX {
-                return invalid(format!("`{key}` = {ms}; 1 to {DEADLINE_MS_MAX} (a day)"));
+                return invalid(format!("`{key}` = {ms}; expected 1 to {DEADLINE_MS_MAX} (a day)"));
             }
         }
         let is_word =
@@ -463,7 +469,8 @@ impl NodeConfig {
             );
         }
         if self.group_threads > THREADS_MAX {
-            let text = format!("`group_threads` = {}; at most {THREADS_MAX}", self.group_threads);
+            let text =
+                format!("`group_threads` = {}; expected at most {THREADS_MAX}", self.group_threads);
             return invalid(text);
         }
         self.sharding.as_ref().map_or(Ok(()), |sharding| sharding.check(&numbers))

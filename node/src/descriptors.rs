@@ -43,7 +43,7 @@ pub fn share(wanted: usize, limit: u64) -> Result<(usize, Option<String>), Strin
         return Ok((wanted, None));
     }
     let note = format!(
-        "at most {left} clients can be connected, and not {wanted} (`clients_max`): this process may open \
+        "at most {left} clients can be connected, not {wanted} (`clients_max`): this process may open \
          {limit} files. Raise the hard limit (`ulimit -Hn`, or LimitNOFILE= of its service) for more"
     );
     Ok((left as usize, Some(note)))

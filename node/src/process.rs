@@ -179,7 +179,7 @@ async fn wait_for_end(
         biased;
         signal = signals.next() => (signal, None),
         () = stop => ("a stop was requested", None),
-        Some(why) = removed.recv() => ("it is a member no more", Some(why)),
+        Some(why) = removed.recv() => ("it is no longer a member", Some(why)),
     };
     tracing::info!("the node stops: {why}");
     Ok(removed)

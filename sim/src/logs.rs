@@ -556,7 +556,7 @@ impl Apps {
                 continue;
             }
             if index != app.next {
-                self.wrong.push(format!("{node} applies {index}, {} is next", app.next));
+                self.wrong.push(format!("{node} applies {index}, but {} is next", app.next));
             }
             app.next = index.next();
             let Some(proposal) = proposal else { continue };
@@ -564,7 +564,9 @@ impl Apps {
             let command = command_of(&proposal.command);
             let known = *self.log.entry(index).or_insert(command);
             if known != command {
-                self.wrong.push(format!("{index}: {node} applies {command}, another one {known}"));
+                self.wrong.push(format!(
+                    "{index}: {node} applies {command}, but another node applied {known}"
+                ));
             }
             app.applied.insert(index, command);
             due |= (index.0 + 1) % 10 == 0;

@@ -47,7 +47,7 @@ pub async fn wait_for(peers: &[Peer], seq: u64, wanted: usize) {
         pause = (pause * 2).min(1280);
     }
     let tail = world.trace.tail(60);
-    panic!("too few decided instance {seq}: {count} of {wanted}\n{tail}");
+    panic!("too few peers decided instance {seq}: {count} of {wanted}\n{tail}");
 }
 
 /// One peer: start, status, done, max, min.

@@ -170,7 +170,7 @@ fn judge_any(seed: u64, options: Options, test: AnyTest<'_>) -> Option<Violation
         .enable_time()
         .start_paused(true)
         .build()
-        .expect("a runtime without I/O needs nothing of the machine");
+        .expect("a runtime without I/O always starts");
     let local = LocalSet::new();
     let violation = local.block_on(&runtime, async {
         let keep_trace = options.keep_trace || std::env::var(TRACE_FILE).is_ok();

@@ -166,7 +166,7 @@ fn a_directory_that_is_in_use_or_of_somebody_else_is_refused() {
     second.configs[0].bootstrap = false;
     second.start(0);
     wait_until("it says what it waits for", || {
-        second.log(0).contains("(blank: it serves once its group has taken it in)").then_some(())
+        second.log(0).contains("(blank: it serves once its group has admitted it)").then_some(())
     });
 
     cluster.start(0);

@@ -553,7 +553,7 @@ fn old_directory_comes_back(engine: Engine) {
     let (code, _, said) =
         crate::common::run(crate::common::quorate().args(["node", "--config"]).arg(config));
     assert_eq!(code, Some(71), "{said}");
-    assert!(said.contains("n3 is a member no more: n3.1 has taken its place"), "{said}");
+    assert!(said.contains("n3 is no longer a member: n3.1 has taken its place"), "{said}");
     assert!(said.contains("set it aside"), "{said}");
     disks.append(0, "k", "c");
     fs::rename(&dir, aside("old")).unwrap();

@@ -219,11 +219,11 @@ fn local_says_what_is_true_of_nodes_that_others_start() {
     let mut local = Local::start(dir, &["--port", "0"]);
     let ready = local.ready();
     signal("-KILL", pid(&ready, 1));
-    local.note("the others go on");
+    local.note("the other nodes continue");
     let first = by_hand(&config_file(dir, 1));
     wait_until("it is back", || connect(resp(dir, 1)).ok());
     signal("-KILL", pid(&ready, 2));
-    local.note("the others go on");
+    local.note("the other nodes continue");
     set(resp(dir, 3), "k", "a");
     signal("-KILL", pid(&ready, 3));
     let note = local.note("are not answered");

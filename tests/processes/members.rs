@@ -196,7 +196,10 @@ fn a_group_grows_from_three_to_five_and_back_under_load(engine: Engine) {
         let number = (gone + 1).to_string();
         change(via, &["remove", &number]);
         let said = ended(&mut cluster, gone);
-        assert!(said.contains(&format!("n{number} is a member no more: it was removed")), "{said}");
+        assert!(
+            said.contains(&format!("n{number} is no longer a member: it was removed")),
+            "{said}"
+        );
         assert!(said.contains("let a new node join"), "{said}");
         progress("writes after a removal");
     }
@@ -209,7 +212,7 @@ fn a_group_grows_from_three_to_five_and_back_under_load(engine: Engine) {
     let said_before = cluster.log(leader).len();
     cluster.start(leader);
     let said = ended(&mut cluster, leader).split_off(said_before);
-    assert!(said.contains("is a member no more: it was removed"), "{said}");
+    assert!(said.contains("is no longer a member: it was removed"), "{said}");
     load.stop.store(true, SeqCst);
     clients.into_iter().for_each(|client| client.join().unwrap());
     // Restart the remaining nodes. They must find each other, although the initial configuration
@@ -287,7 +290,11 @@ fn a_node_that_is_killed_while_it_joins_goes_on(engine: Engine) {
     change(cluster.resp(2), &["remove", "4"]);
     for _ in 0..2 {
         assert_eq!(four.ended(), Some(REMOVED), "{}", four.log());
-        assert!(four.log().contains("n4.1 is a member no more: it was removed"), "{}", four.log());
+        assert!(
+            four.log().contains("n4.1 is no longer a member: it was removed"),
+            "{}",
+            four.log()
+        );
         four.start(cluster.resp(1));
     }
 }
@@ -316,7 +323,7 @@ fn the_leader_is_killed_in_the_middle_of_a_change(engine: Engine) {
         change(via, &["remove", &number]);
         ended(&mut cluster, victim);
         let (code, said) = members(via, &["remove", &number]);
-        assert!(code == Some(0) && said.contains("so already"), "{said}");
+        assert!(code == Some(0) && said.contains("nothing changed"), "{said}");
         assert_eq!(voters(via).len(), members_now.len() - 1);
         set(via, "k", &round.to_string());
     }
@@ -336,9 +343,9 @@ fn what_cannot_be_done_is_said(engine: Engine) {
         let (code, out, err) = run(&mut joiner.command(via));
         (code, out + &err)
     };
-    refused(members(via, &["remove", "9"]), 1, "n9 is no member; the members are n1,n2,n3");
+    refused(members(via, &["remove", "9"]), 1, "n9 is not a member; the members are n1,n2,n3");
     refused(members(via, &["remove", "x"]), 1, "is not a node");
-    refused(members(via, &["replace", "9"]), 1, "n9 is no member");
+    refused(members(via, &["replace", "9"]), 1, "n9 is not a member");
     refused(members(via, &["add", "3", "127.0.0.1:1"]), 1, "n3 is a member already");
     refused(members(via, &["add", "7", "nowhere"]), 1, "is not an address");
     let taken = cluster.configs[1].listen_peer.to_string();
@@ -357,7 +364,7 @@ fn what_cannot_be_done_is_said(engine: Engine) {
     refused(joins(&foreign, via), 1, "holds \"letters.txt\"");
     let mut data = Joiner::new(&cluster, "data");
     data.dir.clone_from(&cluster.configs[0].dir);
-    refused(joins(&data, via), 1, "no directory of a node that has joined");
+    refused(joins(&data, via), 1, "not the directory of a joined node");
     let file = Joiner::new(&cluster, "file");
     fs::write(&file.dir, "a file").unwrap();
     refused(joins(&file, via), 1, "cannot be used");
@@ -380,7 +387,7 @@ fn what_cannot_be_done_is_said(engine: Engine) {
     refused(members(via, &["remove", "1"]), 1, "it is the last member");
     // A node that was removed while down learns of it on restart.
     cluster.start(2);
-    assert!(ended(&mut cluster, 2).contains("n3 is a member no more"));
+    assert!(ended(&mut cluster, 2).contains("n3 is no longer a member"));
     set(via, "k", "still there");
 }
 
@@ -466,7 +473,7 @@ fn members_are_added_and_replaced_by_hand(engine: Engine) {
     change(cluster.resp(1), &add);
     assert!(list(cluster.resp(1)).contains(&("n7".into(), "expected".into())));
     let (code, said) = members(cluster.resp(1), &add);
-    assert!(code == Some(0) && said.contains("so already"), "{said}");
+    assert!(code == Some(0) && said.contains("nothing changed"), "{said}");
     cluster.start(3);
     assert_eq!(get(resp, "k").as_deref(), Some("a"));
     wait_until("it votes", || (voters(resp) == ["n1", "n2", "n3", "n7.1"]).then_some(()));

@@ -395,7 +395,7 @@ fn the_metrics_have_names_and_types() {
     assert_eq!(shown.samples["quorate_build_info{node=\"n1\",version=\"0.0.0-test\"}"], 1.0);
     assert_eq!(shown.samples["quorate_cluster_link_up{node=\"n1\",peer=\"n2\"}"], 0.0);
     let links = shown.samples.keys().filter(|sample| sample.starts_with("quorate_cluster_link_up"));
-    assert_eq!(links.count(), 1, "neither the node itself nor whoever is no peer has a link");
+    assert_eq!(links.count(), 1, "only peers have links");
     assert_eq!(shown.samples["quorate_disk_available_bytes{node=\"n1\"}"], 7.0);
 }
 

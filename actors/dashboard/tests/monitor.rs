@@ -97,7 +97,7 @@ impl Scene {
     /// Each node's reachability and lag in the last reply.
     fn last(&self) -> Vec<(u32, bool, Option<u64>)> {
         let views = self.views.lock().unwrap();
-        let last = views.last().expect("whoever looks is answered");
+        let last = views.last().expect("each look is answered");
         last.iter().map(|view| (view.node.0, view.reachable, view.behind)).collect()
     }
 }

@@ -103,7 +103,7 @@ impl SlotMap {
             (*group, view.row(*group, places))
         });
         let rows: BTreeMap<GroupId, Row> = rows.collect();
-        let nobodys = |slots: RangeInclusive<u16>| {
+        let unserved = |slots: RangeInclusive<u16>| {
             let stays = move |slot: u16| {
                 let last = former.row(slot).first;
                 let first = if view.is_alive(last) { last } else { 0 };
@@ -113,13 +113,13 @@ impl SlotMap {
         };
         let shards = configuration.shards();
         if shards == 0 {
-            return SlotMap::of(nobodys(ALL));
+            return SlotMap::of(unserved(ALL));
         }
         SlotMap::of((0..shards).map(ShardId).flat_map(|shard| {
             let owner = configuration.owner(shard);
             match owner.and_then(|group| rows.get(&group)) {
                 Some(row) => vec![(shard.slots(shards), row.clone())],
-                None => nobodys(shard.slots(shards)),
+                None => unserved(shard.slots(shards)),
             }
         }))
     }

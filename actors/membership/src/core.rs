@@ -269,7 +269,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
                         || self.peers.is_dispensable(*node, configuration)) =>
             {
                 let text = format!(
-                    "{node} is a member no more: {}. The group cannot use its directory; set it \
+                    "{node} is no longer a member: {}. The group cannot use its directory; set it \
                      aside, and {} to rejoin",
                     match configuration.member_at(*node) {
                         Some(next) => format!("{next} has taken its place"),
@@ -319,7 +319,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
         if let Change::Remove(node) = change {
             let is_unknown = !now.lives.contains_key(&node.home());
             if now.member_at(*node).is_none() && is_unknown {
-                return refused(format!("{} is no member; the members are {now}", node.home()));
+                return refused(format!("{} is not a member; the members are {now}", node.home()));
             }
             if let Some(why) = self.peers.danger_without(node.home(), now) {
                 return refused(why);

@@ -211,7 +211,7 @@ fn whoever_lives_no_more_is_told_and_says_nothing_after() {
     let without = formed().after(&Change::Remove(NodeId(3))).unwrap();
     assert!(
         receive(&mut removed, 1, members_message(without.clone())).is_empty(),
-        "one of two who stay"
+        "one of two remaining members"
     );
     assert!(receive(&mut removed, 1, members_message(without.clone())).is_empty(), "still one");
     let outbound = receive(&mut removed, 2, members_message(without));
@@ -361,7 +361,7 @@ fn nobody_is_removed_who_is_a_stranger_the_last_one_or_needed() {
         assert!(why.contains(part), "{why}");
     };
     let mut one = knowing(1, &formed());
-    refused(manage(&mut one, Change::Remove(NodeId(9))), "n9 is no member");
+    refused(manage(&mut one, Change::Remove(NodeId(9))), "n9 is not a member");
     receive(&mut one, 1, Message::Reached(NodeId(3), false));
     refused(manage(&mut one, Change::Remove(NodeId(2))), "n3 cannot be reached");
     let outbound = manage(&mut one, Change::Remove(NodeId(3)));
@@ -430,7 +430,7 @@ fn who_is_told_of_others_passes_it_on_and_asks_them_too() {
     let [Outbound::Peers(to, Message::JoinRequest { .. })] = &outbound[..] else {
         panic!("{outbound:?}")
     };
-    assert!(to.contains(&NodeId(4)), "who may lead: {to:?}");
+    assert!(to.contains(&NodeId(4)), "a possible leader: {to:?}");
 }
 
 /// A node that removes itself still replies to its operator.

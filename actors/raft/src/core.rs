@@ -131,10 +131,10 @@ impl Peer {
                     (None, Some(base))
                 }
             };
-            if let Some((of, who)) = vote
-                && (of > term || (of == term && who.is_some()))
+            if let Some((of, candidate)) = vote
+                && (of > term || (of == term && candidate.is_some()))
             {
-                (term, voted_for) = (of, who);
+                (term, voted_for) = (of, candidate);
             }
             if let Some(newer) = newer_base
                 && base.as_ref().is_none_or(|base| newer.log_index >= base.log_index)

@@ -169,7 +169,7 @@ impl fmt::Display for Refusal {
             Refusal::GroupZero => f.write_str("g0 is reserved; use g1 or higher"),
             Refusal::NoNodes(group) => write!(f, "name the nodes of {group}"),
             Refusal::UnknownGroup(group) => {
-                write!(f, "{group} is no member; `quorate shards query` lists them")
+                write!(f, "{group} is not a member; `quorate shards query` lists them")
             }
             Refusal::UnknownShard(shard) => {
                 write!(f, "there is no {shard}; `quorate shards query` lists them")

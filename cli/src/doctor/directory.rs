@@ -159,7 +159,7 @@ fn judge_content(facts: &Facts) -> Finding {
                 false => Finding::wrong(
                     DATA,
                     format!(
-                        "{text}, and the configuration is for node {} of {}",
+                        "{text}, but the configuration is for node {} of {}",
                         facts.expected.0, facts.expected.1
                     ),
                     "write the directory of this node into its configuration (`dir`)",
@@ -179,7 +179,7 @@ fn judge_content(facts: &Facts) -> Finding {
     match (facts.is_on_its_disk, facts.bootstrap) {
         (Some(false), _) => Finding::wrong(
             DATA,
-            format!("{nothing}, and its data was on another disk"),
+            format!("{nothing}, but its data was on another disk"),
             "mount that disk before the node starts",
         ),
         (_, false) => Finding::wrong(

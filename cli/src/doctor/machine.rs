@@ -44,11 +44,11 @@ fn judge_files(clients_max: usize, limit: u64, is_of_node: bool) -> Finding {
         Ok((clients, None)) => Finding::well(FILES, format!("enough for {clients} clients")),
         Ok((clients, Some(_))) => Finding::look(
             FILES,
-            format!("{of} can serve {clients} clients, and not {clients_max} (`clients_max`)"),
+            format!("{of} can serve {clients} clients, not {clients_max} (`clients_max`)"),
             raise,
         ),
         Err(_) => {
-            Finding::wrong(FILES, format!("{of} may open only {limit}, and does not start"), raise)
+            Finding::wrong(FILES, format!("{of} may open only {limit}, too few to start"), raise)
         }
     }
 }

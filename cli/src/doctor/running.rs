@@ -51,12 +51,12 @@ pub(super) fn judge(node: &NodeState) -> Finding {
         ),
         Ok(status) if status.full => Finding::wrong(
             ABOUT,
-            format!("it runs{process}, and refuses writes: disks are full"),
+            format!("it runs{process}, but refuses writes: disks are full"),
             "free disk space; DEL still works",
         ),
         Ok(status) if !status.ready => Finding::look(
             ABOUT,
-            format!("it runs{process}, and is not ready yet"),
+            format!("it runs{process}, but is not ready yet"),
             "it may be loading its data or waiting for the other nodes: see below",
         ),
         Ok(_) => Finding::well(ABOUT, format!("it runs{process} and is ready")),

@@ -43,7 +43,7 @@ pub(super) fn unreadable(error: &ConfigError) -> Finding {
             "examine it as root: `sudo quorate doctor`"
         }
         ConfigError::Unreadable(..) => "--config names another file",
-        _ => "correct it: the page on configuration has every key",
+        _ => "correct it: docs/configuration.md lists every key",
     };
     Finding::wrong(CONFIGURATION, error.to_string().trim_end(), advice)
 }
@@ -58,13 +58,13 @@ fn judge(config: &NodeConfig, is_forgotten: bool) -> Vec<Finding> {
     }
     if config.bootstrap && is_forgotten {
         findings.push(look(
-            "it has `bootstrap = true`, and the cluster is formed".into(),
+            "it has `bootstrap = true`, but the cluster is already formed".into(),
             "remove that line: with an unmounted disk it would form a new, empty cluster",
         ));
     }
     if config.nodes.len() == 2 {
         findings.push(look(
-            "the cluster has two nodes, and stops when one does".into(),
+            "the cluster has two nodes, so it stops if either fails".into(),
             "add a third node: three nodes tolerate one failure",
         ));
     }
@@ -72,7 +72,7 @@ fn judge(config: &NodeConfig, is_forgotten: bool) -> Vec<Finding> {
     let port = own.and_then(|own| own.peer.rsplit_once(':')?.1.parse::<u16>().ok());
     if let Some(port) = port.filter(|port| *port != config.listen_peer.port()) {
         findings.push(look(
-            format!("others look for it at port {port}, and it listens at {}", config.listen_peer),
+            format!("other nodes expect it at port {port}, but it listens at {}", config.listen_peer),
             "make `peer` in its entry of `nodes` and `listen_peer` agree, unless something forwards the port",
         ));
     }
@@ -95,7 +95,7 @@ fn judge_ports(ports: &[Port], is_up: bool) -> Vec<Finding> {
         let (text, advice) = match (taken, is_up) {
             (None, false) | (Some(io::ErrorKind::AddrInUse), true) => return None,
             (None, true) => {
-                let text = format!("the node runs, and does not listen at {key} {address}");
+                let text = format!("the node runs, but does not listen at {key} {address}");
                 return Some(Finding::look(
                     PORTS,
                     text,

@@ -95,7 +95,7 @@ impl Screen {
                 (None, None) => "has ended".to_string(),
             };
             if *code == Some(Kind::Removed as i32) {
-                return format!("{} {how}: it is a member no more", self.prefix(*node));
+                return format!("{} {how}: it is no longer a member", self.prefix(*node));
             }
             let again = format!("{} node --config {}", self.program, config.display());
             format!("{} {how}. Start it again: {again}", self.prefix(*node))
@@ -153,7 +153,7 @@ impl Screen {
             format!("curl -s http://{}/debug/actors", reached(first.ports.debug)),
         ];
         if let (Some(pid), true) = (first.pid, nodes.len() > 2) {
-            lines.push(format!("kill -9 {pid}    # node {}: the others go on", first.node));
+            lines.push(format!("kill -9 {pid}    # node {}: the other nodes continue", first.node));
         }
         let mut text = "Try, in another terminal:\n".to_string();
         for line in lines {

@@ -32,7 +32,7 @@ fn refused(hello: &Hello) -> String {
     let before = pins.clone();
     let known = |node| node == NodeId(2) || node == NodeId(3);
     let text = judge_hello(&identity(), known, &mut pins, hello).unwrap_err().to_string();
-    assert_eq!(pins, before, "who is refused leaves no trace");
+    assert_eq!(pins, before, "a refused peer leaves no pin");
     text
 }
 

@@ -102,7 +102,7 @@ fn a_window_is_drawn_as_text() {
          2:                   [get b] [get a]",
     );
     let expected = "\
-key \"x\", at first \"b\", as get → \"b\" of client 2 (19..25 us) tells
+key \"x\" starts as \"b\", according to get → \"b\" of client 2 (19..25 us)
 client 2  ! get → \"a\" !
 no order explains get → \"a\" of client 2 (27..33 us)
 ";
@@ -118,7 +118,7 @@ fn a_window_keeps_what_the_violation_needs_and_no_more() {
          4:   [get b] [get a]           [append z]",
     );
     let expected = "\
-key \"x\", at first absent
+key \"x\" starts as absent
 client 1  | put \"a\" ? ~~~~~~~~~~~~~~~~~
 client 2  | put \"b\" ? ~~~~~~~~~~~~~~~~~
 client 3    | get → \"a\" | | get → \"b\" |

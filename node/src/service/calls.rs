@@ -99,7 +99,7 @@ fn outcome<R>(answers: Answers<R>) -> Result<R, Error> {
         Some(Outcome::Done(reply)) => Ok(reply),
         Some(Outcome::Busy) => too_many(),
         Some(Outcome::Full) => {
-            refused("the disks of a majority of the nodes have no room to spare; make room")
+            refused("the disks of a majority of the nodes are full; free some space")
         }
         Some(Outcome::Early | Outcome::NotPlaced) => {
             refused("the command could not be applied yet; try again")

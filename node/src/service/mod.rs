@@ -152,7 +152,7 @@ fn check<C: Serialize + DeserializeOwned>(command: &C) -> Result<(), String> {
     let bytes = bytes.map_err(|error| format!("the command cannot be encoded: {error}"))?;
     if bytes.len() > COMMAND_BYTES_MAX {
         let length = bytes.len();
-        return Err(format!("the command has {length} bytes; at most {COMMAND_BYTES_MAX}"));
+        return Err(format!("the command has {length} bytes; the limit is {COMMAND_BYTES_MAX}"));
     }
     quorate_protocol::decode::<C>(&bytes).map(drop).map_err(|error| {
         format!("the command cannot be decoded: {error}. Derive Serialize and Deserialize for it")

@@ -138,7 +138,7 @@ async fn learn(world: &World) -> Result<(), Violation> {
             }
         };
         if timeout(CONVERGE_MAX, asked).await.is_err() {
-            let text = format!("{group} on {node} does not answer, all is healed");
+            let text = format!("{group} on {node} does not answer after healing");
             return Err(Violation::new("all-converge", text));
         }
     }

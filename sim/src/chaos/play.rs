@@ -726,7 +726,7 @@ impl Player {
             let client = self.record.client(Client::new(&self.world, vec![server]));
             for key in 0..keys {
                 if timeout(CONVERGE_MAX, client.get(&format!("k{key}"))).await.is_err() {
-                    return stuck(format!("{server} does not answer, all is healed"));
+                    return stuck(format!("{server} does not answer after healing"));
                 }
             }
         }

@@ -72,7 +72,7 @@ pub(super) async fn check_group(
         let at_one_go = LOG_BYTES_MAX + LOG_ENTRIES_MAX * schedule.value_bytes.max(large);
         let (most, size) = ((LOG_TIMES_MAX * max).max(at_one_go), world.log_size().await);
         if size > most {
-            let text = format!("{size} bytes of log are kept, a checkpoint is due after {max}");
+            let text = format!("the log holds {size} bytes, but a checkpoint is due after {max}");
             return Err(Violation::new("logs-are-bounded", text));
         }
     }

@@ -80,7 +80,7 @@ impl Members {
             let before = self.newest.lives.get(machine).map_or(0, |life| life.number);
             let same = self.given.get(&node).is_none_or(|to| *to == life.incarnation);
             if life.number < before || !same {
-                let text = format!("{node} is given to {}: {next}", life.incarnation);
+                let text = format!("{node} was assigned to {}: {next}", life.incarnation);
                 return broken("a-life-is-given-once", text);
             }
             self.given.insert(node, life.incarnation);
@@ -102,7 +102,10 @@ impl Members {
         for (machine, life) in &reported.lives {
             let name = machine.in_life(life.number);
             if self.given.get(&name) != Some(&life.incarnation) {
-                let text = format!("{node} says that {name} is {}: not chosen", life.incarnation);
+                let text = format!(
+                    "{node} reports that {name} is {}, but that was never chosen",
+                    life.incarnation
+                );
                 return broken("only-the-chosen-are-members", text);
             }
         }

@@ -132,7 +132,11 @@ impl Deliveries {
                     let at = entry.index;
                     return broken(
                         "one-value-per-index",
-                        format!("{node} hands over {} at {at}, another node {}", s(id), s(*known)),
+                        format!(
+                            "{node} delivers {} at {at}, but another node delivered {}",
+                            s(id),
+                            s(*known)
+                        ),
                     );
                 }
                 Some(_) => {}

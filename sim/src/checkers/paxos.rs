@@ -159,12 +159,15 @@ impl Checker {
             }
         } else {
             if promised < observed.promised {
-                let text = format!("{node} had promised {}, now {promised}", observed.promised);
+                let text =
+                    format!("{node} lowered its promise from {} to {promised}", observed.promised);
                 return broken("promises-never-fall", text);
             }
             if forgotten < observed.forgotten {
-                let text =
-                    format!("{node} had forgotten below {}, now {forgotten}", observed.forgotten);
+                let text = format!(
+                    "{node} lowered its truncation point from {} to {forgotten}",
+                    observed.forgotten
+                );
                 return broken("forgotten-stays-forgotten", text);
             }
         }
@@ -201,7 +204,7 @@ impl Checker {
         };
         let commitments = self.commitments.entry(node).or_default();
         if *ballot < commitments.promised {
-            let text = format!("{node} says {answer}, and has promised {}", commitments.promised);
+            let text = format!("{node} sends {answer}, but has promised {}", commitments.promised);
             return broken("promises-are-kept", text);
         }
         if matches!(answer, Answer::Promise { .. }) {
@@ -228,7 +231,7 @@ impl Checker {
                 && *known != value
             {
                 let text = format!(
-                    "{node} votes for {} at slot {slot} in {ballot}, proposed was {}",
+                    "{node} votes for {} at slot {slot} in {ballot}, but the proposal was {}",
                     s(value),
                     s(*known)
                 );
@@ -246,7 +249,7 @@ impl Checker {
             match self.chosen.get(slot) {
                 Some((known, before)) if *known != value => {
                     let text = format!(
-                        "{} is chosen for slot {slot} in {ballot}, {} was in {before}",
+                        "{} is chosen for slot {slot} in {ballot}, but {} was chosen in {before}",
                         s(value),
                         s(*known)
                     );
@@ -301,7 +304,7 @@ impl Checker {
             match self.proposed.get(&(*slot, *ballot)) {
                 Some(known) if *known != value => {
                     let text = format!(
-                        "{node} proposes {} for slot {slot} in {ballot}, before it was {}",
+                        "{node} proposes {} for slot {slot} in {ballot}, but it proposed {} before",
                         s(value),
                         s(*known)
                     );
@@ -361,7 +364,7 @@ impl Checker {
             let known = self.chosen.get(slot).map(|(known, _)| *known);
             if known != Some(id(value)) && !self.chosen.is_beyond(slot) {
                 let text = format!(
-                    "{node} announces {} at slot {slot}, chosen is {}",
+                    "{node} announces {} at slot {slot}, but {} is chosen",
                     s(id(value)),
                     known.map_or_else(|| "nothing".into(), s)
                 );
@@ -390,11 +393,11 @@ impl Checker {
             if known.is_some_and(|known| known != value) {
                 let known = s(known.flatten());
                 let text =
-                    format!("{node} hands over {} at slot {slot}, chosen is {known}", s(value));
+                    format!("{node} delivers {} at slot {slot}, but {known} is chosen", s(value));
                 return broken("only-the-chosen-is-handed-over", text);
             }
             if known.is_none() && slot >= self.bound {
-                let text = format!("{node} hands over slot {slot}, which no majority has accepted");
+                let text = format!("{node} delivers slot {slot}, which no majority has accepted");
                 return broken("only-the-chosen-is-handed-over", text);
             }
         }

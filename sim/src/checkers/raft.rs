@@ -105,11 +105,12 @@ impl Checker {
         }
         let (term, commit, log) = (peer.term(), peer.commit(), peer.log());
         if term < observed.term {
-            let text = format!("{node} was in {}, now in {term}", observed.term);
+            let text = format!("{node} went back from {} to {term}", observed.term);
             return broken("terms-never-fall", text);
         }
         if commit < observed.commit {
-            let text = format!("{node} had committed through {}, now {commit}", observed.commit);
+            let text =
+                format!("{node} lowered its commit index from {} to {commit}", observed.commit);
             return broken("commit-never-falls", text);
         }
         let former = std::mem::replace(&mut observed.commit, commit);
@@ -145,7 +146,7 @@ impl Checker {
                 };
                 if (entry.term, id(entry)) != (known.term, known.id) {
                     let text = format!(
-                        "{node} has {} of {} committed at {log_index}, where {} of {} is",
+                        "{node} has {} of {} committed at {log_index}, but the committed entry is {} of {}",
                         s(id(entry)),
                         entry.term,
                         s(known.id),
@@ -273,7 +274,9 @@ impl Checker {
         if let Some(vote) = vote {
             match commitments.votes.get(&term) {
                 Some(former) if *former != vote => {
-                    let text = format!("{node} votes for {vote} in {term}, and did for {former}");
+                    let text = format!(
+                        "{node} votes for {vote} in {term}, but already voted for {former}"
+                    );
                     return broken("one-vote-per-term", text);
                 }
                 _ => commitments.votes.insert(term, vote),
@@ -308,7 +311,7 @@ impl Checker {
     pub(super) fn on_event(&mut self, node: NodeId, event: &Event) -> Checked {
         let Event::Chosen { position, .. } = event else { return Ok(()) };
         if LogIndex(position.log_index) > self.through {
-            let text = format!("{node} hands over through entry {}", position.log_index);
+            let text = format!("{node} delivers entries through {}", position.log_index);
             return broken("only-the-committed-is-handed-over", text);
         }
         Ok(())

@@ -41,7 +41,7 @@ impl Checker {
             let (known, now) = (known.number, configuration.number);
             return broken(
                 "configurations-go-up",
-                format!("{group} has taken over {known}, and then {now}"),
+                format!("{group} adopted {known}, and then {now}"),
             );
         }
         for shard in std::mem::take(&mut known.served) {

@@ -117,5 +117,5 @@ fn a_former_life_is_known_for_one() {
     assert!(is_former(&replaced, NodeId(3)));
     assert!(!is_former(&replaced, NodeId(3).in_life(1)));
     assert!(!is_former(&replaced, NodeId(3).in_life(2)), "not heard of yet");
-    assert!(is_former(&replaced, NodeId(9)), "removed: life 0 is of those who formed it");
+    assert!(is_former(&replaced, NodeId(9)), "removed: generation 0 belongs to the founders");
 }

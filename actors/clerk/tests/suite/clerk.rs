@@ -139,7 +139,7 @@ fn what_is_sent_again_keeps_its_serial_and_goes_to_the_next_server() {
         scene.after(1).await;
         assert_eq!(scene.reported(), [(7, Outcome::Done(stored(1)))]);
         scene.after(1000).await;
-        assert!(scene.sent().is_empty(), "nothing is sent for who has been answered");
+        assert!(scene.sent().is_empty(), "an answered operation is not sent again");
     });
 }
 

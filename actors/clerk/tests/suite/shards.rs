@@ -387,7 +387,7 @@ fn a_detour_keeps_the_serial() {
         assert_eq!(first.group, A);
         scene.answer(&first, wrong_group(B, 1)).await;
         let second = scene.one();
-        assert_eq!(second.group, B, "who is said to have it, and at once");
+        assert_eq!(second.group, B, "the named owner is asked at once");
         assert!(scene.asked().is_empty(), "nobody knows of a newer configuration");
         // B has a newer configuration, and names no other group.
         scene.answer(&second, wrong_group(GroupId(0), 2)).await;

@@ -348,7 +348,7 @@ fn shards() {
         ("SHARDS JOIN 1", "-ERR g1 is a member already\n"),
         ("SHARDS JOIN 3 G2", ":2\n"),
         ("SHARDS LEAVE g3", ":3\n"),
-        ("SHARDS LEAVE g3", "-ERR g3 is no member; `quorate shards query` lists them\n"),
+        ("SHARDS LEAVE g3", "-ERR g3 is not a member; `quorate shards query` lists them\n"),
         (
             "SHARDS LEAVE g1 2",
             "-ERR nobody would be left to have the data: let another group join first\n",
@@ -358,7 +358,7 @@ fn shards() {
         ("SHARDS MOVE s0 g2", ":4\n"),
         ("SHARDS MOVE 7 1", ":5\n"),
         ("SHARDS MOVE s8 g2", "-ERR there is no s8; `quorate shards query` lists them\n"),
-        ("SHARDS MOVE s0 g7", "-ERR g7 is no member; `quorate shards query` lists them\n"),
+        ("SHARDS MOVE s0 g7", "-ERR g7 is not a member; `quorate shards query` lists them\n"),
         ("SHARDS MOVE g0 g2", "-ERR 'g0' is not a shard: write s2 or 2\n"),
         ("SHARDS MOVE s65536 g2", "-ERR 's65536' is not a shard: write s2 or 2\n"),
         ("SHARDS MOVE s0", &format!("{ROOM} 'shards|move' command\n")),

@@ -35,7 +35,7 @@ fn it_is_a_cluster_only_where_clients_are_redirected() {
             assert!(server.command("HELLO 2").contains(&greeting));
             let config = server.command("CONFIG GET cluster-enabled");
             assert!(config.ends_with(&format!("\\r\\n{word}\\r\\n")), "{config}");
-            assert!(server.command("CLUSTER SLOTS").starts_with('*'), "whoever asks is answered");
+            assert!(server.command("CLUSTER SLOTS").starts_with('*'), "the command still answers");
         }
     }
 }
@@ -171,7 +171,7 @@ fn silent_clients_are_disconnected_after_their_time() {
         assert_eq!(others[0].stream.read(&mut [0]).await.unwrap(), 0, "it was silent");
         assert_eq!(scene.command("CONFIG SET timeout 0").await, "+OK\r\n");
         let heard = scene.command("PUBLISH c hello").await;
-        assert_eq!(heard, ":1\r\n", "who listens need not speak");
+        assert_eq!(heard, ":1\r\n", "a silent subscriber stays connected");
         let monitors = scene.command("CLIENT LIST").await.matches("flags=O").count();
         assert_eq!(monitors, 1);
     });

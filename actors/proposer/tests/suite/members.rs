@@ -80,7 +80,7 @@ fn only_voters_of_the_stretch_count() {
     assert_eq!(prepares(&said), [N1]);
     let ballot = leader.highest();
     let said = say(&mut leader, N1, promise(ballot, vec![]));
-    assert_eq!(prepares(&said), [N2, third], "the others who vote, in the lives that they have");
+    assert_eq!(prepares(&said), [N2, third], "the other voters, in their current generations");
     say(&mut leader, N3, promise(ballot, vec![]));
     say(&mut leader, N4, promise(ballot, vec![]));
     assert!(!leader.leads(), "neither a dead life nor a stranger makes a majority");
@@ -246,7 +246,7 @@ fn a_voter_campaigns_for_one_who_has_no_vote() {
         Message::Forward { proposals, barrier, change, appeal }
     };
     let said = say(&mut voter, N4, forward(None));
-    assert!(prepares(&said).is_empty(), "who does not appeal may campaign itself");
+    assert!(prepares(&said).is_empty(), "a node that does not appeal may campaign itself");
     let said = say(&mut voter, N4, forward(Some(Ballot::NONE)));
     assert_eq!(prepares(&said), [N2]);
     let ballot = voter.highest();
@@ -256,7 +256,7 @@ fn a_voter_campaigns_for_one_who_has_no_vote() {
     say(&mut voter, N2, accepted(ballot, 1));
     let said = say(&mut voter, N3, accepted(ballot, 1));
     let informs = |said: &Outbound| matches!(said, Outbound::Learner(N4, ToLearner::Inform { .. }));
-    assert!(said.iter().any(informs), "it hears of it, though it is no member: {said:?}");
+    assert!(said.iter().any(informs), "it hears of it, though it is not a member: {said:?}");
     // A voter that knows a leader redirects the sender to it.
     let mut other = proposer(N3, at(0, of(&[1, 2, 3])));
     let ballot = Ballot::new(7, member(N2, 1));
@@ -266,7 +266,7 @@ fn a_voter_campaigns_for_one_who_has_no_vote() {
     let redirects = |s: &Outbound| matches!(s, Outbound::Proposer(N4, Message::Redirect { ballot: b }) if *b == ballot);
     assert!(said.iter().any(redirects), "{said:?}");
     let said = say(&mut other, N4, forward(Some(ballot)));
-    assert_eq!(prepares(&said), [N3], "who was asked, and does not answer");
+    assert_eq!(prepares(&said), [N3], "the node that was asked and is silent");
 }
 
 #[test]

@@ -86,7 +86,7 @@ fn of_two_that_have_testified_one_goes_alone() {
     // A sole survivor stays leader and no longer testifies.
     one.timer(Timer::Quorum);
     assert!(one.peer.leads(), "it needs nobody");
-    assert_eq!(testify(&mut one), None, "whoever leads needs no testimony");
+    assert_eq!(testify(&mut one), None, "a leader needs no testimony");
 }
 
 /// A disk that was believed to be lost may be back.
