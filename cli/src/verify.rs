@@ -271,10 +271,10 @@ mod tests {
         assert!((damaged, unread) == (1, 0) && text.starts_with("1 is damaged: set"), "{text}");
         let (damaged, unread, text) = verdict(vec![], one(), false);
         assert_eq!((damaged, unread), (0, 1));
-        assert!(text.contains("try again as the user") && !text.contains("aside"), "{text}");
+        assert!(text.contains("try again as the node's user") && !text.contains("aside"), "{text}");
         let (_, _, text) = verdict(one(), vec![], false);
         assert!(text.contains("keep the directory") && !text.contains("aside"), "{text}");
         let (_, _, text) = verdict(one(), one(), true);
-        assert!(text.contains("aside") && text.contains("as the user"), "{text}");
+        assert!(text.contains("aside") && text.contains("as the node's user"), "{text}");
     }
 }

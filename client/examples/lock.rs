@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_client::{Client, Error, Result, Value};
 
-/// Stores the report, unless a later holder of the lock has stored one. The braces keep all three keys in one shard.
+/// Stores the report, unless somebody has who took the lock later. The braces keep all three keys in one shard.
 const STORE: &str = "if tonumber(redis.call('GET', KEYS[2]) or 0) > tonumber(ARGV[2]) then return 0 end \
                      redis.call('MSET', KEYS[1], ARGV[1], KEYS[2], ARGV[2]) return 1";
 

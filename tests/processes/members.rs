@@ -549,7 +549,7 @@ fn a_node_is_known_by_the_name_that_it_advertises() {
     // The address is unchanged, so the node can start without contacting its peers.
     (0..3).for_each(|node| cluster.kill(node));
     joiner.start(cluster.resp(0));
-    wait_until("it goes on alone", || joiner.log().matches("node 4 goes on").nth(1).map(|_| ()));
+    wait_until("it goes on alone", || joiner.log().matches("node 4 resumes").nth(1).map(|_| ()));
 }
 
 /// A sharded store refuses membership changes with a specific error, but lists its members.

@@ -241,7 +241,10 @@ fn the_command_says_what_it_did_and_what_is_wrong() {
     assert!(code == 2 && err.contains("nowhere.json cannot be read"), "{err}");
     // A bad output directory is reported before the run.
     let (code, out, err) = sim(&["--seeds", "1", "--out", "Cargo.toml/runs"]);
-    assert!(code == 2 && out.is_empty() && err.contains("Cargo.toml/runs cannot be made"), "{err}");
+    assert!(
+        code == 2 && out.is_empty() && err.contains("Cargo.toml/runs cannot be created"),
+        "{err}"
+    );
     for wrong in [
         ["--faults", "earthquake"],
         ["--soak", "0"],

@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(states(&judge(&config("log = 'inof'"), true)), [State::Wrong]);
         let mut moved = config("");
         moved.listen_peer.set_port(7202);
-        assert!(judge(&moved, true)[0].text.contains("at port 7201, and it listens"));
+        assert!(judge(&moved, true)[0].text.contains("at port 7201, but it listens"));
     }
 
     #[test]
