@@ -16,7 +16,7 @@ need curl curl
 build
 make_work
 space=quorate-bench-$$
-trap 'cleanup; for i in 1 2 3; do ip netns delete "$space-$i"; done' EXIT
+trap 'empty_all; cleanup; for i in 1 2 3; do ip netns delete "$space-$i"; done' EXIT
 declare -A ports=([paxos]=7000 [raft]=7010 [etcd]=7020)
 
 # on NODE COMMAND...: runs a command in a node's namespace.
@@ -30,13 +30,23 @@ spawn() {
 
 is_empty() { [ -z "$(ip netns pids "$space-$1")" ]; }
 
-# wire ONE OTHER DELAY: connects two namespaces. The plugs end with dpipe.
+# Kills all processes of the namespaces. After SIGTERM, etcd would wait for peers that it cannot reach.
+empty_all() {
+  local i
+  for i in 1 2 3; do
+    ip netns pids "$space-$i" | xargs -r kill -9 || true
+    wait_for 10 "the end of node $i" is_empty "$i"
+  done 2>/dev/null
+  pids=()
+}
+
+# wire ONE OTHER DELAY: connects two namespaces.
 wire() {
   local one other
   spawn "$1" dpipe vde_plug "tap://to$2" = wirefilter -d "$3" = ip netns exec "$space-$2" vde_plug "tap://to$1"
   for one in "$1" "$2"; do
     other=$(($1 + $2 - one))
-    wait_for 10 "the wire" on "$one" ip link set "to$other" mtu 9000 up
+    wait_for 10 "the wire" on "$one" ip link set "to$other" up
     on "$one" ip route add "10.77.0.$other" dev "to$other" src "10.77.0.$one"
   done
 }
@@ -111,11 +121,5 @@ for delay in ${DELAYS:-1 25}; do
       done
     done
   done
-  # The wires go last, so that etcd can hand over its leadership.
-  for ((i = ${#pids[@]} - 1; i >= 0; i--)); do
-    kill "${pids[i]}"
-    wait "${pids[i]}" || true
-  done
-  pids=()
-  for i in 1 2 3; do wait_for 10 "the end of the wires" is_empty "$i"; done
+  empty_all
 done
