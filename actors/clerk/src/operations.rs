@@ -319,12 +319,14 @@ impl<U: Clone + PartialEq> Operations<U> {
         }
         let mut silent = BTreeSet::new();
         for pending in serials.iter().map(|serial| &self.pending[serial]) {
-            if let Some((group, _)) = pending.server.filter(|_| pending.attempts.doubts_server()) {
+            if let Some(server) = pending.server.filter(|_| pending.attempts.doubts_server()) {
                 routes.drop_hint(pending.shard);
-                silent.insert(group);
+                silent.insert(server);
             }
         }
-        silent.into_iter().for_each(|group| routes.turn(Lane::Operations, group, now));
+        // A server that the clerk has already left says nothing about the present one.
+        silent.retain(|(group, node)| routes.asks(Lane::Operations, *group) == Some(*node));
+        silent.into_iter().for_each(|(group, _)| routes.turn(Lane::Operations, group, now));
         serials
     }
 

@@ -158,6 +158,12 @@ impl Routes {
         Some((group, turn.node(now)?))
     }
 
+    /// The node of a group that was asked last.
+    pub(crate) fn asks(&self, lane: Lane, group: GroupId) -> Option<NodeId> {
+        let turn = &self.groups.get(&group)?[lane as usize];
+        turn.nodes.get(turn.now).copied()
+    }
+
     /// How many nodes a group has.
     pub(crate) fn nodes(&self, group: GroupId) -> usize {
         self.groups.get(&group).map_or(0, |[turn, _]| turn.nodes.len())

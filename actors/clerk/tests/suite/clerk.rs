@@ -143,6 +143,22 @@ fn what_is_sent_again_keeps_its_serial_and_goes_to_the_next_server() {
     });
 }
 
+/// A restarted node's own server is silent while it loads, and has got several requests by then.
+#[test]
+fn a_timeout_at_a_former_server_does_not_turn_the_clerk_again() {
+    scene(None, async |scene| {
+        scene.submit(vec![(1, get())]);
+        scene.after(60).await;
+        scene.submit(vec![(2, get())]);
+        scene.after(45).await;
+        let retry = scene.sent().pop().expect("the first read is sent again");
+        assert_eq!(retry.node, NodeId(2));
+        scene.answer(&retry, Answer::Done(stored(1)));
+        scene.after(100).await;
+        assert_eq!(scene.sent().iter().map(|sent| sent.node).collect::<Vec<_>>(), [NodeId(2)]);
+    });
+}
+
 #[test]
 fn acked_below_stops_at_what_somebody_waits_for() {
     scene(None, async |scene| {
