@@ -9,7 +9,10 @@ use quorate_proposer::{
     Config as ProposerConfig, Message as ToProposer, Proposer, ProposerActor,
     Wiring as ProposerWiring,
 };
-use quorate_protocol::{Configuration, Role, log::Event};
+use quorate_protocol::{
+    Configuration, Role,
+    log::{Event, Request},
+};
 use quorate_runtime::{Mailbox, Node, Peers, PendingActor, Sender, Transport};
 use tokio::task::AbortHandle;
 
@@ -47,7 +50,13 @@ pub(crate) fn engine(
     });
     let bytes = Sender::from_fn(move |_, reply| acceptor.inspect(Acceptor::bytes, reply));
     let proposals = proposer.sender();
-    let log = learner.sender();
+    // The learner answers a subscription with entries, and the proposer with the leader.
+    let log = Sender::from_fn(move |from, request: Request| {
+        if let Request::Subscribe { from: index } = request {
+            proposer.send(from, Request::Subscribe { from: index }.into());
+        }
+        learner.send(from, request.into());
+    });
     Engine { proposals, log, links, raft: None, bytes, inboxes, aborts }
 }
 

@@ -233,7 +233,13 @@ impl Proposer {
             Request::Reconfigure(change) => self.on_change(change, out),
             Request::Testify { lost } => self.on_testify(lost, out),
             Request::TakeTestimony(testimony) => self.on_testimony(&testimony, out),
-            Request::Subscribe { .. } | Request::Forget { .. } => {
+            // The subscriber may have restarted. An unreported leader is reported anyway.
+            Request::Subscribe { .. } => {
+                if let Some(leader) = self.reported_leader {
+                    out.send(Outbound::Log(Event::Role { leader }));
+                }
+            }
+            Request::Forget { .. } => {
                 out.alarm("the proposer received a request meant for the learner".into());
             }
         }

@@ -333,6 +333,8 @@ impl Peer {
             Request::TakeTestimony(testimony) => self.on_testimony(&testimony, out),
             Request::Subscribe { from } => {
                 self.shared.next = Some(from);
+                // The subscriber may have restarted, so it hears of the leader again.
+                self.reported_leader = None;
                 let base = self.shared.log.base().index;
                 if from <= base {
                     // The entries that the rsm needs are compacted on this node. Other nodes have
