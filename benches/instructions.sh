@@ -3,7 +3,7 @@
 # times, they hardly depend on what else the machine does, so a change of one part in a hundred shows.
 #
 # Arguments: two programs to compare, the older one first. With none: that of this checkout alone.
-# Environment: WORKLOAD (put or get), ENGINE, CLIENTS, SECONDS_EACH, ROWS, DIR (where the data goes), KEEP=1, SKIP_BUILD=1.
+# Environment: WORKLOAD (put or get), ENGINE, SHARD_GROUPS (to divide the store), CLIENTS, SECONDS_EACH, ROWS, DIR (where the data goes), KEEP=1, SKIP_BUILD=1.
 set -euo pipefail
 programs=()
 measured=()
@@ -32,7 +32,7 @@ for program in "${programs[@]}"; do
   mkdir "$counts"
   # Its parts are words, and start_quorate takes them as such.
   quorate="valgrind --tool=callgrind --trace-children=yes --callgrind-out-file=$counts/%p $program"
-  start_quorate "$engine" --faults false
+  start_quorate "$engine" --faults false ${SHARD_GROUPS:+--groups "$SHARD_GROUPS"}
   nodes=("${quorate_pids[$engine,1]}" "${quorate_pids[$engine,2]}" "${quorate_pids[$engine,3]}")
   load 5 >/dev/null
   callgrind_control --zero "${nodes[@]}" &>>"$work/load.log"

@@ -22,6 +22,8 @@ use crate::http::Stream;
 use crate::new_file::NewFile;
 use crate::output::{say, thousands};
 use crate::progress::Progress;
+use rand::{TryRngCore, rngs::OsRng};
+
 use crate::{clock, discovery, http, status};
 
 /// The delay between attempts.
@@ -197,11 +199,15 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
         let text = format!("{}; specify the nodes with --debug or --dir", silent.join("; "));
         return Err(AttemptError::Transient(Failure::new(Kind::Unreachable, text)));
     }
-    // Open the streams concurrently, so that fewer shards move between the captures.
+    // All groups capture their state at one moment, the cut. Older versions ignore it. So open the
+    // streams concurrently, and fewer shards move between their captures.
+    let cut = OsRng.try_next_u64().map_err(|error| {
+        AttemptError::Final(Failure::new(Kind::Refused, format!("no random number: {error}")))
+    })?;
     let opened: Vec<(u32, Result<GroupStream, String>)> = std::thread::scope(|scope| {
         let asked: Vec<_> = replicas
             .iter()
-            .map(|(group, urls)| (*group, scope.spawn(move || open(*group, urls))))
+            .map(|(group, urls)| (*group, scope.spawn(move || open(*group, cut, urls))))
             .collect();
         let joined = asked.into_iter().map(|(group, thread)| {
             (group, thread.join().unwrap_or_else(|_| Err("the request failed".into())))
@@ -233,10 +239,10 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
 }
 
 /// Opens a group's stream on the first node that provides it.
-fn open(group: u32, urls: &[&String]) -> Result<GroupStream, String> {
+fn open(group: u32, cut: u64, urls: &[&String]) -> Result<GroupStream, String> {
     let mut failures = vec![];
     for url in urls {
-        let opened = http::stream(url, &format!("/debug/backup?group={group}"));
+        let opened = http::stream(url, &format!("/debug/backup?group={group}&cut={cut}"));
         let begun = opened.and_then(|stream| {
             Decoder::begin(stream).map_err(|error| format!("the stream from {url}: {error}"))
         });

@@ -19,6 +19,7 @@
 //!   Concurrent Objects*, 1993) with Lowe's just-in-time order and memoization of configurations
 //!   (*Testing for Linearizability*, 2017).
 //! - [`collections`]: a separate checker for queues and sorted sets.
+//! - [`transfers`]: a separate checker for operations on several keys.
 //! - [`window`]: the smallest part of a history that still shows a violation, rendered as text and
 //!   as SVG.
 //!
@@ -70,7 +71,7 @@
 //!   clients is intractable.
 //!
 //! # Deliberately missing
-//! - Operations on several keys (MGET, MSET, a transaction): locality would be lost.
+//! - Arbitrary operations on several keys (MSET, a transaction): locality would be lost.
 //! - Weaker conditions (sequential consistency, session guarantees) and other objects (hashes,
 //!   streams).
 //! - Clocks and threads: the caller passes timestamps in, and may stop a check that takes too long.
@@ -85,6 +86,7 @@ pub mod operation;
 mod plan;
 pub mod record;
 mod search;
+pub mod transfers;
 pub mod window;
 
 pub use check::{

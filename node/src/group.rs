@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_clerk::Message as ToClerk;
-use quorate_kvserver::{KvServer, Machine, Message as ToKvServer, Served};
+use quorate_kvserver::{KvServer, Machine, Message as ToKvServer, Peer, RelayConfig, Served};
 use quorate_membership::{Message as ToMembership, Replica};
 use quorate_migrator::{Message as ToMigrator, Migrator, MigratorActor, Wiring as MigratorWiring};
 use quorate_persistence::{FilesMessage, JournalMessage};
@@ -12,7 +12,7 @@ use quorate_protocol::{
     log::{Event, Testimony},
 };
 use quorate_rsm::{
-    Empty, Message as ToRsm, RsmActor, StateChanged, StateMachine, Wiring as RsmWiring,
+    Empty, Message as ToRsm, Outbox, RsmActor, StateChanged, StateMachine, Wiring as RsmWiring,
 };
 use quorate_runtime::{
     Directory, Link, Mailbox, Node, PeerSender, Peers, PendingActor, Sender, Transport,
@@ -83,6 +83,19 @@ pub fn replicated<M: StateMachine>(
     journal: &Mailbox<JournalMessage>,
     files: &Mailbox<FilesMessage>,
 ) -> Group<M> {
+    replica(node, config, empty, (watcher, None), transport, journal, files)
+}
+
+/// Like [`replicated`], for a machine that may send messages to other groups.
+fn replica<M: StateMachine>(
+    node: &Node,
+    config: &GroupConfig,
+    empty: Empty<M>,
+    (watcher, outbox): (Option<Sender<StateChanged>>, Option<Sender<Outbox>>),
+    transport: &Arc<dyn Transport>,
+    journal: &Mailbox<JournalMessage>,
+    files: &Mailbox<FilesMessage>,
+) -> Group<M> {
     let rsm_actor = PendingActor::<RsmActor<M>>::new(node, config.name(Role::Rsm));
     let snapshots_actor =
         PendingActor::<SnapshotTransferActor>::new(node, config.name(Role::Snapshots));
@@ -104,6 +117,7 @@ pub fn replicated<M: StateMachine>(
         files: files.sender(),
         snapshots: snapshots.sender::<ToSnapshots>(),
         watcher,
+        outbox,
     };
     let snapshots_wiring = SnapshotsWiring {
         dir: config.rsm.checkpoints.clone(),
@@ -193,9 +207,10 @@ pub fn kv_group(services: &Services, config: &GroupConfig) -> KvGroup {
         false => Arc::new(Machine::whole),
     };
     let watcher = migrator.as_ref().map(Mailbox::sender);
-    let mut group = replicated(node, config, empty, watcher, transport, journal, files);
     let server_actor = PendingActor::<KvServer>::new(node, config.name(Role::KvServer));
     let server = server_actor.mailbox();
+    let outbox = sharded.then(|| server.sender());
+    let mut group = replica(node, config, empty, (watcher, outbox), transport, journal, files);
     group.inboxes.insert(server.name(), server.inbox());
     directories.servers.add(server.clone());
     let clerks: PeerSender<Served> = match clerk {
@@ -207,8 +222,20 @@ pub fn kv_group(services: &Services, config: &GroupConfig) -> KvGroup {
             })
         }
     };
-    let rsm = group.rsm.clone();
-    let make = move |ctx: &mut _| KvServer::new(rsm.clone(), clerks.clone(), ctx);
+    let (rsm, servers) = (group.rsm.clone(), directories.servers.clone());
+    let relay = sharded.then(|| RelayConfig {
+        me: config.migrator.me,
+        own: Peer { group: id, nodes: config.migrator.nodes.clone() },
+        retry: config.migrator.retry,
+        patience: config.loan_patience,
+    });
+    let make = move |ctx: &mut _| {
+        let server = KvServer::new(rsm.clone(), clerks.clone(), ctx);
+        match relay.clone() {
+            Some(relay) => server.relaying(relay, servers.clone(), ctx),
+            None => server,
+        }
+    };
     group.aborts.push(server_actor.spawn(make));
     if let (Some(pending), Some(mailbox)) = (migrator_actor, &migrator) {
         group.inboxes.insert(mailbox.name(), mailbox.inbox());

@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
     sync::Arc,
+    time::Duration,
 };
 
 use quorate_learner::Timing as LearnerTiming;
@@ -62,6 +63,8 @@ pub struct GroupConfig {
     pub agreed_level_max: FeatureLevel,
     /// Timeouts and bounds of the migrator. Where no shardmaster is named, there is none.
     pub migrator: MigratorConfig,
+    /// How long an operation may wait for lent keys, or for keys of other groups.
+    pub loan_patience: Duration,
 }
 
 impl GroupConfig {
@@ -113,6 +116,7 @@ impl GroupConfig {
             rsm,
             agreed_level_max: FeatureLevel::NEWEST,
             migrator,
+            loan_patience: times.loan_patience,
         }
     }
 

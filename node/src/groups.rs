@@ -45,6 +45,8 @@ pub(crate) fn group_configs(
         let mut config = GroupConfig::new(engine, group, resources.me, nodes, checkpoints, lossy);
         config.rsm.log_bytes_max = resources.config.log_bytes_max;
         config.rsm.reads_in_log = resources.config.reads == Reads::Log;
+        // The client learns before its deadline that the operation was not executed.
+        config.loan_patience = Duration::from_millis(resources.config.request_deadline_ms) * 3 / 4;
         config.agreed_level_max =
             resources.config.feature_level_max.unwrap_or(FeatureLevel::NEWEST);
         config

@@ -2,6 +2,7 @@
 
 mod admin_service;
 mod ask;
+mod capture;
 mod clients;
 pub mod config;
 mod copies;

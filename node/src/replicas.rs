@@ -10,13 +10,12 @@ use quorate_dashboard::{AskCapture, Captured, GroupStatus, Members, MovingShard,
 use quorate_kvserver::{Command, Phase, Reply, View};
 use quorate_membership::Replica;
 use quorate_protocol::{Configuration, GroupId, Name, NodeId, log::Index};
-use quorate_rsm::{
-    Answers, Changed, Checksum, Message as ToRsm, Outcome, Placing, Request, Status, Submit,
-};
+use quorate_rsm::{Answers, Changed, Checksum, Message as ToRsm, Outcome, Status};
 use quorate_runtime::Sender;
 use quorate_shardmaster::ShardMaster;
 
 use crate::{
+    capture,
     group::{Group, KvGroup, Services, kv_group, master_group},
     group_config::{GroupConfig, NamedInboxes},
     groups::MASTERS,
@@ -169,23 +168,14 @@ impl Replicas {
     /// Returns a sender that captures a group's data for a backup.
     pub(crate) fn capture(&self, me: Name) -> Sender<AskCapture> {
         let replicas = self.clone();
-        Sender::from_fn(move |_, AskCapture { group, reply }| {
+        Sender::from_fn(move |_, AskCapture { group, cut, reply }| {
             let all = replicas.all();
             let Some(replica) = all.stores.get(&GroupId(group)) else {
                 let here = all.stores.keys().map(|group| group.0).collect();
                 return reply.send(me, Captured::NoReplica(here));
             };
-            let reply = Sender::from_fn(move |_, answers: Answers<Reply>| {
-                for (_, outcome) in answers {
-                    reply.send(me, captured(outcome));
-                }
-            });
-            // A read needs no session.
-            let (client_id, serial, acked_below, after) = (0, 0, 0, 0);
-            let command = Command::Capture;
-            let request = Request { client_id, serial, acked_below, after, command };
-            let (requests, placing) = (vec![(0, request)], Placing::UntilApplied);
-            replica.group.rsm.send(me, ToRsm::Submit(Submit { requests, placing, reply }));
+            let cut = cut.filter(|_| replica.migrator.is_some());
+            capture::ask(&replica.group.rsm, cut, reply, me);
         })
     }
 
@@ -246,15 +236,6 @@ impl Replicas {
                 }
             }
         })
-    }
-}
-
-fn captured(outcome: Outcome<Reply>) -> Captured {
-    match outcome {
-        Outcome::Done(Reply::Captured(capture)) => Captured::Done(capture),
-        Outcome::Busy => Captured::Refused("too many requests are in progress; try again".into()),
-        Outcome::Stopped => Captured::Refused("the node is stopping; try another node".into()),
-        _ => Captured::Refused("the request was not executed; try again".into()),
     }
 }
 

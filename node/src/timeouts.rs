@@ -18,6 +18,7 @@ pub(crate) struct Timeouts {
     pub(crate) migrator_retry: Duration,
     /// The poll interval for new configurations, if this node has no shardmaster replica.
     pub(crate) migrator_poll: Duration,
+    pub(crate) loan_patience: Duration,
 }
 
 impl Timeouts {
@@ -54,6 +55,7 @@ impl Timeouts {
             snapshot_pin: Duration::from_secs(30),
             migrator_retry: if lossy { ms(100) } else { ms(300) },
             migrator_poll: if lossy { ms(250) } else { ms(5000) },
+            loan_patience: ms(1350),
         }
     }
 }

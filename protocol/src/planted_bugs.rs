@@ -259,6 +259,27 @@ bugs! {
     /// A replica reports that an early write had no effect, although it proposed the same batch in
     /// an earlier epoch.
     RenumberedBatchRefused = "renumbered-batch-refused",
+
+    // Lent keys.
+
+    /// A group lends a key that it has already lent.
+    KeyLentTwice = "key-lent-twice",
+    /// A lender stores the changes of a repeated return again.
+    KeyReturnedTwice = "key-returned-twice",
+    /// The home executes an operation before all lenders have answered.
+    CommitWithoutLender = "commit-without-lender",
+    /// A lender answers a read of a lent key, although the home may have committed a change.
+    LentKeyRead = "lent-key-read",
+    /// The home gives up an operation that another group may have executed.
+    AbortedWhileExecuting = "aborted-while-executing",
+    /// A group gives up a shard while keys of it are lent.
+    LentShardMoves = "lent-shard-moves",
+    /// An operation keeps its keys in higher groups while it waits in a lower one.
+    LoansDeadlock = "loans-deadlock",
+    /// The clerk answers a read of several groups without comparing the versions again.
+    VersionsReadOnce = "versions-read-once",
+    /// A write overtakes the deferred write that its client has sent before it.
+    DeferredWriteOvertaken = "deferred-write-overtaken",
 }
 
 impl fmt::Display for Bug {

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 /// | 9 | `5fba000` | `Published` between gateways |
 /// | 10 | 121db9b | `UsersChanged` and `UsersKnown` between gateways |
 /// | 11 | d5019e8 | histories in handshakes; the frames `Commits` and `Outdated` |
+/// | 12 | LOANCOMMIT | `Loans` between kvservers; the operation `Fetch`, and the errors of loans |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -26,13 +27,15 @@ impl Protocol {
     /// The oldest protocol that this build supports.
     pub const OLDEST: Protocol = Protocol(6);
     /// The newest protocol that this build supports. Increase it for every new message or field.
-    pub const NEWEST: Protocol = Protocol(11);
+    pub const NEWEST: Protocol = Protocol(12);
     /// The first protocol that relays published messages between nodes.
     pub const MESSAGES: Protocol = Protocol(9);
     /// The first protocol in which nodes report changes to users.
     pub const USERS: Protocol = Protocol(10);
     /// The first protocol in which nodes exchange their journals' commit counts.
     pub const LINEAGE: Protocol = Protocol(11);
+    /// The first protocol in which groups lend keys to each other.
+    pub const LOANS: Protocol = Protocol(12);
 }
 
 impl fmt::Display for Protocol {
@@ -51,6 +54,7 @@ impl fmt::Display for Protocol {
 /// | 0 | 01e41cb | |
 /// | 1 | 99b384f | times to live, transactions, databases, scripts, and versions that are never reused |
 /// | 2 | 1281da0 | commands encoded by number; fixes to commands that differed from Redis; scripts have the same permissions as in Redis |
+/// | 3 | LOANCOMMIT | operations on keys of several shards and groups |
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -61,7 +65,7 @@ impl FeatureLevel {
     /// The level of a new group.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// The highest level that this build supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(2);
+    pub const NEWEST: FeatureLevel = FeatureLevel(3);
 
     /// Whether this is the level of a new group, which is never serialized.
     pub fn is_first(&self) -> bool {

@@ -42,6 +42,7 @@ mod seeds;
 mod server;
 mod shards;
 mod trace;
+mod transfers;
 mod world;
 
 pub use checkers::Violation;

@@ -4,6 +4,7 @@
 
 mod disk;
 mod imports;
+mod loans;
 mod nodes;
 mod people;
 mod redis;

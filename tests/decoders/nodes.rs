@@ -319,14 +319,9 @@ fn ops() -> Vec<Op> {
 pub(super) fn kvservers() -> Target {
     let request =
         |command| Request { client_id: 1 << 60, serial: 9, acked_below: 8, after: 7, command };
-    messages(vec![ToKvServer::Serve {
-        number: 1,
-        requests: ops()
-            .into_iter()
-            .map(request)
-            .map(|request| (request.serial << 16, request))
-            .collect(),
-    }])
+    let requests = ops().into_iter().map(request).map(|request| (request.serial << 16, request));
+    let serve = ToKvServer::Serve { number: 1, requests: requests.collect() };
+    messages([vec![serve], super::loans::exchange().messages].concat())
 }
 
 pub(super) fn replies() -> Vec<Reply> {

@@ -15,7 +15,7 @@ use std::{
 
 use crate::common::{
     Cluster, ENGINES, ask, ask_many, connect, http_get, http_post, http_post_json, now, pause,
-    quorate, run, wait_until,
+    quorate, run, tellers::Tellers, wait_until,
 };
 use quorate_kvserver::backup::{Decoder, Heading};
 use quorate_node::config::Engine;
@@ -375,6 +375,30 @@ fn a_divided_store_is_saved_once_while_its_shards_move_on_paxos() {
 #[test]
 fn a_divided_store_is_saved_once_while_its_shards_move_on_raft() {
     a_divided_store_is_saved_once_while_its_shards_move(Engine::Raft);
+}
+
+#[test]
+fn a_backup_holds_no_half_of_a_transfer_between_groups() {
+    let mut cluster = Cluster::of(Engine::Raft, 3).divided(3, 32);
+    cluster.start_all();
+    let (tellers, threads) = Tellers::start(8, &cluster, 1);
+    for round in 0..10 {
+        let done = wait_until("transfers go on", || {
+            Some(tellers.done()).filter(|done| *done > 20 * round)
+        });
+        let (_, pairs) = pairs_in(&backup(&cluster, &format!("{round}.backup")));
+        let texts = pairs.values().map(|(text, _)| String::from_utf8_lossy(text).into_owned());
+        let amount = |posting: &str| posting.split(':').nth(1).unwrap().parse::<i64>().unwrap();
+        let amounts: Vec<i64> =
+            texts.collect::<String>().split_terminator(';').map(amount).collect();
+        assert_eq!(amounts.iter().sum::<i64>(), 0);
+        assert!(
+            amounts.len() >= 2 * done,
+            "{done} were acknowledged, and {} halves are saved",
+            amounts.len()
+        );
+    }
+    tellers.judge(threads, &cluster);
 }
 
 #[test]

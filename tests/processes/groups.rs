@@ -21,8 +21,8 @@ use quorate_node::config::Engine;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 const NODES: usize = 3;
-const GROUPS: u32 = 4;
-const SHARDS: u16 = 256;
+pub(crate) const GROUPS: u32 = 4;
+pub(crate) const SHARDS: u16 = 256;
 const CLIENTS: u64 = 64;
 const KEYS: u64 = 100_000;
 /// How often a node is killed.
@@ -74,8 +74,12 @@ fn latencies(load: &Load, from: u64, to: u64) -> (f64, f64, usize) {
     (ms(at(990)), ms(took.last()), took.len())
 }
 
-/// Requests shard changes at random nodes until `stop` is set. Returns how many succeeded.
-fn change(nodes: Vec<std::net::SocketAddr>, stop: Arc<AtomicBool>, seed: u64) -> u64 {
+/// Requests shard changes at random nodes, at most `pause_ms` apart, until `stop` is set. Returns how many succeeded.
+pub(crate) fn change(
+    nodes: Vec<std::net::SocketAddr>,
+    (stop, pause_ms): (Arc<AtomicBool>, u64),
+    seed: u64,
+) -> u64 {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut made = 0;
     while !stop.load(SeqCst) {
@@ -94,18 +98,18 @@ fn change(nodes: Vec<std::net::SocketAddr>, stop: Arc<AtomicBool>, seed: u64) ->
         // The change may be invalid, or the node may be dead.
         let done = connect(node).and_then(|mut open| command.query::<u64>(&mut open));
         made += u64::from(done.is_ok());
-        pause(rng.random_range(20..200));
+        pause(rng.random_range(pause_ms / 10..pause_ms));
     }
     made
 }
 
 /// Waits until every group has applied the latest configuration and no shard is migrating.
-fn settled(cluster: &Cluster) -> Duration {
+pub(crate) fn settled(cluster: &Cluster) -> Duration {
     let begin = now();
     wait_until("all shards are in their places", || {
         let mut newest = 0;
         let mut views = vec![];
-        for node in 0..NODES {
+        for node in 0..cluster.configs.len() {
             let status = http_get(cluster.debug(node), "/debug/status")?;
             let status: serde_json::Value = serde_json::from_str(&status).ok()?;
             for group in status["groups"].as_array()? {
@@ -119,7 +123,9 @@ fn settled(cluster: &Cluster) -> Duration {
             shards["configuration"] == newest
                 && shards["moving"].as_array().is_some_and(Vec::is_empty)
         };
-        let all = views.len() == NODES * GROUPS as usize && views.iter().all(there);
+        let groups = cluster.configs[0].sharding.iter().flat_map(|sharding| &sharding.groups);
+        let all = views.len() == groups.map(|group| group.nodes.len()).sum::<usize>()
+            && views.iter().all(there);
         all.then(|| begin.elapsed())
     })
 }
@@ -144,7 +150,7 @@ fn groups_join_and_leave_under_load_while_nodes_are_killed(engine: Engine) {
     let changes = Arc::new(AtomicU64::new(0));
     let changer = {
         let (nodes, stop, changes) = (nodes.clone(), stop.clone(), changes.clone());
-        thread::spawn(move || changes.store(change(nodes, stop, seed), SeqCst))
+        thread::spawn(move || changes.store(change(nodes, (stop, 200), seed), SeqCst))
     };
     pause(moves.as_millis() as u64 / 4);
     let killing = load.micros();

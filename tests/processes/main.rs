@@ -1,6 +1,7 @@
 //! Test suites on real processes, disks and sockets. They mostly wait, so they run in parallel,
 //! each with its own clusters and addresses.
 
+mod any_keys;
 mod backup;
 mod bad_input;
 mod beside_redis;

@@ -4,13 +4,22 @@
 //! `QUORATE_NEMESIS_SECONDS` sets the duration (default 30 per engine).
 //! `QUORATE_NEMESIS_VALUE_BYTES` sets the maximum value size (default 256 KiB).
 
-use std::{collections::BTreeMap, env, time::Duration};
+use std::{
+    collections::BTreeMap,
+    env,
+    sync::{Arc, atomic::AtomicBool},
+    thread,
+    time::Duration,
+};
 
 use crate::common::{
     Cluster, http_get, http_post, http_post_json, is_whole,
     load::{Load, clients, judge},
-    now, pause, wait_until,
+    now, pause,
+    tellers::Tellers,
+    wait_until,
 };
+use crate::groups;
 use quorate_node::config::Engine;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
@@ -59,25 +68,8 @@ fn isolate(cluster: &Cluster, alone: usize) {
     }
 }
 
-fn everything_befalls(engine: Engine) {
-    let seed = quorate_sim::seeds(1)[0];
-    let mut rng = StdRng::seed_from_u64(seed);
-    let mut cluster = Cluster::of(engine, NODES as u32);
-    cluster.configs.iter_mut().for_each(|config| config.log_bytes_max = 1 << 20);
-    cluster.start_all();
-    let load = Load::new();
-    if seconds() > 10 * SECONDS {
-        // Slow down, because the whole history is kept in memory and checked.
-        load.pace_ms.store(4, std::sync::atomic::Ordering::SeqCst);
-    }
-    // Leave room for appends to the longest value.
-    let value_bytes = setting("QUORATE_NEMESIS_VALUE_BYTES", VALUE_BYTES)
-        .min(quorate_kvserver::VALUE_BYTES_MAX as u64 - 64 * 1024);
-    load.value_bytes_max.store(value_bytes, std::sync::atomic::Ordering::SeqCst);
-    // All nodes and clients share the memory of this machine.
-    let keys = if value_bytes > VALUE_BYTES { 20 } else { 100 };
-    let nodes: Vec<_> = (0..NODES).map(|node| cluster.resp(node)).collect();
-    let threads = clients(&load, CLIENTS, &nodes, seed, keys);
+/// Injects one fault after another, and leaves the cluster whole.
+fn strike(cluster: &mut Cluster, rng: &mut StdRng) {
     let end = now() + Duration::from_secs(seconds());
     let (mut done, mut longest) = (BTreeMap::<&str, u64>::new(), Duration::ZERO);
     while now() < end {
@@ -97,21 +89,21 @@ fn everything_befalls(engine: Engine) {
                 "lost disks"
             }
             55..75 => {
-                set_disk(&cluster, victim, true);
+                set_disk(cluster, victim, true);
                 pause(lasts);
                 // A restart also clears the injected full-disk fault.
                 if rng.random_bool(0.2) {
                     cluster.kill(victim);
                     cluster.start(victim);
                 } else {
-                    set_disk(&cluster, victim, false);
+                    set_disk(cluster, victim, false);
                 }
                 "full disks"
             }
             _ => {
-                isolate(&cluster, victim + 1);
+                isolate(cluster, victim + 1);
                 pause(lasts);
-                isolate(&cluster, 0);
+                isolate(cluster, 0);
                 "partitions"
             }
         };
@@ -120,7 +112,7 @@ fn everything_befalls(engine: Engine) {
         let begin = now();
         for i in 0..NODES {
             wait_until(&format!("node {} is a member in full after {what}", i + 1), || {
-                is_whole(&cluster, i)
+                is_whole(cluster, i)
             });
         }
         longest = longest.max(begin.elapsed());
@@ -133,16 +125,57 @@ fn everything_befalls(engine: Engine) {
         pause(rng.random_range(0..500));
     }
     cluster.wait_ready();
+    let engine = cluster.configs[0].engine;
+    println!("{engine}, {} s: {done:?}; whole again after {longest:?} at the latest", seconds());
+    for i in 0..NODES {
+        assert!(!cluster.log(i).contains("panicked"), "node {}: {}", i + 1, cluster.log(i));
+    }
+}
+
+/// Clients move money between groups, while shards move too.
+fn everything_befalls_transfers(engine: Engine) {
+    let seed = quorate_sim::seeds(1)[0];
+    let mut cluster = Cluster::of(engine, NODES as u32).divided(groups::GROUPS, groups::SHARDS);
+    cluster.configs.iter_mut().for_each(|config| config.log_bytes_max = 1 << 20);
+    cluster.start_all();
+    let (tellers, threads) = Tellers::start(CLIENTS, &cluster, seed);
+    let (nodes, stop) =
+        ((0..NODES).map(|node| cluster.resp(node)).collect(), Arc::<AtomicBool>::default());
+    let pace = (stop.clone(), 2000);
+    let changes = thread::spawn(move || groups::change(nodes, pace, seed));
+    strike(&mut cluster, &mut StdRng::seed_from_u64(seed));
+    stop.store(true, std::sync::atomic::Ordering::SeqCst);
+    println!("{} changes of shards", changes.join().expect("it ends"));
+    assert!(tellers.done() > 200, "clients were served");
+    tellers.judge(threads, &cluster);
+}
+
+fn everything_befalls(engine: Engine) {
+    let seed = quorate_sim::seeds(1)[0];
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut cluster = Cluster::of(engine, NODES as u32);
+    cluster.configs.iter_mut().for_each(|config| config.log_bytes_max = 1 << 20);
+    cluster.start_all();
+    let load = Load::new();
+    if seconds() > 10 * SECONDS {
+        // Slow down, because the whole history is kept in memory and checked.
+        load.pace_ms.store(4, std::sync::atomic::Ordering::SeqCst);
+    }
+    // Leave room for appends to the longest value.
+    let value_bytes = setting("QUORATE_NEMESIS_VALUE_BYTES", VALUE_BYTES)
+        .min(quorate_kvserver::VALUE_BYTES_MAX as u64 - 64 * 1024);
+    load.value_bytes_max.store(value_bytes, std::sync::atomic::Ordering::SeqCst);
+    // All nodes and clients share the memory of this machine.
+    let keys = if value_bytes > VALUE_BYTES { 20 } else { 100 };
+    let nodes: Vec<_> = (0..NODES).map(|node| cluster.resp(node)).collect();
+    let threads = clients(&load, CLIENTS, &nodes, seed, keys);
+    strike(&mut cluster, &mut rng);
     load.stop.store(true, std::sync::atomic::Ordering::SeqCst);
     threads.into_iter().for_each(|thread| thread.join().expect("a client ends"));
     let (refused, unknown) =
         (load.refused.lock().unwrap().clone(), load.unknown.lock().unwrap().clone());
-    println!("{engine}, {} s: {done:?}; whole again after {longest:?} at the latest", seconds());
     println!("errors that a client retries: {refused:?}; outcomes unknown: {unknown:?}");
     assert!(load.ops.lock().unwrap().len() > 500, "clients were served");
-    for i in 0..NODES {
-        assert!(!cluster.log(i).contains("panicked"), "node {}: {}", i + 1, cluster.log(i));
-    }
     assert!(!refused.contains_key("ERR"), "{refused:?}");
     judge(&load);
 }
@@ -205,4 +238,14 @@ fn everything_befalls_three_nodes_on_paxos() {
 #[test]
 fn everything_befalls_three_nodes_on_raft() {
     everything_befalls(Engine::Raft);
+}
+
+#[test]
+fn everything_befalls_transfers_on_paxos() {
+    everything_befalls_transfers(Engine::Paxos);
+}
+
+#[test]
+fn everything_befalls_transfers_on_raft() {
+    everything_befalls_transfers(Engine::Raft);
 }

@@ -28,7 +28,6 @@ use redis::{
 /// Both redirect modes, each unsharded and with three groups.
 const KINDS: [(Redirect, u32); 4] =
     [(Redirect::Never, 0), (Redirect::Always, 0), (Redirect::Never, 3), (Redirect::Always, 3)];
-const CROSS_SLOT: ErrorKind = ErrorKind::Server(ServerErrorKind::CrossSlot);
 const MOVED: ErrorKind = ErrorKind::Server(ServerErrorKind::Moved);
 
 /// Starts a cluster and waits until its nodes agree on the leaders.
@@ -50,6 +49,11 @@ pub(crate) fn started(engine: Engine, (redirect, groups): (Redirect, u32)) -> Cl
         assert_eq!(client.del::<_, usize>(&key).unwrap(), 1);
     }
     agreed(&cluster);
+    for i in 0..3 {
+        let two =
+            || redis::cmd("SUNION").arg("begin:0").arg("begin:1").exec(&mut cluster.connect(i));
+        wait_until("commands may span hash slots", || two().ok());
+    }
     cluster
 }
 
@@ -148,11 +152,8 @@ fn redirections(cluster: &Cluster, redirect: Redirect) {
             let answer = node.set::<_, _, ()>(key, "v");
             moved += moved_to(leader, redirect == Redirect::Never || leader == me, key, answer);
         }
-        let pair = node.mset::<_, _, ()>(&[("wire:0", "v"), ("wire:1", "v")]);
-        match redirect {
-            Redirect::Never => pair.unwrap(),
-            Redirect::Always => assert_eq!(pair.unwrap_err().kind(), CROSS_SLOT),
-        }
+        node.mset::<_, _, ()>(&[("wire:0", "v"), ("wire:1", "v")])
+            .expect("any node serves several slots");
     }
     for i in 0..3 {
         let (me, mut node) = (cluster.resp(i), cluster.connect(i));
@@ -172,7 +173,7 @@ fn redirections(cluster: &Cluster, redirect: Redirect) {
     assert_eq!(agreed(cluster), map, "others have come to lead meanwhile: the counts say nothing");
     let always = redirect == Redirect::Always;
     assert_eq!(moved > 0, always);
-    let expected = [moved, if always { 3 } else { 0 }];
+    let expected = [moved, 0];
     assert_eq!(counts.map(|count| count.now(cluster)), expected);
 }
 
@@ -264,10 +265,7 @@ fn wrong_nodes(cluster: &Cluster, redirect: Redirect, client: &mut ClusterConnec
             elsewhere += u64::from(nodes_of(&map, &key).0 != address);
         }
         let two = redis::cmd("MGET").arg("crate:0").arg("crate:1").clone();
-        match (redirect, client.route_command(&two, here())) {
-            (Redirect::Never, values) => assert_eq!(items(&values.unwrap()).unwrap().len(), 2),
-            (Redirect::Always, error) => assert_eq!(error.unwrap_err().kind(), CROSS_SLOT),
-        }
+        assert_eq!(items(&client.route_command(&two, here()).unwrap()).unwrap().len(), 2);
     }
     let expected = if redirect == Redirect::Always { elsewhere } else { 0 };
     assert!(elsewhere > 0);
@@ -318,7 +316,7 @@ fn redis_py() {
         let counts: BTreeMap<String, u64> = serde_json::from_str(told.trim()).unwrap();
         let count = |word: &str| counts.get(word).copied().unwrap_or(0);
         let sent = redirect == Redirect::Always;
-        assert_eq!((count("MOVED") > 0, count("CROSSSLOT") > 0), (sent, sent), "{counts:?}");
+        assert_eq!((count("MOVED") > 0, count("CROSSSLOT")), (sent, 0), "{counts:?}");
         assert_eq!(moved.now(&cluster), count("MOVED"));
     }
 }
@@ -357,8 +355,7 @@ fn redis_cli() {
                 }
             }
             let two = cli(&["MGET", "cli:0", "cli:1"]);
-            let cross = "CROSSSLOT Keys in request don't hash to the same slot";
-            assert_eq!(two, if always { cross.to_string() } else { format!("{i}\n{i}") });
+            assert_eq!(two, format!("{i}\n{i}"));
         }
         assert_eq!(moved.now(&cluster), elsewhere, "followed, or shown, once each");
         assert_eq!(elsewhere > 0, always);

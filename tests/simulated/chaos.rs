@@ -76,7 +76,7 @@ fn every_profile_on_both_engines() {
             let played = play(&schedule);
             let played = played.unwrap_or_else(|failed| panic!("{profile}: {}", failed.violation));
             assert!(played.answered > 100, "{profile} on {engine}: {played:?}");
-            let has_faults = !["none", "loads", "newest"].contains(profile);
+            let has_faults = !["none", "loads", "newest", "transfers"].contains(profile);
             assert_eq!(has_faults, schedule.faults() > 0, "{profile}");
             assert_eq!(played.faults == 0, schedule.faults() == 0, "{profile}: {played:?}");
         }

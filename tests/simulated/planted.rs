@@ -55,7 +55,7 @@ fn engines(bug: Bug) -> &'static [Engine] {
 
 /// Returns the number of groups for a turn. Shard bugs need a sharded store.
 fn groups(bug: Bug, turn: u64) -> u32 {
-    if bug < Bug::GivenUpShardServed || bug >= Bug::BlankKeepsItsName {
+    if bug < Bug::GivenUpShardServed || (Bug::BlankKeepsItsName..Bug::KeyLentTwice).contains(&bug) {
         0
     } else {
         2 + (turn % 2) as u32
@@ -64,8 +64,9 @@ fn groups(bug: Bug, turn: u64) -> u32 {
 
 /// Bugs that random simulation rarely or never triggers. Dedicated tests find them: persistence's
 /// `scrub.rs`, rsm's `own_batches.rs` and `liveness.rs`, the proposer's `forgetting.rs` and
-/// `alone.rs`, `migrator.rs`, `stalls.rs` here, and the exactly-once model.
-const ELSEWHERE: [Bug; 16] = [
+/// `alone.rs`, `migrator.rs`, `stalls.rs` here, the exactly-once model, and the model of loans.
+const ELSEWHERE: [Bug; 17] = [
+    Bug::LoansDeadlock,
     Bug::RenumberedBatchRefused,
     Bug::WaitIsAnOperation,
     Bug::RepairsDuel,
@@ -89,6 +90,8 @@ fn faults(turn: u64) -> &'static str {
 }
 
 fn draw(engine: Engine, turn: u64, groups: u32, faults: &str) -> Schedule {
+    let faults =
+        if groups > 0 && faults != "swarm" { &format!("{faults},transfers") } else { faults };
     let profile: Profile = faults.parse().expect("faults by their names");
     let plan =
         Plan { engine, seed: turn + 1, steps: STEPS, faults: profile, servers: None, groups };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_kvserver::Message as ToServer;
-use quorate_protocol::{Core, GroupId, Name, NodeId};
+use quorate_protocol::{Core, GroupId, Name, NodeId, Protocol};
 use quorate_runtime::{Actor, Context, Directory, Driver, Effects, Sender};
 use quorate_shardmaster::{Configuration, Message as ToMaster};
 
@@ -19,21 +19,44 @@ type Administrator = Sender<CallOutcomes>;
 /// A message in the clerk's mailbox. Its addresses are other mailboxes.
 pub type Message = Inbound<User, Administrator>;
 
-quorate_runtime::kinds!(Message {
-    Submit,
-    Administer,
-    Served,
-    Notice,
-    MasterStarted,
-    Stop,
-    Nodes,
-    Wait,
-    Peer
-});
+impl quorate_runtime::Message for Message {
+    const KINDS: &'static [&'static str] = &[
+        "Submit",
+        "Administer",
+        "Served",
+        "Notice",
+        "MasterStarted",
+        "Stop",
+        "Nodes",
+        "Wait",
+        "Peer",
+    ];
+
+    fn kind(&self) -> usize {
+        match self {
+            Inbound::Submit { .. } | Inbound::SubmitInStreams { .. } => 0,
+            Inbound::Administer { .. } => 1,
+            Inbound::Served(_) => 2,
+            Inbound::Notice(_) => 3,
+            Inbound::MasterStarted => 4,
+            Inbound::Stop => 5,
+            Inbound::Nodes(..) => 6,
+            Inbound::Wait { .. } => 7,
+            Inbound::Peer(..) => 8,
+        }
+    }
+}
 
 impl quorate_runtime::WireMessage for Message {
     fn class(&self) -> quorate_runtime::Class {
         quorate_runtime::Class::Answer
+    }
+
+    fn protocol(&self) -> Protocol {
+        match self {
+            Inbound::Served(served) => served.protocol(),
+            _ => Protocol::OLDEST,
+        }
     }
 }
 

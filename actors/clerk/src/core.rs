@@ -14,7 +14,7 @@ use crate::{
     calls::Calls,
     config::Config,
     masters::Masters,
-    messages::{Inbound, Outbound, Outcome, Refusal},
+    messages::{Inbound, Outbound, Outcome, Refusal, Stream},
     operations::{Operations, Submission, too_long},
     routes::Routes,
     waits::Waits,
@@ -89,12 +89,19 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         }
     }
 
-    fn on_submit(&mut self, ops: Vec<(u64, Op)>, user: U, out: &mut Out<Self>) {
+    fn on_submit(
+        &mut self,
+        ops: impl IntoIterator<Item = (u64, Stream, Op)>,
+        user: U,
+        out: &mut Out<Self>,
+    ) {
         let mut refusals = vec![];
-        for (token, op) in ops {
+        for (token, stream, op) in ops {
             match self.refusal(&op) {
                 Some(refusal) => refusals.push((token, Outcome::Refused(refusal))),
-                None => self.place(Submission { op, token, user: user.clone(), since: out.now }),
+                None => {
+                    self.place(Submission { op, token, stream, user: user.clone(), since: out.now })
+                }
             }
         }
         if !refusals.is_empty() {
@@ -123,16 +130,16 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
 
     fn place(&mut self, submission: Submission<U>) {
         match self.routes.shards() {
-            Some(shards) => self.operations.add(submission, shards),
+            Some(_) => self.operations.add(submission, &self.routes),
             None => self.unplaced.push(submission),
         }
     }
 
     fn on_wait(&mut self, token: u64, op: Op, user: U, out: &mut Out<Self>) {
         if self.is_stopped || !op.is_read() || is_planted(Bug::WaitIsAnOperation) {
-            return self.on_submit(vec![(token, op)], user, out);
+            return self.on_submit([(token, 0, op)], user, out);
         }
-        self.waits.add(token, op, user, out.now);
+        self.waits.add(token, op, user, &self.routes, out.now);
         self.waits_changed = true;
         out.want_drained();
     }
@@ -158,6 +165,9 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
                 self.ask_master(out);
             }
             self.send(&next.redirects, out);
+            if self.operations.has_fresh() {
+                out.want_drained();
+            }
             if let Some(pause) = next.pause {
                 self.wake_within(pause, out);
             }
@@ -285,7 +295,10 @@ impl<U: Clone + PartialEq, A: Clone> Core for ClerkCore<U, A> {
 
     fn on_message(&mut self, _: Name, message: Inbound<U, A>, out: &mut Out<Self>) {
         match message {
-            Inbound::Submit { ops, reply } => self.on_submit(ops, reply, out),
+            Inbound::Submit { ops, reply } => {
+                self.on_submit(ops.into_iter().map(|(token, op)| (token, 0, op)), reply, out)
+            }
+            Inbound::SubmitInStreams { ops, reply } => self.on_submit(ops, reply, out),
             Inbound::Wait { token, op, reply } => self.on_wait(token, op, reply, out),
             Inbound::Administer { calls, reply } => self.on_administer(calls, reply, out),
             Inbound::Served(served) => self.on_served(served, out),

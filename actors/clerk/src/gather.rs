@@ -1,7 +1,7 @@
-//! Commands on keys of several shards: a part for each shard, and one outcome out of theirs.
+//! Commands that run shard by shard: a part for each shard, and one outcome out of theirs.
 //!
-//! Each key is read or changed atomically by itself; all of them together are not, since their shards
-//! may be with different groups.
+//! Each part is atomic, and the whole is not. This serves reads of all keys, and changes to what all groups keep alike.
+//! It also serves MSET and its like until all groups can lend keys.
 
 use std::collections::BTreeMap;
 
@@ -17,28 +17,25 @@ pub(crate) struct Part {
     places: Vec<usize>,
 }
 
-/// Splits an operation into one part for each shard that it touches.
-pub(crate) fn parts(op: Op, shards: u16) -> Vec<Part> {
-    let of = |slot: HashSlot| ShardId::of_slot(slot.number(), shards);
-    let mut slots = op.hash_slots().map(of);
-    let first = slots.next().unwrap_or_default();
-    if slots.all(|shard| shard == first) {
-        drop(slots);
-        return vec![Part { shard: first, op, places: vec![] }];
-    }
-    drop(slots);
+/// Whether an operation can be executed in parts: it treats each key separately.
+pub(crate) fn is_divisible(op: &Op) -> bool {
+    op.call().is_some_and(|call| {
+        !call.slots.is_empty() || call.command().is_some_and(|row| row.is_by_key)
+    })
+}
+
+/// Splits a divisible operation into one part for each shard that it touches.
+pub(crate) fn parts(op: &Op, shards: u16) -> Vec<Part> {
     match op {
         // The parts share an id, since each shard has its own sessions.
         Op::Once { client_id, serial, op } => {
-            let once = |op| Op::Once { client_id, serial, op: Box::new(op) };
-            let parts = parts(*op, shards).into_iter();
+            let once = |op| Op::Once { client_id: *client_id, serial: *serial, op: Box::new(op) };
+            let parts = parts(op, shards).into_iter();
             parts.map(|part| Part { op: once(part.op), ..part }).collect()
         }
-        Op::Redis(call) if !call.slots.is_empty() => by_slots(&call, shards),
-        Op::Redis(call) if call.command().is_some_and(|command| command.is_by_key) => {
-            by_keys(&call, shards)
-        }
-        op => vec![Part { shard: first, op, places: vec![] }],
+        Op::Redis(call) if !call.slots.is_empty() => by_slots(call, shards),
+        Op::Redis(call) => by_keys(call, shards),
+        Op::Atomic { .. } | Op::Fetch { .. } => vec![],
     }
 }
 

@@ -21,13 +21,14 @@
 //!     [`Outcome::Maybe`] only for a retried Put that met another version, never after a timeout.
 //! CLERK-6. The clerk retries nothing that servers may have forgotten. After half an hour an outcome is unknown, even if
 //!     the clerk's process was paused meanwhile.
-//! CLERK-7. A write names the preceding pending write of its shard, and is applied after it. So writes take effect in
-//!     the order of submission, despite retries.
+//! CLERK-7. A write names the preceding pending write of its stream and shard, and is applied after it. So these
+//!     writes take effect in the order of submission, despite retries.
 //! CLERK-8. A read that waits ([`Inbound::Wait`]) changes neither the server, the time-outs nor the bounds of operations.
 //!
 //! # Finding the group
 //! In a divided store the clerk sends each operation to its shard's group, by the newest configuration that it knows.
-//! It splits operations on several shards. A group that lacks the shard names another group. The operation goes there
+//! A write on several shards goes to the group of its first key, which borrows the others. A read of several groups
+//! compares versions (`compare.rs`). A group that lacks the shard names another group. The operation goes there
 //! under the same serial, since sessions move with the shard. A shardmaster on the clerk's node reports every
 //! configuration. The clerk asks other shardmasters when a group is silent or reports a newer configuration. An
 //! unreachable group delays only its own operations.
@@ -48,6 +49,7 @@
 #[cfg(feature = "actor")]
 mod actor;
 mod calls;
+mod compare;
 mod config;
 pub mod core;
 mod gather;
@@ -57,6 +59,7 @@ mod operations;
 mod retry_time;
 mod routes;
 mod session;
+mod spanning;
 mod waits;
 
 pub use crate::core::Timer;

@@ -54,7 +54,19 @@ pub enum Inbound<U, A> {
     /// From the node: whether another node can be reached.
     #[serde(skip)]
     Peer(NodeId, bool),
+    /// From a user that serves many clients: execute these operations. Only the writes of one stream
+    /// keep their order, so a write that waits for its key delays no other stream.
+    #[serde(skip)]
+    SubmitInStreams {
+        /// Each with its token and its stream.
+        ops: Vec<(u64, Stream, Op)>,
+        /// Where the outcomes go.
+        reply: U,
+    },
 }
+
+/// Identifies a sequence of operations, such as those of one connection. [`Inbound::Submit`] uses stream 0.
+pub type Stream = u64;
 
 impl<U, A> From<Notice> for Inbound<U, A> {
     fn from(notice: Notice) -> Self {
@@ -95,16 +107,8 @@ impl<U, A> From<Served> for Inbound<U, A> {
 impl<U, A> fmt::Display for Inbound<U, A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Inbound::Submit { ops, .. } => {
-                write!(f, "Submit")?;
-                for (_, op) in ops.iter().take(4) {
-                    write!(f, " {}", op.kind())?;
-                }
-                match ops.len() {
-                    0..=4 => Ok(()),
-                    n => write!(f, " and {} more", n - 4),
-                }
-            }
+            Inbound::Submit { ops, .. } => write_submit(f, ops.iter().map(|(_, op)| op)),
+            Inbound::SubmitInStreams { ops, .. } => write_submit(f, ops.iter().map(|(.., op)| op)),
             Inbound::Administer { calls, .. } => write!(f, "Administer {}", calls.len()),
             Inbound::Served(Served { answers, .. }) => {
                 write!(f, "Served")?;
@@ -126,6 +130,19 @@ impl<U, A> fmt::Display for Inbound<U, A> {
                 nodes.iter().try_for_each(|node| write!(f, " {node}"))
             }
         }
+    }
+}
+
+fn write_submit<'a>(
+    f: &mut fmt::Formatter<'_>,
+    ops: impl ExactSizeIterator<Item = &'a Op>,
+) -> fmt::Result {
+    let count = ops.len();
+    f.write_str("Submit")?;
+    ops.take(4).try_for_each(|op| write!(f, " {}", op.kind()))?;
+    match count {
+        0..=4 => Ok(()),
+        n => write!(f, " and {} more", n - 4),
     }
 }
 
@@ -162,6 +179,8 @@ pub enum Refusal {
     TooLong,
     /// The clerk keeps no session, and without one the operation could be carried out twice.
     NeedsSession,
+    /// Other operations held its keys for too long, or a group with one of them did not answer.
+    KeysUnavailable,
 }
 
 impl fmt::Display for Refusal {
@@ -172,6 +191,7 @@ impl fmt::Display for Refusal {
             Refusal::NotReady => "the node is not ready",
             Refusal::Moving => "the shard is on its way to another group",
             Refusal::DiskFull => "the disks of a majority of nodes are full, so they take reads only",
+            Refusal::KeysUnavailable => "a key is held by other commands, or its group does not answer",
             Refusal::TooLong => "a key or value is too long",
             Refusal::NeedsSession => {
                 "a client without a session may only read, and put at a version; use one with a session"

@@ -6,7 +6,7 @@ use std::{
 };
 
 use quorate_kvserver::{
-    KEY_BYTES_MAX, Message as ToServer, Op, Reply, VALUE_BYTES_MAX, translated,
+    KEY_BYTES_MAX, KvError, Message as ToServer, Op, Reply, VALUE_BYTES_MAX, translated,
 };
 use quorate_protocol::{
     AdaptiveTimeout, GroupId, NodeId,
@@ -18,11 +18,11 @@ use quorate_shardmaster::ShardId;
 
 use crate::{
     config::Config,
-    gather::{self, Gather, Part},
-    messages::{Outbound, Outcome, Refusal},
+    messages::{Outbound, Outcome, Refusal, Stream},
     retry_time::RetryTime,
     routes::{Lane, Routes},
-    session::{Attempts, Circumstances, Decision, Session, serial_of},
+    session::{Attempts, Circumstances, Decision, FORMATION, Session, serial_of},
+    spanning::{self, Next, Spanning},
 };
 
 /// Servers refuse older requests, and remember an idle client for twice as long (CLERK-6).
@@ -34,6 +34,7 @@ const ITEM_COST: usize = 64;
 pub(crate) struct Submission<U> {
     pub(crate) op: Op,
     pub(crate) token: u64,
+    pub(crate) stream: Stream,
     pub(crate) user: U,
     pub(crate) since: Duration,
 }
@@ -43,6 +44,7 @@ struct Pending<U> {
     op: Op,
     shard: ShardId,
     token: u64,
+    stream: Stream,
     user: U,
     /// For a part of an operation on several shards: the serial of the first part.
     first_part: Option<u64>,
@@ -85,8 +87,7 @@ pub(crate) struct Operations<U> {
     cost: usize,
     /// The serials that were added in this turn. They are sent together.
     fresh: Vec<u64>,
-    /// Operations on several shards, by the serial of their first part.
-    gathers: BTreeMap<u64, Gather>,
+    spanning: Spanning,
 }
 
 impl<U: Clone + PartialEq> Operations<U> {
@@ -99,7 +100,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             pending: BTreeMap::new(),
             cost: 0,
             fresh: vec![],
-            gathers: BTreeMap::new(),
+            spanning: Spanning::default(),
         }
     }
 
@@ -111,27 +112,53 @@ impl<U: Clone + PartialEq> Operations<U> {
         self.pending.len()
     }
 
-    /// Adds an operation, in parts if its keys are in several of the store's `shards`.
-    pub(crate) fn add(&mut self, submission: Submission<U>, shards: u16) {
-        if shards == 1 {
-            return self.add_part(submission, ShardId(0), None);
+    /// Adds an operation. The routes must know the number of shards.
+    pub(crate) fn add(&mut self, submission: Submission<U>, routes: &Routes) {
+        let shards = routes.shards().unwrap_or(1);
+        let only = if shards == 1 {
+            Some(ShardId(0))
+        } else {
+            spanning::only_shard(&submission.op, shards)
+        };
+        if let Some(shard) = only {
+            return self.add_part(submission, shard, None);
         }
-        let Submission { op, token, user, since } = submission;
-        let parts = gather::parts(op, shards);
-        let first_part = (parts.len() > 1).then(|| self.session.next_serial());
-        self.gathers.extend(first_part.map(|serial| (serial, Gather::new(&parts))));
-        for Part { op, shard, .. } in parts {
-            self.add_part(Submission { op, token, user: user.clone(), since }, shard, first_part);
+        let Submission { op, token, stream, user, since } = submission;
+        self.follow(self.spanning.begin(op, routes, shards), (token, stream), &user, since);
+    }
+
+    /// Adds the parts of a round, or returns the outcome of an operation on several shards.
+    fn follow(
+        &mut self,
+        next: Next,
+        (token, stream): (u64, Stream),
+        user: &U,
+        since: Duration,
+    ) -> Option<Outcome> {
+        let (round, parts) = match next {
+            Next::Send(round, parts) => (round, parts),
+            Next::Finish(outcome) => return Some(outcome),
+        };
+        let first = self.session.next_serial();
+        self.spanning.insert(first, round);
+        for (shard, op) in parts {
+            self.add_part(
+                Submission { op, token, stream, user: user.clone(), since },
+                shard,
+                Some(first),
+            );
         }
+        None
     }
 
     fn add_part(&mut self, submission: Submission<U>, shard: ShardId, first_part: Option<u64>) {
-        let Submission { op, token, user, since } = submission;
-        let serial = self.session.open(shard, !op.is_read());
+        let Submission { op, token, stream, user, since } = submission;
+        let serial = self.session.open_in(stream, shard, !op.is_read());
         let mut pending = Box::new(Pending {
             op,
             shard,
             token,
+            stream,
             user,
             first_part,
             since,
@@ -145,6 +172,11 @@ impl<U: Clone + PartialEq> Operations<U> {
         pending.limit = self.limit();
         self.pending.insert(serial, pending);
         self.fresh.push(serial);
+    }
+
+    /// Whether an operation has not been sent yet.
+    pub(crate) fn has_fresh(&self) -> bool {
+        !self.fresh.is_empty()
     }
 
     /// Takes the serials that were never sent.
@@ -228,8 +260,15 @@ impl<U: Clone + PartialEq> Operations<U> {
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
             let (op, age) = (&pending.op, now - pending.since);
             let has_other_server = pending.server.is_some_and(|(group, _)| routes.nodes(group) > 1);
-            let case =
-                Circumstances { op, age, has_session: self.config.sessions, has_other_server };
+            // A new cluster lends keys after a moment. One that has refused before runs an older version.
+            let is_expected = self.spanning.expects_refusal()
+                && matches!(answer, Answer::Done(Reply::Error(KvError::CrossShard)));
+            let case = Circumstances {
+                op,
+                age: if is_expected { FORMATION } else { age },
+                has_session: self.config.sessions,
+                has_other_server,
+            };
             let answer = match answer {
                 Answer::Done(reply) => Answer::Done(translated(op, reply)),
                 other => other,
@@ -266,11 +305,12 @@ impl<U: Clone + PartialEq> Operations<U> {
         let outcome = match pending.first_part {
             None => outcome,
             Some(first) => {
-                let (gather, part) = (self.gathers.get_mut(&first), (serial - first) as usize);
-                let Some(outcome) = gather.and_then(|gather| gather.take(part, outcome)) else {
+                let Some(next) = self.spanning.take(first, (serial - first) as usize, outcome)
+                else {
                     return;
                 };
-                self.gathers.remove(&first);
+                let Pending { token, stream, ref user, since, .. } = *pending;
+                let Some(outcome) = self.follow(next, (token, stream), user, since) else { return };
                 outcome
             }
         };

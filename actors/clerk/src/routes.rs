@@ -140,6 +140,11 @@ impl Routes {
         self.hints.remove(&shard);
     }
 
+    /// The group that the configuration names for a shard.
+    pub(crate) fn owner(&self, shard: ShardId) -> Option<GroupId> {
+        self.whole.or_else(|| self.configuration.as_ref()?.owner(shard))
+    }
+
     /// The group of a shard, and the node to ask there.
     pub(crate) fn find(
         &mut self,
@@ -147,8 +152,8 @@ impl Routes {
         shard: ShardId,
         now: Duration,
     ) -> Option<(GroupId, NodeId)> {
-        let owner = || self.configuration.as_ref()?.owner(shard);
-        let group = self.whole.or_else(|| self.hints.get(&shard).copied()).or_else(owner)?;
+        let group =
+            self.whole.or_else(|| self.hints.get(&shard).copied()).or_else(|| self.owner(shard))?;
         let turn = &mut self.groups.get_mut(&group)?[lane as usize];
         for _ in 0..self.down.len() {
             if self.down.contains(&turn.node(now)?) {

@@ -2,7 +2,10 @@
 //!
 //! The core and the model of exactly-once both use these rules.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use quorate_kvserver::{KvError, Op, RedisCall, Reply, Value, commands::errors::OTHER_VERSION};
 use quorate_protocol::{
@@ -12,12 +15,12 @@ use quorate_protocol::{
 use quorate_rsm::{Outcome as Answer, Request};
 use quorate_shardmaster::ShardId;
 
-use crate::messages::{Outcome, Refusal};
+use crate::messages::{Outcome, Refusal, Stream};
 
 /// The pause before a retry when a server cannot serve.
 const PAUSE: Duration = Duration::from_millis(50);
 /// A new group reaches its feature level within this time after its first node is ready.
-const FORMATION: Duration = Duration::from_millis(500);
+pub(crate) const FORMATION: Duration = Duration::from_millis(500);
 /// The first pause before a retry while a shard moves.
 const DETOUR: Duration = Duration::from_millis(4);
 /// The bits of a token that number the attempt. The serial has the other 48.
@@ -30,14 +33,16 @@ const ATTEMPTS_MAX: u64 = (1 << ATTEMPT_BITS) - 1;
 pub struct Session {
     client_id: u64,
     last_serial: u64,
-    /// The serials without an outcome, and whether each is a write.
-    open: BTreeMap<ShardId, BTreeMap<u64, bool>>,
+    /// The serials without an outcome. Each write has its stream.
+    open: BTreeMap<ShardId, BTreeMap<u64, Option<Stream>>>,
+    /// The open writes, in the order of each stream.
+    writes: BTreeSet<(Stream, ShardId, u64)>,
 }
 
 impl Session {
     /// A client that has sent nothing. Its id must be new (CLERK-3).
     pub fn new(client_id: u64) -> Session {
-        Session { client_id, last_serial: 0, open: BTreeMap::new() }
+        Session { client_id, last_serial: 0, open: BTreeMap::new(), writes: BTreeSet::new() }
     }
 
     pub(crate) fn client_id(&self) -> u64 {
@@ -50,20 +55,29 @@ impl Session {
 
     /// Gives an operation its serial.
     pub fn open(&mut self, shard: ShardId, is_write: bool) -> u64 {
+        self.open_in(0, shard, is_write)
+    }
+
+    /// Like [`Session::open`], in any stream.
+    pub(crate) fn open_in(&mut self, stream: Stream, shard: ShardId, is_write: bool) -> u64 {
         self.last_serial += 1;
-        self.open.entry(shard).or_default().insert(self.last_serial, is_write);
+        self.open.entry(shard).or_default().insert(self.last_serial, is_write.then_some(stream));
+        if is_write {
+            self.writes.insert((stream, shard, self.last_serial));
+        }
         self.last_serial
     }
 
     /// Notes that an operation has an outcome.
     pub fn close(&mut self, shard: ShardId, serial: u64) {
-        if let Some(open) = self.open.get_mut(&shard) {
-            open.remove(&serial);
+        if let Some(Some(stream)) = self.open.get_mut(&shard).and_then(|open| open.remove(&serial))
+        {
+            self.writes.remove(&(stream, shard, serial));
         }
     }
 
     /// The request for an open operation. It names the shard's oldest open serial (CLERK-4). A write also names the open
-    /// write before it (CLERK-7).
+    /// write before it in its stream (CLERK-7).
     pub fn request<C>(&self, shard: ShardId, serial: u64, command: C) -> Request<C> {
         let open = self.open.get(&shard);
         let oldest = open
@@ -71,11 +85,10 @@ impl Session {
             .filter(|_| !is_planted(Bug::AcknowledgedTooEarly));
         let acked_below = oldest.map_or(self.next_serial(), |serial| *serial);
         let predecessor = open.filter(|_| !is_planted(Bug::PipelineReversed)).and_then(|open| {
-            let mut serials = open.range(..=serial);
-            serials.next_back().filter(|(_, is_write)| **is_write)?;
-            serials.rfind(|(_, is_write)| **is_write)
+            let stream = (*open.get(&serial)?)?;
+            self.writes.range((stream, shard, 0)..(stream, shard, serial)).next_back()
         });
-        let after = predecessor.map_or(0, |(serial, _)| *serial);
+        let after = predecessor.map_or(0, |(.., serial)| *serial);
         Request { client_id: self.client_id, serial, acked_below, after, command }
     }
 }
@@ -217,11 +230,23 @@ impl Attempts {
             Reply::Error(KvError::FeatureLevel { .. }) if self.is_earlier_in_doubt => {
                 Decision::Wait
             }
-            Reply::Error(KvError::FeatureLevel { .. }) if is_last && case.age < FORMATION => {
+            // An earlier attempt may arrive after the groups have reached the level.
+            Reply::Error(KvError::CrossShard) if self.is_earlier_in_doubt && !case.op.is_read() => {
+                Decision::Wait
+            }
+            Reply::Error(KvError::FeatureLevel { .. } | KvError::CrossShard)
+                if is_last && case.age < FORMATION =>
+            {
                 self.on_refusal(PAUSE)
             }
             // An earlier attempt may have found room, or may still.
-            Reply::Error(KvError::OutOfMemory) if may_repeat => Decision::Retry(PAUSE),
+            Reply::Error(KvError::OutOfMemory | KvError::Unavailable) if may_repeat => {
+                Decision::Retry(PAUSE)
+            }
+            // The session keeps this reply, so it holds for every attempt.
+            Reply::Error(KvError::Unavailable) => {
+                Decision::Finish(Outcome::Refused(Refusal::KeysUnavailable))
+            }
             Reply::Redis(Value::Error(text))
                 if may_repeat
                     && text.starts_with(OTHER_VERSION)

@@ -3,9 +3,11 @@
 //! A late answer is normal here, so these reads share nothing with operations (CLERK-8). They have their own client id,
 //! timer and choice of server, and they count towards no bound of the operations.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
-use quorate_kvserver::{KvError, Message as ToServer, Op, Reply, Served, Value};
+use quorate_kvserver::{
+    HashSlot, Key, KvError, Message as ToServer, Op, RedisCall, Reply, Served, Value, commands,
+};
 use quorate_protocol::{GroupId, NodeId, pending::in_messages};
 use quorate_rsm::{AWAITED_FOR, Outcome as Answer, Request};
 
@@ -30,19 +32,32 @@ struct Wait<U> {
     due: Duration,
     /// The server that holds it.
     server: Option<(GroupId, NodeId)>,
+    /// The serials of the reads for all shards of the command. The first outcome ends them all.
+    siblings: Range<u64>,
 }
 
 impl<U: Clone> Wait<U> {
     fn shard(&self, routes: &Routes) -> Option<ShardId> {
         Some(ShardId::of_slot(self.op.hash_slots().next()?.number(), routes.shards()?))
     }
-
-    fn finish<A>(&self, outcome: Outcome) -> Outbound<U, A> {
-        Outbound::Outcomes(self.reply.clone(), vec![(self.token, outcome)])
-    }
 }
 
-/// The reads that wait. There is at most one for each connection of the node.
+/// Splits a read into one for each shard that has keys which the command waits for.
+fn by_shard(op: Op, shards: u16) -> Vec<Op> {
+    let Some(call) = op.call().filter(|_| shards > 1) else { return vec![op] };
+    let mut keys: BTreeMap<ShardId, Vec<Key>> = BTreeMap::new();
+    for key in commands::awaited_keys(call) {
+        keys.entry(ShardId::of_slot(HashSlot::of(key).number(), shards))
+            .or_default()
+            .push(key.clone());
+    }
+    let read = |keys: Vec<Key>| {
+        Op::Redis(RedisCall { args: commands::narrowed(&call.args, &keys), ..call.clone() })
+    };
+    if keys.len() > 1 { keys.into_values().map(read).collect() } else { vec![op] }
+}
+
+/// The reads that wait. There is at most one for each connection of the node and each of its shards.
 pub(crate) struct Waits<U> {
     client_id: u64,
     /// How long a server may be silent.
@@ -63,10 +78,20 @@ impl<U: Clone> Waits<U> {
         self.client_id
     }
 
-    pub(crate) fn add(&mut self, token: u64, op: Op, reply: U, now: Duration) {
-        self.last_serial += 1;
-        let wait = Wait { op, token, reply, since: now, due: now, server: None };
-        self.by_serial.insert(self.last_serial, wait);
+    pub(crate) fn add(&mut self, token: u64, op: Op, reply: U, routes: &Routes, now: Duration) {
+        let reads = by_shard(op, routes.shards().unwrap_or(1));
+        let siblings = self.last_serial + 1..self.last_serial + 1 + reads.len() as u64;
+        for op in reads {
+            self.last_serial += 1;
+            let (reply, siblings) = (reply.clone(), siblings.clone());
+            let wait = Wait { op, token, reply, since: now, due: now, server: None, siblings };
+            self.by_serial.insert(self.last_serial, wait);
+        }
+    }
+
+    fn finish<A>(&mut self, wait: Wait<U>, outcome: Outcome, sends: &mut Vec<Outbound<U, A>>) {
+        wait.siblings.for_each(|serial| _ = self.by_serial.remove(&serial));
+        sends.push(Outbound::Outcomes(wait.reply, vec![(wait.token, outcome)]));
     }
 
     /// Takes answers. True if a shard was elsewhere: there may be a newer configuration.
@@ -89,7 +114,7 @@ impl<U: Clone> Waits<U> {
                 Answer::Done(Reply::Redis(Value::Boolean(false)))
                     if now - wait.since < AWAITED_FOR => {}
                 Answer::Done(reply) => {
-                    sends.push(wait.finish(Outcome::Done(reply)));
+                    self.finish(wait, Outcome::Done(reply), sends);
                     continue;
                 }
                 // This server cannot serve now, and counts as silent.
@@ -169,11 +194,12 @@ impl<U: Clone> Waits<U> {
         refusal: Refusal,
         sends: &mut Vec<Outbound<U, A>>,
     ) {
-        self.by_serial.retain(|_, wait| {
-            if is_over(wait) {
-                sends.push(wait.finish(Outcome::Refused(refusal)));
+        let over =
+            self.by_serial.iter().filter(|(_, wait)| is_over(wait)).map(|(serial, _)| *serial);
+        for serial in over.collect::<Vec<u64>>() {
+            if let Some(wait) = self.by_serial.remove(&serial) {
+                self.finish(wait, Outcome::Refused(refusal), sends);
             }
-            !is_over(wait)
-        });
+        }
     }
 }

@@ -61,6 +61,8 @@ pub struct BackupOf {
 pub struct AskCapture {
     /// The group to capture.
     pub group: u32,
+    /// Requests with the same id show all groups of a sharded store at one moment.
+    pub cut: Option<u64>,
     /// Receives the reply.
     pub reply: Sender<Captured>,
 }
@@ -100,7 +102,7 @@ impl Backups {
     pub(crate) async fn begin(
         &self,
         of: &BackupOf,
-        group: u32,
+        (group, cut): (u32, Option<u64>),
         version: &str,
         me: Name,
     ) -> Result<HttpResponse, Refusal> {
@@ -112,7 +114,7 @@ impl Backups {
         };
         let permit = self.enter().ok_or_else(full)?;
         let taken_ms = (of.wall_ms)();
-        let capture = match ask(of, group, me).await.map_err(unready)? {
+        let capture = match ask(of, group, cut, me).await.map_err(unready)? {
             Captured::Done(capture) => capture,
             Captured::Refused(why) => return Err(unready(format!("g{group}: {why}"))),
             Captured::NoReplica(here) => {
@@ -138,7 +140,7 @@ impl Backups {
     }
 }
 
-async fn ask(of: &BackupOf, group: u32, me: Name) -> Result<Captured, String> {
+async fn ask(of: &BackupOf, group: u32, cut: Option<u64>, me: Name) -> Result<Captured, String> {
     let (sender, receiver) = oneshot::channel();
     let sender = Mutex::new(Some(sender));
     let reply = Sender::from_fn(move |_, captured: Captured| {
@@ -148,7 +150,7 @@ async fn ask(of: &BackupOf, group: u32, me: Name) -> Result<Captured, String> {
             let _ = sender.send(captured);
         }
     });
-    of.capture.send(me, AskCapture { group, reply });
+    of.capture.send(me, AskCapture { group, cut, reply });
     match timeout(CAPTURE_TIMEOUT, receiver).await {
         Ok(Ok(captured)) => Ok(captured),
         Ok(Err(_)) => {

@@ -10,7 +10,7 @@
 //!   GET  /debug/status                       replica status
 //!   GET  /debug/faults                       the faults set on this node's links
 //!   POST /debug/checkpoint                   take a checkpoint; GET: the index of the last one
-//!   GET  /debug/backup?group=                a point-in-time backup of a group
+//!   GET  /debug/backup?group=&cut=           a point-in-time backup of a group
 //!   POST /debug/faults                       set link faults             (only with faults on)
 //!   GET  /debug/disk                         whether a full disk is simulated
 //!   POST /debug/disk?full=true               simulate it; false: stop    (only with faults on)

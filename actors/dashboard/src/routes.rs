@@ -198,8 +198,10 @@ async fn backup(request: HttpRequest, state: SharedState) -> Answer {
     let group = query.get("group").map_or("1", String::as_str);
     let group = group.trim_start_matches('g').parse();
     let group = group.map_err(|_| bad("the group must be a number; write ?group=1".into()))?;
+    let cut = query.get("cut").map(|cut| cut.parse()).transpose();
+    let cut = cut.map_err(|_| bad("the cut must be a number; write &cut=42".into()))?;
     let me = Name::of_node(state.sources.node.id(), Role::Outside);
-    state.backups.begin(&state.sources.backup, group, &state.sources.version, me).await
+    state.backups.begin(&state.sources.backup, (group, cut), &state.sources.version, me).await
 }
 
 async fn crash(request: HttpRequest, state: SharedState) -> Answer {

@@ -482,13 +482,13 @@ impl Connection {
                 self.may_wait = BlockingCall::of(&op, node);
                 let awaits = changes_users(&op) || self.may_wait.is_some();
                 self.awaits |= awaits || self.session.before_exec.is_some();
-                let (footprint, bytes) = (Footprint::of(&op), op.weight());
+                let (footprint, bytes) = (Footprint::of(&op, node.shards()), op.weight());
                 (Work::Operate(op), Responder::Clerk(shape), footprint, bytes)
             }
             Action::Watch(call) => {
                 self.awaits = true;
                 let op = Op::Redis(call.clone());
-                let (footprint, bytes) = (Footprint::of(&op), op.weight());
+                let (footprint, bytes) = (Footprint::of(&op, node.shards()), op.weight());
                 (Work::Operate(op), Responder::Versions(Box::new(call)), footprint, bytes)
             }
             Action::Administer(call) => {

@@ -36,10 +36,8 @@
 //! most 64 KiB, and a request at most 64 MiB. CONFIG SET refuses most parameters. WAIT never
 //! blocks, since an acknowledged write is already on a majority.
 //!
-//! - Any node serves any key, and one command may span hash slots. Such a command (MGET, MSET, DEL,
-//!   UNLINK, EXISTS) is atomic per key: different shards are accessed at different times, and an
-//!   error may follow a partial write. With `redirect = "always"`, the gateway instead returns
-//!   MOVED and CROSSSLOT as Redis Cluster does.
+//! - Any node serves any key, and one command may span hash slots. With `redirect = "always"`, the
+//!   gateway returns MOVED for a command on one slot, as Redis Cluster does.
 //! - One port accepts both TLS and plaintext connections. The first byte distinguishes them.
 //! - READONLY only stops reads from being redirected. A replica's reads are still linearizable.
 //! - The map names a node even for an unassigned slot, since clients treat a gap as an error.

@@ -25,7 +25,7 @@ pub enum Redirect {
     /// Forward the operation. Any node serves any key, and a command may span hash slots.
     #[default]
     Never,
-    /// Reply with MOVED, as Redis Cluster does. The keys of one command must share a hash slot.
+    /// Reply with MOVED, as Redis Cluster does, unless the keys of a command span hash slots.
     Always,
 }
 
@@ -144,6 +144,11 @@ impl NodeInfo {
         let Some(first) = slots.next() else { return false };
         let level = self.topology.group_of(first).and_then(|group| self.replicas.level(group));
         level.is_some_and(|level| level >= Op::ATOMIC) && slots.all(|slot| slot == first)
+    }
+
+    /// The number of shards, or `None` if the store is undivided. It is 0 until the configuration is known.
+    pub(crate) fn shards(&self) -> Option<u16> {
+        self.is_divided().then(|| self.topology.configuration().shards())
     }
 
     /// Whether this node has a replica of the hash slot.

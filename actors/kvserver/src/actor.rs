@@ -1,4 +1,5 @@
-//! The kvserver actor: passes clerks' requests to the rsm and sends back the replies.
+//! The kvserver actor: passes clerks' requests to the rsm and sends back the replies. In a sharded store it also
+//! relays the messages about lent keys.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,9 +9,10 @@ use quorate_protocol::{
     planted_bugs::{Bug, is_planted},
 };
 use quorate_rsm::{Answers, Message as ToRsm, Outcome, Placing, Request, Submit};
-use quorate_runtime::{Actor, Context, Mailbox, PeerSender, Sender};
+use quorate_runtime::{Actor, Context, Directory, Mailbox, PeerSender, Sender};
 
 use crate::{
+    loans::{Deliveries, LoanMessage, Peer, Relay, RelayConfig},
     messages::{Op, Reply},
     replay_window::Window,
     request::{Message, Served},
@@ -31,11 +33,18 @@ fn in_log(request: Request<Op>, unix_us: u64) -> Request<Command> {
 /// Interval between sweeps for sessionless operations that will never get a reply.
 const SWEEP: Duration = Duration::from_secs(10);
 
+/// How long an operation pauses when a shard of it is moving.
+const PAUSE: Duration = Duration::from_millis(10);
+
 /// The kvserver's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
     /// Drop sessionless operations that never got a reply.
     Sweep,
+    /// Ask the replica for the loan messages that have no answer.
+    Poll,
+    /// Resume the operations that have paused.
+    Pause,
 }
 
 /// Per-clerk state.
@@ -44,6 +53,14 @@ struct Clerk {
     reply: Sender<Answers<Reply>>,
     /// Detects duplicate messages.
     window: Window,
+}
+
+/// The relay of a sharded store, and its addresses.
+struct Relaying {
+    relay: Relay,
+    servers: Directory<Message>,
+    /// Channel for the rsm's replies.
+    reply: Sender<Answers<Reply>>,
 }
 
 /// The actor that serves a group's clients.
@@ -55,6 +72,7 @@ pub struct KvServer {
     /// Pending sessionless operations. The rsm sends their replies to `own`.
     sessionless: SessionlessOps,
     own: Sender<Answers<Reply>>,
+    relaying: Option<Relaying>,
 }
 
 impl KvServer {
@@ -78,7 +96,65 @@ impl KvServer {
             clerk_states: BTreeMap::new(),
             sessionless: SessionlessOps::new(session),
             own,
+            relaying: None,
         }
+    }
+
+    /// Makes it a kvserver of a sharded store, which relays loan messages to these `servers`.
+    pub fn relaying(
+        self,
+        config: RelayConfig,
+        servers: Directory<Message>,
+        ctx: &mut Context<Self>,
+    ) -> Self {
+        let (relay, mailbox) = (Relay::new(config, ctx.rng().number()), ctx.mailbox().clone());
+        let reply =
+            Sender::from_fn(move |from, answers| mailbox.send(from, Message::Relayed(answers)));
+        KvServer { relaying: Some(Relaying { relay, servers, reply }), ..self }
+    }
+
+    /// Lets `step` work on the relay, and sends the messages that it returns.
+    fn relay(
+        &mut self,
+        ctx: &mut Context<Self>,
+        step: impl FnOnce(&mut Relay, Duration) -> Deliveries,
+    ) {
+        let Some(Relaying { relay, servers, .. }) = &mut self.relaying else { return };
+        for ((group, node), messages) in step(relay, ctx.uptime()) {
+            for messages in in_messages(messages, LoanMessage::weight) {
+                servers.send(
+                    ctx.name(),
+                    group,
+                    node,
+                    Message::Loans { from: relay.own().clone(), messages },
+                );
+            }
+        }
+        if relay.has_delayed() && !ctx.timer_is_set(&Timer::Pause) {
+            ctx.set_timer(Timer::Pause, PAUSE);
+        }
+        if relay.is_idle() {
+            ctx.cancel_timer(&Timer::Poll);
+        } else if !ctx.timer_is_set(&Timer::Poll) {
+            ctx.set_timer(Timer::Poll, relay.poll_interval());
+        }
+    }
+
+    fn on_loans(&mut self, from: &Peer, messages: Vec<LoanMessage>, me: Name) {
+        let Some(Relaying { relay, reply, .. }) = &mut self.relaying else { return };
+        let requests = messages.into_iter().map(|message| relay.submit(from, message));
+        let requests = requests.map(|request| (request.serial, request)).collect();
+        let (placing, reply) = (Placing::UntilApplied, reply.clone());
+        self.rsm.send(me, ToRsm::Submit(Submit { requests, placing, reply }));
+    }
+
+    fn poll(&mut self, ctx: &mut Context<Self>) {
+        if let Some(Relaying { reply, .. }) = &self.relaying {
+            let commands = vec![(0, Command::Unsettled)];
+            self.rsm.send(ctx.name(), ToRsm::Peek { commands, reply: reply.clone() });
+        }
+        // The timer runs on, in case the rsm loses the request.
+        self.relay(ctx, |_, _| Deliveries::new());
     }
 
     fn serve_sessionless(
@@ -142,6 +218,10 @@ impl Actor for KvServer {
     type Message = Message;
     type Timer = Timer;
 
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        self.poll(ctx);
+    }
+
     fn receive(&mut self, from: Name, message: Message, ctx: &mut Context<Self>) {
         match message {
             Message::Serve { number, requests } => {
@@ -171,11 +251,24 @@ impl Actor for KvServer {
             Message::Answered { to, client_id, answers } => {
                 self.answer(to, Served { client_id, answers }, ctx.name());
             }
+            Message::Loans { from, messages } => self.on_loans(&from, messages, ctx.name()),
+            Message::Outbox { envelopes, is_leader } => {
+                self.relay(ctx, |relay, now| relay.on_outbox(envelopes, is_leader, now));
+            }
+            Message::Relayed(answers) => {
+                self.relay(ctx, |relay, now| relay.on_answers(answers, now))
+            }
         }
     }
 
-    fn on_timer(&mut self, Timer::Sweep: Timer, ctx: &mut Context<Self>) {
-        self.sessionless.sweep();
-        self.watch(ctx);
+    fn on_timer(&mut self, timer: Timer, ctx: &mut Context<Self>) {
+        match timer {
+            Timer::Sweep => {
+                self.sessionless.sweep();
+                self.watch(ctx);
+            }
+            Timer::Poll => self.poll(ctx),
+            Timer::Pause => self.relay(ctx, Relay::on_pause_over),
+        }
     }
 }

@@ -14,8 +14,8 @@ use serde::{
 };
 
 use crate::{
-    ANSWER_BYTES_MAX, Database, Form, HASH_SLOT_COUNT, Key, KvError, Op, RedisCall, Reply, Row,
-    Value, Version, Versioned, Watched, canonical_i64,
+    ANSWER_BYTES_MAX, Database, Form, HASH_SLOT_COUNT, Key, KvError, Need, Op, RedisCall, Reply,
+    Row, Value, Version, Versioned, Watched, canonical_i64,
     commands::{self, errors},
 };
 
@@ -50,6 +50,7 @@ pub(crate) enum Written {
     Do(Numbered),
     // A legacy operation with the Unix time of the node that proposed it. Requires feature level 2.
     At(u64, Box<Written>),
+    Fetch(Named, Need),
 }
 
 /// A command encoded by name.
@@ -163,10 +164,13 @@ impl Serialize for Op {
                 serializer.serialize_newtype_variant("Op", 0, "Do", &Borrowed(call))
             }
             Op::Redis(call) if call.form == Form::Old && call.unix_us > 0 => {
-                let written = old(call).unwrap_or_else(|| named(call));
+                let written = old(call).unwrap_or_else(|| Written::Redis(call.into()));
                 Written::At(call.unix_us, written.into()).serialize(serializer)
             }
-            Op::Redis(call) => old(call).unwrap_or_else(|| named(call)).serialize(serializer),
+            Op::Redis(call) => {
+                old(call).unwrap_or_else(|| Written::Redis(call.into())).serialize(serializer)
+            }
+            Op::Fetch { call, need } => Written::Fetch(call.into(), *need).serialize(serializer),
             Op::Atomic { conditions, ops } => {
                 let mut parts = serializer.serialize_struct_variant("Op", 0, "Atomic", 2)?;
                 parts.serialize_field("conditions", conditions)?;
@@ -184,9 +188,18 @@ impl Serialize for Op {
     }
 }
 
-fn named(call: &RedisCall) -> Written {
-    let RedisCall { args, is_read, database, unix_us, slots, user, .. } = call.clone();
-    Written::Redis(Named { args, is_read, database, unix_us, slots, user })
+impl From<&RedisCall> for Named {
+    fn from(call: &RedisCall) -> Named {
+        let RedisCall { args, is_read, database, unix_us, slots, user, .. } = call.clone();
+        Named { args, is_read, database, unix_us, slots, user }
+    }
+}
+
+impl From<Named> for RedisCall {
+    fn from(Named { args, is_read, database, unix_us, slots, user }: Named) -> RedisCall {
+        let (form, row) = (Form::Named, Row::of(&args));
+        RedisCall { args, is_read, database, unix_us, slots, user, form, row }
+    }
 }
 
 /// Parses SET options. Returns `None` if a legacy Put cannot express them.
@@ -321,10 +334,8 @@ impl From<Written> for Op {
             }
             Written::DeleteIf { key, value } => command("delifeq", [key, value]),
             Written::Atomic { conditions, ops } => Op::Atomic { conditions, ops },
-            Written::Redis(Named { args, is_read, database, unix_us, slots, user }) => {
-                let (form, row) = (Form::Named, Row::of(&args));
-                Op::Redis(RedisCall { args, is_read, database, unix_us, slots, user, form, row })
-            }
+            Written::Redis(named) => Op::Redis(named.into()),
+            Written::Fetch(named, need) => Op::Fetch { call: named.into(), need },
             Written::Once { client_id, serial, op } => Op::Once { client_id, serial, op },
             Written::Do(Numbered(call)) => Op::Redis(call),
             Written::At(unix_us, written) => {

@@ -17,6 +17,10 @@
 //! It gives up a shard when the new owner requests it, sends it in pieces with its client sessions,
 //! and deletes it after it has arrived. `actors/migrator` drives the transfer.
 //!
+//! # Keys of several groups
+//! An operation may have any keys. Its group borrows those of other groups (`loans/`). A clerk
+//! reads keys of several groups without a loan, by comparing their versions ([`Op::Fetch`]).
+//!
 //! # Backups
 //! A backup is the state after a read barrier. [`Machine::capture`] preserves that state by
 //! copy-on-write. [`backup`] defines the file format and chooses which copy of a migrating shard to
@@ -55,6 +59,7 @@ mod hash_slot;
 mod keyspace;
 mod legacy;
 mod limits;
+mod loans;
 mod messages;
 mod number;
 mod object;
@@ -77,6 +82,7 @@ pub use hash_slot::{HASH_SLOT_COUNT, HashSlot};
 pub use keyspace::{Database, Key, Version, Versioned, Watched};
 pub use legacy::translated;
 pub use limits::*;
+pub use loans::{Envelope, LISTED_KEYS_MAX, LoanMessage, Peer, RelayConfig};
 pub use messages::*;
 pub use number::canonical_i64;
 pub use object::Object;
@@ -88,7 +94,7 @@ pub use shards::{
 };
 pub use snapshot::{CHUNK_BYTES_MAX, Chunks, DecodeError, FORMAT, Restore, Snapshot};
 pub use store::{
-    ANSWER_BYTES_MAX, Changes, CollectionPart, Deadline, EvictionPolicy, Function,
-    FunctionLibraries, KeyEvent, Kind, LIBRARIES_BYTES_MAX, MemoryLimit, Store,
+    ANSWER_BYTES_MAX, Changes, CollectionPart, Copies, Deadline, EvictionPolicy, Function,
+    FunctionLibraries, KeyEvent, Kind, LIBRARIES_BYTES_MAX, MemoryLimit, Need, Store,
 };
 pub use value::{Publication, Value};

@@ -7,8 +7,9 @@ use quorate_protocol::{FeatureLevel, GroupId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Form, HashSlot, Key, OPERATION_BYTES_MAX, RedisCall, VALUE_BYTES_MAX, Value, Version,
-    Versioned, View, Watched, backup::Capture, legacy::Written,
+    Copies, Envelope, Form, HASH_SLOT_COUNT, HashSlot, Key, Need, OPERATION_BYTES_MAX, RedisCall,
+    VALUE_BYTES_MAX, Value, Version, Versioned, View, Watched, backup::Capture, commands,
+    legacy::Written,
 };
 
 /// One operation on the store. Each is atomic, whatever the number of its keys.
@@ -37,6 +38,14 @@ pub enum Op {
         /// The operation: a write that is not `Once` itself.
         op: Box<Op>,
     },
+    /// Reads copies of keys, so that a clerk can execute a read of several groups. Requires
+    /// [`Op::LOANS`]. Returns [`Reply::Copies`].
+    Fetch {
+        /// A read that names the keys.
+        call: RedisCall,
+        /// How much of each entry to copy.
+        need: Need,
+    },
 }
 
 impl Op {
@@ -44,6 +53,8 @@ impl Op {
     pub const ATOMIC: FeatureLevel = FeatureLevel(1);
     /// The feature level that [`Op::Once`] needs.
     pub const ONCE: FeatureLevel = FeatureLevel(1);
+    /// The feature level that all groups need for operations on keys of several shards.
+    pub const LOANS: FeatureLevel = FeatureLevel(3);
 
     /// Creates a command without a timestamp.
     pub fn command(args: impl IntoIterator<Item = impl Into<Bytes>>) -> Op {
@@ -60,6 +71,7 @@ impl Op {
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
             Op::Redis(call) => call.feature_level(),
+            Op::Fetch { .. } => Op::LOANS,
             Op::Once { op, .. } => Op::ONCE.max(op.feature_level()),
             Op::Atomic { ops, .. } => {
                 ops.iter().map(Op::feature_level).fold(Op::ATOMIC, FeatureLevel::max)
@@ -71,6 +83,7 @@ impl Op {
     pub(crate) fn enter_log(&mut self, level: FeatureLevel) {
         match self {
             Op::Redis(call) => call.enter_log(level),
+            Op::Fetch { .. } => {}
             Op::Once { op, .. } => op.enter_log(level),
             Op::Atomic { ops, .. } => ops.iter_mut().for_each(|op| op.enter_log(level)),
         }
@@ -80,7 +93,7 @@ impl Op {
     pub(crate) fn stamp(&mut self, unix_us: u64) {
         match self {
             Op::Redis(call) if call.form == Form::Old => call.unix_us = unix_us,
-            Op::Redis(_) => {}
+            Op::Redis(_) | Op::Fetch { .. } => {}
             Op::Once { op, .. } => op.stamp(unix_us),
             Op::Atomic { ops, .. } => ops.iter_mut().for_each(|op| op.stamp(unix_us)),
         }
@@ -95,9 +108,9 @@ impl Op {
         }
     }
 
-    fn calls(&self) -> impl Iterator<Item = &RedisCall> {
+    pub(crate) fn calls(&self) -> impl Iterator<Item = &RedisCall> {
         self.parts().1.iter().filter_map(|op| match op {
-            Op::Redis(call) => Some(call),
+            Op::Redis(call) | Op::Fetch { call, .. } => Some(call),
             _ => None,
         })
     }
@@ -105,7 +118,7 @@ impl Op {
     /// Returns the command, unless this is a transaction.
     pub fn call(&self) -> Option<&RedisCall> {
         match self {
-            Op::Redis(call) => Some(call),
+            Op::Redis(call) | Op::Fetch { call, .. } => Some(call),
             Op::Once { op, .. } => op.call(),
             Op::Atomic { .. } => None,
         }
@@ -113,7 +126,38 @@ impl Op {
 
     /// Whether the operation is read-only.
     pub fn is_read(&self) -> bool {
-        matches!(self, Op::Redis(call) if call.is_read)
+        matches!(self, Op::Redis(RedisCall { is_read: true, .. }) | Op::Fetch { .. })
+    }
+
+    /// Whether it only asks whether a blocking command would find data.
+    pub(crate) fn is_poll(&self) -> bool {
+        let waits = |call: &RedisCall| {
+            call.command().is_some_and(|command| command.may_wait)
+                && commands::waits_us(&call.args).is_some()
+        };
+        matches!(self, Op::Redis(call) if call.is_read && waits(call))
+    }
+
+    /// The client and serial of an [`Op::Once`].
+    pub(crate) fn session(&self) -> Option<(u64, u64)> {
+        match self {
+            Op::Once { client_id, serial, .. } => Some((*client_id, *serial)),
+            _ => None,
+        }
+    }
+
+    /// Whether it is a FLUSHALL, FLUSHDB or SWAPDB of all hash slots.
+    pub fn changes_all_keys(&self) -> bool {
+        let is_for_all = |call: &RedisCall| call.slots == [(0, HASH_SLOT_COUNT - 1)];
+        self.call()
+            .is_some_and(|call| !call.is_read && is_for_all(call) && call.is_about_keyspace())
+    }
+
+    /// How much of its keys a read needs at first. A collection may be too large to fetch.
+    pub fn need(&self) -> Need {
+        let needs_value =
+            |call: &RedisCall| call.key_uses().iter().any(|(_, needs_value)| *needs_value);
+        if self.calls().any(needs_value) { Need::String } else { Need::Version }
     }
 
     /// Whether the operation may use more memory. A script's commands are checked individually.
@@ -191,6 +235,7 @@ impl Op {
         match self {
             Op::Redis(call) => call.command().map_or("unknown", |command| command.name),
             Op::Atomic { .. } => "atomic",
+            Op::Fetch { .. } => "fetch",
             Op::Once { op, .. } => op.kind(),
         }
     }
@@ -235,6 +280,13 @@ pub enum Reply {
     /// The state at one moment. It stays on this node, and never crosses a link.
     #[serde(skip)]
     Captured(Arc<Capture>),
+    /// The answer to [`Op::Fetch`].
+    Copies(Arc<Copies>),
+    /// The operation waits for keys, and a later entry completes it. No client gets this reply.
+    Deferred,
+    /// The loan messages that have no answer yet. They stay on this node.
+    #[serde(skip)]
+    Unsettled(Vec<Envelope>),
 }
 
 impl Reply {
@@ -246,6 +298,7 @@ impl Reply {
             Reply::Values(values) => values.iter().map(|value| 8 + of(value)).sum(),
             Reply::Stored { old, .. } | Reply::NotStored { old } => of(old),
             Reply::Piece(piece) => of(piece),
+            Reply::Copies(copies) => copies.weight(),
             Reply::Redis(value) => value.weight(),
             Reply::Each(replies) => replies.iter().map(Reply::weight).sum(),
             _ => 0,
@@ -273,7 +326,8 @@ pub enum KvError {
     TooLong,
     /// The store exceeds its memory limit and cannot evict any key. Requires feature level 1.
     OutOfMemory,
-    /// The keys span shards, which may be in different groups. Send one request per shard.
+    /// The keys span shards, and not all groups have the feature level [`Op::LOANS`]. A transaction
+    /// that changes functions, users or settings gets this error at any level.
     CrossShard,
     /// The group has a lower feature level than the operation needs: not all its members support it yet.
     FeatureLevel {
@@ -293,6 +347,10 @@ pub enum KvError {
         /// The group's latest adopted configuration.
         number: u64,
     },
+    /// The operation did not get its keys in time. Requires [`Op::LOANS`].
+    Unavailable,
+    /// The operation would move more between groups than fits one message. Requires [`Op::LOANS`].
+    TooMuchToBorrow,
 }
 
 impl fmt::Display for KvError {
@@ -312,6 +370,8 @@ impl fmt::Display for KvError {
             KvError::TooLong => write!(f, "the value would exceed {VALUE_BYTES_MAX} bytes"),
             KvError::AnswerNotKept => write!(f, "settled before, and the answer is not kept"),
             KvError::TooManySessions => write!(f, "too many sessions"),
+            KvError::Unavailable => write!(f, "the keys were not available in time"),
+            KvError::TooMuchToBorrow => write!(f, "too much data is in other groups"),
         }
     }
 }

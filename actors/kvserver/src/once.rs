@@ -5,10 +5,10 @@
 //! operation in flight at a time, so one reply is cached per client.
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
-use quorate_rsm::{At, Scopes, StateMachine, Verdict};
+use quorate_rsm::{Scopes, Verdict};
 use sha2::{Digest, Sha256};
 
-use crate::{Command, KvError, Machine, Reply, Value, store::CORRECTIONS};
+use crate::{KvError, Reply, Store, Value, store::CORRECTIONS};
 
 /// Longer answers are not kept. A retry then learns only that the operation was settled.
 pub const KEPT_ANSWER_BYTES_MAX: usize = 4096;
@@ -24,39 +24,41 @@ pub fn client_id(user: &[u8], session: &[u8]) -> u64 {
     sum.iter().take(8).fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }
 
-impl Machine {
-    /// KV-10. Executes a client's command unless its serial was already applied.
-    pub(crate) fn apply_once(
-        &mut self,
-        at: At,
-        (client_id, serial): (u64, u64),
-        command: Command,
-        scopes: &mut Scopes<Reply>,
-    ) -> Reply {
-        let scope = self.scope(&command);
-        let sessions = scopes.get(scope);
-        match sessions.map_or(Verdict::Apply, |sessions| sessions.check(client_id, serial)) {
-            _ if is_planted(Bug::NamedCarriedOutTwice) => {}
-            Verdict::Replay(reply) => return reply,
-            Verdict::Forgotten => return Reply::Error(KvError::AnswerNotKept),
-            Verdict::Apply => {}
-        }
-        if !scopes.admits(scope, client_id, CLIENTS_MAX, at.time_ms) {
-            return Reply::Error(KvError::TooManySessions);
-        }
-        let reply = self.apply_among(at, command, scopes);
-        let kept = match &reply {
-            // A retry must not publish the messages again.
-            Reply::Redis(Value::Telling(answer, _)) => Reply::Redis((**answer).clone()),
-            reply => reply.clone(),
-        };
-        // The limit applies to the payload. Lower feature levels also count the header.
-        let head = if self.store().level() >= CORRECTIONS { Value::HEAD_BYTES } else { 0 };
-        let kept = match kept.weight() > KEPT_ANSWER_BYTES_MAX + head {
-            true => Reply::Error(KvError::AnswerNotKept),
-            false => kept,
-        };
-        scopes.get_mut(scope).applied(client_id, serial, serial, kept, at.time_ms);
-        reply
+/// KV-10. Returns the reply to a client's command if that must not be executed.
+pub(crate) fn check(
+    scopes: &mut Scopes<Reply>,
+    scope: u16,
+    (client_id, serial): (u64, u64),
+    time_ms: u64,
+) -> Option<Reply> {
+    match scopes.get(scope).map_or(Verdict::Apply, |sessions| sessions.check(client_id, serial)) {
+        _ if is_planted(Bug::NamedCarriedOutTwice) => {}
+        Verdict::Replay(reply) => return Some(reply),
+        Verdict::Forgotten => return Some(Reply::Error(KvError::AnswerNotKept)),
+        Verdict::Apply => {}
     }
+    let has_room = scopes.admits(scope, client_id, CLIENTS_MAX, time_ms);
+    (!has_room).then_some(Reply::Error(KvError::TooManySessions))
+}
+
+/// Keeps the reply of an executed command for its retries.
+pub(crate) fn record(
+    scopes: &mut Scopes<Reply>,
+    scope: u16,
+    (client_id, serial): (u64, u64),
+    reply: &Reply,
+    store: &Store,
+) {
+    let kept = match reply {
+        // A retry must not publish the messages again.
+        Reply::Redis(Value::Telling(answer, _)) => Reply::Redis((**answer).clone()),
+        reply => reply.clone(),
+    };
+    // The limit applies to the payload. Lower feature levels also count the header.
+    let head = if store.level() >= CORRECTIONS { Value::HEAD_BYTES } else { 0 };
+    let kept = match kept.weight() > KEPT_ANSWER_BYTES_MAX + head {
+        true => Reply::Error(KvError::AnswerNotKept),
+        false => kept,
+    };
+    scopes.get_mut(scope).applied(client_id, serial, serial, kept, store.time_ms());
 }

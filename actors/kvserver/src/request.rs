@@ -3,10 +3,10 @@
 use std::fmt;
 
 use quorate_protocol::{NodeId, Protocol};
-use quorate_rsm::{Answers, Outcome, Request};
+use quorate_rsm::{Answers, Outbox, Outcome, Request};
 use serde::{Deserialize, Serialize};
 
-use crate::messages::{Op, Reply};
+use crate::{Envelope, KvError, LoanMessage, Op, Peer, Reply};
 
 /// A message to the kvserver.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -46,9 +46,45 @@ pub enum Message {
         /// Outcomes by transmission number.
         answers: Answers<Reply>,
     },
+    /// From a kvserver of any group: put these messages into the log.
+    Loans {
+        /// The sender's group.
+        from: Peer,
+        /// The messages.
+        messages: Vec<LoanMessage>,
+    },
+    /// From the rsm: the loan messages of newly applied entries.
+    #[serde(skip)]
+    Outbox {
+        /// The messages.
+        envelopes: Vec<Envelope>,
+        /// Whether this node leads the group.
+        is_leader: bool,
+    },
+    /// From the rsm: outcomes of loan messages, or the result of a poll.
+    #[serde(skip)]
+    Relayed(Answers<Reply>),
 }
 
-quorate_runtime::kinds!(Message { Serve, ServeSessionless, AnsweredOwn, Answered });
+impl From<Outbox> for Message {
+    fn from(Outbox { messages, is_leader }: Outbox) -> Message {
+        let envelopes = messages.and_then(|messages| messages.downcast().ok());
+        Message::Outbox {
+            envelopes: envelopes.map(|envelopes| *envelopes).unwrap_or_default(),
+            is_leader,
+        }
+    }
+}
+
+quorate_runtime::kinds!(Message {
+    Serve,
+    ServeSessionless,
+    AnsweredOwn,
+    Answered,
+    Loans,
+    Outbox,
+    Relayed
+});
 
 impl quorate_runtime::WireMessage for Message {
     fn class(&self) -> quorate_runtime::Class {
@@ -56,14 +92,20 @@ impl quorate_runtime::WireMessage for Message {
     }
 
     fn protocol(&self) -> Protocol {
-        let all_first = match self {
-            Message::Serve { requests, .. } => {
-                requests.iter().all(|(_, request)| request.command.feature_level().is_first())
-            }
-            // Reads and versioned Puts, which every version has.
-            _ => true,
+        let of = |op: &Op| match op {
+            Op::Fetch { .. } => Protocol::LOANS,
+            op if op.feature_level().is_first() => Protocol::OLDEST,
+            _ => Protocol(7),
         };
-        if all_first { Protocol::OLDEST } else { Protocol(7) }
+        let newest = match self {
+            Message::Serve { requests, .. } => {
+                requests.iter().map(|(_, request)| of(&request.command)).max()
+            }
+            Message::Loans { .. } => Some(Protocol::LOANS),
+            // Reads and versioned Puts, which every version has.
+            _ => None,
+        };
+        newest.unwrap_or(Protocol::OLDEST)
     }
 }
 
@@ -93,6 +135,16 @@ impl fmt::Display for Message {
             }
             Message::AnsweredOwn { answers, .. } => write!(f, "AnsweredOwn {}", answers.len()),
             Message::Answered { to, answers, .. } => write!(f, "Answered {to} {}", answers.len()),
+            Message::Loans { from, messages } => {
+                write!(f, "Loans {}", from.group)?;
+                messages.iter().take(4).try_for_each(|message| write!(f, " {message}"))?;
+                match messages.len() {
+                    0..=4 => Ok(()),
+                    n => write!(f, " and {} more", n - 4),
+                }
+            }
+            Message::Outbox { envelopes, .. } => write!(f, "Outbox {}", envelopes.len()),
+            Message::Relayed(answers) => write!(f, "Relayed {}", answers.len()),
         }
     }
 }
@@ -105,4 +157,17 @@ pub struct Served {
     /// Outcomes by transmission number. A rejection applies only to that transmission, not to other
     /// attempts.
     pub answers: Vec<(u64, Outcome<Reply>)>,
+}
+
+impl Served {
+    /// The first protocol that can carry these answers.
+    pub fn protocol(&self) -> Protocol {
+        let is_new = |(_, outcome): &(u64, Outcome<Reply>)| {
+            matches!(
+                outcome,
+                Outcome::Done(Reply::Error(KvError::Unavailable | KvError::TooMuchToBorrow))
+            )
+        };
+        if self.answers.iter().any(is_new) { Protocol::LOANS } else { Protocol::OLDEST }
+    }
 }

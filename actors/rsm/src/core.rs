@@ -13,9 +13,10 @@ use quorate_protocol::{
 use crate::{
     agenda::Agenda,
     batch::{OwnBatch, Read, RequestId, Waiter},
+    deferred::Deferred,
     log_time::LogTime,
     machine::{At, Garbage, StateMachine},
-    messages::{Changed, Outcome, Placing, Request, StateChanged, Status},
+    messages::{Changed, Outbox, Outcome, Placing, Request, StateChanged, Status},
     offers::Offers,
     own_batches::OwnBatches,
     reads::WaitingReads,
@@ -77,6 +78,7 @@ pub struct RsmCore<M: StateMachine, A> {
     /// Requests that are offered once and never retried.
     offers: Offers<M, A>,
     reads: WaitingReads<M, A>,
+    deferred: Deferred<A>,
     agenda: Agenda,
     timers: BTreeSet<Timer>,
     counts: Counts,
@@ -100,6 +102,7 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
             own_request: None,
             offers: Offers::new(node, epochs[1]),
             reads: WaitingReads::default(),
+            deferred: Deferred::default(),
             agenda: Agenda::default(),
             timers: BTreeSet::new(),
             counts: Counts::default(),
@@ -146,7 +149,7 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     /// How many commands and reads wait for an answer.
     pub fn waiting(&self) -> usize {
-        self.own.waiting() + self.offers.waiting() + self.reads.len()
+        self.own.waiting() + self.offers.waiting() + self.reads.len() + self.deferred.len()
     }
 
     /// The status, without the fields about checkpoints.
@@ -191,7 +194,9 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
         for (token, request) in requests {
             // A command that the local state refuses would probably be refused when applied. Not
             // proposing it guarantees that it has no effect.
-            if let Some(refusal) = self.machine().refusal(&request.command) {
+            let refusal = self.machine().refusal(&request.command);
+            let is_doubtful = refusal.as_ref().is_some_and(M::is_provisional);
+            if let Some(refusal) = refusal.filter(|_| !is_doubtful) {
                 refused.push((token, Outcome::Done(refusal)));
                 continue;
             }
@@ -203,7 +208,7 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 continue;
             }
             let waiter = Waiter { token, reply: Some(reply.clone()), since };
-            if self.lacks_level(&request.command).is_some() {
+            if is_doubtful || self.lacks_level(&request.command).is_some() {
                 // This replica may lag. It must pass a read barrier before it can refuse the
                 // command.
                 self.reads.push(Read { request, waiter });
@@ -332,6 +337,10 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 self.leader = leader;
                 self.time.on_leader();
                 self.keep_time(out);
+                out.send(Outbound::Outbox(Outbox {
+                    messages: None,
+                    is_leader: leader == Some(self.node),
+                }));
                 return self.notify_watcher(out);
             }
             // A placed offer waits until it is applied or dropped. A barrier of another epoch is stale.
@@ -372,9 +381,19 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
         if self.machine().change_count() != self.counts.changes {
             self.notify_watcher(out);
         }
+        self.send_outbox(out);
         self.keep_time(out);
         self.answer_reads(false, out);
         self.take_initiative(out);
+    }
+
+    fn send_outbox(&mut self, out: &mut Out<Self>) {
+        if let messages @ Some(_) = self.replica.machine_mut().take_outbox() {
+            out.send(Outbound::Outbox(Outbox {
+                messages,
+                is_leader: self.leader == Some(self.node),
+            }));
+        }
     }
 
     fn apply(&mut self, index: Index, proposal: &Proposal, out: &mut Out<Self>) {
@@ -409,14 +428,18 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
         if result.wants_checksum {
             out.send(Outbound::Checksum(index, self.machine().snapshot()));
         }
-        let waiters = match self.own.take(id) {
+        let (requests, waiters) = match self.own.take(id) {
             Some(own) => {
                 out.send(Outbound::CommitTime(out.now.saturating_sub(own.proposed)));
-                own.waiters
+                (own.requests, own.waiters)
             }
-            None => self.offers.settle(id).unwrap_or_default(),
+            None => (vec![], self.offers.settle(id).unwrap_or_default()),
         };
-        Self::answer(waiters.into_iter().zip(result.outcomes), out);
+        Self::answer(
+            self.deferred.sift::<M>(requests, waiters.into_iter().zip(result.outcomes)),
+            out,
+        );
+        Self::answer(self.deferred.complete(result.completed), out);
     }
 
     /// Answers the reads that are ready. With `all`, also rechecks blocking reads, which may have
@@ -443,6 +466,10 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
                     true => self.reads.keep(Read { request, waiter }),
                     false => answered.push((waiter, Outcome::Done(reply))),
                 }
+            } else if let Some(refusal) =
+                machine.refusal(&request.command).filter(M::is_provisional)
+            {
+                answered.push((waiter, Outcome::Done(refusal)));
             } else if let Some(refusal) = self.lacks_level(&request.command) {
                 answered.push((waiter, Outcome::Done(refusal)));
             } else {
@@ -503,7 +530,10 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
             self.track_changes(true, out);
         }
         self.notify_watcher(out);
+        // The snapshot may have completed their commands. Their clients ask again, and the sessions answer.
+        drop(self.deferred.release());
         self.answer_installed(out);
+        self.send_outbox(out);
         if self.own.under_way() > 0 && !is_planted(Bug::BatchesOutliveASnapshot) {
             // The snapshot may cover entries in which these batches were chosen but skipped.
             // Nothing else would propose them again.
@@ -523,7 +553,8 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
         let once = self.offers.take_covered(replica.origins()).map(|own| (Ownership::Own, own));
         for (ownership, own) in covered.into_iter().chain(once) {
             let Ok(batch) = quorate_protocol::decode(&own.command) else { continue };
-            Self::answer(own.waiters.into_iter().zip(replica.look_up(batch, ownership)), out);
+            let answers = own.waiters.into_iter().zip(replica.look_up(batch, ownership));
+            Self::answer(self.deferred.sift::<M>(own.requests, answers), out);
         }
     }
 
@@ -609,7 +640,7 @@ impl<M: StateMachine, A: Clone + PartialEq> Core for RsmCore<M, A> {
                 self.is_stopped = true;
                 let waiters =
                     self.own.release().chain(self.offers.release()).chain(self.reads.release());
-                Self::answer_all(waiters, &Outcome::Stopped, out);
+                Self::answer_all(waiters.chain(self.deferred.release()), &Outcome::Stopped, out);
             }
         }
     }

@@ -11,7 +11,7 @@ use quorate_protocol::{
 
 use crate::{
     machine::{Garbage, StateMachine},
-    messages::{Answers, Changed, Placing, Request, StateChanged},
+    messages::{Answers, Changed, Outbox, Placing, Request, StateChanged},
     replica::{ApplyError, Restored},
 };
 
@@ -50,6 +50,8 @@ pub enum Outbound<M: StateMachine, A> {
     Answers(A, Answers<M::Reply>),
     /// Changes for the listener.
     Changes(Changed),
+    /// The machine's messages for other groups.
+    Outbox(Outbox),
     /// A notice for the watcher.
     Watcher(StateChanged),
     /// The applied log has grown by this many bytes.

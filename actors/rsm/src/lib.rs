@@ -34,6 +34,7 @@
 //!     a replica never writes or fetches an image twice. An installed checkpoint is ahead of the
 //!     applied state, which never goes back.
 //! RSM-7. A command that depends on an earlier command of its client is never applied before it.
+//!     A machine that defers the earlier one ([`StateMachine::is_deferred`]) must defer both.
 //! RSM-8. Nothing enters the log, or a checkpoint, that needs a higher feature level than the group
 //!     has ([`StateMachine::needs`]). A batch raises the level, and it never decreases.
 //!
@@ -67,6 +68,7 @@ mod batch_sources;
 #[cfg(feature = "actor")]
 mod checkpoint;
 pub mod core;
+mod deferred;
 mod io;
 mod limits;
 mod log_time;
@@ -89,7 +91,7 @@ pub use actor::{
     mailbox::{Message, Submit},
     stages::Stages,
 };
-pub use machine::{At, Garbage, Part, Restore, Restoring, StateMachine};
+pub use machine::{At, Caller, Garbage, Part, Restore, Restoring, StateMachine};
 pub use messages::*;
 pub use quorate_persistence::Writer;
 pub use replay::Replay;

@@ -4,7 +4,7 @@ use std::{any::Any, fmt};
 
 use bytes::Bytes;
 use quorate_persistence::Writer;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use quorate_protocol::{FeatureLevel, log::Index};
 
@@ -18,6 +18,19 @@ pub struct At {
     /// Log time in milliseconds since an arbitrary origin. It never decreases and never runs faster
     /// than real time.
     pub time_ms: u64,
+}
+
+/// The request that a command came in.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Caller {
+    /// See [`StateMachine::scope`].
+    pub scope: u16,
+    /// The client's id.
+    pub client_id: u64,
+    /// The command's serial.
+    pub serial: u64,
+    /// The serial of the write that the command follows, or 0.
+    pub after: u64,
 }
 
 /// A deterministic service. The same commands in the same order must produce the same replies and
@@ -69,6 +82,12 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
         None
     }
 
+    /// Whether a refusal may only mean that this replica lags. The rsm then passes a read barrier,
+    /// and asks again.
+    fn is_provisional(_refusal: &Self::Reply) -> bool {
+        false
+    }
+
     /// Returns the minimum feature level at which a command may enter the log, and the reply to
     /// send below that level. `None` allows any level. Older versions of the machine must be able
     /// to decode and apply every entry.
@@ -115,6 +134,41 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
         _scopes: &mut Scopes<Self::Reply>,
     ) -> Self::Reply {
         self.apply(at, command)
+    }
+
+    /// Executes a command, or defers it ([`StateMachine::is_deferred`]). Called instead of
+    /// [`StateMachine::apply_among`].
+    fn apply_for(
+        &mut self,
+        at: At,
+        _caller: Caller,
+        command: Self::Command,
+        scopes: &mut Scopes<Self::Reply>,
+    ) -> Self::Reply {
+        self.apply_among(at, command, scopes)
+    }
+
+    /// Whether this reply means that a later entry completes the command. The rsm holds the answer
+    /// back. The machine then calls [`Scopes::complete`], and reports the reply in
+    /// [`StateMachine::take_completed`].
+    fn is_deferred(_reply: &Self::Reply) -> bool {
+        false
+    }
+
+    /// Whether a read has to be deferred. The rsm then applies it like a write.
+    fn must_defer(&self, _read: &Self::Command) -> bool {
+        false
+    }
+
+    /// Takes the deferred commands that were completed since the last call, with their replies.
+    fn take_completed(&mut self) -> Vec<(Caller, Self::Reply)> {
+        vec![]
+    }
+
+    /// Takes what the machine wants to send to other groups, for [`crate::Wiring::outbox`]. It is
+    /// not part of the state.
+    fn take_outbox(&mut self) -> Option<Box<dyn Any + Send>> {
+        None
     }
 
     /// Counts the changes that matter to the watcher ([`crate::Wiring::watcher`]).

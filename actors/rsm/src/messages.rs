@@ -72,6 +72,16 @@ pub struct Checksum {
 /// means that anything may have changed: tracking has just started, or a snapshot was installed.
 pub struct Changed(pub Option<Box<dyn Any + Send>>);
 
+/// The result of [`take_outbox`](crate::StateMachine::take_outbox). It has no messages if only the
+/// leader has changed.
+#[derive(Debug)]
+pub struct Outbox {
+    /// The messages.
+    pub messages: Option<Box<dyn Any + Send>>,
+    /// Whether this node leads the group.
+    pub is_leader: bool,
+}
+
 /// To the watcher: the machine ([`change_count`](crate::StateMachine::change_count)) or the leader
 /// has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

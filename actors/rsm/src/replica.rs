@@ -14,7 +14,7 @@ use quorate_protocol::{
 use crate::{
     batch::Batch,
     batch_sources::Origins,
-    machine::{At, StateMachine},
+    machine::{At, Caller, StateMachine},
     messages::{Outcome, Request},
     sessions::{EXPIRY_MS, STALE_MS, Scopes, Verdict},
 };
@@ -72,6 +72,8 @@ impl Ownership {
 pub struct BatchResult<R> {
     /// One for each request; none for a foreign batch.
     pub outcomes: Vec<Outcome<R>>,
+    /// The deferred commands of any replica that the batch has completed.
+    pub completed: Vec<(Caller, R)>,
     /// How many writes took effect.
     pub writes: u64,
     /// How many writes had taken effect before.
@@ -217,8 +219,13 @@ impl<M: StateMachine> Replica<M> {
         }
         let is_own = ownership != Ownership::Foreign;
         let outcomes = Vec::with_capacity(if is_own { batch.requests.len() } else { 0 });
-        let mut result =
-            BatchResult { outcomes, writes: 0, duplicates: 0, wants_checksum: batch.checksum };
+        let mut result = BatchResult {
+            outcomes,
+            completed: vec![],
+            writes: 0,
+            duplicates: 0,
+            wants_checksum: batch.checksum,
+        };
         // The sessions of its clients may have expired.
         let is_stale = batch.time_ms.saturating_add(STALE_MS) < at.time_ms;
         self.machine.prefetch(batch.requests.iter().map(|request| &request.command));
@@ -228,6 +235,7 @@ impl<M: StateMachine> Replica<M> {
                 result.outcomes.push(outcome);
             }
         }
+        result.completed = self.machine.take_completed();
         Ok(Some(result))
     }
 
@@ -242,7 +250,7 @@ impl<M: StateMachine> Replica<M> {
     ) -> Outcome<M::Reply> {
         let Request { client_id, serial, acked_below, after, command } = request;
         let Replica { machine, scopes, .. } = self;
-        if M::is_read(&command) {
+        if M::is_read(&command) && !machine.must_defer(&command) {
             machine.before_logged_read(&command);
             let reply = machine.read(at, &command);
             return Outcome::Done(reply.unwrap_or_else(|| machine.query_at(at.index, &command)));
@@ -266,7 +274,12 @@ impl<M: StateMachine> Replica<M> {
             Verdict::Apply if is_early && is_planted(Bug::RenumberedBatchRefused) => Outcome::Early,
             Verdict::Apply if is_early => ownership.refuse(Outcome::Early),
             Verdict::Apply => {
-                let reply = machine.apply_among(at, command, scopes);
+                let reply = machine.apply_for(
+                    at,
+                    Caller { scope, client_id, serial, after },
+                    command,
+                    scopes,
+                );
                 scopes.get_mut(scope).applied(
                     client_id,
                     serial,
@@ -293,7 +306,10 @@ impl<M: StateMachine> Replica<M> {
         let is_recorded = !batch.once && age_ms < EXPIRY_MS;
         let outcome = |Request { client_id, serial, command, .. }| {
             if M::is_read(&command) {
-                return Outcome::Done(self.machine.query(&command));
+                return match self.machine.must_defer(&command) {
+                    true => Outcome::Early,
+                    false => Outcome::Done(self.machine.query(&command)),
+                };
             }
             // The shard has moved away with its sessions, possibly after the write.
             if self.machine.refusal(&command).is_some() {

@@ -9,6 +9,8 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
+use crate::machine::Caller;
+
 /// Maximum number of cached replies per client. Beyond it, the oldest is dropped and its command
 /// still counts as applied.
 pub const REPLIES_MAX: usize = 16 * 1024;
@@ -90,6 +92,18 @@ impl<R: Clone> Scopes<R> {
     /// Returns a scope's sessions mutably, for machines whose commands carry their own client ids.
     pub fn get_mut(&mut self, scope: u16) -> &mut Sessions<R> {
         self.0.entry(scope).or_default()
+    }
+
+    /// Replaces the reply of a deferred command, unless its client has given it up.
+    pub fn complete(&mut self, caller: Caller, reply: &R) {
+        let sessions = self.0.get_mut(&caller.scope);
+        let session = sessions.and_then(|sessions| sessions.clients.get_mut(&caller.client_id));
+        if let Some(session) = session {
+            Arc::make_mut(session)
+                .replies
+                .entry(caller.serial)
+                .and_modify(|kept| *kept = reply.clone());
+        }
     }
 
     /// Whether the client has a session in `scope`, or a new session fits within `clients_max`

@@ -7,4 +7,5 @@ mod handmade;
 mod notation;
 mod random;
 mod record;
+mod transfers;
 mod verdicts;

@@ -248,9 +248,11 @@ pub enum Kind {
     Copies,
     /// Clients that wait for elements, on the newest version; [`Fault::Subscribe`] and [`Fault::PauseClient`].
     Waits,
+    /// Not a fault: in a sharded store, clients move money between accounts in any groups.
+    Transfers,
 }
 
-const KINDS: [(Kind, &str); 23] = [
+const KINDS: [(Kind, &str); 24] = [
     (Kind::Loss, "loss"),
     (Kind::Duplicates, "duplicates"),
     (Kind::Delays, "delays"),
@@ -274,6 +276,7 @@ const KINDS: [(Kind, &str); 23] = [
     (Kind::Newest, "newest"),
     (Kind::Copies, "copies"),
     (Kind::Waits, "waits"),
+    (Kind::Transfers, "transfers"),
 ];
 
 impl Kind {
@@ -306,7 +309,7 @@ impl Profile {
     pub const HELP: &str = "swarm (each seed draws its own), all, none, network, process, disk, or \
         any of loss, duplicates, delays, slow-links, partitions, cuts, crashes, kills, power, \
         power-points, disk-errors, full-disks, slow-disks, pauses, clocks, vanish, checkpoints, \
-        wipes, upgrades, loads, newest, copies, waits, separated by commas";
+        wipes, upgrades, loads, newest, copies, waits, transfers, separated by commas";
 
     /// Draws the fault kinds for a run.
     pub fn draw(&self, rng: &mut Rng) -> BTreeSet<Kind> {
@@ -327,6 +330,7 @@ impl Profile {
             Profile::Swarm => rng.permille(match kind {
                 Kind::Loads => 150,
                 Kind::Newest => 500,
+                Kind::Transfers => 1000,
                 _ => 300,
             }),
             Profile::Kinds(kinds) => kinds.contains(&kind),
@@ -466,7 +470,9 @@ pub(super) fn draw(rng: &mut Rng, kind: Kind, servers: &[NodeId], clients: usize
         }
         Kind::Vanish => Fault::Vanish { client: rng.below(clients.max(1) as u64) as usize },
         // A checkpoint of a large state takes a while.
-        Kind::Checkpoints | Kind::Loads | Kind::Newest => Fault::Checkpoint { node },
+        Kind::Checkpoints | Kind::Loads | Kind::Newest | Kind::Transfers => {
+            Fault::Checkpoint { node }
+        }
         Kind::Wipes => Fault::Wipe { node, down_ms },
         Kind::Copies if rng.permille(300) => Fault::CopyElsewhere { node, ms },
         Kind::Copies => Fault::OldCopy { node, ms },

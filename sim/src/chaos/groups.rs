@@ -201,3 +201,26 @@ pub(super) async fn settle(world: &World, admin: &Client) -> Result<(), Violatio
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
+
+/// Waits until every replica can lend keys, and has no loan. Otherwise reports `rule` as broken.
+pub(super) async fn await_loans(world: &World, rule: &'static str) -> Result<(), Violation> {
+    let begun = Instant::now();
+    for group in world.options.sharding.iter().flat_map(|sharding| sharding.groups()) {
+        for node in world.members(group) {
+            loop {
+                let figures = status(world, node, group).await.unwrap_or_default().figures;
+                if ["loans", "borrowed", "deferred_operations"]
+                    .iter()
+                    .all(|name| figures.get(*name) == Some(&0))
+                {
+                    break;
+                }
+                if begun.elapsed() > CONVERGE_MAX {
+                    return Err(Violation::new(rule, format!("{group} on {node} has {figures:?}")));
+                }
+                world.sleep_ms(20).await;
+            }
+        }
+    }
+    Ok(())
+}

@@ -33,6 +33,7 @@ use crate::{
     layout::Sharding,
     record::Record,
     trace::Line,
+    transfers::Tellers,
     world::{Options, World, judge},
 };
 
@@ -185,6 +186,7 @@ struct Worker {
 struct Player {
     world: World,
     record: Record,
+    tellers: Tellers,
     sessions: Vec<bool>,
     value_bytes: u64,
     load: Option<Load>,
@@ -216,6 +218,7 @@ impl Player {
             copies: schedule.steps.iter().any(copies_disks).then(|| Copies::new(world).into()),
             world: world.clone(),
             record: Record::new(world),
+            tellers: Tellers::new(world, schedule.newest),
             sessions: schedule.clients.clone(),
             value_bytes: schedule.value_bytes,
             load: schedule.load,
@@ -254,6 +257,9 @@ impl Player {
             Some(divided) => {
                 let admin = Client::new(world, vec![]);
                 groups::form(world, &admin, divided).await;
+                if schedule.newest && schedule.has_transfers() {
+                    groups::await_loans(world, "groups-lend-keys").await?;
+                }
                 Some(admin)
             }
             None => None,
@@ -303,6 +309,9 @@ impl Player {
                 world.sleep_ms(10).await;
             }
             groups::settle(world, admin).await?;
+            if schedule.has_transfers() {
+                self.check_accounts(admin, schedule.newest).await?;
+            }
         }
         for group in world.groups() {
             check_group(world, schedule, group).await?;
@@ -330,7 +339,7 @@ impl Player {
         let at_one_time = self.load.map_or(1, |load| load.pipeline);
         let tasks = (0..at_one_time).map(|_| {
             let work = work(
-                self.record.client(made.clone()),
+                (self.record.client(made.clone()), self.tellers.clone()),
                 (queue.clone(), wake.clone(), busy.clone()),
                 (self.value_bytes as usize, large as usize),
                 self.answered.clone(),
@@ -694,6 +703,20 @@ impl Player {
             }
         }
         Ok(())
+    }
+
+    /// Checks that no key stays lent, and that all transfers and reads have one order.
+    async fn check_accounts(&self, client: &Client, is_enabled: bool) -> Result<(), Violation> {
+        if is_enabled {
+            groups::await_loans(&self.world, "lent-keys-return").await?;
+        }
+        if !self.tellers.read_each(client).await {
+            return Err(Violation::new(
+                "lent-keys-return",
+                "an account cannot be read after healing",
+            ));
+        }
+        self.tellers.verdict()
     }
 
     /// Checks that every client gets its replies and every server serves requests.

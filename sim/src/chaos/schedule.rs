@@ -77,6 +77,8 @@ pub enum Op {
     SortedSet,
     /// Waits for an element of a list while it pushes one. Skipped until all servers support it.
     Wait,
+    /// Changes or reads accounts in any groups. Skipped until all servers support it.
+    Transfer,
 }
 
 /// One operation.
@@ -289,7 +291,35 @@ impl Schedule {
             schedule.ask_to_wait(apart);
             schedule.add_faults(Kind::Waits, 6, &nodes, apart);
         }
+        let apart = &mut Rng::new(plan.seed ^ 0x6c6f_616e);
+        if schedule.divided.is_some() && plan.faults.has(Kind::Transfers, apart) {
+            schedule.newest |= !has_upgrades;
+            schedule.ask_for_transfers(apart);
+        }
         schedule
+    }
+
+    /// Replaces half of the operations of clients with sessions. Most come in bursts, so that they meet.
+    fn ask_for_transfers(&mut self, rng: &mut Rng) {
+        let mut burst_ms = 0;
+        for step in &mut self.steps {
+            if let Action::Ask(ask) = &mut step.action
+                && self.clients[ask.client]
+                && rng.permille(500)
+            {
+                ask.op = Op::Transfer;
+                burst_ms = if burst_ms == 0 || rng.permille(250) { step.at_ms } else { burst_ms };
+                step.at_ms = burst_ms + rng.below(5);
+            }
+        }
+        self.steps.sort_by_key(|step| step.at_ms);
+    }
+
+    /// Whether clients move money between accounts.
+    pub(super) fn has_transfers(&self) -> bool {
+        self.steps
+            .iter()
+            .any(|step| matches!(step.action, Action::Ask(Ask { op: Op::Transfer, .. })))
     }
 
     /// Replaces some reads with blocking waits for list elements.

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     clients::Client,
     record::{Recorded, STREAM},
+    transfers::Tellers,
     world::World,
 };
 
@@ -51,7 +52,7 @@ pub(super) async fn administer(world: World, admin: Client, (queue, wake, busy):
 
 /// Executes the queued operations, one at a time.
 pub(super) async fn work(
-    client: Recorded,
+    (client, tellers): (Recorded, Tellers),
     (queue, wake, busy): Orders,
     (short, long): (usize, usize),
     answered: Rc<Cell<u64>>,
@@ -89,7 +90,7 @@ pub(super) async fn work(
             }
             Op::AppendOnce if client.has_newest() => client.append_once(&key, &value).await,
             Op::Append | Op::AppendOnce => client.append(&key, &value).await,
-            Op::Queue | Op::SortedSet | Op::Wait if !client.has_newest() => {}
+            Op::Queue | Op::SortedSet | Op::Wait | Op::Transfer if !client.has_newest() => {}
             Op::Wait => {
                 let after = Duration::from_millis(ask.number * 37 % PUSH_AFTER_MS_MAX);
                 client.unrecorded().waits_for_its_push(&format!("w{}", ask.number), after).await;
@@ -112,6 +113,7 @@ pub(super) async fn work(
                 };
                 client.ask_collection(&format!("z{key}"), ask).await;
             }
+            Op::Transfer => tellers.run(client.unrecorded(), ask.number, 4 * short).await,
             Op::Delete => client.delete(&key).await,
             Op::DeleteIf => {
                 let found = client.get(&key).await;

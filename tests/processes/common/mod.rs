@@ -5,6 +5,7 @@
 pub mod clients;
 pub mod load;
 pub mod redis_server;
+pub mod tellers;
 
 use std::{
     collections::BTreeSet,
@@ -522,7 +523,11 @@ pub fn set_unreliable(cluster: &Cluster, nodes: std::ops::RangeFrom<usize>) {
 pub fn is_whole(cluster: &Cluster, i: usize) -> Option<()> {
     let status = http_get(cluster.debug(i), "/debug/status")?;
     let status: serde_json::Value = serde_json::from_str(&status).ok()?;
-    let members = &status["groups"][0]["members"];
+    status["groups"].as_array()?.iter().try_for_each(|group| is_whole_in(cluster, i, group))
+}
+
+fn is_whole_in(cluster: &Cluster, i: usize, group: &serde_json::Value) -> Option<()> {
+    let members = &group["members"];
     let me = members["me"].as_str().filter(|_| members["voter"] == true)?;
     if !members["outgoing"].as_array()?.is_empty() {
         return None;
@@ -530,7 +535,10 @@ pub fn is_whole(cluster: &Cluster, i: usize) -> Option<()> {
     // With Paxos, a member that joined later counts only after its acceptor has received `Intact`.
     if cluster.configs[i].engine == Engine::Paxos && me.contains('.') {
         let metrics = http_get(cluster.debug(i), "/metrics")?;
-        let label = format!("actor=\"{me}/g1/acceptor\",kind=\"Intact\"");
+        // The names of the shardmaster's actors have no group.
+        let id = &group["group"];
+        let group = if id == 0 { String::new() } else { format!("/g{id}") };
+        let label = format!("actor=\"{me}{group}/acceptor\",kind=\"Intact\"");
         let heard =
             metrics.lines().find(|line| line.contains("handled") && line.contains(&label))?;
         return (!heard.ends_with(" 0")).then_some(());

@@ -116,7 +116,7 @@ async function clustersOfIoredis() {
   client.defineCommand("both", { numberOfKeys: 2, lua: "return redis.call('mget', KEYS[1], KEYS[2])" });
   for (let i = 0; i < 30; i++) await client.set(`{io${i}}a`, i, "PX", 50_000);
   for (let i = 0; i < 30; i++) assert.deepEqual(await client.both(`{io${i}}a`, `{io${i}}b`), [`${i}`, null]);
-  await assert.rejects(client.both("{io1}a", "{io2}a"), /CROSSSLOT/);
+  assert.deepEqual(await client.both("{io1}a", "{io2}a"), ["1", "2"]);
   const limiter = new RateLimiterRedis({ storeClient: client, points: 2, duration: 60 });
   for (const user of "abcdefgh") {
     await limiter.consume(user, 2);

@@ -7,7 +7,7 @@ import json
 import sys
 
 from redis.cluster import ClusterNode, RedisCluster
-from redis.exceptions import ClusterCrossSlotError, RedisClusterException
+from redis.exceptions import RedisClusterException
 
 KEYS = [f"py:{number}" for number in range(200)]
 
@@ -68,20 +68,12 @@ def cluster_commands(cluster):
     assert len(nodes) == len(cluster.get_nodes()), nodes
 
 
-def wrong_node(cluster, redirect):
+def wrong_node(cluster):
     """Each key asked of each node: the answer is right, wherever it comes from."""
     for node in cluster.get_nodes():
         for key in KEYS[:20]:
             assert cluster.execute_command("GET", key, target_nodes=node) == b"1", (node, key)
-        ask = ("MGET", KEYS[0], KEYS[1])
-        if redirect == "never":
-            assert cluster.execute_command(*ask, target_nodes=node) == [b"1", b"1"]
-        else:
-            try:
-                cluster.execute_command(*ask, target_nodes=node)
-                raise AssertionError("two slots in one command")
-            except ClusterCrossSlotError as error:
-                assert str(error) == "Keys in request don't hash to the same slot", error
+        assert cluster.execute_command("MGET", KEYS[0], KEYS[1], target_nodes=node) == [b"1", b"1"]
 
 
 def main(redirect, addresses):
@@ -92,7 +84,7 @@ def main(redirect, addresses):
         several_slots(cluster)
         pipeline(cluster)
         cluster_commands(cluster)
-        wrong_node(cluster, redirect)
+        wrong_node(cluster)
         cluster.close()
     replicas = client(addresses, read_from_replicas=True)
     before = errors(replicas)

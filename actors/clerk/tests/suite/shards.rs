@@ -114,6 +114,23 @@ impl Scene {
         one.clone()
     }
 
+    /// Submits an operation to groups that cannot lend keys yet. Returns the parts that follow their refusal.
+    async fn split(&self, token: u64, op: Op) -> BTreeMap<u16, Attempt> {
+        self.submit(vec![(token, op.clone())]).await;
+        // A new cluster may only need a moment, so the clerk repeats its first such operation.
+        for _ in 0..1000 {
+            match &self.sent()[..] {
+                [] => self.after(1).await,
+                [whole] => {
+                    assert_eq!(whole.request.command, op);
+                    self.answer(whole, Answer::Done(Reply::Error(KvError::CrossShard))).await;
+                }
+                parts => return by_shard(parts.to_vec()),
+            }
+        }
+        panic!("{op:?} was never split");
+    }
+
     /// The configuration requests: each shardmaster, and the number that the clerk had.
     fn asked(&self) -> Vec<(NodeId, u64)> {
         std::mem::take(&mut self.wire.0.lock().unwrap().1)
@@ -247,8 +264,7 @@ fn what_comes_before_the_first_configuration_waits_for_it() {
 fn values_of_several_shards_come_back_in_the_order_of_their_keys() {
     scene(async |scene| {
         let keys = [key(3), named(0, "x"), key(1), named(3, "y"), key(0), key(3)];
-        scene.submit(vec![(7, of_keys("mget", &keys))]).await;
-        let sent = by_shard(scene.sent());
+        let sent = scene.split(7, of_keys("mget", &keys)).await;
         assert_eq!(sent.keys().copied().collect::<Vec<_>>(), [0, 1, 3], "a part for each shard");
         assert_eq!(sent[&0].request.command, of_keys("mget", &[named(0, "x"), key(0)]));
         assert_eq!(sent[&3].request.command, of_keys("mget", &[key(3), named(3, "y"), key(3)]));
@@ -274,8 +290,7 @@ fn count(count: u64) -> Reply {
 fn numbers_of_several_shards_are_added_up() {
     scene(async |scene| {
         for name in ["exists", "del"] {
-            scene.submit(vec![(1, of_keys(name, &[key(0), key(2), key(0)]))]).await;
-            let sent = by_shard(scene.sent());
+            let sent = scene.split(1, of_keys(name, &[key(0), key(2), key(0)])).await;
             scene.answer(&sent[&0], Answer::Done(count(2))).await;
             scene.answer(&sent[&2], Answer::Done(count(5))).await;
             assert_eq!(scene.reported(), [(1, Outcome::Done(count(7)))]);
@@ -346,8 +361,7 @@ fn a_command_about_all_keys_is_asked_of_every_shard() {
 fn an_operation_some_of_whose_parts_were_carried_out_is_unknown() {
     let put_many = || of_keys("mset", &[key(0), "a".into(), key(2), "b".into()]);
     scene(async |scene| {
-        scene.submit(vec![(1, put_many())]).await;
-        let sent = by_shard(scene.sent());
+        let sent = scene.split(1, put_many()).await;
         assert_eq!(sent[&2].request.command, of_keys("mset", &[key(2), "b".into()]));
         let done = Reply::Redis(Value::OK);
         scene.answer(&sent[&0], Answer::Done(done.clone())).await;
@@ -362,15 +376,13 @@ fn an_operation_some_of_whose_parts_were_carried_out_is_unknown() {
             (Answer::Forgotten, Answer::Done(stored(1)), Outcome::Unknown),
             (Answer::Forgotten, Answer::Busy, Outcome::Unknown),
         ] {
-            scene.submit(vec![(2, put_many())]).await;
-            let sent = by_shard(scene.sent());
+            let sent = scene.split(2, put_many()).await;
             scene.answer(&sent[&0], first).await;
             scene.answer(&sent[&2], second).await;
             assert_eq!(scene.reported(), [(2, outcome)]);
         }
         // A read leaves no trace, whatever became of its parts.
-        scene.submit(vec![(3, of_keys("mget", &[key(0), key(2)]))]).await;
-        let sent = by_shard(scene.sent());
+        let sent = scene.split(3, of_keys("mget", &[key(0), key(2)])).await;
         scene.answer(&sent[&0], Answer::Done(values(&[None]))).await;
         scene.answer(&sent[&2], Answer::Busy).await;
         assert_eq!(scene.reported(), [(3, Outcome::Refused(Refusal::Busy))]);

@@ -47,6 +47,14 @@ fn write_memory(groups: &[GroupStatus], page: &mut Page<'_>) -> fmt::Result {
     };
     let help = "Memory used by the keys, as counted for maxmemory";
     page.gauge("store_memory_bytes", help, figures("maxmemory_used").sum::<u64>() as f64)?;
+    let help = "Keys that are locked for operations on several groups";
+    page.gauge("store_lent_keys", help, figures("lent_keys").sum::<u64>() as f64)?;
+    let help = "Operations that wait for lent keys, or for keys of other groups";
+    page.gauge(
+        "store_deferred_operations",
+        help,
+        figures("deferred_operations").sum::<u64>() as f64,
+    )?;
     let most = figures("maxmemory").max().unwrap_or_default();
     page.gauge("store_memory_max_bytes", "The maxmemory limit, or 0 for none", most as f64)?;
     let help = "Keys that expired";

@@ -192,7 +192,7 @@ pub(crate) fn build(plan: Plan) -> Scene {
             cluster_id: "test".into(),
             engine: "paxos".into(),
             wall_ms: || 1_000,
-            capture: Sender::from_fn(|from, AskCapture { group, reply }| {
+            capture: Sender::from_fn(|from, AskCapture { group, reply, .. }| {
                 reply.send(from, captured(group));
             }),
         },

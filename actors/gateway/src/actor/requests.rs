@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, rc::Rc};
 
-use quorate_clerk::{Message as ToClerk, Outcome, Outcomes, Refusal};
+use quorate_clerk::{Message as ToClerk, Outcome, Outcomes, Refusal, Stream};
 use quorate_kvserver::{KvError, Op, Reply};
 use quorate_runtime::{Actor, Context, Sender};
 
@@ -22,8 +22,8 @@ const OWN: ConnectionId = ConnectionId(u64::MAX - 2);
 
 pub(super) struct Requests {
     config: Rc<Config>,
-    /// The operations of this turn, with their tokens.
-    batch: Vec<(u64, Op)>,
+    /// The operations of this turn, with their tokens. Each connection is a stream.
+    batch: Vec<(u64, Stream, Op)>,
     /// The request behind each token that has no outcome yet.
     origins: BTreeMap<u64, (ConnectionId, Seq)>,
     /// One address for all batches, since the clerk joins the outcomes for one address.
@@ -112,7 +112,7 @@ impl Requests {
     ) {
         let token = self.config.counts.next_token();
         self.origins.insert(token, (id, seq));
-        self.batch.push((token, op));
+        self.batch.push((token, id.0, op));
         ctx.request_flush();
     }
 
@@ -121,7 +121,7 @@ impl Requests {
         if !self.batch.is_empty() {
             let reply = self.reply.get_or_insert_with(|| outcomes_to(OWN, ctx.mailbox())).clone();
             let ops = std::mem::take(&mut self.batch);
-            self.config.clerk.send(ctx.name(), ToClerk::Submit { ops, reply });
+            self.config.clerk.send(ctx.name(), ToClerk::SubmitInStreams { ops, reply });
         }
     }
 

@@ -6,7 +6,7 @@
 //! which no library recognizes.
 
 use quorate_clerk::{Outcome, Refusal};
-use quorate_kvserver::{KvError, Reply};
+use quorate_kvserver::{KvError, LISTED_KEYS_MAX, OPERATION_BYTES_MAX, Reply};
 
 use super::error;
 use crate::resp::Value;
@@ -108,6 +108,10 @@ impl Shape {
             KvError::CrossShard => {
                 error::fixed("CROSSSLOT Keys in request don't hash to the same slot")
             }
+            KvError::TooMuchToBorrow => Value::error(format!(
+                "ERR the command would move more than {OPERATION_BYTES_MAX} bytes between groups, or list more than \
+                 {LISTED_KEYS_MAX} keys of one, and was not executed: give large keys that are used together one {{hash tag}}"
+            )),
             KvError::FeatureLevel { needed } => Value::error(format!(
                 "ERR the command needs feature level {needed}, which is reached once all nodes of the \
                  cluster run a version that has it: see `quorate status`"
@@ -123,7 +127,7 @@ impl Shape {
 /// The error for a command that was certainly not executed.
 pub(super) fn refused(refusal: Refusal) -> Value {
     let word = match refusal {
-        Refusal::Busy | Refusal::Moving => "TRYAGAIN",
+        Refusal::Busy | Refusal::Moving | Refusal::KeysUnavailable => "TRYAGAIN",
         Refusal::NoQuorum => "CLUSTERDOWN",
         Refusal::NotReady => "LOADING",
         // Redis uses this prefix when it cannot write to disk.

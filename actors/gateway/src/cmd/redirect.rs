@@ -1,8 +1,8 @@
-//! Redirects by MOVED and CROSSSLOT, as in Redis Cluster, if the configuration asks for them. Any other request is
-//! answered here, whichever node has its data.
+//! Redirects by MOVED, as in Redis Cluster, if the configuration asks for it. Any other request is answered here,
+//! whichever node has its data. That includes requests on several hash slots, from the feature level of loans on.
 
 use bytes::Bytes;
-use quorate_kvserver::HashSlot;
+use quorate_kvserver::{HashSlot, Op};
 
 use super::spec::Spec;
 use crate::resp::Value;
@@ -24,7 +24,8 @@ pub(super) fn elsewhere(
     let mut slots = spec.keys_of(args).map(|key| HashSlot::of(key).number());
     let slot = slots.next()?;
     if slots.any(|other| other != slot) {
-        return Some(Value::error("CROSSSLOT Keys in request don't hash to the same slot"));
+        let refusal = || Value::error("CROSSSLOT Keys in request don't hash to the same slot");
+        return (!node.replicas.have_level(Op::LOANS)).then(refusal);
     }
     let row = node.topology.map().row(slot);
     let by_replica = session.reads_replicas && spec.has_flag("readonly");

@@ -118,7 +118,7 @@ impl ReplyQueue {
             {
                 let op = Op::Atomic { conditions: vec![], ops: vec![read] };
                 let (responder, footprint) =
-                    (Responder::Ordered(shape.clone()), Footprint::of(&op));
+                    (Responder::Ordered(shape.clone()), Footprint::of(&op, node.shards()));
                 (Work::Operate(op), Pending { responder, footprint, ..pending })
             }
             (work, _) => (work, pending),

@@ -75,6 +75,11 @@ impl ReplicaSummary {
         self.levels.get(&group).copied()
     }
 
+    /// Whether there are local replicas, and all have this feature level.
+    pub(crate) fn have_level(&self, level: FeatureLevel) -> bool {
+        self.levels.values().min().is_some_and(|lowest| *lowest >= level)
+    }
+
     /// The keyspace statistics.
     pub fn keyspace(&self) -> &KeyspaceStats {
         &self.keyspace

@@ -64,6 +64,10 @@ impl Actor for Clerk {
 
     fn receive(&mut self, _: Name, message: ToClerk, ctx: &mut Context<Self>) {
         match message {
+            ToClerk::SubmitInStreams { ops, reply } => {
+                let ops = ops.into_iter().map(|(token, _, op)| (token, op)).collect();
+                self.receive(ctx.name(), ToClerk::Submit { ops, reply }, ctx);
+            }
             ToClerk::Submit { ops, reply } => {
                 if let Some((_, Op::Redis(call))) = ops.first()
                     && let [_, key] = &call.args[..]

@@ -242,6 +242,8 @@ fn is_same(name: &str, ours: &Value, theirs: &Value) -> bool {
 struct Both {
     redis: Redis,
     ours: Ours,
+    /// For a divided store: the size above which values count as large.
+    small_bytes_max: Option<u64>,
     /// How often each command did something.
     done: BTreeMap<String, u32>,
     /// How often a difference was [`PARTING`].
@@ -249,14 +251,25 @@ struct Both {
 }
 
 impl Both {
+    /// Encodes requests. For a divided store the keys lose their hash tag, and spread over all groups.
+    fn bytes(&self, requests: &[Words]) -> Vec<u8> {
+        let mut bytes = bytes(requests);
+        for at in (0..bytes.len()).filter(|_| self.small_bytes_max.is_some()) {
+            if bytes[at..].starts_with(b"{t}") {
+                bytes[at..at + 3].copy_from_slice(b"<t>");
+            }
+        }
+        bytes
+    }
+
     fn ask(&mut self, requests: &[Words]) -> (Vec<Value>, Vec<Value>) {
-        let bytes = bytes(requests);
+        let bytes = self.bytes(requests);
         let theirs = self.redis.send(&bytes, requests.len());
         (answers(&self.ours.send(&bytes)), answers(&theirs))
     }
 
     fn begin(&mut self) {
-        self.ours = Ours::new();
+        self.ours = self.small_bytes_max.map_or_else(Ours::new, Ours::divided);
         let (ours, theirs) = self.ask(&beginning());
         assert!(
             !ours.iter().chain(&theirs).any(|answer| has_error(answer, "")),
@@ -338,7 +351,7 @@ impl Both {
             let requests: Vec<Words> =
                 begin.into_iter().chain(looks).map(|line| split(&line)).collect();
             restore.extend_from_slice(&requests[..2]);
-            let answers = answers(&self.ours.send(&bytes(&requests)));
+            let answers = answers(&self.ours.send(&self.bytes(&requests)));
             for ((key, _), answers) in KEYS.iter().zip(answers[2..].chunks(2)) {
                 if let [Value::Bulk(dumped), Value::Integer(until)] = answers {
                     let mut words =
@@ -348,7 +361,7 @@ impl Both {
                 }
             }
         }
-        let answers = answers(&self.redis.send(&bytes(&restore), restore.len()));
+        let answers = answers(&self.redis.send(&self.bytes(&restore), restore.len()));
         let refused = answers.iter().position(|answer| has_error(answer, ""));
         let refused = refused.map(|at| Difference {
             kind: "Redis restores what we have dumped".into(),
@@ -489,12 +502,28 @@ fn script(steps: &[Step]) -> String {
 
 #[test]
 fn random_sequences_do_the_same_as_in_redis() {
+    compare(None);
+}
+
+#[test]
+fn they_do_so_on_keys_of_three_groups() {
+    compare(Some(16 * 1024));
+}
+
+/// Lenders then execute operations, and commands run on keys whose values have stayed behind.
+#[test]
+fn they_do_so_on_large_values_of_three_groups() {
+    compare(Some(0));
+}
+
+fn compare(small_bytes_max: Option<u64>) {
     let Some(mut redis) = Redis::start() else { return };
     let number = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
     let wanted: u64 = number("QUORATE_RANDOM").unwrap_or(40_000);
     let first: u64 = number("QUORATE_SEED").unwrap_or(0);
     let generator = Generator::new(&mut redis);
-    let mut both = Both { redis, ours: Ours::new(), done: BTreeMap::new(), parted: 0 };
+    let mut both =
+        Both { redis, ours: Ours::new(), small_bytes_max, done: BTreeMap::new(), parted: 0 };
     let (mut tried, mut differences) = (0, BTreeMap::new());
     for seed in first.. {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);

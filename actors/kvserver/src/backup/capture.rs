@@ -8,7 +8,8 @@ use quorate_shardmaster::ShardId;
 
 use super::{Encoder, Heading, Held, Point, format::PAIRS_BYTES};
 use crate::{
-    FunctionLibraries, HASH_SLOT_COUNT, PairExtras,
+    FunctionLibraries, HASH_SLOT_COUNT, PairExtras, Store,
+    shards::Table,
     snapshot::{Entries, Snapshot},
     snapshot_layout::is_plain,
     store::Entry,
@@ -33,6 +34,20 @@ pub struct Capture {
 }
 
 impl Capture {
+    /// Copies one pointer per hash slot, and a word per shard. An unsharded store has no table.
+    pub(crate) fn of(store: &Store, table: Option<&Table>, index: Index) -> Capture {
+        let (configuration, owners, places) = match table {
+            None => (0, vec![], vec![]),
+            Some(table) => {
+                let owners = table.configuration.owners.iter().map(|owner| owner.0).collect();
+                (table.configuration.number, owners, table.held())
+            }
+        };
+        let (snapshot, time_ms) = (store.snapshot(), store.time_ms());
+        let functions = store.functions().clone();
+        Capture { index, configuration, owners, places, snapshot, functions, time_ms }
+    }
+
     /// Returns the backup metadata of this capture, labelled with `group`.
     pub fn point(&self, group: u32) -> Point {
         Point {

@@ -183,6 +183,12 @@ pub fn awaited(args: &[Bytes]) -> Vec<Bytes> {
     awaited
 }
 
+/// Returns the keys that a blocking command waits for. A move waits only for its source.
+pub fn awaited_keys(call: &RedisCall) -> impl Iterator<Item = &Bytes> {
+    let is_move = call.command().is_some_and(|row| matches!(row.name, "blmove" | "brpoplpush"));
+    call.keys().take(if is_move { 1 } else { usize::MAX })
+}
+
 /// Whether the client stays blocked after this reply. Writes resolved stream ids back into `call`.
 pub fn goes_on_waiting(call: &mut RedisCall, answer: &Value) -> bool {
     if let Value::Push(ids) = answer {

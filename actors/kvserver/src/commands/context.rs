@@ -125,7 +125,7 @@ impl Reader<'_> {
 
     /// Whether the command can access all hash slots.
     pub(super) fn has_all_keys(&self) -> bool {
-        self.store.served() == (0..=HASH_SLOT_COUNT - 1)
+        self.store.records_access() || self.store.served() == (0..=HASH_SLOT_COUNT - 1)
     }
 
     pub(crate) fn time_ms(&self) -> u64 {
@@ -231,7 +231,7 @@ impl Writer<'_> {
 
     /// Whether the command can access all hash slots.
     pub(super) fn has_all_keys(&self) -> bool {
-        self.store.served() == (0..=HASH_SLOT_COUNT - 1)
+        self.store.records_access() || self.store.served() == (0..=HASH_SLOT_COUNT - 1)
     }
 
     /// Fails if the key is too long.

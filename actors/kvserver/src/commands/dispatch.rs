@@ -1,6 +1,7 @@
 //! Runs a call: finds its handler and gives it a context.
 
 use super::{
+    access,
     blocking::{self, NOTHING},
     command::{Run, StoreCommand},
     context::{ALL_SLOTS, Reader, Writer},
@@ -11,6 +12,9 @@ use crate::{Form, RedisCall, Store, Value};
 /// Executes a command.
 pub(crate) fn apply(store: &mut Store, call: &RedisCall) -> Value {
     let (time_ms, is_old) = (store.time_ms(), call.form == Form::Old);
+    if store.records_access() && !access::record(store, call) {
+        return NOTHING;
+    }
     if !is_old || call.unix_us > 0 {
         store.expire_for(call);
     }

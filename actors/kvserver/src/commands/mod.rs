@@ -3,6 +3,7 @@
 //! The functions run when a log entry is applied, or after a read barrier. Every replica must give
 //! the same reply, so they use no randomness and no clock except log time.
 
+mod access;
 mod answers;
 mod arguments;
 mod bits;
@@ -47,7 +48,7 @@ mod users;
 mod versions;
 
 pub use self::{
-    blocking::{NOTHING, awaited, goes_on_waiting, narrowed, waits_us},
+    blocking::{NOTHING, awaited, awaited_keys, goes_on_waiting, narrowed, waits_us},
     by_name::ByName,
     command::StoreCommand,
     floats::digits,

@@ -1,5 +1,7 @@
 //! SORT for lists, sets and sorted sets, with lookups in other keys.
 
+use std::cell::RefCell;
+
 use bytes::Bytes;
 
 use super::{
@@ -7,13 +9,13 @@ use super::{
     command::{Run, StoreCommand},
     context::{Answer, Reader, Writer},
     errors,
-    floats::ReadFloat,
+    floats::{ReadFloat, read_float},
     key_positions::Keys,
     sort_options::Sort,
 };
 use crate::{
-    Value,
-    store::{Collection, Entry, Hash, Items, List, Set, Typed},
+    Key, RedisCall, Store, Value,
+    store::{Address, Collection, Entry, Hash, Items, List, Set, Typed},
 };
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
@@ -141,6 +143,20 @@ fn sort(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 fn sort_ro(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let sort = Sort::read(args, false, reader.has_all_keys())?;
     answer(sort.run(&args[1], &|key| reader.entry(key), reader.float())?)
+}
+
+/// Returns the keys that a call would look up, given the values that the store has now.
+pub(super) fn keys_read(store: &Store, call: &RedisCall) -> Vec<Key> {
+    let keys = RefCell::new(vec![]);
+    let find = |key: &[u8]| {
+        keys.borrow_mut().push(Key::copy_from_slice(key));
+        store.entry(Address { database: call.database, key })
+    };
+    if let Ok(sort) = Sort::read(&call.args, true, true) {
+        // A call that fails has looked up the keys before the error.
+        let _ = sort.run(&call.args[1], &find, read_float(true));
+    }
+    keys.into_inner()
 }
 
 fn answer(found: Vec<Option<&[u8]>>) -> Answer {

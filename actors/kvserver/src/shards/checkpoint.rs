@@ -10,7 +10,8 @@
 //! - 30: the memory limit in bytes (u64) and the eviction policy (u8, its index in
 //!   [`EvictionPolicy::ALL`](crate::EvictionPolicy::ALL));
 //! - 29: the function libraries (a u32 length, then the bytes);
-//! - 28: the users (a u32 length, then one ACL LIST line per user).
+//! - 28: the users (a u32 length, then one ACL LIST line per user);
+//! - 27: the loans (a u32 length, then the bytes).
 
 use bytes::Bytes;
 use quorate_protocol::log::Index;
@@ -23,6 +24,7 @@ use super::{
 };
 use crate::{
     FunctionLibraries, MemoryLimit, Snapshot,
+    loans::{Loans, Outputs},
     snapshot::Restore as StoreRestore,
     snapshot_parts::{self, UNITS, Unit},
     store::Totals,
@@ -33,12 +35,13 @@ const HAS_UNIX: u32 = 1 << 31;
 const HAS_LIMIT: u32 = 1 << 30;
 const HAS_FUNCTIONS: u32 = 1 << 29;
 const HAS_USERS: u32 = 1 << 28;
+const HAS_LOANS: u32 = 1 << 27;
 
 impl Machine {
     pub(super) fn written_with(&self, store: Snapshot) -> Writer {
         let (table, unix) = (self.table.clone(), self.store.unix().of_log(0));
         let (limit, functions) = (self.store.limit(), self.store.functions().clone());
-        let users = self.store.users().clone();
+        let (users, loans) = (self.store.users().clone(), self.loans.clone());
         // Encoded lazily, on the file I/O thread.
         let head = std::iter::once_with(move || {
             let table = table.map(|table| rmp_serde::to_vec(&table));
@@ -65,6 +68,12 @@ impl Machine {
                 extras.extend_from_slice(&(users.len() as u32).to_le_bytes());
                 extras.extend_from_slice(&users);
             }
+            if !loans.is_unused() {
+                length |= HAS_LOANS;
+                let loans = quorate_protocol::encode(&loans);
+                extras.extend_from_slice(&(loans.len() as u32).to_le_bytes());
+                extras.extend_from_slice(&loans);
+            }
             Bytes::from([&length.to_le_bytes()[..], &extras, &table].concat())
         });
         Writer::new(head.chain(store.encode_chunks()))
@@ -80,6 +89,7 @@ pub(super) struct MachineRestore {
     limit: MemoryLimit,
     functions: FunctionLibraries,
     users: Users,
+    loans: Loans,
     /// `Some` once the table is decoded. Later bytes belong to the store.
     table: Option<Option<Table>>,
     store: StoreRestore,
@@ -98,6 +108,7 @@ impl MachineRestore {
             limit: MemoryLimit::default(),
             functions: FunctionLibraries::default(),
             users: Users::default(),
+            loans: Loans::default(),
             table: None,
             store: StoreRestore::new(),
             otherwise: Index(0),
@@ -155,7 +166,14 @@ impl Restoring<Machine> for MachineRestore {
             let Some((users, behind)) = behind.split_at_checked(length) else { return Ok(()) };
             (self.users, rest) = (Bytes::copy_from_slice(users).try_into()?, behind);
         }
-        let length = len & !(HAS_UNIX | HAS_LIMIT | HAS_FUNCTIONS | HAS_USERS);
+        if len & HAS_LOANS != 0 {
+            let Some((length, behind)) = rest.split_first_chunk::<4>() else { return Ok(()) };
+            let length = u32::from_le_bytes(*length) as usize;
+            let Some((loans, behind)) = behind.split_at_checked(length) else { return Ok(()) };
+            (self.loans, rest) =
+                (quorate_protocol::decode(loans).map_err(|error| error.to_string())?, behind);
+        }
+        let length = len & !(HAS_UNIX | HAS_LIMIT | HAS_FUNCTIONS | HAS_USERS | HAS_LOANS);
         let Some((table, rest)) = rest.split_at_checked(length as usize) else {
             return Ok(());
         };
@@ -196,6 +214,9 @@ impl Restoring<Machine> for MachineRestore {
                 store.suspend_expiry(ShardId(shard).slots(shards));
             }
         }
-        Ok(Machine { store, table, garbage: None })
+        // The relay looks for the messages that have no answer yet.
+        let outputs =
+            Outputs { outbox: (!self.loans.is_unused()).then(Vec::new), completed: vec![] };
+        Ok(Machine { store, table, loans: self.loans, outputs, garbage: None })
     }
 }

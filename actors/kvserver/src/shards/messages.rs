@@ -9,7 +9,7 @@ use quorate_shardmaster::{Configuration, ShardId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    CollectionPart, Deadline, FunctionLibraries, MemoryLimit,
+    CollectionPart, Deadline, FunctionLibraries, LoanMessage, MemoryLimit, Peer,
     keyspace::{Database, Key, Version, Watched},
     messages::{Op, Reply},
     users::Users,
@@ -67,6 +67,21 @@ pub enum Command {
     },
     /// For a backup: the current state, unaffected by later entries. Answer: [`Reply::Captured`].
     Capture,
+    /// From a kvserver: a message about lent keys. Requires [`Op::LOANS`].
+    Loan {
+        /// The group that has sent it.
+        from: Peer,
+        /// The message.
+        message: LoanMessage,
+    },
+    /// From a kvserver: asks for the loan messages without an answer. Returns [`Reply::Unsettled`].
+    Unsettled,
+    /// For a backup: have all groups capture their state at one moment, under this id. Requires
+    /// [`Op::LOANS`]. Returns [`Reply::Count`] 1, or 0 if not all groups have that level.
+    Cut(u64),
+    /// For a backup: this group's part of a cut. Returns [`Reply::Captured`], or [`Reply::Count`] 0
+    /// if the replica does not have it.
+    CaptureOf(u64),
 }
 
 impl From<Op> for Command {
@@ -284,6 +299,10 @@ impl fmt::Display for Command {
             Command::View => f.write_str("view"),
             Command::Piece { shard, number, .. } => write!(f, "piece {shard}@{number}"),
             Command::Capture => f.write_str("capture"),
+            Command::Loan { from, message } => write!(f, "{message} from {}", from.group),
+            Command::Unsettled => f.write_str("unsettled"),
+            Command::Cut(id) => write!(f, "cut {id}"),
+            Command::CaptureOf(id) => write!(f, "capture {id}"),
         }
     }
 }

@@ -7,33 +7,32 @@
 
 mod checkpoint;
 mod messages;
+mod moves;
+mod operations;
 mod piece_builder;
 mod table;
 
-use std::{any::Any, ops::RangeInclusive, sync::Arc};
+use std::{any::Any, sync::Arc};
 
 use quorate_protocol::{
     FeatureLevel, GroupId,
     log::Index,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_rsm::{At, Garbage, Part, Restore, Scopes, Sessions, StateMachine, Writer};
+use quorate_rsm::{At, Caller, Garbage, Part, Restore, Scopes, StateMachine, Writer};
 use quorate_shardmaster::{Configuration, ShardId};
 
+use self::checkpoint::MachineRestore;
 pub use self::messages::{
     Command, Cursor, Load, Moving, Pair, PairExtras, Phase, Piece, PieceExtras, View,
 };
-use self::{
-    checkpoint::MachineRestore,
-    piece_builder::PieceBuilder,
-    table::{ShardState, Table},
-};
+pub(crate) use self::table::Table;
 use crate::{
-    FunctionLibraries, HashSlot, Key, KvError, Op, RedisCall, Reply, Store, Value,
+    Key, KvError, Op, RedisCall, Reply, Store, Value,
     backup::Capture,
+    loans::{Loans, Outputs, Parts},
     snapshot_parts,
-    store::{Address, CORRECTIONS, Content, Entry, Slots},
-    users::Users,
+    store::{CORRECTIONS, Slots},
 };
 
 /// The session scope for commands that belong to no shard.
@@ -48,6 +47,8 @@ pub struct Machine {
     store: Store,
     /// `None` if the store is unsharded: the group always serves all keys.
     table: Option<Table>,
+    loans: Loans,
+    outputs: Outputs,
     /// Slots waiting to be freed, and the size of their keys and values.
     garbage: Option<(Slots, u64)>,
 }
@@ -80,253 +81,45 @@ impl Machine {
 
     /// Returns the shards that this group serves.
     pub fn served(&self) -> impl Iterator<Item = ShardId> {
-        let table = self.table.as_ref();
-        let shards = table.map_or(0, Table::shards);
-        (0..shards)
-            .map(ShardId)
-            .filter(move |shard| table.is_some_and(|table| table.serves(*shard).is_ok()))
+        self.table.iter().flat_map(Table::served)
     }
 
     /// The state as it is at this index. Copies one pointer per hash slot, and a word per shard.
     pub fn capture(&self, index: Index) -> Capture {
-        let (configuration, owners, places) = match &self.table {
-            None => (0, vec![], vec![]),
-            Some(table) => {
-                let owners = &table.configuration.owners;
-                let owners = owners.iter().map(|owner| owner.0).collect();
-                (table.configuration.number, owners, table.held())
-            }
-        };
-        let (snapshot, time_ms) = (self.store.snapshot(), self.store.time_ms());
-        let functions = self.store.functions().clone();
-        Capture { index, configuration, owners, places, snapshot, functions, time_ms }
+        Capture::of(&self.store, self.table.as_ref(), index)
     }
 
-    /// Returns an operation's shard, given the shard count.
-    fn shard(op: &Op, shards: u16) -> Option<ShardId> {
-        Some(ShardId::of_slot(op.hash_slots().next()?.number(), shards))
+    /// Sets the size up to which a lender copies a value unasked. Tests lower it, so that their
+    /// values count as large. It is not replicated.
+    pub fn set_small_bytes_max(&mut self, bytes: u64) {
+        self.store.set_small_bytes_max(bytes);
     }
 
-    fn refuse(&self, op: &Op) -> Option<KvError> {
-        let table = self.table.as_ref()?;
-        let number = table.configuration.number;
-        if table.shards() == 0 {
-            return Some(KvError::WrongGroup { ask: GroupId(0), number });
-        }
-        let mut first = None;
-        for slot in op.hash_slots() {
-            let shard = ShardId::of_slot(slot.number(), table.shards());
-            if *first.get_or_insert(shard) != shard {
-                return Some(KvError::CrossShard);
-            }
-        }
-        let ask = table.serves(first?).err()?;
-        Some(KvError::WrongGroup { ask, number })
+    /// Whether a key is served here, and is not lent.
+    fn has_free(&self, key: &Key) -> bool {
+        self.table.as_ref().is_none_or(|table| table.serves_key(key) && !self.loans.is_lent(key))
     }
 
-    fn serves(&self, key: &Key) -> bool {
-        self.table.as_ref().is_none_or(|table| {
-            let shard = ShardId::of_slot(HashSlot::of(key).number(), table.shards());
-            table.serves(shard).is_ok()
-        })
-    }
-
-    fn slots(&self, shard: ShardId) -> RangeInclusive<u16> {
-        shard.slots(self.table.as_ref().map_or(1, Table::shards))
-    }
-
-    fn configure(&mut self, next: Arc<Configuration>, scopes: &mut Scopes<Reply>) -> Reply {
-        let Some(table) = &mut self.table else { return Reply::Count(0) };
-        if table.may_adopt(&next) {
-            let turn = table.take_over(next);
-            self.store.share(table.neighbours());
-            for shard in turn.dropped {
-                scopes.take(shard.0);
-                self.discard(shard);
-            }
-        }
-        Reply::Count(self.table.as_ref().map_or(0, |table| table.configuration.number))
-    }
-
-    fn give_up(&mut self, shard: ShardId, number: u64, scopes: &mut Scopes<Reply>) -> Reply {
-        let slots = self.slots(shard);
-        let Some(table) = &mut self.table else { return Reply::Count(0) };
-        match table.state(shard) {
-            ShardState::GivenUp(given) => Reply::Count(u64::from(given.0.number == number)),
-            ShardState::Leaving(way) if way.number == number => {
-                let way = (**way).clone();
-                let (keys, bytes) = self.store.load(slots.clone());
-                self.store.suspend_expiry(slots);
-                let sessions = match is_planted(Bug::SessionsStayBehind) {
-                    true => Sessions::default(),
-                    false => scopes.take(shard.0),
-                };
-                table.set(shard, ShardState::GivenUp((way, Load { keys, bytes }, sessions).into()));
-                // Another group modifies these keys from now on, so invalidate client caches.
-                self.store.note_many();
-                table.changes += 1;
-                Reply::Count(1)
-            }
-            _ => Reply::Count(0),
+    fn greet(&mut self) {
+        if let Some(table) = &self.table {
+            self.loans.greet(&self.store, table, &mut self.outputs);
         }
     }
 
-    fn receive(
+    /// Lets `step` work on the loans, then gives up the shards that have waited for them. An unsharded machine has none.
+    fn with_loans(
         &mut self,
-        at: At,
-        (shard, number): (ShardId, u64),
-        piece: &[u8],
         scopes: &mut Scopes<Reply>,
+        step: impl FnOnce(&mut Loans, Parts<'_>) -> Reply,
     ) -> Reply {
-        let slots = self.slots(shard);
-        let Some(table) = &mut self.table else { return Reply::Count(0) };
-        // Cluster-wide changes reach only groups that serve a shard.
-        let serves =
-            |state: &ShardState| matches!(state, ShardState::Serving | ShardState::Leaving(_));
-        let knows_nothing = !table.states.iter().any(serves);
-        let Some(ShardState::Awaited(arrival)) = table.states.get_mut(usize::from(shard.0)) else {
+        let Machine { store, table: Some(table), loans, outputs, .. } = self else {
             return Reply::Count(0);
         };
-        let Ok(piece) = Piece::decode(piece) else { return Reply::Count(0) };
-        let right = (piece.shard, piece.number) == (shard, arrival.way.number);
-        let known = arrival.total.is_none_or(|total| total == piece.total);
-        if arrival.way.number != number || !right || arrival.cursor != piece.after || !known {
-            return Reply::Count(0);
+        let reply = step(loans, Parts { store, table, scopes, outputs });
+        for (shard, number) in loans.take_drained(table) {
+            self.give_up(shard, number, scopes);
         }
-        let foreign = |pair: &Pair| !slots.contains(&HashSlot::of(&pair.key).number());
-        let address = |pair: &Pair| (pair.extras.database, pair.key.clone());
-        let twice = |pair: &Pair| {
-            let (database, key) = address(pair);
-            let is_first = pair.extras.part.is_none_or(|part| part.from == 0);
-            is_first && self.store.has(Address { database, key: &key })
-        };
-        let PieceExtras { lost, limit, functions, users, has_calendar } = piece.extras;
-        if has_calendar && self.store.level() < CORRECTIONS {
-            // A replica of an older version refuses it too.
-            return Reply::Count(0);
-        }
-        let foreign_lost = lost.iter().any(|(slot, _)| !slots.contains(slot));
-        if foreign_lost || piece.pairs.iter().any(|pair| foreign(pair) || twice(pair)) {
-            return Reply::Count(0);
-        }
-        table.changes += 1;
-        arrival.total = Some(piece.total);
-        for (client_id, image) in piece.sessions {
-            arrival.sessions.adopt(client_id, image, at.time_ms);
-        }
-        for (slot, version) in lost {
-            self.store.raise_lost(HashSlot::numbered(slot), version);
-        }
-        if knows_nothing && arrival.cursor == Cursor::Start {
-            *self.store.limit_mut() = limit;
-            *self.store.functions_mut() = functions;
-            *self.store.users_mut() = users;
-        }
-        let (keys, bytes) = (self.store.len(), self.store.bytes());
-        let (mut is_whole, since) = (true, at.time_ms as i64);
-        for Pair { key, value, version, extras } in &piece.pairs {
-            let deadline = extras.deadline.map(|deadline| deadline.shifted(since));
-            let address = Address { database: extras.database, key };
-            let Some(part) = extras.part else {
-                let content = Content::String(value);
-                self.store.restore(Entry::new(address, content, *version, deadline));
-                continue;
-            };
-            is_whole &= self.store.restore_part(address, part, value, (*version, deadline), since);
-        }
-        arrival.here.keys += self.store.len() - keys;
-        arrival.here.bytes += self.store.bytes() - bytes;
-        if let Some(next) = piece.next.filter(|_| is_whole) {
-            arrival.cursor = next;
-            // Suspend expiry, because later parts of a collection need its first part.
-            self.store.suspend_expiry(slots);
-        } else if is_whole && arrival.here == piece.total {
-            scopes.put(shard.0, std::mem::take(&mut arrival.sessions));
-            table.set(shard, ShardState::Serving);
-            self.store.resume_expiry(slots);
-            self.store.note_many();
-        } else {
-            // The totals do not match. No client has seen the data, so restart the transfer.
-            (arrival.cursor, arrival.here, arrival.total) = (Cursor::Start, Load::default(), None);
-            arrival.sessions = Sessions::default();
-            self.discard(shard);
-            // The shard has not arrived, so its sender must keep it.
-            return Reply::Count(0);
-        }
-        Reply::Count(1)
-    }
-
-    fn delete(&mut self, shard: ShardId, number: u64) -> Reply {
-        let Some(table) = &mut self.table else { return Reply::Count(0) };
-        match table.state(shard) {
-            ShardState::GivenUp(given) if given.0.number == number => {
-                table.set(shard, ShardState::Absent);
-                table.changes += 1;
-                self.discard(shard);
-                Reply::Count(1)
-            }
-            _ => Reply::Count(0),
-        }
-    }
-
-    fn discard(&mut self, shard: ShardId) {
-        let former = self.store.bytes();
-        let cut = self.store.cut(self.slots(shard));
-        let (garbage, bytes) = self.garbage.get_or_insert_default();
-        garbage.extend(cut);
-        *bytes += former - self.store.bytes();
-    }
-
-    fn has_collections(&self, shard: ShardId) -> bool {
-        let mut entries = self.store.entries_from(self.slots(shard), (0, 0));
-        entries.any(|(_, entry)| entry.collection().is_some())
-    }
-
-    fn piece(&self, shard: ShardId, number: u64, after: &Cursor, bytes_max: u32) -> Option<Piece> {
-        let Some(ShardState::GivenUp(given)) = self.table.as_ref().map(|table| table.state(shard))
-        else {
-            return None;
-        };
-        let (way, total, sessions) = &**given;
-        if way.number != number {
-            return None;
-        }
-        let mut piece = Piece {
-            shard,
-            number,
-            after: after.clone(),
-            sessions: vec![],
-            pairs: vec![],
-            next: None,
-            total: *total,
-            extras: match after {
-                Cursor::Start => PieceExtras {
-                    lost: self.store.lost(self.slots(shard)).collect(),
-                    limit: self.store.limit(),
-                    functions: FunctionLibraries::clone(self.store.functions()),
-                    users: Users::clone(self.store.users()),
-                    has_calendar: self.store.has_calendar(self.slots(shard)),
-                },
-                _ => PieceExtras::default(),
-            },
-        };
-        // Another replica may have started the transfer at a different feature level.
-        let by_key = || match after {
-            Cursor::Key(key) => Some(Some(key)),
-            Cursor::Hash(..) | Cursor::Items { .. } => None,
-            // A new group may have received collections while still at the first feature level.
-            _ => (self.store.level().is_first() && !self.has_collections(shard)).then_some(None),
-        };
-        let mut builder = PieceBuilder::new(&self.store, &mut piece, bytes_max as usize);
-        let is_last = builder.add_sessions(sessions, after)
-            && match by_key() {
-                Some(last) => builder.add_by_key(self.slots(shard), last),
-                None => builder.add_by_hash(self.slots(shard), after),
-            };
-        if is_last {
-            piece.next = None;
-        }
-        Some(piece)
+        reply
     }
 }
 
@@ -338,6 +131,7 @@ impl StateMachine for Machine {
         match command {
             Command::Op(op) => op.is_read(),
             Command::View | Command::Piece { .. } | Command::Capture => true,
+            Command::Unsettled | Command::CaptureOf(_) => true,
             _ => false,
         }
     }
@@ -356,7 +150,7 @@ impl StateMachine for Machine {
         match (&self.table, command) {
             (None, Command::Op(_)) => 0,
             (Some(table), Command::Op(op)) => {
-                Machine::shard(op, table.shards()).map_or(NO_SHARD, |shard| shard.0)
+                self.shard(op, table).map_or(NO_SHARD, |shard| shard.0)
             }
             _ => NO_SHARD,
         }
@@ -366,6 +160,7 @@ impl StateMachine for Machine {
         match command {
             Command::Op(op) => op.weight(),
             Command::Receive { piece, .. } => piece.len(),
+            Command::Loan { message, .. } => message.weight(),
             _ => 0,
         }
     }
@@ -373,14 +168,18 @@ impl StateMachine for Machine {
     fn frees_room(command: &Command) -> bool {
         match command {
             Command::Op(op) => op.call().is_some_and(RedisCall::only_removes),
-            Command::Evict(_) => true,
+            // Lent keys must come back, and a backup must be possible.
+            Command::Evict(_) | Command::Loan { .. } | Command::Cut(_) => true,
             _ => false,
         }
     }
 
     fn needs(command: &Command) -> Option<(FeatureLevel, Reply)> {
-        let Command::Op(op) = command else { return None };
-        let needed = op.feature_level();
+        let needed = match command {
+            Command::Op(op) => op.feature_level(),
+            Command::Loan { .. } | Command::Cut(_) | Command::CaptureOf(_) => Op::LOANS,
+            _ => return None,
+        };
         (!needed.is_first()).then_some((needed, Reply::Error(KvError::FeatureLevel { needed })))
     }
 
@@ -393,6 +192,7 @@ impl StateMachine for Machine {
     fn on_time(&mut self, at: At) {
         self.store.at(at.index, at.time_ms);
         self.store.remove_expired(EXPIRED_KEYS_MAX);
+        self.loans.cuts.expire(at.time_ms);
     }
 
     fn due(&self) -> Option<u64> {
@@ -403,6 +203,7 @@ impl StateMachine for Machine {
         let Command::Op(op) = command else { return Some(self.query_at(at.index, command)) };
         match self.refuse(op) {
             Some(error) => Some(Reply::Error(error)),
+            None if self.awaits_keys(op) => None,
             None if op.call().is_some_and(|call| self.store.may_have_expired(call, at.time_ms)) => {
                 is_planted(Bug::ReplicaDecidesWhatIsDue).then_some(Reply::Redis(Value::NullArray))
             }
@@ -411,7 +212,7 @@ impl StateMachine for Machine {
     }
 
     fn before_logged_read(&mut self, command: &Command) {
-        if let Command::Op(Op::Redis(call)) = command
+        if let Command::Op(Op::Redis(call) | Op::Fetch { call, .. }) = command
             && self.store.level() >= CORRECTIONS
             && self.refusal(command).is_none()
         {
@@ -425,6 +226,28 @@ impl StateMachine for Machine {
 
     fn on_feature_level(&mut self, level: FeatureLevel) {
         self.store.set_level(level);
+        self.greet();
+    }
+
+    fn is_provisional(refusal: &Reply) -> bool {
+        matches!(refusal, Reply::Error(KvError::CrossShard))
+    }
+
+    fn is_deferred(reply: &Reply) -> bool {
+        matches!(reply, Reply::Deferred)
+    }
+
+    fn must_defer(&self, read: &Command) -> bool {
+        matches!(read, Command::Op(op) if self.refuse(op).is_none() && self.awaits_keys(op))
+    }
+
+    fn take_completed(&mut self) -> Vec<(Caller, Reply)> {
+        std::mem::take(&mut self.outputs.completed)
+    }
+
+    /// The messages are a `Vec` of [`Envelope`](crate::Envelope).
+    fn take_outbox(&mut self) -> Option<Box<dyn Any + Send>> {
+        self.outputs.outbox.take().map(|outbox| -> Box<dyn Any + Send> { Box::new(outbox) })
     }
 
     fn refusal(&self, command: &Command) -> Option<Reply> {
@@ -443,7 +266,7 @@ impl StateMachine for Machine {
 
     fn initiative(&self, chance: u64) -> Option<Command> {
         let mut surplus = self.store.surplus(chance);
-        surplus.retain(|watched| self.serves(&watched.key));
+        surplus.retain(|watched| self.has_free(&watched.key));
         (!surplus.is_empty()).then_some(Command::Evict(surplus))
     }
 
@@ -461,25 +284,25 @@ impl StateMachine for Machine {
     }
 
     fn apply_among(&mut self, at: At, command: Command, scopes: &mut Scopes<Reply>) -> Reply {
+        let caller = Caller { scope: self.scope(&command), ..Caller::default() };
+        self.apply_for(at, caller, command, scopes)
+    }
+
+    fn apply_for(
+        &mut self,
+        at: At,
+        caller: Caller,
+        command: Command,
+        scopes: &mut Scopes<Reply>,
+    ) -> Reply {
         self.store.at(at.index, at.time_ms);
         match command {
-            Command::Op(Op::Once { client_id, serial, op }) => {
-                self.apply_once(at, (client_id, serial), (*op).into(), scopes)
+            Command::Op(op) => self.apply_op(caller, op, scopes),
+            Command::Loan { from, message } => {
+                self.with_loans(scopes, |loans, parts| loans.receive(&from, message, parts))
             }
-            // Check here rather than in `refusal`: a retry of the write that filled the store must
-            // get its original reply.
-            Command::Op(op) if self.store.is_full() && op.may_grow() => {
-                Reply::Error(KvError::OutOfMemory)
-            }
-            Command::Op(op) => {
-                if let Some(table) = &self.table {
-                    let shard = Machine::shard(&op, table.shards());
-                    // A script without keys may access no slot, regardless of the previous command.
-                    #[expect(clippy::reversed_empty_ranges, reason = "it is empty")]
-                    let slots = shard.map_or(1..=0, |shard| shard.slots(table.shards()));
-                    self.store.serve(slots);
-                }
-                self.store.apply(&op)
+            Command::Cut(id) => {
+                self.with_loans(scopes, |loans, parts| loans.cut(caller, id, parts))
             }
             Command::Configure(next) => self.configure(next, scopes),
             Command::GiveUp { shard, number } => self.give_up(shard, number, scopes),
@@ -488,13 +311,11 @@ impl StateMachine for Machine {
             }
             Command::Delete { shard, number } => self.delete(shard, number),
             Command::Evict(mut chosen) => {
-                // Skip keys that have migrated. They count towards their new group's limit.
-                chosen.retain(|watched| self.serves(&watched.key));
+                // Skip keys that are lent, or that have migrated and count towards their new group's limit.
+                chosen.retain(|watched| self.has_free(&watched.key));
                 Reply::Count(self.store.evict(&chosen))
             }
-            read @ (Command::View | Command::Piece { .. } | Command::Capture) => {
-                self.query_at(at.index, &read)
-            }
+            read => self.query_at(at.index, &read),
         }
     }
 
@@ -510,6 +331,13 @@ impl StateMachine for Machine {
             }
             Command::View => Reply::View(self.view()),
             Command::Capture => self.query_at(Index(0), command),
+            Command::CaptureOf(id) => {
+                self.loans.cuts.capture(*id).map_or(Reply::Count(0), Reply::Captured)
+            }
+            Command::Unsettled => {
+                let unsettled = |table| self.loans.unsettled(&self.store, table);
+                Reply::Unsettled(self.table.as_ref().map(unsettled).unwrap_or_default())
+            }
             // KV-1. A query must not execute a write.
             _ => Reply::Count(0),
         }
@@ -549,7 +377,8 @@ impl StateMachine for Machine {
     }
 
     fn figures(&self) -> Vec<(&'static str, u64)> {
-        self.store.figures()
+        let loans = self.loans.is_enabled().then(|| self.loans.figures());
+        self.store.figures().into_iter().chain(loans.into_iter().flatten()).collect()
     }
 
     fn snapshot(&self) -> Writer {

@@ -10,7 +10,7 @@
 //! A shard without a previous owner is served immediately. A shard without a next owner is dropped
 //! immediately.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use quorate_protocol::{
     GroupId, NodeId,
@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::messages::{Cursor, Load, Moving, Phase, View};
 use crate::{
+    HashSlot, Key, Op, Peer,
     backup::{Held, HeldAs},
     messages::Reply,
 };
@@ -34,6 +35,12 @@ pub(crate) struct Way {
     /// The other group, and its nodes.
     pub(crate) other: GroupId,
     pub(crate) nodes: Vec<NodeId>,
+}
+
+impl Way {
+    fn peer(&self) -> Peer {
+        Peer { group: self.other, nodes: self.nodes.clone() }
+    }
 }
 
 /// An incoming shard.
@@ -57,6 +64,17 @@ pub(crate) enum ShardState {
     /// Includes the client sessions, which migrate with the shard.
     GivenUp(Box<(Way, Load, Sessions<Reply>)>),
     Awaited(Box<Arrival>),
+}
+
+impl ShardState {
+    fn way(&self) -> Option<&Way> {
+        match self {
+            ShardState::Absent | ShardState::Serving => None,
+            ShardState::Leaving(way) => Some(way),
+            ShardState::GivenUp(given) => Some(&given.0),
+            ShardState::Awaited(arrival) => Some(&arrival.way),
+        }
+    }
 }
 
 /// The shards of one group.
@@ -133,6 +151,64 @@ impl Table {
                 Err(owner.filter(|owner| *owner != self.group).unwrap_or_default())
             }
         }
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (0..self.shards()).map(ShardId)
+    }
+
+    pub(crate) fn served(&self) -> impl Iterator<Item = ShardId> {
+        self.all().filter(|shard| self.serves(*shard).is_ok())
+    }
+
+    pub(crate) fn shard_of(&self, key: &[u8]) -> ShardId {
+        ShardId::of_slot(HashSlot::of(key).number(), self.shards())
+    }
+
+    pub(crate) fn serves_key(&self, key: &Key) -> bool {
+        self.serves(self.shard_of(key)).is_ok()
+    }
+
+    /// Whether all keys and hash slots that an operation names are in one shard.
+    pub(crate) fn is_in_one_shard(&self, op: &Op) -> bool {
+        let mut shards = op.hash_slots().map(|slot| ShardId::of_slot(slot.number(), self.shards()));
+        let first = shards.next();
+        shards.all(|shard| Some(shard) == first)
+    }
+
+    /// This group. A message to it needs no nodes.
+    pub(crate) fn own(&self) -> Peer {
+        Peer { group: self.group, nodes: vec![] }
+    }
+
+    /// The group that may serve a shard; group 0 if none is known.
+    pub(crate) fn server_of(&self, shard: ShardId) -> Peer {
+        match (self.serves(shard), self.state(shard).way()) {
+            (Ok(()), _) => self.peer(self.group),
+            (Err(_), Some(way)) => way.peer(),
+            (Err(group), None) => self.peer(group),
+        }
+    }
+
+    /// The groups of the configuration.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = Peer> {
+        self.configuration.groups.keys().map(|group| self.peer(*group))
+    }
+
+    /// Those of them that have shards.
+    pub(crate) fn owners(&self) -> impl Iterator<Item = Peer> {
+        self.groups().filter(|peer| self.configuration.owners.contains(&peer.group))
+    }
+
+    /// The owners, and the groups that this group exchanges shards with.
+    pub(crate) fn partners(&self) -> Vec<Peer> {
+        let others = self.states.iter().filter_map(ShardState::way).map(Way::peer);
+        let all = self.owners().chain(others).map(|peer| (peer.group, peer));
+        all.collect::<BTreeMap<GroupId, Peer>>().into_values().collect()
+    }
+
+    fn peer(&self, group: GroupId) -> Peer {
+        Peer { group, nodes: self.configuration.groups.get(&group).cloned().unwrap_or_default() }
     }
 
     /// Whether the group can adopt `next`. It must be the next configuration, all incoming shards

@@ -35,8 +35,6 @@ pub(super) struct ChangeTracker {
     changes: Changes,
     /// The event names for a write and for a removal.
     names: [&'static str; 2],
-    /// How many events there were before the script that is running.
-    before_script: usize,
 }
 
 impl Store {
@@ -46,7 +44,7 @@ impl Store {
             false => self.notes = None,
             true if self.notes.is_none() => {
                 let (changes, names) = (Changes::default(), ["", "del"]);
-                self.notes = Some(ChangeTracker { changes, names, before_script: 0 });
+                self.notes = Some(ChangeTracker { changes, names });
             }
             true => {}
         }
@@ -98,17 +96,15 @@ impl Store {
         }
     }
 
-    /// Marks the start of a script, for rollback.
-    pub(super) fn note_script(&mut self) {
-        if let Some(notes) = &mut self.notes {
-            notes.before_script = notes.changes.events.len();
-        }
+    /// Returns the number of recorded events.
+    pub(super) fn events(&self) -> usize {
+        self.notes.as_ref().map_or(0, |notes| notes.changes.events.len())
     }
 
-    /// Discards the events of a script that was rolled back.
-    pub(super) fn forget_script(&mut self) {
+    /// Discards the events of changes that were rolled back.
+    pub(super) fn truncate_events(&mut self, events: usize) {
         if let Some(notes) = &mut self.notes {
-            notes.changes.events.truncate(notes.before_script);
+            notes.changes.events.truncate(events);
         }
     }
 }

@@ -111,6 +111,11 @@ impl Entry {
         &self.0.slice
     }
 
+    /// Whether both are the same allocation.
+    pub(super) fn is(&self, other: &Entry) -> bool {
+        std::ptr::eq(self.bytes(), other.bytes())
+    }
+
     /// Loads the first bytes into the processor's cache.
     pub(super) fn touch(&self, bytes: usize) {
         let lines = self.bytes().iter().take(bytes).step_by(LINE_BYTES);

@@ -42,6 +42,21 @@ impl Store {
         }
     }
 
+    /// Like [`Store::expire_for`], for keys in all databases that are about to be lent.
+    pub(crate) fn expire_keys<'a>(
+        &mut self,
+        keys: impl Iterator<Item = &'a Key> + Clone,
+        unix_us: u64,
+    ) {
+        self.expire_for(&RedisCall { unix_us, ..RedisCall::default() });
+        if self.due.earliest().has_passed(self.now()) {
+            let is_served = |key: &&Key| !self.suspended[HashSlot::of(key).index()];
+            let keys: Vec<&Key> = keys.filter(is_served).collect();
+            Database::all()
+                .for_each(|database| self.remove_expired_of(database, keys.iter().copied()));
+        }
+    }
+
     /// Whether a read touches data that appears expired at `time_ms` but has not expired in the log
     /// yet.
     pub(crate) fn may_have_expired(&self, read: &RedisCall, time_ms: u64) -> bool {
@@ -120,12 +135,16 @@ impl Store {
     /// Suspends removal of expired keys in these hash slots, because a shard transfer still needs
     /// them.
     pub(crate) fn suspend_expiry(&mut self, slots: RangeInclusive<u16>) {
-        slots.for_each(|slot| self.due.set(slot.into(), Earliest::NEVER));
+        for slot in slots.map(usize::from) {
+            self.suspended[slot] = true;
+            self.due.set(slot, Earliest::NEVER);
+        }
     }
 
     /// Resumes removal of expired keys in these hash slots.
     pub(crate) fn resume_expiry(&mut self, slots: RangeInclusive<u16>) {
         for slot in slots.map(usize::from) {
+            self.suspended[slot] = false;
             self.due
                 .set(slot, self.slots[slot].as_ref().map_or(Earliest::NEVER, |slot| slot.due()));
         }

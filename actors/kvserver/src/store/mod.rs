@@ -5,8 +5,10 @@
 //! to its entries (copy-on-write). Entries own their memory, because an incoming value is a slice
 //! that would keep its whole batch alive.
 
+mod attempt;
 mod changes;
 mod collection;
+mod copies;
 mod deadline;
 mod due;
 mod entry;
@@ -23,10 +25,10 @@ mod put_back;
 mod slot;
 mod sorted_set;
 mod stream;
+mod undo;
 mod unix;
 
 use std::{
-    collections::BTreeMap,
     ops::{Range, RangeInclusive},
     sync::{Arc, LazyLock},
 };
@@ -38,15 +40,10 @@ use quorate_protocol::{
 };
 
 pub(crate) use self::functions::Collision;
-use self::{changes::ChangeTracker, due::DeadlineTree, limit::AccessClock};
-pub use self::{
-    changes::{Changes, KeyEvent},
-    collection::Kind,
-    deadline::Deadline,
-    part::CollectionPart,
-};
 pub(crate) use self::{
+    attempt::{Access, Attempt, Borrowed},
     collection::{Collection, List, Set, Typed},
+    copies::Copier,
     deadline::{Earliest, Now},
     entry::{Address, Content, Entry, Text},
     fields::{Fields, Order},
@@ -58,6 +55,14 @@ pub(crate) use self::{
     sorted_set::SortedSet,
     stream::{Consumer, Group, Head, Id, Pending, Stream, fields},
     unix::Unix,
+};
+use self::{changes::ChangeTracker, due::DeadlineTree, limit::AccessClock, undo::Undo};
+pub use self::{
+    changes::{Changes, KeyEvent},
+    collection::Kind,
+    copies::{Copies, Need},
+    deadline::Deadline,
+    part::CollectionPart,
 };
 pub use self::{
     functions::{Function, FunctionLibraries, LIBRARIES_BYTES_MAX},
@@ -103,6 +108,8 @@ pub struct Store {
     totals: Totals,
     /// The earliest deadline of each slot that has one.
     due: DeadlineTree,
+    /// The slots whose deadlines are left out of it, because they hold a moving shard or borrowed keys.
+    suspended: Vec<bool>,
     /// The log index being applied. `changed` holds the index of each unit's last change.
     index: Index,
     changed: Vec<Index>,
@@ -114,8 +121,11 @@ pub struct Store {
     level: FeatureLevel,
     /// The hash slots that the current operation may access.
     served: RangeInclusive<u16>,
-    /// The original contents of the hash slots that the running script has changed.
-    undo: Option<BTreeMap<usize, Option<Arc<Slot>>>>,
+    /// What the running attempt has accessed beyond them.
+    access: Option<Access>,
+    undo: Vec<Undo>,
+    /// The largest value that a lender copies before a command has asked for it.
+    small_bytes_max: u64,
     /// The memory limit and eviction policy.
     limit: MemoryLimit,
     /// Shared between clones.
@@ -155,6 +165,7 @@ impl Store {
             slots: vec![None; usize::from(HASH_SLOT_COUNT)],
             totals: Totals::default(),
             due: DeadlineTree::default(),
+            suspended: vec![false; usize::from(HASH_SLOT_COUNT)],
             index: Index(0),
             changed: vec![Index(0); UNITS],
             time_ms: 0,
@@ -162,7 +173,9 @@ impl Store {
             garbage: vec![],
             level: FeatureLevel::FIRST,
             served: 0..=HASH_SLOT_COUNT - 1,
-            undo: None,
+            access: None,
+            undo: vec![],
+            small_bytes_max: copies::SMALL_BYTES_MAX,
             limit: MemoryLimit::default(),
             functions: Arc::default(),
             users: Arc::default(),
@@ -178,6 +191,11 @@ impl Store {
     /// Sets the index and log time of the entry being applied.
     pub(crate) fn at(&mut self, index: Index, time_ms: u64) {
         (self.index, self.time_ms) = (index, time_ms);
+    }
+
+    /// The index of the last entry.
+    pub(crate) fn index(&self) -> Index {
+        self.index
     }
 
     /// Log time as of the last entry, in milliseconds.
@@ -199,24 +217,14 @@ impl Store {
         self.served = slots;
     }
 
+    /// Lets the next operation access no hash slot, whatever the one before it has served.
+    #[expect(clippy::reversed_empty_ranges, reason = "it is empty")]
+    pub(crate) fn serve_nothing(&mut self) {
+        self.serve(1..=0);
+    }
+
     pub(crate) fn served(&self) -> RangeInclusive<u16> {
         self.served.clone()
-    }
-
-    /// Starts recording changes for rollback.
-    pub(crate) fn keep_undo(&mut self) {
-        self.undo = Some(BTreeMap::new());
-        self.note_script();
-    }
-
-    /// Stops recording, and rolls back if `is_undone` is set.
-    pub(crate) fn end_undo(&mut self, is_undone: bool) {
-        if is_undone {
-            self.forget_script();
-        }
-        for (at, former) in self.undo.take().into_iter().flatten().filter(|_| is_undone) {
-            self.change(at, |slot| *slot = former.map(Arc::unwrap_or_clone).unwrap_or_default());
-        }
     }
 
     /// The feature level of the group.
@@ -442,15 +450,15 @@ impl Store {
     /// Modifies a hash slot and updates the store-wide bookkeeping.
     fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Slot) -> T) -> T {
         self.changed[unit_of(at)] = self.index;
-        if let Some(undo) = &mut self.undo {
-            undo.entry(at).or_insert_with(|| self.slots[at].clone());
+        if let Some(undo) = self.undo.last_mut() {
+            undo.slots.entry(at).or_insert_with(|| self.slots[at].clone());
         }
         let slot = Arc::make_mut(self.slots[at].get_or_insert_default());
         let (totals, due) = (slot.totals(), slot.due());
         let answer = change(slot);
         self.totals.replace(&totals, &slot.totals());
         let next = slot.due();
-        if next != due {
+        if next != due && !self.suspended[at] {
             self.due.set(at, next);
         }
         if slot.is_forgotten() {
@@ -601,6 +609,7 @@ impl Store {
     pub(crate) fn cut(&mut self, slots: RangeInclusive<u16>) -> Slots {
         self.note_many();
         let cut = |at: usize| {
+            self.suspended[at] = false;
             let slot = self.slots[at].take()?;
             self.changed[unit_of(at)] = self.index;
             self.totals.subtract(&slot.totals());

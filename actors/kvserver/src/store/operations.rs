@@ -1,15 +1,21 @@
 //! Executes operations on the store.
 
+use std::sync::Arc;
+
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
-use super::{Address, Store};
-use crate::{Form, Op, RedisCall, Reply, Value, Version, Watched, commands, legacy};
+use super::{Address, Copier, Need, Store};
+use crate::{Form, KvError, Op, RedisCall, Reply, Value, Version, Watched, commands, legacy};
 
 impl Store {
     /// Applies an operation and returns its reply.
     pub fn apply(&mut self, op: &Op) -> Reply {
         match op {
             Op::Redis(call) => self.apply_call(call, commands::apply),
+            Op::Fetch { call, need } => {
+                self.expire_for(call);
+                self.fetch(call, *need, self.time_ms)
+            }
             // The machine handles deduplication.
             Op::Once { op, .. } => self.apply(op),
             Op::Atomic { conditions, ops } => {
@@ -55,6 +61,14 @@ impl Store {
         legacy::reply(call, answer, (before, version(self)))
     }
 
+    fn fetch(&self, call: &RedisCall, need: Need, time_ms: u64) -> Reply {
+        let mut copier = Copier::new(self, time_ms);
+        call.keys().for_each(|key| copier.add(key, Some(call.database), need));
+        copier.finish().map_or(Reply::Error(KvError::TooMuchToBorrow), |copies| {
+            Reply::Copies(Arc::new(copies))
+        })
+    }
+
     /// Executes a read.
     pub fn query(&self, op: &Op) -> Reply {
         self.query_at(op, self.time_ms)
@@ -63,6 +77,9 @@ impl Store {
     /// Executes a read at log time `time_ms`. Its keys must not expire between the last entry and
     /// that time.
     pub(crate) fn query_at(&self, op: &Op, time_ms: u64) -> Reply {
+        if let Op::Fetch { call, need } = op {
+            return self.fetch(call, *need, time_ms);
+        }
         let Some(call) = op.call() else {
             return Reply::Redis(Value::error("ERR only a command can be a read"));
         };

@@ -8,7 +8,10 @@ use quorate_runtime::Sender;
 use quorate_snapshots::Message as ToSnapshots;
 
 use super::stages::Stages;
-use crate::{limits::Limits, messages::StateChanged};
+use crate::{
+    limits::Limits,
+    messages::{Outbox, StateChanged},
+};
 
 /// The rsm's settings.
 #[derive(Clone, Debug)]
@@ -108,6 +111,8 @@ pub struct Wiring {
     pub snapshots: Sender<ToSnapshots>,
     /// Notified when the machine ([`StateMachine::change_count`](crate::StateMachine::change_count)) or the leader changes.
     pub watcher: Option<Sender<StateChanged>>,
+    /// Gets the machine's messages for other groups.
+    pub outbox: Option<Sender<Outbox>>,
 }
 
 /// Creates a state machine in its initial state.

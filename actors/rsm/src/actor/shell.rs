@@ -37,6 +37,11 @@ impl<M: StateMachine> Effects<RsmCore<M, Client<M>>> for Shell<M> {
                     listener.send(me, changes);
                 }
             }
+            Outbound::Outbox(outbox) => {
+                if let Some(relay) = &wiring.outbox {
+                    relay.send(me, outbox);
+                }
+            }
             Outbound::Watcher(notice) => {
                 self.has_notified = true;
                 if let Some(watcher) = &wiring.watcher {

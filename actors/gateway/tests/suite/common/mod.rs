@@ -14,6 +14,7 @@ use quorate_protocol::{FeatureLevel, GroupId, NodeId, log::Index};
 use quorate_rsm::{At, StateMachine};
 use quorate_shardmaster::{Command, Reply, ShardMaster};
 
+mod divided;
 pub(crate) mod redis;
 
 pub(crate) fn member(n: u8) -> Member {
@@ -216,7 +217,9 @@ pub(crate) fn request<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
 /// Formats an operation as its command. The commands of an atomic operation are in parentheses.
 pub(crate) fn words_of(op: &Op) -> String {
     match op {
-        Op::Redis(call) => String::from_utf8_lossy(&call.args.join(&b' ')).into_owned(),
+        Op::Redis(call) | Op::Fetch { call, .. } => {
+            String::from_utf8_lossy(&call.args.join(&b' ')).into_owned()
+        }
         Op::Once { op, .. } => words_of(op),
         Op::Atomic { ops, .. } => {
             format!("({})", ops.iter().map(words_of).collect::<Vec<_>>().join("; "))

@@ -17,7 +17,7 @@ use quorate_kvserver::{Changes, Machine, Op, Value, commands::StoreCommand};
 use quorate_protocol::{FeatureLevel, log::Index};
 use quorate_rsm::{At, StateMachine};
 
-use super::{connection, deliver_users, node_at, request};
+use super::{connection, deliver_users, divided::Divided, node_at, request};
 
 /// A Redis server that is killed on drop.
 pub(crate) struct Redis {
@@ -137,6 +137,8 @@ pub(crate) struct Ours {
     connection: Connection,
     node: NodeInfo,
     machine: Machine,
+    /// Takes the place of the machine.
+    divided: Option<Divided>,
     begun: Instant,
     at: At,
 }
@@ -146,7 +148,14 @@ impl Ours {
         let mut machine = Machine::whole();
         machine.on_feature_level(FeatureLevel::NEWEST);
         let (at, node) = (At { index: Index(0), time_ms: 0 }, node_at(FeatureLevel::NEWEST));
-        Ours { connection: connection(), node, machine, begun: Instant::now(), at }
+        Ours { connection: connection(), node, machine, divided: None, begun: Instant::now(), at }
+    }
+
+    /// A store of three groups. Values above `small_bytes_max` count as large.
+    pub(crate) fn divided(small_bytes_max: u64) -> Ours {
+        let mut ours = Ours::new();
+        ours.divided = Some(Divided::new(small_bytes_max, &mut ours.node));
+        ours
     }
 
     /// Starts recording events.
@@ -174,6 +183,10 @@ impl Ours {
                 let Work::Operate(op) = work else { panic!("{work:?} is no operation") };
                 let time_ms = self.begun.elapsed().as_millis() as u64;
                 self.at = At { index: self.at.index.next(), time_ms };
+                if let Some(divided) = &mut self.divided {
+                    self.connection.complete(seq, divided.run(self.at, op));
+                    continue;
+                }
                 self.machine.on_time(self.at);
                 let command = op.clone().into();
                 let reply = match op.is_read() {
@@ -185,7 +198,14 @@ impl Ours {
             }
             self.connection.drain_output(&mut out);
             let (connection, node) = (&mut self.connection, &mut self.node);
-            let ask = |op: Op| self.machine.read(self.at, &op.into()).expect("the log has decided");
+            let ask = |op: Op| match self
+                .divided
+                .as_mut()
+                .map(|divided| divided.run(self.at, op.clone()))
+            {
+                Some(Outcome::Done(reply)) => reply,
+                _ => self.machine.read(self.at, &op.into()).expect("the log has decided"),
+            };
             let goes_on = deliver_users(connection, node, ask);
             if is_done && !goes_on && !self.connection.has_output() {
                 return out.to_vec();

@@ -200,7 +200,10 @@ impl<'a, 'w> Redis<'a, 'w> {
         let slots = self.writer.store.served();
         let is_elsewhere = |key: &Bytes| !slots.contains(&HashSlot::of(key).number());
         let is_whole = command.keys.first == 0 && slots.len() < usize::from(crate::HASH_SLOT_COUNT);
-        if is_whole || command.keys_of(&args).any(is_elsewhere) {
+        // In an attempt, the store records such keys, and the group borrows them.
+        if !self.writer.store.records_access()
+            && (is_whole || command.keys_of(&args).any(is_elsewhere))
+        {
             return Value::error(
                 "ERR Script attempted to access a non local key in a cluster node",
             );

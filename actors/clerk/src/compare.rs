@@ -1,0 +1,100 @@
+//! Reads keys of several groups without locks.
+//!
+//! The clerk fetches copies of the keys, and then their versions. Versions are never reused. So if they are equal, all
+//! copies were current between the two rounds, and the clerk answers the read from them. Otherwise the read goes to one
+//! group, which borrows the keys.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use quorate_kvserver::{Copies, HashSlot, Key, Need, Op, RedisCall, Reply, Store};
+use quorate_protocol::planted_bugs::{Bug, is_planted};
+use quorate_shardmaster::ShardId;
+
+use crate::messages::{Outcome, Refusal};
+
+/// What follows a round of fetches.
+pub(crate) enum Step {
+    Finish(Outcome),
+    /// Fetch the versions.
+    Check,
+    /// A key has changed, or a value is too large to fetch.
+    Borrow,
+}
+
+/// A read whose fetches are under way.
+pub(crate) struct Comparison {
+    /// For each shard, a read that names its keys.
+    reads: Vec<(ShardId, RedisCall)>,
+    /// The copies of this round, in the same order.
+    copies: Vec<Option<Arc<Copies>>>,
+    open: usize,
+    refusal: Option<Refusal>,
+    /// The copies of the first round, and the reply that follows from them.
+    first: Option<(Vec<Arc<Copies>>, Reply)>,
+}
+
+impl Comparison {
+    pub(crate) fn new(call: &RedisCall, shards: u16) -> Comparison {
+        let mut keys: BTreeMap<ShardId, BTreeSet<&Key>> = BTreeMap::new();
+        for key in call.keys() {
+            keys.entry(ShardId::of_slot(HashSlot::of(key).number(), shards))
+                .or_default()
+                .insert(key);
+        }
+        let read = |(shard, keys): (ShardId, BTreeSet<&Key>)| {
+            let args =
+                std::iter::once(Bytes::from_static(b"exists")).chain(keys.into_iter().cloned());
+            let (database, unix_us) = (call.database, call.unix_us);
+            (shard, RedisCall { database, unix_us, ..RedisCall::new(args.collect()) })
+        };
+        let reads = keys.into_iter().map(read).collect();
+        Comparison { reads, copies: vec![], open: 0, refusal: None, first: None }
+    }
+
+    /// Begins a round, and returns its fetches.
+    pub(crate) fn fetches(&mut self, read: &Op) -> Vec<(ShardId, Op)> {
+        let need = if self.first.is_some() { Need::Version } else { read.need() };
+        (self.copies, self.open) = (vec![None; self.reads.len()], self.reads.len());
+        self.reads
+            .iter()
+            .map(|(shard, call)| (*shard, Op::Fetch { call: call.clone(), need }))
+            .collect()
+    }
+
+    /// Takes the outcome of a fetch. Returns the next step after the last one of the round. `store` is empty.
+    pub(crate) fn take(
+        &mut self,
+        part: usize,
+        outcome: Outcome,
+        read: &Op,
+        store: &mut Store,
+    ) -> Option<Step> {
+        match outcome {
+            Outcome::Done(Reply::Copies(copies)) => self.copies[part] = Some(copies),
+            Outcome::Refused(refusal) => self.refusal = Some(refusal),
+            _ => {}
+        }
+        self.open -= 1;
+        (self.open == 0).then(|| self.conclude(read, store).unwrap_or(Step::Borrow))
+    }
+
+    fn conclude(&mut self, read: &Op, store: &mut Store) -> Option<Step> {
+        if let Some(refusal) = self.refusal {
+            return Some(Step::Finish(Outcome::Refused(refusal)));
+        }
+        let copies: Vec<Arc<Copies>> =
+            std::mem::take(&mut self.copies).into_iter().collect::<Option<_>>()?;
+        let Some((first, reply)) = self.first.take() else {
+            let reply = store.evaluate(read, &copies)?;
+            self.first = Some((copies, reply));
+            return Some(Step::Check);
+        };
+        let is_same =
+            first.iter().zip(&copies).all(|(first, second)| first.has_versions_of(second));
+        (is_same || is_planted(Bug::VersionsReadOnce)).then_some(Step::Finish(Outcome::Done(reply)))
+    }
+}

@@ -1,0 +1,146 @@
+//! Operations on several shards: whether they go to one group as a whole, or to each shard in parts.
+
+use std::collections::BTreeMap;
+
+use quorate_kvserver::{HashSlot, KvError, Op, Reply, Store};
+use quorate_shardmaster::ShardId;
+
+use crate::{
+    compare::{Comparison, Step},
+    gather::{self, Gather},
+    messages::Outcome,
+    routes::Routes,
+};
+
+/// Whether the groups lend keys to each other, by their last answer to an operation on several shards.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Support {
+    #[default]
+    Unknown,
+    Lacking,
+    Present,
+}
+
+/// How the parts of an operation make its outcome.
+enum Method {
+    /// The only part is the whole operation. The group of its first key borrows the others.
+    Whole,
+    Gather(Box<Gather>),
+    Compare(Comparison),
+}
+
+/// An operation whose parts are under way.
+pub(crate) struct Round {
+    op: Op,
+    shards: u16,
+    method: Method,
+}
+
+/// What the clerk does next for an operation.
+pub(crate) enum Next {
+    /// It sends these parts, and passes their outcomes to the round.
+    Send(Box<Round>, Vec<(ShardId, Op)>),
+    Finish(Outcome),
+}
+
+/// The operations on several shards.
+#[derive(Default)]
+pub(crate) struct Spanning {
+    /// By the serial of their first part.
+    rounds: BTreeMap<u64, Box<Round>>,
+    support: Support,
+    /// An empty store that executes reads on copies.
+    scratch: Option<Box<Store>>,
+}
+
+/// The shard of each key and range that an operation names.
+fn shards_of(op: &Op, shards: u16) -> impl Iterator<Item = ShardId> {
+    op.hash_slots().map(move |slot: HashSlot| ShardId::of_slot(slot.number(), shards))
+}
+
+/// Returns the shard of an operation, or `None` if it has several.
+pub(crate) fn only_shard(op: &Op, shards: u16) -> Option<ShardId> {
+    let mut all = shards_of(op, shards);
+    let first = all.next().unwrap_or_default();
+    all.all(|shard| shard == first).then_some(first)
+}
+
+fn whole(op: Op, shards: u16) -> Next {
+    let part = (shards_of(&op, shards).next().unwrap_or_default(), op.clone());
+    Next::Send(Round { op, shards, method: Method::Whole }.into(), vec![part])
+}
+
+fn in_parts(op: Op, shards: u16) -> Next {
+    let parts = gather::parts(&op, shards);
+    let method = Method::Gather(Box::new(Gather::new(&parts)));
+    Next::Send(
+        Round { op, shards, method }.into(),
+        parts.into_iter().map(|part| (part.shard, part.op)).collect(),
+    )
+}
+
+fn fetch(op: Op, shards: u16, mut comparison: Comparison) -> Next {
+    let parts = comparison.fetches(&op);
+    Next::Send(Round { op, shards, method: Method::Compare(comparison) }.into(), parts)
+}
+
+impl Spanning {
+    /// Chooses how an operation on several shards begins.
+    pub(crate) fn begin(&self, op: Op, routes: &Routes, shards: u16) -> Next {
+        let Some(call) = op.call() else { return whole(op, shards) };
+        if !call.slots.is_empty() && !op.changes_all_keys() {
+            return in_parts(op, shards);
+        }
+        let mut groups = shards_of(&op, shards).map(|shard| routes.owner(shard));
+        let first = groups.next().flatten();
+        if op.is_read() && self.support == Support::Present && groups.any(|group| group != first) {
+            let comparison = Comparison::new(call, shards);
+            drop(groups);
+            return fetch(op, shards, comparison);
+        }
+        drop(groups);
+        whole(op, shards)
+    }
+
+    /// Waits for the parts of a round, which have consecutive serials from `first`.
+    pub(crate) fn insert(&mut self, first: u64, round: Box<Round>) {
+        self.rounds.insert(first, round);
+    }
+
+    /// Whether a refusal for spanning shards is expected, so that a retry is useless.
+    pub(crate) fn expects_refusal(&self) -> bool {
+        self.support == Support::Lacking
+    }
+
+    /// Takes the outcome of a part. Returns what follows after the last part of its round.
+    pub(crate) fn take(&mut self, first: u64, part: usize, outcome: Outcome) -> Option<Next> {
+        let round = self.rounds.get_mut(&first)?;
+        let step = match &mut round.method {
+            Method::Whole => Step::Finish(outcome),
+            Method::Gather(gather) => Step::Finish(gather.take(part, outcome)?),
+            Method::Compare(comparison) => {
+                comparison.take(part, outcome, &round.op, self.scratch.get_or_insert_default())?
+            }
+        };
+        let Round { op, shards, method } = *self.rounds.remove(&first)?;
+        Some(match (step, method) {
+            (Step::Finish(Outcome::Done(Reply::Error(KvError::CrossShard))), Method::Whole)
+                if gather::is_divisible(&op) =>
+            {
+                self.support = Support::Lacking;
+                in_parts(op, shards)
+            }
+            (Step::Finish(outcome), method) => {
+                if matches!(
+                    (&outcome, method),
+                    (Outcome::Done(Reply::Redis(_) | Reply::Each(_)), Method::Whole)
+                ) {
+                    self.support = Support::Present;
+                }
+                Next::Finish(outcome)
+            }
+            (Step::Check, Method::Compare(comparison)) => fetch(op, shards, comparison),
+            (Step::Check | Step::Borrow, _) => whole(op, shards),
+        })
+    }
+}

@@ -1,0 +1,113 @@
+//! What an operation wants to borrow.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{HASH_SLOT_COUNT, Key, Need, Op};
+
+/// The work that needs the keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Job {
+    /// A client's operation.
+    Op(Arc<Op>),
+    /// Each group captures its state for the backup with this id.
+    Cut(u64),
+}
+
+impl Job {
+    pub(super) fn op(&self) -> Option<&Op> {
+        match self {
+            Job::Op(op) => Some(op),
+            Job::Cut(_) => None,
+        }
+    }
+
+    pub(super) fn weight(&self) -> usize {
+        self.op().map_or(0, Op::weight)
+    }
+
+    /// Whether each group does the job on its own keys, so that none has to copy any.
+    pub(super) fn runs_everywhere(&self) -> bool {
+        self.op().is_none_or(Op::changes_all_keys)
+    }
+}
+
+/// The keys that a claim covers besides those that it names. Each variant includes those before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Span {
+    #[default]
+    None,
+    /// All keys in an inclusive range of hash slots, within the home's shard.
+    Slots(u16, u16),
+    /// All keys of the store.
+    Store,
+    /// All keys of the store, and the lenders list their names.
+    Listed,
+}
+
+impl Span {
+    /// The span of an operation's commands on all keys. `is_in_one_shard` includes its named keys.
+    pub(super) fn of(op: &Op, is_in_one_shard: impl FnOnce() -> bool) -> Span {
+        let ranges =
+            op.calls().filter(|call| call.is_about_keyspace()).flat_map(|call| &call.slots);
+        match ranges.copied().reduce(|one, other| (one.0.min(other.0), one.1.max(other.1))) {
+            None => Span::None,
+            Some((first, last)) if is_in_one_shard() => Span::Slots(first, last),
+            Some(_) if op.changes_all_keys() => Span::Store,
+            Some(_) => Span::Listed,
+        }
+    }
+
+    /// The hash slots to lock.
+    pub(super) fn slots(self) -> Option<(u16, u16)> {
+        match self {
+            Span::None => None,
+            Span::Slots(first, last) => Some((first, last)),
+            Span::Store | Span::Listed => Some((0, HASH_SLOT_COUNT - 1)),
+        }
+    }
+}
+
+/// Keys to lock, in all databases, and how much of each to copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Claim {
+    pub(super) keys: BTreeMap<Key, Need>,
+    pub(super) span: Span,
+    /// The Unix time of the request, by which the lender judges deadlines.
+    pub(super) unix_us: u64,
+}
+
+impl Claim {
+    /// The keys that an operation names.
+    pub(super) fn of(op: &Op, span: Span) -> Claim {
+        let unix_us = op.calls().map(|call| call.unix_us).max().unwrap_or_default();
+        let mut claim = Claim { keys: BTreeMap::new(), span, unix_us };
+        op.keys().for_each(|key| claim.add(key, Need::Version));
+        for call in op.calls() {
+            let read = call.key_uses().into_iter().filter(|(_, needs_value)| *needs_value);
+            read.for_each(|(key, _)| claim.add(key, Need::Small));
+        }
+        claim
+    }
+
+    /// Adds a key, or raises its need.
+    pub(super) fn add(&mut self, key: &Key, need: Need) {
+        let claimed = self.keys.entry(key.clone()).or_insert(need);
+        *claimed = need.max(*claimed);
+    }
+
+    /// Adds the keys that an attempt has accessed. Their sizes are unknown, so it asks only for small
+    /// values.
+    pub(super) fn extend(&mut self, keys: &BTreeMap<Key, Need>, is_about_all: bool) {
+        keys.iter().for_each(|(key, need)| self.add(key, Need::Small.min(*need)));
+        // Another group may execute the operation, and that has no keys of the home's shard.
+        if is_about_all || self.span != Span::None {
+            self.span = Span::Listed;
+        }
+    }
+
+    pub(super) fn weight(&self) -> usize {
+        self.keys.keys().map(|key| key.len() + 16).sum()
+    }
+}

@@ -1,0 +1,459 @@
+//! A group as the home of operations: it borrows their keys, has them executed, and returns the keys.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use quorate_protocol::{
+    GroupId,
+    planted_bugs::{Bug, is_planted},
+};
+use quorate_rsm::Caller;
+use quorate_shardmaster::ShardId;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    claim::{Claim, Job},
+    messages::{Effect, Envelope, Execution, Peer, Step},
+    operation::{Loan, LoanState, Operation, Phase},
+    turn::Turn,
+};
+use crate::{KvError, Op, Reply, once};
+
+/// The most deferred operations of a group, and the most unsettled loans from one lender.
+const OPERATIONS_MAX: usize = 64 * 1024;
+/// The most bytes of deferred operations.
+const BYTES_MAX: usize = 256 * 1024 * 1024;
+/// The most returns to one lender that are repeated at a time.
+const REPEATED_RETURNS_MAX: usize = 1024;
+
+/// A loan that its lender may still hold.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum Unsettled {
+    /// It belongs to this operation.
+    InUse(u64),
+    /// The home repeats the return until the lender confirms it.
+    Returning(Peer, Arc<Effect>),
+}
+
+/// The deferred operations of a group.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Home {
+    last_number: u64,
+    operations: BTreeMap<u64, Operation>,
+    bytes: usize,
+    /// The operations by scope, client and serial.
+    by_request: BTreeMap<(u16, u64, u64), u64>,
+    /// The last operation of each client that has a session of its own, by scope and client.
+    by_session: BTreeMap<(u16, u64), u64>,
+    /// By lender and number.
+    loans: BTreeMap<GroupId, BTreeMap<u64, Unsettled>>,
+    /// Operations whose predecessors have just ended. It is empty between entries.
+    #[serde(skip)]
+    startable: Vec<u64>,
+}
+
+fn session_of(job: &Job) -> Option<(u64, u64)> {
+    job.op().and_then(Op::session)
+}
+
+impl Home {
+    pub(super) fn len(&self) -> usize {
+        self.operations.len()
+    }
+
+    /// The number of loans that a lender may still hold for this group.
+    pub(super) fn loans(&self) -> usize {
+        self.loans.values().map(BTreeMap::len).sum()
+    }
+
+    /// Whether an operation is deferred in the scope of this shard.
+    pub(super) fn has_any_in(&self, shard: ShardId) -> bool {
+        let first = self.by_request.range((shard.0, 0, 0)..).next();
+        first.is_some_and(|((scope, ..), _)| *scope == shard.0)
+    }
+
+    /// The deferred operations that a request must follow: the write before it, and an earlier request of its session.
+    pub(super) fn predecessors(&self, caller: Caller, op: Option<&Op>) -> [Option<u64>; 2] {
+        let before = self.by_request.get(&(caller.scope, caller.client_id, caller.after));
+        let session = op.and_then(Op::session).map(|(client_id, _)| (caller.scope, client_id));
+        let earlier = session.and_then(|session| self.by_session.get(&session));
+        let follows = caller.after > 0 && !is_planted(Bug::DeferredWriteOvertaken);
+        [before.filter(|_| follows).copied(), earlier.copied()]
+    }
+
+    /// Defers an operation. It may complete within the same entry.
+    pub(super) fn begin(&mut self, caller: Caller, job: Job, claim: Claim, turn: &mut Turn<'_>) {
+        if self.operations.len() >= OPERATIONS_MAX || self.bytes > BYTES_MAX {
+            return turn.outputs.completed.push((caller, Reply::Error(KvError::Unavailable)));
+        }
+        let (number, mut behind) = (self.next_number(), 0);
+        for predecessor in self.predecessors(caller, job.op()).into_iter().flatten() {
+            self.operations.entry(predecessor).and_modify(|one| one.successors.push(number));
+            behind += 1;
+        }
+        self.by_request.insert((caller.scope, caller.client_id, caller.serial), number);
+        self.by_session.extend(session_of(&job).map(|(id, _)| ((caller.scope, id), number)));
+        self.bytes += job.weight();
+        let mut operation = Operation::new(caller, job, claim, turn.table.group);
+        operation.phase = Phase::Behind(behind);
+        self.operations.insert(number, operation);
+        self.startable.extend((behind == 0).then_some(number));
+        // The relay must watch the time.
+        turn.outputs.outbox.get_or_insert_default();
+    }
+
+    /// Starts the operations that follow no other any more. Returns whether there were any.
+    pub(super) fn start(&mut self, turn: &mut Turn<'_>) -> bool {
+        let startable = std::mem::take(&mut self.startable);
+        for number in &startable {
+            self.with(*number, turn, |home, operation, turn| {
+                operation.phase = Phase::Borrowing;
+                let (scope, time_ms) = (operation.caller.scope, turn.store.time_ms());
+                let session = session_of(&operation.job);
+                let former = session.and_then(|id| once::check(turn.scopes, scope, id, time_ms));
+                former.or_else(|| home.advance(*number, operation, turn))
+            });
+        }
+        !startable.is_empty()
+    }
+
+    /// Handles a lender's report on a loan.
+    pub(super) fn on_report(
+        &mut self,
+        (lender, loan, round): (GroupId, u64, u32),
+        state: LoanState,
+        turn: &mut Turn<'_>,
+    ) {
+        let Some(number) = self.user_of(lender, loan) else { return };
+        self.with(number, turn, |home, operation, turn| {
+            let loan = operation.loans.get_mut(&lender).filter(|loan| loan.round == round)?;
+            match (&loan.state, &state) {
+                (LoanState::Requested, _) | (LoanState::Queued, LoanState::Held(_)) => {
+                    loan.state = state
+                }
+                _ => return None,
+            }
+            home.advance(number, operation, turn)
+        });
+    }
+
+    /// LOANS-5. An operation holds nothing while it waits for a shard, so other shards can move.
+    pub(super) fn on_elsewhere(
+        &mut self,
+        (lender, loan, round): (GroupId, u64, u32),
+        owners: Vec<(ShardId, Peer)>,
+        turn: &mut Turn<'_>,
+    ) {
+        let Some(number) = self.user_of(lender, loan) else { return };
+        self.with(number, turn, |home, operation, turn| {
+            let is_open =
+                |loan: &&Loan| loan.round == round && matches!(loan.state, LoanState::Requested);
+            operation.loans.get(&lender).filter(is_open)?;
+            home.give_back_if(operation, |_| true, turn);
+            operation.redirect(owners, turn.table.group);
+            // The first detour usually leads to the shard.
+            if operation.detours > 0 {
+                return Home::pause(number, operation, turn);
+            }
+            operation.detours += 1;
+            home.advance(number, operation, turn)
+        });
+    }
+
+    pub(super) fn on_executed(
+        &mut self,
+        (lender, loan, attempt): (GroupId, u64, u32),
+        result: &Execution,
+        turn: &mut Turn<'_>,
+    ) {
+        let Some(number) = self.user_of(lender, loan) else { return };
+        self.with(number, turn, |home, operation, turn| {
+            if !matches!(operation.phase, Phase::Executing(_)) || operation.attempts != attempt {
+                return None;
+            }
+            operation.phase = Phase::Borrowing;
+            match result {
+                Execution::Done { reply, .. } => {
+                    home.commit(operation, result, turn);
+                    Some(reply.clone())
+                }
+                Execution::Incomplete { keys, is_about_all }
+                    if operation.learn(keys, *is_about_all, turn.table.group) =>
+                {
+                    home.advance(number, operation, turn)
+                }
+                _ => Some(Reply::Error(KvError::TooMuchToBorrow)),
+            }
+        });
+    }
+
+    pub(super) fn on_returned(&mut self, lender: GroupId, loan: u64) {
+        let Some(loans) = self.loans.get_mut(&lender) else { return };
+        if let Some(Unsettled::Returning(..)) = loans.get(&loan) {
+            loans.remove(&loan);
+        }
+    }
+
+    pub(super) fn on_resume(&mut self, number: u64, detours: u32, turn: &mut Turn<'_>) {
+        self.with(number, turn, |home, operation, turn| {
+            if matches!(operation.phase, Phase::Paused) && operation.detours == detours {
+                operation.phase = Phase::Borrowing;
+                return home.advance(number, operation, turn);
+            }
+            None
+        });
+    }
+
+    pub(super) fn on_abort(&mut self, number: u64, turn: &mut Turn<'_>) {
+        self.with(number, turn, |_, operation, _| {
+            operation.is_overdue = true;
+            let is_safe = match operation.phase {
+                Phase::Borrowing | Phase::Paused => true,
+                Phase::Executing(_) => is_planted(Bug::AbortedWhileExecuting),
+                Phase::Behind(_) => false,
+            };
+            is_safe.then_some(Reply::Error(KvError::Unavailable))
+        });
+    }
+
+    /// The messages that have no answer yet. Any replica may send them again.
+    pub(super) fn unsettled(&self, own: &Peer) -> Vec<Envelope> {
+        let mut all = vec![];
+        for (number, operation) in &self.operations {
+            let bytes = operation.weight();
+            let mut add = |to: &Peer, step| all.push(Envelope { bytes, ..Envelope::new(to, step) });
+            if !operation.is_overdue {
+                add(own, Step::Abort { operation: *number });
+            }
+            if let Phase::Paused = operation.phase {
+                add(own, Step::Resume { operation: *number, detours: operation.detours });
+            }
+            for loan in operation.loans.values().filter(|loan| loan.lender.group != own.group) {
+                match (&loan.state, &operation.phase) {
+                    (LoanState::Requested | LoanState::Queued, _) => {
+                        add(&loan.lender, self.lend(loan))
+                    }
+                    (_, Phase::Executing(order)) if loan.lender.group == operation.executor => {
+                        let (attempt, order) = (operation.attempts, order.clone());
+                        add(&loan.lender, Step::Execute { loan: loan.number, attempt, order });
+                    }
+                    _ => {}
+                }
+            }
+        }
+        for loans in self.loans.values() {
+            let returning = loans.iter().filter_map(|(loan, unsettled)| match unsettled {
+                Unsettled::Returning(lender, effect) => Some((*loan, lender, effect)),
+                Unsettled::InUse(_) => None,
+            });
+            all.extend(returning.take(REPEATED_RETURNS_MAX).map(|(loan, lender, effect)| {
+                let step = self.give_back_step(lender.group, loan, effect);
+                Envelope { bytes: effect.changes.weight(), ..Envelope::new(lender, step) }
+            }));
+        }
+        all
+    }
+
+    /// Lets `step` work on an operation. Ends the operation if `step` returns a reply.
+    fn with(
+        &mut self,
+        number: u64,
+        turn: &mut Turn<'_>,
+        step: impl FnOnce(&mut Home, &mut Operation, &mut Turn<'_>) -> Option<Reply>,
+    ) {
+        let Some(mut operation) = self.operations.remove(&number) else { return };
+        match step(self, &mut operation, turn) {
+            Some(reply) => self.finish(number, operation, reply, turn),
+            None => _ = self.operations.insert(number, operation),
+        }
+    }
+
+    /// Asks for all missing keys at once, and orders the execution when they are there. Returns a reply if the operation
+    /// fails.
+    fn advance(
+        &mut self,
+        number: u64,
+        operation: &mut Operation,
+        turn: &mut Turn<'_>,
+    ) -> Option<Reply> {
+        let me = turn.table.group;
+        if operation.is_overdue {
+            return Some(Reply::Error(KvError::Unavailable));
+        }
+        if !matches!(operation.phase, Phase::Borrowing) {
+            return None;
+        }
+        let Some(mut plan) = operation.plan(turn.table) else {
+            self.give_back_if(operation, |_| true, turn);
+            operation.redirect(vec![], me);
+            return Home::pause(number, operation, turn);
+        };
+        // LOANS-4. While it waits in one group, it holds nothing in higher ones.
+        let queued =
+            operation.loans.iter().find(|(_, loan)| matches!(loan.state, LoanState::Queued));
+        if let Some(lowest) =
+            queued.map(|(group, _)| *group).filter(|_| !is_planted(Bug::LoansDeadlock))
+        {
+            plan.retain(|group, _| *group <= lowest);
+        }
+        self.give_back_if(operation, |group| !plan.contains_key(&group), turn);
+        plan.retain(|group, (_, claim)| {
+            !operation.loans.get(group).is_some_and(|loan| loan.covers(claim))
+        });
+        // The home's own answer comes within this entry, and may spare the other requests.
+        if let Some(own) = plan.remove_entry(&me) {
+            plan = BTreeMap::from([own]);
+        }
+        for (lender, claim) in plan.into_values() {
+            if self.loans.get(&lender.group).is_some_and(|loans| loans.len() >= OPERATIONS_MAX) {
+                return Some(Reply::Error(KvError::Unavailable));
+            }
+            self.borrow(number, operation, lender, claim, turn);
+        }
+        let mut loans = operation.loans.iter();
+        let is_held = match is_planted(Bug::CommitWithoutLender) {
+            true => loans.all(|(group, loan)| loan.grant().is_some() || *group > me),
+            false => loans.all(|(_, loan)| loan.grant().is_some()),
+        };
+        if is_held { Home::execute(number, operation, turn) } else { None }
+    }
+
+    fn borrow(
+        &mut self,
+        user: u64,
+        operation: &mut Operation,
+        lender: Peer,
+        claim: Claim,
+        turn: &mut Turn<'_>,
+    ) {
+        let group = lender.group;
+        let former = operation.loans.get(&group).map(|loan| (loan.number, loan.round + 1));
+        let (number, round) = former.unwrap_or_else(|| (self.next_number(), 0));
+        self.loans.entry(group).or_default().insert(number, Unsettled::InUse(user));
+        let loan =
+            Loan { number, lender, round, claim: Arc::new(claim), state: LoanState::Requested };
+        turn.send(&loan.lender, self.lend(&loan));
+        operation.loans.insert(group, loan);
+    }
+
+    fn execute(number: u64, operation: &mut Operation, turn: &mut Turn<'_>) -> Option<Reply> {
+        if !operation.has_all_shards(turn.table) {
+            // No further shard leaves while the loans are held, so those in transit are the last.
+            operation.loans.values_mut().for_each(|loan| loan.state = LoanState::Outdated);
+            return Home::pause(number, operation, turn);
+        }
+        let is_full = operation.loans.values().filter_map(Loan::grant).any(|grant| grant.is_full);
+        if is_full && operation.job.op().is_some_and(Op::may_grow) {
+            return Some(Reply::Error(KvError::OutOfMemory));
+        }
+        let Some(order) = operation.order(turn.table.group).map(Arc::new) else {
+            return Some(Reply::Error(KvError::TooMuchToBorrow));
+        };
+        operation.attempts += 1;
+        operation.phase = Phase::Executing(order.clone());
+        let (executor, attempt) = (&operation.loans[&operation.executor], operation.attempts);
+        turn.send(&executor.lender, Step::Execute { loan: executor.number, attempt, order });
+        None
+    }
+
+    fn pause(number: u64, operation: &mut Operation, turn: &mut Turn<'_>) -> Option<Reply> {
+        operation.detours += 1;
+        operation.phase = Phase::Paused;
+        let resume = Step::Resume { operation: number, detours: operation.detours };
+        turn.post(Envelope::new(&turn.table.own(), resume));
+        None
+    }
+
+    /// Returns each lender's keys with their changes.
+    fn commit(&mut self, operation: &mut Operation, result: &Execution, turn: &mut Turn<'_>) {
+        let Execution::Done { reply, changes, moves_deadlines } = result else { return };
+        let mut changes = operation.split(changes, turn.table);
+        let job = Some(&operation.job).filter(|job| job.runs_everywhere());
+        for (group, loan) in std::mem::take(&mut operation.loans) {
+            let changes = changes.remove(&Some(group)).unwrap_or_default();
+            let job = job.filter(|_| group != operation.executor).cloned();
+            self.give_back(&loan, Effect { changes, moves_deadlines: *moves_deadlines, job }, turn);
+        }
+        let scope = operation.caller.scope;
+        // The shard is gone only if all groups have left the store.
+        if let Some(id) =
+            session_of(&operation.job).filter(|_| turn.table.serves(ShardId(scope)).is_ok())
+        {
+            once::record(turn.scopes, scope, id, reply, turn.store);
+        }
+    }
+
+    fn finish(&mut self, number: u64, mut operation: Operation, reply: Reply, turn: &mut Turn<'_>) {
+        self.give_back_if(&mut operation, |_| true, turn);
+        let Operation { caller, job, successors, .. } = operation;
+        self.bytes -= job.weight();
+        self.by_request.remove(&(caller.scope, caller.client_id, caller.serial));
+        let session = session_of(&job).map(|(client_id, _)| (caller.scope, client_id));
+        if let Some(session) =
+            session.filter(|session| self.by_session.get(session) == Some(&number))
+        {
+            self.by_session.remove(&session);
+        }
+        for successor in successors {
+            if let Some(Phase::Behind(left)) =
+                self.operations.get_mut(&successor).map(|next| &mut next.phase)
+            {
+                *left -= 1;
+                self.startable.extend((*left == 0).then_some(successor));
+            }
+        }
+        turn.scopes.complete(caller, &reply);
+        turn.outputs.completed.push((caller, reply));
+    }
+
+    /// Returns the keys of some lenders unchanged.
+    fn give_back_if(
+        &mut self,
+        operation: &mut Operation,
+        is_chosen: impl Fn(GroupId) -> bool,
+        turn: &mut Turn<'_>,
+    ) {
+        let chosen: Vec<GroupId> =
+            operation.loans.keys().copied().filter(|group| is_chosen(*group)).collect();
+        for loan in chosen.iter().filter_map(|group| operation.loans.remove(group)) {
+            self.give_back(&loan, Effect::default(), turn);
+        }
+    }
+
+    fn give_back(&mut self, loan: &Loan, effect: Effect, turn: &mut Turn<'_>) {
+        let (lender, effect) = (&loan.lender, Arc::new(effect));
+        turn.send(lender, self.give_back_step(lender.group, loan.number, &effect));
+        let loans = self.loans.entry(lender.group).or_default();
+        loans.insert(loan.number, Unsettled::Returning(lender.clone(), effect));
+    }
+
+    fn give_back_step(&self, lender: GroupId, loan: u64, effect: &Arc<Effect>) -> Step {
+        Step::Return { loan, settled_below: self.settled_below(lender), effect: effect.clone() }
+    }
+
+    fn lend(&self, loan: &Loan) -> Step {
+        let settled_below = self.settled_below(loan.lender.group);
+        Step::Lend {
+            loan: loan.number,
+            round: loan.round,
+            settled_below,
+            claim: loan.claim.clone(),
+        }
+    }
+
+    fn settled_below(&self, lender: GroupId) -> u64 {
+        let first = self.loans.get(&lender).and_then(BTreeMap::first_key_value);
+        first.map_or(self.last_number + 1, |(loan, _)| *loan)
+    }
+
+    fn user_of(&self, lender: GroupId, loan: u64) -> Option<u64> {
+        match self.loans.get(&lender)?.get(&loan)? {
+            Unsettled::InUse(operation) => Some(*operation),
+            Unsettled::Returning(..) => None,
+        }
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+}

@@ -1,0 +1,315 @@
+//! A group as a lender: it locks keys, hands over copies, may execute the operation, and stores the changes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use quorate_protocol::{
+    GroupId,
+    planted_bugs::{Bug, is_planted},
+};
+use quorate_shardmaster::ShardId;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    claim::{Claim, Job, Span},
+    locks::{Locks, Ticket},
+    messages::{Effect, Execution, Grant, Order, Peer, Step},
+    turn::Turn,
+};
+use crate::{
+    Copies, KvError, Need, OPERATION_BYTES_MAX, Op, Reply,
+    store::{Attempt, Borrowed, Copier},
+};
+
+/// The most keys that a group lists for a command on all keys within a transaction or script.
+pub const LISTED_KEYS_MAX: u64 = 100_000;
+
+/// The home of a loan, and its number there.
+pub(super) type LoanId = (GroupId, u64);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Loan {
+    home: Peer,
+    round: u32,
+    claim: Arc<Claim>,
+    state: State,
+    /// The last attempt that this group has executed.
+    executed: Option<(u32, Arc<Execution>)>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+enum State {
+    Queued(Ticket),
+    /// The copies were made at this log time.
+    Held(Ticket, u64),
+    /// This group has committed the operation. It keeps the result until the home has it.
+    Committed,
+}
+
+/// The loans of one home that have ended. A late message about one of them has no effect (LOANS-3).
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Settled {
+    below: u64,
+    above: BTreeSet<u64>,
+}
+
+impl Settled {
+    fn raise(&mut self, below: u64) {
+        if below > self.below {
+            (self.below, self.above) = (below, self.above.split_off(&below));
+        }
+    }
+
+    fn has(&self, loan: u64) -> bool {
+        loan < self.below || self.above.contains(&loan)
+    }
+}
+
+/// The loans that a group has given or promised.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Lender {
+    loans: BTreeMap<LoanId, Loan>,
+    locks: Locks<LoanId>,
+    settled: BTreeMap<GroupId, Settled>,
+}
+
+impl Lender {
+    pub(super) fn locks(&self) -> &Locks<LoanId> {
+        &self.locks
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.loans.len()
+    }
+
+    /// `is_closed` says whether a shard takes no new loans, because it is about to move.
+    pub(super) fn on_lend(
+        &mut self,
+        home: &Peer,
+        (loan, round, settled_below): (u64, u32, u64),
+        claim: Arc<Claim>,
+        is_closed: impl Fn(ShardId) -> bool,
+        turn: &mut Turn<'_>,
+    ) {
+        let (id, settled) = ((home.group, loan), self.settled.entry(home.group).or_default());
+        settled.raise(settled_below);
+        let former = self.loans.get(&id);
+        if settled.has(loan) || former.is_some_and(|former| former.round > round) {
+            return;
+        }
+        if former.is_some_and(|former| former.round == round) {
+            return self.report(id, true, turn);
+        }
+        let is_new = |key: &&_| former.is_none_or(|former| !former.claim.keys.contains_key(*key));
+        let keys = claim.keys.keys().filter(is_new).filter(|_| claim.span < Span::Store);
+        let shards: BTreeSet<ShardId> = keys.map(|key| turn.table.shard_of(key)).collect();
+        let refuses = |shard: &ShardId| turn.table.serves(*shard).is_err() || is_closed(*shard);
+        let owner = |shard: ShardId| (shard, turn.table.server_of(shard));
+        let owners: Vec<(ShardId, Peer)> = shards.into_iter().filter(refuses).map(owner).collect();
+        if !owners.is_empty() {
+            return turn.send(home, Step::Elsewhere { loan, round, owners });
+        }
+        let former = self.loans.remove(&id);
+        let (ticket, is_granted) = self.lock(id, former.as_ref(), &claim, turn);
+        let (state, executed) = (State::Queued(ticket), former.and_then(|former| former.executed));
+        self.loans.insert(id, Loan { home: home.clone(), round, claim, state, executed });
+        match is_granted {
+            true => self.on_granted(id, turn),
+            false => self.report(id, false, turn),
+        }
+    }
+
+    /// LOANS-4. A loan that must wait for further keys first gives up those that it holds.
+    fn lock(
+        &mut self,
+        id: LoanId,
+        former: Option<&Loan>,
+        claim: &Claim,
+        turn: &mut Turn<'_>,
+    ) -> (Ticket, bool) {
+        let keys = || claim.keys.keys().filter(|_| claim.span < Span::Store);
+        let has_same_slots =
+            former.is_some_and(|former| former.claim.span.slots() == claim.span.slots());
+        match former.map(|former| former.state) {
+            Some(State::Held(ticket, _)) if has_same_slots && self.locks.extend(ticket, keys()) => {
+                return (ticket, true);
+            }
+            Some(state) => self.unlock(state, turn),
+            None => {}
+        }
+        self.locks.request(id, keys(), claim.span.slots())
+    }
+
+    fn unlock(&mut self, state: State, turn: &mut Turn<'_>) {
+        if let State::Queued(ticket) | State::Held(ticket, _) = state {
+            self.locks.release(ticket).into_iter().for_each(|id| self.on_granted(id, turn));
+        }
+    }
+
+    fn on_granted(&mut self, id: LoanId, turn: &mut Turn<'_>) {
+        let Some(loan) = self.loans.get_mut(&id) else { return };
+        if let State::Queued(ticket) = loan.state {
+            turn.store.expire_keys(loan.claim.keys.keys(), loan.claim.unix_us);
+            loan.state = State::Held(ticket, turn.store.time_ms());
+            self.report(id, false, turn);
+        }
+    }
+
+    /// Tells the home the state of a loan.
+    fn report(&self, id: LoanId, is_repeated: bool, turn: &mut Turn<'_>) {
+        let Loan { home, round, claim, state, .. } = &self.loans[&id];
+        let (loan, round) = (id.1, *round);
+        let step = match state {
+            State::Queued(_) => Step::Queued { loan, round },
+            State::Held(_, since) => Step::Lent { loan, round, grant: grant(claim, *since, turn) },
+            State::Committed => return,
+        };
+        turn.answer(home, step, is_repeated);
+    }
+
+    pub(super) fn on_execute(
+        &mut self,
+        id: LoanId,
+        attempt: u32,
+        order: &Order,
+        turn: &mut Turn<'_>,
+    ) {
+        let Some(loan) = self.loans.get_mut(&id) else { return };
+        let state = loan.state;
+        let (result, is_repeated) = match (&loan.executed, state) {
+            (Some((last, result)), _) if *last == attempt => (result.clone(), true),
+            (Some((last, _)), _) if *last > attempt => return,
+            (_, State::Held(ticket, _)) => {
+                let is_remote = id.0 != turn.table.group;
+                (Arc::new(execute(order, (&self.locks, ticket), is_remote, turn)), false)
+            }
+            _ => return,
+        };
+        loan.executed = Some((attempt, result.clone()));
+        let commits = !is_repeated && matches!(*result, Execution::Done { .. });
+        turn.answer(&loan.home, Step::Executed { loan: id.1, attempt, result }, is_repeated);
+        if commits {
+            loan.state = State::Committed;
+            self.unlock(state, turn);
+        }
+    }
+
+    pub(super) fn on_return(
+        &mut self,
+        home: &Peer,
+        (loan, settled_below): (u64, u64),
+        effect: &Effect,
+        turn: &mut Turn<'_>,
+    ) {
+        let settled = self.settled.entry(home.group).or_default();
+        settled.raise(settled_below);
+        let is_repeated = settled.has(loan) || !settled.above.insert(loan);
+        let state = self.loans.remove(&(home.group, loan)).map(|loan| loan.state);
+        match state {
+            Some(State::Held(_, since)) => take_back(effect, since, turn),
+            None if is_planted(Bug::KeyReturnedTwice) => take_back(effect, 0, turn),
+            _ => {}
+        }
+        turn.answer(home, Step::Returned { loan }, is_repeated);
+        state.into_iter().for_each(|state| self.unlock(state, turn));
+    }
+}
+
+/// Copies the claimed keys, with deadlines relative to log time `since`.
+fn grant(claim: &Claim, since: u64, turn: &Turn<'_>) -> Grant {
+    let (store, table, is_for_all) = (&*turn.store, turn.table, claim.span >= Span::Store);
+    let shards: Vec<ShardId> = if is_for_all { table.served().collect() } else { vec![] };
+    let slots = || shards.iter().map(|shard| shard.slots(table.shards()));
+    let mut copier = Copier::new(store, since);
+    let is_listed = claim.span == Span::Listed;
+    let fits =
+        !is_listed || slots().map(|slots| store.load(slots).0).sum::<u64>() <= LISTED_KEYS_MAX;
+    if !is_listed {
+        let served = claim.keys.iter().filter(|(key, _)| table.serves_key(key));
+        served.for_each(|(key, need)| copier.add(key, None, *need));
+    } else if fits {
+        let need = |key: &[u8]| claim.keys.get(key).copied().unwrap_or(Need::Version);
+        slots().for_each(|slots| copier.add_all(slots, need));
+    }
+    let copies = copier.finish().filter(|_| fits).map(Arc::new);
+    let neighbours = if is_for_all { table.partners() } else { vec![] };
+    Grant { copies, is_full: store.is_full(), shards, neighbours }
+}
+
+/// The commit point of an operation, unless it has needed a key that is out of reach (LOANS-2).
+fn execute(
+    order: &Order,
+    (locks, ticket): (&Locks<LoanId>, Ticket),
+    is_remote: bool,
+    turn: &mut Turn<'_>,
+) -> Execution {
+    let done =
+        |reply| Execution::Done { reply, changes: Copies::default(), moves_deadlines: false };
+    let op: &Op = match order.job.op() {
+        Some(op) if !order.job.runs_everywhere() => op,
+        _ => return done(run_on_own_keys(&order.job, turn)),
+    };
+    if turn.store.is_full() && op.may_grow() {
+        return done(Reply::Error(KvError::OutOfMemory));
+    }
+    let table = turn.table;
+    let elsewhere = table.all().filter(|shard| order.is_listed && table.serves(*shard).is_err());
+    let listed = elsewhere.map(|shard| shard.slots(table.shards())).collect();
+    let borrowed =
+        Borrowed { copies: &order.copies, listed, bytes_max: OPERATION_BYTES_MAX as u64 };
+    let is_complete = |Attempt { access, .. }: &Attempt| {
+        let is_in_reach = |key| match table.serves_key(key) {
+            true => !locks.holds(key, Some(ticket)) || is_planted(Bug::KeyLentTwice),
+            false => order.is_listed || is_planted(Bug::CommitWithoutLender),
+        };
+        let has_all = order.is_listed || !access.is_about_all;
+        has_all && !access.lacks_values() && access.not_borrowed().all(is_in_reach)
+    };
+    let fits = |Attempt { reply, changes, .. }: &Attempt| {
+        let reply = if is_remote { reply.weight() } else { 0 };
+        changes.as_ref().is_some_and(|changes| changes.weight() + reply <= OPERATION_BYTES_MAX)
+    };
+    turn.store.serve_nothing();
+    let (attempt, is_kept) = turn.store.attempt(op, &borrowed, |it| is_complete(it) && fits(it));
+    let is_too_large = !is_kept && is_complete(&attempt);
+    let Attempt { reply, access, changes } = attempt;
+    let names: usize = access.keys.keys().map(|key| key.len() + 16).sum();
+    match changes.filter(|_| is_kept) {
+        Some(changes) => {
+            Execution::Done { reply, changes, moves_deadlines: access.moves_deadlines }
+        }
+        None if is_too_large || names > OPERATION_BYTES_MAX => Execution::TooLarge,
+        None => Execution::Incomplete { keys: access.keys, is_about_all: access.is_about_all },
+    }
+}
+
+fn take_back(effect: &Effect, lent_ms: u64, turn: &mut Turn<'_>) {
+    // A time to live runs on while its key is lent. One that comes from another group's key counts from now, because
+    // that key may have been copied later than this one.
+    let since = if effect.moves_deadlines { turn.store.time_ms() } else { lent_ms };
+    let table = turn.table;
+    let serves = |slot| table.serves(ShardId::of_slot(slot, table.shards())).is_ok();
+    turn.store.take_back(&effect.changes, since, serves);
+    if let Some(job) = &effect.job {
+        run_on_own_keys(job, turn);
+    }
+}
+
+fn run_on_own_keys(job: &Job, turn: &mut Turn<'_>) -> Reply {
+    let call = match job {
+        Job::Op(op) => op.call(),
+        Job::Cut(id) => {
+            turn.cuts.take(*id, turn.store, turn.table);
+            None
+        }
+    };
+    let slots = turn.table.served().map(|shard| shard.slots(turn.table.shards()).into_inner());
+    let slots: Vec<(u16, u16)> = slots.collect();
+    // A command that names no hash slots would cover all.
+    match call.filter(|_| !slots.is_empty()) {
+        Some(call) => turn.store.apply(&Op::Redis(crate::RedisCall { slots, ..call.clone() })),
+        None => Reply::Count(1),
+    }
+}

@@ -1,0 +1,192 @@
+//! The locks of one group. A request gets all its locks at once, after each earlier request for one of them has ended.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_protocol::planted_bugs::{Bug, is_planted};
+use serde::{Deserialize, Serialize};
+
+use crate::{HashSlot, Key};
+
+/// A request's place in the order of arrival.
+pub(super) type Ticket = u64;
+/// An inclusive range of hash slots.
+pub(super) type Slots = (u16, u16);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Request<O> {
+    owner: O,
+    keys: BTreeSet<(u16, Key)>,
+    slots: Option<Slots>,
+    is_granted: bool,
+}
+
+/// Requests of owners `O`, granted or waiting.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Locks<O> {
+    requests: BTreeMap<Ticket, Request<O>>,
+    /// The queue of each key, ordered by hash slot.
+    queues: BTreeSet<(u16, Key, Ticket)>,
+    /// The requests for ranges. They are rare, so they are searched one by one.
+    ranges: BTreeMap<Ticket, Slots>,
+}
+
+fn overlap(one: Slots, other: Slots) -> bool {
+    one.0 <= other.1 && other.0 <= one.1
+}
+
+fn placed(key: &Key) -> (u16, Key) {
+    (HashSlot::of(key).number(), key.clone())
+}
+
+impl<O: Copy> Locks<O> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    /// The number of locked keys. A range counts as one.
+    pub(super) fn held(&self) -> usize {
+        let granted = self.requests.values().filter(|request| request.is_granted);
+        granted.map(|request| request.keys.len() + usize::from(request.slots.is_some())).sum()
+    }
+
+    /// Adds a request. Returns its ticket, and whether it is granted at once.
+    pub(super) fn request<'a>(
+        &mut self,
+        owner: O,
+        keys: impl Iterator<Item = &'a Key>,
+        slots: Option<Slots>,
+    ) -> (Ticket, bool) {
+        let ticket = self.requests.last_key_value().map_or(1, |(last, _)| last + 1);
+        let keys: BTreeSet<(u16, Key)> = keys.map(placed).collect();
+        self.queues.extend(keys.iter().map(|(slot, key)| (*slot, key.clone(), ticket)));
+        self.ranges.extend(slots.map(|slots| (ticket, slots)));
+        self.requests.insert(ticket, Request { owner, keys, slots, is_granted: false });
+        (ticket, self.grant(ticket))
+    }
+
+    /// Adds keys to a granted request, unless another request wants one of them.
+    pub(super) fn extend<'a>(
+        &mut self,
+        ticket: Ticket,
+        keys: impl Iterator<Item = &'a Key>,
+    ) -> bool {
+        let Some(request) = self.requests.get(&ticket) else { return false };
+        let more: Vec<(u16, Key)> =
+            keys.map(placed).filter(|key| !request.keys.contains(key)).collect();
+        if more.iter().any(|(slot, key)| self.wanting(*slot, key).next().is_some()) {
+            return false;
+        }
+        self.queues.extend(more.iter().map(|(slot, key)| (*slot, key.clone(), ticket)));
+        self.requests.entry(ticket).and_modify(|request| request.keys.extend(more));
+        true
+    }
+
+    /// Ends a request. Returns the owners of those that are granted as a result, in their order.
+    pub(super) fn release(&mut self, ticket: Ticket) -> Vec<O> {
+        let Some(request) = self.requests.remove(&ticket) else { return vec![] };
+        self.ranges.remove(&ticket);
+        let mut next: BTreeSet<Ticket> = self.ranges.keys().copied().collect();
+        for (slot, key) in request.keys {
+            self.queues.remove(&(slot, key.clone(), ticket));
+            next.extend(self.first(slot, &key));
+        }
+        if request.slots.is_some() {
+            next.extend(self.requests.keys());
+        }
+        next.retain(|ticket| self.grant(*ticket));
+        next.iter().map(|ticket| self.requests[ticket].owner).collect()
+    }
+
+    /// Whether a request other than `own` holds a key.
+    pub(super) fn holds(&self, key: &Key, own: Option<Ticket>) -> bool {
+        let mut others = self.wanting(HashSlot::of(key).number(), key);
+        others.any(|ticket| Some(ticket) != own && self.requests[&ticket].is_granted)
+    }
+
+    /// Whether a request holds a key in these hash slots.
+    pub(super) fn holds_any(&self, slots: Slots) -> bool {
+        self.within(slots).any(|ticket| self.requests[&ticket].is_granted)
+    }
+
+    /// Whether a request holds or awaits a key in these hash slots.
+    pub(super) fn wants_any(&self, slots: Slots) -> bool {
+        self.within(slots).next().is_some()
+    }
+
+    /// Grants a waiting request if no earlier one conflicts with it.
+    fn grant(&mut self, ticket: Ticket) -> bool {
+        let request = &self.requests[&ticket];
+        let is_first = |other: Ticket| other >= ticket;
+        let is_free = || {
+            request.keys.iter().all(|(slot, key)| self.wanting(*slot, key).all(is_first))
+                && request.slots.is_none_or(|slots| self.within(slots).all(is_first))
+        };
+        let is_granted = !request.is_granted && (is_free() || is_planted(Bug::KeyLentTwice));
+        self.requests.entry(ticket).and_modify(|request| request.is_granted |= is_granted);
+        is_granted
+    }
+
+    fn first(&self, slot: u16, key: &Key) -> Option<Ticket> {
+        let (_, next, ticket) = self.queues.range((slot, key.clone(), 0)..).next()?;
+        (next == key).then_some(*ticket)
+    }
+
+    /// The first request in a key's queue, and the requests for ranges that include it.
+    fn wanting(&self, slot: u16, key: &Key) -> impl Iterator<Item = Ticket> {
+        self.first(slot, key).into_iter().chain(self.ranges_over((slot, slot)))
+    }
+
+    fn within(&self, slots: Slots) -> impl Iterator<Item = Ticket> {
+        let keys = self.queues.range((slots.0, Key::new(), 0)..);
+        let keys = keys.take_while(move |(slot, ..)| *slot <= slots.1).map(|(.., ticket)| *ticket);
+        self.ranges_over(slots).chain(keys)
+    }
+
+    fn ranges_over(&self, slots: Slots) -> impl Iterator<Item = Ticket> {
+        self.ranges
+            .iter()
+            .filter(move |(_, range)| overlap(**range, slots))
+            .map(|(ticket, _)| *ticket)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(locks: &mut Locks<char>, owner: char, keys: &[&'static str]) -> (Ticket, bool) {
+        let keys: Vec<Key> = keys.iter().map(|key| Key::from(*key)).collect();
+        locks.request(owner, keys.iter(), None)
+    }
+
+    #[test]
+    fn requests_are_granted_in_the_order_of_arrival() {
+        let mut locks = Locks::default();
+        let (first, is_granted) = request(&mut locks, 'a', &["x"]);
+        assert!(is_granted);
+        let (second, is_granted) = request(&mut locks, 'b', &["x", "y"]);
+        assert!(!is_granted);
+        assert!(!locks.holds(&"y".into(), None), "a waiting request holds nothing");
+        assert!(!request(&mut locks, 'c', &["y"]).1, "but no later request overtakes it");
+        assert!(request(&mut locks, 'd', &["z"]).1);
+        assert!(!locks.extend(first, [Key::from("y")].iter()));
+        assert!(locks.extend(first, [Key::from("x"), Key::from("w")].iter()));
+        assert_eq!(locks.held(), 3);
+        assert_eq!(locks.release(first), ['b']);
+        assert!(!locks.holds(&"w".into(), None));
+        assert_eq!(locks.release(second), ['c']);
+    }
+
+    #[test]
+    fn a_range_waits_for_earlier_keys_and_later_keys_wait_for_it() {
+        let (mut locks, slot) = (Locks::default(), HashSlot::of(b"x").number());
+        let (key, _) = request(&mut locks, 'a', &["x"]);
+        let (range, is_granted) = locks.request('b', [].iter(), Some((slot, slot)));
+        assert!(!is_granted);
+        assert!(!request(&mut locks, 'c', &["{x}other"]).1);
+        assert!(request(&mut locks, 'd', &["y"]).1);
+        assert_eq!(locks.release(key), ['b']);
+        assert!(locks.holds(&"{x}third".into(), None) && !locks.holds(&"x".into(), Some(range)));
+        assert_eq!(locks.release(range), ['c']);
+    }
+}

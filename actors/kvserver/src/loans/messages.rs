@@ -1,0 +1,170 @@
+//! The messages between the home of an operation and its lenders. Each is an entry of the receiver's log.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use quorate_protocol::{GroupId, NodeId};
+use quorate_shardmaster::ShardId;
+use serde::{Deserialize, Serialize};
+
+use super::claim::{Claim, Job};
+use crate::{Copies, Key, Need, Reply};
+
+/// A group and its nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Peer {
+    /// The group.
+    pub group: GroupId,
+    /// The nodes that have its replicas.
+    pub nodes: Vec<NodeId>,
+}
+
+/// A message about lent keys. It may be lost, repeated or late.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct LoanMessage(pub(super) Step);
+
+/// A home numbers its loans and operations, and never reuses a number.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Step {
+    /// The sender's group can lend keys. `are_all_able` says that all groups can.
+    Hello { are_all_able: bool, is_answer: bool },
+    /// To a lender: lock these keys and send copies. A higher round replaces the claim. The home has
+    /// settled all loans of this lender below `settled_below`.
+    Lend { loan: u64, round: u32, settled_below: u64, claim: Arc<Claim> },
+    /// To the home: the loan waits for other loans, and holds nothing.
+    Queued { loan: u64, round: u32 },
+    /// To the home: the keys are locked.
+    Lent { loan: u64, round: u32, grant: Grant },
+    /// To the home: the lender does not lend keys of these shards now. Each names the group to ask.
+    Elsewhere { loan: u64, round: u32, owners: Vec<(ShardId, Peer)> },
+    /// To one lender: execute the operation on its own keys and these copies.
+    Execute { loan: u64, attempt: u32, order: Arc<Order> },
+    /// To the home: the result of an attempt.
+    Executed { loan: u64, attempt: u32, result: Arc<Execution> },
+    /// To a lender: store the changes, and unlock the keys.
+    Return { loan: u64, settled_below: u64, effect: Arc<Effect> },
+    /// To the home: the lender has ended the loan.
+    Returned { loan: u64 },
+    /// From the home to itself: an operation has paused long enough.
+    Resume { operation: u64, detours: u32 },
+    /// From the home to itself: an operation has waited too long.
+    Abort { operation: u64 },
+}
+
+/// What a lender hands over.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Grant {
+    /// `None` if they exceed one message.
+    pub(super) copies: Option<Arc<Copies>>,
+    /// Whether the lender is at its memory limit.
+    pub(super) is_full: bool,
+    /// For a claim on the whole store: the lender's shards, and the groups that it exchanges shards with.
+    pub(super) shards: Vec<ShardId>,
+    pub(super) neighbours: Vec<Peer>,
+}
+
+/// An operation with the copies of all other lenders.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Order {
+    pub(super) job: Job,
+    pub(super) copies: Vec<Arc<Copies>>,
+    /// Whether the copies include every key of the other groups.
+    pub(super) is_listed: bool,
+}
+
+/// The result of an attempt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Execution {
+    /// The operation is committed.
+    Done { reply: Reply, changes: Copies, moves_deadlines: bool },
+    /// The attempt was undone, because some of the keys that it accessed were out of reach.
+    Incomplete { keys: BTreeMap<Key, Need>, is_about_all: bool },
+    /// The attempt was undone, because its changes exceed one message.
+    TooLarge,
+}
+
+/// What a committed operation does at one lender. It is empty after an abort.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Effect {
+    pub(super) changes: Copies,
+    /// Whether a deadline may come from another group's key.
+    pub(super) moves_deadlines: bool,
+    /// A job that each group does on its own keys.
+    pub(super) job: Option<Job>,
+}
+
+/// Identifies a message and its repetitions between two groups.
+pub(super) type StepId = (&'static str, u64, u32);
+
+impl Step {
+    pub(super) fn id(&self) -> StepId {
+        match *self {
+            Step::Hello { is_answer, .. } => ("hello", 0, is_answer.into()),
+            Step::Lend { loan, round, .. } => ("lend", loan, round),
+            Step::Queued { loan, round } => ("queued", loan, round),
+            Step::Lent { loan, round, .. } => ("lent", loan, round),
+            Step::Elsewhere { loan, round, .. } => ("elsewhere", loan, round),
+            Step::Execute { loan, attempt, .. } => ("execute", loan, attempt),
+            Step::Executed { loan, attempt, .. } => ("executed", loan, attempt),
+            Step::Return { loan, .. } => ("return", loan, 0),
+            Step::Returned { loan } => ("returned", loan, 0),
+            Step::Resume { operation, detours } => ("resume", operation, detours),
+            Step::Abort { operation } => ("abort", operation, 0),
+        }
+    }
+}
+
+impl Order {
+    pub(super) fn weight(&self) -> usize {
+        self.job.weight() + self.copies.iter().map(|copies| copies.weight()).sum::<usize>()
+    }
+}
+
+impl LoanMessage {
+    /// The approximate size in bytes.
+    pub(crate) fn weight(&self) -> usize {
+        match &self.0 {
+            Step::Lend { claim, .. } => claim.weight(),
+            Step::Lent { grant, .. } => grant.copies.as_ref().map_or(0, |copies| copies.weight()),
+            Step::Execute { order, .. } => order.weight(),
+            Step::Executed { result, .. } => match &**result {
+                Execution::Done { reply, changes, .. } => reply.weight() + changes.weight(),
+                Execution::Incomplete { keys, .. } => keys.keys().map(|key| key.len() + 16).sum(),
+                Execution::TooLarge => 0,
+            },
+            Step::Return { effect, .. } => effect.changes.weight(),
+            _ => 0,
+        }
+    }
+
+    /// Whether the message gives up an operation that has waited too long.
+    pub fn is_abort(&self) -> bool {
+        matches!(self.0, Step::Abort { .. })
+    }
+}
+
+impl fmt::Display for LoanMessage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (kind, number, round) = self.0.id();
+        write!(f, "{kind} {number}.{round}")
+    }
+}
+
+/// A message and its receiver.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Envelope {
+    /// The receiving group. A message from a group to itself names no nodes.
+    pub to: Peer,
+    /// The message.
+    pub message: LoanMessage,
+    /// Whether it answers a repeated request, so that the first answer was probably lost.
+    pub(super) is_repeated: bool,
+    /// The bytes that its operation moves. Large operations get more time.
+    pub(super) bytes: usize,
+}
+
+impl Envelope {
+    pub(super) fn new(to: &Peer, step: Step) -> Envelope {
+        Envelope { to: to.clone(), message: LoanMessage(step), is_repeated: false, bytes: 0 }
+    }
+}

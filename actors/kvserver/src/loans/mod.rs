@@ -1,0 +1,344 @@
+//! Operations on keys of several groups: strict two-phase locking, with each step in a log.
+//!
+//! The group of an operation's first key is its *home*. The home borrows the keys from their groups, the *lenders*, and
+//! from itself. One lender executes the operation on its own keys and on copies of the others. That is the home, unless
+//! another group has larger values. The home then answers the client and returns the keys.
+//!
+//! ```text
+//!   clerk          home                          lender
+//!     | -- op -->   | locks its own keys           |
+//!     |             | ----------- Lend ----------> | locks the keys, in the order of arrival
+//!     |             | <---------- Lent ----------- | with copies
+//!     | <- reply -- | executes: the commit point   |
+//!     |             | ---------- Return ---------> | stores the changes, unlocks
+//!     |             | <-------- Returned --------- |
+//! ```
+//!
+//! Each arrow ends in a log entry of its receiver. The home's state says which messages lack an answer, so any of its
+//! replicas can send them again ([`Relay`]). An operation on one group's keys runs at once, unless one of them is lent.
+//! Then it is deferred in the same way, and borrows only from its own group.
+//!
+//! # Invariants
+//! LOANS-1. While a loan holds a key, no other operation reads or changes it, and its shard stays with the group.
+//! LOANS-2. An attempt takes effect only if every key that it accessed was locked for it, or was free at the executor. The
+//!     home gives up an operation only while no attempt is under way.
+//! LOANS-3. A loan takes effect once, however often its messages arrive.
+//! LOANS-4. An operation that waits in one group holds no keys in that group or in one with a higher id. So none deadlock.
+//! LOANS-5. A shard that is wanted elsewhere takes no new operations, then no new loans, and moves when it has neither.
+
+mod claim;
+mod cuts;
+mod home;
+mod lender;
+mod locks;
+mod messages;
+mod operation;
+mod relay;
+mod turn;
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+use quorate_protocol::{
+    GroupId,
+    planted_bugs::{Bug, is_planted},
+};
+use quorate_rsm::{Caller, Scopes};
+use quorate_shardmaster::ShardId;
+use serde::{Deserialize, Serialize};
+
+use self::{
+    claim::{Claim, Job, Span},
+    cuts::Cuts,
+    home::Home,
+    lender::Lender,
+    messages::Step,
+    operation::LoanState,
+    turn::Turn,
+};
+pub use self::{
+    lender::LISTED_KEYS_MAX,
+    messages::{Envelope, LoanMessage, Peer},
+    relay::RelayConfig,
+};
+pub(crate) use self::{
+    relay::{Deliveries, Relay},
+    turn::Outputs,
+};
+use crate::{
+    Key, Op, Reply, Store,
+    shards::Table,
+    store::{Access, Attempt, Borrowed},
+};
+
+/// The replicated state of a group's loans.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Loans {
+    /// Whether all groups have had the feature level [`Op::LOANS`]. It never turns false: a group that joins later
+    /// reaches the level within seconds.
+    is_enabled: bool,
+    /// The groups that are known to have the level, until all have it.
+    able: BTreeSet<GroupId>,
+    home: Home,
+    lender: Lender,
+    /// The shards that their new owners have asked for, with the configurations that move them.
+    closing: BTreeSet<(ShardId, u64)>,
+    pub(crate) cuts: Cuts,
+}
+
+/// The parts of a machine that its loans work on.
+pub(crate) struct Parts<'a> {
+    pub(crate) store: &'a mut Store,
+    pub(crate) table: &'a Table,
+    pub(crate) scopes: &'a mut Scopes<Reply>,
+    pub(crate) outputs: &'a mut Outputs,
+}
+
+impl Loans {
+    /// Whether operations may span shards.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
+    /// Whether a checkpoint can leave the state out.
+    pub(crate) fn is_unused(&self) -> bool {
+        !self.is_enabled && self.able.is_empty()
+    }
+
+    /// Statistics, by name.
+    pub(crate) fn figures(&self) -> [(&'static str, u64); 4] {
+        [
+            ("deferred_operations", self.home.len() as u64),
+            ("borrowed", self.home.loans() as u64),
+            ("loans", self.lender.len() as u64),
+            ("lent_keys", self.lender.locks().held() as u64),
+        ]
+    }
+
+    /// Enables loans once all groups are known to have the level, and asks those that are not.
+    pub(crate) fn greet(&mut self, store: &Store, table: &Table, outputs: &mut Outputs) {
+        let hellos = self.hellos(store, table);
+        self.is_enabled |= hellos.as_ref().is_some_and(Vec::is_empty);
+        if self.is_enabled {
+            self.able.clear();
+        }
+        if let Some(hellos) = hellos {
+            outputs.outbox.get_or_insert_default().extend(hellos);
+        }
+    }
+
+    fn hellos(&self, store: &Store, table: &Table) -> Option<Vec<Envelope>> {
+        let may_enable =
+            !self.is_enabled && store.level() >= Op::LOANS && table.owners().next().is_some();
+        let is_unknown =
+            |peer: &Peer| peer.group != table.group && !self.able.contains(&peer.group);
+        let hello =
+            |peer| Envelope::new(&peer, Step::Hello { are_all_able: false, is_answer: false });
+        may_enable.then(|| table.groups().filter(is_unknown).map(hello).collect())
+    }
+
+    /// The messages that have no answer yet.
+    pub(crate) fn unsettled(&self, store: &Store, table: &Table) -> Vec<Envelope> {
+        let mut all = self.home.unsettled(&table.own());
+        all.extend(self.hellos(store, table).into_iter().flatten());
+        all
+    }
+
+    /// Whether a loan holds this key.
+    pub(crate) fn is_lent(&self, key: &Key) -> bool {
+        self.lender.locks().holds(key, None)
+    }
+
+    /// Whether the group serves all keys that an operation names, and has lent none of them. It serves the first.
+    pub(crate) fn reaches(&self, op: &Op, table: &Table) -> bool {
+        let locks = self.lender.locks();
+        let is_blind = locks.is_empty() || op.is_read() && is_planted(Bug::LentKeyRead);
+        if let Some(key) = op.key() {
+            return is_blind || !locks.holds(key, None);
+        }
+        let is_free = |key| table.serves_key(key) && (is_blind || !locks.holds(key, None));
+        op.keys().all(is_free)
+            && match Span::of(op, || table.is_in_one_shard(op)) {
+                Span::None => true,
+                Span::Slots(first, last) => is_blind || !locks.holds_any((first, last)),
+                Span::Store | Span::Listed => false,
+            }
+    }
+
+    /// Whether an operation can start now, and need not be deferred.
+    pub(crate) fn admits(&self, caller: Caller, op: &Op, table: &Table) -> bool {
+        self.reaches(op, table)
+            && (self.home.len() == 0 || self.home.predecessors(caller, Some(op)) == [None, None])
+    }
+
+    /// Executes an admitted operation that may access keys which it does not name.
+    ///
+    /// # Errors
+    /// It has accessed a key that is out of reach, and was undone.
+    pub(crate) fn attempt(
+        &self,
+        op: &Op,
+        store: &mut Store,
+        table: &Table,
+    ) -> Result<Reply, Box<Access>> {
+        // Keys of the operation's own shard need no record, unless some are lent.
+        if self.lender.locks().holds_any(store.served().into_inner()) {
+            store.serve_nothing();
+        }
+        let is_free = |key: &Key| table.serves_key(key) && !self.is_lent(key);
+        let keeps = |it: &Attempt| !it.access.is_about_all && it.access.keys.keys().all(is_free);
+        match store.attempt(op, &Borrowed::default(), keeps) {
+            (attempt, true) => Ok(attempt.reply),
+            (attempt, false) => Err(Box::new(attempt.access)),
+        }
+    }
+
+    /// Defers an operation until it has its keys. `access` comes from an attempt that was undone.
+    pub(crate) fn defer(
+        &mut self,
+        caller: Caller,
+        op: Op,
+        access: Option<&Access>,
+        parts: Parts<'_>,
+    ) -> Reply {
+        let mut claim = Claim::of(&op, Span::of(&op, || parts.table.is_in_one_shard(&op)));
+        access.into_iter().for_each(|access| claim.extend(&access.keys, access.is_about_all));
+        self.begin(caller, Job::Op(Arc::new(op)), claim, parts)
+    }
+
+    /// Has all groups capture their state at one moment.
+    pub(crate) fn cut(&mut self, caller: Caller, id: u64, parts: Parts<'_>) -> Reply {
+        if !self.is_enabled || self.cuts.has(id) {
+            return Reply::Count(self.is_enabled.into());
+        }
+        self.begin(caller, Job::Cut(id), Claim { span: Span::Store, ..Claim::default() }, parts)
+    }
+
+    fn begin(&mut self, caller: Caller, job: Job, claim: Claim, mut parts: Parts<'_>) -> Reply {
+        self.run(&mut parts, |roles, turn| roles.home.begin(caller, job, claim, turn));
+        let completed = &mut parts.outputs.completed;
+        match completed.iter().rposition(|(other, _)| *other == caller) {
+            Some(at) => completed.remove(at).1,
+            None => Reply::Deferred,
+        }
+    }
+
+    /// Handles a message from another group, or from this group's relay.
+    pub(crate) fn receive(
+        &mut self,
+        from: &Peer,
+        LoanMessage(step): LoanMessage,
+        mut parts: Parts<'_>,
+    ) -> Reply {
+        if let Step::Hello { are_all_able, is_answer } = step {
+            self.able.insert(from.group);
+            self.is_enabled |= are_all_able;
+            self.greet(parts.store, parts.table, &mut Outputs::default());
+            let answer = Step::Hello { are_all_able: self.is_enabled, is_answer: true };
+            parts
+                .outputs
+                .outbox
+                .get_or_insert_default()
+                .extend((!is_answer).then(|| Envelope::new(from, answer)));
+        } else if parts.table.shards() > 0 {
+            // The sender knows that all groups have the level.
+            self.is_enabled = true;
+            self.run(&mut parts, |roles, turn| roles.receive(from, step, turn));
+        }
+        Reply::Count(1)
+    }
+
+    /// Runs `first`, and then all steps that follow from it within this group.
+    fn run(&mut self, parts: &mut Parts<'_>, first: impl FnOnce(&mut Roles<'_>, &mut Turn<'_>)) {
+        let Loans { home, lender, closing, cuts, .. } = self;
+        let Parts { store, table, scopes, outputs } = parts;
+        let mut turn = Turn { store, table, scopes, cuts, outputs, local: VecDeque::new() };
+        let (mut roles, own) = (Roles { home, lender, closing }, table.own());
+        first(&mut roles, &mut turn);
+        loop {
+            match turn.local.pop_front() {
+                Some(step) => roles.receive(&own, step, &mut turn),
+                None if roles.home.start(&mut turn) => {}
+                None => return,
+            }
+        }
+    }
+
+    /// Whether a shard takes no new operations (LOANS-5).
+    pub(crate) fn is_closing(&self, shard: ShardId) -> bool {
+        is_closing(&self.closing, shard)
+    }
+
+    /// Returns whether a shard can leave now. If not, it closes, and [`Loans::take_drained`] reports it later.
+    pub(crate) fn close(&mut self, shard: ShardId, number: u64, table: &Table) -> bool {
+        let is_drained = self.is_drained(shard, table);
+        if !is_drained {
+            self.closing.insert((shard, number));
+        }
+        is_drained
+    }
+
+    /// Takes the closing shards that can leave now, with the configurations that move them.
+    pub(crate) fn take_drained(&mut self, table: &Table) -> Vec<(ShardId, u64)> {
+        let drained =
+            self.closing.iter().copied().filter(|(shard, _)| self.is_drained(*shard, table));
+        let drained: Vec<(ShardId, u64)> = drained.collect();
+        self.closing.retain(|closing| !drained.contains(closing));
+        drained
+    }
+
+    fn is_drained(&self, shard: ShardId, table: &Table) -> bool {
+        let is_lent = self.lender.locks().wants_any(shard.slots(table.shards()).into_inner());
+        !self.home.has_any_in(shard) && (!is_lent || is_planted(Bug::LentShardMoves))
+    }
+}
+
+fn is_closing(closing: &BTreeSet<(ShardId, u64)>, shard: ShardId) -> bool {
+    closing.iter().any(|(other, _)| *other == shard)
+}
+
+/// The two roles of a group.
+struct Roles<'a> {
+    home: &'a mut Home,
+    lender: &'a mut Lender,
+    closing: &'a BTreeSet<(ShardId, u64)>,
+}
+
+impl Roles<'_> {
+    fn receive(&mut self, from: &Peer, step: Step, turn: &mut Turn<'_>) {
+        let (Roles { home, lender, closing }, group) = (self, from.group);
+        match step {
+            Step::Lend { loan, round, settled_below, claim } => {
+                let is_closed = |shard| is_closing(closing, shard) && !home.has_any_in(shard);
+                lender.on_lend(from, (loan, round, settled_below), claim, is_closed, turn);
+            }
+            Step::Queued { loan, round } => {
+                home.on_report((group, loan, round), LoanState::Queued, turn)
+            }
+            Step::Lent { loan, round, grant } => {
+                home.on_report((group, loan, round), LoanState::Held(grant), turn)
+            }
+            Step::Elsewhere { loan, round, mut owners } => {
+                // A group that has left the configuration knows its nodes only from its relay.
+                let own = owners.iter_mut().filter(|(_, owner)| owner.group == group);
+                own.for_each(|(_, owner)| owner.clone_from(from));
+                home.on_elsewhere((group, loan, round), owners, turn)
+            }
+            Step::Execute { loan, attempt, order } => {
+                lender.on_execute((group, loan), attempt, &order, turn)
+            }
+            Step::Executed { loan, attempt, result } => {
+                home.on_executed((group, loan, attempt), &result, turn)
+            }
+            Step::Return { loan, settled_below, effect } => {
+                lender.on_return(from, (loan, settled_below), &effect, turn)
+            }
+            Step::Returned { loan } => home.on_returned(group, loan),
+            Step::Resume { operation, detours } => home.on_resume(operation, detours, turn),
+            Step::Abort { operation } => home.on_abort(operation, turn),
+            Step::Hello { .. } => {}
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! One deferred operation at its home: which group lends which keys, and which one executes it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use quorate_protocol::GroupId;
+use quorate_rsm::Caller;
+use quorate_shardmaster::ShardId;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    claim::{Claim, Job, Span},
+    messages::{Grant, Order, Peer},
+};
+use crate::{Copies, Key, Need, OPERATION_BYTES_MAX, shards::Table};
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Operation {
+    pub(super) caller: Caller,
+    pub(super) job: Job,
+    pub(super) phase: Phase,
+    /// The operations that start after this one.
+    pub(super) successors: Vec<u64>,
+    /// It is given up as soon as that is safe.
+    pub(super) is_overdue: bool,
+    /// How often it has found a shard elsewhere, and how often it was executed.
+    pub(super) detours: u32,
+    pub(super) attempts: u32,
+    pub(super) loans: BTreeMap<GroupId, Loan>,
+    pub(super) executor: GroupId,
+    claim: Claim,
+    /// The keys whose values an attempt has needed.
+    values: BTreeSet<Key>,
+    /// The group to ask for each shard.
+    routes: BTreeMap<ShardId, Peer>,
+    /// Groups that may serve shards although the configuration gives them none.
+    others: BTreeMap<GroupId, Peer>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Phase {
+    /// It waits for this many earlier operations of its client.
+    Behind(u8),
+    Borrowing,
+    /// A shard is moving. [`Step::Resume`](super::messages::Step) ends the pause.
+    Paused,
+    /// The executor may have committed it, so it cannot be given up.
+    Executing(Arc<Order>),
+}
+
+/// A loan as its home sees it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Loan {
+    pub(super) number: u64,
+    pub(super) lender: Peer,
+    pub(super) round: u32,
+    pub(super) claim: Arc<Claim>,
+    pub(super) state: LoanState,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum LoanState {
+    Requested,
+    Queued,
+    Held(Grant),
+    /// The lender holds the keys, and is to be asked again which shards it has.
+    Outdated,
+}
+
+impl Loan {
+    pub(super) fn grant(&self) -> Option<&Grant> {
+        match &self.state {
+            LoanState::Held(grant) => Some(grant),
+            _ => None,
+        }
+    }
+
+    fn copies(&self) -> Option<&Arc<Copies>> {
+        self.grant()?.copies.as_ref()
+    }
+
+    /// Whether the lender was asked for all that is wanted, or has sent it anyway.
+    pub(super) fn covers(&self, wanted: &Claim) -> bool {
+        let sizes = self.copies().into_iter().flat_map(|copies| copies.sizes());
+        let omitted: BTreeSet<&Key> = sizes.filter(|size| size.2).map(|(key, ..)| key).collect();
+        let is_sent = |key| self.copies().is_some() && !omitted.contains(key);
+        let has =
+            |(key, need)| self.claim.keys.get(key).is_some_and(|own| own >= need || is_sent(key));
+        !matches!(self.state, LoanState::Outdated)
+            && self.claim.span >= wanted.span
+            && wanted.keys.iter().all(has)
+    }
+}
+
+impl Operation {
+    pub(super) fn new(caller: Caller, job: Job, claim: Claim, home: GroupId) -> Operation {
+        Operation {
+            caller,
+            job,
+            phase: Phase::Borrowing,
+            successors: vec![],
+            is_overdue: false,
+            detours: 0,
+            attempts: 0,
+            loans: BTreeMap::new(),
+            executor: home,
+            claim,
+            values: BTreeSet::new(),
+            routes: BTreeMap::new(),
+            others: BTreeMap::new(),
+        }
+    }
+
+    /// The bytes that the operation and its wanted values take.
+    pub(super) fn weight(&self) -> usize {
+        let sizes = self.loans.values().filter_map(Loan::copies).flat_map(|copies| copies.sizes());
+        let wanted = sizes.filter(|(key, ..)| self.claim.keys.get(*key) == Some(&Need::Whole));
+        self.job.weight() + wanted.map(|(_, bytes, _)| bytes as usize).sum::<usize>()
+    }
+
+    /// What to borrow from each group, the home included. `None` if a shard has no known group.
+    pub(super) fn plan(&mut self, table: &Table) -> Option<BTreeMap<GroupId, (Peer, Claim)>> {
+        let empty = Claim { unix_us: self.claim.unix_us, ..Claim::default() };
+        let own = Claim { span: self.claim.span, ..empty.clone() };
+        let mut plan = BTreeMap::from([(table.group, (table.own(), own))]);
+        if self.claim.span >= Span::Store {
+            let asked = self.loans.values().map(|loan| loan.lender.clone());
+            let all = table.owners().chain(self.others.values().cloned()).chain(asked);
+            plan.extend(
+                all.chain([table.own()]).map(|peer| (peer.group, (peer, self.claim.clone()))),
+            );
+        } else {
+            for (key, need) in &self.claim.keys {
+                let shard = table.shard_of(key);
+                let peer = self.routes.entry(shard).or_insert_with(|| table.server_of(shard));
+                if peer.group == GroupId(0) {
+                    self.routes.remove(&shard);
+                    return None;
+                }
+                let (_, claim) =
+                    plan.entry(peer.group).or_insert_with(|| (peer.clone(), empty.clone()));
+                claim.keys.insert(key.clone(), *need);
+            }
+        }
+        // The executor works on its own entries, so it copies none.
+        if let Some((_, claim)) = plan.get_mut(&self.executor) {
+            claim.keys.values_mut().for_each(|need| *need = Need::Version);
+            claim.span = claim.span.min(Span::Store);
+        }
+        Some(plan)
+    }
+
+    /// Takes a lender's word on where shards are.
+    pub(super) fn redirect(&mut self, owners: Vec<(ShardId, Peer)>, home: GroupId) {
+        self.routes.extend(owners);
+        self.executor = home;
+    }
+
+    /// Whether the lenders together serve all shards that the claim spans. Those in transit are missing.
+    pub(super) fn has_all_shards(&mut self, table: &Table) -> bool {
+        if self.claim.span < Span::Store {
+            return true;
+        }
+        self.routes.clear();
+        for (loan, grant) in self.loans.values().filter_map(|loan| Some((loan, loan.grant()?))) {
+            self.routes.extend(grant.shards.iter().map(|shard| (*shard, loan.lender.clone())));
+            self.others.extend(grant.neighbours.iter().map(|peer| (peer.group, peer.clone())));
+        }
+        self.routes.len() == usize::from(table.shards())
+    }
+
+    /// The order for the executor. `None` if it exceeds one message.
+    pub(super) fn order(&self, home: GroupId) -> Option<Order> {
+        let lent = self
+            .loans
+            .iter()
+            .filter(|(group, loan)| **group != self.executor && loan.grant().is_some());
+        let copies = lent.map(|(_, loan)| loan.copies().cloned()).collect::<Option<_>>()?;
+        let order =
+            Order { job: self.job.clone(), copies, is_listed: self.claim.span == Span::Listed };
+        (self.executor == home || order.weight() <= OPERATION_BYTES_MAX).then_some(order)
+    }
+
+    /// Extends the claim after an incomplete attempt. The group with the most needed bytes becomes the executor, so the
+    /// largest values stay where they are. Returns false if the rest is too large to copy.
+    pub(super) fn learn(
+        &mut self,
+        keys: &BTreeMap<Key, Need>,
+        is_about_all: bool,
+        home: GroupId,
+    ) -> bool {
+        let before = (self.claim.clone(), self.executor);
+        self.claim.extend(keys, is_about_all);
+        self.values.extend(
+            keys.iter().filter(|(_, need)| **need == Need::Whole).map(|(key, _)| key.clone()),
+        );
+        let mut omitted: BTreeMap<GroupId, (u64, Vec<&Key>)> = BTreeMap::new();
+        for (group, loan) in &self.loans {
+            let sizes = loan.copies().into_iter().flat_map(|copies| copies.sizes());
+            for (key, bytes, is_omitted) in sizes.filter(|(key, ..)| self.values.contains(*key)) {
+                let (sum, keys) = omitted.entry(*group).or_default();
+                *sum += bytes;
+                keys.extend(is_omitted.then_some(key));
+            }
+        }
+        omitted.retain(|_, (_, keys)| !keys.is_empty());
+        let largest = omitted.iter().max_by_key(|(group, (bytes, _))| (*bytes, **group == home));
+        self.executor = largest.map_or(home, |(group, _)| *group);
+        omitted.remove(&self.executor);
+        for key in omitted.values().flat_map(|(_, keys)| keys) {
+            self.claim.add(key, Need::Whole);
+        }
+        let bytes: u64 = omitted.values().map(|(bytes, _)| bytes).sum();
+        let has_changed = (&self.claim, self.executor) != (&before.0, before.1);
+        has_changed && bytes + self.claim.weight() as u64 <= OPERATION_BYTES_MAX as u64
+    }
+
+    /// Divides the changes among the lenders.
+    pub(super) fn split(
+        &self,
+        changes: &Copies,
+        table: &Table,
+    ) -> BTreeMap<Option<GroupId>, Copies> {
+        let lender = |slot| self.routes.get(&ShardId::of_slot(slot, table.shards()));
+        changes.split(|slot| lender(slot).map(|peer| peer.group))
+    }
+}

@@ -1,0 +1,204 @@
+//! Carries the loan messages of one replica to the logs of other groups.
+//!
+//! The leader sends each message when its entry is applied. Every replica also polls its state for messages without an
+//! answer, and repeats those that stay. The leader does so first. The relay keeps nothing that it may not lose.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use quorate_protocol::{GroupId, NodeId};
+use quorate_rsm::{Answers, Outcome, Request};
+
+use super::messages::{Envelope, LoanMessage, Peer, Step, StepId};
+use crate::{Command, Reply};
+
+/// Large messages and operations get one more millisecond for this many bytes.
+const BYTES_PER_MS: usize = 4 * 1024;
+/// A replica that does not lead waits this many retry times longer.
+const FOLLOWER_RETRIES: u32 = 3;
+/// The longest pause between repetitions, in retry times.
+const BACKOFF_MAX: u32 = 4;
+/// How long the relay avoids its own node's replica of a silent group.
+const AWAY: Duration = Duration::from_secs(1);
+/// The most submitted messages that the relay tracks.
+const SUBMITTED_MAX: usize = 64 * 1024;
+
+/// The settings of a relay.
+#[derive(Clone, Debug)]
+pub struct RelayConfig {
+    /// This node.
+    pub me: NodeId,
+    /// This group.
+    pub own: Peer,
+    /// How long to wait for an answer before repeating a message.
+    pub retry: Duration,
+    /// How long an operation may wait for its keys.
+    pub patience: Duration,
+}
+
+/// A message without an answer.
+#[derive(Clone, Copy)]
+struct Unanswered {
+    /// When it was first seen or last repeated.
+    since: Duration,
+    repeats: u32,
+}
+
+/// Messages for the kvserver of a group on a node.
+pub(crate) type Deliveries = BTreeMap<(GroupId, NodeId), Vec<LoanMessage>>;
+
+/// The relay of one replica, as a pure state machine.
+pub(crate) struct Relay {
+    config: RelayConfig,
+    is_leader: bool,
+    /// Whether the last poll has found no message, and no entry has made one since.
+    is_idle: bool,
+    unanswered: BTreeMap<(GroupId, StepId), Unanswered>,
+    /// For groups that were silent: the index of the node to ask, and the time of the last change.
+    turns: BTreeMap<GroupId, (usize, Duration)>,
+    /// Messages that end a pause. They leave with the next timer.
+    delayed: Vec<Envelope>,
+    /// The session in which the relay submits the messages that it receives.
+    client_id: u64,
+    last_serial: u64,
+    /// The serials of the submitted messages. A repetition keeps the serial, so the rsm holds one copy.
+    submitted: BTreeMap<(GroupId, StepId), u64>,
+    by_serial: BTreeMap<u64, (GroupId, StepId)>,
+}
+
+impl Relay {
+    /// Creates a relay. `client_id` must be random.
+    pub(crate) fn new(config: RelayConfig, client_id: u64) -> Relay {
+        Relay {
+            config,
+            is_leader: false,
+            is_idle: false,
+            unanswered: BTreeMap::new(),
+            turns: BTreeMap::new(),
+            delayed: vec![],
+            client_id,
+            last_serial: 0,
+            submitted: BTreeMap::new(),
+            by_serial: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn own(&self) -> &Peer {
+        &self.config.own
+    }
+
+    /// The interval of the polls.
+    pub(crate) fn poll_interval(&self) -> Duration {
+        self.config.retry / 3
+    }
+
+    pub(crate) fn has_delayed(&self) -> bool {
+        !self.delayed.is_empty()
+    }
+
+    /// Handles the messages of newly applied entries.
+    pub(crate) fn on_outbox(
+        &mut self,
+        mut envelopes: Vec<Envelope>,
+        is_leader: bool,
+        now: Duration,
+    ) -> Deliveries {
+        (self.is_leader, self.is_idle) = (is_leader, false);
+        if !is_leader {
+            return Deliveries::new();
+        }
+        let ends_pause =
+            |envelope: &mut Envelope| matches!(envelope.message.0, Step::Resume { .. });
+        self.delayed.extend(envelopes.extract_if(.., ends_pause));
+        self.route(envelopes, now)
+    }
+
+    /// Sends the messages that end a pause.
+    pub(crate) fn on_pause_over(&mut self, now: Duration) -> Deliveries {
+        let delayed = std::mem::take(&mut self.delayed);
+        self.route(delayed, now)
+    }
+
+    /// Handles the rsm's answers to polls and to submitted messages.
+    pub(crate) fn on_answers(&mut self, answers: Answers<Reply>, now: Duration) -> Deliveries {
+        let mut deliveries = Deliveries::new();
+        for (serial, outcome) in answers {
+            if let Outcome::Done(Reply::Unsettled(envelopes)) = outcome {
+                deliveries = self.on_unsettled(envelopes, now);
+            } else if let Some(id) = self.by_serial.remove(&serial) {
+                self.submitted.remove(&id);
+            }
+        }
+        deliveries
+    }
+
+    /// Repeats the messages that are due.
+    fn on_unsettled(&mut self, envelopes: Vec<Envelope>, now: Duration) -> Deliveries {
+        let RelayConfig { retry, patience, .. } = self.config;
+        let follower = if self.is_leader { Duration::ZERO } else { retry * FOLLOWER_RETRIES };
+        let (former, mut due) = (std::mem::take(&mut self.unanswered), vec![]);
+        for envelope in envelopes {
+            let id = (envelope.to.group, envelope.message.0.id());
+            let mut state =
+                former.get(&id).copied().unwrap_or(Unanswered { since: now, repeats: 0 });
+            let wait = match state.repeats {
+                0 if envelope.message.is_abort() => patience,
+                repeats => retry * (repeats + 1).min(BACKOFF_MAX),
+            };
+            let transfer = Duration::from_millis((envelope.bytes / BYTES_PER_MS) as u64);
+            if now >= state.since + wait + transfer + follower {
+                state = Unanswered { since: now, repeats: state.repeats.saturating_add(1) };
+                due.push(Envelope { is_repeated: true, ..envelope });
+            }
+            self.unanswered.insert(id, state);
+        }
+        self.is_idle = self.unanswered.is_empty();
+        self.route(due, now)
+    }
+
+    /// Whether there is no need to poll.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.is_idle
+    }
+
+    /// Makes the request that puts a received message into this group's log.
+    pub(crate) fn submit(&mut self, from: &Peer, message: LoanMessage) -> Request<Command> {
+        if self.submitted.len() >= SUBMITTED_MAX {
+            (self.submitted, self.by_serial) = Default::default();
+        }
+        let id = (from.group, message.0.id());
+        let serial = *self.submitted.entry(id).or_insert_with(|| {
+            self.last_serial += 1;
+            self.last_serial
+        });
+        self.by_serial.insert(serial, id);
+        // The home repeats a lost message, and a repeated one has no effect. So no reply needs to be kept.
+        let command = Command::Loan { from: from.clone(), message };
+        Request { client_id: self.client_id, serial, acked_below: serial, after: 0, command }
+    }
+
+    /// Chooses a node for each message. A repetition turns to the group's next node.
+    fn route(&mut self, envelopes: Vec<Envelope>, now: Duration) -> Deliveries {
+        let (me, mut turned, mut deliveries) = (self.config.me, BTreeSet::new(), Deliveries::new());
+        for Envelope { to: Peer { group, nodes }, message, is_repeated, .. } in envelopes {
+            let own = nodes.iter().position(|node| *node == me);
+            if is_repeated && turned.insert(group) {
+                let turn = self.turns.entry(group).or_insert((own.unwrap_or_default(), now));
+                *turn = (turn.0 + 1, now);
+            }
+            let turn =
+                self.turns.get(&group).filter(|(_, since)| own.is_none() || now < *since + AWAY);
+            let at = turn.map(|(at, _)| *at).or(own).unwrap_or_default();
+            let node = match group == self.config.own.group {
+                true => Some(me),
+                false => nodes.get(at % nodes.len().max(1)).copied(),
+            };
+            if let Some(node) = node {
+                deliveries.entry((group, node)).or_default().push(message);
+            }
+        }
+        deliveries
+    }
+}

@@ -1,0 +1,50 @@
+//! What the home and the lender work on while one log entry is applied.
+
+use std::collections::VecDeque;
+
+use quorate_rsm::{Caller, Scopes};
+
+use super::{
+    cuts::Cuts,
+    messages::{Envelope, Peer, Step},
+};
+use crate::{Reply, Store, shards::Table};
+
+/// The results of applying entries. They are no part of the replicated state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Outputs {
+    /// Messages for the relay. `Some` also wakes it when there is none to send now.
+    pub(crate) outbox: Option<Vec<Envelope>>,
+    /// The deferred requests that have their replies now.
+    pub(crate) completed: Vec<(Caller, Reply)>,
+}
+
+/// The rest of the machine, and the messages that an entry causes.
+pub(super) struct Turn<'a> {
+    pub(super) store: &'a mut Store,
+    pub(super) table: &'a Table,
+    pub(super) scopes: &'a mut Scopes<Reply>,
+    pub(super) cuts: &'a mut Cuts,
+    pub(super) outputs: &'a mut Outputs,
+    /// Messages from the group to itself. They are handled within the same entry.
+    pub(super) local: VecDeque<Step>,
+}
+
+impl Turn<'_> {
+    pub(super) fn send(&mut self, to: &Peer, step: Step) {
+        self.answer(to, step, false);
+    }
+
+    /// Sends an answer. `is_repeated` says that its request has come before.
+    pub(super) fn answer(&mut self, to: &Peer, step: Step, is_repeated: bool) {
+        match to.group == self.table.group {
+            true => self.local.push_back(step),
+            false => self.post(Envelope { is_repeated, ..Envelope::new(to, step) }),
+        }
+    }
+
+    /// Hands a message to the relay, even one for this group.
+    pub(super) fn post(&mut self, envelope: Envelope) {
+        self.outputs.outbox.get_or_insert_default().push(envelope);
+    }
+}

@@ -1,0 +1,87 @@
+//! Decides whether a group refuses a client's operation, executes it at once, or defers it.
+
+use quorate_protocol::GroupId;
+use quorate_rsm::{Caller, Scopes};
+use quorate_shardmaster::ShardId;
+
+use super::{Machine, Table};
+use crate::{KvError, Op, RedisCall, Reply, once, store::Access};
+
+impl Machine {
+    /// The shard of an operation's first key. It keeps the operation's session.
+    pub(super) fn shard(&self, op: &Op, table: &Table) -> Option<ShardId> {
+        match op.hash_slots().next() {
+            Some(slot) => Some(ShardId::of_slot(slot.number(), table.shards())),
+            // A script without keys may borrow some, so it needs a session that moves with a shard.
+            None => (self.loans.is_enabled() && !op.is_read()).then_some(ShardId(0)),
+        }
+    }
+
+    pub(super) fn refuse(&self, op: &Op) -> Option<KvError> {
+        let table = self.table.as_ref()?;
+        let number = table.configuration.number;
+        if table.shards() == 0 {
+            return Some(KvError::WrongGroup { ask: GroupId(0), number });
+        }
+        let may_span =
+            || self.loans.is_enabled() && !op.calls().any(RedisCall::changes_shared_state);
+        if op.key().is_none() && !may_span() && !table.is_in_one_shard(op) {
+            return Some(KvError::CrossShard);
+        }
+        let shard = self.shard(op, table)?;
+        let ask =
+            table.serves(shard).err().or(self.loans.is_closing(shard).then_some(table.group))?;
+        Some(KvError::WrongGroup { ask, number })
+    }
+
+    /// Whether a read needs keys of other groups, or keys that are lent.
+    pub(super) fn awaits_keys(&self, read: &Op) -> bool {
+        let table = self.table.as_ref().filter(|_| self.loans.is_enabled());
+        // A poll only says when to try again, so it may be wrong.
+        table.is_some_and(|table| !self.loans.reaches(read, table) && !read.is_poll())
+    }
+
+    pub(super) fn apply_op(&mut self, caller: Caller, op: Op, scopes: &mut Scopes<Reply>) -> Reply {
+        let table = self.table.as_ref().filter(|_| self.loans.is_enabled());
+        let access = match table.is_none_or(|table| self.loans.admits(caller, &op, table)) {
+            true => match self.apply_now(&op, caller.scope, scopes) {
+                Ok(reply) => return reply,
+                Err(access) => Some(access),
+            },
+            false => None,
+        };
+        self.with_loans(scopes, |loans, parts| loans.defer(caller, op, access.as_deref(), parts))
+    }
+
+    /// Executes an operation, unless it turns out to need a key that is out of reach.
+    fn apply_now(
+        &mut self,
+        op: &Op,
+        scope: u16,
+        scopes: &mut Scopes<Reply>,
+    ) -> Result<Reply, Box<Access>> {
+        if let Op::Once { client_id, serial, op } = op {
+            let id = (*client_id, *serial);
+            if let Some(reply) = once::check(scopes, scope, id, self.store.time_ms()) {
+                return Ok(reply);
+            }
+            let reply = self.apply_now(op, scope, scopes)?;
+            once::record(scopes, scope, id, &reply, &self.store);
+            return Ok(reply);
+        }
+        // Check here rather than in `refusal`: a retry of the write that filled the store must get
+        // its original reply.
+        if self.store.is_full() && op.may_grow() {
+            return Ok(Reply::Error(KvError::OutOfMemory));
+        }
+        let Some(table) = &self.table else { return Ok(self.store.apply(op)) };
+        match scope < table.shards() {
+            true => self.store.serve(ShardId(scope).slots(table.shards())),
+            false => self.store.serve_nothing(),
+        }
+        match self.loans.is_enabled() && op.calls().any(RedisCall::may_stray) {
+            true => self.loans.attempt(op, &mut self.store, table),
+            false => Ok(self.store.apply(op)),
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Rolls back a script that exceeds its limits, or an attempt that has lacked a key.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{Slot, Store};
+
+/// The state to go back to. Scripts run within attempts, so these form a stack.
+#[derive(Clone, Debug)]
+pub(super) struct Undo {
+    /// The original contents of the hash slots that have changed.
+    pub(super) slots: BTreeMap<usize, Option<Arc<Slot>>>,
+    events: usize,
+}
+
+impl Store {
+    /// Starts recording changes for rollback.
+    pub(crate) fn keep_undo(&mut self) {
+        self.undo.push(Undo { slots: BTreeMap::new(), events: self.events() });
+    }
+
+    /// Stops the last recording, and rolls its changes back if `is_undone` is set.
+    pub(crate) fn end_undo(&mut self, is_undone: bool) {
+        let Some(Undo { slots, events }) = self.undo.pop() else { return };
+        let former = if is_undone { slots.clone() } else { BTreeMap::new() };
+        match self.undo.last_mut() {
+            Some(outer) if outer.slots.is_empty() => outer.slots = slots,
+            Some(outer) => {
+                slots.into_iter().for_each(|(at, slot)| _ = outer.slots.entry(at).or_insert(slot))
+            }
+            None => {}
+        }
+        if is_undone {
+            self.truncate_events(events);
+        }
+        for (at, former) in former {
+            self.change(at, |slot| *slot = former.map(Arc::unwrap_or_clone).unwrap_or_default());
+        }
+    }
+}

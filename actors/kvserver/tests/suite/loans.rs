@@ -1,0 +1,324 @@
+//! Operations on keys of several groups: what they cost, their limits, and how they meet other features.
+
+use quorate_kvserver::{
+    Command, Database, HASH_SLOT_COUNT, HashSlot, KvError, LISTED_KEYS_MAX, Machine, Need, Op,
+    RedisCall, Reply, Value,
+};
+use quorate_protocol::{FeatureLevel, GroupId};
+use quorate_rsm::StateMachine;
+use quorate_shardmaster::ShardId;
+
+use crate::groups::{Groups, configuration};
+
+pub(crate) const OWNERS: [u32; 3] = [1, 2, 3];
+
+/// A key of a shard.
+pub(crate) fn key(shard: usize, name: &str) -> String {
+    let keys = (0..).map(|tag: u32| format!("{{{tag}}}{name}"));
+    let of =
+        |key: &String| usize::from(ShardId::of_slot(HashSlot::of(key.as_bytes()).number(), 3).0);
+    keys.into_iter().find(|key| of(key) == shard).expect("every shard has a tag")
+}
+
+pub(crate) fn checkpoint(machine: &Machine) -> Vec<u8> {
+    machine.snapshot().flatten().collect()
+}
+
+/// Parses a command. `a`, `b` and `c` at the start of a word with a colon mean keys of the three groups.
+fn op(line: &str) -> Op {
+    let word = |word: &str| match word.split_once(':') {
+        Some((group @ ("a" | "b" | "c"), name)) => {
+            key(usize::from(group.as_bytes()[0] - b'a'), name)
+        }
+        _ => word.replace('~', " "),
+    };
+    let call = RedisCall::new(line.split(' ').map(|one| word(one).into()).collect());
+    let is_about_all = call.command().is_some_and(|command| command.keys.first == 0);
+    Op::Redis(RedisCall {
+        slots: Vec::from_iter(is_about_all.then_some((0, HASH_SLOT_COUNT - 1))),
+        ..call
+    })
+}
+
+fn atomic(lines: &[&str]) -> Op {
+    Op::Atomic { conditions: vec![], ops: lines.iter().map(|line| op(line)).collect() }
+}
+
+fn home(op: &Op) -> u32 {
+    op.hash_slots()
+        .next()
+        .map_or(1, |slot| OWNERS[usize::from(ShardId::of_slot(slot.number(), 3).0)])
+}
+
+struct Store {
+    groups: Groups,
+    serial: u64,
+}
+
+impl Store {
+    fn new() -> Store {
+        Store { groups: Groups::new(&OWNERS), serial: 0 }
+    }
+
+    fn run(&mut self, op: Op) -> Reply {
+        self.serial += 1;
+        self.groups.run(home(&op), (1, self.serial, 0), op.into())
+    }
+
+    fn ask(&mut self, line: &str) -> Value {
+        match self.run(op(line)) {
+            Reply::Redis(value) => value,
+            reply => panic!("{line}: {reply:?}"),
+        }
+    }
+
+    /// Applies the first command of a client, and leaves its messages in flight.
+    fn begin(&mut self, client: u64, op: Op) -> Reply {
+        self.groups.apply(home(&op), (client, 1, 0), op.into())
+    }
+
+    fn pass(&mut self, ms: u64) {
+        self.groups.groups.iter_mut().for_each(|group| group.at.time_ms += ms);
+    }
+
+    /// Makes a list of about this many mebibytes.
+    fn fill(&mut self, key: &str, mebibytes: usize) {
+        let line = format!("rpush {key}{}", format!(" {}", "x".repeat(16 * 1024)).repeat(64));
+        (0..mebibytes).for_each(|_| _ = self.ask(&line));
+    }
+}
+
+#[test]
+fn the_largest_value_stays_with_its_group() {
+    let mut store = Store::new();
+    store.fill("b:queue", 2);
+    store.fill("c:queue", 2);
+    let ops = [
+        atomic(&["sadd a:queues queue", "lpush b:queue job"]),
+        op("lmove b:queue a:taken left left"),
+        op("lmove a:taken b:queue left left"),
+        op("eval return~redis.call('lpop',ARGV[1]) 1 a:other b:queue"),
+        op("brpop a:none b:queue c:queue 0"),
+        op("exists a:none b:queue c:queue"),
+        op("msetnx a:none 1 b:queue 2 c:queue 3"),
+        op("del a:none b:queue c:queue"),
+    ];
+    for op in ops {
+        let (before, reply) = (store.groups.bytes, store.run(op.clone()));
+        assert!(matches!(
+            reply,
+            Reply::Each(_) | Reply::Redis(Value::Bulk(_) | Value::Array(_) | Value::Integer(_))
+        ));
+        assert!(
+            store.groups.bytes - before < 64 * 1024,
+            "{op:?} has moved {} bytes",
+            store.groups.bytes - before
+        );
+    }
+    assert_eq!(store.ask("exists b:queue c:queue"), Value::Integer(0));
+}
+
+#[test]
+fn an_operation_that_would_move_too_much_is_refused_and_has_no_effect() {
+    let mut store = Store::new();
+    store.fill("a:large", 64);
+    store.ask("copy a:large a:copy");
+    store.fill("b:large", 64);
+    for op in
+        [op("rename a:large c:other"), atomic(&["set c:flag 1", "lmove a:large b:large left left"])]
+    {
+        assert_eq!(store.run(op), Reply::Error(KvError::TooMuchToBorrow));
+    }
+    assert!(store.groups.bytes < 64 * 1024, "it is refused before a value is copied");
+    assert_eq!(store.ask("exists c:other c:flag"), Value::Integer(0));
+    assert_eq!(store.ask("llen a:large"), store.ask("llen a:copy"));
+    assert!(store.groups.groups.iter().all(|group| group.is_at_rest()));
+}
+
+#[test]
+fn a_time_to_live_runs_on_while_its_key_is_lent() {
+    let mut store = Store::new();
+    for line in [
+        "set b:count 0 px 1000",
+        "hset b:hash field 0",
+        "hpexpire b:hash 1000 fields 1 field",
+        "set a:lock 1 px 1000",
+    ] {
+        store.ask(line);
+    }
+    store.begin(2, atomic(&["incr a:other", "incr b:count", "hincrby b:hash field 1"]));
+    while store.groups.deliver() {
+        store.pass(100);
+    }
+    assert_eq!(store.ask("pttl b:count"), Value::Integer(600));
+    assert_eq!(store.ask("hpttl b:hash fields 1 field"), Value::Array(vec![Value::Integer(600)]));
+    // A deadline that moves to another group may only be late.
+    store.begin(3, op("rename a:lock c:lock"));
+    while store.groups.deliver() {
+        store.pass(100);
+    }
+    assert!(matches!(store.ask("pttl c:lock"), Value::Integer(200..=400)));
+    // The deadline passes during the loan, and takes effect on return.
+    store.begin(4, atomic(&["incr a:other", "incr b:count"]));
+    while store.groups.deliver() {
+        store.pass(500);
+    }
+    assert_eq!(store.ask("get b:count"), Value::Null);
+}
+
+#[test]
+fn writes_wait_for_a_lent_key_in_order_and_other_keys_go_on() {
+    let mut store = Store::new();
+    assert_eq!(store.begin(2, op("mset a:key 1 b:key 1")), Reply::Deferred);
+    store.groups.deliver();
+    assert_eq!(store.begin(3, op("append b:key 2")), Reply::Deferred);
+    assert_eq!(store.begin(4, op("append b:key 3")), Reply::Deferred);
+    assert_eq!(store.begin(5, op("get b:key")), Reply::Deferred);
+    assert_eq!(store.begin(6, op("append b:free 1")), Reply::Redis(Value::Integer(1)));
+    let follower = store.groups.apply(2, (3, 2, 1), op("append b:free 2").into());
+    assert_eq!(follower, Reply::Deferred, "it follows a deferred write of its client");
+    store.groups.deliver_all();
+    assert_eq!(store.groups.completed[&(5, 1)], Reply::Redis(Value::bulk("123")));
+    assert_eq!(store.ask("get b:free"), Value::bulk("12"));
+    assert_eq!(
+        store.begin(4, op("append b:key 3")),
+        Reply::Redis(Value::Integer(3)),
+        "a retry gets the reply"
+    );
+}
+
+#[test]
+fn an_operation_whose_lender_is_silent_is_given_up_and_frees_its_other_keys() {
+    let mut store = Store::new();
+    store.begin(2, op("mset a:key 1 b:key 1 c:key 1"));
+    let late = store.groups.in_flight.pop_back().expect("a request to the third group");
+    store.groups.deliver_all();
+    let (_, aborts) = store.groups.group(1).unsettled();
+    store.groups.in_flight.extend(aborts);
+    store.groups.deliver_all();
+    assert_eq!(store.groups.completed[&(2, 1)], Reply::Error(KvError::Unavailable));
+    store.groups.in_flight.push_back(late);
+    assert_eq!(store.ask("exists a:key b:key c:key"), Value::Integer(0));
+    assert!(
+        store.groups.groups.iter().all(|group| group.is_at_rest()),
+        "the late request locks nothing"
+    );
+}
+
+#[test]
+fn a_command_with_a_session_runs_once_although_two_nodes_send_it() {
+    let mut store = Store::new();
+    store.ask("rpush a:from 1 2");
+    let once = Op::Once { client_id: 99, serial: 1, op: op("lmove a:from b:to left left").into() };
+    assert_eq!(
+        [store.begin(2, once.clone()), store.begin(3, once)],
+        [Reply::Deferred, Reply::Deferred]
+    );
+    store.groups.deliver_all();
+    assert_eq!(store.groups.completed[&(2, 1)], Reply::Redis(Value::bulk("1")));
+    assert_eq!(store.groups.completed[&(3, 1)], Reply::Redis(Value::bulk("1")));
+    assert_eq!(store.ask("llen b:to"), Value::Integer(1));
+}
+
+#[test]
+fn a_script_that_keeps_to_its_group_sends_no_message() {
+    let mut store = Store::new();
+    let reply = store.begin(2, op("eval return~redis.call('incr',ARGV[1]) 1 b:named b:unnamed"));
+    assert_eq!((reply, store.groups.in_flight.len()), (Reply::Redis(Value::Integer(1)), 0));
+}
+
+#[test]
+fn commands_on_all_keys_are_atomic_within_limits() {
+    let mut store = Store::new();
+    store.ask("mset a:key 1 b:key 2 c:key 3");
+    assert_eq!(store.ask("eval return~#redis.call('keys','*') 0"), Value::Integer(3));
+    let many: String =
+        (0..=LISTED_KEYS_MAX).map(|number| format!(" {}{number} 1", key(2, ""))).collect();
+    store.ask(&format!("mset{many}"));
+    assert_eq!(store.run(atomic(&["dbsize"])), Reply::Error(KvError::TooMuchToBorrow));
+    assert_eq!(store.begin(2, op("flushall")), Reply::Deferred);
+    while !store.groups.completed.contains_key(&(2, 1)) {
+        assert!(store.groups.deliver());
+    }
+    assert_eq!(store.begin(3, op("get c:key")), Reply::Deferred, "its group has not flushed yet");
+    store.groups.deliver_all();
+    assert_eq!(store.groups.completed[&(3, 1)], Reply::Redis(Value::Null));
+    assert!(store.groups.groups.iter().all(|group| group.machine.store().is_empty()));
+}
+
+#[test]
+fn a_command_on_all_keys_waits_for_a_shard_in_transit() {
+    let (mut store, shard) = (Store::new(), ShardId(1));
+    store.ask("set b:key 1");
+    (1..=3).for_each(|id| {
+        _ = store.groups.run(id, (0, 0, 0), Command::Configure(configuration(2, &[1, 3, 3])))
+    });
+    store.groups.run(2, (0, 0, 0), Command::GiveUp { shard, number: 2 });
+    store.begin(2, op("flushall"));
+    assert!((0..50).all(|_| store.groups.deliver()) && store.groups.completed.is_empty());
+    let piece = Command::Piece { shard, number: 2, after: Default::default(), bytes_max: u32::MAX };
+    let Reply::Piece(Some(piece)) = store.groups.group(2).machine.query(&piece) else {
+        panic!("no piece")
+    };
+    store.groups.run(3, (0, 0, 0), Command::Receive { shard, number: 2, piece });
+    assert_eq!(store.groups.completed[&(2, 1)], Reply::Redis(Value::OK));
+    assert_eq!(store.groups.run(3, (3, 1, 0), op("get b:key").into()), Reply::Redis(Value::Null));
+}
+
+#[test]
+fn a_cut_holds_both_halves_of_an_operation_or_none() {
+    let mut store = Store::new();
+    store.begin(2, op("mset a:key 1 b:key 1"));
+    (1..=3).for_each(|id| _ = store.groups.apply(id, (7, 0, 0), Command::Cut(7)));
+    store.begin(3, op("mset c:key 2 a:other 2"));
+    store.groups.deliver_all();
+    store.ask("mset a:later 3 c:later 3");
+    let keys =
+        [1, 2, 3].map(|id| match store.groups.group(id).machine.query(&Command::CaptureOf(7)) {
+            Reply::Captured(capture) => capture.point(id).keys,
+            reply => panic!("{reply:?}"),
+        });
+    assert!([[1, 1, 0], [2, 1, 1], [1, 0, 1], [0, 0, 0]].contains(&keys), "{keys:?}");
+}
+
+#[test]
+fn a_key_that_came_and_went_between_two_fetches_counts_as_changed() {
+    let mut store = Store::new();
+    let fetch = |store: &mut Store| {
+        let call = RedisCall {
+            database: Database::FIRST,
+            ..op("exists b:key").call().expect("a command").clone()
+        };
+        match store.run(Op::Fetch { call, need: Need::Version }) {
+            Reply::Copies(copies) => copies,
+            reply => panic!("{reply:?}"),
+        }
+    };
+    let first = fetch(&mut store);
+    assert!(first.has_versions_of(&fetch(&mut store)));
+    store.run(atomic(&["set a:key 1", "set b:key 1", "del b:key"]));
+    assert!(!first.has_versions_of(&fetch(&mut store)));
+}
+
+#[test]
+fn no_operation_spans_shards_until_all_groups_have_the_level() {
+    let mut store = Store::new();
+    for (group, level) in store.groups.groups.iter_mut().zip([3, 3, 2]) {
+        group.machine = Machine::of_group(GroupId(group.id));
+        group.machine.on_feature_level(FeatureLevel(level));
+        group.apply((0, 0, 0), Command::Configure(configuration(1, &OWNERS)));
+    }
+    // The log of the third group takes no loan message yet.
+    let greetings: Vec<_> =
+        store.groups.groups.iter_mut().flat_map(|group| group.outbox()).collect();
+    store.groups.in_flight.extend(greetings.into_iter().filter(|(id, _)| *id < 3));
+    store.groups.deliver_all();
+    assert_eq!(store.run(op("rename a:key b:key")), Reply::Error(KvError::CrossShard));
+    let strayed = store.ask("eval return~redis.call('get',ARGV[1]) 1 a:key b:key");
+    assert!(format!("{strayed:?}").contains("non local key"), "{strayed:?}");
+    store.groups.group(3).machine.on_feature_level(Op::LOANS);
+    let greetings = store.groups.group(3).outbox();
+    store.groups.in_flight.extend(greetings);
+    store.groups.deliver_all();
+    assert_eq!(store.ask("msetnx a:key 1 b:key 1 c:key 1"), Value::Integer(1));
+}

@@ -1,0 +1,59 @@
+//! The clients of this replica whose commands the machine has deferred.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    batch::{RequestId, Waiter},
+    machine::{Caller, StateMachine},
+    messages::Outcome,
+};
+
+/// The machine bounds their number. A retry takes the place of the request before it.
+pub(crate) struct Deferred<A>(BTreeMap<RequestId, Waiter<A>>);
+
+impl<A> Default for Deferred<A> {
+    fn default() -> Self {
+        Deferred(BTreeMap::new())
+    }
+}
+
+impl<A> Deferred<A> {
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Holds back the outcomes of a batch that are deferred, and passes on the others.
+    pub(crate) fn sift<M: StateMachine>(
+        &mut self,
+        requests: Vec<RequestId>,
+        answers: impl Iterator<Item = (Waiter<A>, Outcome<M::Reply>)>,
+    ) -> impl Iterator<Item = (Waiter<A>, Outcome<M::Reply>)> {
+        // A batch that is placed once has no ids. Its client learns that the outcome is unknown.
+        let mut requests = requests.into_iter();
+        answers.filter_map(move |(waiter, outcome)| match (requests.next(), outcome) {
+            (Some(request), Outcome::Done(reply)) if M::is_deferred(&reply) => {
+                self.0.insert(request, waiter);
+                None
+            }
+            (None, Outcome::Done(reply)) if M::is_deferred(&reply) => {
+                Some((waiter, Outcome::Displaced))
+            }
+            (_, outcome) => Some((waiter, outcome)),
+        })
+    }
+
+    /// Returns the answers to the commands that are complete now.
+    pub(crate) fn complete<R>(
+        &mut self,
+        completed: Vec<(Caller, R)>,
+    ) -> impl Iterator<Item = (Waiter<A>, Outcome<R>)> {
+        completed.into_iter().filter_map(|(caller, reply)| {
+            Some((self.0.remove(&(caller.client_id, caller.serial))?, Outcome::Done(reply)))
+        })
+    }
+
+    /// Removes all waiters.
+    pub(crate) fn release(&mut self) -> impl Iterator<Item = Waiter<A>> + use<A> {
+        std::mem::take(&mut self.0).into_values()
+    }
+}

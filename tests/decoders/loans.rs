@@ -1,0 +1,56 @@
+//! Samples of loan messages and of open loans, from a real operation on the keys of two groups.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use quorate_kvserver::{Command, Envelope, Machine, Message, Op, Peer};
+use quorate_protocol::{FeatureLevel, GroupId, NodeId, decode, encode, log::Index};
+use quorate_rsm::{At, Caller, Scopes, StateMachine};
+use quorate_shardmaster::Configuration;
+
+/// What two groups exchange for one command.
+pub(super) struct Exchange {
+    pub(super) messages: Vec<Message>,
+    /// Both groups before the last return of keys.
+    pub(super) midway: [Machine; 2],
+}
+
+pub(super) fn exchange() -> Exchange {
+    let ids = [GroupId(1), GroupId(2)];
+    let groups = ids.map(|group| (group, vec![NodeId(1)])).into();
+    let configuration = Arc::new(Configuration { number: 1, owners: ids.to_vec(), groups });
+    let mut machines = ids.map(Machine::of_group);
+    machines.iter_mut().for_each(|machine| machine.on_feature_level(FeatureLevel::NEWEST));
+
+    // The keys `b` and `c` are in the first shard, and `a` and `d` in the second.
+    let command = |line: &str| Command::from(Op::command(line.split(' ').map(str::to_owned)));
+    let steps = [
+        (0, Command::Configure(configuration.clone())),
+        (1, Command::Configure(configuration)),
+        (0, command("sadd b one two")),
+        (1, command("sadd a two three")),
+        (0, command("sunionstore d a b c")),
+    ];
+    let (mut messages, mut midway, mut scopes) =
+        (vec![], None, [(); 2].map(|()| Scopes::default()));
+    for (step, serial) in steps.into_iter().zip(1..) {
+        let mut in_flight = VecDeque::from([step]);
+        while let Some((place, mut command)) = in_flight.pop_front() {
+            if command.to_string().starts_with("return ") {
+                midway = Some(machines.clone());
+            }
+            Machine::enter_log(&mut command, FeatureLevel::NEWEST);
+            let (machine, at) = (&mut machines[place], At { index: Index(serial), time_ms: 9 });
+            let caller = Caller { scope: machine.scope(&command), client_id: 1, serial, after: 0 };
+            machine.apply_for(at, caller, command, &mut scopes[place]);
+            let Some(outbox) = machine.take_outbox() else { continue };
+            for Envelope { to, message, .. } in *outbox.downcast::<Vec<Envelope>>().unwrap() {
+                let from = Peer { group: ids[place], nodes: vec![NodeId(1)] };
+                let sent = Message::Loans { from: from.clone(), messages: vec![message.clone()] };
+                // A decoded operation remembers its encoding.
+                messages.push(decode(&encode(&sent)).unwrap());
+                in_flight.push_back((to.group.0 as usize - 1, Command::Loan { from, message }));
+            }
+        }
+    }
+    Exchange { messages, midway: midway.expect("the keys were lent and returned") }
+}

@@ -1,0 +1,136 @@
+//! Commands on keys of several groups, as a Redis client sees them.
+
+use std::{thread, time::Duration};
+
+use quorate_kvserver::HashSlot;
+use quorate_node::config::{Engine, GroupSpec, Sharding};
+use quorate_protocol::FeatureLevel;
+use redis::{Commands, Connection};
+
+use crate::common::{Cluster, ask, now, on_each_engine, tellers::is_at_rest, wait_until};
+
+/// Three shards, and three groups that each have one node to themselves.
+fn apart(engine: Engine) -> Cluster {
+    let mut cluster = Cluster::of(engine, 3);
+    let groups = (1..=3).map(|group| GroupSpec { group, nodes: vec![group] }).collect();
+    let sharding = Sharding { shards: 3, shardmaster: vec![1], groups };
+    cluster.configs.iter_mut().for_each(|config| config.sharding = Some(sharding.clone()));
+    cluster
+}
+
+/// Starts a cluster of three shards. Returns a key with this name for each group, in the order of the groups.
+fn start(cluster: &mut Cluster) -> impl Fn(&str) -> [String; 3] + use<> {
+    cluster.start_all();
+    let _: Option<String> = ask(cluster, 0, &["GET", "formed"]);
+    for (shard, group) in [("s0", "g1"), ("s1", "g2"), ("s2", "g3")] {
+        let _: u64 = ask(cluster, 0, &["SHARDS", "MOVE", shard, group]);
+    }
+    crate::groups::settled(cluster);
+    |name| {
+        [0, 1, 2].map(|shard| {
+            let mut keys = (0..).map(|tag: u32| format!("{{{tag}}}{name}"));
+            keys.find(|key| u32::from(HashSlot::of(key.as_bytes()).number()) * 3 / 16384 == shard)
+                .unwrap()
+        })
+    }
+}
+
+fn append_to(key: &str, named: &str, connection: &mut Connection) -> redis::RedisResult<u64> {
+    let script = "redis.call('append', KEYS[1], 'x') return redis.call('append', ARGV[1], 'x')";
+    redis::cmd("EVAL").arg(script).arg(1).arg(named).arg(key).query(connection)
+}
+
+#[test]
+fn a_silent_lender_delays_only_the_commands_that_need_it() {
+    on_each_engine(|engine| {
+        let mut cluster = apart(engine);
+        let keys = start(&mut cluster);
+        wait_until("the groups lend keys", || is_at_rest(&cluster).then_some(()));
+        let ([one, two, three], [other, ..]) = (keys("key"), keys("other"));
+        cluster.freeze(2, true);
+        let (mut first, mut second) = (cluster.connect(0), cluster.connect(0));
+        thread::scope(|scope| {
+            let waiting = scope.spawn(|| append_to(&three, &one, &mut first));
+            let mut longest = Duration::ZERO;
+            while !waiting.is_finished() {
+                let begin = now();
+                assert!(append_to(&two, &other, &mut second).is_ok());
+                longest = longest.max(begin.elapsed());
+            }
+            let error = waiting.join().unwrap().unwrap_err();
+            assert_eq!(error.code(), Some("TRYAGAIN"), "{error}");
+            assert!(longest < Duration::from_secs(1), "other keys have waited for {longest:?}");
+        });
+        assert_eq!(first.get(&one), Ok(None::<String>), "the key is free again, and unchanged");
+        cluster.freeze(2, false);
+        wait_until("no key is lent", || is_at_rest(&cluster).then_some(()));
+        assert_eq!(ask::<Option<String>>(&cluster, 0, &["GET", &three]), None);
+        assert_eq!(append_to(&three, &one, &mut first), Ok(1));
+    });
+}
+
+#[test]
+fn a_pipeline_keeps_its_order_and_clients_wait_in_several_groups() {
+    let mut cluster = Cluster::of(Engine::Raft, 3).divided(3, 3);
+    let keys = start(&mut cluster);
+    let (mut connection, [a, b, c]) = (cluster.connect(0), keys("key"));
+    let mut pipeline = redis::pipe();
+    for round in 0..100 {
+        pipeline.set(&c, "early").ignore().mset(&[(&a, round), (&b, round), (&c, round)]).ignore();
+        pipeline
+            .incr(&b, 1)
+            .ignore()
+            .rename(&b, &a)
+            .ignore()
+            .mget(&[&a, &b, &c])
+            .cmd("FLUSHALL")
+            .ignore()
+            .mget(&[&a, &a]);
+    }
+    let answers: Vec<Vec<Option<u64>>> = pipeline.query(&mut connection).unwrap();
+    let expected =
+        (0..100).flat_map(|round| [vec![Some(round + 1), None, Some(round)], vec![None, None]]);
+    assert_eq!(answers, expected.collect::<Vec<_>>());
+
+    let ([high, middle, low], [taken, ..]) = (keys("queue"), keys("taken"));
+    let mut worker = cluster.connect(1);
+    let mut push = |key: &str, job: &str| {
+        wait_until("the worker waits", || {
+            ask::<String>(&cluster, 1, &["INFO", "clients"])
+                .contains("blocked_clients:1")
+                .then_some(())
+        });
+        connection.rpush::<_, _, u64>(key, job).unwrap();
+    };
+    thread::scope(|scope| {
+        let popped =
+            scope.spawn(|| worker.blpop::<_, (String, String)>(&[&high, &middle, &low], 10.0));
+        push(&low, "first");
+        assert_eq!(popped.join().unwrap(), Ok((low.clone(), "first".into())));
+    });
+    thread::scope(|scope| {
+        let moved = scope.spawn(|| worker.brpoplpush::<_, _, String>(&middle, &taken, 10.0));
+        push(&middle, "second");
+        assert_eq!(moved.join().unwrap(), Ok("second".into()));
+    });
+    assert_eq!(connection.lrange(&taken, 0, -1), Ok(vec!["second".to_string()]));
+}
+
+/// The third group stays at the former feature level.
+#[test]
+fn the_former_errors_stay_until_all_groups_have_the_level() {
+    let mut cluster = apart(Engine::Paxos);
+    cluster.configs[2].feature_level_max = Some(FeatureLevel(2));
+    let keys = start(&mut cluster);
+    let (mut connection, [a, b, c]) = (cluster.connect(0), keys("key"));
+    connection.mset::<_, _, ()>(&[(&a, 1), (&b, 2), (&c, 3)]).unwrap();
+    assert_eq!(connection.mget(&[&a, &b, &c]), Ok([1, 2, 3]));
+    assert_eq!(connection.rename::<_, _, ()>(&a, &b).unwrap_err().code(), Some("CROSSSLOT"));
+    assert!(append_to(&b, &a, &mut connection).unwrap_err().to_string().contains("non local key"));
+    cluster.kill(2);
+    cluster.configs[2].feature_level_max = None;
+    cluster.start(2);
+    wait_until("the groups lend keys", || is_at_rest(&cluster).then_some(()));
+    assert_eq!(ask::<String>(&cluster, 0, &["RENAME", &c, &a]), "OK");
+    assert_eq!(connection.mget(&[&a, &b, &c]), Ok([Some(3), Some(2), None]));
+}

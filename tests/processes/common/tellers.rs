@@ -1,0 +1,196 @@
+//! Redis clients that move money between accounts in any groups, and record what they see.
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    },
+    thread::{self, JoinHandle},
+    time::Instant,
+};
+
+use quorate_history::transfers::{Bank, Outcome, Transfer, posting};
+use rand::{Rng, SeedableRng, rngs::StdRng};
+use redis::{Connection, RedisResult};
+
+use super::{Cluster, ask, connect, http_get, load::certainly_not, now, pause, wait_until};
+
+const ACCOUNTS: u64 = 6;
+/// Accounts grow with each posting, so the clients change to new ones after this many operations.
+const OPERATIONS_PER_BRANCH: u64 = 400;
+/// The script does not name the second account as a key.
+const SCRIPT: &str =
+    "redis.call('append', KEYS[1], ARGV[1]) return redis.call('append', ARGV[3], ARGV[2])";
+
+/// The shared record of the clients.
+pub struct Tellers {
+    begin: Instant,
+    bank: Mutex<Bank>,
+    last_id: AtomicU64,
+    is_stopped: AtomicBool,
+    /// Counts of errors, by code.
+    errors: Mutex<BTreeMap<String, u64>>,
+}
+
+/// The accounts of one branch. No transfer leaves its branch.
+fn accounts(branch: u64) -> Vec<String> {
+    (0..ACCOUNTS).map(|number| format!("account:{branch}:{number}")).collect()
+}
+
+impl Tellers {
+    /// Starts clients that use any node that answers.
+    pub fn start(
+        clients: u64,
+        cluster: &Cluster,
+        seed: u64,
+    ) -> (Arc<Tellers>, Vec<JoinHandle<()>>) {
+        wait_until("the groups lend keys", || is_at_rest(cluster).then_some(()));
+        let (bank, last_id, is_stopped, errors) = Default::default();
+        let tellers = Arc::new(Tellers { begin: now(), bank, last_id, is_stopped, errors });
+        let nodes: Vec<SocketAddr> = (0..cluster.configs.len()).map(|i| cluster.resp(i)).collect();
+        let client = |number| {
+            let (tellers, nodes) = (tellers.clone(), nodes.clone());
+            thread::spawn(move || tellers.work(&nodes, StdRng::seed_from_u64(seed ^ number)))
+        };
+        let threads = (0..clients).map(client).collect();
+        (tellers, threads)
+    }
+
+    /// The number of acknowledged transfers.
+    pub fn done(&self) -> usize {
+        self.bank.lock().unwrap().counts().0
+    }
+
+    /// Stops the clients, waits until no key is lent, reads all accounts, and checks the history.
+    pub fn judge(&self, threads: Vec<JoinHandle<()>>, cluster: &Cluster) {
+        self.is_stopped.store(true, SeqCst);
+        threads.into_iter().for_each(|thread| thread.join().expect("a client ends"));
+        wait_until("no key is lent", || is_at_rest(cluster).then_some(()));
+        for accounts in (0..=self.last_id.load(SeqCst) / OPERATIONS_PER_BRANCH).map(accounts) {
+            let words: Vec<&str> =
+                ["MGET"].into_iter().chain(accounts.iter().map(String::as_str)).collect();
+            let invoked = self.micros();
+            self.record_read(invoked, &accounts, ask(cluster, 0, &words));
+        }
+        let (bank, errors) = (self.bank.lock().unwrap(), self.errors.lock().unwrap());
+        println!("transfers and reads: {:?}; errors: {errors:?}", bank.counts());
+        assert!(!errors.contains_key("ERR") && !errors.contains_key("CROSSSLOT"), "{errors:?}");
+        bank.judge().unwrap_or_else(|violation| panic!("{violation}"));
+    }
+
+    fn micros(&self) -> u64 {
+        self.begin.elapsed().as_micros() as u64
+    }
+
+    fn work(&self, nodes: &[SocketAddr], mut rng: StdRng) {
+        while !self.is_stopped.load(SeqCst) {
+            let Ok(mut connection) = connect(nodes[rng.random_range(0..nodes.len())]) else {
+                pause(10);
+                continue;
+            };
+            while !self.is_stopped.load(SeqCst) {
+                if let Err(error) = self.operate(&mut connection, &mut rng) {
+                    let code = error.code().unwrap_or("connection lost");
+                    *self.errors.lock().unwrap().entry(code.into()).or_default() += 1;
+                    pause(10);
+                    break;
+                }
+            }
+        }
+    }
+
+    fn operate(&self, connection: &mut Connection, rng: &mut StdRng) -> RedisResult<()> {
+        let id = self.last_id.fetch_add(1, SeqCst) + 1;
+        let branch = id / OPERATIONS_PER_BRANCH;
+        let (all, first) = (accounts(branch), rng.random_range(0..ACCOUNTS));
+        let pair = [first, first + rng.random_range(1..ACCOUNTS)]
+            .map(|at| all[(at % ACCOUNTS) as usize].clone());
+        // The accounts of every third branch grow large, so lenders execute their transfers.
+        let (amount, bytes) = (rng.random_range(1..100), if branch % 3 == 2 { 500 } else { 0 });
+        let ([from, to], [debit, credit]) =
+            (&pair, [-amount, amount].map(|amount| posting(id, amount, bytes)));
+        let mut transaction = redis::pipe();
+        match rng.random_range(0..10) {
+            0..3 => self.read(connection, &all).map(drop),
+            3..6 => self.transfer(id, &pair, || {
+                transaction.atomic().append(from, debit).append(to, credit).query(connection)
+            }),
+            6..9 => self.transfer(id, &pair, || {
+                redis::cmd("EVAL")
+                    .arg(SCRIPT)
+                    .arg(1)
+                    .arg(from)
+                    .arg(debit)
+                    .arg(credit)
+                    .arg(to)
+                    .query(connection)
+            }),
+            _ => {
+                redis::cmd("WATCH").arg(&pair).exec(connection)?;
+                let found = self.read(connection, &pair)?;
+                let values = [
+                    [&found[0], debit.as_bytes()].concat(),
+                    [&found[1], credit.as_bytes()].concat(),
+                ];
+                transaction.atomic().mset(&[(from, &values[0]), (to, &values[1])]);
+                self.transfer(id, &pair, || transaction.query(connection))
+            }
+        }
+    }
+
+    fn read(&self, connection: &mut Connection, accounts: &[String]) -> RedisResult<Vec<Vec<u8>>> {
+        let invoked = self.micros();
+        let found = redis::cmd("MGET").arg(accounts).query(connection)?;
+        Ok(self.record_read(invoked, accounts, found))
+    }
+
+    fn record_read(
+        &self,
+        invoked: u64,
+        accounts: &[String],
+        found: Vec<Option<Vec<u8>>>,
+    ) -> Vec<Vec<u8>> {
+        let (times, is_closed) = ((invoked, self.micros()), accounts.len() as u64 == ACCOUNTS);
+        let texts: Vec<Vec<u8>> = found.into_iter().map(Option::unwrap_or_default).collect();
+        let named: Vec<(String, Vec<u8>)> = accounts.iter().cloned().zip(texts.clone()).collect();
+        self.bank.lock().unwrap().read(times, &named, is_closed);
+        texts
+    }
+
+    fn transfer(
+        &self,
+        id: u64,
+        pair: &[String],
+        send: impl FnOnce() -> RedisResult<redis::Value>,
+    ) -> RedisResult<()> {
+        let invoked = self.micros();
+        let answer = send();
+        let outcome = match &answer {
+            // A watched key has changed.
+            Ok(redis::Value::Nil) => Outcome::Refused,
+            Ok(_) => Outcome::Done(self.micros()),
+            Err(error) if certainly_not(error) => Outcome::Refused,
+            Err(_) => Outcome::Unknown,
+        };
+        self.bank
+            .lock()
+            .unwrap()
+            .transfer(id, Transfer { accounts: pair.into(), invoked, outcome, follows: None });
+        answer.map(drop)
+    }
+}
+
+/// Whether every replica can lend keys, and has no loan and no deferred operation.
+pub fn is_at_rest(cluster: &Cluster) -> bool {
+    (0..cluster.configs.len()).all(|i| {
+        let status = http_get(cluster.debug(i), "/debug/status").unwrap_or_default();
+        let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
+        let is_idle = |group: &serde_json::Value| {
+            let names = ["loans", "borrowed", "deferred_operations"];
+            group["group"] == 0 || names.iter().all(|name| group["figures"][name] == 0)
+        };
+        status["groups"].as_array().is_some_and(|groups| groups.iter().all(is_idle))
+    })
+}
