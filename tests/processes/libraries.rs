@@ -13,10 +13,13 @@ use crate::{
     redis_cluster,
 };
 
-/// Starts an unsharded store, or a sharded one that redirects clients.
-fn started(engine: Engine, kind: &str) -> Cluster {
-    let is_cluster = kind == "cluster";
-    let kind = if is_cluster { (Redirect::Always, 3) } else { (Redirect::Never, 0) };
+/// Returns an unsharded layout, or a sharded one that redirects clients.
+fn layout(kind: &str) -> (Redirect, u32) {
+    if kind == "cluster" { (Redirect::Always, 3) } else { (Redirect::Never, 0) }
+}
+
+/// Starts a store and waits until it has every feature that the libraries use.
+pub(crate) fn started(engine: Engine, kind: (Redirect, u32)) -> Cluster {
     let cluster = redis_cluster::started(engine, kind);
     // The libraries need the newest feature level.
     wait_until("keys can expire", || {
@@ -36,7 +39,7 @@ fn libraries_for_python() {
     let Some(python) = python() else { return };
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/libraries/libraries.py");
     for (engine, kind, count) in [(Engine::Paxos, "single", 12), (Engine::Raft, "cluster", 2)] {
-        let cluster = started(engine, kind);
+        let cluster = started(engine, layout(kind));
         let address = cluster.resp(0).to_string();
         let told = output_of(Command::new(&python).args([script, kind, &address]));
         assert_eq!(told.lines().filter(|line| line.starts_with("ok ")).count(), count, "{told}");
@@ -48,7 +51,7 @@ fn libraries_for_node_js() {
     let Some(modules) = node_js() else { return };
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/libraries/libraries.mjs");
     for (engine, kind, count) in [(Engine::Raft, "single", 8), (Engine::Paxos, "cluster", 2)] {
-        let cluster = started(engine, kind);
+        let cluster = started(engine, layout(kind));
         let address = cluster.resp(0).to_string();
         let told = output_of(Command::new("node").arg(script).arg(&modules).args([kind, &address]));
         assert_eq!(told.lines().filter(|line| line.starts_with("ok ")).count(), count, "{told}");

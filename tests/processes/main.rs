@@ -32,6 +32,7 @@ mod monitoring;
 mod nemesis;
 mod operators;
 mod page;
+mod programs;
 mod redis_cluster;
 mod released;
 mod sentinels;

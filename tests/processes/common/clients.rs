@@ -12,23 +12,37 @@ use std::{
 use super::{run, run_within};
 
 /// The Python packages under test.
-const PYTHON: [&str; 12] = [
+const PYTHON: [&str; 20] = [
     "redis==8.2.1",
     "aiocache==0.12.3",
+    "APScheduler==3.11.4",
     "cachelib==0.17.2",
+    "celery==5.7.0",
+    "channels_redis==4.3.0",
     "Django==5.2.20",
     "django-redis==7.0.0",
     "dogpile.cache==1.5.0",
+    "dramatiq==2.2.1",
     "Flask-Caching==2.5.1",
     "Flask-Session==0.8.0",
+    "huey==3.5.5",
+    "kombu==5.7.0",
     "limits==5.8.0",
     "pottery==3.0.1",
+    "rq==3.1.0",
     "sherlock==0.4.1",
     "throttled-py==3.5.0",
+    "walrus==0.9.8",
 ];
+/// ARQ requires an older redis-py than Celery accepts, so it is installed apart.
+const ARQ: [&str; 2] = ["arq==0.28.0", "redis==5.3.1"];
 /// The Node.js packages under test.
-const NODE_JS: [&str; 9] = [
+const NODE_JS: [&str; 15] = [
     "@keyv/redis@5.1.6",
+    "@socket.io/redis-streams-adapter@0.3.1",
+    "bee-queue@2.0.0",
+    "bull@4.16.5",
+    "bullmq@6.9.0",
     "connect-redis@9.0.0",
     "express-session@1.19.0",
     "ioredis@6.2.0",
@@ -37,10 +51,14 @@ const NODE_JS: [&str; 9] = [
     "redis@6.4.0",
     "redis-semaphore@5.8.0",
     "redlock@4.2.0",
+    "socket.io@4.8.4",
+    "socket.io-client@4.8.4",
 ];
 
 /// The browser driver.
 const BROWSER: [&str; 1] = ["playwright-core@1.66.1"];
+
+const PIP: [&str; 5] = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"];
 
 /// Returns whether a program is installed. Reports a skip if it is not.
 pub fn installed(program: &str) -> bool {
@@ -120,10 +138,16 @@ pub fn python() -> Option<PathBuf> {
     }
     let made = made_once("python", &PYTHON, |venv| {
         output_of(Command::new("python3").args(["-m", "venv"]).arg(venv));
-        let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"];
-        install(Command::new(venv.join("bin/python")).args(pip).args(PYTHON));
+        install(Command::new(venv.join("bin/python")).args(PIP).args(PYTHON));
     });
     Some(made.join("bin/python"))
+}
+
+/// Returns a directory with the `ARQ` packages, for the search path of `python`.
+pub fn arq(python: &Path) -> PathBuf {
+    made_once("arq", &ARQ, |dir| {
+        install(Command::new(python).args(PIP).arg("--target").arg(dir).args(ARQ));
+    })
 }
 
 /// Returns a directory with the `NODE_JS` packages.

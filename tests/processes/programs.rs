@@ -1,0 +1,225 @@
+//! Everyday programs run unchanged on a store of three groups while shards move and leaders die.
+//!
+//! Python runs on Paxos and Node.js on Raft. `QUORATE_PROGRAMS=all` runs each on both engines.
+//!
+//! The programs' node is never killed, so after a few kills it leads every group. Each batch of
+//! programs therefore gets a new store.
+
+use std::{
+    env, fs,
+    net::SocketAddr,
+    process::{Command, Stdio},
+    sync::mpsc::{self, Receiver, RecvTimeoutError},
+    thread,
+    time::Duration,
+};
+
+use quorate_node::config::{Engine, Redirect};
+use rand::{Rng, SeedableRng, rngs::StdRng};
+
+use crate::{
+    common::{
+        Cluster, NodeProcess,
+        clients::{arq, node_js, python},
+        connect, http_get, now, pause, wait_until,
+    },
+    libraries,
+};
+
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/libraries");
+const NODES: usize = 3;
+const GROUPS: u32 = 3;
+/// As many as `redis_cluster::started` makes.
+const SHARDS: u16 = 64;
+const MOVE_EVERY: Duration = Duration::from_millis(200);
+/// The time from a node's recovery to the next kill.
+const KILL_AFTER: Duration = Duration::from_millis(500);
+/// The timeout for one batch of programs.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(240);
+
+/// Sentinel clients connect to the leader, and one of them requires three live nodes. So no node
+/// dies before this line.
+const SENTINELS_DONE: &str = "ok sentinels";
+
+/// The programs of `programs.py`. Short ones share a batch, so that it outlasts the first kill.
+const PYTHON_BATCHES: [&[&str]; 7] = [
+    &["celery"],
+    &["rq"],
+    &["dramatiq"],
+    &["arq"],
+    &["huey", "apscheduler"],
+    &["django_channels", "django_cache", "walrus"],
+    &["bank_transfers", "consumer_groups", "leaderboards"],
+];
+/// The programs of `programs.mjs`.
+const NODE_JS_BATCHES: [&[&str]; 3] =
+    [&["bullmq"], &["bull"], &["beeQueue", "socketIo", "reliableQueue"]];
+
+fn engines(default: Engine) -> Vec<Engine> {
+    let is_full_run = env::var("QUORATE_PROGRAMS").is_ok_and(|value| value == "all");
+    if is_full_run { Engine::ALL.to_vec() } else { vec![default] }
+}
+
+/// Returns the index of each group's leader according to node `via`, without the shardmaster's.
+/// Returns `None` unless every group has a running leader.
+fn leaders(cluster: &Cluster, via: usize) -> Option<Vec<usize>> {
+    let status = http_get(cluster.debug(via), "/debug/status")?;
+    let status: serde_json::Value = serde_json::from_str(&status).ok()?;
+    let mut leaders = vec![];
+    for group in status["groups"].as_array()? {
+        if group["group"].as_u64()? > 0 {
+            let leader = group["leader"].as_u64()? as usize - 1;
+            cluster.running[leader].as_ref()?;
+            leaders.push(leader);
+        }
+    }
+    (leaders.len() == GROUPS as usize).then_some(leaders)
+}
+
+/// Returns the last configuration that every group has adopted, according to node `via`.
+fn adopted_configuration(cluster: &Cluster, via: usize) -> u64 {
+    wait_until("the groups report their shards", || {
+        let status = http_get(cluster.debug(via), "/debug/status")?;
+        let status: serde_json::Value = serde_json::from_str(&status).ok()?;
+        let groups = status["groups"].as_array()?;
+        groups.iter().filter_map(|group| group["shards"]["configuration"].as_u64()).min()
+    })
+}
+
+fn key_count(node: SocketAddr) -> Option<u64> {
+    redis::cmd("DBSIZE").query(&mut connect(node).ok()?).ok()
+}
+
+/// Moves shards until the sender of `stop` is dropped. Now and then a group leaves and joins again.
+fn move_shards(node: SocketAddr, stop: Receiver<()>) {
+    let mut rng = StdRng::seed_from_u64(quorate_sim::seeds(1)[0]);
+    // A change may be refused, for example a move to the group that has left.
+    let change = |words: &[&str]| {
+        let mut command = redis::cmd("SHARDS");
+        for word in words {
+            command.arg(*word);
+        }
+        let _ = connect(node).and_then(|mut open| command.query::<u64>(&mut open));
+    };
+    for round in 0_u32.. {
+        let visitor = format!("g{}", round / 15 % GROUPS + 1);
+        match round % 15 {
+            5 => change(&["LEAVE", visitor.as_str()]),
+            10 => change(&["JOIN", visitor.as_str()]),
+            _ => {
+                for _ in 0..3 {
+                    let shard = format!("s{}", rng.random_range(0..SHARDS));
+                    let group = format!("g{}", rng.random_range(1..=GROUPS));
+                    change(&["MOVE", shard.as_str(), group.as_str()]);
+                }
+            }
+        }
+        if stop.recv_timeout(MOVE_EVERY) == Err(RecvTimeoutError::Disconnected) {
+            break;
+        }
+    }
+}
+
+/// Kills a leader other than `home`, and restarts it once its groups have new leaders. Returns
+/// whether there was one.
+fn kill_a_leader(cluster: &mut Cluster, home: usize) -> bool {
+    let current = wait_until("every group has a leader", || leaders(cluster, home));
+    let Some(victim) = current.into_iter().find(|leader| *leader != home) else { return false };
+    cluster.kill(victim);
+    wait_until("every group has a new leader", || leaders(cluster, home));
+    cluster.start(victim);
+    cluster.wait_ready();
+    true
+}
+
+/// Runs a script, with a node's address as its last argument, and expects `count` programs to pass.
+/// Shards move all the time. Leaders die once the script has written a key and printed `kill_from`.
+fn passes_during_faults(engine: Engine, script: &mut Command, count: usize, kill_from: &str) {
+    let mut cluster = libraries::started(engine, (Redirect::Never, GROUPS));
+    // The programs' node is never killed, so it should lead as few groups as possible.
+    let initial = wait_until("every group has a leader", || leaders(&cluster, 0));
+    let groups_led = |node: &usize| initial.iter().filter(|leader| **leader == *node).count();
+    let home = (0..NODES).min_by_key(groups_led).expect("there are nodes");
+    let address = cluster.resp(home);
+    wait_until("the store is empty", || (key_count(address) == Some(0)).then_some(()));
+
+    let path = cluster.dir.path().join("programs.log");
+    let log = fs::File::create(&path).unwrap();
+    let output = || String::from_utf8_lossy(&fs::read(&path).unwrap()).into_owned();
+    script.arg(address.to_string()).stdin(Stdio::null());
+    script.stdout(log.try_clone().unwrap()).stderr(log);
+    let first_configuration = adopted_configuration(&cluster, home);
+    // The wrapper kills the script if the test fails.
+    let mut process = NodeProcess { child: script.spawn().unwrap() };
+    let begun = now();
+
+    let (status, kills, changes) = thread::scope(|scope| {
+        // The sender is dropped at the end of this closure, also by a panic.
+        let (_keep_moving, stop) = mpsc::channel::<()>();
+        scope.spawn(move || move_shards(address, stop));
+        let (mut kills, mut next_kill, mut has_written) = (0_u32, begun, false);
+        loop {
+            if let Some(status) = process.child.try_wait().unwrap() {
+                break (status, kills, adopted_configuration(&cluster, home) - first_configuration);
+            }
+            assert!(begun.elapsed() < BATCH_TIMEOUT, "{engine}: {script:?} hangs\n{}", output());
+            has_written = has_written || key_count(address).is_some_and(|keys| keys > 0);
+            if has_written && now() >= next_kill && output().contains(kill_from) {
+                kills += u32::from(kill_a_leader(&mut cluster, home));
+                next_kill = now() + KILL_AFTER;
+            }
+            pause(10);
+        }
+    });
+
+    let (output, elapsed) = (output(), begun.elapsed());
+    let summary = format!("{engine}: {changes} shard changes and {kills} kills in {elapsed:?}");
+    eprintln!("{summary}");
+    let passed = output.lines().filter(|line| line.starts_with("ok ")).count();
+    assert!(status.success() && passed == count, "{summary}\n{script:?}: {status}\n{output}");
+    assert!(changes > 0 && kills > 0, "the programs ran without faults: {summary}");
+}
+
+#[test]
+fn libraries_for_python_survive_moves_and_kills() {
+    let Some(python) = python() else { return };
+    for engine in engines(Engine::Paxos) {
+        let mut script = Command::new(&python);
+        script.arg("-u").arg(format!("{SCRIPTS}/libraries.py")).arg("single");
+        passes_during_faults(engine, &mut script, 12, SENTINELS_DONE);
+    }
+}
+
+#[test]
+fn programs_for_python_survive_moves_and_kills() {
+    let Some(python) = python() else { return };
+    for engine in engines(Engine::Paxos) {
+        for batch in PYTHON_BATCHES {
+            let mut script = Command::new(&python);
+            script.arg(format!("{SCRIPTS}/programs.py")).arg(arq(&python)).arg(batch.join(","));
+            passes_during_faults(engine, &mut script, batch.len(), "");
+        }
+    }
+}
+
+#[test]
+fn libraries_for_node_js_survive_moves_and_kills() {
+    let Some(modules) = node_js() else { return };
+    for engine in engines(Engine::Raft) {
+        let mut script = Command::new("node");
+        script.arg(format!("{SCRIPTS}/libraries.mjs")).arg(&modules).arg("single");
+        passes_during_faults(engine, &mut script, 8, SENTINELS_DONE);
+    }
+}
+
+#[test]
+fn programs_for_node_js_survive_moves_and_kills() {
+    let Some(modules) = node_js() else { return };
+    for engine in engines(Engine::Raft) {
+        for batch in NODE_JS_BATCHES {
+            let mut script = Command::new("node");
+            script.arg(format!("{SCRIPTS}/programs.mjs")).arg(&modules).arg(batch.join(","));
+            passes_during_faults(engine, &mut script, batch.len(), "");
+        }
+    }
+}
