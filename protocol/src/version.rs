@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 /// | 9 | `5fba000` | `Published` between gateways |
 /// | 10 | 121db9b | `UsersChanged` and `UsersKnown` between gateways |
 /// | 11 | d5019e8 | histories in handshakes; the frames `Commits` and `Outdated` |
-/// | 12 | LOANCOMMIT | `Loans` between kvservers; the operation `Fetch`, and the errors of loans |
+/// | 12 | 33573d9 | `Loans` between kvservers; the operation `Fetch`, and the errors of loans |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -54,7 +54,7 @@ impl fmt::Display for Protocol {
 /// | 0 | 01e41cb | |
 /// | 1 | 99b384f | times to live, transactions, databases, scripts, and versions that are never reused |
 /// | 2 | 1281da0 | commands encoded by number; fixes to commands that differed from Redis; scripts have the same permissions as in Redis |
-/// | 3 | LOANCOMMIT | operations on keys of several shards and groups |
+/// | 3 | 33573d9 | operations on keys of several shards and groups |
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
