@@ -144,7 +144,9 @@ impl UserSync {
             effects.extend(effect);
             redirect(clients, number, next);
         } else {
-            for (id, client) in clients.iter_mut().filter(|(_, client)| awaits(client, number)) {
+            // Clients that found the copy stale need a fresh one, whichever query has brought it.
+            let last = if is_fresh && !was_fresh { u64::MAX } else { number };
+            for (id, client) in clients.iter_mut().filter(|(_, client)| awaits(client, last)) {
                 client.awaited_users = None;
                 client.connection.learned_users(store_replied);
                 effects.push(UserEffect::Advance(*id));

@@ -89,6 +89,11 @@ impl Actor for Clerk {
                 }
                 let is_from_client =
                     !ops.iter().any(|(_, op)| words_of(op).eq_ignore_ascii_case("acl list"));
+                if !is_from_client && HELD.with_borrow(Option::is_some) {
+                    let queries = ops.iter().map(|(token, _)| (*token, reply.clone()));
+                    return HELD
+                        .with_borrow_mut(|held| held.get_or_insert_default().extend(queries));
+                }
                 self.submit(ops, reply, ctx.name());
                 for (ops, reply) in
                     if is_from_client { std::mem::take(&mut self.late) } else { vec![] }
@@ -120,7 +125,12 @@ impl Actor for Clerk {
     fn on_timer(&mut self, (): (), _: &mut Context<Self>) {}
 }
 
+/// Tokens, each with the sender of its outcome.
+type Queries = Vec<(u64, Sender<Outcomes>)>;
+
 thread_local! {
+    /// While it is `Some`, the clerk puts the queries for the users here instead of answering them.
+    static HELD: RefCell<Option<Queries>> = const { RefCell::new(None) };
     /// Whether the machine has little memory left.
     static IS_SHORT: Cell<bool> = const { Cell::new(false) };
     /// The node of the running scene.
@@ -273,6 +283,29 @@ fn an_outcome_from_before_a_restart_reaches_no_new_client() {
         append(&mut second, "d").await;
         assert_eq!(third.command("GET other").await, "$-1\r\n");
         assert_eq!(second.heard().await, ":4\r\n", "the first write returned 3");
+    });
+}
+
+/// The later query may be with a silent server, such as a restarted node's own.
+#[test]
+fn a_fresh_copy_of_the_users_releases_clients_that_await_a_later_query() {
+    scene(&[(1, 1)], async |mut first| {
+        assert_eq!(first.command("PING").await, "+PONG\r\n");
+        let stream = TcpStream::connect(first.stream.peer_addr().unwrap()).await.unwrap();
+        let mut second = Scene { gateway: first.gateway.clone(), stream };
+        // The copy goes stale while no client is active.
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        HELD.set(Some(vec![]));
+        for scene in [&mut first, &mut second] {
+            scene.stream.write_all(&request(&["PING"])).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(600)).await;
+        }
+        let held = HELD.replace(Some(vec![])).unwrap();
+        let [(token, reply), _, ..] = &held[..] else { panic!("the clients share one query") };
+        let users = Outcome::Done(Reply::Redis(Value::Array(vec![])));
+        reply.send(first.gateway.name(), vec![(*token, users)]);
+        assert_eq!(first.heard().await, "+PONG\r\n");
+        assert_eq!(second.heard().await, "+PONG\r\n");
     });
 }
 
