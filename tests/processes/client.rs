@@ -63,6 +63,16 @@ fn every_command_of_the_library_does_what_it_says() {
     });
 }
 
+/// Each group has one shard, and the two accounts are in different ones.
+#[test]
+fn transactions_of_the_library_span_groups() {
+    on_each_engine(|engine| {
+        let mut cluster = Cluster::of(engine, 3).divided(3, 3);
+        cluster.start_all();
+        run(async { transactions(&connected(&nodes(&cluster)).await).await.unwrap() });
+    });
+}
+
 async fn values(client: &Client) -> Result<()> {
     assert_eq!(client.get("a").await?, None);
     client.set("a", [0_u8, 255]).await?;
@@ -156,8 +166,7 @@ async fn transactions(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// A multi-shard command is split by shard, and each part executes once. The library follows
-/// redirects.
+/// A command on several shards executes once. The library follows redirects.
 #[test]
 fn a_divided_store_is_used_as_any_other() {
     for redirect in [Redirect::Never, Redirect::Always] {
