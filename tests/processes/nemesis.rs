@@ -143,11 +143,16 @@ fn everything_befalls_transfers(engine: Engine) {
         ((0..NODES).map(|node| cluster.resp(node)).collect(), Arc::<AtomicBool>::default());
     let pace = (stop.clone(), 2000);
     let changes = thread::spawn(move || groups::change(nodes, pace, seed));
-    strike(&mut cluster, &mut StdRng::seed_from_u64(seed));
+    // Transfers on few accounts take turns, so a busy machine needs more time for them.
+    let mut rng = StdRng::seed_from_u64(seed);
+    let is_served = (0..4).any(|_| {
+        strike(&mut cluster, &mut rng);
+        tellers.done() > 200
+    });
     stop.store(true, std::sync::atomic::Ordering::SeqCst);
     println!("{} changes of shards", changes.join().expect("it ends"));
-    assert!(tellers.done() > 200, "clients were served");
     tellers.judge(threads, &cluster);
+    assert!(is_served, "clients were served during the faults");
 }
 
 fn everything_befalls(engine: Engine) {

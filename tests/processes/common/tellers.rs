@@ -30,6 +30,8 @@ pub struct Tellers {
     bank: Mutex<Bank>,
     last_id: AtomicU64,
     is_stopped: AtomicBool,
+    /// The time of the last acknowledged transfer, and the longest time without one.
+    progress: Mutex<(u64, u64)>,
     /// Counts of errors, by code.
     errors: Mutex<BTreeMap<String, u64>>,
 }
@@ -47,8 +49,9 @@ impl Tellers {
         seed: u64,
     ) -> (Arc<Tellers>, Vec<JoinHandle<()>>) {
         wait_until("the groups lend keys", || is_at_rest(cluster).then_some(()));
-        let (bank, last_id, is_stopped, errors) = Default::default();
-        let tellers = Arc::new(Tellers { begin: now(), bank, last_id, is_stopped, errors });
+        let (bank, last_id, is_stopped, progress, errors) = Default::default();
+        let tellers =
+            Arc::new(Tellers { begin: now(), bank, last_id, is_stopped, progress, errors });
         let nodes: Vec<SocketAddr> = (0..cluster.configs.len()).map(|i| cluster.resp(i)).collect();
         let client = |number| {
             let (tellers, nodes) = (tellers.clone(), nodes.clone());
@@ -76,12 +79,21 @@ impl Tellers {
         }
         let (bank, errors) = (self.bank.lock().unwrap(), self.errors.lock().unwrap());
         println!("transfers and reads: {:?}; errors: {errors:?}", bank.counts());
+        println!("longest time without a transfer: {} ms", self.progress.lock().unwrap().1 / 1000);
         assert!(!errors.contains_key("ERR") && !errors.contains_key("CROSSSLOT"), "{errors:?}");
         bank.judge().unwrap_or_else(|violation| panic!("{violation}"));
     }
 
     fn micros(&self) -> u64 {
         self.begin.elapsed().as_micros() as u64
+    }
+
+    /// Returns the time of a transfer that was just acknowledged.
+    fn record_progress(&self) -> u64 {
+        let (last, longest) = &mut *self.progress.lock().unwrap();
+        let now = self.micros();
+        (*last, *longest) = (now, (now - *last).max(*longest));
+        now
     }
 
     fn work(&self, nodes: &[SocketAddr], mut rng: StdRng) {
@@ -170,7 +182,7 @@ impl Tellers {
         let outcome = match &answer {
             // A watched key has changed.
             Ok(redis::Value::Nil) => Outcome::Refused,
-            Ok(_) => Outcome::Done(self.micros()),
+            Ok(_) => Outcome::Done(self.record_progress()),
             Err(error) if certainly_not(error) => Outcome::Refused,
             Err(_) => Outcome::Unknown,
         };
