@@ -818,7 +818,8 @@ fn an_rsm_that_is_behind_its_own_log_is_sent_to_another() {
     let saved = position(3, 3, 2);
     solo.receive(1, Message::Log(Request::Forget { saved, below: Index(4) }));
     let output = solo.receive(1, Message::Log(Request::Subscribe { from: Index(2) }));
-    assert_eq!(output.events(), [Event::Behind { ask: node(2), index: Index(3) }]);
+    let behind = Event::Behind { ask: node(2), index: Index(3) };
+    assert_eq!(output.events(), [behind, Event::Role { leader: None }]);
 }
 
 // Crash recovery: the persistent state of Figure 2.
