@@ -1,7 +1,14 @@
 //! The locks of two libraries never have two holders, despite crashes, freezes, disk loss and clock
 //! skew.
 
-use std::process::Command;
+use std::{
+    process::Command,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    thread,
+};
 
 use quorate_node::config::Engine;
 
@@ -10,6 +17,7 @@ use crate::common::{
     clients::{faketime, node_js, python},
     pause,
 };
+use crate::groups;
 
 /// Short enough for CI. `QUORATE_LOCK_SECONDS` overrides it.
 const SECONDS: u64 = 20;
@@ -63,6 +71,15 @@ fn harm(cluster: &mut Cluster, seconds: u64, clock: &std::path::Path) {
 
 #[test]
 fn a_lock_has_one_holder_whatever_happens_to_the_nodes() {
+    has_one_holder(false);
+}
+
+#[test]
+fn a_lock_has_one_holder_while_its_shard_moves() {
+    has_one_holder(true);
+}
+
+fn has_one_holder(is_sharded: bool) {
     let (Some(python), Some(modules), Some(clock)) = (python(), node_js(), faketime()) else {
         return;
     };
@@ -70,6 +87,9 @@ fn a_lock_has_one_holder_whatever_happens_to_the_nodes() {
     let seconds: u64 = seconds.unwrap_or(SECONDS);
     for engine in Engine::ALL {
         let mut cluster = Cluster::of(engine, 3);
+        if is_sharded {
+            cluster = cluster.divided(3, groups::SHARDS);
+        }
         for (i, days) in [-30, 0, 5000].into_iter().enumerate() {
             cluster.configs[i].request_deadline_ms = 1800;
             cluster.start_with_clock(i, &clock, days);
@@ -87,11 +107,22 @@ fn a_lock_has_one_holder_whatever_happens_to_the_nodes() {
             command.arg(format!("{scripts}.mjs")).arg(&modules).args(["32", &seconds.to_string()]);
             printed(command.args(&nodes))
         };
-        let (one, other) = std::thread::scope(|scope| {
+        let (addresses, stop) =
+            ((0..3).map(|i| cluster.resp(i)).collect(), Arc::<AtomicBool>::default());
+        let (pace, seed) = ((stop.clone(), 1000), quorate_sim::seeds(1)[0]);
+        let changes =
+            is_sharded.then(|| thread::spawn(move || groups::change(addresses, pace, seed)));
+        let (one, other) = thread::scope(|scope| {
             let (one, other) = (scope.spawn(of_python), scope.spawn(of_node_js));
             harm(&mut cluster, seconds, &clock);
             (one.join().expect("it ends"), other.join().expect("it ends"))
         });
+        stop.store(true, SeqCst);
+        assert_ne!(
+            changes.map(|changes| changes.join().expect("it ends")),
+            Some(0),
+            "no shard has moved"
+        );
         let count = [&one, &other].map(|printed| leases(printed).count() as u64);
         assert!(count.iter().all(|count| *count > seconds), "{engine}: {count:?} leases");
         let mut all: Vec<Lease> = leases(&one).chain(leases(&other)).collect();
