@@ -188,14 +188,15 @@ impl Leader {
         let limit = self.limit();
         let (mut entries, mut bytes) = (vec![], 0);
         while let Some((slot, value)) = self.recovered_values.take_next(self.mode, limit) {
-            bytes += value.as_ref().map_or(0, |proposal| proposal.command.len());
-            entries.push((slot, value));
-            if bytes > config.limits.bytes_per_round_max
-                || entries.len() >= config.limits.entries_per_round_max
-            {
+            let size = value.as_ref().map_or(0, |proposal| proposal.command.len());
+            let is_full = bytes + size > config.limits.bytes_per_round_max
+                || entries.len() >= config.limits.entries_per_round_max;
+            if is_full && !entries.is_empty() {
                 self.line_up(std::mem::take(&mut entries), BTreeSet::new());
                 bytes = 0;
             }
+            bytes += size;
+            entries.push((slot, value));
         }
         if !entries.is_empty() {
             self.line_up(entries, BTreeSet::new());
