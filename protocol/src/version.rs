@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 /// | 10 | 121db9b | `UsersChanged` and `UsersKnown` between gateways |
 /// | 11 | d5019e8 | histories in handshakes; the frames `Commits` and `Outdated` |
 /// | 12 | 33573d9 | `Loans` between kvservers; the operation `Fetch`, and the errors of loans |
+/// | 13 | | the messages of a store that grows |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -27,7 +28,7 @@ impl Protocol {
     /// The oldest protocol that this build supports.
     pub const OLDEST: Protocol = Protocol(6);
     /// The newest protocol that this build supports. Increase it for every new message or field.
-    pub const NEWEST: Protocol = Protocol(12);
+    pub const NEWEST: Protocol = Protocol(13);
     /// The first protocol that relays published messages between nodes.
     pub const MESSAGES: Protocol = Protocol(9);
     /// The first protocol in which nodes report changes to users.
@@ -36,6 +37,8 @@ impl Protocol {
     pub const LINEAGE: Protocol = Protocol(11);
     /// The first protocol in which groups lend keys to each other.
     pub const LOANS: Protocol = Protocol(12);
+    /// The first protocol in which a store is divided, and its groups change, while it serves.
+    pub const GROWTH: Protocol = Protocol(13);
 }
 
 impl fmt::Display for Protocol {
@@ -55,6 +58,7 @@ impl fmt::Display for Protocol {
 /// | 1 | 99b384f | times to live, transactions, databases, scripts, and versions that are never reused |
 /// | 2 | 1281da0 | commands encoded by number; fixes to commands that differed from Redis; scripts have the same permissions as in Redis |
 /// | 3 | 33573d9 | operations on keys of several shards and groups |
+/// | 4 | | a store is divided, its groups change, and its shards move while it serves |
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -65,7 +69,9 @@ impl FeatureLevel {
     /// The level of a new group.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// The highest level that this build supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(3);
+    pub const NEWEST: FeatureLevel = FeatureLevel(4);
+    /// The first level at which a store is divided, and its groups change, while it serves.
+    pub const GROWTH: FeatureLevel = FeatureLevel(4);
 
     /// Whether this is the level of a new group, which is never serialized.
     pub fn is_first(&self) -> bool {
