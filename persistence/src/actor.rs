@@ -19,7 +19,7 @@ use quorate_runtime::{Actor, Context, Sender, Timings, TimingsView};
 
 use crate::{
     disk::Disk,
-    extent::Extent,
+    extent::{self, Extent},
     journal::{Journal, JournalError, JournalOptions},
     messages::{JournalEvent, JournalMessage, Room},
 };
@@ -59,6 +59,11 @@ impl JournalSubscribers {
         senders.insert(group, sender);
     }
 
+    fn remove(&self, group: GroupId) {
+        self.senders.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).remove(&group);
+        self.watchers.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).remove(&group);
+    }
+
     fn all(&self) -> Vec<Sender<JournalEvent>> {
         let senders = self.senders.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         senders.values().cloned().collect()
@@ -79,15 +84,16 @@ impl JournalSubscribers {
         watchers.get(&group).cloned()
     }
 
-    /// Returns the total durable commits of all open journals since their creation. A commit is
-    /// counted before its owner is notified.
+    /// Returns the total durable commits of all open and discarded journals since their creation. A
+    /// commit is counted before its owner is notified.
     pub fn commits(&self) -> u64 {
         self.commits.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).values().sum()
     }
 
-    fn count_commits(&self, group: GroupId, journal: &Journal) {
+    fn count_commits(&self, group: GroupId, count: u64) {
         let mut commits = self.commits.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        commits.insert(group, journal.commits());
+        let known = commits.entry(group).or_default();
+        *known = count.max(*known);
     }
 
     /// Group commits so far: one write and one sync each.
@@ -253,9 +259,14 @@ impl JournalActor {
         let extent = Extent::open(self.disk.clone(), &self.home, group, &dir);
         let extent = extent.map_err(|error| error.to_string())?;
         let opened = Journal::open(self.disk.clone(), &dir, self.options);
-        let (journal, records) = opened.map_err(|error| error.to_string())?;
+        let (mut journal, records) = opened.map_err(|error| error.to_string())?;
+        journal.continue_at(extent.sequence_min());
+        let discarded = extent::discarded(self.disk.as_ref(), &self.home);
+        for (group, commits) in discarded.map_err(|error| error.to_string())? {
+            self.subscribers.count_commits(group, commits);
+        }
         self.subscribers.add(group, reply.clone());
-        self.subscribers.count_commits(group, &journal);
+        self.subscribers.count_commits(group, journal.commits());
         reply.send(ctx.name(), JournalEvent::Recovered(records));
         let stream = Stream {
             group,
@@ -273,6 +284,15 @@ impl JournalActor {
         };
         self.streams.insert(group, stream);
         Ok(())
+    }
+
+    fn discard(&mut self, group: GroupId, ctx: &mut Context<Self>) -> Result<(), JournalError> {
+        self.streams.remove(&group);
+        self.subscribers.remove(group);
+        ctx.cancel_timer(&JournalTimer::Sync(group));
+        ctx.cancel_timer(&JournalTimer::Again(group));
+        let dir = (self.dir)(group);
+        Extent::open(self.disk.clone(), &self.home, group, &dir)?.discard(&dir)
     }
 
     fn append(
@@ -411,7 +431,7 @@ impl JournalActor {
                 stream.extent.record_range(extent).map_err(|error| error.to_string())?;
             }
             subscribers.synced(took);
-            subscribers.count_commits(stream.group, &stream.journal);
+            subscribers.count_commits(stream.group, stream.journal.commits());
             let number = match is_planted(Bug::LaterRecordsReported) {
                 true => stream.appended,
                 false => number,
@@ -507,6 +527,10 @@ impl Actor for JournalActor {
                 self.append(group, number, records, hard_state, ctx)
             }
             JournalMessage::Trim { group, below } => self.trim(group, below, ctx),
+            JournalMessage::Discard { group, reply } => {
+                let discarded = self.discard(group, ctx).map_err(|error| error.to_string());
+                discarded.map(|()| reply.send(ctx.name(), ()))
+            }
             JournalMessage::Watch { group, reply } => {
                 self.subscribers.watch(group, reply);
                 Ok(())

@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! journal-g<group>-<first>-<last>    an empty file; segments first through last must exist
+//! journal-g<group>-<next>-0          the journal was discarded, and continues with block <next>
 //! ```
 //! An update is a rename, which is atomic and works on a full disk.
 //!
@@ -13,6 +14,8 @@
 //!     The range grows after a segment's first block is durable, and shrinks before a segment is
 //!     dropped.
 //! EXTENT-2. No block is reported durable before the range covers its segment.
+//! EXTENT-3. A journal never uses a sequence number again after it was discarded. So the count of a
+//!     directory's commits never falls.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,9 +23,9 @@ use std::sync::Arc;
 use quorate_protocol::GroupId;
 
 use crate::disk::{Disk, DiskError};
-use crate::journal::{JournalError, segment_name, sequence_of};
+use crate::journal::{JournalError, commits, segment_name, sequence_of};
 
-/// First and last segment, by their first sequence numbers; (0, 0): none.
+/// First and last segment, by their first sequence numbers. A last of 0 means none.
 type Segments = (u64, u64);
 
 fn name_of(group: GroupId, (first, last): Segments) -> String {
@@ -35,6 +38,13 @@ pub(crate) fn parse(name: &str) -> Option<(GroupId, Segments)> {
     let group = GroupId(parts.next()?.parse().ok()?);
     let segments = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
     (name_of(group, segments) == name).then_some((group, segments))
+}
+
+/// Returns the groups whose journals were discarded and not written since, with their commit counts.
+pub(crate) fn discarded(disk: &dyn Disk, home: &Path) -> Result<Vec<(GroupId, u64)>, DiskError> {
+    let names = disk.list(home)?;
+    let empty = names.iter().filter_map(|name| parse(name)).filter(|(_, (_, last))| *last == 0);
+    Ok(empty.filter_map(|(group, (next, _))| Some((group, next.checked_sub(1)?))).collect())
 }
 
 /// Checks that the journal in `dir` has the recorded segments.
@@ -71,7 +81,7 @@ pub(crate) struct Extent {
 
 impl Extent {
     /// Loads the extent of `group` from the data directory `home` and checks the journal in `dir`
-    /// against it.
+    /// against it. Completes a discard that a crash interrupted.
     ///
     /// # Errors
     /// See [`check`].
@@ -88,7 +98,43 @@ impl Extent {
         let of_group = names.iter().filter_map(|name| parse(name)).filter(|(of, _)| *of == group);
         let recorded = of_group.map(|(_, segments)| segments).max();
         check(disk.as_ref(), dir, recorded.unwrap_or_default())?;
-        Ok(Extent { disk, home: home.into(), group, recorded })
+        let extent = Extent { disk, home: home.into(), group, recorded };
+        extent.remove_discarded(dir)?;
+        Ok(extent)
+    }
+
+    /// Returns the lowest sequence number that a block may have (EXTENT-3).
+    pub(crate) fn sequence_min(&self) -> u64 {
+        self.recorded.map_or(1, |(first, _)| first.max(1))
+    }
+
+    /// Durably forgets the journal in `dir`, which must be closed, and removes its segments.
+    ///
+    /// # Errors
+    /// Fails if the last segment is unreadable, or with a disk error.
+    pub(crate) fn discard(&mut self, dir: &Path) -> Result<(), JournalError> {
+        let commits = commits(self.disk.as_ref(), dir)?;
+        if commits > 0 || self.disk.exists(&dir.join(segment_name(1)))? {
+            self.begin()?;
+            // The next block's number is skipped, because a segment may have it as its name.
+            self.record_range((self.sequence_min().max(commits + 2), 0))?;
+        }
+        Ok(self.remove_discarded(dir)?)
+    }
+
+    fn remove_discarded(&self, dir: &Path) -> Result<(), DiskError> {
+        let Some((next, 0)) = self.recorded else { return Ok(()) };
+        let names = match self.disk.list(dir) {
+            Err(error) if error.is_not_found() => vec![],
+            names => names?,
+        };
+        for name in names.iter().filter(|name| sequence_of(name).is_some_and(|first| first < next))
+        {
+            // Sync each removal, because out-of-order removals would leave a gap.
+            self.disk.remove(&dir.join(name))?;
+            self.disk.sync_dir(dir)?;
+        }
+        Ok(())
     }
 
     /// Creates the extent file if it does not exist.

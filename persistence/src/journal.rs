@@ -180,6 +180,13 @@ impl Journal {
         Ok((journal, records))
     }
 
+    /// Lets an empty journal continue the numbers of one that was discarded.
+    pub(crate) fn continue_at(&mut self, sequence: u64) {
+        if self.segments.is_empty() {
+            self.sequence_next = sequence;
+        }
+    }
+
     /// Returns the number of commits since the journal's creation. All are durable after `open` and
     /// after `sync`.
     pub fn commits(&self) -> u64 {

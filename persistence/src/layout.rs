@@ -21,14 +21,17 @@
 //! its promises, so its new directory is not a founder. It becomes a member only when its groups
 //! admit it.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_protocol::GroupId;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{DirLock, Disk, DiskError, Kind, remove_leftovers};
+use crate::extent;
 use crate::files::{FileError, read_atomic, write_atomic};
 use crate::journal::{JournalError, commits};
 use crate::pins::read_pins;
@@ -168,7 +171,8 @@ impl DataDir {
         self.path.join(LINEAGE_FILE)
     }
 
-    /// Returns the total number of commits in the journals of all groups.
+    /// Returns the total number of commits in the journals of all groups, including discarded
+    /// ones.
     ///
     /// # Errors
     /// Fails if a journal is unreadable.
@@ -178,7 +182,12 @@ impl DataDir {
             names => names?,
         };
         let groups = names.iter().filter_map(|name| name.strip_prefix('g')?.parse().ok());
-        groups.map(|group| commits(disk, &self.journal(group))).sum()
+        let mut counts: BTreeMap<_, _> = extent::discarded(disk, &self.path)?.into_iter().collect();
+        for group in groups {
+            let count = counts.entry(GroupId(group)).or_default();
+            *count = commits(disk, &self.journal(group))?.max(*count);
+        }
+        Ok(counts.values().sum())
     }
 
     /// Assigns the directory to another cluster. `foreign` lists addresses that do not belong to

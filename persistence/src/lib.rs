@@ -21,7 +21,7 @@
 //!
 //! # Invariants
 //! [`disk`] defines the disk guarantees DISK-1 to DISK-6. [`journal`] defines JOURNAL-1 to
-//! JOURNAL-5, and `extent` defines EXTENT-1 and EXTENT-2.
+//! JOURNAL-5, and `extent` defines EXTENT-1 to EXTENT-3.
 //!
 //! # Non-goals
 //! - Retries. After a failed write or sync the journal rejects all calls, and the node exits. Only

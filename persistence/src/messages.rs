@@ -39,6 +39,15 @@ pub enum JournalMessage {
         /// The first slot that is still needed.
         below: u64,
     },
+    /// From the node, after it has stopped a replica for good: durably forget the group's records
+    /// and subscribers, and free the space. A later `Open` finds the journal empty. The message may
+    /// be repeated, and must be repeated if a crash came before the reply.
+    Discard {
+        /// The group that owns the journal.
+        group: GroupId,
+        /// Receives the reply. The group's directory may be removed then.
+        reply: Sender<()>,
+    },
     /// From a group's wiring: report free space to its rsm, across restarts of either actor.
     Watch {
         /// The group that owns the journal.
@@ -54,7 +63,7 @@ pub enum JournalMessage {
     },
 }
 
-quorate_runtime::kinds!(JournalMessage { Open, Append, Trim, Watch, Look });
+quorate_runtime::kinds!(JournalMessage { Open, Append, Trim, Discard, Watch, Look });
 
 impl fmt::Display for JournalMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -64,6 +73,7 @@ impl fmt::Display for JournalMessage {
                 write!(f, "Append {group} #{number} {} records", records.len())
             }
             JournalMessage::Trim { group, below } => write!(f, "Trim {group} below={below}"),
+            JournalMessage::Discard { group, .. } => write!(f, "Discard {group}"),
             JournalMessage::Watch { group, .. } => write!(f, "Watch {group}"),
             JournalMessage::Look { .. } => f.write_str("Look"),
         }

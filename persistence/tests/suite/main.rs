@@ -3,11 +3,13 @@
 mod commits;
 mod crash_points;
 mod damage;
+mod discard;
 mod files;
 mod files_actor;
 mod harness;
 mod images;
 mod journal;
+mod journal_harness;
 mod layout;
 mod real;
 mod scripts;
