@@ -190,7 +190,14 @@ impl FilesActor {
     }
 
     fn step(&mut self, job: Job, me: Name) -> Result<Step, FileError> {
-        let Job { path, id, reply, work } = job;
+        let Job { path, id, reply, mut work } = job;
+        // The requester may remove a received file between two steps of its check.
+        if let Work::Lacking { cursor } | Work::Adopt { cursor, .. } = &mut work
+            && cursor.is_some()
+            && !self.disk.exists(&path)?
+        {
+            *cursor = None;
+        }
         let work = match work {
             Work::Save { sink, writer } => {
                 match self.save(&path, (sink, writer), id, &reply, me) {
