@@ -11,6 +11,7 @@ use serde_json::{Value as Json, json};
 use crate::exit::{Done, Failure, Kind};
 use crate::output;
 use crate::remote::{Client, RequestError};
+use crate::shards::placement;
 
 /// The reply timeout. The node's own deadline expires first.
 const LIMIT: Duration = Duration::from_secs(12);
@@ -114,6 +115,11 @@ fn manage(args: Args) -> Done {
             }
         }
     };
+    // The node that is asked may be the one that leaves.
+    let others = match args.what {
+        Action::Remove { .. } => clients(&args.node),
+        _ => vec![],
+    };
     match (ask(&args.node, LIMIT, &words)?, &args.what) {
         (answer, Action::List) => list(&args, &answer),
         (Value::Array(parts), _) => {
@@ -121,7 +127,10 @@ fn manage(args: Args) -> Done {
                 Some(Value::Bytes(text)) => String::from_utf8_lossy(text).into_owned(),
                 _ => String::new(),
             };
-            let (before, members) = (text(0) == "already", text(1));
+            let (before, mut members) = (text(0) == "already", text(1));
+            if let (Action::Remove { number }, "leaving") = (&args.what, text(0).as_str()) {
+                members = await_removal(&others, &named(number))?;
+            }
             let line = match (args.json, before) {
                 (true, _) => json!({ "members": members, "already_so": before }).to_string(),
                 (false, true) => format!("nothing changed; the members are {members}. {done}"),
@@ -132,6 +141,42 @@ fn manage(args: Args) -> Done {
         }
         (other, _) => Err(strange(&other)),
     }
+}
+
+/// The client addresses of this node and of the members that it knows.
+fn clients(node: &str) -> Vec<String> {
+    let listed = ask(node, LIMIT, &["MEMBERS".to_string(), "LIST".to_string()]).ok();
+    let first = listed.and_then(|answer| read(&answer)?.into_iter().next());
+    let members = first.into_iter().flat_map(|group| group.members).map(|member| member.client);
+    [node.to_string()].into_iter().chain(members).collect()
+}
+
+/// Shows how a node's replicas move away, until it is removed. Returns the members then.
+fn await_removal(clients: &[String], node: &str) -> Result<String, Failure> {
+    let mut asked = &clients[0];
+    placement::follow(|| {
+        let answer = |client| Some((client, placement::progress(String::as_str(client)).ok()??));
+        let text = format!(
+            "no node answers, but {node} goes on leaving; `quorate shards` shows how far it is"
+        );
+        let (client, now) =
+            clients.iter().find_map(answer).ok_or(Failure::new(Kind::Unknown, text))?;
+        asked = client;
+        Ok(Some(now).filter(|now| now.nodes.iter().any(|one| format!("n{}", one.node) == node)))
+    })?;
+    // MEMBERSHIP-3. The repeated request returns once the others can do without the node.
+    let words = ["MEMBERS", "REMOVE", node].map(String::from);
+    let confirmed = |client: &String| match ask(client, LIMIT, &words) {
+        Ok(Value::Array(parts)) => match &parts[..] {
+            [_, Value::Bytes(members)] => Some(String::from_utf8_lossy(members).into_owned()),
+            _ => None,
+        },
+        _ => None,
+    };
+    let text = format!(
+        "{node} has given away its replicas; `quorate members list` shows whether it is removed"
+    );
+    [asked].into_iter().chain(clients).find_map(confirmed).ok_or(Failure::new(Kind::Unknown, text))
 }
 
 fn strange(answer: &Value) -> Failure {

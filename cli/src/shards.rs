@@ -3,11 +3,13 @@
 //! A change is committed once the shardmaster has it. The command then shows the migration until
 //! all shards have arrived. Interrupting the command does not affect the migration.
 
+pub(crate) mod placement;
+
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args as ClapArgs, Subcommand};
+use clap::{Args as ClapArgs, Subcommand, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::{ErrorCode, Value};
 use quorate_dashboard::GroupStatus;
@@ -29,7 +31,7 @@ const LINE: Duration = Duration::from_secs(2);
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    what: Action,
+    what: Option<Action>,
     /// Client address of a node
     #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:7001")]
     node: String,
@@ -50,6 +52,25 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
+    /// Show what each node carries, and what moves [default]
+    Status {
+        /// Show the progress until nothing moves any more
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Let the store make and place its groups by itself. A fourth node that joins does this too
+    Divide,
+    /// Let the moves under way end, and begin no others
+    Pause,
+    /// End a pause, and the effect of join, leave and move
+    Resume,
+    /// Change a setting of a divided store
+    Set {
+        /// The setting
+        setting: Setting,
+        /// Its value
+        value: u32,
+    },
     /// Show which group serves which shards
     Query {
         /// The number of a configuration [default: the newest]
@@ -81,6 +102,16 @@ enum Action {
     Rebalance,
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Setting {
+    /// How many nodes hold each key
+    Replicas,
+    /// The number of groups; 0 lets it follow the number of nodes
+    Groups,
+    /// The seconds after which a silent node is removed, if the others can take its replicas
+    LostAfter,
+}
+
 /// Runs `quorate shards`.
 pub(crate) fn run(args: Args) -> Done {
     let json = args.json;
@@ -89,7 +120,23 @@ pub(crate) fn run(args: Args) -> Done {
 
 fn change(args: Args) -> Done {
     let mut words: Vec<String> = vec!["SHARDS".into()];
-    match &args.what {
+    let steer = |words: &[&str]| {
+        ask(
+            &args.node,
+            &["SHARDS"].iter().chain(words).map(ToString::to_string).collect::<Vec<_>>(),
+        )?;
+        // The node's next survey shows the change.
+        clock::pause(2 * LOOK);
+        status(&args, !args.no_wait && words != ["PAUSE"])
+    };
+    match args.what.as_ref().unwrap_or(&Action::Status { wait: false }) {
+        Action::Status { wait } => return status(&args, *wait),
+        Action::Divide => return steer(&["DIVIDE"]),
+        Action::Pause => return steer(&["PAUSE"]),
+        Action::Resume => return steer(&["RESUME"]),
+        Action::Set { setting, value } => {
+            return steer(&["SET", &format!("{setting:?}"), &value.to_string()]);
+        }
         Action::Query { number } => {
             words.push("QUERY".into());
             words.extend(number.map(|number| number.to_string()));
@@ -128,6 +175,22 @@ fn change(args: Args) -> Done {
         }
         configuration => show(&configuration, args.json),
     }
+}
+
+/// Prints the placement, at once or when it has come to rest.
+fn status(args: &Args, waits: bool) -> Done {
+    if waits {
+        placement::follow(|| Ok(placement::progress(&args.node)?.filter(|now| !now.settled)))?;
+    }
+    let text = match placement::progress(&args.node)? {
+        now if args.json => json!(now).to_string(),
+        Some(now) => placement::describe(&now),
+        None => "the store does not place its groups by itself. It begins to when a node joins beyond the number of \
+                 replicas, or with `quorate shards divide`"
+            .into(),
+    };
+    let _ = output::say(text.trim_end());
+    Ok(())
 }
 
 fn done(json: bool, line: &str) -> Done {

@@ -58,6 +58,10 @@ pub(crate) struct Args {
     /// run in three
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=16))]
     groups: Option<u32>,
+    /// Begin undivided on three servers, while others join and leave. By default a soak does so in
+    /// one run in three
+    #[arg(long, conflicts_with = "groups")]
+    grow: bool,
     /// Run consecutive seeds for this long, or until one fails
     #[arg(long, value_name = "MINUTES", value_parser = minutes)]
     soak: Option<Duration>,
@@ -111,7 +115,8 @@ fn plan(args: &Args, engine: Engine, seed: u64) -> Plan {
     let several = args.soak.is_some() || args.seeds.is_some();
     let by_seed = if several && seed.is_multiple_of(3) { 3 } else { 0 };
     let groups = args.groups.unwrap_or(by_seed);
-    Plan { engine, seed, steps, faults, servers: args.servers, groups }
+    let grows = args.grow || several && args.groups.is_none() && seed % 3 == 1;
+    Plan { engine, seed, steps, faults, servers: args.servers, groups, grows }
 }
 
 fn once(args: &Args) -> Done {

@@ -298,6 +298,7 @@ fn role_number(role: Role) -> u8 {
         Role::ShardMaster => 15,
         Role::Membership => 16,
         Role::Monitor => 17,
+        Role::Placement => 18,
     }
 }
 
@@ -320,6 +321,7 @@ fn role_of(number: u8) -> Result<Role, FrameError> {
         15 => Role::ShardMaster,
         16 => Role::Membership,
         17 => Role::Monitor,
+        18 => Role::Placement,
         _ => return Err(FrameError::UnknownRole(number)),
     })
 }

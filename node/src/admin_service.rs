@@ -1,42 +1,43 @@
-//! Handles operators' membership requests, and announces changes within the node.
+//! Handles operators' requests about the cluster's nodes.
 //!
 //! ```text
 //!   gateway -- Manage --> here: a linearizable read, to avoid acting on stale state
 //!                          `-- Manage --> membership --> ... chosen --> the reply
-//!   engine -- Configured --> here --> links, gateway, clerk, and the members file
 //! ```
+//!
+//! A node that joins beyond the number of replicas divides the store first. A node of a divided store is removed by the
+//! placement actor, after its replicas have moved.
 
-use std::{
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
-use quorate_clerk::{Message as ToClerk, Outcome};
-use quorate_cluster::{ClusterHandle, Message as ToCluster};
+use quorate_clerk::{CallOutcomes, Message as ToClerk, Outcome};
 use quorate_dashboard::GroupStatus;
-use quorate_gateway::{
-    GroupMembers, Manage, Managed, Member as ClientMember, MemberView, Message as ToGateway,
-};
+use quorate_gateway::{GroupMembers, Manage, Managed, MemberView};
 use quorate_kvserver::Op;
 use quorate_membership::{ChangeOutcome, Message as ToMembership};
-use quorate_persistence::{FileEvent, FilesMessage, Writer};
-use quorate_protocol::{Address, Change, Configuration, GroupId, Name, NodeId};
+use quorate_placement::{Message as ToPlacement, Placer, Progress};
+use quorate_protocol::{
+    Address, Change, Configuration, FeatureLevel, GroupId, Name, NodeId, Protocol,
+};
 use quorate_runtime::{Directory, Mailbox, Sender};
+use quorate_shardmaster::{Command, Reply, Setting};
 use tokio::{
     sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use crate::{
     ask::ask,
     config::NodeConfig,
-    groups::GROUP,
-    peer_directory::{self, PeerDirectory},
+    groups::{GROUP, MASTERS},
+    links::Links,
+    members::Shared,
     reachable::Reachable,
     replicas::Replicas,
 };
 
+/// The interval at which a call looks whether its change has taken effect.
+const LOOK: Duration = Duration::from_millis(20);
 /// The timeout of a membership change, after which its outcome is unknown. A change may have to
 /// wait for a checkpoint.
 const CHANGE: Duration = Duration::from_secs(10);
@@ -44,83 +45,6 @@ const CHANGE: Duration = Duration::from_secs(10);
 const CHECKSUM: Duration = Duration::from_secs(5);
 /// The maximum number of membership calls in flight.
 const CALLS_MAX: usize = 64;
-
-/// Describes a node to clients, by its addresses.
-pub(crate) type Describe = Arc<dyn Fn(NodeId, &Address) -> ClientMember + Send + Sync>;
-
-/// The subscribers to membership changes.
-pub(crate) struct Subscribers {
-    pub(crate) links: Arc<dyn Fn() -> Option<ClusterHandle> + Send + Sync>,
-    pub(crate) gateway: Mailbox<ToGateway>,
-    pub(crate) clerk: Mailbox<ToClerk>,
-    pub(crate) files: Mailbox<FilesMessage>,
-    pub(crate) file: PathBuf,
-    pub(crate) describe: Describe,
-}
-
-/// The peer directory of a node, and its subscribers.
-#[derive(Clone)]
-pub(crate) struct Shared(Arc<(Mutex<PeerDirectory>, Subscribers)>);
-
-impl Shared {
-    pub(crate) fn new(peer_directory: PeerDirectory, subscribers: Subscribers) -> Self {
-        Shared(Arc::new((Mutex::new(peer_directory), subscribers)))
-    }
-
-    /// Locks and returns the peer directory.
-    pub(crate) fn peer_directory(&self) -> MutexGuard<'_, PeerDirectory> {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The engine reports configurations here. New ones go to the subscribers.
-    pub(crate) fn configured(&self) -> Sender<Configuration> {
-        let shared = self.clone();
-        Sender::from_fn(move |from, configuration: Configuration| {
-            let mut peer_directory = shared.peer_directory();
-            if !peer_directory.learn(&configuration) {
-                return;
-            }
-            let file = peer_directory
-                .is_worth_a_file()
-                .then(|| peer_directory::encode(peer_directory.newest()));
-            drop(peer_directory);
-            shared.tell(from);
-            if let Some(bytes) = file {
-                let Subscribers { files, file, .. } = &shared.0.1;
-                let (path, writer) = (file.clone(), Writer::of(bytes));
-                // The save is best effort: without the file, the node finds its peers a little
-                // later.
-                let reply = Sender::from_fn(|_, _: FileEvent| {});
-                files.send(from, FilesMessage::Save { path, id: 0, writer, reply });
-            }
-        })
-    }
-
-    /// Sends the current members to the links, the clerk and the gateway.
-    pub(crate) fn tell(&self, me: Name) {
-        let peers = self.peer_directory().peers();
-        if let Some(links) = (self.0.1.links)() {
-            links.mailbox().send(me, ToCluster::Peers(peers));
-        }
-        self.tell_clerk(me);
-        self.tell_gateway(me);
-    }
-
-    /// Sends the current servers to the clerk. A restarted clerk needs them again.
-    pub(crate) fn tell_clerk(&self, me: Name) {
-        let servers = self.peer_directory().servers();
-        if !servers.is_empty() {
-            self.0.1.clerk.send(me, ToClerk::Nodes(GROUP, servers));
-        }
-    }
-
-    /// Sends the current members to the gateway. A restarted gateway needs them again.
-    pub(crate) fn tell_gateway(&self, me: Name) {
-        let Subscribers { gateway, describe, .. } = &self.0.1;
-        let (own, peers) = self.peer_directory().clients(|node, address| describe(node, address));
-        gateway.send(me, ToGateway::Members { own, peers });
-    }
-}
 
 /// Handles operators' membership requests.
 #[derive(Clone)]
@@ -130,6 +54,8 @@ pub(crate) struct AdminService {
     pub(crate) clerk: Mailbox<ToClerk>,
     pub(crate) memberships: Directory<ToMembership>,
     pub(crate) replicas: Replicas,
+    pub(crate) placement: Mailbox<ToPlacement>,
+    pub(crate) links: Links,
     pub(crate) reachable: Reachable,
     pub(crate) shared: Shared,
 }
@@ -174,24 +100,158 @@ impl AdminService {
             let _ = self.catch_up().await;
             return Managed::Members(self.list().await);
         }
-        if self.config.sharding.is_some() {
-            return Managed::Refused(
-                "this store is divided: in this version the members of its groups cannot change"
-                    .into(),
-            );
+        if call == Manage::Placement {
+            return self.progress().await.map_or(Managed::NoPlacement, |progress| {
+                Managed::Placement(serde_json::to_string(&progress).unwrap_or_default())
+            });
         }
+        let limit = CHANGE.max(Duration::from_millis(self.config.request_deadline_ms));
+        match timeout(limit, self.manage(&call)).await {
+            Ok(Ok(managed) | Err(managed)) => managed,
+            Err(_) => self.unfinished(&call).await,
+        }
+    }
+
+    async fn manage(&self, call: &Manage) -> Result<Managed, Managed> {
         if !self.catch_up().await {
-            return Managed::NoQuorum;
+            return Err(Managed::NoQuorum);
         }
-        match self.change(&call) {
-            Ok(change) => self.make(change).await,
-            Err(managed) => managed,
+        let was_divided = self.is_divided();
+        if !was_divided && !self.divides(call).await? {
+            let change = self.change(call)?;
+            let (now, before) = self.make(GROUP, &change).await?;
+            // Another node may have divided the store meanwhile. The group's members then say nothing about the cluster.
+            if now.division.is_none() {
+                return Ok(self.made(&change, &now, before));
+            }
+        } else if !was_divided {
+            self.divide().await?;
         }
+        while !self.progress().await.is_some_and(|progress| progress.configuration > 0) {
+            sleep(LOOK).await;
+        }
+        if *call == Manage::Divide {
+            let members = self.shared.peer_directory().newest().to_string();
+            return Ok(if was_divided {
+                Managed::AlreadySo(members)
+            } else {
+                Managed::Done(members)
+            });
+        }
+        let change = self.change(call)?;
+        if let Change::Remove(node) = change
+            && self.shared.peer_directory().newest().member_at(node).is_some()
+        {
+            return self.drain(node).await;
+        }
+        let (now, before) = self.make(MASTERS, &change).await?;
+        Ok(self.made(&change, &now, before))
+    }
+
+    /// Whether a call has to divide the store first.
+    async fn divides(&self, call: &Manage) -> Result<bool, Managed> {
+        let status = self.replicas.ask(self.me);
+        let groups: Vec<GroupStatus> =
+            ask(|reply| status.send(self.me, reply)).await.unwrap_or_default();
+        let has_level =
+            groups.iter().all(|group| group.status.feature_level >= FeatureLevel::GROWTH);
+        let machines = self.shared.peer_directory().machines();
+        if self.config.sharding.is_none() && *call != Manage::Divide {
+            let Manage::Join(ticket, _) = call else { return Ok(false) };
+            let is_new = self.shared.peer_directory().newest().joined(*ticket).is_none();
+            // An even number of replicas tolerates no more failures than the odd one below, so it grows first.
+            return Ok(has_level && is_new && machines.len() >= 3 && machines.len() % 2 == 1);
+        }
+        // Some nodes of a sharded store may share no group with this one.
+        let is_new = |node: &NodeId| {
+            let protocol = self.links.get().and_then(|links| links.counters().of(*node).protocol());
+            *node == self.me.node || protocol.is_none_or(|protocol| protocol >= Protocol::GROWTH)
+        };
+        match has_level && machines.iter().all(is_new) {
+            true => Ok(true),
+            false => Err(Managed::Refused(format!(
+                "this needs feature level {} in all groups: upgrade all nodes, and see `quorate status`",
+                FeatureLevel::GROWTH
+            ))),
+        }
+    }
+
+    /// Hands the cluster's nodes to the shardmaster's group.
+    async fn divide(&self) -> Result<(), Managed> {
+        let (group, machines) = match self.config.sharding {
+            None => (GROUP, vec![]),
+            Some(_) => {
+                let known = self.shared.peer_directory();
+                (
+                    MASTERS,
+                    known.machines().into_iter().map(|node| (node, known.address(node))).collect(),
+                )
+            }
+        };
+        self.make(group, &Change::Divide(machines)).await.map(|_| ())
+    }
+
+    /// Has a node give away its replicas, and waits until it is removed.
+    async fn drain(&self, node: NodeId) -> Result<Managed, Managed> {
+        let progress = self.progress().await.unwrap_or_default();
+        let rest = progress.nodes.iter().filter(|other| other.node != node.0 && !other.leaving);
+        if 2 * rest.clone().filter(|other| other.live).count() <= rest.count() {
+            return Err(Managed::Refused(format!(
+                "without {node} no majority of the nodes would answer. Start the others first, or remove them instead"
+            )));
+        }
+        match self.administer(Command::Set(Setting::Leave(node))).await {
+            Some(Outcome::Done(Reply::Done { .. })) => {}
+            Some(Outcome::Done(Reply::Refused(why))) => {
+                return Err(Managed::Refused(why.to_string()));
+            }
+            _ => return Err(Managed::Unknown),
+        }
+        loop {
+            let now = self.shared.peer_directory().newest().clone();
+            if now.member_at(node).is_none() && !now.is_joint() {
+                // MEMBERSHIP-3. The reply waits until the others can do without the node.
+                let (now, _) = self.make(MASTERS, &Change::Remove(node)).await?;
+                return Ok(Managed::Done(now.to_string()));
+            }
+            if node == self.me.node && self.replicas.members().len() == 1 {
+                // This node stops when it is removed, and could not answer then.
+                return Ok(Managed::Leaving(now.to_string()));
+            }
+            sleep(LOOK).await;
+        }
+    }
+
+    /// The answer to a call that has run out of time.
+    async fn unfinished(&self, call: &Manage) -> Managed {
+        let nodes = self.progress().await.unwrap_or_default().nodes;
+        match nodes.iter().any(|one| one.leaving && *call == Manage::Remove(NodeId(one.node))) {
+            true => Managed::Leaving(self.shared.peer_directory().newest().to_string()),
+            false => Managed::Unknown,
+        }
+    }
+
+    async fn progress(&self) -> Option<Progress> {
+        ask(|reply| self.placement.inspect(Placer::progress, reply)).await?
+    }
+
+    async fn administer(&self, command: Command) -> Option<Outcome<Reply>> {
+        let call = |reply| {
+            self.clerk.send(self.me, ToClerk::Administer { calls: vec![(0, command)], reply })
+        };
+        let outcomes: CallOutcomes = ask(call).await?;
+        outcomes.into_iter().next().map(|(_, outcome)| outcome)
     }
 
     /// Performs a linearizable read, so that this node has all earlier decisions. Returns false
     /// without a majority.
     async fn catch_up(&self) -> bool {
+        if self.is_divided() {
+            return matches!(
+                self.administer(Command::Query { number: None }).await,
+                Some(Outcome::Done(_))
+            );
+        }
         let read = |reply| {
             let ops = vec![(0, Op::count((0, 0)))];
             self.clerk.send(self.me, ToClerk::Submit { ops, reply });
@@ -210,7 +270,7 @@ impl AdminService {
             Manage::Join(ticket, address) => (now.joined(*ticket), Some(address)),
             Manage::Add(node, address) => (Some(*node), Some(address)),
             Manage::Replace(node, address) => (Some(*node), address.as_ref()),
-            Manage::List | Manage::Checksum(..) | Manage::Remove(_) => (None, None),
+            _ => (None, None),
         };
         if let Some(Address { peer, .. }) = wanted
             && let Some(other) = peer_directory.at(peer).filter(|other| Some(*other) != own)
@@ -220,7 +280,9 @@ impl AdminService {
             ));
         }
         match call {
-            Manage::List | Manage::Checksum(..) => refused("a question changes nothing".into()),
+            Manage::List | Manage::Checksum(..) | Manage::Placement | Manage::Divide => {
+                refused("this changes no members".into())
+            }
             Manage::Remove(node) => Ok(Change::Remove(*node)),
             Manage::Join(ticket, address) => {
                 Ok(Change::Join { ticket: *ticket, address: address.clone() })
@@ -244,20 +306,23 @@ impl AdminService {
         }
     }
 
-    async fn make(&self, change: Change) -> Managed {
-        let Some(membership) = self.memberships.here(GROUP) else {
-            return Managed::Refused("this node has no replica: ask another one".into());
+    /// Changes the members of a group. Returns them, and whether the change had been made before.
+    async fn make(
+        &self,
+        group: GroupId,
+        change: &Change,
+    ) -> Result<(Configuration, bool), Managed> {
+        let Some(membership) = self.memberships.here(group) else {
+            return Err(Managed::Refused(format!(
+                "this node has no replica of {group}: ask another one"
+            )));
         };
-        let limit = CHANGE.max(Duration::from_millis(self.config.request_deadline_ms));
-        let asked = ask(|reply| {
-            let change = change.clone();
-            membership.send(self.me, ToMembership::Manage { change, reply });
-        });
-        match timeout(limit, asked).await {
-            Ok(Some(ChangeOutcome::Done(now))) => self.made(&change, &now, false),
-            Ok(Some(ChangeOutcome::AlreadySo(now))) => self.made(&change, &now, true),
-            Ok(Some(ChangeOutcome::Refused(why))) => Managed::Refused(why),
-            Ok(Some(ChangeOutcome::Unknown) | None) | Err(_) => Managed::Unknown,
+        let change = change.clone();
+        match ask(|reply| membership.send(self.me, ToMembership::Manage { change, reply })).await {
+            Some(ChangeOutcome::Done(now)) => Ok((now, false)),
+            Some(ChangeOutcome::AlreadySo(now)) => Ok((now, true)),
+            Some(ChangeOutcome::Refused(why)) => Err(Managed::Refused(why)),
+            Some(ChangeOutcome::Unknown) | None => Err(Managed::Unknown),
         }
     }
 
@@ -287,7 +352,7 @@ impl AdminService {
             (self.reachable.all(), self.shared.peer_directory(), self.me.node);
         let groups = known.into_iter().map(|(group, (own, now))| {
             let status = status.iter().find(|status| status.group == group.0);
-            let now = if now.voters.is_empty() && !self.is_divided() {
+            let now = if now.voters.is_empty() && self.shared.directory() == Some(group) {
                 peer_directory.newest()
             } else {
                 &now
@@ -319,11 +384,6 @@ impl AdminService {
     }
 
     fn is_divided(&self) -> bool {
-        self.config.sharding.is_some()
+        self.shared.directory() == Some(MASTERS)
     }
-}
-
-/// Whether this group's members define the cluster's nodes. That holds only for an unsharded store.
-pub(crate) fn watched(config: &NodeConfig, group: GroupId) -> bool {
-    config.sharding.is_none() && group == GROUP
 }

@@ -17,9 +17,9 @@ use quorate_runtime::{Mailbox, Sender};
 use quorate_shardmaster::Configuration;
 
 use crate::{
-    admin_service::{Describe, Shared},
     config::NodeConfig,
     groups::MASTERS,
+    members::{Describe, Shared},
     peer_directory::PeerDirectory,
     reachable::Reachable,
     replicas::Replicas,

@@ -427,9 +427,6 @@ impl NodeConfig {
         if self.bootstrap && self.nodes.iter().any(|peer| peer.joined && peer.node == self.node) {
             return invalid(format!("node {} has joined: remove `bootstrap = true`", self.node));
         }
-        if self.sharding.is_some() && self.nodes.iter().any(|peer| peer.joined) {
-            return invalid("no node can join a store that is divided in this version".into());
-        }
         if !numbers.contains(&self.node) {
             return invalid(format!("node {} is not in `nodes`; add it", self.node));
         }

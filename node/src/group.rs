@@ -202,7 +202,7 @@ pub fn kv_group(services: &Services, config: &GroupConfig) -> KvGroup {
         sharded.then(|| PendingActor::<MigratorActor>::new(node, config.name(Role::Migrator)));
     let migrator = migrator_actor.as_ref().map(|pending| pending.mailbox());
     let id = config.group;
-    let empty: Empty<Machine> = match sharded {
+    let empty: Empty<Machine> = match sharded && !config.began_whole {
         true => Arc::new(move || Machine::of_group(id)),
         false => Arc::new(Machine::whole),
     };
@@ -260,7 +260,11 @@ pub fn master_group(
     let pending = PendingActor::<ShardMasterActor>::new(node, config.name(Role::ShardMaster));
     let service = pending.mailbox();
     let empty: Empty<ShardMaster> = Arc::new(ShardMaster::default);
-    let watcher = Some(service.sender());
+    let (to, revised) = (service.sender(), config.revised.clone());
+    let watcher = Some(Sender::from_fn(move |from, changed: StateChanged| {
+        to.send(from, changed);
+        revised.iter().for_each(|revised| revised.send(from, ()));
+    }));
     let mut group = replicated(node, config, empty, watcher, transport, journal, files);
     group.inboxes.insert(service.name(), service.inbox());
     directories.masters.add(service.clone());

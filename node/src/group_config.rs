@@ -12,7 +12,7 @@ use quorate_migrator::{Config as MigratorConfig, PIECE_BYTES};
 use quorate_persistence::Room;
 use quorate_proposer::{Limits, Timing};
 use quorate_protocol::{
-    Configuration, FeatureLevel, GroupId, Member, Name, NodeId, Role,
+    Configuration, FeatureLevel, Generation, GroupId, Member, Name, NodeId, Role,
     log::{Request, Testimony},
 };
 use quorate_raft::Message as ToRaft;
@@ -35,6 +35,12 @@ pub struct GroupConfig {
     pub engine: Kind,
     /// The nodes of the group when it was formed.
     pub nodes: Vec<NodeId>,
+    /// Their generations at that time. Only a group that was made while the cluster ran has any.
+    pub generations: BTreeMap<NodeId, Generation>,
+    /// Whether the group began with all keys, although it may get a shardmaster.
+    pub began_whole: bool,
+    /// In the shardmaster's group: gets each change of the machine.
+    pub revised: Option<Sender<()>>,
     /// Other machines believed to be current members.
     pub joined: Vec<NodeId>,
     /// The members when this node joined; `None` for a founder.
@@ -102,6 +108,9 @@ impl GroupConfig {
             me,
             engine,
             nodes,
+            generations: BTreeMap::new(),
+            began_whole: false,
+            revised: None,
             joined: vec![],
             admitted: None,
             configured: None,
@@ -118,6 +127,11 @@ impl GroupConfig {
             migrator,
             loan_patience: times.loan_patience,
         }
+    }
+
+    /// Returns the group's first configuration.
+    pub(crate) fn formation(&self) -> Configuration {
+        Configuration { lives: self.generations.clone(), ..Configuration::of(self.nodes.clone()) }
     }
 
     /// Returns the group's machines known at startup.

@@ -1,9 +1,13 @@
 //! The groups of the cluster, as its configuration names them.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use quorate_clerk::{Administered, Message as ToClerk, Outcome};
-use quorate_protocol::{FeatureLevel, GroupId, Name, NodeId};
+use quorate_persistence::DataDir;
+use quorate_protocol::{FeatureLevel, GroupId, Member, Name, NodeId};
 use quorate_runtime::Mailbox;
 use quorate_shardmaster::{Command, Reply};
 
@@ -11,8 +15,6 @@ use crate::{
     ask::ask,
     config::{NodeConfig, Reads, Sharding},
     group_config::GroupConfig,
-    peer_directory::PeerDirectory,
-    resources::Resources,
 };
 
 /// The only group of an unsharded store.
@@ -34,38 +36,39 @@ pub(crate) fn masters(config: &NodeConfig) -> Vec<NodeId> {
     nodes.copied().map(NodeId).collect()
 }
 
-/// Returns the configurations of this node's replicas, including the shardmaster's.
-pub(crate) fn group_configs(
-    resources: &Resources,
-    peer_directory: &PeerDirectory,
-) -> Vec<GroupConfig> {
-    let lossy = resources.config.lossy_network;
-    let config = |group: GroupId, nodes: Vec<NodeId>| {
-        let (engine, checkpoints) = (resources.config.engine, resources.dir.checkpoint(group.0));
-        let mut config = GroupConfig::new(engine, group, resources.me, nodes, checkpoints, lossy);
-        config.rsm.log_bytes_max = resources.config.log_bytes_max;
-        config.rsm.reads_in_log = resources.config.reads == Reads::Log;
-        // The client learns before its deadline that the operation was not executed.
-        config.loan_patience = Duration::from_millis(resources.config.request_deadline_ms) * 3 / 4;
-        config.agreed_level_max =
-            resources.config.feature_level_max.unwrap_or(FeatureLevel::NEWEST);
-        config
+/// The number of shards that an undivided store is divided into. They split further when needed.
+pub(crate) const SHARDS: u16 = 64;
+
+/// Returns the groups that the store began with, and their founders. A sharded store has the shardmaster's too.
+pub(crate) fn first_groups(config: &NodeConfig) -> BTreeMap<GroupId, Vec<NodeId>> {
+    let founders = config.nodes.iter().filter(|peer| !peer.joined).map(|peer| NodeId(peer.node));
+    let founders: BTreeSet<NodeId> = founders.collect();
+    let mut groups = groups(config.sharding.as_ref());
+    match groups.is_empty() {
+        true => groups.insert(GROUP, founders.into_iter().collect()),
+        false => groups.insert(MASTERS, masters(config)),
     };
-    let masters = masters(&resources.config);
-    if masters.is_empty() {
-        let mut config = config(GROUP, peer_directory.founders());
-        config.joined = peer_directory.machines();
-        return vec![config];
-    }
-    let me = resources.me.node;
-    let own = groups(resources.config.sharding.as_ref()).into_iter();
-    let own = own.filter(|(_, nodes)| nodes.contains(&me)).map(|(group, nodes)| {
-        let mut config = config(group, nodes);
-        config.migrator.masters = masters.clone();
-        config
-    });
-    let master = masters.contains(&me).then(|| config(MASTERS, masters.clone()));
-    master.into_iter().chain(own).collect()
+    groups
+}
+
+/// Returns the configuration of this node's replica of a group, which these machines have founded.
+pub(crate) fn group_config(
+    (settings, dir, me): (&NodeConfig, &DataDir, Member),
+    group: GroupId,
+    founders: Vec<NodeId>,
+) -> GroupConfig {
+    let (checkpoints, lossy) = (dir.checkpoint(group.0), settings.lossy_network);
+    let mut config = GroupConfig::new(settings.engine, group, me, founders, checkpoints, lossy);
+    config.rsm.log_bytes_max = settings.log_bytes_max;
+    config.rsm.reads_in_log = settings.reads == Reads::Log;
+    // The client learns before its deadline that the operation was not executed.
+    config.loan_patience = Duration::from_millis(settings.request_deadline_ms) * 3 / 4;
+    config.agreed_level_max = settings.feature_level_max.unwrap_or(FeatureLevel::NEWEST);
+    config.began_whole = settings.sharding.is_none() && group == GROUP;
+    // A store that is divided later has a shardmaster on every node.
+    config.migrator.masters =
+        if settings.sharding.is_some() { masters(settings) } else { vec![me.node] };
+    config
 }
 
 /// The retry delay while setting up the shards.

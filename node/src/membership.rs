@@ -13,7 +13,7 @@ use quorate_membership::{
 };
 use quorate_persistence::{Disk, read_atomic};
 use quorate_protocol::{
-    Configuration, GroupId, Name, NodeId, Role,
+    Configuration, GroupId, Member, Name, NodeId, Role,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_runtime::{Inbox, Mailbox, PendingActor, Sender};
@@ -133,9 +133,9 @@ impl GroupReplica {
         mut config: GroupConfig,
         (begin, gone): JoinEvents<'_>,
     ) -> Result<GroupReplica, String> {
-        let me = config.me;
+        let me = Member { node: config.me.node.home(), ..config.me };
         let member_state = match founder || is_planted(Bug::BlankKeepsItsName) {
-            true => MembershipState::Member(me.node),
+            true => MembershipState::Member(config.me.node),
             false => match read_atomic(disk, &record).map_err(|error| error.to_string())? {
                 None => MembershipState::Blank,
                 Some(bytes) => {
@@ -195,8 +195,20 @@ impl GroupReplica {
         Ok(GroupReplica { config, membership, shared, abort })
     }
 
+    /// Whether these members give this name to this replica.
+    pub(crate) fn is_named(&self, node: NodeId, members: &Configuration) -> bool {
+        members.admitted(self.config.me) == Some(node)
+    }
+
+    /// Takes the name under which the group has admitted the node.
+    pub(crate) fn admitted(mut self, node: NodeId, members: Configuration) -> Self {
+        tracing::info!(group = %self.config.group, %node, "joined: {members}");
+        (self.config.me.node, self.config.admitted) = (node, Some(members));
+        self
+    }
+
     /// Starts the replica by calling `start`.
-    fn begin(self, start: &mut Start<'_>) -> Result<(), String> {
+    pub(crate) fn begin(self, start: &mut Start<'_>) -> Result<(), String> {
         let GroupReplica { config, membership, shared, .. } = self;
         shared.lock().membership = MembershipState::Member(config.me.node);
         let replica = start(config)?;
@@ -236,11 +248,8 @@ pub async fn wait(
 ) {
     while let Some((group, node, configuration)) = begun.recv().await {
         // A restarted membership actor may report the admission twice.
-        let Some(mut replica) = awaited.remove(&group) else { continue };
-        tracing::info!(%group, %node, "joined: {configuration}");
-        replica.config.me.node = node;
-        replica.config.admitted = Some(configuration);
-        if let Err(why) = replica.begin(&mut start) {
+        let Some(replica) = awaited.remove(&group) else { continue };
+        if let Err(why) = replica.admitted(node, configuration).begin(&mut start) {
             tracing::error!(%group, "cannot start the replica: {why}");
         }
     }

@@ -10,7 +10,7 @@ use quorate_proposer::{
     Wiring as ProposerWiring,
 };
 use quorate_protocol::{
-    Configuration, Role,
+    Role,
     log::{Event, Request},
 };
 use quorate_runtime::{Mailbox, Node, Peers, PendingActor, Sender, Transport};
@@ -96,7 +96,7 @@ fn roles(
     let (group, me) = (config.group, acceptor.name());
     let wiring = AcceptorWiring { proposers: proposers.sender(), learner: learner.sender() };
     let (journal, durability) = (journal.clone(), acceptor.sender());
-    let newcomer = config.me.node.life() > 0;
+    let newcomer = config.me.node.life() > 0 && !config.formation().votes(config.me.node);
     let mut aborts = vec![acceptor_actor.spawn(move |_| {
         let journal = GroupJournal::new(group, journal.clone(), durability.clone());
         AcceptorActor::new(me, newcomer, journal, wiring.clone())
@@ -108,13 +108,13 @@ fn roles(
         proposers: proposers.sender(),
         log: log.clone(),
     };
-    let formation = Configuration::of(config.nodes.iter().copied());
+    let formation = config.formation();
     // A member that joined later learns earlier configurations from the log or a checkpoint.
     let initial = config.admitted.clone().unwrap_or_else(|| formation.clone());
     let (timing, me) = (config.learner_timing, config.me);
     aborts.push(learner_actor.spawn(move |_| {
         let core = Learner::new(me.node, initial.clone(), mode, timing);
-        LearnerActor::new(core, wiring.clone())
+        LearnerActor::new(if newcomer { core } else { core.of_founder() }, wiring.clone())
     }));
 
     let wiring = ProposerWiring { acceptors, learners, proposers, log };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_persistence::JournalMessage;
-use quorate_protocol::{Configuration, Role, log::Event};
+use quorate_protocol::{Role, log::Event};
 use quorate_raft::{Config, Message, Peer, RaftActor, Wiring};
 use quorate_runtime::{Mailbox, Node, Peers, PendingActor, Sender, Transport};
 
@@ -26,7 +26,7 @@ pub(crate) fn engine(
     let peer = Config {
         me: config.me.node,
         // This holds for later members too, since a checkpoint is the same on every replica.
-        formation: Configuration::of(config.nodes.iter().copied()),
+        formation: config.formation(),
         limits: config.raft_limits,
         timing: config.raft_timing,
     };

@@ -29,7 +29,9 @@ use quorate_rsm::{Replay, Restored};
 use quorate_runtime::Sender;
 use serde::de::DeserializeOwned;
 
-use crate::{config::Engine, group_config::GroupConfig, groups::MASTERS};
+use crate::{
+    config::Engine, group_config::GroupConfig, groups::MASTERS, replica_list::ReplicaList,
+};
 
 /// The data directory of a stopped node. No node can open it while this value exists.
 pub struct Survivor {
@@ -87,6 +89,10 @@ impl Survivor {
         // configuration.
         let mut groups: Vec<GroupId> =
             numbers.map(GroupId).filter(|group| *group != MASTERS).collect();
+        // The directory of a replica that has moved away stays, empty. A damaged list hides nothing.
+        if let Ok(Some(list)) = ReplicaList::read(disk, dir) {
+            groups.retain(|group| list.groups.contains_key(group));
+        }
         groups.sort_unstable();
         if groups.is_empty() {
             return Err(format!("{}: there is no group in it", dir.display()));
@@ -200,12 +206,14 @@ pub fn gather(disk: &dyn Disk, survivors: &[Survivor], group: GroupId) -> Result
             replayed(Replay::of(restore(disk, &dir, index, best.survivor.me())?))?
         }
         None => {
-            // Only the log shows whether the store is sharded: a sharded log starts with a
-            // configuration.
-            let divided = replayed(Replay::new(Machine::of_group(group)))?;
-            match divided.machine().view().number > 0 {
-                true => divided,
-                false => replayed(Replay::new(Machine::whole()))?,
+            // Only the log shows whether the group began with all keys. If not, it starts with a configuration.
+            let whole = replayed(Replay::new(Machine::whole()))?;
+            match whole.machine().view().group == group {
+                true => whole,
+                false => {
+                    let divided = replayed(Replay::new(Machine::of_group(group)))?;
+                    if divided.machine().view().number > 0 { divided } else { whole }
+                }
             }
         }
     };

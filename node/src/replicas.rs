@@ -9,34 +9,81 @@ use actix_rt::{Arbiter, ArbiterHandle};
 use quorate_dashboard::{AskCapture, Captured, GroupStatus, Members, MovingShard, Shards};
 use quorate_kvserver::{Command, Phase, Reply, View};
 use quorate_membership::Replica;
-use quorate_protocol::{Configuration, GroupId, Name, NodeId, log::Index};
+use quorate_protocol::{
+    Configuration, Division, GroupId, Name, NodeId,
+    log::{Index, Request},
+};
 use quorate_rsm::{Answers, Changed, Checksum, Message as ToRsm, Outcome, Status};
 use quorate_runtime::Sender;
 use quorate_shardmaster::ShardMaster;
+use tokio::task::AbortHandle;
 
 use crate::{
     capture,
-    group::{Group, KvGroup, Services, kv_group, master_group},
+    group::{Directories, Group, KvGroup, Services, kv_group, master_group},
     group_config::{GroupConfig, NamedInboxes},
     groups::MASTERS,
     membership::{GroupReplica, MembershipView},
 };
 
-/// The replicas of a node. More start as groups admit the node.
+/// The replicas of a node. They come and go as the plan says. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Replicas(Arc<Mutex<ReplicaSet>>);
+pub struct Replicas(Arc<Mutex<ReplicaSet>>);
 
 #[derive(Default)]
 struct ReplicaSet {
-    stores: BTreeMap<GroupId, KvGroup>,
-    master: Option<Group<ShardMaster>>,
-    /// Groups that have not admitted the node yet.
-    awaited: BTreeSet<GroupId>,
-    /// The members of each group.
-    memberships: BTreeMap<GroupId, MembershipView>,
+    stores: BTreeMap<GroupId, Arc<KvGroup>>,
+    master: Option<Arc<Group<ShardMaster>>>,
+    /// One for each group, also while the node awaits admission.
+    memberships: BTreeMap<GroupId, Membership>,
+    /// The groups whose clients the replicas serve, once there is a plan. The others are arriving or leaving.
+    serving: Option<BTreeSet<GroupId>>,
+    division: Option<Division>,
+    /// Whether the store began with shards.
+    is_sharded: bool,
+    /// The nodes that can be reached.
+    up: BTreeSet<NodeId>,
+    listener: Option<Sender<Changed>>,
+    /// The actors and tasks that serve all replicas.
+    shared: Vec<AbortHandle>,
     /// The threads that run the groups, assigned round-robin. If empty, the groups run on the main
     /// thread.
     threads: Vec<ArbiterHandle>,
+}
+
+/// The membership actor of one group.
+struct Membership {
+    view: MembershipView,
+    links: Sender<(NodeId, bool)>,
+    abort: AbortHandle,
+    /// How often the node has left the group before.
+    stay: u32,
+}
+
+impl ReplicaSet {
+    fn serves(&self, group: GroupId) -> bool {
+        group == MASTERS || self.serving.as_ref().is_none_or(|serving| serving.contains(&group))
+    }
+
+    fn serving_stores(&self) -> impl Iterator<Item = (&GroupId, &Arc<KvGroup>)> {
+        self.stores.iter().filter(|(group, _)| self.serves(**group))
+    }
+
+    fn awaited(&self) -> BTreeSet<GroupId> {
+        let runs = |group: &GroupId| match *group {
+            MASTERS => self.master.is_some(),
+            group => self.stores.contains_key(&group),
+        };
+        self.memberships
+            .keys()
+            .copied()
+            .filter(|group| !runs(group) && self.serves(*group))
+            .collect()
+    }
+
+    fn thread_of(&self, group: GroupId) -> Option<ArbiterHandle> {
+        self.threads.get(group.0 as usize % self.threads.len().max(1)).cloned()
+    }
 }
 
 /// Runs `make` on an arbiter's thread.
@@ -54,32 +101,115 @@ fn on<T: Send + 'static>(
 
 impl Replicas {
     /// Creates an empty set. Replicas will run round-robin on `threads` threads, or on this thread
-    /// if that is 0. A replica that awaits admission is not ready until it starts.
-    pub(crate) fn new(threads: usize, replicas: &[GroupReplica]) -> Replicas {
+    /// if that is 0.
+    pub(crate) fn new(threads: usize, is_sharded: bool, division: Option<Division>) -> Replicas {
         let threads = (0..threads).map(|_| Arbiter::new().handle()).collect();
-        let awaited = replicas
-            .iter()
-            .filter(|replica| replica.is_awaited())
-            .map(GroupReplica::group)
-            .collect();
-        let memberships =
-            replicas.iter().map(|replica| (replica.group(), replica.view())).collect();
         Replicas(Arc::new(Mutex::new(ReplicaSet {
             threads,
-            awaited,
-            memberships,
+            is_sharded,
+            division,
             ..ReplicaSet::default()
         })))
     }
 
-    /// Returns the groups that have not admitted the node yet.
-    pub(crate) fn awaited(&self) -> BTreeSet<GroupId> {
-        self.all().awaited.clone()
+    /// The replicas of the store that have started.
+    pub fn stores(&self) -> BTreeMap<GroupId, Arc<KvGroup>> {
+        self.all().stores.clone()
     }
 
-    /// For each group: this node's name in it, and its configuration.
-    pub(crate) fn members(&self) -> BTreeMap<GroupId, (Option<NodeId>, Configuration)> {
-        self.all().memberships.iter().map(|(group, view)| (*group, view.members())).collect()
+    /// The replica of the shardmaster, if it has started.
+    pub fn master(&self) -> Option<Arc<Group<ShardMaster>>> {
+        self.all().master.clone()
+    }
+
+    /// Stops all actors and tasks at once, as a kill would.
+    pub fn abort(&self) {
+        // The actors refer to this set, so it must let go of them.
+        let all = std::mem::take(&mut *self.all());
+        let stores = all.stores.values().flat_map(|store| &store.group.aborts);
+        let memberships = all.memberships.values().map(|membership| &membership.abort);
+        let master = all.master.iter().flat_map(|master| &master.aborts);
+        memberships.chain(master).chain(stores).chain(&all.shared).for_each(AbortHandle::abort);
+    }
+
+    /// Has [`Replicas::abort`] end this task too.
+    pub(crate) fn own(&self, task: AbortHandle) {
+        self.all().shared.push(task);
+    }
+
+    /// The division that the node has recorded, if any.
+    pub(crate) fn division(&self) -> Option<Division> {
+        self.all().division.clone()
+    }
+
+    pub(crate) fn divide(&self, division: Division) {
+        self.all().division = Some(division);
+    }
+
+    /// Returns the groups that have not admitted the node yet.
+    pub(crate) fn awaited(&self) -> BTreeSet<GroupId> {
+        self.all().awaited()
+    }
+
+    /// For each group that the node serves: its name in it, and the group's configuration.
+    pub fn members(&self) -> BTreeMap<GroupId, (Option<NodeId>, Configuration)> {
+        let all = self.all();
+        let served = all.memberships.iter().filter(|(group, _)| all.serves(**group));
+        served.map(|(group, membership)| (*group, membership.view.members())).collect()
+    }
+
+    /// Each group that the node takes part in, with the number of its stay.
+    pub(crate) fn stays(&self) -> BTreeMap<GroupId, (u32, MembershipView)> {
+        let all = self.all();
+        all.memberships.iter().map(|(group, one)| (*group, (one.stay, one.view.clone()))).collect()
+    }
+
+    /// The engine of a replica that has started.
+    pub fn engine(&self, group: GroupId) -> Option<Sender<Request>> {
+        let all = self.all();
+        match group {
+            MASTERS => all.master.as_ref().map(|master| master.replica.engine.clone()),
+            group => all.stores.get(&group).map(|store| store.group.replica.engine.clone()),
+        }
+    }
+
+    /// Adds a group whose membership actor runs. Its replica is not ready until it starts.
+    pub(crate) fn add(&self, replica: &GroupReplica, stay: u32, me: Name) {
+        let (links, mut all) = (replica.links(), self.all());
+        all.up.iter().for_each(|node| links.send(me, (*node, true)));
+        let membership = Membership { view: replica.view(), links, abort: replica.abort(), stay };
+        all.memberships.insert(replica.group(), membership);
+    }
+
+    /// Sets the groups whose clients the replicas serve. The status omits the others.
+    pub(crate) fn serve(&self, groups: BTreeSet<GroupId>, me: Name) {
+        let mut all = self.all();
+        let before = all.serving.replace(groups.clone());
+        if before.is_some_and(|before| !before.is_subset(&groups)) {
+            // Clients may have cached keys whose changes this node no longer sees.
+            all.listener.iter().for_each(|listener| listener.send(me, Changed(None)));
+        }
+    }
+
+    /// Stops all actors of a group. None of them takes another step.
+    pub(crate) fn remove(&self, services: &Services, group: GroupId) {
+        let mut all = self.all();
+        all.memberships.remove(&group).inspect(|membership| membership.abort.abort());
+        let aborts =
+            all.stores.remove(&group).map(|store| store.group.aborts.clone()).unwrap_or_default();
+        let thread = all.thread_of(group);
+        drop(all);
+        let abort = move || aborts.iter().for_each(AbortHandle::abort);
+        match thread {
+            // A thread that is gone runs no actors either.
+            Some(thread) => _ = on(&thread, abort),
+            None => abort(),
+        }
+        let Directories { servers, migrators, memberships, .. } = &services.directories;
+        servers.remove(group);
+        migrators.remove(group);
+        memberships.remove(group);
+        services.node.unregister(group);
     }
 
     fn all(&self) -> MutexGuard<'_, ReplicaSet> {
@@ -97,15 +227,10 @@ impl Replicas {
         if group == MASTERS {
             let (master, _) = master_group(services, &config);
             let begun = (master.inboxes.clone(), master.replica.clone());
-            let mut all = self.all();
-            all.awaited.remove(&group);
-            all.master = Some(master);
+            self.all().master = Some(Arc::new(master));
             return Ok(begun);
         }
-        let thread = {
-            let all = self.all();
-            all.threads.get(group.0 as usize % all.threads.len().max(1)).cloned()
-        };
+        let thread = self.all().thread_of(group);
         let replica = match thread {
             None => kv_group(services, &config),
             Some(thread) => {
@@ -115,19 +240,24 @@ impl Replicas {
         };
         let begun = (replica.group.inboxes.clone(), replica.group.replica.clone());
         let mut all = self.all();
-        all.awaited.remove(&group);
-        all.stores.insert(group, replica);
+        if let Some(listener) = all.listener.clone() {
+            let rsm = &replica.group.rsm;
+            rsm.send(rsm.name(), ToRsm::Listen(Some(listener)));
+        }
+        all.stores.insert(group, Arc::new(replica));
         Ok(begun)
     }
 
-    /// Tells all engines whether a node can be reached.
+    /// Tells all engines and membership actors whether a node can be reached.
     pub(crate) fn links(&self) -> Sender<(NodeId, bool)> {
         let replicas = self.clone();
-        Sender::from_fn(move |from, event| {
+        Sender::from_fn(move |from, event @ (node, is_up): (NodeId, bool)| {
             let links: Vec<Sender<(NodeId, bool)>> = {
-                let all = replicas.all();
+                let mut all = replicas.all();
+                _ = if is_up { all.up.insert(node) } else { all.up.remove(&node) };
                 let stores = all.stores.values().map(|replica| replica.group.links.clone());
-                stores.chain(all.master.iter().map(|group| group.links.clone())).collect()
+                let engines = stores.chain(all.master.iter().map(|group| group.links.clone()));
+                engines.chain(all.memberships.values().map(|one| one.links.clone())).collect()
             };
             for links in &links {
                 links.send(from, event);
@@ -170,18 +300,22 @@ impl Replicas {
         let replicas = self.clone();
         Sender::from_fn(move |_, AskCapture { group, cut, reply }| {
             let all = replicas.all();
-            let Some(replica) = all.stores.get(&GroupId(group)) else {
-                let here = all.stores.keys().map(|group| group.0).collect();
+            let Some(replica) =
+                all.stores.get(&GroupId(group)).filter(|_| all.serves(GroupId(group)))
+            else {
+                let here = all.serving_stores().map(|(group, _)| group.0).collect();
                 return reply.send(me, Captured::NoReplica(here));
             };
-            let cut = cut.filter(|_| replica.migrator.is_some());
+            let cut = cut.filter(|_| all.is_sharded || all.division.is_some());
             capture::ask(&replica.group.rsm, cut, reply, me);
         })
     }
 
     /// Sets or clears the change listener of every key/value replica.
     pub(crate) fn listen(&self, listener: Option<Sender<Changed>>, me: Name) {
-        for replica in self.all().stores.values() {
+        let mut all = self.all();
+        all.listener.clone_from(&listener);
+        for replica in all.stores.values() {
             replica.group.rsm.send(me, ToRsm::Listen(listener.clone()));
         }
     }
@@ -203,15 +337,14 @@ impl Replicas {
         let replicas = self.clone();
         Sender::from_fn(move |_, reply| {
             let all = replicas.all();
-            let questions =
-                all.stores.values().map(|replica| 1 + usize::from(replica.migrator.is_some()));
-            let missing = questions.sum::<usize>() + usize::from(all.master.is_some());
+            let missing = 2 * all.serving_stores().count() + usize::from(all.master.is_some());
             // A group that awaits admission has no replica to query.
             let nobody = |group: &GroupId| {
                 (group.0, GroupStatus { group: group.0, ..GroupStatus::default() })
             };
-            let groups = all.awaited.iter().map(nobody).collect();
-            let memberships = all.memberships.clone();
+            let groups = all.awaited().iter().map(nobody).collect();
+            let memberships =
+                all.memberships.iter().map(|(group, one)| (*group, one.view.clone())).collect();
             let gathering = StatusCollector { missing, groups, memberships, reply };
             let gathering = Arc::new(Mutex::new(gathering));
             settle(&gathering, me);
@@ -224,16 +357,14 @@ impl Replicas {
             if let Some(master) = &all.master {
                 master.rsm.send(me, ToRsm::AskStatus(status(MASTERS.0)));
             }
-            for (group, replica) in &all.stores {
+            for (group, replica) in all.serving_stores() {
                 let rsm = &replica.group.rsm;
                 rsm.send(me, ToRsm::AskStatus(status(group.0)));
-                if replica.migrator.is_some() {
-                    let (gathering, group) = (gathering.clone(), group.0);
-                    let reply = Sender::from_fn(move |_, answers: Answers<Reply>| {
-                        take(&gathering, me, group, |known| known.shards = shards(&answers));
-                    });
-                    rsm.send(me, ToRsm::Peek { commands: vec![(0, Command::View)], reply });
-                }
+                let (gathering, group) = (gathering.clone(), group.0);
+                let reply = Sender::from_fn(move |_, answers: Answers<Reply>| {
+                    take(&gathering, me, group, |known| known.shards = shards(&answers));
+                });
+                rsm.send(me, ToRsm::Peek { commands: vec![(0, Command::View)], reply });
             }
         })
     }
@@ -287,7 +418,8 @@ fn members((me, now): (Option<NodeId>, Configuration), majority: bool) -> Option
 
 fn shards(answers: &Answers<Reply>) -> Option<Shards> {
     let (_, Outcome::Done(Reply::View(view))) = answers.first()? else { return None };
-    let View { number, serving, moving, .. } = view;
+    // The view of an undivided store names no group.
+    let View { number, serving, moving, .. } = Some(view).filter(|view| view.group != MASTERS)?;
     let moving = moving.iter().map(|moving| {
         let (phase, bytes, total) = match &moving.phase {
             Phase::Leaving => ("leaving", 0, None),

@@ -18,25 +18,26 @@ use quorate_gateway::{
     AccessControl, Config as GatewayConfig, Counts, Gateway, Message as ToGateway, NodeInfo,
     Redirect as GatewayRedirect,
 };
+use quorate_placement::Message as ToPlacement;
 use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_rsm::Stages;
 use quorate_runtime::{Mailbox, Peers, PendingActor, Sender, Transport};
 use quorate_shardmaster::Configuration;
-use tokio::sync::mpsc::unbounded_channel;
 
 use crate::{
-    admin_service::{self, AdminService, Shared, Subscribers},
+    admin_service::{self, AdminService},
     ask::ask,
     clients::{ConfigurationCache, changes, describe, look, node_info},
     config::{NodeConfig, Redirect},
     group::{Directories, Services},
-    group_config::GroupConfig,
-    groups::{GROUP, form, group_configs, groups, masters},
+    groups::{GROUP, SHARDS, first_groups, form, group_config, groups, masters},
     host::{Host, wall_ms, wall_us},
+    hosting::{self, Hosted, Surroundings},
     links::{self, Links},
-    membership::{self, GroupReplica},
+    members::{Shared, Subscribers},
     monitor::{self, Meters},
     peer_directory::PeerDirectory,
+    placement,
     protection::remember_users,
     reachable::Reachable,
     replicas::Replicas,
@@ -88,8 +89,7 @@ struct Groups<'a> {
     replicas: Replicas,
     /// The groups that have not admitted this node yet.
     awaited: BTreeSet<GroupId>,
-    /// Tells the membership actors that a link is up or down.
-    memberships: Vec<Sender<(NodeId, bool)>>,
+    placement: Mailbox<ToPlacement>,
     stages: Arc<Stages>,
 }
 
@@ -140,7 +140,7 @@ impl<'a> Wiring<'a> {
             links,
             inboxes: Inboxes::default(),
             reachable,
-            shared: Shared::new(peer_directory, subscribers),
+            shared: Shared::new(peer_directory, resources.config.sharding.is_some(), subscribers),
         };
         (wiring, actors)
     }
@@ -157,31 +157,35 @@ impl<'a> Wiring<'a> {
             clerk: Some(self.clerk.clone()),
             directories: directories.clone(),
         };
-        let (begin, begun) = unbounded_channel();
-        let (founder, stages) = (resources.dir.identity().founder, Arc::new(Stages::default()));
-        let configs = group_configs(resources, &shared.peer_directory());
-        let own_replicas = configs.into_iter().map(|mut config| {
-            config.rsm.stages = stages.clone();
-            if admin_service::watched(&resources.config, config.group) {
-                config.configured = Some(shared.configured());
+        let stages = Arc::new(Stages::default());
+        let (settings, dir, me) = (resources.config.clone(), resources.dir.clone(), resources.me);
+        let (known, timed) = (shared.clone(), stages.clone());
+        let config = move |group, founders| {
+            let mut config = group_config((&settings, &dir, me), group, founders);
+            config.rsm.stages = timed.clone();
+            if known.directory() == Some(group) {
+                config.joined = known.peer_directory().machines();
             }
-            let record = (resources.disk.as_ref(), resources.dir.member(config.group.0));
-            GroupReplica::take(&services, record, founder, config, (&begin, removed))
-        });
-        let own_replicas: Vec<GroupReplica> = own_replicas.collect::<Result<_, String>>()?;
-        inboxes.open(own_replicas.iter().map(GroupReplica::inbox));
-        let memberships: Vec<_> = own_replicas.iter().map(GroupReplica::links).collect();
-        let replicas = Replicas::new(resources.config.group_threads, &own_replicas);
-        let awaited = replicas.awaited();
-        let (beginning, opened) = (replicas.clone(), inboxes.clone());
-        let mut start = move |config: GroupConfig| {
-            let (own, replica) = beginning.begin(&services, config)?;
-            opened.open(own);
-            Ok(replica)
+            config
         };
-        let waiting = membership::begin(own_replicas, &mut start)?;
-        actix_rt::spawn(membership::wait(waiting, begun, Box::new(start)));
-        Ok(Groups { wiring: self, directories, replicas, awaited, memberships, stages })
+        let (opened, closed) = (inboxes.clone(), inboxes.clone());
+        let around = Surroundings {
+            disk: resources.disk.clone(),
+            dir: resources.config.dir.clone(),
+            is_founder: resources.dir.identity().founder,
+            groups: first_groups(&resources.config),
+            shards: SHARDS,
+            threads: resources.config.group_threads,
+            config: Box::new(config),
+            open: Box::new(move |own| opened.open(own)),
+            close: Box::new(move |group| closed.close(group)),
+            heard: shared.heard(),
+            divided: shared.divided(),
+            removed: removed.clone(),
+        };
+        let Hosted { replicas, placement } = hosting::start(services, around)?;
+        let awaited = replicas.awaited();
+        Ok(Groups { wiring: self, directories, replicas, placement, awaited, stages })
     }
 }
 
@@ -232,13 +236,12 @@ impl<'a> Groups<'a> {
         let all = shared.peer_directory().machines().into_iter();
         let servers: Vec<NodeId> =
             all.filter(|node| (*node == me) != self.awaited.contains(&GROUP)).collect();
+        let replicas = self.replicas.clone();
         actor.spawn(move |ctx| {
-            let layout = match masters.is_empty() {
-                true => Layout::Whole { group: GROUP, nodes: servers.clone() },
-                false => {
-                    let (nodes, masters) = (masters.clone(), directories.masters.clone());
-                    Layout::Sharded { nodes, masters }
-                }
+            let (nodes, masters) = (masters.clone(), directories.masters.clone());
+            let layout = match nodes.is_empty() && replicas.division().is_none() {
+                true => Layout::Divisible { group: GROUP, nodes: servers.clone(), masters },
+                false => Layout::Sharded { nodes, masters },
             };
             let servers = Servers {
                 layout,
@@ -273,6 +276,8 @@ impl<'a> Groups<'a> {
             clerk: clerk.clone(),
             memberships: directories.memberships.clone(),
             replicas: replicas.clone(),
+            placement: self.placement.clone(),
+            links: links.clone(),
             reachable: reachable.clone(),
             shared: shared.clone(),
         };
@@ -298,6 +303,7 @@ impl<'a> Groups<'a> {
                 Redirect::Always => GatewayRedirect::Always,
             },
             groups: groups(resources.config.sharding.as_ref()),
+            is_divided: replicas.division().is_some(),
             clients_max: resources.clients_max,
             login_deadline: Duration::from_millis(resources.config.login_deadline_ms),
             clock: Some(wall_us),
@@ -316,14 +322,13 @@ impl<'a> Groups<'a> {
 
 impl<'a> Frontend<'a> {
     fn connect(self) -> Result<LiveNode<'a>, String> {
-        let Groups { wiring, replicas, memberships, .. } = &self.groups;
+        let Groups { wiring, replicas, .. } = &self.groups;
         let Wiring { resources, host, clerk, gateway, links, inboxes, shared, .. } = wiring;
-        let (reachable, memberships) = (wiring.reachable.clone(), memberships.clone());
+        let reachable = wiring.reachable.clone();
         let (engines, users, routes) = (replicas.links(), gateway.clone(), clerk.clone());
         let peer_events = Sender::from_fn(move |from, (node, up)| {
             engines.send(from, (node, up));
             reachable.set(node, up);
-            memberships.iter().for_each(|membership| membership.send(from, (node, up)));
             users.send(from, ToGateway::Peer(node, up));
             routes.send(from, ToClerk::Peer(node, up));
         });
@@ -356,6 +361,8 @@ impl<'a> Frontend<'a> {
                 ask.send(from, reply);
             }),
             look: monitor.sender(),
+            placement: placement::progress(&self.groups.placement),
+            pause: placement::pause(&wiring.clerk),
             take_checkpoint: replicas.take_checkpoint(name),
             backup: BackupOf {
                 cluster_id: resources.config.cluster_id.clone(),
@@ -384,10 +391,11 @@ impl LiveNode<'_> {
     /// Waits until all admitted replicas have recovered their state. A sharded store then starts to
     /// form its groups.
     pub(crate) async fn recover(&self) {
-        let Groups { wiring, replicas, awaited, .. } = &self.groups;
+        let Groups { wiring, replicas, .. } = &self.groups;
         let (name, status) = (wiring.name, replicas.ask(wiring.name));
-        let is_ready =
-            |group: &GroupStatus| group.status.ready || awaited.contains(&GroupId(group.group));
+        let is_ready = |group: &GroupStatus| {
+            group.status.ready || replicas.awaited().contains(&GroupId(group.group))
+        };
         let are_ready = |groups: Vec<GroupStatus>| groups.iter().all(is_ready);
         while !ask(|reply| status.send(name, reply)).await.is_some_and(are_ready) {
             tokio::time::sleep(Duration::from_millis(2)).await;

@@ -546,6 +546,22 @@ impl FilesActor {
         }
     }
 
+    fn clear(&mut self, dir: &Path) -> Result<(), FileError> {
+        self.jobs.retain(|job| !job.path.starts_with(dir));
+        self.written.retain(|path| !path.starts_with(dir));
+        let names = match self.disk.list(dir) {
+            Err(error) if error.is_not_found() => return Ok(()),
+            names => names?,
+        };
+        for path in names.iter().map(|name| dir.join(name)) {
+            if self.disk.kind(&path)? == Some(crate::Kind::File) {
+                self.disk.remove(&path)?;
+            }
+        }
+        // An earlier attempt may have removed files without a sync.
+        Ok(self.disk.sync_dir(dir)?)
+    }
+
     fn remove(&self, paths: &[PathBuf]) -> Result<(), FileError> {
         let mut dir = None;
         for path in paths {
@@ -686,6 +702,10 @@ impl Actor for FilesActor {
             }
             FilesMessage::Lacking { path, id, reply } => {
                 self.begin(Job { path, id, reply, work: Work::Lacking { cursor: None } }, ctx)
+            }
+            FilesMessage::Clear { dirs, reply } => {
+                let cleared = dirs.iter().try_for_each(|dir| self.clear(dir));
+                cleared.map(|()| reply.send(ctx.name(), ()))
             }
             FilesMessage::Remove { paths } => {
                 self.written.retain(|path| !paths.contains(path));

@@ -6,6 +6,7 @@
 //! <dir>/peers                    the accepted incarnations of the other nodes
 //! <dir>/lineage                  this directory's runs and the peers' last known positions
 //! <dir>/members                  the last known members and their addresses
+//! <dir>/replicas                 the groups that this node has replicas of, once the store is divided
 //! <dir>/journal-g<N>-<first>-<last>   the segments that the journal of group N must have
 //! <dir>/groups/g<N>/member       this directory's member id in group N, if it joined later
 //! <dir>/groups/g<N>/journal/     the journal of group N
@@ -43,6 +44,8 @@ pub const IDENTITY_FORMAT: u32 = 2;
 
 pub(crate) const IDENTITY_FILE: &str = "identity";
 const LINEAGE_FILE: &str = "lineage";
+/// The file that lists a node's replicas in a divided store.
+pub const REPLICAS_FILE: &str = "replicas";
 
 /// The owner of a data directory. Only [`DataDir::fork`] changes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -323,6 +326,8 @@ fn refuse_old_checkpoints(disk: &dyn Disk, path: &Path) -> Result<(), LayoutErro
 fn check_names(disk: &dyn Disk, path: &Path) -> Result<(), LayoutError> {
     read_pins(disk, &path.join("peers")).map_err(|error| LayoutError::of_file(path, error))?;
     read_atomic(disk, &path.join(LINEAGE_FILE))
+        .map_err(|error| LayoutError::of_file(path, error))?;
+    read_atomic(disk, &path.join(REPLICAS_FILE))
         .map_err(|error| LayoutError::of_file(path, error))?;
     let groups = path.join("groups");
     let names = match disk.list(&groups) {

@@ -225,6 +225,13 @@ pub enum FilesMessage {
         /// The files, all in one directory.
         paths: Vec<PathBuf>,
     },
+    /// Abandon all work in these directories, and remove their files. Subdirectories stay.
+    Clear {
+        /// The directories. Missing ones count as empty.
+        dirs: Vec<PathBuf>,
+        /// Receives the reply once the removals are durable.
+        reply: Sender<()>,
+    },
     /// Remove a directory's images that no complete or incoming checkpoint references. No reply.
     Sweep {
         /// The checkpoint directory.
@@ -311,6 +318,7 @@ quorate_runtime::kinds!(FilesMessage {
     Hurry,
     Ask,
     Remove,
+    Clear,
     Sweep,
     Checksum,
     Drop,
@@ -337,6 +345,10 @@ impl fmt::Display for FilesMessage {
             }
             FilesMessage::Hurry { path } => write!(f, "Hurry {}", name(path)),
             FilesMessage::Ask { path, id, .. } => write!(f, "Ask {} #{id}", name(path)),
+            FilesMessage::Clear { dirs, .. } => {
+                f.write_str("Clear")?;
+                dirs.iter().try_for_each(|dir| write!(f, " {}", name(dir)))
+            }
             FilesMessage::Remove { paths } => {
                 f.write_str("Remove")?;
                 paths.iter().try_for_each(|path| write!(f, " {}", name(path)))

@@ -27,6 +27,25 @@ pub struct Configuration {
     /// earlier one is never a member again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lives: BTreeMap<NodeId, Generation>,
+    /// Set once by [`Change::Divide`]. `lives` is never empty then, so the encoding stays unambiguous.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub division: Option<Box<Division>>,
+}
+
+/// The cluster at the moment when the shardmaster's group took over its members.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Division {
+    /// The voters at that moment.
+    pub voters: BTreeSet<NodeId>,
+    /// The generations and addresses at that moment.
+    pub lives: BTreeMap<NodeId, Generation>,
+}
+
+impl Division {
+    /// The members at that moment.
+    pub fn members(&self) -> Configuration {
+        Configuration { lives: self.lives.clone(), ..Configuration::of(self.voters.clone()) }
+    }
 }
 
 /// Maximum number of machines that may be expected at once: see [`Configuration::is_expected`].
@@ -85,6 +104,9 @@ pub enum Change {
     /// Sets a machine's address. A non-member is then expected to join from there, with any data
     /// directory.
     Locate(NodeId, Address),
+    /// Hands the cluster's nodes to the shardmaster's group, and expects these further machines. Requires
+    /// [`FeatureLevel::GROWTH`](crate::FeatureLevel::GROWTH).
+    Divide(Vec<(NodeId, Address)>),
 }
 
 impl fmt::Display for Change {
@@ -95,6 +117,7 @@ impl fmt::Display for Change {
             Change::Remove(node) => write!(f, "remove {node}"),
             Change::Join { ticket, address } => write!(f, "join {ticket} at {address}"),
             Change::Locate(node, address) => write!(f, "{node} is at {address}"),
+            Change::Divide(_) => f.write_str("divide"),
         }
     }
 }
@@ -238,6 +261,37 @@ impl Configuration {
         Ok(next)
     }
 
+    /// Returns the configuration with its division.
+    fn divided(&self, machines: &[(NodeId, Address)]) -> Result<Configuration, ChangeError> {
+        if self.division.is_some() {
+            return Err(ChangeError::AlreadySo);
+        }
+        let mut next = self.clone();
+        let founder = Generation { number: 0, incarnation: Incarnation(0), address: None };
+        for voter in &self.voters {
+            next.lives.entry(voter.home()).or_insert_with(|| founder.clone());
+        }
+        for (machine, address) in machines.iter().filter(|(at, _)| self.member_at(*at).is_none()) {
+            let life = next.lives.entry(machine.home()).or_insert_with(|| founder.clone());
+            life.address = Some(address.clone());
+        }
+        let division = Division { voters: next.voters.clone(), lives: next.lives.clone() };
+        Ok(Configuration { division: Some(Box::new(division)), ..next })
+    }
+
+    /// Returns the first configuration of a new group on these machines. Each voter keeps its generation, so only its
+    /// present directory is a founder.
+    pub fn formation(&self, machines: &[NodeId]) -> Configuration {
+        let voters = self.voters.iter().copied().filter(|node| machines.contains(&node.home()));
+        let life = |node: &NodeId| {
+            let life = self.lives.get(&node.home()).filter(|_| node.life() > 0)?;
+            let is_its = life.number == node.life();
+            is_its.then(|| (node.home(), Generation { address: None, ..life.clone() }))
+        };
+        let formation = Configuration::of(voters);
+        Configuration { lives: formation.voters.iter().filter_map(life).collect(), ..formation }
+    }
+
     /// Returns the final configuration after `change`, without the intermediate learner and joint
     /// stages.
     ///
@@ -254,6 +308,7 @@ impl Configuration {
                 };
             }
             Change::Locate(node, address) => return self.located(node.home(), None, address),
+            Change::Divide(machines) => return self.divided(machines),
         };
         let mut next = Configuration { outgoing: BTreeSet::new(), ..self.clone() };
         let other = |node: &NodeId| node.home() != machine;
@@ -290,7 +345,7 @@ impl Configuration {
                 };
                 next.voters.insert(node);
             }
-            Change::Join { .. } | Change::Locate(..) => {}
+            Change::Join { .. } | Change::Locate(..) | Change::Divide(_) => {}
             Change::Remove(_) => {
                 if self.member_at(machine).is_none() && !self.is_expected(machine) {
                     return Err(ChangeError::AlreadySo);
@@ -466,10 +521,27 @@ mod tests {
         let formed = Configuration::of(nodes(&[1, 2, 3]));
         let replaced = formed.after(&Change::Replace(member(3, 7))).unwrap();
         let four = replaced.after(&Change::Locate(NodeId(4), at(1))).unwrap();
-        for configuration in [formed, replaced, four] {
+        let divided = formed.after(&Change::Divide(vec![])).unwrap();
+        for configuration in [formed, replaced, four, divided] {
             let bytes = crate::encode(&configuration);
             assert_eq!(rmp_serde::from_slice::<Configuration>(&bytes).unwrap(), configuration);
         }
+    }
+
+    #[test]
+    fn a_division_keeps_the_members_of_its_moment() {
+        let formed = Configuration::of(nodes(&[1, 2, 3]));
+        let replaced = formed.after(&Change::Replace(member(3, 7))).unwrap();
+        let divided = replaced.after(&Change::Divide(vec![(NodeId(4), at(1))])).unwrap();
+        assert_eq!(divided.after(&Change::Divide(vec![])), Err(ChangeError::AlreadySo));
+        let later = divided.after(&Change::Remove(NodeId(1))).unwrap();
+        let members = later.division.unwrap().members();
+        assert_eq!(members.voters, replaced.voters);
+        assert!(members.is_expected(NodeId(4)) && !members.is_expected(NodeId(1)));
+        let formation = members.formation(&[NodeId(2), NodeId(3)]);
+        assert_eq!(formation.voters, [NodeId(2), NodeId(3).in_life(1)].into());
+        assert_eq!(formation.admitted(member(3, 7)), Some(NodeId(3).in_life(1)));
+        assert_eq!(formation.admitted(member(3, 8)), None, "another directory is no founder");
     }
 
     #[test]

@@ -20,7 +20,7 @@ mod quorum;
 mod version;
 
 pub use crate::configuration::{
-    Address, Change, ChangeError, Configuration, EXPECTED_MAX, Generation,
+    Address, Change, ChangeError, Configuration, Division, EXPECTED_MAX, Generation,
 };
 pub use crate::core::{Core, Never, Out, TimerRequest};
 pub use crate::decode::{Unreadable, decode};

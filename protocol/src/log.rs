@@ -152,6 +152,8 @@ pub enum Request {
     /// Changes the members. Retry until [`Event::Configured`] shows the change: an engine may
     /// ignore it if it does not lead, or if another change is in progress.
     Reconfigure(Change),
+    /// This voter should lead. Send it to the engines of the voter and of the leader; one of them acts.
+    PreferLeader(NodeId),
     /// One voter has lost its disk, and the third is unreachable. The engine fences the lost voter
     /// and reports its own state in [`Event::Testified`]. It does not reply unless there are
     /// exactly three voters.

@@ -44,12 +44,14 @@ pub enum Role {
     Cluster,
     /// Reports the status of all nodes.
     Monitor,
+    /// Spreads groups, replicas and shards over the nodes.
+    Placement,
     /// A sender that is not an actor, such as a test or a debug endpoint.
     Outside,
 }
 
 /// Debug routes, logs and metrics expose these names, so released names must not change.
-const ROLES: [(Role, &str); 17] = [
+const ROLES: [(Role, &str); 18] = [
     (Role::Acceptor, "acceptor"),
     (Role::Proposer, "proposer"),
     (Role::Learner, "learner"),
@@ -66,6 +68,7 @@ const ROLES: [(Role, &str); 17] = [
     (Role::Membership, "steward"),
     (Role::Cluster, "cluster"),
     (Role::Monitor, "monitor"),
+    (Role::Placement, "placement"),
     (Role::Outside, "outside"),
 ];
 

@@ -280,6 +280,12 @@ bugs! {
     VersionsReadOnce = "versions-read-once",
     /// A write overtakes the deferred write that its client has sent before it.
     DeferredWriteOvertaken = "deferred-write-overtaken",
+    /// A shard that splits loses its sessions.
+    SplitForgetsSessions = "split-forgets-sessions",
+    /// A node that gets a replica back votes under its former name, before it has learned anything.
+    ReturningReplicaVotes = "returning-replica-votes",
+    /// A group is deleted while its shards are still on their way.
+    DissolvedTooEarly = "dissolved-too-early",
 }
 
 impl fmt::Display for Bug {

@@ -85,8 +85,17 @@ impl Client {
         };
         let config = Config { retry, deadline: None, under_way_max: 4096, sessions };
         let (me, masters) = (name.node, world.members(MASTERS));
+        let grows = world.options.growth.is_some();
+        if grows {
+            clerk.send(name, ToClerk::Nodes(MASTERS, world.shuffled()));
+        }
         let abort = pending.spawn(move |ctx| {
             let layout = match masters.is_empty() {
+                true if grows => Layout::Divisible {
+                    group: GROUP,
+                    nodes: servers.clone(),
+                    masters: Directory::new(me, Role::ShardMaster, transport.clone()),
+                },
                 true => Layout::Whole { group: GROUP, nodes: servers.clone() },
                 false => Layout::Sharded {
                     nodes: masters.clone(),

@@ -7,6 +7,8 @@ use std::{
 
 use quorate_protocol::{GroupId, NodeId};
 
+use serde::{Deserialize, Serialize};
+
 use crate::world::Options;
 
 /// The one group of a world without shards.
@@ -46,11 +48,23 @@ impl Sharding {
     }
 }
 
-/// The groups of a world, and the servers of each.
+/// The servers that form a store that grows.
+pub(crate) const FOUNDERS: u32 = 3;
+
+/// A store that begins undivided on the first three servers. The others wait until they are added.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Growth {
+    /// The number of shards that it is divided into at first.
+    pub shards: u16,
+}
+
+/// The groups that a world begins with, and the servers of each.
 pub(crate) fn members(options: &Options) -> BTreeMap<GroupId, Vec<NodeId>> {
     let nodes = |from: u32, count: u32| (from + 1..=from + count).map(NodeId).collect();
     let Some(sharding) = options.sharding else {
-        return [(GROUP, nodes(0, options.servers))].into();
+        let founders = options.growth.map_or(options.servers, |_| FOUNDERS.min(options.servers));
+        return [(GROUP, nodes(0, founders))].into();
     };
     let all = std::iter::once(MASTERS).chain(sharding.groups());
     let place = |at: u32| if sharding.apart { at * sharding.replicas } else { 0 };

@@ -47,7 +47,7 @@ mod world;
 
 pub use checkers::Violation;
 pub use clients::{Client, PutError, versioned};
-pub use layout::Sharding;
+pub use layout::{Growth, Sharding};
 pub use net::{Net, Partition};
 pub use peers::{Peer, deciders, wait_for};
 pub use record::{Record, Recorded, resolve_maybes};

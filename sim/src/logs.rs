@@ -92,6 +92,7 @@ impl EngineInboxes {
             | Request::KeepTime { .. }
             | Request::ReadBarrier { .. }
             | Request::Reconfigure(_)
+            | Request::PreferLeader(_)
             | Request::Testify { .. }
             | Request::TakeTestimony(_) => {
                 self.proposals.send(from, request);

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_protocol::{Name, NodeId, Protocol};
+use quorate_protocol::{GroupId, Name, NodeId, Protocol};
 use quorate_runtime::{Class, Envelope, Inbox, Rng, Transport};
 use tokio::{
     sync::Notify,
@@ -192,6 +192,11 @@ impl Net {
 
     pub(crate) fn unplug(&self, node: NodeId) {
         self.state().inboxes.retain(|name, _| name.node.home() != node);
+    }
+
+    /// Disconnects the actors of one replica.
+    pub(crate) fn unplug_group(&self, node: NodeId, group: GroupId) {
+        self.state().inboxes.retain(|name, _| (name.node.home(), name.group) != (node, group));
     }
 
     /// The labs' unreliable servers: requests to them and their answers are lost now and then.

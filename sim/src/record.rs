@@ -542,7 +542,7 @@ impl Recorded {
     /// without effect. Does nothing in a sharded store, whose shards may move meanwhile.
     pub fn fill_store(&self, lasts: Duration) {
         let world = self.record.world.clone();
-        if world.options.sharding.is_none() {
+        if world.options.sharding.is_none() && world.options.growth.is_none() {
             let operator = Client::new(&world, world.servers());
             world.spawn(async move {
                 operator.limit_memory(1).await;

@@ -6,28 +6,27 @@
 //!         ── wipe  ──> an empty disk, in a new incarnation, no longer a founder
 //! ```
 
-use std::{cell::RefCell, collections::BTreeMap, path::PathBuf, rc::Rc, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
 
-use quorate_kvserver::Machine;
-use quorate_membership::Replica;
 use quorate_node::{
     Directories, Group, GroupConfig, KvGroup, Library, NamedInboxes, Services,
-    membership::{self, GroupReplica},
+    hosting::{self, Hosted, Surroundings},
 };
 use quorate_persistence::{
     Disk, FilesActor, FilesMessage, JournalActor, JournalMessage, JournalOptions,
     JournalSubscribers, SimDisk, remove_leftovers,
 };
 use quorate_protocol::{
-    FeatureLevel, GroupId, Incarnation, Member, Name, NodeId, Protocol, Role, log::Index,
+    Configuration, FeatureLevel, GroupId, Incarnation, Member, Name, NodeId, Protocol, Role,
+    log::Index,
 };
-use quorate_runtime::{Mailbox, Node, PendingActor, Transport};
+use quorate_runtime::{Mailbox, Node, PendingActor, Sender, Transport};
 use quorate_shardmaster::ShardMaster;
-use tokio::{sync::mpsc::unbounded_channel, task::AbortHandle};
+use tokio::task::AbortHandle;
 
 use crate::{
     layout::{DATA, GROUP, MASTERS, checkpoints, group_dir},
-    world::World,
+    world::{World, lock},
 };
 
 /// A running server.
@@ -38,30 +37,25 @@ pub struct SimNode {
     pub library: Option<Library>,
     /// Group commits so far.
     pub owners: JournalSubscribers,
-    replicas: RefCell<Replicas>,
-    aborts: RefCell<Vec<AbortHandle>>,
-}
-
-#[derive(Default)]
-struct Replicas {
-    groups: BTreeMap<GroupId, Rc<KvGroup>>,
-    master: Option<Rc<Group<ShardMaster>>>,
+    /// `None` if only the library runs.
+    pub(crate) hosted: Option<Hosted>,
+    aborts: Vec<AbortHandle>,
 }
 
 impl SimNode {
     /// The replicas of the store that have started.
-    pub fn groups(&self) -> BTreeMap<GroupId, Rc<KvGroup>> {
-        self.replicas.borrow().groups.clone()
+    pub fn groups(&self) -> BTreeMap<GroupId, Arc<KvGroup>> {
+        self.hosted.as_ref().map(|hosted| hosted.replicas.stores()).unwrap_or_default()
     }
 
     /// The replica of the shardmaster, if it has started.
-    pub fn master(&self) -> Option<Rc<Group<ShardMaster>>> {
-        self.replicas.borrow().master.clone()
+    pub fn master(&self) -> Option<Arc<Group<ShardMaster>>> {
+        self.hosted.as_ref()?.replicas.master()
     }
 
     /// The replica of the first group that has started, if any.
-    pub fn replica(&self) -> Option<Rc<KvGroup>> {
-        self.replicas.borrow().groups.values().next().cloned()
+    pub fn replica(&self) -> Option<Arc<KvGroup>> {
+        self.groups().into_values().next()
     }
 
     /// The name of a group's actor on this server. An engine actor's name includes the member's
@@ -91,6 +85,7 @@ impl World {
     pub fn wipe(&self, node: NodeId) {
         assert!(!self.runs(node), "{node} runs");
         *self.lost.borrow_mut().entry(node).or_default() += 1;
+        lock(&self.left).remove(&node);
         self.trace.note(format_args!("wipe {node}"));
         self.trace.on_wiped(node, self.incarnation(node));
         let disk = self.new_disk(node);
@@ -104,6 +99,13 @@ impl World {
 
     /// Whether every group keeps a majority of intact voters if a server loses its disk.
     pub fn can_lose(&self, node: NodeId) -> bool {
+        if self.options.growth.is_some() {
+            // The members change meanwhile, so only one disk is lost at a time.
+            let is_intact = |(group, members): (GroupId, Configuration)| {
+                members.members().iter().all(|member| self.is_intact(member.home(), group))
+            };
+            return self.trace.members().into_iter().all(is_intact);
+        }
         let keeps = |group: GroupId| {
             let members = self.members(group);
             let gone = |other: &&NodeId| **other == node || !self.is_intact(**other, group);
@@ -134,17 +136,19 @@ impl World {
     }
 
     pub(crate) fn config(&self, node: NodeId) -> GroupConfig {
-        self.config_of(node, GROUP)
+        self.config_of(node, GROUP, self.members(GROUP))
     }
 
-    fn config_of(&self, node: NodeId, group: GroupId) -> GroupConfig {
+    fn config_of(&self, node: NodeId, group: GroupId, nodes: Vec<NodeId>) -> GroupConfig {
         let me = Member { node, incarnation: self.incarnation(node) };
         let (engine, dir) = (self.options.engine, checkpoints(group));
         let lossy = self.options.expects_loss;
-        let nodes = self.members(group);
         let mut config = GroupConfig::new(engine, group, me, nodes, dir, lossy);
         if self.options.sharding.is_some() && group != MASTERS {
             config.migrator.masters = self.members(MASTERS);
+        }
+        if self.options.growth.is_some() {
+            (config.migrator.masters, config.began_whole) = (vec![node], group == GROUP);
         }
         config.snapshots.part_bytes = self.options.part_bytes;
         config.migrator.piece_bytes = self.options.piece_bytes;
@@ -183,9 +187,15 @@ impl World {
         let files = pending.mailbox();
         let disk: Arc<dyn Disk> = Arc::new(self.disk(ctx.id()));
         // Clean up as opening a real data directory does. A disk that fails here fails below too.
-        for group in self.groups_on(ctx.id()) {
+        let grows = self.options.growth.is_some();
+        let groups = if grows {
+            self.trace.members().into_keys().collect()
+        } else {
+            self.groups_on(ctx.id())
+        };
+        for group in groups {
             let _ = remove_leftovers(disk.as_ref(), &checkpoints(group));
-            if !self.is_founder(ctx.id()) {
+            if grows || !self.is_founder(ctx.id()) {
                 let _ = remove_leftovers(disk.as_ref(), &group_dir(group));
             }
         }
@@ -226,59 +236,36 @@ impl World {
                 Some(Services { node: ctx, transport, journal, files, clerk: None, directories });
         }
         self.net.plug_in(Some(node), inboxes);
-        let (replicas, aborts) = (RefCell::default(), RefCell::new(aborts));
-        let running = Rc::new(SimNode { ctx, library, owners, replicas, aborts });
-        self.nodes.borrow_mut().insert(node, running.clone());
-        if let Some(services) = services
-            && let Err(why) = self.take_places(&running, services)
-        {
-            running.ctx.fatal(Name::of_node(node, Role::Membership), why);
-        }
+        let fail = |why| ctx.fatal(Name::of_node(node, Role::Membership), why);
+        let hosted = services.and_then(|services| self.host(services).map_err(fail).ok());
+        self.nodes
+            .borrow_mut()
+            .insert(node, Rc::new(SimNode { ctx, library, owners, hosted, aborts }));
     }
 
     /// Starts a server's replicas, each as soon as it is admitted.
-    fn take_places(&self, running: &Rc<SimNode>, services: Services) -> Result<(), String> {
-        let node = running.ctx.id();
-        let configs = self.groups_on(node).into_iter().map(|group| self.config_of(node, group));
-        let (begin, begun) = unbounded_channel();
-        let gone = self.gone(&running.ctx);
-        let (disk, founder) = (self.disk(node), self.is_founder(node));
-        let mut replicas = vec![];
-        for config in configs {
-            let record: (&dyn Disk, PathBuf) = (&disk, group_dir(config.group).join("member"));
-            let replica = GroupReplica::take(&services, record, founder, config, (&begin, &gone))?;
-            running.aborts.borrow_mut().push(replica.abort());
-            self.net.plug_in(None, [replica.inbox()].into());
-            replicas.push(replica);
-        }
-        let (world, own) = (self.clone(), running.clone());
-        let mut start = move |config: GroupConfig| Ok(world.replicate(&own, &services, &config));
-        let awaited = membership::begin(replicas, &mut start)?;
-        if !awaited.is_empty() {
-            let wait = self.spawn(membership::wait(awaited, begun, Box::new(start)));
-            running.aborts.borrow_mut().push(wait.abort_handle());
-        }
-        Ok(())
-    }
-
-    /// Starts a replica. Returns the actors that its membership actor sends to.
-    fn replicate(&self, running: &SimNode, services: &Services, config: &GroupConfig) -> Replica {
-        let mut replicas = running.replicas.borrow_mut();
-        let (inboxes, aborts, replica) = if config.group == MASTERS {
-            let (made, _) = quorate_node::master_group(services, config);
-            let parts = (made.inboxes.clone(), made.aborts.clone(), made.replica.clone());
-            replicas.master = Some(Rc::new(made));
-            parts
-        } else {
-            let made = quorate_node::kv_group(services, config);
-            let Group { inboxes, aborts, replica, .. }: &Group<Machine> = &made.group;
-            let parts = (inboxes.clone(), aborts.clone(), replica.clone());
-            replicas.groups.insert(config.group, Rc::new(made));
-            parts
+    fn host(&self, services: Services) -> Result<Hosted, String> {
+        let node = services.node.id();
+        let (world, net, closing, trace) =
+            (self.clone(), self.net.clone(), self.net.clone(), self.trace.clone());
+        let around = Surroundings {
+            disk: Arc::new(self.disk(node)),
+            dir: DATA.into(),
+            is_founder: self.is_founder(node),
+            groups: self.groups().into_iter().map(|group| (group, self.members(group))).collect(),
+            shards: self.options.growth.map_or(1, |growth| growth.shards),
+            threads: 0,
+            config: Box::new(move |group, founders| world.config_of(node, group, founders)),
+            open: Box::new(move |inboxes| net.plug_in(None, inboxes)),
+            close: Box::new(move |group| {
+                closing.unplug_group(node, group);
+                trace.on_discarded(node, group);
+            }),
+            heard: Sender::from_fn(|_, _| {}),
+            divided: Sender::from_fn(|_, _| {}),
+            removed: self.gone(&services.node),
         };
-        running.aborts.borrow_mut().extend(aborts);
-        self.net.plug_in(None, inboxes);
-        replica
+        hosting::start(services, around)
     }
 
     /// Starts every server.
@@ -295,9 +282,9 @@ impl World {
     /// If it does not run.
     pub fn kill(&self, node: NodeId) {
         let gone = self.remove(node);
-        self.end(node, &gone.aborts.borrow());
+        self.end(node, &gone.aborts);
         if gone.library.is_none() {
-            for group in self.groups_on(node) {
+            for group in self.trace.members().into_keys() {
                 let saved = self.newest_saved(node, group).map_or(0, |(index, _)| index);
                 self.trace.on_power_lost(node, group, Index(saved));
             }
@@ -312,13 +299,15 @@ impl World {
     pub fn kill_process(&self, node: NodeId) {
         let gone = self.remove(node);
         self.trace.note(format_args!("kill process {node}"));
-        self.abort(node, &gone.aborts.borrow());
+        self.abort(node, &gone.aborts);
         self.disk(node).kill();
     }
 
     fn remove(&self, node: NodeId) -> Rc<SimNode> {
         let gone = self.nodes.borrow_mut().remove(&node);
-        gone.unwrap_or_else(|| panic!("{node} does not run"))
+        let gone = gone.unwrap_or_else(|| panic!("{node} does not run"));
+        gone.hosted.iter().for_each(|hosted| hosted.replicas.abort());
+        gone
     }
 
     fn abort(&self, node: NodeId, aborts: &[AbortHandle]) {

@@ -195,6 +195,17 @@ impl Trace {
         self.state().checkers.on_wiped(node, incarnation);
     }
 
+    /// A server deletes its replica of a group.
+    pub(crate) fn on_discarded(&self, node: NodeId, group: GroupId) {
+        self.note(format_args!("{node} discards {group}"));
+        self.state().checkers.on_discarded(node, group);
+    }
+
+    /// The newest chosen members of each group that is not dissolved.
+    pub(crate) fn members(&self) -> BTreeMap<GroupId, quorate_protocol::Configuration> {
+        self.state().checkers.members()
+    }
+
     /// Whether a server is a voter of a group in its present incarnation.
     pub(crate) fn is_intact(&self, node: NodeId, group: GroupId) -> bool {
         self.state().checkers.is_intact(node, group)

@@ -26,7 +26,7 @@ use tokio::{
 
 use crate::{
     checkers::Violation,
-    layout::{GROUP, Sharding, checkpoints, members},
+    layout::{GROUP, Growth, Sharding, checkpoints, members},
     net::{Net, Partition},
     server::SimNode,
     trace::Trace,
@@ -66,6 +66,8 @@ pub struct Options {
     pub piece_bytes: u32,
     /// The sharding of the store, if any.
     pub sharding: Option<Sharding>,
+    /// Set if the store is divided while it runs.
+    pub growth: Option<Growth>,
 }
 
 impl Options {
@@ -87,6 +89,7 @@ impl Options {
             image_bytes_max: 512,
             piece_bytes: PIECE_BYTES,
             sharding: None,
+            growth: None,
         }
     }
 
@@ -119,6 +122,8 @@ pub struct World {
     /// Servers that have exited or whose disk has stopped, and that must be killed.
     struck: Arc<Mutex<Vec<NodeId>>>,
     striking: Arc<Notify>,
+    /// Servers whose present directory has learned that it is no longer a member.
+    pub(crate) left: Arc<Mutex<BTreeSet<NodeId>>>,
     clients: Rc<RefCell<u32>>,
     epoch: tokio::time::Instant,
     members: Rc<BTreeMap<GroupId, Vec<NodeId>>>,
@@ -128,7 +133,7 @@ pub struct World {
 /// The checkpoint directory of group 1 on every disk.
 pub const CHECKPOINTS: &str = "/data/groups/g1/checkpoint";
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
@@ -234,6 +239,7 @@ impl World {
             excused: Arc::default(),
             struck: Arc::default(),
             striking: Arc::default(),
+            left: Arc::default(),
             clients: Rc::default(),
             epoch: tokio::time::Instant::now(),
             members: Rc::new(members),
@@ -488,13 +494,20 @@ impl World {
     /// Returns the sender that tells a server that it is no longer a member. The server then exits.
     pub(crate) fn gone(&self, ctx: &Node) -> Sender<(GroupId, String)> {
         let (node, gate, trace) = (ctx.id(), ctx.gate().clone(), self.trace.clone());
-        let (struck, striking) = (self.struck.clone(), self.striking.clone());
+        let (struck, striking, left) =
+            (self.struck.clone(), self.striking.clone(), self.left.clone());
         Sender::from_fn(move |_, (group, why): (GroupId, String)| {
+            lock(&left).insert(node);
             trace.note(format_args!("{node} is gone from {group}: {why}"));
             gate.close();
             lock(&struck).push(node);
             striking.notify_one();
         })
+    }
+
+    /// Whether a server has exited as removed since it last lost its disk.
+    pub(crate) fn has_left(&self, node: NodeId) -> bool {
+        lock(&self.left).contains(&node)
     }
 
     /// Allows a server to exit, until its next start, because its disk is about to fail.

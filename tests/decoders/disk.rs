@@ -236,7 +236,7 @@ fn sharded() -> Machine {
     for (owners, number) in owners.into_iter().zip(1..) {
         let groups = [one, two].map(|group| (group, vec![NodeId(1), NodeId(2)]));
         let (owners, groups) = (owners.to_vec(), groups.into());
-        let next = Arc::new(Configuration { number, owners, groups });
+        let next = Arc::new(Configuration { splits: 0, number, owners, groups });
         machine.apply(At { index: Index(number), time_ms: 9 }, Command::Configure(next));
     }
     let give_up = Command::GiveUp { shard: ShardId(0), number: 2 };

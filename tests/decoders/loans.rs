@@ -17,7 +17,8 @@ pub(super) struct Exchange {
 pub(super) fn exchange() -> Exchange {
     let ids = [GroupId(1), GroupId(2)];
     let groups = ids.map(|group| (group, vec![NodeId(1)])).into();
-    let configuration = Arc::new(Configuration { number: 1, owners: ids.to_vec(), groups });
+    let configuration =
+        Arc::new(Configuration { splits: 0, number: 1, owners: ids.to_vec(), groups });
     let mut machines = ids.map(Machine::of_group);
     machines.iter_mut().for_each(|machine| machine.on_feature_level(FeatureLevel::NEWEST));
 

@@ -227,6 +227,7 @@ pub(super) fn learners() -> Target {
 pub(super) fn position() -> Position {
     let life = Generation { number: 2, incarnation: Incarnation(0xfeed), address: None };
     let configuration = Configuration {
+        division: None,
         lives: [(NodeId(4), life)].into(),
         voters: [1, 2, 3].map(NodeId).into(),
         outgoing: [3, 4].map(NodeId).into(),

@@ -175,7 +175,8 @@ static TOPOLOGY: LazyLock<Topology> = LazyLock::new(|| {
     // Half of the keys are redirected.
     topology.on_leaders([(GroupId(1), NodeId(1)), (GroupId(2), NodeId(2))].into());
     let owners = vec![GroupId(1), GroupId(2)];
-    let configuration = Configuration { number: 1, owners, groups: topology.groups().clone() };
+    let configuration =
+        Configuration { splits: 0, number: 1, owners, groups: topology.groups().clone() };
     topology.on_configured(Arc::new(configuration));
     topology
 });

@@ -18,6 +18,7 @@ mod diskv_shards;
 mod doctor;
 mod encryption;
 mod groups;
+mod growth;
 mod healing;
 mod import;
 mod kubernetes;

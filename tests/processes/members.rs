@@ -3,103 +3,18 @@
 use std::{
     fs,
     net::{SocketAddr, TcpListener},
-    path::PathBuf,
-    process::{Child, Command, Stdio},
     sync::atomic::Ordering::SeqCst,
 };
 
 use crate::common::{
-    Cluster, connect, free_address, http_get,
+    Cluster, connect, free_address,
+    joiner::{Joiner, REMOVED, status},
     load::{Load, blob, clients, judge},
     pause, quorate, run, wait_until,
 };
 use quorate_history::{Input, Operation, Outcome, Output};
 use quorate_node::config::Engine;
 use serde_json::Value as Json;
-
-/// The exit code of a removed node.
-const REMOVED: i32 = 71;
-
-/// A node that has joined, or is about to.
-struct Joiner {
-    dir: PathBuf,
-    resp: SocketAddr,
-    peer: SocketAddr,
-    debug: SocketAddr,
-    advertise: Option<String>,
-    child: Option<Child>,
-}
-
-impl Drop for Joiner {
-    fn drop(&mut self) {
-        self.kill();
-    }
-}
-
-impl Joiner {
-    fn new(cluster: &Cluster, name: &str) -> Joiner {
-        let (resp, peer, debug) = (free_address(), free_address(), free_address());
-        let dir = cluster.dir.path().join(name);
-        Joiner { dir, resp, peer, debug, advertise: None, child: None }
-    }
-
-    fn command(&self, via: SocketAddr) -> Command {
-        let mut command = quorate();
-        command.args(["node", "--join", &via.to_string(), "--dir"]).arg(&self.dir);
-        for (flag, address) in [
-            ("--listen-resp", self.resp),
-            ("--listen-peer", self.peer),
-            ("--listen-debug", self.debug),
-        ] {
-            command.args([flag, &address.to_string()]);
-        }
-        if let Some(host) = &self.advertise {
-            command.args(["--advertise", host]);
-        }
-        command
-    }
-
-    fn log(&self) -> String {
-        fs::read_to_string(self.dir.with_extension("log")).unwrap_or_default()
-    }
-
-    /// Starts or restarts the node with its join command.
-    fn start(&mut self, via: SocketAddr) {
-        let path = self.dir.with_extension("log");
-        let log = fs::File::options().create(true).append(true).open(path).unwrap();
-        let mut command = self.command(via);
-        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        self.child = Some(command.spawn().unwrap());
-    }
-
-    fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-
-    /// Waits until the process has ended by itself.
-    fn ended(&mut self) -> Option<i32> {
-        let mut child = self.child.take().expect("it was started");
-        wait_until("the node stops", || child.try_wait().unwrap()).code()
-    }
-
-    /// Waits until the node is a voter and has caught up with `like`. Returns its number.
-    fn wait_member(&self, like: SocketAddr) -> u64 {
-        wait_until(&format!("a full member: {}", self.log()), || {
-            let wanted = status(like)?["applied"].as_u64()?;
-            let own = status(self.debug)?;
-            let level = own["applied"].as_u64()? >= wanted;
-            let is_voter = own["groups"][0]["members"]["voter"].as_bool()?;
-            (is_voter && level).then(|| own["node"].as_u64()).flatten()
-        })
-    }
-}
-
-fn status(debug: SocketAddr) -> Option<Json> {
-    serde_json::from_str(&http_get(debug, "/debug/status")?).ok()
-}
 
 /// Runs `quorate members`. Returns its exit code and output.
 fn members(via: SocketAddr, words: &[&str]) -> (Option<i32>, String) {

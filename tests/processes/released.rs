@@ -28,6 +28,11 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
+/// Starts a copy of the store that a released commit has written.
+pub(crate) fn store_of(commit: &str, name: &str) -> Cluster {
+    store(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(commit), name)
+}
+
 /// Copies a release's store to this test's directories and addresses.
 fn store(release: &Path, name: &str) -> Cluster {
     let dir = tempfile::tempdir().expect("a directory of our own");

@@ -257,6 +257,7 @@ fn proposal(seq: u64) -> Proposal {
 fn position() -> Position {
     let life = Generation { number: 2, incarnation: Incarnation(0xfeed), address: None };
     let configuration = Members {
+        division: None,
         lives: [(NodeId(4), life)].into(),
         voters: [1, 2, 3].map(NodeId).into(),
         outgoing: [3, 4].map(NodeId).into(),
@@ -332,7 +333,7 @@ fn shards() -> Machine {
     for (owners, number) in owners.into_iter().zip(1..) {
         let groups = [one, two].map(|group| (group, vec![NodeId(1), NodeId(2)]));
         let (owners, groups) = (owners.to_vec(), groups.into());
-        let next = Arc::new(Configuration { number, owners, groups });
+        let next = Arc::new(Configuration { splits: 0, number, owners, groups });
         machine.apply(At { index: Index(number), time_ms: 9 }, Command::Configure(next));
     }
     let give_up = Command::GiveUp { shard: ShardId(0), number: 2 };

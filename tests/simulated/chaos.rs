@@ -14,7 +14,7 @@ use quorate_sim::{
 
 fn plan(engine: Engine, seed: u64, faults: &str) -> Plan {
     let faults = faults.parse().expect("a profile");
-    Plan { engine, seed, steps: 300, faults, servers: None, groups: 0 }
+    Plan { engine, seed, steps: 300, faults, servers: None, groups: 0, grows: false }
 }
 
 fn swarm(engine: Engine) {
@@ -119,7 +119,7 @@ fn schedules_are_written_and_read() {
             assert_eq!(Schedule::parse(&schedule.to_json()), Ok(schedule.clone()));
             kinds.extend(schedule.steps.iter().filter_map(|step| match &step.action {
                 Action::Fault(fault) => fault.to_string().split(' ').next().map(str::to_string),
-                Action::Ask(_) | Action::Change(_) => None,
+                Action::Ask(_) | Action::Change(_) | Action::Resize(_) => None,
             }));
         }
         assert!(kinds.len() > 10, "{} kinds", kinds.len());

@@ -53,12 +53,19 @@ fn engines(bug: Bug) -> &'static [Engine] {
     }
 }
 
-/// Returns the number of groups for a turn. Shard bugs need a sharded store.
-fn groups(bug: Bug, turn: u64) -> u32 {
+/// Bugs that need a store that grows.
+const OF_GROWTH: [Bug; 3] =
+    [Bug::SplitForgetsSessions, Bug::ReturningReplicaVotes, Bug::DissolvedTooEarly];
+
+/// Returns the number of groups for a turn, and whether the store grows. Shard bugs need a sharded store.
+fn groups(bug: Bug, turn: u64) -> (u32, bool) {
+    if OF_GROWTH.contains(&bug) {
+        return (0, true);
+    }
     if bug < Bug::GivenUpShardServed || (Bug::BlankKeepsItsName..Bug::KeyLentTwice).contains(&bug) {
-        0
+        (0, false)
     } else {
-        2 + (turn % 2) as u32
+        (2 + (turn % 2) as u32, false)
     }
 }
 
@@ -89,12 +96,19 @@ fn faults(turn: u64) -> &'static str {
     FAULTS[turn as usize % FAULTS.len()]
 }
 
-fn draw(engine: Engine, turn: u64, groups: u32, faults: &str) -> Schedule {
+fn draw(engine: Engine, turn: u64, (groups, grows): (u32, bool), faults: &str) -> Schedule {
     let faults =
         if groups > 0 && faults != "swarm" { &format!("{faults},transfers") } else { faults };
     let profile: Profile = faults.parse().expect("faults by their names");
-    let plan =
-        Plan { engine, seed: turn + 1, steps: STEPS, faults: profile, servers: None, groups };
+    let plan = Plan {
+        engine,
+        seed: turn + 1,
+        steps: STEPS,
+        faults: profile,
+        servers: None,
+        groups,
+        grows,
+    };
     Schedule::draw(&plan)
 }
 
@@ -192,7 +206,7 @@ fn nothing_is_found_where_nothing_is_planted() {
         let groups = if turn % 4 == 3 { 2 } else { 0 };
         let faults = FAULTS.into_iter().chain(["loads"]).nth(turn as usize % (FAULTS.len() + 1));
         let faults = faults.unwrap_or_default();
-        ENGINES.map(|engine| (draw(engine, turn, groups, faults), faults))
+        ENGINES.map(|engine| (draw(engine, turn, (groups, false), faults), faults))
     });
     let wrongs: Vec<String> = clean.filter_map(|(run, faults)| wrong(&run, faults)).collect();
     assert!(wrongs.is_empty(), "{}", wrongs.join("\n"));
@@ -237,7 +251,7 @@ fn a_run_that_shows_an_error_is_made_short() {
         let engine = engines(bug)[0];
         let known = known(bug).map(|run| run / engines(bug).len() as u64);
         let turns = known.into_iter().chain(0..);
-        let mut runs = turns.map(|turn| draw(engine, turn, 0, faults(turn)));
+        let mut runs = turns.map(|turn| draw(engine, turn, (0, false), faults(turn)));
         let long = runs.find(|run| finding(run, Some(bug)).is_some()).expect("some turn shows it");
         plant(Some(bug));
         let failed = play(&long).expect_err("one schedule is one run");

@@ -154,7 +154,7 @@ impl Scene {
 
 fn configuration(newest: &Configuration, number: u64, owner: GroupId) -> Command {
     let owners = vec![owner; newest.owners.len()];
-    Command::Configure(Arc::new(Configuration { number, owners, ..newest.clone() }))
+    Command::Configure(Arc::new(Configuration { splits: 0, number, owners, ..newest.clone() }))
 }
 
 fn empty_piece(shard: ShardId, number: u64) -> Piece {
@@ -356,7 +356,7 @@ fn messages_out_of_turn_have_no_effect() {
                 .collect();
             let told = |number| {
                 let (owners, groups) = (vec![GroupId(102); SHARDS.into()], newest.groups.clone());
-                ToMigrator::Told(Arc::new(Configuration { number, owners, groups }))
+                ToMigrator::Told(Arc::new(Configuration { splits: 0, number, owners, groups }))
             };
             for (node, group) in lab.running() {
                 // The sender is an unrelated group.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_kvserver::Message as ToServer;
 use quorate_protocol::{Core, GroupId, Name, NodeId, Protocol};
-use quorate_runtime::{Actor, Context, Directory, Driver, Effects, Sender};
+use quorate_runtime::{Actor, Context, Directory, Driver, Effects, Inspection, Mailbox, Sender};
 use quorate_shardmaster::{Configuration, Message as ToMaster};
 
 use crate::{
@@ -69,6 +69,15 @@ pub enum Layout {
         /// Its nodes.
         nodes: Vec<NodeId>,
     },
+    /// One group serves everything, until [`Inbound::Nodes`] names a shardmaster and that divides the store.
+    Divisible {
+        /// Which group.
+        group: GroupId,
+        /// Its nodes.
+        nodes: Vec<NodeId>,
+        /// The shardmasters.
+        masters: Directory<ToMaster>,
+    },
     /// A shardmaster assigns shards to groups.
     Sharded {
         /// The nodes that the shardmaster has replicas on.
@@ -95,7 +104,9 @@ impl Effects<ClerkCore<User, Administrator>> for Servers {
         match outbound {
             Outbound::Server(group, node, message) => self.servers.send(me, group, node, message),
             Outbound::Master(node, message) => {
-                if let Layout::Sharded { masters, .. } = &self.layout {
+                if let Layout::Sharded { masters, .. } | Layout::Divisible { masters, .. } =
+                    &self.layout
+                {
                     masters.send(me, GroupId(0), node, message);
                 }
             }
@@ -120,7 +131,9 @@ impl Clerk {
     /// A clerk with a new, random identity.
     pub fn new(config: Config, servers: Servers, ctx: &mut Context<Self>) -> Self {
         let contacts = match &servers.layout {
-            Layout::Whole { group, nodes } => Contacts::Group(*group, nodes.clone()),
+            Layout::Whole { group, nodes } | Layout::Divisible { group, nodes, .. } => {
+                Contacts::Group(*group, nodes.clone())
+            }
             Layout::Sharded { nodes, .. } => Contacts::Masters(nodes.clone()),
         };
         let client_ids = [ctx.rng().number(), ctx.rng().number()];
@@ -128,6 +141,11 @@ impl Clerk {
             driver: Driver::new(ClerkCore::new(config, ctx.name().node, contacts, client_ids)),
             servers,
         }
+    }
+
+    /// Asks a clerk for [`ClerkCore::load`].
+    pub fn ask_load(clerk: &Mailbox<Message>, reply: Sender<Vec<u32>>) {
+        clerk.inspect(|core: &ClerkCore<User, Administrator>| core.load().to_vec(), reply);
     }
 }
 
@@ -145,6 +163,10 @@ impl Actor for Clerk {
     fn receive(&mut self, from: Name, message: Message, ctx: &mut Context<Self>) {
         self.driver
             .step_plain(ctx, &mut self.servers, |core, out| core.on_message(from, message, out));
+    }
+
+    fn inspect(&mut self, inspection: Inspection) {
+        inspection.run(self.driver.core());
     }
 
     fn flush(&mut self, ctx: &mut Context<Self>) {

@@ -25,10 +25,6 @@ pub(crate) struct Calls<A> {
     open: BTreeMap<u64, Call<A>>,
 }
 
-fn is_read(command: &Command) -> bool {
-    matches!(command, Command::Query { .. })
-}
-
 impl<A: Clone> Calls<A> {
     /// `client_id` must be new.
     pub(crate) fn new(client_id: u64) -> Self {
@@ -104,7 +100,7 @@ impl<A: Clone> Calls<A> {
         let over: Vec<u64> = over.map(|(serial, _)| *serial).collect();
         let gone = over.into_iter().filter_map(|serial| self.open.remove(&serial));
         gone.map(|call| {
-            let outcome = match is_read(&call.command) {
+            let outcome = match call.command.is_read() {
                 true => Outcome::Refused(refusal),
                 false => Outcome::Unknown,
             };

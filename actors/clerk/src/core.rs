@@ -89,6 +89,11 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         }
     }
 
+    /// The number of operations on each hash slot so far. The counters wrap. An undivided store has none.
+    pub fn load(&self) -> &[u32] {
+        self.operations.load()
+    }
+
     fn on_submit(
         &mut self,
         ops: impl IntoIterator<Item = (u64, Stream, Op)>,
@@ -182,12 +187,17 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
 
     fn on_configuration(&mut self, configuration: Arc<Configuration>, out: &mut Out<Self>) {
         self.masters.close_request();
+        self.masters.prefer_local();
+        let before = self.routes.shards();
         if self.routes.learn(configuration.clone()) {
+            if before.is_some_and(|before| before < configuration.shards()) {
+                self.operations.on_split(configuration.shards(), out.now);
+            }
             out.send(Outbound::Configuration(configuration));
             for submission in std::mem::take(&mut self.unplaced) {
                 self.place(submission);
             }
-            self.send(&self.operations.without_server(), out);
+            self.send(&self.operations.without_server(&self.routes), out);
         }
         self.follow_master(out);
     }
@@ -312,9 +322,16 @@ impl<U: Clone + PartialEq, A: Clone> Core for ClerkCore<U, A> {
             }
             Inbound::MasterStarted => {
                 self.masters.close_request();
+                self.masters.prefer_local();
                 self.ask_master(out);
             }
             Inbound::Peer(node, is_up) => self.on_link(node, is_up, out),
+            Inbound::Nodes(GroupId(0), nodes) => {
+                if !self.masters.are(&nodes) {
+                    self.masters = Masters::new(self.routes.me(), nodes);
+                    self.ask_master(out);
+                }
+            }
             Inbound::Nodes(group, nodes) => self.routes.learn_group(group, &nodes),
             Inbound::Stop => {
                 self.is_stopped = true;

@@ -9,24 +9,29 @@ use crate::messages::Outbound;
 pub(crate) struct Masters {
     nodes: Vec<NodeId>,
     current: usize,
-    has_local: bool,
+    local: Option<usize>,
     has_open_request: bool,
 }
 
 impl Masters {
     pub(crate) fn new(me: NodeId, nodes: Vec<NodeId>) -> Self {
         let local = nodes.iter().position(|node| *node == me);
-        Masters {
-            nodes,
-            current: local.unwrap_or_default(),
-            has_local: local.is_some(),
-            has_open_request: false,
-        }
+        Masters { nodes, current: local.unwrap_or_default(), local, has_open_request: false }
+    }
+
+    /// Whether these are the shardmaster's nodes.
+    pub(crate) fn are(&self, nodes: &[NodeId]) -> bool {
+        self.nodes == nodes
+    }
+
+    /// Turns back to the shardmaster on the clerk's node, if there is one.
+    pub(crate) fn prefer_local(&mut self) {
+        self.current = self.local.unwrap_or(self.current);
     }
 
     /// Whether the clerk's node has a shardmaster. Following every configuration is then free.
     pub(crate) fn has_local(&self) -> bool {
-        self.has_local
+        self.local.is_some()
     }
 
     pub(crate) fn current(&self) -> Option<NodeId> {

@@ -6,7 +6,8 @@ use std::{
 };
 
 use quorate_kvserver::{
-    KEY_BYTES_MAX, KvError, Message as ToServer, Op, Reply, VALUE_BYTES_MAX, translated,
+    HASH_SLOT_COUNT, KEY_BYTES_MAX, KvError, Message as ToServer, Op, Reply, VALUE_BYTES_MAX,
+    translated,
 };
 use quorate_protocol::{
     AdaptiveTimeout, GroupId, NodeId,
@@ -21,7 +22,7 @@ use crate::{
     messages::{Outbound, Outcome, Refusal, Stream},
     retry_time::RetryTime,
     routes::{Lane, Routes},
-    session::{Attempts, Circumstances, Decision, FORMATION, Session, serial_of},
+    session::{Attempts, BEFORE_SPLIT, Circumstances, Decision, FORMATION, Session, serial_of},
     spanning::{self, Next, Spanning},
 };
 
@@ -29,6 +30,9 @@ use crate::{
 const AGE_MAX: Duration = Duration::from_millis(STALE_MS);
 /// The work for one key, field or member, as a number of bytes that take as long.
 const ITEM_COST: usize = 64;
+
+/// For this long after a split, users may still order their operations by the former shards.
+const SPLIT_NOTICE: Duration = Duration::from_millis(500);
 
 /// An operation as its user submitted it.
 pub(crate) struct Submission<U> {
@@ -43,6 +47,8 @@ pub(crate) struct Submission<U> {
 struct Pending<U> {
     op: Op,
     shard: ShardId,
+    /// The shard under which the session has it.
+    scope: ShardId,
     token: u64,
     stream: Stream,
     user: U,
@@ -88,6 +94,10 @@ pub(crate) struct Operations<U> {
     /// The serials that were added in this turn. They are sent together.
     fresh: Vec<u64>,
     spanning: Spanning,
+    /// The number of shards after the last split, and the end of its [`SPLIT_NOTICE`].
+    split: Option<(u16, Duration)>,
+    /// The operations on each hash slot so far. The counters wrap. It is empty in an undivided store.
+    load: Vec<u32>,
 }
 
 impl<U: Clone + PartialEq> Operations<U> {
@@ -101,6 +111,8 @@ impl<U: Clone + PartialEq> Operations<U> {
             cost: 0,
             fresh: vec![],
             spanning: Spanning::default(),
+            split: None,
+            load: vec![],
         }
     }
 
@@ -118,13 +130,34 @@ impl<U: Clone + PartialEq> Operations<U> {
         let only = if shards == 1 {
             Some(ShardId(0))
         } else {
-            spanning::only_shard(&submission.op, shards)
+            let (slot, shard) = spanning::only_shard(&submission.op, shards);
+            if self.load.is_empty() {
+                self.load = vec![0; HASH_SLOT_COUNT.into()];
+            }
+            if let Some(count) = self.load.get_mut(usize::from(slot)) {
+                *count = count.wrapping_add(1);
+            }
+            shard
         };
         if let Some(shard) = only {
             return self.add_part(submission, shard, None);
         }
         let Submission { op, token, stream, user, since } = submission;
         self.follow(self.spanning.begin(op, routes, shards), (token, stream), &user, since);
+    }
+
+    pub(crate) fn load(&self) -> &[u32] {
+        &self.load
+    }
+
+    /// Follows a split: there are this many shards now.
+    pub(crate) fn on_split(&mut self, shards: u16, now: Duration) {
+        self.split = Some((shards, now + SPLIT_NOTICE));
+        self.session.on_split();
+        for pending in self.pending.values_mut() {
+            pending.shard = spanning::first_shard(&pending.op, shards);
+            pending.scope = BEFORE_SPLIT;
+        }
     }
 
     /// Adds the parts of a round, or returns the outcome of an operation on several shards.
@@ -140,8 +173,10 @@ impl<U: Clone + PartialEq> Operations<U> {
             Next::Finish(outcome) => return Some(outcome),
         };
         let first = self.session.next_serial();
+        let split = self.split.map(|(shards, _)| shards).filter(|shards| *shards != round.shards());
         self.spanning.insert(first, round);
         for (shard, op) in parts {
+            let shard = split.map_or(shard, |shards| spanning::first_shard(&op, shards));
             self.add_part(
                 Submission { op, token, stream, user: user.clone(), since },
                 shard,
@@ -153,10 +188,15 @@ impl<U: Clone + PartialEq> Operations<U> {
 
     fn add_part(&mut self, submission: Submission<U>, shard: ShardId, first_part: Option<u64>) {
         let Submission { op, token, stream, user, since } = submission;
-        let serial = self.session.open_in(stream, shard, !op.is_read());
+        // A later round of an old operation comes after newer ones, so it cannot count as older.
+        let is_before_split =
+            self.split.is_some_and(|(_, end)| since < end) && !self.session.has_shards();
+        let scope = if is_before_split { BEFORE_SPLIT } else { shard };
+        let serial = self.session.open_in(stream, scope, !op.is_read());
         let mut pending = Box::new(Pending {
             op,
             shard,
+            scope,
             token,
             stream,
             user,
@@ -234,7 +274,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         }
         let requests = serials.iter().filter_map(|serial| {
             let pending = self.pending.get(serial)?;
-            let request = self.session.request(pending.shard, *serial, pending.op.clone());
+            let request = self.session.request(pending.scope, *serial, pending.op.clone());
             Some((pending.attempts.token(*serial), request))
         });
         let mut requests: Vec<(u64, Request<Op>)> = requests.collect();
@@ -325,7 +365,7 @@ impl<U: Clone + PartialEq> Operations<U> {
     fn remove(&mut self, serial: u64) -> Option<Box<Pending<U>>> {
         let pending = self.pending.remove(&serial)?;
         self.cost -= pending.cost();
-        self.session.close(pending.shard, serial);
+        self.session.close(pending.scope, serial);
         Some(pending)
     }
 
@@ -351,7 +391,7 @@ impl<U: Clone + PartialEq> Operations<U> {
                 if self.pending[serial].first_part.is_none()
                     && let Some(pending) = self.remove(*serial)
                 {
-                    *serial = self.session.open(pending.shard, !pending.op.is_read());
+                    *serial = self.session.open(pending.scope, !pending.op.is_read());
                     self.cost += pending.cost();
                     self.pending.insert(*serial, pending);
                 }
@@ -375,9 +415,12 @@ impl<U: Clone + PartialEq> Operations<U> {
         self.serials(|pending| pending.server.is_some_and(|(_, receiver)| receiver == node))
     }
 
-    /// The serials that no server is working on.
-    pub(crate) fn without_server(&self) -> Vec<u64> {
-        self.serials(|pending| pending.server.is_none() || !pending.attempts.is_last_in_doubt())
+    /// The serials that no server is working on, or only one that the configuration no longer has.
+    pub(crate) fn without_server(&self, routes: &Routes) -> Vec<u64> {
+        self.serials(|pending| {
+            pending.server.is_none_or(|server| !routes.has(server))
+                || !pending.attempts.is_last_in_doubt()
+        })
     }
 
     /// Whether a newer configuration may help. A silent group may have lost the shard.

@@ -98,6 +98,11 @@ impl Routes {
         }
     }
 
+    /// The clerk's own node.
+    pub(crate) fn me(&self) -> NodeId {
+        self.me
+    }
+
     /// The number of the configuration that is known; 0 for none.
     pub(crate) fn number(&self) -> u64 {
         self.configuration.as_ref().map_or(0, |configuration| configuration.number)
@@ -123,6 +128,7 @@ impl Routes {
             self.learn_group(*group, nodes);
         }
         self.hints.clear();
+        self.whole = self.whole.filter(|_| configuration.shards() == 0);
         self.configuration = Some(configuration);
         true
     }
@@ -167,6 +173,12 @@ impl Routes {
     pub(crate) fn asks(&self, lane: Lane, group: GroupId) -> Option<NodeId> {
         let turn = &self.groups.get(&group)?[lane as usize];
         turn.nodes.get(turn.now).copied()
+    }
+
+    /// Whether the configuration has a group, and the group has a replica on this node.
+    pub(crate) fn has(&self, (group, node): (GroupId, NodeId)) -> bool {
+        let nodes = self.configuration.as_ref().and_then(|known| known.groups.get(&group));
+        nodes.is_some_and(|nodes| nodes.contains(&node))
     }
 
     /// How many nodes a group has.

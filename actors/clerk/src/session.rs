@@ -28,6 +28,9 @@ const ATTEMPT_BITS: u32 = 16;
 /// Attempts from this one on share a token, so no answer proves that one of them had no effect.
 const ATTEMPTS_MAX: u64 = (1 << ATTEMPT_BITS) - 1;
 
+/// Stands for all shards in the operations that were opened before a split. They may concern any of the new shards.
+pub(crate) const BEFORE_SPLIT: ShardId = ShardId(u16::MAX);
+
 /// The serials of one client (CLERK-1).
 #[derive(Clone, Debug)]
 pub struct Session {
@@ -68,6 +71,19 @@ impl Session {
         self.last_serial
     }
 
+    /// Moves all open operations to [`BEFORE_SPLIT`]. Later ones follow them in every shard.
+    pub(crate) fn on_split(&mut self) {
+        let open = std::mem::take(&mut self.open).into_values().flatten().collect();
+        self.open.insert(BEFORE_SPLIT, open);
+        let writes = std::mem::take(&mut self.writes).into_iter();
+        self.writes = writes.map(|(stream, _, serial)| (stream, BEFORE_SPLIT, serial)).collect();
+    }
+
+    /// Whether an operation was opened in a shard since the last split.
+    pub(crate) fn has_shards(&self) -> bool {
+        self.open.first_key_value().is_some_and(|(shard, _)| *shard != BEFORE_SPLIT)
+    }
+
     /// Notes that an operation has an outcome.
     pub fn close(&mut self, shard: ShardId, serial: u64) {
         if let Some(Some(stream)) = self.open.get_mut(&shard).and_then(|open| open.remove(&serial))
@@ -80,13 +96,17 @@ impl Session {
     /// write before it in its stream (CLERK-7).
     pub fn request<C>(&self, shard: ShardId, serial: u64, command: C) -> Request<C> {
         let open = self.open.get(&shard);
-        let oldest = open
+        let last = self.open.last_key_value();
+        let older = last.filter(|(shard, open)| **shard == BEFORE_SPLIT && !open.is_empty());
+        let oldest = (older.map(|(_, open)| open).or(open))
             .and_then(|open| open.keys().next())
             .filter(|_| !is_planted(Bug::AcknowledgedTooEarly));
         let acked_below = oldest.map_or(self.next_serial(), |serial| *serial);
         let predecessor = open.filter(|_| !is_planted(Bug::PipelineReversed)).and_then(|open| {
             let stream = (*open.get(&serial)?)?;
-            self.writes.range((stream, shard, 0)..(stream, shard, serial)).next_back()
+            let last_in =
+                |shard| self.writes.range((stream, shard, 0)..(stream, shard, serial)).next_back();
+            last_in(shard).or_else(|| last_in(*older?.0))
         });
         let after = predecessor.map_or(0, |(.., serial)| *serial);
         Request { client_id: self.client_id, serial, acked_below, after, command }

@@ -36,6 +36,13 @@ pub(crate) struct Round {
     method: Method,
 }
 
+impl Round {
+    /// The number of shards when the operation began.
+    pub(crate) fn shards(&self) -> u16 {
+        self.shards
+    }
+}
+
 /// What the clerk does next for an operation.
 pub(crate) enum Next {
     /// It sends these parts, and passes their outcomes to the round.
@@ -58,15 +65,21 @@ fn shards_of(op: &Op, shards: u16) -> impl Iterator<Item = ShardId> {
     op.hash_slots().map(move |slot: HashSlot| ShardId::of_slot(slot.number(), shards))
 }
 
-/// Returns the shard of an operation, or `None` if it has several.
-pub(crate) fn only_shard(op: &Op, shards: u16) -> Option<ShardId> {
-    let mut all = shards_of(op, shards);
-    let first = all.next().unwrap_or_default();
-    all.all(|shard| shard == first).then_some(first)
+/// Returns an operation's first hash slot, and its shard unless it has several.
+pub(crate) fn only_shard(op: &Op, shards: u16) -> (u16, Option<ShardId>) {
+    let mut slots = op.hash_slots().map(HashSlot::number);
+    let first = slots.next().unwrap_or_default();
+    let shard = ShardId::of_slot(first, shards);
+    (first, slots.all(|slot| ShardId::of_slot(slot, shards) == shard).then_some(shard))
+}
+
+/// The shard whose group executes an operation.
+pub(crate) fn first_shard(op: &Op, shards: u16) -> ShardId {
+    shards_of(op, shards).next().unwrap_or_default()
 }
 
 fn whole(op: Op, shards: u16) -> Next {
-    let part = (shards_of(&op, shards).next().unwrap_or_default(), op.clone());
+    let part = (first_shard(&op, shards), op.clone());
     Next::Send(Round { op, shards, method: Method::Whole }.into(), vec![part])
 }
 

@@ -11,7 +11,7 @@ const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
 
-const FILES: [File; 12] = [
+const FILES: [File; 13] = [
     File("/", HTML, include_str!("page/index.html")),
     File("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     File("/page.css", STYLE, include_str!("page/page.css")),
@@ -20,6 +20,7 @@ const FILES: [File; 12] = [
     File("/overview.js", SCRIPT, include_str!("page/overview.js")),
     File("/service.js", SCRIPT, include_str!("page/service.js")),
     File("/nodes.js", SCRIPT, include_str!("page/nodes.js")),
+    File("/placement.js", SCRIPT, include_str!("page/placement.js")),
     File("/actors.js", SCRIPT, include_str!("page/actors.js")),
     File("/past.js", SCRIPT, include_str!("page/past.js")),
     File("/chart.js", SCRIPT, include_str!("page/chart.js")),

@@ -16,7 +16,7 @@ use actix_web::{
 use quorate_cluster::{ClusterHandle, Faults, LinkFaults, counters::NOBODY};
 use quorate_protocol::{Name, NodeId, Role};
 use quorate_rsm::Status;
-use quorate_runtime::CrashMode;
+use quorate_runtime::{CrashMode, Sender};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::timeout;
@@ -36,7 +36,7 @@ use crate::{
     status::NodeStatus,
 };
 
-const ENDPOINTS: [&str; 15] = [
+const ENDPOINTS: [&str; 17] = [
     "GET /",
     "GET /debug/cluster",
     "GET /debug/actors",
@@ -44,6 +44,8 @@ const ENDPOINTS: [&str; 15] = [
     "GET /debug/actors/{name}/mailbox",
     "POST /debug/actors/{name}/crash?mode=now|before|after",
     "GET /debug/status",
+    "GET /debug/placement",
+    "POST /debug/placement?paused=true|false",
     "POST /debug/checkpoint",
     "GET /debug/backup?group=1",
     "GET /debug/faults",
@@ -64,6 +66,7 @@ pub(crate) struct AppState {
     sources: Sources,
     asker: Asker<NodeStatus>,
     looker: Asker<Vec<NodeView>>,
+    placement: Asker<serde_json::Value>,
     backups: Backups,
     /// A copy of the faults set last, because the cluster actor cannot be queried.
     faults: Mutex<Faults>,
@@ -78,6 +81,7 @@ pub(crate) fn configure(app: &mut web::ServiceConfig) {
         .service(get_resource("/debug/actors", actors))
         .service(get_resource("/debug/actors/{tail:.*}", actor).route(web::post().to(crash)))
         .service(get_resource("/debug/status", status))
+        .service(get_resource("/debug/placement", placement).route(web::post().to(pause)))
         .service(get_resource("/debug/checkpoint", checkpointed).route(web::post().to(checkpoint)))
         .service(get_resource("/debug/backup", backup))
         .service(get_resource("/debug/faults", faults).route(web::post().to(set_faults)))
@@ -134,6 +138,34 @@ async fn cluster(state: SharedState) -> Answer {
     })?;
     let (node, cluster) = (state.sources.node.id(), &state.sources.backup.cluster_id);
     Ok(json(json!({ "node": node, "cluster": cluster, "nodes": nodes })))
+}
+
+/// What each node of a divided store carries, and what moves.
+async fn placement(state: SharedState) -> Answer {
+    state.placement.ask().await.map(json).map_err(|why| {
+        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("the placement actor {why}"))
+    })
+}
+
+async fn pause(request: HttpRequest, state: SharedState) -> Answer {
+    own_page(&request)?;
+    let is_paused = match request.query_string() {
+        "paused=true" => true,
+        "paused=false" => false,
+        _ => {
+            return Err(Refusal::new(StatusCode::BAD_REQUEST, "add ?paused=true or ?paused=false"));
+        }
+    };
+    let (me, pause) =
+        (Name::of_node(state.sources.node.id(), Role::Outside), state.sources.pause.clone());
+    let ask = Sender::from_fn(move |from, reply| pause.send(from, (is_paused, reply)));
+    match Asker::new(me, ask, LOOK_TIMEOUT).ask().await {
+        Ok(true) => Ok(json(json!({ "paused": is_paused }))),
+        Ok(false) | Err(_) => Err(Refusal::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the shardmaster has not confirmed it; GET /debug/placement shows the present state",
+        )),
+    }
 }
 
 async fn actors(state: SharedState) -> HttpResponse {
@@ -407,7 +439,8 @@ impl AppState {
         let asker = Asker::new(me, sources.ask_status.clone(), STATUS_TIMEOUT);
         let looker = Asker::new(me, sources.look.clone(), LOOK_TIMEOUT);
         let faults = Mutex::new(sources.faults.clone());
-        AppState { sources, asker, looker, backups: Backups::default(), faults }
+        let placement = Asker::new(me, sources.placement.clone(), STATUS_TIMEOUT);
+        AppState { sources, asker, looker, placement, backups: Backups::default(), faults }
     }
 
     fn faults(&self) -> MutexGuard<'_, Faults> {

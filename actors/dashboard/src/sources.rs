@@ -41,6 +41,10 @@ pub struct Sources {
     pub ask_status: Sender<Sender<NodeStatus>>,
     /// Requests the state of all nodes. A dropped request counts as lost.
     pub look: Sender<Sender<Vec<NodeView>>>,
+    /// Requests where the groups are and what moves, as JSON. It is `null` unless the store places its groups.
+    pub placement: Sender<Sender<serde_json::Value>>,
+    /// Pauses or resumes the moves. The reply says whether that was done.
+    pub pause: Sender<(bool, Sender<bool>)>,
     /// Makes every replica take a checkpoint.
     pub take_checkpoint: Sender<()>,
     /// The data source for backups.

@@ -13,6 +13,7 @@ mod listeners;
 mod logins;
 mod masters;
 mod pushes;
+mod remote_listeners;
 mod reports;
 mod requests;
 mod throttle;
@@ -22,10 +23,10 @@ mod users;
 
 use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use quorate_clerk::{CallOutcomes, Message as ToClerk, Outcomes};
-use quorate_kvserver::{Changes, commands};
-use quorate_protocol::{Name, NodeId};
+use quorate_kvserver::{Changes, KeyEvent, commands};
+use quorate_protocol::{GroupId, Name, NodeId};
 use quorate_runtime::{Actor, Context};
 use quorate_shardmaster::Configuration;
 use rand::{TryRngCore, rngs::OsRng};
@@ -40,6 +41,7 @@ use self::{
     listeners::Listeners,
     masters::Masters,
     pushes::{BACKLOG_BYTES_MAX, Pushes},
+    remote_listeners::RemoteListeners,
     reports::Reports,
     requests::Requests,
     timer::{LOOK_EVERY, LOOK_SOON},
@@ -68,6 +70,7 @@ pub struct Gateway {
     blocked: BlockedClients,
     pushes: Pushes,
     caches: Caches,
+    remote_listeners: RemoteListeners,
     masters: Masters,
     /// The node's start time, in microseconds since 1970.
     began_us: u64,
@@ -81,6 +84,9 @@ impl Gateway {
         info.clients_max = config.clients_max as u64;
         info.access.begin_waiting();
         info.topology.on_groups(config.groups.clone());
+        if config.is_divided {
+            info.topology.on_divided();
+        }
         for node in reachable {
             info.on_peer(*node, true);
         }
@@ -95,6 +101,7 @@ impl Gateway {
             blocked: BlockedClients::default(),
             pushes: Pushes::default(),
             caches: Caches::default(),
+            remote_listeners: RemoteListeners::default(),
             masters: Masters::default(),
             began_us: 0,
             config,
@@ -233,6 +240,10 @@ impl Gateway {
 
     fn on_peer(&mut self, node: NodeId, is_up: bool, ctx: &mut Context<Self>) {
         self.info.on_peer(node, is_up);
+        if self.info.topology.has_groups_elsewhere() {
+            // The link may have lost relayed changes.
+            self.invalidate_all(ctx);
+        }
         if is_up {
             self.info.access.on_peer_up();
             // Either node may have restarted and lost the other's scripts.
@@ -254,6 +265,7 @@ impl Gateway {
         if self.info.topology.configuration().number != former {
             // Other nodes may have served keys that this node considered its own.
             self.invalidate_all(ctx);
+            self.listen_to_changes(ctx);
         }
     }
 
@@ -620,33 +632,76 @@ impl Gateway {
     }
 }
 
+/// The most events in one message to another node.
+const RELAYED_EVENTS_MAX: usize = 128;
+
 /// Changes of keys.
 impl Gateway {
     /// Enables the replicas' change reports if any client needs them. Call it periodically, because
     /// a restarted replica loses the setting.
     fn listen_to_changes(&mut self, ctx: &Context<Self>) {
-        if let Some(wants) = self.caches.listen(&self.clients, &mut self.info) {
+        let is_relaying = self.remote_listeners.expire(self.info.now_us);
+        if let Some(wants) = self.caches.listen(&self.clients, &mut self.info, is_relaying) {
             self.config.changes.send(ctx.name(), wants);
+        }
+        // Clients that are redirected listen at each group's leader themselves.
+        let listens = self.caches.clients() > 0 || self.info.channels.hear_key_events();
+        if listens && !self.info.redirects() && self.info.topology.has_groups_elsewhere() {
+            self.config.others.send(ctx.name(), (None, Message::Listening(ctx.name().node)));
         }
     }
 
-    /// Handles a replica's change report. `None` means that any key may have changed.
-    fn on_changes(&mut self, changes: Option<Changes>, ctx: &mut Context<Self>) {
-        let Some(Changes { events, has_more }) = changes else { return self.invalidate_all(ctx) };
-        if self.info.channels.hear_key_events() {
-            for event in events.iter().filter(|event| !event.name.is_empty()) {
-                publications(event).iter().for_each(|message| self.deliver(message, true, ctx));
+    fn on_listening(&mut self, node: NodeId, ctx: &Context<Self>) {
+        let was_relaying = self.remote_listeners.expire(self.info.now_us);
+        self.remote_listeners.add(node, self.info.now_us);
+        if !was_relaying {
+            self.listen_to_changes(ctx);
+        }
+    }
+
+    /// Handles the change report of a group's replica. `None` means that any key may have changed.
+    fn on_changes(&mut self, group: GroupId, changes: Option<Changes>, ctx: &mut Context<Self>) {
+        let Changes { events, has_more } =
+            changes.unwrap_or(Changes { events: vec![], has_more: true });
+        let named = |events: &[KeyEvent]| -> Vec<Publication> {
+            events.iter().filter(|event| !event.name.is_empty()).flat_map(publications).collect()
+        };
+        let keys = |events: &[KeyEvent]| -> Vec<Bytes> {
+            events.iter().map(|event| event.key.clone()).collect()
+        };
+        for node in self.remote_listeners.of(group, &self.info.topology) {
+            let parts = events.chunks(RELAYED_EVENTS_MAX).map(|events| (events, false));
+            for (events, has_more) in parts.chain(has_more.then_some((&[][..], true))) {
+                let message =
+                    Message::Relayed { publications: named(events), keys: keys(events), has_more };
+                self.send_to_node(node, message, ctx);
             }
         }
+        // Another node relays the events of a replica that arrives here, or leaves.
+        let hears = self.info.channels.hear_key_events() && !self.info.topology.is_elsewhere(group);
+        let publications = if hears { named(&events) } else { vec![] };
+        let keys = if self.caches.clients() > 0 { keys(&events) } else { vec![] };
+        self.notify(&publications, &keys, has_more, ctx);
+    }
+
+    /// Tells this node's subscribers and caching clients of changes.
+    fn notify(
+        &mut self,
+        publications: &[Publication],
+        keys: &[Bytes],
+        has_more: bool,
+        ctx: &mut Context<Self>,
+    ) {
+        publications.iter().for_each(|message| self.deliver(message, true, ctx));
         if self.caches.clients() == 0 {
             return;
         }
-        for event in &events {
-            let invalidations = self.caches.on_change(&event.key, &self.clients);
+        for key in keys {
+            let invalidations = self.caches.on_change(key, &self.clients);
             self.invalidate(invalidations, ctx);
         }
         for id in self.caches.trackers() {
-            self.invalidate(Invalidation::of_prefixes(id, &events, &self.clients), ctx);
+            self.invalidate(Invalidation::of_prefixes(id, keys, &self.clients), ctx);
         }
         if has_more {
             self.invalidate_all(ctx);
@@ -683,7 +738,7 @@ impl Actor for Gateway {
         self.look(ctx);
     }
 
-    fn receive(&mut self, _: Name, message: Message, ctx: &mut Context<Self>) {
+    fn receive(&mut self, from: Name, message: Message, ctx: &mut Context<Self>) {
         self.update_time(ctx);
         let may_change_master = matches!(
             message,
@@ -713,7 +768,11 @@ impl Actor for Gateway {
             Message::Administered(id, outcomes) => self.on_administered(id, outcomes, ctx),
             Message::Peer(node, is_up) => self.on_peer(node, is_up, ctx),
             Message::Status(status) => self.on_status(&status, ctx),
-            Message::Changed(changes) => self.on_changes(changes, ctx),
+            Message::Changed(changes) => self.on_changes(from.group, changes, ctx),
+            Message::Listening(node) => self.on_listening(node, ctx),
+            Message::Relayed { publications, keys, has_more } => {
+                self.notify(&publications, &keys, has_more, ctx)
+            }
             Message::Managed(id, token, managed) => {
                 if let Some(client) = self.clients.get_mut(&id) {
                     client.connection.managed(Seq(token), managed);

@@ -90,6 +90,17 @@ pub enum Message {
         /// See [`Message::UsersChanged`].
         change: u64,
     },
+    /// From another gateway, every second: its clients listen to changes, and it lacks some groups.
+    Listening(NodeId),
+    /// From another gateway: changes in a group that has no replica here.
+    Relayed {
+        /// The keyspace events.
+        publications: Vec<Publication>,
+        /// The keys that have changed.
+        keys: Vec<Bytes>,
+        /// Whether any other key may have changed too.
+        has_more: bool,
+    },
 }
 
 /// The status of this node's replicas.
@@ -175,7 +186,9 @@ quorate_runtime::kinds!(Message {
     AskScripts,
     Script,
     UsersChanged,
-    UsersKnown
+    UsersKnown,
+    Listening,
+    Relayed
 });
 
 impl quorate_runtime::WireMessage for Message {
@@ -189,6 +202,7 @@ impl quorate_runtime::WireMessage for Message {
     fn protocol(&self) -> Protocol {
         match self {
             Message::UsersChanged { .. } | Message::UsersKnown { .. } => Protocol::USERS,
+            Message::Listening(_) | Message::Relayed { .. } => Protocol::GROWTH,
             _ => Protocol::MESSAGES,
         }
     }
@@ -234,6 +248,8 @@ impl fmt::Display for Message {
             Message::UsersChanged { node, change } => write!(f, "UsersChanged {node} {change}"),
             Message::UsersKnown { node, change } => write!(f, "UsersKnown {node} {change}"),
             Message::Changed(Some(changes)) => write!(f, "Changed {} events", changes.events.len()),
+            Message::Listening(node) => write!(f, "Listening {node}"),
+            Message::Relayed { keys, .. } => write!(f, "Relayed {} keys", keys.len()),
             Message::Changed(None) => f.write_str("Changed anything"),
             Message::Stop => f.write_str("Stop"),
         }

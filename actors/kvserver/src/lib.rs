@@ -90,7 +90,8 @@ pub use offline::{KeyRecord, OfflineStore};
 pub use once::{KEPT_ANSWER_BYTES_MAX, client_id};
 pub use request::{Message, Served};
 pub use shards::{
-    Command, Cursor, Load, Machine, Moving, Pair, PairExtras, Phase, Piece, PieceExtras, View,
+    Command, Cursor, Holdings, Load, Machine, Moving, Pair, PairExtras, Phase, Piece, PieceExtras,
+    View,
 };
 pub use snapshot::{CHUNK_BYTES_MAX, Chunks, DecodeError, FORMAT, Restore, Snapshot};
 pub use store::{

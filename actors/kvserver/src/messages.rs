@@ -287,6 +287,9 @@ pub enum Reply {
     /// The loan messages that have no answer yet. They stay on this node.
     #[serde(skip)]
     Unsettled(Vec<Envelope>),
+    /// The sizes of the shards. They stay on this node.
+    #[serde(skip)]
+    Holdings(crate::Holdings),
 }
 
 impl Reply {

@@ -302,6 +302,7 @@ impl Learner {
             | Request::KeepTime { .. }
             | Request::ReadBarrier { .. }
             | Request::Reconfigure(_)
+            | Request::PreferLeader(_)
             | Request::Testify { .. }
             | Request::TakeTestimony(_) => {
                 out.alarm("the learner was asked to propose".into());

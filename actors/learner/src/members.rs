@@ -16,6 +16,14 @@ use crate::{
 };
 
 impl Learner {
+    /// Marks the initial members as the founders, although they have generations. A group that is made while the cluster
+    /// runs has such founders.
+    pub fn of_founder(mut self) -> Self {
+        self.members.formed = self.mode == Mode::Log;
+        self.members.begin();
+        self
+    }
+
     /// Returns the first slot not yet checked for a configuration entry.
     pub fn known(&self) -> Slot {
         match (&self.members.membership, self.mode) {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use quorate_persistence::{FileEvent, FilesMessage, Room, Writer};
 use quorate_protocol::{
-    Configuration, FeatureLevel, GroupId, Name, NodeId, Out, Protocol, log::Request,
+    Change, Configuration, FeatureLevel, GroupId, Name, NodeId, Out, Protocol, log::Request,
 };
 use quorate_runtime::{Directory, Effects, Mailbox, PlainActor, PlainCore, Sender};
 
@@ -74,6 +74,10 @@ impl quorate_runtime::WireMessage for Message {
     fn protocol(&self) -> Protocol {
         match self {
             Message::Supports { .. } | Message::AskSupport { .. } => Protocol(7),
+            Message::Members { configuration } if configuration.division.is_some() => {
+                Protocol::GROWTH
+            }
+            Message::ChangeRequest { change: Change::Divide(_) } => Protocol::GROWTH,
             _ => Protocol::OLDEST,
         }
     }

@@ -245,6 +245,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
                     out.send(Outbound::Record(node, configuration));
                 } else if configuration.member_at(me.node).is_none()
                     && !configuration.is_expected(me.node)
+                    && configuration.division.is_none()
                     && !self.warned
                 {
                     self.warned = true;

@@ -231,6 +231,7 @@ impl Proposer {
                 out.want_drained();
             }
             Request::Reconfigure(change) => self.on_change(change, out),
+            Request::PreferLeader(node) => self.on_prefer_leader(node, out),
             Request::Testify { lost } => self.on_testify(lost, out),
             Request::TakeTestimony(testimony) => self.on_testimony(&testimony, out),
             // The subscriber may have restarted. An unreported leader is reported anyway.

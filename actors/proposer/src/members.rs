@@ -128,6 +128,14 @@ impl Proposer {
         out.want_drained();
     }
 
+    /// Campaigns if this node should lead. The leader yields to the higher ballot.
+    pub(crate) fn on_prefer_leader(&mut self, node: NodeId, out: &mut Out<Self>) {
+        let is_following = matches!(self.phase, Phase::Following);
+        if node == self.config.me.node && is_following && self.ready() && self.may_campaign() {
+            self.campaign(out);
+        }
+    }
+
     /// Returns the id of a barrier that only probes for a leader.
     pub(crate) fn probe_barrier(&self) -> ProposalId {
         let me = self.config.me;

@@ -137,6 +137,7 @@ impl fmt::Display for Message {
             Message::Log(Request::Offer(proposal)) => write!(f, "Offer {}", proposal.id),
             Message::Log(Request::KeepTime { ms }) => write!(f, "KeepTime {ms}"),
             Message::Log(Request::ReadBarrier { id }) => write!(f, "ReadBarrier {id}"),
+            Message::Log(Request::PreferLeader(node)) => write!(f, "PreferLeader {node}"),
             Message::Log(Request::Reconfigure(change)) => write!(f, "Reconfigure {change}"),
             Message::Log(Request::Testify { lost }) => write!(f, "Testify lost={lost}"),
             Message::Log(Request::TakeTestimony(testimony)) => {

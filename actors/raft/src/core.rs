@@ -329,6 +329,11 @@ impl Peer {
                     leader.on_change(&mut self.shared, &change, out);
                 }
             }
+            Request::PreferLeader(node) => {
+                if let Role::Leader(leader) = &mut self.role {
+                    leader.on_transfer(&self.shared, node, out);
+                }
+            }
             Request::Testify { lost } => self.on_testify(lost, out),
             Request::TakeTestimony(testimony) => self.on_testimony(&testimony, out),
             Request::Subscribe { from } => {

@@ -249,7 +249,7 @@ impl<M: StateMachine> Replica<M> {
         result: &mut BatchResult<M::Reply>,
     ) -> Outcome<M::Reply> {
         let Request { client_id, serial, acked_below, after, command } = request;
-        let Replica { machine, scopes, .. } = self;
+        let Replica { machine, scopes, level, .. } = self;
         if M::is_read(&command) && !machine.must_defer(&command) {
             machine.before_logged_read(&command);
             let reply = machine.read(at, &command);
@@ -267,8 +267,15 @@ impl<M: StateMachine> Replica<M> {
             Some(session) if !is_planted(Bug::DuplicatesApplied) => session.check(serial),
             _ => Verdict::Apply,
         };
-        let is_early =
-            after > 0 && self.holes == 0 && session.is_none_or(|session| !session.has(after));
+        // A client that has not learned of a split names a predecessor in another scope.
+        let is_done_elsewhere = || {
+            *level >= FeatureLevel::GROWTH
+                && scopes.replies_to(client_id, after).any(|reply| !M::is_deferred(reply))
+        };
+        let is_early = after > 0
+            && self.holes == 0
+            && session.is_none_or(|session| !session.has(after))
+            && !is_done_elsewhere();
         result.duplicates += u64::from(!matches!(verdict, Verdict::Apply));
         match verdict {
             Verdict::Apply if is_early && is_planted(Bug::RenumberedBatchRefused) => Outcome::Early,

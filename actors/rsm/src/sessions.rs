@@ -27,6 +27,9 @@ pub(crate) struct Session<R> {
     acked_below: u64,
     replies: BTreeMap<u64, R>,
     last_ms: u64,
+    /// Whether it is a further copy from a scope that was split, and its client has not used it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_copy: bool,
 }
 
 impl<R: Clone> Session<R> {
@@ -84,6 +87,31 @@ impl<R: Clone> Scopes<R> {
         }
     }
 
+    /// Cuts each scope below `count` into `parts`, from `scope * parts` on. Each part gets all sessions, because a session
+    /// does not say which part its commands were for.
+    pub fn split(&mut self, count: u16, parts: u16) {
+        let others = self.0.split_off(&count);
+        for (scope, sessions) in std::mem::replace(&mut self.0, others) {
+            let mut copies = sessions.clone();
+            copies.clients.values_mut().for_each(|session| Arc::make_mut(session).is_copy = true);
+            self.0.insert(scope * parts, sessions);
+            self.0.extend((1..parts).map(|part| (scope * parts + part, copies.clone())));
+        }
+    }
+
+    /// Removes the reply of a command from a scope that it does not belong to.
+    pub fn retract(&mut self, Caller { scope, client_id, serial, .. }: Caller) {
+        if let Some(session) = self.0.get_mut(&scope).and_then(|of| of.clients.get_mut(&client_id))
+        {
+            Arc::make_mut(session).replies.remove(&serial);
+        }
+    }
+
+    /// The kept replies to a command, in any scope.
+    pub(crate) fn replies_to(&self, client_id: u64, serial: u64) -> impl Iterator<Item = &R> {
+        self.0.values().filter_map(move |sessions| sessions.of(client_id)?.replies.get(&serial))
+    }
+
     /// Returns a scope's sessions, or `None` if nothing was applied in it.
     pub fn get(&self, scope: u16) -> Option<&Sessions<R>> {
         self.0.get(&scope)
@@ -116,7 +144,8 @@ impl<R: Clone> Scopes<R> {
         if clients(self) >= clients_max {
             self.0.values_mut().for_each(|sessions| sessions.sweep(time_ms));
         }
-        clients(self) < clients_max
+        let sessions = || self.0.values().flat_map(|sessions| sessions.clients.values());
+        clients(self) < clients_max || sessions().filter(|one| !one.is_copy).count() < clients_max
     }
 }
 
@@ -169,10 +198,15 @@ impl<R: Clone> Sessions<R> {
         reply: R,
         time_ms: u64,
     ) {
-        let new = || Session { acked_below: 0, replies: BTreeMap::new(), last_ms: time_ms };
+        let new = || Session {
+            acked_below: 0,
+            replies: BTreeMap::new(),
+            last_ms: time_ms,
+            is_copy: false,
+        };
         let session = self.clients.entry(client_id).or_insert_with(|| Arc::new(new()));
         let session = Arc::make_mut(session);
-        session.last_ms = time_ms;
+        (session.last_ms, session.is_copy) = (time_ms, false);
         session.replies.insert(serial, reply);
         if acked_below > session.acked_below {
             session.acked_below = acked_below;
@@ -258,6 +292,19 @@ mod tests {
         assert_eq!(sessions.len(), 2);
         sessions.applied(8, 2, 1, (), EXPIRY_MS + 61_000);
         assert_eq!(sessions.len(), 1);
+    }
+
+    #[test]
+    fn every_part_of_a_scope_knows_its_commands_and_counts_its_clients_once() {
+        let mut scopes = Scopes::default();
+        scopes.get_mut(1).applied(7, 1, 1, "one", 0);
+        scopes.get_mut(9).applied(8, 1, 1, "other", 0);
+        scopes.split(2, 3);
+        let knows = |scope| scopes.get(scope).is_some_and(|of| of.check(7, 1) != Verdict::Apply);
+        assert_eq!((0..10).filter(|scope| knows(*scope)).collect::<Vec<u16>>(), [3, 4, 5]);
+        assert!(scopes.admits(0, 9, 3, 0) && !scopes.admits(0, 9, 2, 0));
+        scopes.get_mut(4).applied(7, 2, 2, "two", 0);
+        assert!(!scopes.admits(0, 9, 3, 0), "a copy counts once it is used");
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::{
 };
 
 use actix::Recipient;
-use quorate_protocol::{Name, NodeId};
+use quorate_protocol::{GroupId, Name, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -206,6 +206,11 @@ impl Node {
 
     pub(crate) fn register(&self, stats: Arc<Stats>, crash: Recipient<Crash>) {
         self.actors().insert(stats.name(), Entry { stats, crash });
+    }
+
+    /// Forgets the actors of a group, which were stopped for good.
+    pub fn unregister(&self, group: GroupId) {
+        self.actors().retain(|name, _| name.group != group);
     }
 
     /// The mailboxes of all actors, by name.

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use bytes::Bytes;
@@ -198,47 +198,80 @@ impl<M: WireMessage> Link<M> {
 pub struct Directory<M: Message> {
     node: NodeId,
     role: Role,
-    /// The local actors, by group.
-    here: Arc<Mutex<BTreeMap<GroupId, Mailbox<M>>>>,
+    entries: Arc<Mutex<Entries<M>>>,
     transport: Arc<dyn Transport>,
+}
+
+struct Entries<M: Message> {
+    /// The local actors, by group.
+    here: BTreeMap<GroupId, Mailbox<M>>,
+    /// The present nodes of the groups that may have moved.
+    nodes: BTreeMap<GroupId, Vec<NodeId>>,
+    /// Counts the diverted messages, so that they take turns among those nodes.
+    diverted: usize,
 }
 
 impl<M: Message> Clone for Directory<M> {
     fn clone(&self) -> Self {
-        let (here, transport) = (self.here.clone(), self.transport.clone());
-        Directory { node: self.node, role: self.role, here, transport }
+        let (entries, transport) = (self.entries.clone(), self.transport.clone());
+        Directory { node: self.node, role: self.role, entries, transport }
     }
 }
 
 impl<M: WireMessage> Directory<M> {
     /// Creates a directory for `role` with no local actors.
     pub fn new(node: NodeId, role: Role, transport: Arc<dyn Transport>) -> Self {
-        Directory { node, role, here: Arc::default(), transport }
+        let entries = Entries { here: BTreeMap::new(), nodes: BTreeMap::new(), diverted: 0 };
+        Directory { node, role, entries: Arc::new(Mutex::new(entries)), transport }
+    }
+
+    fn entries(&self) -> MutexGuard<'_, Entries<M>> {
+        self.entries.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+
+    /// Forgets the local actor of `group`.
+    pub fn remove(&self, group: GroupId) {
+        self.entries().here.remove(&group);
+    }
+
+    /// Sets the present nodes of the groups. A message for another node goes to one of these, since senders may have
+    /// their addresses from old log entries.
+    pub fn locate(&self, nodes: BTreeMap<GroupId, Vec<NodeId>>) {
+        self.entries().nodes = nodes;
     }
 
     /// Registers a local actor.
     pub fn add(&self, mailbox: Mailbox<M>) {
-        let mut here = self.here.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        here.insert(mailbox.name().group, mailbox);
+        self.entries().here.insert(mailbox.name().group, mailbox);
     }
 
     /// Returns the local actor of `group`, if any.
     pub fn here(&self, group: GroupId) -> Option<Mailbox<M>> {
-        let here = self.here.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        here.get(&group).cloned()
+        self.entries().here.get(&group).cloned()
     }
 
     /// Returns all local actors.
     pub fn all_here(&self) -> Vec<Mailbox<M>> {
-        let here = self.here.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        here.values().cloned().collect()
+        self.entries().here.values().cloned().collect()
     }
 
     /// Sends to the actor of `group` on `node`.
     pub fn send(&self, from: Name, group: GroupId, node: NodeId, message: M) {
+        let mut entries = self.entries();
+        let Entries { here, nodes, diverted } = &mut *entries;
+        let is_here = node == self.node && here.contains_key(&group);
+        let node = match nodes.get(&group) {
+            Some(nodes) if !is_here && !nodes.is_empty() && !nodes.contains(&node) => {
+                *diverted += 1;
+                nodes[*diverted % nodes.len()]
+            }
+            _ => node,
+        };
         if node != self.node {
+            drop(entries);
             Link::new(group, self.role, self.transport.clone()).send(from, node, &message);
-        } else if let Some(mailbox) = self.here(group) {
+        } else if let Some(mailbox) = here.get(&group).cloned() {
+            drop(entries);
             mailbox.send(from, message);
         }
     }

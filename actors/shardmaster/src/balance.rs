@@ -51,6 +51,7 @@ mod tests {
             number: 1,
             owners: owners.iter().map(|group| GroupId(*group)).collect(),
             groups: groups.iter().map(|group| (GroupId(*group), vec![])).collect(),
+            splits: 0,
         }
     }
 

@@ -9,6 +9,9 @@
 //!   clerks, kvservers ── Query ──▶      ── barrier ──▶
 //! ```
 //!
+//! The machine also holds the [`Plan`], which says on which nodes the groups are. The placement actor computes each
+//! change of it, and [`Command::Revise`] stores the change unless another came first.
+//!
 //! `ShardMasterActor` serves requests to the state machine. The rsm's sessions ensure that each
 //! call executes once. A request for the next configuration waits until it exists.
 //!
@@ -20,6 +23,8 @@
 //!     shards move as this balance allows.
 //! SHARDMASTER-4. The same commands in the same order produce the same configurations. Nothing
 //!     depends on an unordered map, time or randomness.
+//! SHARDMASTER-5. The number of shards only multiplies. No clerk gets a configuration with more shards than some
+//!     group has, because a group keeps its sessions by shard.
 //!
 //! # Deviations
 //! - An invalid change is refused and creates no configuration: a Join of a member or of a group
@@ -27,17 +32,21 @@
 //!   create an identical configuration.
 //! - A Leave of the last group is refused unless the caller accepts the data loss. The labs' tests
 //!   always do.
-//! - The first command, [`Command::Form`], fixes the number of shards permanently, because a key
-//!   must map to the same shard on all nodes.
+//! - The first command, [`Command::Form`], sets the number of shards, because a key must map to the same
+//!   shard on all nodes.
 
 mod actor;
 mod balance;
 mod machine;
 mod messages;
+mod plan;
 mod service;
 
 pub use actor::{Askers, ShardMasterActor};
 pub use balance::rebalance;
 pub use machine::ShardMaster;
 pub use messages::{Command, Configuration, Refusal, Reply, SHARDS_MAX, ShardId};
+pub use plan::{
+    GROUPS_MAX, LOST_AFTER_S, Placement, Plan, REPLICAS_MAX, ReplicaMove, Setting, Stage,
+};
 pub use service::{Message, Notice};

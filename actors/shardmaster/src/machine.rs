@@ -2,24 +2,29 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use quorate_protocol::{GroupId, NodeId};
+use quorate_protocol::{FeatureLevel, GroupId, NodeId};
 use quorate_rsm::{At, Restore, StateMachine, Writer};
 
 use crate::{
     balance::rebalance,
     messages::{Command, Configuration, Refusal, Reply, SHARDS_MAX, ShardId},
+    plan::{Plan, Stage},
 };
 
-/// The full history of configurations.
+/// The full history of configurations, and the present plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardMaster {
     /// Indexed by configuration number; never empty.
     configurations: Vec<Arc<Configuration>>,
+    plan: Arc<Plan>,
 }
+
+/// The first byte of a snapshot with a plan. MessagePack never uses it, so no snapshot without one starts with it.
+const HAS_PLAN: u8 = 0xc1;
 
 impl Default for ShardMaster {
     fn default() -> Self {
-        ShardMaster { configurations: vec![Arc::default()] }
+        ShardMaster { configurations: vec![Arc::default()], plan: Arc::default() }
     }
 }
 
@@ -27,6 +32,59 @@ impl ShardMaster {
     /// The newest configuration.
     pub fn newest(&self) -> &Arc<Configuration> {
         self.configurations.last().expect("configuration 0 always exists")
+    }
+
+    /// The plan. Its number is 0 if there is none.
+    pub fn plan(&self) -> &Arc<Plan> {
+        &self.plan
+    }
+
+    fn revise(&mut self, plan: Arc<Plan>, next: Arc<Configuration>) -> Result<(), Refusal> {
+        let newest = self.newest();
+        let is_new = next.number == newest.number + 1;
+        if plan.number != self.plan.number + 1 || !is_new && next != *newest {
+            return Err(Refusal::Outdated);
+        }
+        if let Some(group) = next.groups.keys().find(|group| !plan.groups.contains_key(group)) {
+            return Err(Refusal::UnknownGroup(*group));
+        }
+        let is_known = |owner: &&GroupId| **owner == GroupId(0) || next.groups.contains_key(owner);
+        if let Some(group) = next.owners.iter().find(|owner| !is_known(owner)) {
+            return Err(Refusal::UnknownGroup(*group));
+        }
+        let (before, after) = (newest.owners.len(), next.owners.len());
+        let is_split = after > before && after % before.max(1) == 0 && plan.is_splitting;
+        if after > SHARDS_MAX.into() || after != before && !is_split {
+            return Err(Refusal::ShardCount(next.shards()));
+        }
+        self.configurations.extend(is_new.then_some(next));
+        self.plan = plan;
+        Ok(())
+    }
+
+    /// Makes an operator's change of the shards. `pins` takes the shards out of the placement actor's hands.
+    fn by_hand(
+        &mut self,
+        pins: bool,
+        change: impl FnOnce(&mut Self) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        if self.plan.is_splitting {
+            return Err(Refusal::Splitting);
+        }
+        change(self)?;
+        if self.plan.number > 0 {
+            let plan = Arc::make_mut(&mut self.plan);
+            plan.number += 1;
+            plan.is_manual |= pins;
+            plan.reason = "an operator has assigned them".into();
+        }
+        Ok(())
+    }
+
+    /// Whether the plan lets a group take shards. Every group may, while there is no plan.
+    fn may_own(&self, group: GroupId) -> bool {
+        let stage = self.plan.groups.get(&group).map(|placement| placement.stage);
+        self.plan.number == 0 || stage == Some(Stage::Serving)
     }
 
     fn form(&mut self, shards: u16) -> Result<(), Refusal> {
@@ -43,7 +101,7 @@ impl ShardMaster {
         Ok(())
     }
 
-    fn join(&mut self, joining: BTreeMap<GroupId, Vec<NodeId>>) -> Result<(), Refusal> {
+    fn join(&mut self, mut joining: BTreeMap<GroupId, Vec<NodeId>>) -> Result<(), Refusal> {
         let newest = self.newest();
         if newest.owners.is_empty() {
             return Err(Refusal::NotFormed);
@@ -51,12 +109,18 @@ impl ShardMaster {
         if joining.is_empty() {
             return Err(Refusal::NoGroup);
         }
-        for (group, nodes) in &joining {
+        for (group, nodes) in &mut joining {
             if *group == GroupId(0) {
                 return Err(Refusal::GroupZero);
             }
             if newest.groups.contains_key(group) {
                 return Err(Refusal::Member(*group));
+            }
+            if !self.may_own(*group) {
+                return Err(Refusal::UnknownGroup(*group));
+            }
+            if let Some(placement) = self.plan.groups.get(group) {
+                nodes.clone_from(&placement.nodes);
             }
             if nodes.is_empty() {
                 return Err(Refusal::NoNodes(*group));
@@ -92,7 +156,7 @@ impl ShardMaster {
         if newest.owners.get(usize::from(shard.0)).is_none() {
             return Err(Refusal::UnknownShard(shard));
         }
-        if !newest.groups.contains_key(&group) {
+        if !newest.groups.contains_key(&group) || !self.may_own(group) {
             return Err(Refusal::UnknownGroup(group));
         }
         self.change(|next| next.owners[usize::from(shard.0)] = group);
@@ -124,17 +188,28 @@ impl StateMachine for ShardMaster {
     type Reply = Reply;
 
     fn is_read(command: &Command) -> bool {
-        matches!(command, Command::Query { .. })
+        command.is_read()
+    }
+
+    fn needs(command: &Command) -> Option<(FeatureLevel, Reply)> {
+        let is_about_plan = matches!(command, Command::Revise { .. } | Command::Set(_));
+        is_about_plan.then_some((FeatureLevel::GROWTH, Reply::Refused(Refusal::NoPlan)))
     }
 
     fn apply(&mut self, _: At, command: Command) -> Reply {
         let done = match command {
             Command::Form { shards } => self.form(shards),
-            Command::Join { groups } => self.join(groups),
-            Command::Leave { groups, even_the_last } => self.leave(&groups, even_the_last),
-            Command::Move { shard, group } => self.move_to(shard, group),
-            Command::Rebalance => self.rebalance(),
-            Command::Query { .. } => return self.query(&command),
+            Command::Join { groups } => self.by_hand(true, |master| master.join(groups)),
+            Command::Leave { groups, even_the_last } => {
+                self.by_hand(true, |master| master.leave(&groups, even_the_last))
+            }
+            Command::Move { shard, group } => {
+                self.by_hand(true, |master| master.move_to(shard, group))
+            }
+            Command::Rebalance => self.by_hand(false, ShardMaster::rebalance),
+            Command::Revise { plan, configuration } => self.revise(plan, configuration),
+            Command::Set(setting) => Arc::make_mut(&mut self.plan).set(setting),
+            Command::Query { .. } | Command::Plan => return self.query(&command),
         };
         match done {
             Ok(()) => Reply::Done { number: self.newest().number },
@@ -144,7 +219,10 @@ impl StateMachine for ShardMaster {
 
     fn query(&self, command: &Command) -> Reply {
         let number = match command {
-            Command::Query { number } => *number,
+            Command::Query { number: Some(number) } => Some(*number),
+            Command::Plan => return Reply::Plan(self.plan.clone(), self.newest().clone()),
+            // SHARDMASTER-5.
+            _ if self.plan.is_splitting => self.newest().number.checked_sub(1),
             _ => None,
         };
         let place = number.and_then(|number| usize::try_from(number).ok());
@@ -154,7 +232,7 @@ impl StateMachine for ShardMaster {
 
     fn change_count(&self) -> u64 {
         // Configuration 0 has two states: before and after the shard count is set.
-        2 * self.newest().number + u64::from(self.newest().shards() > 0)
+        2 * self.newest().number + u64::from(self.newest().shards() > 0) + self.plan.number
     }
 
     /// Returns the number of configurations and their approximate size in bytes.
@@ -168,19 +246,28 @@ impl StateMachine for ShardMaster {
     fn snapshot(&self) -> Writer {
         let plain: Vec<&Configuration> =
             self.configurations.iter().map(|configuration| &**configuration).collect();
-        let bytes = rmp_serde::to_vec(&plain);
+        let bytes = match self.plan.number {
+            0 => rmp_serde::to_vec(&plain),
+            _ => {
+                rmp_serde::to_vec(&(plain, &self.plan)).map(|rest| [vec![HAS_PLAN], rest].concat())
+            }
+        };
         Writer::of(bytes.expect("configurations are plain data, which always encodes"))
     }
 
     fn restore() -> Restore<Self> {
         Restore::whole(|bytes| {
-            let read: Result<Vec<Configuration>, _> = quorate_protocol::decode(bytes);
-            let configurations = read.map_err(|error| error.to_string())?;
+            let read: Result<(Vec<Configuration>, Arc<Plan>), _> = match bytes {
+                [HAS_PLAN, rest @ ..] => quorate_protocol::decode(rest),
+                _ => quorate_protocol::decode(bytes).map(|plain| (plain, Arc::default())),
+            };
+            let (configurations, plan) = read.map_err(|error| error.to_string())?;
             let dense = configurations.iter().zip(0..).all(|(one, number)| one.number == number);
             if configurations.is_empty() || !dense {
                 return Err("SHARDMASTER-1: the configurations have gaps".into());
             }
-            Ok(ShardMaster { configurations: configurations.into_iter().map(Arc::new).collect() })
+            let configurations = configurations.into_iter().map(Arc::new).collect();
+            Ok(ShardMaster { configurations, plan })
         })
     }
 }

@@ -5,6 +5,8 @@ use std::{collections::BTreeMap, fmt, ops::RangeInclusive, sync::Arc};
 use quorate_protocol::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
+use crate::plan::{GROUPS_MAX, Plan, REPLICAS_MAX, Setting};
+
 /// The maximum number of shards. Each shard covers at least one of Redis' 16384 hash slots.
 pub const SHARDS_MAX: u16 = 16_384;
 
@@ -46,9 +48,22 @@ pub struct Configuration {
     pub owners: Vec<GroupId>,
     /// The nodes of each group, in the order in which they were named.
     pub groups: BTreeMap<GroupId, Vec<NodeId>>,
+    /// How often the shards were split. Groups that agree on it mean the same by a shard's number.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub splits: u8,
+}
+
+fn is_zero(count: &u8) -> bool {
+    *count == 0
 }
 
 impl Configuration {
+    /// Returns the same assignment with each shard cut into `parts`. Shard `s` becomes those from `s * parts` on.
+    pub fn split(self, parts: u16) -> Configuration {
+        let owners = self.owners.iter().flat_map(|owner| std::iter::repeat_n(*owner, parts.into()));
+        Configuration { owners: owners.collect(), splits: self.splits + 1, ..self }
+    }
+
     /// Returns a shard's group, or `None` if the shard is unassigned or does not exist.
     pub fn owner(&self, shard: ShardId) -> Option<GroupId> {
         self.owners.get(usize::from(shard.0)).copied().filter(|group| *group != GroupId(0))
@@ -113,6 +128,24 @@ pub enum Command {
         /// The configuration number. `None` or a future number selects the newest.
         number: Option<u64>,
     },
+    /// Returns the plan and the newest configuration, as [`Reply::Plan`].
+    Plan,
+    /// Replaces the plan, unless the plan or the configuration has changed since they were read.
+    Revise {
+        /// The successor of the present plan.
+        plan: Arc<Plan>,
+        /// The newest configuration, or its successor.
+        configuration: Arc<Configuration>,
+    },
+    /// Changes a setting of the plan.
+    Set(Setting),
+}
+
+impl Command {
+    /// Whether the command changes nothing.
+    pub fn is_read(&self) -> bool {
+        matches!(self, Command::Query { .. } | Command::Plan)
+    }
 }
 
 /// The reply to a shardmaster command.
@@ -127,6 +160,8 @@ pub enum Reply {
     Configuration(Arc<Configuration>),
     /// Nothing was changed.
     Refused(Refusal),
+    /// The plan, and the newest configuration.
+    Plan(Arc<Plan>, Arc<Configuration>),
 }
 
 /// The reason why a command was refused.
@@ -152,6 +187,14 @@ pub enum Refusal {
     UnknownShard(ShardId),
     /// No group would remain to hold the data.
     LastGroup,
+    /// The store has no plan, or its nodes do not all support one.
+    NoPlan,
+    /// The revision does not follow from the present plan and configuration.
+    Outdated,
+    /// The groups are splitting their shards.
+    Splitting,
+    /// A setting is out of its range.
+    OutOfRange,
 }
 
 impl fmt::Display for Refusal {
@@ -177,6 +220,15 @@ impl fmt::Display for Refusal {
             Refusal::LastGroup => {
                 f.write_str("nobody would be left to have the data: let another group join first")
             }
+            Refusal::NoPlan => {
+                f.write_str("this store does not place its groups yet: run `quorate shards divide`")
+            }
+            Refusal::Outdated => f.write_str("the plan has changed meanwhile"),
+            Refusal::Splitting => f.write_str("the shards are being split; try again in a moment"),
+            Refusal::OutOfRange => write!(
+                f,
+                "use 1 to {REPLICAS_MAX} replicas, 0 to {GROUPS_MAX} groups, and at least 1 second"
+            ),
         }
     }
 }
@@ -186,6 +238,16 @@ impl std::error::Error for Refusal {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_split_shard_covers_the_slots_of_its_parts() {
+        for (shards, parts) in [(1, 64), (3, 2), (10, 2), (1000, 4)] {
+            for slot in 0..HASH_SLOTS as u16 {
+                let part = ShardId::of_slot(slot, shards * parts);
+                assert_eq!(ShardId(part.0 / parts), ShardId::of_slot(slot, shards));
+            }
+        }
+    }
 
     #[test]
     fn every_hash_slot_is_in_one_shard_and_shards_are_even() {

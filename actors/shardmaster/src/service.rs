@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use quorate_protocol::Name;
+use quorate_protocol::{Name, Protocol};
 use quorate_rsm::{Answers, Outcome, Request, StateChanged};
 use serde::{Deserialize, Serialize};
 
@@ -51,6 +51,16 @@ quorate_runtime::kinds!(Message { Await, Call, Stirred, HasRead, Peeked, Answere
 impl quorate_runtime::WireMessage for Message {
     fn class(&self) -> quorate_runtime::Class {
         quorate_runtime::Class::Request
+    }
+
+    fn protocol(&self) -> Protocol {
+        let is_about_plan = |request: &Request<Command>| {
+            matches!(request.command, Command::Plan | Command::Revise { .. } | Command::Set(_))
+        };
+        match self {
+            Message::Call { requests } if requests.iter().any(is_about_plan) => Protocol::GROWTH,
+            _ => Protocol::OLDEST,
+        }
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{
     damage::heal_if_damaged,
     group::{Directories, Group, Services, replicated},
     group_config::GroupConfig,
-    groups::group_configs,
+    groups::{GROUP, group_config},
     host::Host,
     links::{self, Links},
     membership::{self, GroupReplica},
@@ -129,8 +129,10 @@ fn begin<M: StateMachine>(
         let founder = resources.dir.identity().founder;
         GroupReplica::take(&services, record, founder, config, (&taken_in, gone))
     };
-    let configs = group_configs(resources, &peer_directory).into_iter();
-    let own: Vec<GroupReplica> = configs.map(take).collect::<Result<_, String>>()?;
+    let node_parts = (&resources.config, &*resources.dir, resources.me);
+    let mut config = group_config(node_parts, GROUP, peer_directory.founders());
+    config.joined = peer_directory.machines();
+    let own = vec![take(config)?];
     let inboxes = Inboxes::default();
     inboxes.open(own.iter().map(GroupReplica::inbox));
     let memberships: Vec<_> = own.iter().map(GroupReplica::links).collect();

@@ -17,6 +17,9 @@ use crate::{
     world::{World, ask},
 };
 
+/// The servers of each group.
+pub(super) type Groups = BTreeMap<GroupId, Vec<NodeId>>;
+
 /// The sharding of a run's store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -203,10 +206,14 @@ pub(super) async fn settle(world: &World, admin: &Client) -> Result<(), Violatio
 }
 
 /// Waits until every replica can lend keys, and has no loan. Otherwise reports `rule` as broken.
-pub(super) async fn await_loans(world: &World, rule: &'static str) -> Result<(), Violation> {
+pub(super) async fn await_loans(
+    world: &World,
+    groups: &Groups,
+    rule: &'static str,
+) -> Result<(), Violation> {
     let begun = Instant::now();
-    for group in world.options.sharding.iter().flat_map(|sharding| sharding.groups()) {
-        for node in world.members(group) {
+    for (&group, nodes) in groups.iter().filter(|(group, _)| **group != MASTERS) {
+        for &node in nodes {
             loop {
                 let figures = status(world, node, group).await.unwrap_or_default().figures;
                 if ["loans", "borrowed", "deferred_operations"]

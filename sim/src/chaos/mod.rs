@@ -25,6 +25,7 @@
 mod copies;
 pub mod fault;
 mod groups;
+mod growth;
 pub mod play;
 pub mod schedule;
 mod settled;
@@ -34,6 +35,7 @@ mod workers;
 
 pub use fault::{Fault, Kind, Profile};
 pub use groups::{Change, Divided};
+pub use growth::Resize;
 pub use play::{Failed, Played, play, play_hashed, play_traced};
 pub use schedule::{Ask, Op, Plan, Schedule, ScheduleError, Step};
 pub use shrink::shrink;

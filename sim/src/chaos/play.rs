@@ -14,7 +14,10 @@ use quorate_protocol::{FeatureLevel, Name, NodeId};
 use quorate_rsm::Message as ToRsm;
 use quorate_runtime::Sender;
 use tokio::{
-    sync::Notify,
+    sync::{
+        Notify,
+        mpsc::{UnboundedReceiver, unbounded_channel},
+    },
     task::AbortHandle,
     time::{Instant, timeout},
 };
@@ -22,7 +25,8 @@ use tokio::{
 use super::{
     copies::{Copies, Image},
     fault::Fault,
-    groups::{self, Change},
+    groups::{self, Change, Groups},
+    growth::{self, Resize},
     schedule::{Action, Ask, Load, Schedule, Step},
     settled::check_group,
     workers::{administer, work},
@@ -30,7 +34,7 @@ use super::{
 use crate::{
     checkers::Violation,
     clients::Client,
-    layout::Sharding,
+    layout::{FOUNDERS, GROUP, Sharding},
     record::Record,
     trace::Line,
     transfers::Tellers,
@@ -111,6 +115,7 @@ fn play_in(schedule: &Schedule, options: Options) -> (Result<Played, Failed>, Ve
             replicas: schedule.servers,
             apart: false,
         }),
+        growth: schedule.growth,
         ..options
     };
     let seen = Rc::new(RefCell::new(None::<World>));
@@ -248,7 +253,15 @@ impl Player {
         if schedule.newest {
             world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
         }
+        let mut placed: Groups =
+            world.groups().into_iter().map(|id| (id, world.members(id))).collect();
+        if schedule.growth.is_some() {
+            // The later servers are no founders.
+            world.servers().into_iter().skip(FOUNDERS as usize).for_each(|node| world.wipe(node));
+        }
         world.start_all(false);
+        let (resizes, pending) = unbounded_channel();
+        let operator = schedule.growth.map(|_| world.spawn(self.clone().operate(pending)));
         if let Some(copies) = &self.copies {
             copies.borrow_mut().on_start(&world.servers());
             world.spawn(self.clone().expel_copies());
@@ -258,7 +271,7 @@ impl Player {
                 let admin = Client::new(world, vec![]);
                 groups::form(world, &admin, divided).await;
                 if schedule.newest && schedule.has_transfers() {
-                    groups::await_loans(world, "groups-lend-keys").await?;
+                    groups::await_loans(world, &placed, "groups-lend-keys").await?;
                 }
                 Some(admin)
             }
@@ -293,6 +306,8 @@ impl Player {
                     changes.borrow_mut().push_back(change.clone());
                     called.notify_one();
                 }
+                // Only a store that grows has an operator.
+                Action::Resize(resize) => _ = resizes.send(*resize),
             }
             self.check_queues()?;
         }
@@ -309,11 +324,24 @@ impl Player {
                 world.sleep_ms(10).await;
             }
             groups::settle(world, admin).await?;
-            if schedule.has_transfers() {
-                self.check_accounts(admin, schedule.newest).await?;
-            }
         }
-        for group in world.groups() {
+        drop(resizes);
+        let admin = match operator {
+            Some(operator) => {
+                let text = "the operator's changes do not end after healing";
+                let admin = timeout(5 * CONVERGE_MAX, operator).await.ok().and_then(Result::ok);
+                let admin = admin.ok_or_else(|| Violation::new("placement-rests", text))?;
+                placed = growth::settle(world, &admin).await?;
+                // The keys have moved since they were last read.
+                self.converge(schedule.keys).await?;
+                Some(admin)
+            }
+            None => admin,
+        };
+        if let Some(admin) = admin.filter(|_| schedule.has_transfers()) {
+            self.check_accounts(&admin, &placed, schedule.newest).await?;
+        }
+        for group in placed {
             check_group(world, schedule, group).await?;
         }
         self.record.verdict()?;
@@ -325,6 +353,17 @@ impl Player {
             events: world.trace.events(),
             hash: world.options.hash_trace.then(|| world.trace.hash().0),
         })
+    }
+
+    /// Makes the operator's changes one after the other. Returns its clerk.
+    async fn operate(self: Rc<Self>, mut resizes: UnboundedReceiver<Resize>) -> Client {
+        let (world, admin) = (&self.world, Client::new(&self.world, vec![]));
+        while let Some(resize) = resizes.recv().await {
+            resize
+                .make(world, &admin, |node| self.change_disk(node, RESTART, || world.wipe(node)))
+                .await;
+        }
+        admin
     }
 
     fn worker(&self, client: usize, queue: Rc<RefCell<VecDeque<Ask>>>) -> Worker {
@@ -706,9 +745,14 @@ impl Player {
     }
 
     /// Checks that no key stays lent, and that all transfers and reads have one order.
-    async fn check_accounts(&self, client: &Client, is_enabled: bool) -> Result<(), Violation> {
+    async fn check_accounts(
+        &self,
+        client: &Client,
+        groups: &Groups,
+        is_enabled: bool,
+    ) -> Result<(), Violation> {
         if is_enabled {
-            groups::await_loans(&self.world, "lent-keys-return").await?;
+            groups::await_loans(&self.world, groups, "lent-keys-return").await?;
         }
         if !self.tellers.read_each(client).await {
             return Err(Violation::new(
@@ -745,7 +789,9 @@ impl Player {
             self.world.sleep_ms(10).await;
         }
         // These reads are checked as part of the history.
-        for server in self.world.servers() {
+        let grows = self.world.options.growth.is_some();
+        let servers = if grows { self.world.members(GROUP) } else { self.world.servers() };
+        for server in servers {
             let client = self.record.client(Client::new(&self.world, vec![server]));
             for key in 0..keys {
                 if timeout(CONVERGE_MAX, client.get(&format!("k{key}"))).await.is_err() {

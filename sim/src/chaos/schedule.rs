@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::{
     fault::{self, Fault, Kind, Profile},
     groups::{Change, Divided},
+    growth::Resize,
 };
+use crate::layout::Growth;
 
 /// The version of the schedule file format.
 pub const FORMAT: u32 = 1;
@@ -30,6 +32,8 @@ pub struct Plan {
     pub servers: Option<u32>,
     /// The number of groups, or 0 for an unsharded store.
     pub groups: u32,
+    /// Whether the store begins undivided on three servers, and others join and leave. `groups` has no effect then.
+    pub grows: bool,
 }
 
 /// Heavy traffic with limited bandwidth.
@@ -104,6 +108,8 @@ pub enum Action {
     Fault(Fault),
     /// Groups join or leave, a shard moves.
     Change(Change),
+    /// Servers join or leave a store that grows.
+    Resize(Resize),
 }
 
 /// An action and its time.
@@ -150,6 +156,9 @@ pub struct Schedule {
     /// The sharding of the store, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub divided: Option<Divided>,
+    /// Set if the store is divided while it runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub growth: Option<Growth>,
     /// The settings for heavy traffic, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<Load>,
@@ -182,6 +191,8 @@ const STEPS_MAX: usize = 1_000_000;
 const SERVERS_MAX: u32 = 9;
 const CLIENTS_MAX: usize = 256;
 const GROUPS_MAX: u32 = 16;
+/// The least duration of a run in which the store grows.
+const GROWTH_MS_MIN: u64 = 20_000;
 /// The maximum of any duration: one year in milliseconds.
 const MS_MAX: u64 = 365 * 24 * 3_600_000;
 
@@ -194,7 +205,8 @@ impl Schedule {
         };
         let rng = &mut Rng::new(plan.seed ^ engine << 48);
         let pick = |rng: &mut Rng, of: &[u64]| of[rng.below(of.len() as u64) as usize];
-        let servers = plan.servers.unwrap_or(if rng.permille(300) { 5 } else { 3 });
+        let usual = if rng.permille(300) { 5 } else { 3 };
+        let servers = plan.servers.unwrap_or(usual + u32::from(plan.grows));
         // Clients without sessions rely on versions and on a network without duplicates (see
         // `quorate_kvserver`). Their runs have no Deletes and no duplicates.
         let sessionless = rng.permille(300);
@@ -223,10 +235,11 @@ impl Schedule {
             value_bytes: pick(rng, &[0, 0, 100, 700, 700]),
             sync_ms_max: pick(rng, &[0, 1, 2, 10, 30]),
             clients,
-            divided: (plan.groups > 0).then(|| Divided {
+            divided: (plan.groups > 0 && !plan.grows).then(|| Divided {
                 groups: plan.groups,
                 shards: pick(rng, &[2, 4, 10, 64]) as u16,
             }),
+            growth: plan.grows.then(|| Growth { shards: pick(rng, &[1, 4, 16]) as u16 }),
             load: None,
             newest: false,
             steps: Vec::with_capacity(plan.steps),
@@ -260,7 +273,7 @@ impl Schedule {
             schedule.steps.push(Step { at_ms, action });
         }
         let apart = &mut Rng::new(plan.seed ^ 0x7570_6772);
-        let has_upgrades = plan.faults.has(Kind::Upgrades, apart);
+        let has_upgrades = plan.faults.has(Kind::Upgrades, apart) && !plan.grows;
         if has_upgrades {
             schedule.upgrade(&nodes, deletes, apart);
         }
@@ -282,7 +295,7 @@ impl Schedule {
             schedule.log_bytes_max = Some(4 * 1024 * 1024);
         }
         let apart = &mut Rng::new(plan.seed ^ 0x636f_7079);
-        if plan.faults.has(Kind::Copies, apart) {
+        if plan.faults.has(Kind::Copies, apart) && !plan.grows {
             schedule.add_faults(Kind::Copies, 4, &nodes, apart);
         }
         let apart = &mut Rng::new(plan.seed ^ 0x7761_6974);
@@ -292,11 +305,29 @@ impl Schedule {
             schedule.add_faults(Kind::Waits, 6, &nodes, apart);
         }
         let apart = &mut Rng::new(plan.seed ^ 0x6c6f_616e);
-        if schedule.divided.is_some() && plan.faults.has(Kind::Transfers, apart) {
+        if (schedule.divided.is_some() || plan.grows) && plan.faults.has(Kind::Transfers, apart) {
             schedule.newest |= !has_upgrades;
             schedule.ask_for_transfers(apart);
         }
+        if plan.grows {
+            schedule.grow(&mut Rng::new(plan.seed ^ 0x6772_6f77));
+        }
         schedule
+    }
+
+    /// Adds the operator's changes, and stretches the run so that clients and faults meet the moves.
+    fn grow(&mut self, rng: &mut Rng) {
+        self.newest = true;
+        let end = self.steps.last().map_or(1, |step| step.at_ms.max(1));
+        let stretch = GROWTH_MS_MIN.div_ceil(end);
+        // Steps that came within 50 ms stay together, so that operations still meet.
+        self.steps.iter_mut().for_each(|step| step.at_ms += step.at_ms / 50 * 50 * (stretch - 1));
+        for _ in 0..4 + rng.below(12) {
+            let (at_ms, resize) =
+                (rng.below(end * stretch * 3 / 4 + 1), Resize::draw(rng, self.servers));
+            self.steps.push(Step { at_ms, action: Action::Resize(resize) });
+        }
+        self.steps.sort_by_key(|step| step.at_ms);
     }
 
     /// Replaces half of the operations of clients with sessions. Most come in bursts, so that they meet.
@@ -416,6 +447,12 @@ impl Schedule {
             within("groups", groups.into(), 1, GROUPS_MAX.into())?;
             within("shards", shards.into(), 1, 1024)?;
         }
+        if let Some(Growth { shards }) = self.growth {
+            within("shards", shards.into(), 1, 1024)?;
+            if self.divided.is_some() || !self.newest {
+                return Err("a store that grows begins undivided, and with `newest`".into());
+            }
+        }
         within("ms of a sync", self.sync_ms_max, 0, 60_000)?;
         if let Some(Load { large_bytes, pipeline, bytes_per_ms }) = self.load {
             within("bytes of a large value", large_bytes, 0, 1 << 20)?;
@@ -439,7 +476,13 @@ impl Schedule {
                 Action::Change(_) if self.divided.is_none() => {
                     return Err(wrong("the store is not sharded".into()));
                 }
-                Action::Change(_) => {}
+                Action::Resize(_) if self.growth.is_none() => {
+                    return Err(wrong("the store does not grow".into()));
+                }
+                Action::Resize(Resize::Add(node) | Resize::Remove(node)) => {
+                    within("as a server", node.0.into(), 1, self.servers.into()).map_err(wrong)?;
+                }
+                Action::Change(_) | Action::Resize(_) => {}
                 Action::Fault(fault) => {
                     for node in fault.nodes() {
                         within("as a server", node.0.into(), 1, self.servers.into())
@@ -550,6 +593,7 @@ impl fmt::Display for Action {
             }
             Action::Fault(fault) => write!(f, "{fault}"),
             Action::Change(change) => write!(f, "{change}"),
+            Action::Resize(resize) => write!(f, "{resize}"),
         }
     }
 }

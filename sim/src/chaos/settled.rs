@@ -24,9 +24,8 @@ const LOG_ENTRIES_MAX: u64 = 512;
 pub(super) async fn check_group(
     world: &World,
     schedule: &Schedule,
-    group: GroupId,
+    (group, members): (GroupId, Vec<NodeId>),
 ) -> Result<(), Violation> {
-    let members = world.members(group);
     let settled = Instant::now();
     // A replica ignores the request while it writes a checkpoint, so retry.
     let mut asked: Option<(u64, Instant)> = None;
@@ -67,7 +66,7 @@ pub(super) async fn check_group(
         }
     }
     let max = Some(world.options.log_bytes_max).filter(|max| *max < u64::MAX);
-    if let Some(max) = max.filter(|_| world.options.sharding.is_none()) {
+    if let Some(max) = max.filter(|_| schedule.divided.is_none() && schedule.growth.is_none()) {
         let large = schedule.load.map_or(0, |load| load.large_bytes);
         let at_one_go = LOG_BYTES_MAX + LOG_ENTRIES_MAX * schedule.value_bytes.max(large);
         let (most, size) = ((LOG_TIMES_MAX * max).max(at_one_go), world.log_size().await);

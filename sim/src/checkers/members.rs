@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_protocol::{Configuration, Incarnation, Member, NodeId};
+use quorate_node::hosting::STAY_SHIFT;
+use quorate_protocol::{Configuration, Incarnation, NodeId};
 use quorate_raft::{LogIndex, Term};
 
 use super::{Checked, broken};
@@ -62,10 +63,24 @@ pub(super) struct Members {
 }
 
 impl Members {
-    /// Creates the checker for a group with these founders.
-    pub(super) fn new(founders: &[NodeId]) -> Self {
-        let newest = Configuration::of(founders.iter().copied());
-        Members { newest, given: BTreeMap::new(), ended: BTreeMap::new() }
+    /// Creates the checker for a group with these first members.
+    pub(super) fn new(formation: &Configuration) -> Self {
+        let given = formation
+            .lives
+            .iter()
+            .map(|(machine, life)| (machine.in_life(life.number), life.incarnation));
+        Members { newest: formation.clone(), given: given.collect(), ended: BTreeMap::new() }
+    }
+
+    /// Whether a name belongs to a directory, in any of its stays. `incarnation` is `None` for a founder's directory.
+    fn is_of(&self, node: NodeId, incarnation: Option<Incarnation>) -> bool {
+        let directory = incarnation.map_or(node.home().0.into(), |incarnation| incarnation.0);
+        match node.life() {
+            0 => incarnation.is_none(),
+            _ => {
+                self.given.get(&node).is_some_and(|given| given.0 % (1 << STAY_SHIFT) == directory)
+            }
+        }
     }
 
     /// The newest configuration that is chosen.
@@ -115,12 +130,7 @@ impl Members {
     /// Checks that a directory may act as `node`. `incarnation` is `None` for a founder's
     /// directory.
     pub(super) fn on_act(&self, node: NodeId, incarnation: Option<Incarnation>) -> Checked {
-        let right = match (node.life(), incarnation) {
-            (0, None) => true,
-            (0, Some(_)) | (_, None) => false,
-            (_, Some(incarnation)) => self.given.get(&node) == Some(&incarnation),
-        };
-        if !right {
+        if !self.is_of(node, incarnation) {
             let text = match incarnation {
                 Some(incarnation) => format!("{incarnation} acts as {node}"),
                 None => format!("a founder's directory acts as {node}"),
@@ -143,10 +153,7 @@ impl Members {
     /// Whether a machine with this incarnation is a voter in every configuration that may be in
     /// force.
     pub(super) fn is_intact(&self, machine: NodeId, incarnation: Option<Incarnation>) -> bool {
-        let node = match incarnation {
-            None => Some(machine),
-            Some(incarnation) => self.newest.admitted(Member { node: machine, incarnation }),
-        };
+        let node = self.newest.member_at(machine).filter(|node| self.is_of(*node, incarnation));
         let votes = |node: NodeId| {
             let old = &self.newest.outgoing;
             self.newest.voters.contains(&node) && (old.is_empty() || old.contains(&node))

@@ -32,12 +32,15 @@ use std::{any::Any, collections::BTreeMap, fmt};
 use quorate_acceptor as acceptor;
 use quorate_kvserver::Machine;
 use quorate_learner as learner;
+use quorate_placement::{Order, Outbound};
 use quorate_proposer as proposer;
 use quorate_protocol::{
     Configuration, GroupId, Incarnation, Name, NodeId, Role,
     log::{Event, Index, ProposalId},
 };
 use quorate_raft as raft_peer;
+
+use crate::layout::{GROUP, MASTERS};
 
 /// The number of recent slots, entries, rounds and terms that the checkers keep.
 const WINDOW: usize = 4096;
@@ -153,6 +156,7 @@ fn s(id: Option<ProposalId>) -> String {
 }
 
 struct Group {
+    is_dissolved: bool,
     members: members::Members,
     delivered: Deliveries,
     elections: elections::Elections,
@@ -161,12 +165,13 @@ struct Group {
 }
 
 impl Group {
-    fn new(founders: &[NodeId]) -> Self {
+    fn new(formation: &Configuration) -> Self {
         Group {
-            members: members::Members::new(founders),
+            is_dissolved: false,
+            members: members::Members::new(formation),
             delivered: Deliveries::default(),
             elections: elections::Elections::default(),
-            paxos: paxos::Checker::new(Configuration::of(founders.iter().copied())),
+            paxos: paxos::Checker::new(formation.clone()),
             raft: raft::Checker::default(),
         }
     }
@@ -185,7 +190,10 @@ pub(crate) struct Checkers {
 impl Checkers {
     /// Creates the checkers for the given groups and their servers.
     pub(crate) fn new(members: &BTreeMap<GroupId, Vec<NodeId>>) -> Self {
-        let groups = members.iter().map(|(group, nodes)| (*group, Group::new(nodes))).collect();
+        let groups = members
+            .iter()
+            .map(|(group, nodes)| (*group, Group::new(&Configuration::of(nodes.clone()))))
+            .collect();
         let (incarnations, shards) = (BTreeMap::new(), shards::Checker::default());
         Checkers { groups, incarnations, shards, outdated: None }
     }
@@ -215,9 +223,12 @@ impl Checkers {
         if self.outdated == Some(actor.node.home()) {
             return Ok(());
         }
+        if let Some(Outbound::Order(order)) = outbound.downcast_ref() {
+            self.on_order(order);
+        }
         self.on_act(actor)?;
         let node = actor.node;
-        let Some(Group { members, delivered, elections, paxos, raft }) =
+        let Some(Group { members, delivered, elections, paxos, raft, .. }) =
             self.groups.get_mut(&actor.group)
         else {
             return Ok(());
@@ -283,8 +294,44 @@ impl Checkers {
         }
     }
 
+    /// Follows the groups that the plan makes and dissolves.
+    fn on_order(&mut self, order: &Order) {
+        match order {
+            Order::Add(group, formation) => {
+                _ = self.groups.entry(*group).or_insert_with(|| Group::new(formation))
+            }
+            Order::Drop(group, _) => {
+                _ = self.groups.entry(*group).and_modify(|group| group.is_dissolved = true)
+            }
+            Order::Divide(_) | Order::Withdraw(..) => {}
+        }
+    }
+
+    /// The newest chosen members of each group that is not dissolved.
+    pub(crate) fn members(&self) -> BTreeMap<GroupId, Configuration> {
+        let groups = self.groups.iter().filter(|(_, group)| !group.is_dissolved);
+        groups.map(|(id, group)| (*id, group.members.newest().clone())).collect()
+    }
+
+    /// Records that a server deletes its replica of a group. Its earlier messages still count.
+    pub(crate) fn on_discarded(&mut self, node: NodeId, group: GroupId) {
+        if let Some(group) = self.groups.get_mut(&group) {
+            group.paxos.on_wiped(node);
+            group.raft.on_wiped(node);
+        }
+    }
+
     /// Checks that an actor which takes part in consensus has its name from the group.
-    fn on_act(&self, actor: Name) -> Checked {
+    fn on_act(&mut self, actor: Name) -> Checked {
+        if actor.role.is_of_engine() && !self.groups.contains_key(&actor.group) {
+            let first =
+                self.groups.get(&GROUP).and_then(|first| first.members.newest().division.as_ref());
+            if let Some(members) =
+                first.filter(|_| actor.group == MASTERS).map(|division| division.members())
+            {
+                self.groups.insert(MASTERS, Group::new(&members));
+            }
+        }
         match self.groups.get(&actor.group).filter(|_| actor.role.is_of_engine()) {
             Some(group) => {
                 let incarnation = self.incarnations.get(&actor.node.home()).copied();

@@ -3,7 +3,7 @@
 //! A lagging replica may still believe that it serves a shard that its group has given up, but
 //! finds out before it replies. Only the most advanced replica of each group therefore counts.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use quorate_kvserver::Machine;
 use quorate_protocol::GroupId;
@@ -18,15 +18,16 @@ struct Furthest {
     /// The number of shard changes that it has applied.
     changes: u64,
     number: u64,
-    served: Vec<ShardId>,
+    /// The hash slots of the shards that it serves. Groups differ in their number of shards while those split.
+    served: Vec<RangeInclusive<u16>>,
 }
 
 /// The rules about shards.
 #[derive(Default)]
 pub(super) struct Checker {
     groups: BTreeMap<GroupId, Furthest>,
-    /// The group that serves each shard.
-    owners: BTreeMap<ShardId, GroupId>,
+    /// The first hash slot of each served shard, with its last one and its group.
+    owners: BTreeMap<u16, (u16, GroupId)>,
 }
 
 impl Checker {
@@ -44,16 +45,20 @@ impl Checker {
                 format!("{group} adopted {known}, and then {now}"),
             );
         }
-        for shard in std::mem::take(&mut known.served) {
-            self.owners.remove(&shard);
+        for slots in std::mem::take(&mut known.served) {
+            self.owners.remove(slots.start());
         }
         *known = Furthest {
             changes: machine.change_count(),
             number: configuration.number,
-            served: machine.served().collect(),
+            served: machine.served().map(|shard| shard.slots(configuration.shards())).collect(),
         };
-        for shard in &known.served {
-            if let Some(other) = self.owners.insert(*shard, group) {
+        for slots in &known.served {
+            let (first, last) = slots.clone().into_inner();
+            let before = self.owners.range(..=last).next_back().map(|(_, owner)| *owner);
+            self.owners.insert(first, (last, group));
+            if let Some((_, other)) = before.filter(|(end, _)| *end >= first) {
+                let shard = ShardId::of_slot(first, configuration.shards());
                 return broken(
                     "one-owner-per-shard",
                     format!("{shard} is served by {other}, and by {group} too"),

@@ -3,6 +3,7 @@
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses its own part of this")]
 
 pub mod clients;
+pub mod joiner;
 pub mod load;
 pub mod redis_server;
 pub mod tellers;

@@ -97,7 +97,7 @@ impl Scene {
     async fn configure(&self, number: u64, owners: [GroupId; 4]) {
         let groups = [A, B].map(|group| (group, nodes(group)));
         let owners = owners.to_vec();
-        let reported = Configuration { number, owners, groups: groups.into() };
+        let reported = Configuration { splits: 0, number, owners, groups: groups.into() };
         let from = Name::new(NodeId(1), GroupId(0), Role::ShardMaster);
         self.clerk.send(from, Message::Notice(Notice::Told(Arc::new(reported))));
         self.after(1).await;

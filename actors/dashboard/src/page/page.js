@@ -4,6 +4,7 @@ import * as actors from "./actors.js";
 import * as nodes from "./nodes.js";
 import * as overview from "./overview.js";
 import * as past from "./past.js";
+import * as placement from "./placement.js";
 
 const EVERY_MS = 1000;
 const PATIENCE_MS = 5000;
@@ -11,8 +12,11 @@ const PATIENCE_MS = 5000;
 /** When this node stopped responding; `null` while it responds. */
 let silentSince = null;
 
-async function ask(path) {
-  const response = await fetch(path, { signal: AbortSignal.timeout(PATIENCE_MS) });
+/** Whether a node has several groups. Only such a store has a placement. */
+let isDivided = false;
+
+async function ask(path, method = "GET") {
+  const response = await fetch(path, { method, signal: AbortSignal.timeout(PATIENCE_MS) });
   const body = await response.json();
   if (!response.ok) throw new Error(body.error);
   return body;
@@ -27,6 +31,16 @@ async function showCluster() {
   past.remember(cluster.nodes, now);
   overview.show(cluster.nodes, now);
   nodes.show(cluster.nodes);
+  isDivided = cluster.nodes.some((node) => node.groups?.length > 1);
+}
+
+async function showPlacement() {
+  placement.show(await ask("/debug/placement"));
+}
+
+async function togglePause() {
+  const { paused } = await ask(`/debug/placement?paused=${!placement.isPaused()}`, "POST");
+  placement.showPaused(paused);
 }
 
 async function showActors() {
@@ -56,7 +70,7 @@ function showSilence(error) {
 
 async function forever() {
   for (let turn = 0; ; turn += 1) {
-    const others = [showActors, ...(actors.wanted() ? [showMessages] : [])];
+    const others = [showActors, ...(isDivided ? [showPlacement] : []), ...(actors.wanted() ? [showMessages] : [])];
     if (document.hidden) {
       // Do not poll while the page is hidden.
     } else if (turn % 2 === 0) {
@@ -71,4 +85,5 @@ async function forever() {
 
 // Load a selected actor's messages without waiting for the next poll.
 document.getElementById("actors").addEventListener("click", () => showMessages().catch(() => {}));
+document.getElementById("pause").addEventListener("click", () => togglePause().catch(placement.showError));
 forever();

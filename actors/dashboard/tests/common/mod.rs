@@ -163,6 +163,10 @@ pub(crate) fn build(plan: Plan) -> Scene {
     });
     let (asked, told) = (rsm.clone(), rsm.clone());
     let sources = Sources {
+        placement: Sender::from_fn(|from, reply: Sender<_>| {
+            reply.send(from, serde_json::Value::Null)
+        }),
+        pause: Sender::from_fn(|from, (_, reply): (_, Sender<_>)| reply.send(from, false)),
         node: node.clone(),
         cluster: cluster.clone(),
         journal: JournalSubscribers::default(),

@@ -92,7 +92,12 @@ impl Caches {
 
     /// Counts the tracked prefixes. Returns the setting for the replicas' change reports, if it must
     /// be sent.
-    pub(super) fn listen(&mut self, clients: &Clients, node: &mut NodeInfo) -> Option<bool> {
+    pub(super) fn listen(
+        &mut self,
+        clients: &Clients,
+        node: &mut NodeInfo,
+        is_relaying: bool,
+    ) -> Option<bool> {
         let tracks = |id: &ConnectionId| {
             let client = clients.get(id);
             client.is_some_and(|client| client.connection.session().tracking.is_some())
@@ -103,7 +108,7 @@ impl Caches {
         let prefixes: BTreeSet<&Bytes> =
             prefixes.flat_map(|tracking| tracking.prefixes.iter().flatten()).collect();
         node.gauges.tracking_prefixes = prefixes.len() as u64;
-        let wants = !self.clients.is_empty() || node.channels.hear_key_events();
+        let wants = is_relaying || !self.clients.is_empty() || node.channels.hear_key_events();
         let was_listening = std::mem::replace(&mut self.is_listening, wants);
         (wants || was_listening).then_some(wants)
     }
@@ -213,15 +218,15 @@ impl Invalidation {
     /// The notices for a client that tracks key prefixes (BCAST).
     pub(super) fn of_prefixes(
         id: ConnectionId,
-        events: &[KeyEvent],
+        changed: &[Bytes],
         clients: &Clients,
     ) -> Vec<Invalidation> {
         let prefixes = clients
             .get(&id)
             .and_then(|client| client.connection.session().tracking.as_ref()?.prefixes.as_ref());
         let of_prefix = |prefix: &Bytes| {
-            let changed = events.iter().map(|event| &event.key);
-            let changed: BTreeSet<&Bytes> = changed.filter(|key| key.starts_with(prefix)).collect();
+            let changed: BTreeSet<&Bytes> =
+                changed.iter().filter(|key| key.starts_with(prefix)).collect();
             let keys: Vec<Value> = changed.into_iter().cloned().map(Value::Bulk).collect();
             (!keys.is_empty()).then_some(Invalidation { id, keys: Value::Array(keys) })
         };

@@ -27,6 +27,8 @@ pub struct Config {
     pub redirect: Redirect,
     /// All configured groups with their nodes. Empty if the store is not sharded.
     pub groups: BTreeMap<GroupId, Vec<NodeId>>,
+    /// Whether the store was divided after it began.
+    pub is_divided: bool,
     /// Maximum number of concurrent connections.
     pub clients_max: usize,
     /// How long a client may take for its TLS handshake, and then for its login if it needs one.

@@ -147,6 +147,11 @@ pub(crate) fn managed(managed: MembershipOutcome) -> Value {
         MembershipOutcome::AlreadySo(members) => {
             Value::Array(vec![Value::bulk("already"), Value::bulk(members)])
         }
+        MembershipOutcome::Leaving(members) => {
+            Value::Array(vec![Value::bulk("leaving"), Value::bulk(members)])
+        }
+        MembershipOutcome::Placement(json) => Value::bulk(json),
+        MembershipOutcome::NoPlacement => Value::Null,
         MembershipOutcome::Joined(node, settings) => {
             Value::Array(vec![Value::Integer(node.home().0.into()), Value::bulk(settings)])
         }

@@ -20,6 +20,10 @@ pub enum Manage {
     Replace(NodeId, Option<Address>),
     /// Give a number to the node with this ticket and address.
     Join(Incarnation, Address),
+    /// Divide the store, so that it places its groups by itself.
+    Divide,
+    /// Describe where the groups are, and what moves.
+    Placement,
 }
 
 /// The outcome of a membership request.
@@ -41,6 +45,12 @@ pub enum MembershipOutcome {
     NoQuorum,
     /// The change may have been applied, or may be applied later.
     Unknown,
+    /// The node gives away its replicas, and is removed afterwards. Contains the present members.
+    Leaving(String),
+    /// The placement, as JSON.
+    Placement(String),
+    /// The store does not place its groups, or this node does not have the plan yet.
+    NoPlacement,
 }
 
 /// The members of a group, as a replica of it knows them.
@@ -82,6 +92,10 @@ impl fmt::Display for MembershipOutcome {
             MembershipOutcome::AlreadySo(members) => write!(f, "already so: {members}"),
             MembershipOutcome::Joined(node, _) => write!(f, "joined as {node}"),
             MembershipOutcome::Refused(why) => write!(f, "refused: {why}"),
+            MembershipOutcome::Leaving(members) => write!(f, "leaving {members}"),
+            MembershipOutcome::Placement(_) | MembershipOutcome::NoPlacement => {
+                f.write_str("placement")
+            }
             MembershipOutcome::NoQuorum => f.write_str("no quorum"),
             MembershipOutcome::Unknown => f.write_str("unknown"),
         }

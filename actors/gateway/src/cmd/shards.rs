@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use quorate_clerk::Outcome;
 use quorate_kvserver::canonical_i64;
 use quorate_protocol::GroupId;
-use quorate_shardmaster::{Command, Configuration, Reply, ShardId};
+use quorate_shardmaster::{Command, Configuration, Reply, Setting, ShardId};
 
 use super::spec::Spec;
-use super::{Action, Call, ParseResult, answers, error};
+use super::{Action, Call, Manage, ParseResult, answers, error};
 use crate::resp::Value;
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::container("shards", "cluster", SUBCOMMANDS)
@@ -31,6 +31,18 @@ const SUBCOMMANDS: &[Spec] = &[
         .says("", "Assigns each group an even share of the shards"),
     sub("shards|query", -2, query)
         .says("[number]", "Returns the latest configuration, or the one with the given number"),
+    sub("shards|status", 2, |_| Ok(Action::Manage(Manage::Placement)))
+        .says("", "Returns as JSON what each node carries and what moves, or nil before DIVIDE"),
+    sub("shards|divide", 2, |_| Ok(Action::Manage(Manage::Divide)))
+        .says("", "Lets the store make and place its groups by itself"),
+    sub("shards|pause", 2, |call| administer(call, || Ok(Command::Set(Setting::Pause))))
+        .says("", "Lets the moves under way end, and begins no others"),
+    sub("shards|resume", 2, |call| administer(call, || Ok(Command::Set(Setting::Resume))))
+        .says("", "Ends a pause, and the effect of JOIN, LEAVE and MOVE"),
+    sub("shards|set", 4, set).says(
+        "REPLICAS|GROUPS|LOSTAFTER number",
+        "Sets the replicas of each key, the groups, or the seconds after which a silent node is lost",
+    ),
 ];
 
 const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
@@ -72,13 +84,14 @@ fn join(call: &mut Call<'_>) -> ParseResult {
         let mut groups = BTreeMap::new();
         for at in 2..call.len() {
             let group = group(call, at)?;
-            let Some(nodes) = known.get(&group) else {
+            // The shardmaster knows the nodes of the groups that it has made.
+            let Some(nodes) = known.get(&group).cloned().or(known.is_empty().then(Vec::new)) else {
                 let known: Vec<String> = known.keys().map(GroupId::to_string).collect();
                 let known = known.join(", ");
                 let text = format!("ERR no node has a replica of {group}; configured are {known}");
                 return Err(Value::error(text));
             };
-            groups.insert(group, nodes.clone());
+            groups.insert(group, nodes);
         }
         Ok(Command::Join { groups })
     })
@@ -106,6 +119,21 @@ fn rebalance(call: &mut Call<'_>) -> ParseResult {
     administer(call, || Ok(Command::Rebalance))
 }
 
+fn set(call: &mut Call<'_>) -> ParseResult {
+    fn value<N: TryFrom<i64>>(call: &Call<'_>) -> Result<N, Value> {
+        N::try_from(call.integer(3)?).map_err(|_| error::fixed(error::NOT_AN_INTEGER))
+    }
+    let call = &*call;
+    administer(call, || {
+        Ok(Command::Set(match () {
+            () if call.is(2, "REPLICAS") => Setting::Replicas(value(call)?),
+            () if call.is(2, "GROUPS") => Setting::Groups(value(call)?),
+            () if call.is(2, "LOSTAFTER") => Setting::LostAfter(value(call)?),
+            () => return Err(error::fixed("ERR the settings are REPLICAS, GROUPS and LOSTAFTER")),
+        }))
+    })
+}
+
 fn query(call: &mut Call<'_>) -> ParseResult {
     let call = &*call;
     administer(call, || {
@@ -125,7 +153,9 @@ fn query(call: &mut Call<'_>) -> ParseResult {
 pub(crate) fn administered(outcome: Outcome<Reply>) -> Value {
     match outcome {
         Outcome::Done(Reply::Done { number }) => Value::count(number),
-        Outcome::Done(Reply::Configuration(configuration)) => describe(&configuration),
+        Outcome::Done(Reply::Configuration(configuration) | Reply::Plan(_, configuration)) => {
+            describe(&configuration)
+        }
         Outcome::Done(Reply::Refused(refusal)) => Value::error(format!("ERR {refusal}")),
         Outcome::Refused(refusal) => answers::refused(refusal),
         Outcome::Maybe | Outcome::Unknown => error::fixed(

@@ -37,6 +37,8 @@ pub struct Topology {
     peers: Vec<Member>,
     /// All configured groups with their nodes. Empty if the store is not sharded.
     groups: BTreeMap<GroupId, Vec<NodeId>>,
+    /// Whether the store was divided before this node started.
+    was_divided: bool,
     /// The latest shard configuration. Empty until the first one arrives.
     configuration: Arc<Configuration>,
     /// The known leaders of the groups with a local replica.
@@ -56,6 +58,12 @@ impl Topology {
     /// Sets the configured groups.
     pub fn on_groups(&mut self, groups: BTreeMap<GroupId, Vec<NodeId>>) {
         self.groups = groups;
+        self.remap();
+    }
+
+    /// Notes that the store has shards, although no group is configured.
+    pub fn on_divided(&mut self) {
+        self.was_divided = true;
         self.remap();
     }
 
@@ -152,7 +160,7 @@ impl Topology {
 
     /// Whether the store is divided into shards.
     pub fn is_divided(&self) -> bool {
-        !self.groups.is_empty()
+        !self.groups.is_empty() || self.was_divided || self.configuration.number > 0
     }
 
     /// The master reported to Sentinel clients: the leader of the first hash slot. Any node would
@@ -226,7 +234,17 @@ impl Topology {
         }
     }
 
-    fn is_alive(&self, node: NodeId) -> bool {
+    /// Whether the configuration has a group, and none of its replicas is on this node.
+    pub(crate) fn is_elsewhere(&self, group: GroupId) -> bool {
+        self.configuration.groups.get(&group).is_some_and(|nodes| !nodes.contains(&self.own.node))
+    }
+
+    /// Whether some group has no replica on this node.
+    pub(crate) fn has_groups_elsewhere(&self) -> bool {
+        self.configuration.groups.keys().any(|group| self.is_elsewhere(*group))
+    }
+
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
         node == self.own.node || self.peers.iter().any(|peer| peer.node == node && peer.alive)
     }
 }

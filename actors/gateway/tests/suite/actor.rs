@@ -200,6 +200,7 @@ fn encrypted_scene(
         let (looker, others) = (gateway.clone(), gateway.clone());
         let login_deadline = if encryption.is_some() { HANDSHAKE } else { LOGIN };
         let config = Rc::new(Config {
+            is_divided: false,
             listen,
             listen_sentinel: None,
             clerk: clerk.mailbox(),

@@ -15,7 +15,12 @@ const SLOTS: u16 = 16_384;
 /// Builds a configuration from shard owners, with the groups of `divided`.
 fn configuration(number: u64, owners: &[u32]) -> Arc<Configuration> {
     let owners = owners.iter().map(|group| GroupId(*group)).collect();
-    Arc::new(Configuration { number, owners, groups: divided().topology.groups().clone() })
+    Arc::new(Configuration {
+        splits: 0,
+        number,
+        owners,
+        groups: divided().topology.groups().clone(),
+    })
 }
 
 /// The ranges, each with the number of the node to ask, whether it leads, and the replicas.
@@ -168,6 +173,7 @@ impl Walk {
                 // Whole runs of shards of one group, or every shard by itself.
                 let owners: Vec<GroupId> = (0..*shards).map(owner).collect();
                 let configuration = Configuration {
+                    splits: 0,
                     number: *number,
                     owners,
                     groups: node.topology.groups().clone(),

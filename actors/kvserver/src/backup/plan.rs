@@ -221,9 +221,22 @@ struct GroupShards<'a> {
 }
 
 fn points(headings: &[Heading]) -> BTreeMap<u32, GroupShards<'_>> {
-    let points = headings.iter().flat_map(|heading| &heading.groups);
-    let seen = points.map(|point| {
-        let held = point.held.iter().map(|held| (held.shard, *held)).collect();
+    let most = headings.iter().map(|heading| heading.shards).max().unwrap_or_default();
+    let points = headings
+        .iter()
+        .flat_map(|heading| heading.groups.iter().map(|point| (heading.shards, point)));
+    let seen = points.map(|(shards, point)| {
+        // A survivor may be from before the shards were split, or before the store was divided.
+        let whole = Held { shard: ShardId(0), state: HeldAs::Served, number: 0 };
+        let held =
+            point.held.iter().copied().chain((shards == 0 && point.keys > 0).then_some(whole));
+        let parts = most / shards.max(1);
+        let split = |held: Held| {
+            (0..parts).map(move |part| {
+                (ShardId(held.shard.0.saturating_mul(parts).saturating_add(part)), held)
+            })
+        };
+        let held = held.flat_map(split).collect();
         (point.group, GroupShards { point, held })
     });
     seen.collect()

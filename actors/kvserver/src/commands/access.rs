@@ -29,6 +29,12 @@ impl RedisCall {
         self.command().is_some_and(|command| command.keys.first == 0 && command.group == "generic")
     }
 
+    /// Whether the command is on the keyspace, or changes what all groups keep alike.
+    pub(crate) fn concerns_all_groups(&self) -> bool {
+        let has_no_keys = self.command().is_some_and(|command| command.keys.first == 0);
+        has_no_keys && !self.is_read || self.is_about_keyspace()
+    }
+
     /// Whether the command changes what all groups keep alike: functions, users or settings.
     pub(crate) fn changes_shared_state(&self) -> bool {
         !self.is_read && !self.slots.is_empty() && !self.is_about_keyspace()

@@ -6,7 +6,7 @@ use quorate_protocol::{
     GroupId,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_rsm::Caller;
+use quorate_rsm::{Caller, Scopes};
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ use super::{
     operation::{Loan, LoanState, Operation, Phase},
     turn::Turn,
 };
-use crate::{KvError, Op, Reply, once};
+use crate::{KvError, Op, Reply, once, shards::Table};
 
 /// The most deferred operations of a group, and the most unsettled loans from one lender.
 const OPERATIONS_MAX: usize = 64 * 1024;
@@ -69,6 +69,40 @@ impl Home {
     pub(super) fn has_any_in(&self, shard: ShardId) -> bool {
         let first = self.by_request.range((shard.0, 0, 0)..).next();
         first.is_some_and(|((scope, ..), _)| *scope == shard.0)
+    }
+
+    /// Whether the shards may split now.
+    pub(super) fn may_split(&self) -> bool {
+        !self.operations.values().any(Operation::locks_range)
+    }
+
+    /// Moves each operation to the scope of its first key, after every shard was split into `parts`.
+    pub(super) fn split(&mut self, parts: u16, table: &Table, scopes: &mut Scopes<Reply>) {
+        self.by_request.clear();
+        self.by_session.clear();
+        for (number, operation) in &mut self.operations {
+            operation.split_routes(parts);
+            let caller = &mut operation.caller;
+            if let Some(op) = operation.job.op().filter(|_| caller.scope < table.shards() / parts) {
+                let slot = op.hash_slots().next().map_or(0, |slot| slot.number());
+                let own = ShardId::of_slot(slot, table.shards()).0;
+                // There it would count as done, and let the client's next write overtake it.
+                let others =
+                    (caller.scope * parts..(caller.scope + 1) * parts).filter(|s| *s != own);
+                others.for_each(|scope| scopes.retract(Caller { scope, ..*caller }));
+                caller.scope = own;
+            }
+            self.by_request.insert((caller.scope, caller.client_id, caller.serial), *number);
+            let session = session_of(&operation.job);
+            self.by_session.extend(session.map(|(id, _)| ((caller.scope, id), *number)));
+        }
+    }
+
+    /// The groups that this home has loans from, or may still ask.
+    pub(super) fn partners(&self) -> impl Iterator<Item = GroupId> {
+        let lenders = self.loans.iter().filter(|(_, loans)| !loans.is_empty());
+        let asked = self.operations.values().flat_map(Operation::partners);
+        lenders.map(|(group, _)| *group).chain(asked)
     }
 
     /// The deferred operations that a request must follow: the write before it, and an earlier request of its session.
@@ -149,7 +183,7 @@ impl Home {
                 |loan: &&Loan| loan.round == round && matches!(loan.state, LoanState::Requested);
             operation.loans.get(&lender).filter(is_open)?;
             home.give_back_if(operation, |_| true, turn);
-            operation.redirect(owners, turn.table.group);
+            operation.redirect(owners, turn.table);
             // The first detour usually leads to the shard.
             if operation.detours > 0 {
                 return Home::pause(number, operation, turn);
@@ -284,7 +318,7 @@ impl Home {
         }
         let Some(mut plan) = operation.plan(turn.table) else {
             self.give_back_if(operation, |_| true, turn);
-            operation.redirect(vec![], me);
+            operation.redirect(vec![], turn.table);
             return Home::pause(number, operation, turn);
         };
         // LOANS-4. While it waits in one group, it holds nothing in higher ones.

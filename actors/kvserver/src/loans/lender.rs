@@ -235,7 +235,13 @@ fn grant(claim: &Claim, since: u64, turn: &Turn<'_>) -> Grant {
     }
     let copies = copier.finish().filter(|_| fits).map(Arc::new);
     let neighbours = if is_for_all { table.partners() } else { vec![] };
-    Grant { copies, is_full: store.is_full(), shards, neighbours }
+    Grant {
+        copies,
+        is_full: store.is_full(),
+        shards,
+        neighbours,
+        splits: table.configuration.splits,
+    }
 }
 
 /// The commit point of an operation, unless it has needed a key that is out of reach (LOANS-2).

@@ -61,6 +61,13 @@ pub(super) struct Grant {
     /// For a claim on the whole store: the lender's shards, and the groups that it exchanges shards with.
     pub(super) shards: Vec<ShardId>,
     pub(super) neighbours: Vec<Peer>,
+    /// How often the lender's shards were split.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) splits: u8,
+}
+
+fn is_zero(count: &u8) -> bool {
+    *count == 0
 }
 
 /// An operation with the copies of all other lenders.

@@ -146,6 +146,22 @@ impl Loans {
         all
     }
 
+    /// Whether the shards may split now.
+    pub(crate) fn may_split(&self) -> bool {
+        self.home.may_split()
+    }
+
+    /// Follows a split of every shard into `parts`. `table` has the new shards.
+    pub(crate) fn split(&mut self, parts: u16, table: &Table, scopes: &mut Scopes<Reply>) {
+        self.home.split(parts, table, scopes);
+    }
+
+    /// The groups that loans still concern. `own` is among them while it has lent or deferred anything.
+    pub(crate) fn partners(&self, own: GroupId) -> BTreeSet<GroupId> {
+        let is_busy = self.home.len() + self.home.loans() + self.lender.len() > 0;
+        self.home.partners().chain(is_busy.then_some(own)).collect()
+    }
+
     /// Whether a loan holds this key.
     pub(crate) fn is_lent(&self, key: &Key) -> bool {
         self.lender.locks().holds(key, None)

@@ -152,9 +152,29 @@ impl Operation {
         Some(plan)
     }
 
+    /// Whether it locks a range of hash slots, which must lie in one shard.
+    pub(super) fn locks_range(&self) -> bool {
+        matches!(self.claim.span, Span::Slots(..))
+    }
+
+    /// Follows a split of every shard into `parts`.
+    pub(super) fn split_routes(&mut self, parts: u16) {
+        for (shard, peer) in std::mem::take(&mut self.routes) {
+            self.routes
+                .extend((0..parts).map(|part| (ShardId(shard.0 * parts + part), peer.clone())));
+        }
+    }
+
+    /// The groups that it may still ask.
+    pub(super) fn partners(&self) -> impl Iterator<Item = GroupId> {
+        self.routes.values().chain(self.others.values()).map(|peer| peer.group)
+    }
+
     /// Takes a lender's word on where shards are.
-    pub(super) fn redirect(&mut self, owners: Vec<(ShardId, Peer)>, home: GroupId) {
-        self.routes.extend(owners);
+    pub(super) fn redirect(&mut self, owners: Vec<(ShardId, Peer)>, table: &Table) {
+        let (home, shards) = (table.group, table.shards());
+        // A lender that has split its shards first names some that this group lacks.
+        self.routes.extend(owners.into_iter().filter(|(shard, _)| shard.0 < shards));
         self.executor = home;
     }
 
@@ -165,6 +185,10 @@ impl Operation {
         }
         self.routes.clear();
         for (loan, grant) in self.loans.values().filter_map(|loan| Some((loan, loan.grant()?))) {
+            if grant.splits != table.configuration.splits {
+                // The two groups mean different shards by a number, until both have split.
+                return false;
+            }
             self.routes.extend(grant.shards.iter().map(|shard| (*shard, loan.lender.clone())));
             self.others.extend(grant.neighbours.iter().map(|peer| (peer.group, peer.clone())));
         }

@@ -82,6 +82,9 @@ pub enum Command {
     /// For a backup: this group's part of a cut. Returns [`Reply::Captured`], or [`Reply::Count`] 0
     /// if the replica does not have it.
     CaptureOf(u64),
+    /// Asks the local replica for the sizes of its shards. Returns [`Reply::Holdings`].
+    #[serde(skip)]
+    Holdings,
 }
 
 impl From<Op> for Command {
@@ -299,6 +302,7 @@ impl fmt::Display for Command {
             Command::View => f.write_str("view"),
             Command::Piece { shard, number, .. } => write!(f, "piece {shard}@{number}"),
             Command::Capture => f.write_str("capture"),
+            Command::Holdings => f.write_str("holdings"),
             Command::Loan { from, message } => write!(f, "{message} from {}", from.group),
             Command::Unsettled => f.write_str("unsettled"),
             Command::Cut(id) => write!(f, "cut {id}"),

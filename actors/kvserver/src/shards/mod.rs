@@ -6,6 +6,7 @@
 //! it is deleted here. So a shard is unavailable only during its own transfer.
 
 mod checkpoint;
+mod divide;
 mod messages;
 mod moves;
 mod operations;
@@ -23,6 +24,7 @@ use quorate_rsm::{At, Caller, Garbage, Part, Restore, Scopes, StateMachine, Writ
 use quorate_shardmaster::{Configuration, ShardId};
 
 use self::checkpoint::MachineRestore;
+pub use self::divide::Holdings;
 pub use self::messages::{
     Command, Cursor, Load, Moving, Pair, PairExtras, Phase, Piece, PieceExtras, View,
 };
@@ -131,7 +133,7 @@ impl StateMachine for Machine {
         match command {
             Command::Op(op) => op.is_read(),
             Command::View | Command::Piece { .. } | Command::Capture => true,
-            Command::Unsettled | Command::CaptureOf(_) => true,
+            Command::Unsettled | Command::CaptureOf(_) | Command::Holdings => true,
             _ => false,
         }
     }
@@ -304,7 +306,10 @@ impl StateMachine for Machine {
             Command::Cut(id) => {
                 self.with_loans(scopes, |loans, parts| loans.cut(caller, id, parts))
             }
-            Command::Configure(next) => self.configure(next, scopes),
+            Command::Configure(next) => {
+                self.split_for(&next, scopes);
+                self.configure(next, scopes)
+            }
             Command::GiveUp { shard, number } => self.give_up(shard, number, scopes),
             Command::Receive { shard, number, piece } => {
                 self.receive(at, (shard, number), &piece, scopes)
@@ -330,6 +335,7 @@ impl StateMachine for Machine {
                 Reply::Piece(piece.map(|piece| piece.encode()))
             }
             Command::View => Reply::View(self.view()),
+            Command::Holdings => Reply::Holdings(self.holdings()),
             Command::Capture => self.query_at(Index(0), command),
             Command::CaptureOf(id) => {
                 self.loans.cuts.capture(*id).map_or(Reply::Count(0), Reply::Captured)

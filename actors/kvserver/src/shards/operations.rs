@@ -20,7 +20,7 @@ impl Machine {
     pub(super) fn refuse(&self, op: &Op) -> Option<KvError> {
         let table = self.table.as_ref()?;
         let number = table.configuration.number;
-        if table.shards() == 0 {
+        if table.shards() == 0 || self.assumes_undivided(op, table) {
             return Some(KvError::WrongGroup { ask: GroupId(0), number });
         }
         let may_span =

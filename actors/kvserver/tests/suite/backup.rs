@@ -160,7 +160,7 @@ fn a_shard_that_is_on_its_way_here_is_not_streamed_and_one_that_was_given_up_is(
     let mut machine = Machine::of_group(one);
     let configure = |machine: &mut Machine, number: u64, owners: [GroupId; 2]| {
         let groups = [one, two].map(|group| (group, vec![NodeId(1)])).into();
-        let next = Arc::new(Configuration { number, owners: owners.to_vec(), groups });
+        let next = Arc::new(Configuration { splits: 0, number, owners: owners.to_vec(), groups });
         machine.apply(AT, Command::Configure(next));
     };
     configure(&mut machine, 1, [one, two]);

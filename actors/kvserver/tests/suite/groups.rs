@@ -17,6 +17,7 @@ pub(crate) type Delivery = (u32, Command);
 pub(crate) fn configuration(number: u64, owners: &[u32]) -> Arc<Configuration> {
     let groups = (1..=3).map(|group| (GroupId(group), vec![NodeId(1)])).collect();
     Arc::new(Configuration {
+        splits: 0,
         number,
         owners: owners.iter().copied().map(GroupId).collect(),
         groups,

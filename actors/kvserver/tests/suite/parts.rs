@@ -44,7 +44,7 @@ fn configure(number: u64) -> Command {
     };
     let owners = (0..7).map(owner).collect();
     let groups = [(GroupId(1), vec![NodeId(1)])].into();
-    Command::Configure(Arc::new(Configuration { number, owners, groups }))
+    Command::Configure(Arc::new(Configuration { splits: 0, number, owners, groups }))
 }
 
 fn op(rng: &mut ChaCha8Rng) -> Command {

@@ -26,7 +26,7 @@ const WHOLE: u32 = u32::MAX;
 
 fn configuration(number: u64, owners: [GroupId; 4]) -> Arc<Configuration> {
     let groups = [A, B, C].map(|group| (group, vec![NodeId(group.0), NodeId(group.0 + 10)]));
-    Arc::new(Configuration { number, owners: owners.into(), groups: groups.into() })
+    Arc::new(Configuration { splits: 0, number, owners: owners.into(), groups: groups.into() })
 }
 
 /// A replica: the machine and its rsm's client sessions.
@@ -235,11 +235,13 @@ fn configurations_are_taken_over_one_by_one() {
     assert_eq!(group.configure(2, [A, B, A, NOBODY]), 2);
     assert_eq!(group.machine.served().collect::<Vec<_>>(), [S0, S2], "what nobody had, at once");
     assert!(group.view().moving.is_empty());
-    let other = Configuration { number: 3, owners: vec![A; 5], ..Configuration::default() };
+    let other =
+        Configuration { splits: 0, number: 3, owners: vec![A; 5], ..Configuration::default() };
     assert_eq!(group.count(Command::Configure(other.into())), 2, "another number of shards");
-    let none = Configuration { number: 3, ..Configuration::default() };
+    let none = Configuration { splits: 0, number: 3, ..Configuration::default() };
     assert_eq!(group.count(Command::Configure(none.into())), 2);
-    let many = Configuration { number: 1, owners: vec![A; 16_385], ..Configuration::default() };
+    let many =
+        Configuration { splits: 0, number: 1, owners: vec![A; 16_385], ..Configuration::default() };
     assert_eq!(Replica::new(A).count(Command::Configure(many.into())), 0);
 }
 

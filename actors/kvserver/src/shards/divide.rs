@@ -1,0 +1,88 @@
+//! An undivided machine becomes a sharded one, and shards split. No key moves: only the sessions follow the new bounds.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use quorate_protocol::{
+    FeatureLevel, GroupId,
+    planted_bugs::{Bug, is_planted},
+};
+use quorate_rsm::Scopes;
+use quorate_shardmaster::{Configuration, ShardId};
+
+use super::{
+    Machine,
+    table::{ShardState, Table},
+};
+use crate::{Op, Reply};
+
+/// What a group holds, and which groups depend on it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Holdings {
+    /// Each served shard, with its bytes and those of its largest hash slot.
+    pub shards: Vec<(ShardId, u64, u64)>,
+    /// The groups that loans still concern. This group is among them while it has lent or deferred anything.
+    pub partners: BTreeSet<GroupId>,
+}
+
+impl Machine {
+    /// Prepares the machine for a configuration with more shards than it has, if it can adopt that now.
+    pub(super) fn split_for(&mut self, next: &Configuration, scopes: &mut Scopes<Reply>) {
+        if self.store.level() < FeatureLevel::GROWTH {
+            return;
+        }
+        if self.table.is_none() {
+            self.table = undivided(next);
+        }
+        let Some(table) = &mut self.table else { return };
+        let (before, after) = (table.shards(), next.shards());
+        let is_due = next.number == table.configuration.number + 1;
+        let is_settled = |state: &_| matches!(state, ShardState::Absent | ShardState::Serving);
+        if !is_due || before == 0 || after <= before || after % before != 0 {
+            return;
+        }
+        if !table.states.iter().all(is_settled) || !self.loans.may_split() {
+            return;
+        }
+        let parts = after / before;
+        let configuration = Configuration::clone(&table.configuration);
+        table.configuration = Arc::new(configuration.split(parts));
+        let states = std::mem::take(&mut table.states).into_iter();
+        table.states = states.flat_map(|state| std::iter::repeat_n(state, parts.into())).collect();
+        match is_planted(Bug::SplitForgetsSessions) {
+            true => (0..before).for_each(|scope| _ = scopes.take(scope)),
+            false => scopes.split(before, parts),
+        }
+        self.loans.split(parts, table, scopes);
+    }
+
+    /// Whether an operation is on all keys and names no hash slots. Only the node of an undivided store sends that.
+    pub(super) fn assumes_undivided(&self, op: &Op, table: &Table) -> bool {
+        self.store.level() >= FeatureLevel::GROWTH
+            && op.key().is_none()
+            && op.calls().any(|call| call.slots.is_empty() && call.concerns_all_groups())
+            && table.served().count() < usize::from(table.shards())
+    }
+
+    pub(super) fn holdings(&self) -> Holdings {
+        let Some(table) = &self.table else { return Holdings::default() };
+        let size = |shard: ShardId| {
+            let slots = shard.slots(table.shards()).map(|slot| self.store.load(slot..=slot).1);
+            let (bytes, most) = slots.fold((0, 0), |(sum, most), one| (sum + one, one.max(most)));
+            (shard, bytes, most)
+        };
+        let shards = table.served().map(size).collect();
+        Holdings { shards, partners: self.loans.partners(table.group) }
+    }
+}
+
+/// The table of a group that has all keys as one shard. `None` unless `first` is a store's first configuration, and gives
+/// every shard to one group.
+fn undivided(first: &Configuration) -> Option<Table> {
+    let group = first.owner(ShardId(0))?;
+    if first.number != 1 || first.owners.iter().any(|owner| *owner != group) {
+        return None;
+    }
+    let configuration = Configuration { owners: vec![group], ..Configuration::default() };
+    let (configuration, states) = (Arc::new(configuration), vec![ShardState::Serving]);
+    Some(Table { configuration, states, ..Table::new(group) })
+}

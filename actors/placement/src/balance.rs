@@ -1,0 +1,135 @@
+//! Evens out shards and leaders. The functions know neither nodes' states nor the plan.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_protocol::{GroupId, NodeId};
+
+use crate::messages::Size;
+
+/// Smaller stores and lighter loads are spread by the number of shards alone.
+const BYTES_MIN: u64 = 1024 * 1024;
+const LOAD_MIN: u64 = 500;
+/// Groups are even while the heaviest exceeds the lightest by less than this part of their mean.
+const TOLERANCE: f64 = 0.2;
+/// The most bytes that one configuration moves, so that a pause soon takes effect. At least one shard moves.
+const ROUND_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
+/// A shard's part of the store's bytes and load.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Weight {
+    /// The shares of all shards add up to 1.
+    pub(crate) share: f64,
+    /// The part of the share outside the heaviest hash slot.
+    pub(crate) divisible: f64,
+    pub(crate) bytes: u64,
+}
+
+/// Weighs the shards. Bytes and load count alike.
+pub(crate) fn weigh(sizes: &[Size], load: &[Size]) -> Vec<Weight> {
+    let sum = |of: &[Size]| of.iter().fold(0, |sum: u64, one| sum.saturating_add(one.total));
+    let measures = [(sizes, BYTES_MIN), (load, LOAD_MIN)].into_iter();
+    let measures: Vec<(&[Size], f64)> =
+        measures.filter(|(of, min)| sum(of) >= *min).map(|(of, _)| (of, sum(of) as f64)).collect();
+    let weight = |shard: usize| {
+        let mean = |part: fn(Size) -> u64| {
+            let parts = measures.iter().map(|(of, sum)| part(of[shard]) as f64 / sum);
+            parts.sum::<f64>() / measures.len() as f64
+        };
+        let bytes = sizes[shard].total;
+        match measures.is_empty() {
+            true => Weight { share: 1.0 / sizes.len() as f64, divisible: 0.0, bytes },
+            false => {
+                let divisible = mean(|size| size.total.saturating_sub(size.heaviest));
+                Weight { share: mean(|size| size.total), divisible, bytes }
+            }
+        }
+    };
+    (0..sizes.len()).map(weight).collect()
+}
+
+/// Gives the shards of other groups to `serving`, and moves shards among those until they are even. Returns the number
+/// of shards that move.
+pub(crate) fn spread_shards(
+    owners: &mut [GroupId],
+    weights: &[Weight],
+    serving: &[GroupId],
+) -> usize {
+    let mut sums: BTreeMap<GroupId, (f64, usize)> =
+        serving.iter().map(|id| (*id, (0.0, 0))).collect();
+    for (owner, weight) in owners.iter().zip(weights) {
+        if let Some((sum, count)) = sums.get_mut(owner) {
+            (*sum, *count) = (*sum + weight.share, *count + 1);
+        }
+    }
+    let before = owners.to_vec();
+    let (mut bytes, mut tolerance) = (0, TOLERANCE / serving.len().max(1) as f64);
+    // Each move lowers the sum of squares, and the bound ends the loop in spite of rounding.
+    for _ in 0..4 * owners.len() {
+        let by_sum = |one: &(&GroupId, &(f64, usize)), other: &(&GroupId, &(f64, usize))| {
+            one.1.0.total_cmp(&other.1.0).then(one.1.1.cmp(&other.1.1))
+        };
+        let Some((&to, &(least, _))) = sums.iter().min_by(by_sum) else { break };
+        let by_share =
+            |one: &usize, other: &usize| weights[*one].share.total_cmp(&weights[*other].share);
+        let homeless = (0..owners.len()).filter(|shard| !sums.contains_key(&owners[*shard]));
+        // A shard of more than half the gap would only swap the roles of the two groups.
+        let evens = |shard: &usize| {
+            let (gap, share) = (sums[&owners[*shard]].0 - least, weights[*shard].share);
+            gap > tolerance && share > 0.0 && share < gap * 0.7
+        };
+        let of_heaviest = |one: &usize, other: &usize| {
+            sums[&owners[*one]].0.total_cmp(&sums[&owners[*other]].0).then(by_share(one, other))
+        };
+        let shard = homeless
+            .max_by(by_share)
+            .or_else(|| (0..owners.len()).filter(evens).max_by(of_heaviest));
+        let Some(shard) = shard.filter(|_| bytes < ROUND_BYTES_MAX) else { break };
+        let Weight { share, bytes: size, .. } = weights[shard];
+        sums.entry(owners[shard])
+            .and_modify(|(sum, count)| (*sum, *count) = (*sum - share, *count - 1));
+        sums.entry(to).and_modify(|(sum, count)| (*sum, *count) = (*sum + share, *count + 1));
+        owners[shard] = to;
+        // Once shards move, they go on well below the threshold, so that noise does not start the next round.
+        (bytes, tolerance) = (bytes + size, tolerance.min(TOLERANCE / 4.0 / serving.len() as f64));
+    }
+    owners.iter().zip(&before).filter(|(after, before)| after != before).count()
+}
+
+/// Reorders the nodes of groups until no chain of handovers evens out the first nodes further.
+pub(crate) fn spread_leaders(groups: &mut BTreeMap<GroupId, Vec<NodeId>>) {
+    loop {
+        let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
+        groups
+            .values()
+            .filter_map(|nodes| nodes.first())
+            .for_each(|node| *counts.entry(*node).or_default() += 1);
+        let relieves = |(node, count): (&NodeId, &usize)| {
+            let has_room = |other| counts.get(&other).copied().unwrap_or_default() + 2 <= *count;
+            hand_over(groups, *node, &has_room, &mut BTreeSet::from([*node]))
+        };
+        if !counts.iter().any(relieves) {
+            return;
+        }
+    }
+}
+
+/// Takes a group from `leader`. The next node may pass on one of its own, until a node has room.
+fn hand_over(
+    groups: &mut BTreeMap<GroupId, Vec<NodeId>>,
+    leader: NodeId,
+    has_room: &impl Fn(NodeId) -> bool,
+    seen: &mut BTreeSet<NodeId>,
+) -> bool {
+    let led = groups.iter().filter(|(_, nodes)| nodes.first() == Some(&leader));
+    let ways = led
+        .flat_map(|(group, nodes)| nodes.iter().enumerate().map(|(at, node)| (*group, at, *node)));
+    let mut ways: Vec<(GroupId, usize, NodeId)> = ways.collect();
+    ways.sort_by_key(|(.., node)| !has_room(*node));
+    for (group, at, node) in ways {
+        if seen.insert(node) && (has_room(node) || hand_over(groups, node, has_room, seen)) {
+            groups.entry(group).and_modify(|nodes| nodes.swap(0, at));
+            return true;
+        }
+    }
+    false
+}

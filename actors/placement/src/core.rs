@@ -1,0 +1,378 @@
+//! The rules of the placement actor.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use quorate_protocol::{
+    Configuration as Members, Core, Division, GroupId, Name, Never, NodeId, Out, log::Request,
+};
+use quorate_shardmaster::{Command, Stage};
+
+use crate::{
+    load::Load,
+    members,
+    messages::{Message, Order, Outbound, Report, Survey},
+    overview::{Heard, MASTERS, Overview},
+    planner::{Planner, Step},
+    progress::{self, Progress},
+};
+
+/// The interval between surveys while something moves, and otherwise.
+const BUSY: Duration = Duration::from_millis(100);
+const IDLE: Duration = Duration::from_secs(1);
+/// A dissolving group stays for this long after nothing needs it, since a late message may still name it.
+const LINGER: Duration = Duration::from_secs(3);
+/// The least time between two requests for another leader of a group.
+const HANDOVER: Duration = Duration::from_secs(2);
+
+/// The startup configuration of a placement actor.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This machine.
+    pub me: NodeId,
+    /// The groups that the store began with, and their founders.
+    pub groups: BTreeMap<GroupId, Vec<NodeId>>,
+    /// Whether the store began with shards. Otherwise its one group has all keys.
+    pub is_sharded: bool,
+    /// The number of shards that such a store is divided into.
+    pub shards: u16,
+}
+
+/// The timers of a placement actor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Timer {
+    /// Survey the node's replicas.
+    Survey,
+}
+
+/// The placement actor as a pure state machine. It is idle until the store is divided.
+#[derive(Clone, Debug)]
+pub struct Placer {
+    config: Config,
+    division: Option<Division>,
+    survey: Survey,
+    surveyed_at: Duration,
+    /// When [`Timer::Survey`] fires.
+    due_at: Duration,
+    /// The cluster's nodes, this one included.
+    nodes: BTreeMap<NodeId, Heard>,
+    cluster: Members,
+    load: Load,
+    /// Since when nothing has needed each dissolving group.
+    unused_since: BTreeMap<GroupId, Duration>,
+    /// When this node last asked for another leader of each group.
+    handovers: BTreeMap<GroupId, Duration>,
+    is_settled: bool,
+    /// The bytes that were left to move at the last survey.
+    bytes_left: u64,
+    /// The bytes that have moved since nothing was left, and the time that took.
+    moved: (u64, Duration),
+}
+
+impl Placer {
+    /// Creates the core. `division` is the one that the node has recorded, if any.
+    pub fn new(config: Config, division: Option<Division>) -> Self {
+        Placer {
+            config,
+            division,
+            survey: Survey::default(),
+            surveyed_at: Duration::ZERO,
+            due_at: Duration::ZERO,
+            nodes: BTreeMap::new(),
+            cluster: Members::default(),
+            load: Load::default(),
+            unused_since: BTreeMap::new(),
+            handovers: BTreeMap::new(),
+            is_settled: false,
+            bytes_left: 0,
+            moved: (0, Duration::ZERO),
+        }
+    }
+
+    /// Begins the surveys, if the store is divided.
+    pub fn start(&mut self, out: &mut Out<Self>) {
+        if self.division.is_some() {
+            self.ask_survey(out);
+        }
+    }
+
+    /// Whether the node knows that the store is divided.
+    pub fn is_divided(&self) -> bool {
+        self.division.is_some()
+    }
+
+    /// The state of the moves; `None` until the node has a plan.
+    pub fn progress(&self) -> Option<Progress> {
+        let (bytes, time) = self.moved;
+        let seconds = |pace: u64| self.bytes_left.div_ceil(pace.max(1));
+        let pace = (bytes > 0).then(|| (bytes as f64 / time.as_secs_f64()) as u64);
+        (self.survey.plan.number > 0).then(|| Progress {
+            settled: self.is_settled,
+            seconds_left: pace.map(seconds),
+            ..Progress::of(self.view())
+        })
+    }
+
+    fn view(&self) -> Overview<'_> {
+        let Survey { plan, configuration, .. } = &self.survey;
+        Overview { plan, configuration, cluster: &self.cluster, nodes: &self.nodes }
+    }
+
+    fn ask_survey(&mut self, out: &mut Out<Self>) {
+        // An idle follower may not learn of the last entries until it asks.
+        let lags = |(group, own): (&GroupId, &crate::ReplicaReport)| {
+            let mut earlier =
+                self.nodes.values().filter_map(|heard| heard.earlier.replicas.get(group));
+            let is_leaderless = self.view().leader(*group).is_none();
+            (own.is_ready && (is_leaderless || earlier.any(|one| one.applied > own.applied)))
+                .then_some(*group)
+        };
+        out.send(Outbound::Survey(self.survey.replicas.iter().filter_map(lags).collect()));
+        // The answer sets the timer again, unless it is lost.
+        self.survey_after(2 * IDLE, out);
+    }
+
+    fn survey_after(&mut self, pause: Duration, out: &mut Out<Self>) {
+        self.due_at = out.now + pause;
+        out.set_timer(Timer::Survey, pause, pause);
+    }
+
+    fn survey_within(&mut self, pause: Duration, out: &mut Out<Self>) {
+        if self.division.is_some() && out.now + pause < self.due_at {
+            self.survey_after(pause, out);
+        }
+    }
+
+    fn hear(&mut self, node: NodeId, report: Arc<Report>) {
+        let heard = self.nodes.entry(node).or_default();
+        let earlier = std::mem::replace(&mut heard.report, report);
+        heard.earlier = if heard.has_reported { earlier } else { heard.report.clone() };
+        (heard.silence, heard.has_reported) = (Duration::ZERO, true);
+    }
+
+    fn on_report(&mut self, from: NodeId, report: Arc<Report>, out: &mut Out<Self>) {
+        if self.division.is_none() {
+            return out.send(Outbound::Order(Order::Divide(report.division.clone())));
+        }
+        // A membership actor may know none of its group's present nodes.
+        let me = self.config.me;
+        for (group, own) in &self.survey.replicas {
+            let Some(members) = report.replicas.get(group).map(|other| &other.members) else {
+                continue;
+            };
+            let is_news = match own.name {
+                Some(name) => members.last_life(me) > name.life(),
+                None => members.member_at(me).is_some() || members.is_expected(me),
+            };
+            if is_news {
+                out.send(Outbound::Members(*group, from, members.clone()));
+            }
+        }
+        let is_new = self.nodes.get(&from).is_none_or(|heard| !heard.has_reported);
+        if is_new || report.plan > self.survey.plan.number {
+            self.survey_within(BUSY, out);
+        }
+        self.hear(from, report);
+    }
+
+    fn on_surveyed(&mut self, mut survey: Survey, out: &mut Out<Self>) {
+        let Some(division) = self.division.clone() else { return };
+        // Time in which this node stood still says nothing about the others.
+        let elapsed = (out.now - std::mem::replace(&mut self.surveyed_at, out.now)).min(2 * IDLE);
+        self.load.note(std::mem::take(&mut survey.load), out.now);
+        if survey.plan.number < self.survey.plan.number {
+            // The local shardmaster did not answer, or replays its log.
+            (survey.plan, survey.configuration) =
+                (self.survey.plan.clone(), self.survey.configuration.clone());
+        }
+        self.survey = survey;
+        self.follow_cluster(&division, elapsed);
+        self.report(&division, out);
+        self.follow_plan(out);
+        self.note_unused(out.now);
+        let is_current =
+            self.nodes.values().all(|heard| heard.report.plan <= self.survey.plan.number);
+        let step = self.next_step(&division, out.now);
+        let moves = progress::moves(self.view());
+        self.note_pace(
+            moves.iter().map(|one| one.bytes_left).fold(0, u64::saturating_add),
+            elapsed,
+        );
+        let view = self.view();
+        let has_leaders =
+            view.plan.groups.keys().all(|group| members::successor(view, *group).is_none());
+        let has_members = self.cluster.members() == self.cluster.voters;
+        self.is_settled = is_current
+            && step.is_none()
+            && moves.is_empty()
+            && has_leaders
+            && has_members
+            && view.have_all_adopted()
+            && view.plan.number > 0;
+        if is_current {
+            self.lead_groups(out);
+            self.revise(step, out);
+        }
+        self.survey_after(if self.is_settled { IDLE } else { BUSY }, out);
+    }
+
+    /// Follows the cluster's members, and counts the silence of each.
+    fn follow_cluster(&mut self, division: &Division, elapsed: Duration) {
+        let own = self.survey.replicas.get(&MASTERS).map(|replica| &replica.members);
+        let known = own.filter(|members| !members.voters.is_empty());
+        self.cluster = known.cloned().unwrap_or_else(|| division.members());
+        let expected =
+            self.cluster.lives.keys().copied().filter(|node| self.cluster.is_expected(*node));
+        let machines: BTreeSet<NodeId> =
+            self.cluster.members().into_iter().map(NodeId::home).chain(expected).collect();
+        machines.iter().for_each(|node| _ = self.nodes.entry(*node).or_default());
+        self.nodes.values_mut().for_each(|heard| heard.silence += elapsed);
+        // A node that still reports may be newer than this node's list, or may have to learn of its removal.
+        self.nodes.retain(|node, heard| machines.contains(node) || heard.silence < 5 * IDLE);
+    }
+
+    fn report(&mut self, division: &Division, out: &mut Out<Self>) {
+        let (me, Survey { plan, configuration, replicas, .. }) = (self.config.me, &self.survey);
+        let limit = Duration::from_secs(plan.lost_after_s.into());
+        let lost = self.nodes.iter().filter(|(_, heard)| plan.number > 0 && heard.silence >= limit);
+        let report = Arc::new(Report {
+            division: division.clone(),
+            plan: plan.number,
+            replicas: replicas.clone(),
+            load: self.load.by_shard(configuration.shards()),
+            lost: lost.map(|(node, _)| *node).collect(),
+        });
+        let others = self.nodes.keys().copied().filter(|node| *node != me).collect();
+        out.send(Outbound::Peers(others, report.clone()));
+        self.hear(me, report);
+    }
+
+    /// Orders the replicas that the plan gives this node, and drops those that have no group.
+    fn follow_plan(&self, out: &mut Out<Self>) {
+        let (me, view) = (self.config.me, self.view());
+        let Survey { plan, replicas, .. } = &self.survey;
+        if plan.number == 0 {
+            return;
+        }
+        for (&group, own) in replicas {
+            let is_elsewhere =
+                plan.groups.get(&group).is_some_and(|at| at.hosts().all(|node| node != me));
+            if plan.has_dissolved(group) {
+                out.send(Outbound::Order(Order::Drop(group, own.stay)));
+            } else if is_elsewhere && own.name.is_none() {
+                out.send(Outbound::Order(Order::Withdraw(group, own.stay)));
+            }
+        }
+        let own = plan.groups.iter().filter(|(_, at)| at.hosts().any(|node| node == me));
+        for (&group, placement) in own.clone().filter(|(group, _)| !replicas.contains_key(group)) {
+            let awaits = |now: &Members| now.member_at(me).is_some() || now.is_expected(me);
+            if view.furthest(group).is_none_or(|furthest| awaits(&furthest.members)) {
+                out.send(Outbound::Order(Order::Add(group, placement.formation.clone())));
+            }
+        }
+        let serving = own.filter(|(_, at)| at.stage != Stage::Forming && at.nodes.contains(&me));
+        let nodes = plan.groups.iter().map(|(group, at)| (*group, at.hosts().collect()));
+        let masters = self.cluster.voters.iter().map(|node| node.home()).collect();
+        out.send(Outbound::Located {
+            nodes: nodes.chain([(MASTERS, masters)]).collect(),
+            serving: serving.map(|(group, _)| *group).collect(),
+        });
+    }
+
+    /// Whether this node acts for a group: it leads, or it votes and no live node leads.
+    fn acts_for(&self, group: GroupId) -> bool {
+        let (me, view) = (self.config.me, self.view());
+        let own = view.replica(group, me).filter(|own| own.is_ready);
+        own.is_some_and(|own| {
+            own.leads || view.leader(group).is_none() && view.votes(group, me, &own.members)
+        })
+    }
+
+    fn lead_groups(&mut self, out: &mut Out<Self>) {
+        self.handovers.retain(|_, at| out.now - *at < HANDOVER);
+        let me = self.config.me;
+        for (&group, own) in &self.survey.replicas {
+            if let Some(change) =
+                members::change(self.view(), group, me).filter(|_| self.acts_for(group))
+            {
+                out.send(Outbound::Engine(group, Request::Reconfigure(change)));
+            }
+            let successor = members::successor(self.view(), group);
+            if let Some(node) = successor.filter(|node| own.leads || node.home() == me)
+                && !self.handovers.contains_key(&group)
+            {
+                self.handovers.insert(group, out.now);
+                out.send(Outbound::Engine(group, Request::PreferLeader(node)));
+            }
+        }
+    }
+
+    fn note_unused(&mut self, now: Duration) {
+        let view = self.view();
+        let unused = view.groups_in(Stage::Dissolving).filter(|group| view.is_unused(*group));
+        let since = |group| (group, self.unused_since.get(&group).copied().unwrap_or(now));
+        self.unused_since = unused.map(since).collect();
+    }
+
+    fn note_pace(&mut self, bytes_left: u64, elapsed: Duration) {
+        let before = std::mem::replace(&mut self.bytes_left, bytes_left);
+        let (bytes, time) = self.moved;
+        self.moved = match before {
+            0 => (0, Duration::ZERO),
+            _ => (bytes.saturating_add(before.saturating_sub(bytes_left)), time + elapsed),
+        };
+    }
+
+    fn next_step(&self, division: &Division, now: Duration) -> Option<Step> {
+        let unused = self.unused_since.iter().filter(|(_, since)| now - **since >= LINGER);
+        let unused = unused.map(|(group, _)| *group).collect();
+        Planner { config: &self.config, view: self.view(), unused }.next(division)
+    }
+
+    /// PLACEMENT-1.
+    fn revise(&self, step: Option<Step>, out: &mut Out<Self>) {
+        if let Some(Step { plan, configuration, text }) = step.filter(|_| self.acts_for(MASTERS)) {
+            let (plan, configuration) = (Arc::new(plan), Arc::new(configuration));
+            out.send(Outbound::Revise(Command::Revise { plan, configuration }, text));
+        }
+    }
+}
+
+impl Core for Placer {
+    type Inbound = Message;
+    type Outbound = Outbound;
+    type Timer = Timer;
+    type Record = Never;
+
+    fn on_message(&mut self, from: Name, message: Message, out: &mut Out<Self>) {
+        match message {
+            Message::Report(report) => self.on_report(from.node.home(), report, out),
+            Message::Divided(division) => {
+                if self.division.replace(division).is_none() {
+                    self.ask_survey(out);
+                }
+            }
+            Message::Surveyed(survey) => self.on_surveyed(*survey, out),
+            Message::Revised => {
+                self.is_settled = false;
+                self.survey_within(BUSY / 10, out);
+            }
+        }
+    }
+
+    fn on_timer(&mut self, Timer::Survey: Timer, out: &mut Out<Self>) {
+        self.ask_survey(out);
+    }
+
+    fn invariants(&self) {
+        let Survey { plan, configuration, .. } = &self.survey;
+        let is_planned = |group| plan.number == 0 || plan.groups.contains_key(group);
+        assert!(
+            configuration.groups.keys().all(is_planned),
+            "PLACEMENT-3: a group with shards is deleted"
+        );
+    }
+}

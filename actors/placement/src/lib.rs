@@ -1,0 +1,42 @@
+//! Placement: spreads groups, replicas, leaders and shards over the nodes of a divided store.
+//!
+//! Each node runs one placement actor. It surveys the node's replicas and reports them to all nodes. The shardmaster's
+//! log holds the [`Plan`](quorate_shardmaster::Plan), so the actor needs no durable state. It has three duties:
+//!
+//! ```text
+//!   on every node            start the replicas that the plan names; drop those of dissolved groups     core.rs
+//!   on a group's leader      admit and remove members until they are those of the plan                  members.rs
+//!   on the leader of g0      compute the plan's next step from the reports, and submit it               planner.rs
+//! ```
+//!
+//! A replica moves in four steps. The plan names the new node. The group admits it, and it copies the state. The plan
+//! then drops the old node, so that clerks turn away from it. The group removes it, and it deletes its files.
+//!
+//! # Invariants
+//! PLACEMENT-1. A revision takes effect only on the plan and the configuration that it was computed from.
+//! PLACEMENT-2. A group removes a voter only when all nodes of the plan are voters, and a majority of them answers.
+//! PLACEMENT-3. A group is deleted only when every group has adopted a configuration without it, no shard is in transit,
+//!     and no loan concerns it.
+//! PLACEMENT-4. A node counts as lost only if a majority of the nodes has not heard from it for the plan's time, and
+//!     enough nodes remain for all replicas.
+//! PLACEMENT-5. A data directory founds a group at most once. Each later stay in the group has another incarnation, so
+//!     it never votes under a name whose promises it has deleted. The node's `replicas` file counts the stays.
+
+#[cfg(feature = "actor")]
+mod actor;
+mod balance;
+mod core;
+mod load;
+mod members;
+mod messages;
+mod overview;
+mod planner;
+mod progress;
+#[cfg(test)]
+mod tests;
+
+pub use crate::core::{Config, Placer, Timer};
+#[cfg(feature = "actor")]
+pub use actor::PlacementActor;
+pub use messages::{Message, Order, Outbound, ReplicaReport, Report, ShardsReport, Size, Survey};
+pub use progress::{GroupLoad, Move, NodeLoad, Progress};

@@ -1,0 +1,74 @@
+//! Brings the members and the leader of a group in line with the plan.
+
+use quorate_protocol::{Address, Change, Configuration as Members, GroupId, NodeId};
+
+use crate::overview::{MASTERS, Overview};
+
+/// The next change of a group's members, as seen from its replica on `me`.
+pub(crate) fn change(view: Overview<'_>, group: GroupId, me: NodeId) -> Option<Change> {
+    let own = view.replica(group, me)?;
+    let now = Some(&own.members).filter(|now| !now.voters.is_empty() && !now.is_joint())?;
+    if group == MASTERS {
+        return removal_of_node(view, now);
+    }
+    let placement = view.plan.groups.get(&group)?;
+    // A node that still runs a former replica would be admitted under that replica's incarnation.
+    let is_missing = |node: &NodeId| {
+        now.member_at(*node).is_none()
+            && !now.is_expected(*node)
+            && view.is_live(*node)
+            && view.replica(group, *node).is_none_or(|replica| replica.name.is_none())
+    };
+    if let Some(node) = placement.hosts().find(is_missing) {
+        // Only the shardmaster's group keeps addresses.
+        return Some(Change::Locate(node, Address::default()));
+    }
+    let expected = now.lives.keys().copied().filter(|node| now.is_expected(*node));
+    let machines = now.members().into_iter().map(NodeId::home).chain(expected);
+    // A leader hands over first, which spares the group an election.
+    let mut extra = machines.filter(|node| *node != me || !own.leads);
+    let node = extra.find(|node| placement.hosts().all(|host| host != *node))?;
+    // PLACEMENT-2.
+    let is_voter = |node: &NodeId| now.voters.iter().any(|voter| voter.home() == *node);
+    let is_safe = placement.nodes.iter().all(is_voter) && keeps_majority(view, group, now, node);
+    (is_safe || !is_voter(&node)).then_some(Change::Remove(node))
+}
+
+/// Removes a leaving node from the cluster, once no group has or needs its replicas.
+fn removal_of_node(view: Overview<'_>, now: &Members) -> Option<Change> {
+    let is_empty = |node: NodeId| {
+        let is_needed = |(group, at): (&GroupId, &quorate_shardmaster::Placement)| {
+            let members = view.furthest(*group).map(|furthest| &furthest.members);
+            at.hosts().any(|host| host == node)
+                || members.is_none_or(|members| members.member_at(node).is_some())
+                // It drops a replica only after a majority has confirmed that they can do without it.
+                || view.is_live(node) && view.replica(*group, node).is_some()
+        };
+        !view.plan.groups.iter().any(is_needed)
+    };
+    let mut leaving = view.plan.leaving.iter().copied();
+    let may_go = |node: &NodeId| {
+        now.member_at(*node).is_some()
+            && is_empty(*node)
+            && keeps_majority(view, MASTERS, now, *node)
+    };
+    leaving.find(may_go).map(Change::Remove)
+}
+
+/// Whether a majority of the voters without `gone` answers.
+fn keeps_majority(view: Overview<'_>, group: GroupId, now: &Members, gone: NodeId) -> bool {
+    let rest = Members::of(now.voters.iter().copied().filter(|voter| voter.home() != gone));
+    rest.has_quorum(|voter| view.votes(group, voter.home(), now))
+}
+
+/// The voter that should take over from a group's leader, if any.
+pub(crate) fn successor(view: Overview<'_>, group: GroupId) -> Option<NodeId> {
+    let (placement, leader) = (view.plan.groups.get(&group)?, view.leader(group)?);
+    let may_stay = view.plan.is_manual || view.plan.is_paused;
+    if may_stay && placement.nodes.contains(&leader) {
+        return None;
+    }
+    let mut nodes = placement.nodes.iter().copied();
+    let node = nodes.find(|node| *node == leader || view.has_caught_up(group, *node))?;
+    view.replica(group, node).filter(|_| node != leader)?.name
+}

@@ -1,0 +1,167 @@
+//! The messages of the placement actor. Plain data.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
+
+use quorate_protocol::{
+    Class, Configuration as Members, Division, FeatureLevel, GroupId, NodeId, Protocol,
+    WireMessage, log::Request,
+};
+use quorate_shardmaster::{Command, Configuration, Plan, ShardId};
+use serde::{Deserialize, Serialize};
+
+/// A message to the placement actor.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Message {
+    /// From another node's placement actor, at least once a second.
+    Report(Arc<Report>),
+    /// From the node: the store is divided, and the node has recorded that.
+    #[serde(skip)]
+    Divided(Division),
+    /// From the node: the answer to [`Outbound::Survey`].
+    #[serde(skip)]
+    Surveyed(Box<Survey>),
+    /// From the node: the plan may have changed.
+    #[serde(skip)]
+    Revised,
+}
+
+quorate_protocol::kinds!(Message { Report, Divided, Surveyed, Revised });
+
+impl WireMessage for Message {
+    fn class(&self) -> Class {
+        Class::Request
+    }
+
+    fn is_urgent(&self) -> bool {
+        true
+    }
+
+    fn protocol(&self) -> Protocol {
+        Protocol::GROWTH
+    }
+}
+
+impl fmt::Display for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Message::Report(report) => write!(f, "Report plan={}", report.plan),
+            Message::Divided(division) => write!(f, "Divided {}", division.members()),
+            Message::Surveyed(survey) => write!(f, "Surveyed plan={}", survey.plan.number),
+            Message::Revised => f.write_str("Revised"),
+        }
+    }
+}
+
+/// The state of one node's replicas.
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    /// The plan in the node's replica of the shardmaster. Its number is 0 if there is none.
+    pub plan: Arc<Plan>,
+    /// The newest configuration there.
+    pub configuration: Arc<Configuration>,
+    /// The replicas, including the shardmaster's and those that await admission.
+    pub replicas: BTreeMap<GroupId, ReplicaReport>,
+    /// The operations of the node's clients on each hash slot so far. The counters wrap.
+    pub load: Vec<u32>,
+}
+
+/// What a node tells the others about itself.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Report {
+    /// A node that has missed the division learns of it here.
+    pub division: Division,
+    /// The number of the plan that the node has.
+    pub plan: u64,
+    /// Its replicas.
+    pub replicas: BTreeMap<GroupId, ReplicaReport>,
+    /// The operations per second of its clients, by shard.
+    pub load: Vec<Size>,
+    /// The nodes that it has not heard from for the plan's time.
+    pub lost: BTreeSet<NodeId>,
+}
+
+/// The state of one replica.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ReplicaReport {
+    /// How often the node has left this group before.
+    pub stay: u32,
+    /// Its member id; `None` while it awaits admission.
+    pub name: Option<NodeId>,
+    /// The group's members, as it knows them.
+    pub members: Members,
+    /// Whether it takes itself for the leader.
+    pub leads: bool,
+    /// Whether it has recovered its state.
+    pub is_ready: bool,
+    /// The last index that it has applied.
+    pub applied: u64,
+    /// The group's feature level at that index.
+    pub level: FeatureLevel,
+    /// The bytes of its keys and values, or of the snapshot that it has fetched so far.
+    pub bytes: u64,
+    /// Its shards. The shardmaster has none.
+    pub shards: Option<ShardsReport>,
+}
+
+/// The shards of one replica.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ShardsReport {
+    /// The configuration that it has adopted.
+    pub configuration: u64,
+    /// The number of shards on their way from or to this group.
+    pub moving: u32,
+    /// The bytes of each shard that it serves.
+    pub sizes: Vec<(ShardId, Size)>,
+    /// The groups that its loans concern.
+    pub partners: BTreeSet<GroupId>,
+}
+
+/// The bytes or the load of a shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Size {
+    /// Of the whole shard.
+    pub total: u64,
+    /// Of its heaviest hash slot, which no split can divide.
+    pub heaviest: u64,
+}
+
+/// A change of the replicas that a node has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// Record the division, and take part in the shardmaster's group.
+    Divide(Division),
+    /// Take part in a group, which began with these members.
+    Add(GroupId, Members),
+    /// Stop the replica of this stay, and delete its files.
+    Drop(GroupId, u32),
+    /// Like `Drop`, unless the group has admitted the node meanwhile.
+    Withdraw(GroupId, u32),
+}
+
+/// A message from the placement actor, and its receiver.
+#[derive(Clone, Debug)]
+pub enum Outbound {
+    /// To the placement actors of these nodes.
+    Peers(Vec<NodeId>, Arc<Report>),
+    /// To the node: survey the replicas. The replicas of these groups lag, so they should catch up by a read.
+    Survey(BTreeSet<GroupId>),
+    /// To the node.
+    Order(Order),
+    /// To the local engine of a group.
+    Engine(GroupId, Request),
+    /// To the local membership actor of a group: this node reports these members.
+    Members(GroupId, NodeId, Members),
+    /// To the local shardmaster, with a sentence for the log.
+    Revise(Command, String),
+    /// To the node: where the groups are.
+    Located {
+        /// The nodes with a replica of each group.
+        nodes: BTreeMap<GroupId, Vec<NodeId>>,
+        /// The groups whose clients this node's replicas serve.
+        serving: BTreeSet<GroupId>,
+    },
+}

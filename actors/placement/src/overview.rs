@@ -1,0 +1,174 @@
+//! The cluster as one node sees it: the plan, and the latest report of each node.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use quorate_protocol::{Configuration as Members, FeatureLevel, GroupId, NodeId};
+use quorate_shardmaster::{Configuration, Plan, Stage};
+
+use crate::messages::{ReplicaReport, Report, Size};
+
+/// The shardmaster's group. Its members are the cluster's nodes.
+pub(crate) const MASTERS: GroupId = GroupId(0);
+/// A node counts as live while its last report is younger.
+const LIVE: Duration = Duration::from_secs(3);
+/// A copy to a node is given up when the node is silent for this long.
+const ABSENT: Duration = Duration::from_secs(15);
+
+/// What is known about one node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Heard {
+    pub(crate) report: Arc<Report>,
+    /// The report before. It shows how far a replica was a moment ago.
+    pub(crate) earlier: Arc<Report>,
+    /// How long this node has run without a report from it.
+    pub(crate) silence: Duration,
+    pub(crate) has_reported: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Overview<'a> {
+    pub(crate) plan: &'a Plan,
+    pub(crate) configuration: &'a Configuration,
+    /// The members of the shardmaster's group.
+    pub(crate) cluster: &'a Members,
+    pub(crate) nodes: &'a BTreeMap<NodeId, Heard>,
+}
+
+impl<'a> Overview<'a> {
+    pub(crate) fn is_live(self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|heard| heard.has_reported && heard.silence < LIVE)
+    }
+
+    pub(crate) fn is_absent(self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_none_or(|heard| heard.silence >= ABSENT)
+    }
+
+    /// PLACEMENT-4.
+    pub(crate) fn is_lost(self, node: NodeId) -> bool {
+        let agrees = |other: NodeId| {
+            self.is_live(other.home()) && self.nodes[&other.home()].report.lost.contains(&node)
+        };
+        !self.is_live(node) && self.cluster.has_quorum(agrees)
+    }
+
+    /// Whether a node is a member of the cluster, and is to remain one.
+    pub(crate) fn stays(self, node: NodeId) -> bool {
+        self.cluster.voters.iter().any(|voter| voter.home() == node)
+            && !self.plan.leaving.contains(&node)
+    }
+
+    pub(crate) fn staying(self) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = self.cluster.voters.iter().map(|node| node.home()).collect();
+        nodes.sort_unstable();
+        nodes.retain(|node| self.stays(*node));
+        nodes
+    }
+
+    /// How many replicas each group should have.
+    pub(crate) fn replicas(self) -> usize {
+        usize::from(self.plan.replicas).min(self.staying().len()).max(1)
+    }
+
+    pub(crate) fn replica(self, group: GroupId, node: NodeId) -> Option<&'a ReplicaReport> {
+        self.nodes.get(&node)?.report.replicas.get(&group)
+    }
+
+    /// The replica of a group that has applied the most.
+    pub(crate) fn furthest(self, group: GroupId) -> Option<&'a ReplicaReport> {
+        let replicas = self.nodes.values().filter_map(|heard| heard.report.replicas.get(&group));
+        let replicas = replicas.filter(|one| one.is_ready && !one.members.voters.is_empty());
+        replicas.max_by_key(|one| (one.applied, one.leads))
+    }
+
+    /// The live node that leads a group. Of several that believe so, the furthest counts.
+    pub(crate) fn leader(self, group: GroupId) -> Option<NodeId> {
+        let live = self.nodes.keys().copied().filter(|node| self.is_live(*node));
+        let leaders = live.filter_map(|node| Some((self.replica(group, node)?, node)));
+        let leaders = leaders.filter(|(replica, _)| replica.leads);
+        leaders.max_by_key(|(replica, _)| replica.applied).map(|(_, node)| node)
+    }
+
+    /// Whether a node is live, and its replica is a voter among these members.
+    pub(crate) fn votes(self, group: GroupId, node: NodeId, members: &Members) -> bool {
+        let name = self.replica(group, node).and_then(|replica| replica.name);
+        self.is_live(node) && name.is_some_and(|name| members.voters.contains(&name))
+    }
+
+    /// Whether a node votes in a group, and has applied all that any replica had a moment ago.
+    pub(crate) fn has_caught_up(self, group: GroupId, node: NodeId) -> bool {
+        let (Some(replica), Some(furthest)) = (self.replica(group, node), self.furthest(group))
+        else {
+            return false;
+        };
+        let earlier = self.nodes.values().filter_map(|heard| heard.earlier.replicas.get(&group));
+        replica.is_ready
+            && !replica.members.is_joint()
+            && self.votes(group, node, &replica.members)
+            && self.votes(group, node, &furthest.members)
+            && earlier.map(|one| one.applied).all(|applied| replica.applied >= applied)
+    }
+
+    /// Whether a group's members are its nodes in the plan, and no replica moves.
+    pub(crate) fn is_placed(self, group: GroupId) -> bool {
+        let (Some(placement), Some(furthest)) =
+            (self.plan.groups.get(&group), self.furthest(group))
+        else {
+            return false;
+        };
+        let members = furthest.members.members();
+        placement.moving.is_none()
+            && members == furthest.members.voters
+            && members.len() == placement.nodes.len()
+            && members.iter().all(|member| placement.nodes.contains(&member.home()))
+    }
+
+    /// Whether a group has adopted the newest configuration, and has no shard in transit.
+    pub(crate) fn has_adopted(self, group: GroupId) -> bool {
+        let furthest = self.furthest(group).filter(|one| one.level >= FeatureLevel::GROWTH);
+        let shards = furthest.and_then(|furthest| furthest.shards.as_ref());
+        shards.is_some_and(|own| own.configuration == self.configuration.number && own.moving == 0)
+    }
+
+    /// Whether every shard is where the newest configuration says, and all groups know it.
+    pub(crate) fn have_all_adopted(self) -> bool {
+        let mut groups = self.plan.groups.iter();
+        groups.all(|(group, at)| at.stage == Stage::Forming || self.has_adopted(*group))
+    }
+
+    pub(crate) fn groups_in(self, stage: Stage) -> impl Iterator<Item = GroupId> + 'a {
+        self.plan.groups.iter().filter(move |(_, at)| at.stage == stage).map(|(group, _)| *group)
+    }
+
+    /// Whether no configuration and no loan needs a group.
+    pub(crate) fn is_unused(self, group: GroupId) -> bool {
+        let needs = |other: &GroupId| {
+            let shards = self.furthest(*other).and_then(|furthest| furthest.shards.as_ref());
+            shards.is_some_and(|shards| shards.partners.contains(&group))
+        };
+        !self.configuration.groups.contains_key(&group) && !self.plan.groups.keys().any(needs)
+    }
+
+    /// The bytes of each shard, as far as they are reported.
+    pub(crate) fn sizes(self) -> Vec<Size> {
+        let mut sizes = vec![Size::default(); self.configuration.owners.len()];
+        let groups = self.plan.groups.keys().filter_map(|group| self.furthest(*group));
+        for (shard, size) in groups.flat_map(|one| &one.shards).flat_map(|shards| &shards.sizes) {
+            sizes.get_mut(usize::from(shard.0)).into_iter().for_each(|known| *known = *size);
+        }
+        sizes
+    }
+
+    /// The operations per second on each shard.
+    pub(crate) fn load(self) -> Vec<Size> {
+        let mut sums = vec![Size::default(); self.configuration.owners.len()];
+        for (_, heard) in self.nodes.iter().filter(|(node, _)| self.is_live(**node)) {
+            if heard.report.load.len() == sums.len() {
+                for (sum, one) in sums.iter_mut().zip(&heard.report.load) {
+                    sum.total = sum.total.saturating_add(one.total);
+                    sum.heaviest = sum.heaviest.saturating_add(one.heaviest);
+                }
+            }
+        }
+        sums
+    }
+}

@@ -1,0 +1,417 @@
+//! Computes the next step of the plan. Every step follows from the present state, so any node can continue.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use quorate_protocol::{
+    Configuration as Members, Division, GroupId, NodeId,
+    planted_bugs::{Bug, is_planted},
+};
+use quorate_shardmaster::{
+    Configuration, GROUPS_MAX, LOST_AFTER_S, Placement, Plan, REPLICAS_MAX, ReplicaMove, Stage,
+};
+
+use crate::{
+    balance::{self, Weight},
+    core::Config,
+    overview::Overview,
+};
+
+/// A store keeps at least this many replicas once it has the nodes.
+const REPLICAS_MIN: usize = 3;
+/// Shards split until each group can have this many.
+const SHARDS_PER_GROUP_MIN: usize = 8;
+/// Shards split no further. A command on all keys asks each shard.
+const SHARDS_MAX: usize = 4096;
+
+/// A successor of the plan, with the configuration that goes with it.
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    pub(crate) plan: Plan,
+    pub(crate) configuration: Configuration,
+    /// What it does and why.
+    pub(crate) text: String,
+}
+
+pub(crate) struct Planner<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) view: Overview<'a>,
+    /// The dissolving groups that nothing has needed for a while.
+    pub(crate) unused: BTreeSet<GroupId>,
+}
+
+fn names(nodes: &[NodeId]) -> String {
+    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+impl Planner<'_> {
+    /// Returns the most urgent step, or `None` if nothing can be done now.
+    pub(crate) fn next(&self, division: &Division) -> Option<Step> {
+        let Overview { plan, cluster, .. } = self.view;
+        if plan.number == 0 {
+            return self.begin(division);
+        }
+        if plan.is_splitting {
+            let text = "every group has split its shards".to_string();
+            return self
+                .view
+                .have_all_adopted()
+                .then(|| self.step(text, |plan, _| plan.is_splitting = false));
+        }
+        let finishing =
+            self.forget_removed().or_else(|| self.finish_move()).or_else(|| self.finish_group());
+        if finishing.is_some() || plan.is_paused || cluster.is_joint() {
+            return finishing;
+        }
+        (self.give_up_lost())
+            .or_else(|| self.count_groups())
+            .or_else(|| self.repair_replicas())
+            .or_else(|| self.spread_shards())
+            .or_else(|| self.spread_replicas())
+            .or_else(|| self.spread_leaders())
+    }
+
+    /// Builds a step. The configuration follows the nodes of the plan, and gets a new number if it changes.
+    fn step(&self, text: String, change: impl FnOnce(&mut Plan, &mut Configuration)) -> Step {
+        let (mut plan, mut next) = (self.view.plan.clone(), self.view.configuration.clone());
+        change(&mut plan, &mut next);
+        plan.number += 1;
+        for (group, nodes) in &mut next.groups {
+            plan.groups.get(group).into_iter().for_each(|at| nodes.clone_from(&at.nodes));
+        }
+        next.number += u64::from(next != *self.view.configuration);
+        Step { plan, configuration: next, text }
+    }
+
+    fn change_group(
+        &self,
+        group: GroupId,
+        text: String,
+        change: impl FnOnce(&mut Placement),
+    ) -> Step {
+        self.step(text, |plan, _| _ = plan.groups.entry(group).and_modify(change))
+    }
+
+    /// The first plan. It has the groups that the store began with.
+    fn begin(&self, division: &Division) -> Option<Step> {
+        let Config { groups, is_sharded, shards, .. } = self.config;
+        if *is_sharded && self.view.configuration.number == 0 {
+            return None;
+        }
+        let members = division.members();
+        let voters: Vec<NodeId> = members.voters.iter().map(|node| node.home()).collect();
+        let placement = |founders: &Vec<NodeId>| Placement {
+            formation: Members::of(founders.iter().copied()),
+            nodes: if *is_sharded { founders.clone() } else { voters.clone() },
+            moving: None,
+            stage: Stage::Serving,
+        };
+        let expected = members.lives.keys().filter(|node| members.is_expected(**node)).count();
+        let replicas = match is_sharded {
+            true => groups.values().map(Vec::len).max()?,
+            false => (voters.len() + expected).max(REPLICAS_MIN),
+        };
+        let (first, last) = (*groups.first_key_value()?.0, *groups.last_key_value()?.0);
+        Some(self.step("the store is divided".into(), |plan, next| {
+            *plan = Plan {
+                groups: groups.iter().map(|(group, nodes)| (*group, placement(nodes))).collect(),
+                last_group: last,
+                replicas: replicas.min(REPLICAS_MAX.into()) as u8,
+                lost_after_s: LOST_AFTER_S,
+                is_manual: *is_sharded,
+                is_splitting: !is_sharded,
+                ..Plan::default()
+            };
+            if !is_sharded {
+                (next.owners, next.groups) =
+                    (vec![first; (*shards).into()], [(first, vec![])].into());
+            }
+        }))
+    }
+
+    fn forget_removed(&self) -> Option<Step> {
+        let Overview { plan, cluster, .. } = self.view;
+        let node = plan.leaving.iter().find(|node| cluster.member_at(**node).is_none())?;
+        Some(self.step(format!("{node} has left"), |plan, _| _ = plan.leaving.remove(node)))
+    }
+
+    fn give_up_lost(&self) -> Option<Step> {
+        let (view, staying) = (self.view, self.view.staying());
+        let live = staying.iter().filter(|node| view.is_live(**node)).count();
+        let node = staying.into_iter().find(|node| view.is_lost(*node))?;
+        let text =
+            format!("{node} has been silent for {} s, and has to leave", view.plan.lost_after_s);
+        (live >= view.plan.replicas.into())
+            .then(|| self.step(text, |plan, _| _ = plan.leaving.insert(node)))
+    }
+
+    /// Ends the move of a replica that has caught up, or that never will.
+    fn finish_move(&self) -> Option<Step> {
+        self.view.plan.groups.iter().find_map(|(group, placement)| {
+            let ReplicaMove { from, to } = placement.moving?;
+            if !self.view.stays(to) || self.view.is_absent(to) {
+                let text = format!("{to} gets no replica of {group}, since it leaves or is silent");
+                return Some(self.change_group(*group, text, |at| at.moving = None));
+            }
+            let text = format!("the replica of {group} on {to} has caught up");
+            self.view.has_caught_up(*group, to).then(|| {
+                self.change_group(*group, text, |at| {
+                    match at.nodes.iter_mut().find(|node| Some(**node) == from) {
+                        Some(node) => *node = to,
+                        None => at.nodes.push(to),
+                    }
+                    at.moving = None;
+                })
+            })
+        })
+    }
+
+    /// Takes a forming or dissolving group to its next stage.
+    fn finish_group(&self) -> Option<Step> {
+        let view = self.view;
+        let delete =
+            |group: GroupId, text| self.step(text, |plan, _| _ = plan.groups.remove(&group));
+        view.plan.groups.iter().find_map(|(&group, placement)| match placement.stage {
+            Stage::Forming if view.has_adopted(group) && view.is_placed(group) => {
+                Some(self.change_group(group, format!("{group} is ready"), |at| {
+                    at.stage = Stage::Serving
+                }))
+            }
+            Stage::Forming => {
+                let is_gone = |voter: &NodeId| {
+                    !view.cluster.voters.contains(voter) || view.is_absent(voter.home())
+                };
+                let text = format!("{group} is given up, since it has lost a founder");
+                placement.formation.voters.iter().any(is_gone).then(|| delete(group, text))
+            }
+            Stage::Dissolving if view.configuration.groups.contains_key(&group) => {
+                let is_empty = view.configuration.shards_of(group).next().is_none();
+                is_empty.then(|| {
+                    self.step(format!("{group} has no shards left"), |_, next| {
+                        _ = next.groups.remove(&group)
+                    })
+                })
+            }
+            // PLACEMENT-3.
+            Stage::Dissolving => {
+                let is_done = view.have_all_adopted() && self.unused.contains(&group);
+                (is_done || is_planted(Bug::DissolvedTooEarly))
+                    .then(|| delete(group, format!("{group} is dissolved")))
+            }
+            Stage::Serving => None,
+        })
+    }
+
+    /// The replicas of each node that stays, once the moves have ended. Dissolving groups do not count.
+    fn counts(&self) -> BTreeMap<NodeId, usize> {
+        let mut counts: BTreeMap<NodeId, usize> =
+            self.view.staying().into_iter().map(|node| (node, 0)).collect();
+        for placement in self.view.plan.groups.values().filter(|at| at.stage != Stage::Dissolving) {
+            let from = placement.moving.and_then(|moving| moving.from);
+            for node in placement.hosts().filter(|node| Some(*node) != from) {
+                counts.entry(node).and_modify(|count| *count += 1);
+            }
+        }
+        counts
+    }
+
+    /// The live nodes that stay, those with the fewest replicas first.
+    fn emptiest(&self) -> Vec<NodeId> {
+        let counts = self.counts();
+        let mut nodes: Vec<NodeId> =
+            counts.keys().copied().filter(|node| self.view.is_live(*node)).collect();
+        nodes.sort_by_key(|node| counts[node]);
+        nodes
+    }
+
+    /// Makes or dissolves a group, until each node can lead one. A store on no more nodes than replicas has one group.
+    fn count_groups(&self) -> Option<Step> {
+        let (view, staying) = (self.view, self.view.staying());
+        let wanted = match view.plan.groups_wanted {
+            _ if view.plan.is_manual => return None,
+            0 if staying.len() <= view.replicas() => 1,
+            0 => staying.len().min(GROUPS_MAX.into()),
+            wanted => wanted.into(),
+        };
+        let why = format!("{} nodes should have {wanted}", staying.len());
+        let groups = view.plan.groups.iter().filter(|(_, at)| at.stage != Stage::Dissolving);
+        if groups.clone().count() > wanted {
+            let (group, placement) = groups.max_by_key(|(group, at)| {
+                let leaving = at.nodes.iter().filter(|node| !view.stays(**node)).count();
+                (
+                    at.stage == Stage::Forming,
+                    view.configuration.shards_of(**group).next().is_none(),
+                    leaving,
+                    **group,
+                )
+            })?;
+            let text = format!("{group} is to be dissolved, since {why}");
+            return Some(match placement.stage {
+                Stage::Forming => self.step(text, |plan, _| _ = plan.groups.remove(group)),
+                _ => self.change_group(*group, text, |at| at.stage = Stage::Dissolving),
+            });
+        }
+        let mut nodes = self.emptiest();
+        if groups.count() == wanted
+            || nodes.len() < staying.len()
+            || !view.cluster.learners.is_empty()
+        {
+            return None;
+        }
+        nodes.truncate(view.replicas());
+        let group = GroupId(view.plan.last_group.0.checked_add(1)?);
+        let formation = view.cluster.formation(&nodes);
+        let text = format!("{group} forms on {}, since {why}", names(&nodes));
+        let placement = Placement { formation, nodes, moving: None, stage: Stage::Forming };
+        Some(self.step(text, |plan, _| {
+            plan.last_group = group;
+            plan.groups.insert(group, placement);
+        }))
+    }
+
+    /// Whether a node can take a replica of a group now. It copies one at a time.
+    fn can_take(&self, node: NodeId, placement: &Placement) -> bool {
+        let mut moves = self.view.plan.groups.values().filter_map(|at| at.moving);
+        !placement.nodes.contains(&node) && moves.all(|moving| moving.to != node)
+    }
+
+    /// Takes replicas from the nodes that leave, and brings each group to its number of replicas.
+    fn repair_replicas(&self) -> Option<Step> {
+        let (view, wanted) = (self.view, self.view.replicas());
+        let (emptiest, counts) = (self.emptiest(), self.counts());
+        let groups = view.plan.groups.iter().filter(|(_, at)| at.stage != Stage::Forming);
+        groups.filter(|(group, _)| view.is_placed(**group)).find_map(|(&group, placement)| {
+            let nodes = &placement.nodes;
+            if placement.stage == Stage::Dissolving && nodes.iter().all(|node| view.is_live(*node))
+            {
+                return None;
+            }
+            let leaving = nodes.iter().copied().filter(|node| !view.stays(*node));
+            let from = leaving.clone().min_by_key(|node| view.is_live(*node));
+            if nodes.len() - leaving.count() < wanted {
+                // The emptiest node gets it, even if that takes until its present copy has ended.
+                let to = emptiest.iter().copied().find(|node| !nodes.contains(node))?;
+                let why = from
+                    .map_or(format!("it should have {wanted}"), |from| format!("{from} leaves"));
+                let text = format!("{to} gets a replica of {group}, since {why}");
+                let moving = Some(ReplicaMove { from, to });
+                return self
+                    .can_take(to, placement)
+                    .then(|| self.change_group(group, text, |at| at.moving = moving));
+            }
+            let fullest =
+                nodes.iter().copied().max_by_key(|node| (!view.is_live(*node), counts.get(node)));
+            let from = from.or(fullest.filter(|_| nodes.len() > wanted))?;
+            let members = &view.furthest(group)?.members;
+            let rest =
+                nodes.iter().filter(|node| **node != from && view.votes(group, **node, members));
+            let text = format!("{from} loses its replica of {group}, which should have {wanted}");
+            (2 * rest.count() > nodes.len() - 1)
+                .then(|| self.change_group(group, text, |at| at.nodes.retain(|node| *node != from)))
+        })
+    }
+
+    fn spread_shards(&self) -> Option<Step> {
+        let view = self.view;
+        if !view.have_all_adopted() || view.groups_in(Stage::Forming).next().is_some() {
+            return None;
+        }
+        let is_manual = view.plan.is_manual;
+        let is_dissolving =
+            |group: &GroupId| view.groups_in(Stage::Dissolving).any(|other| other == *group);
+        let dissolving = view.configuration.owners.iter().find(|owner| is_dissolving(owner));
+        let mut serving: Vec<GroupId> = view.groups_in(Stage::Serving).collect();
+        serving.retain(|group| !is_manual || view.configuration.groups.contains_key(group));
+        let weights = balance::weigh(&view.sizes(), &view.load());
+        if is_manual && dissolving.is_none() {
+            return None;
+        }
+        if let Some(step) = self.split(&weights, serving.len()).filter(|_| dissolving.is_none()) {
+            return Some(step);
+        }
+        let mut owners = view.configuration.owners.clone();
+        let moved = balance::spread_shards(&mut owners, &weights, &serving);
+        let reason = match dissolving {
+            Some(group) => format!("{group} dissolves"),
+            None => "the groups' bytes and load are uneven".to_string(),
+        };
+        (moved > 0).then(|| {
+            self.step(format!("{moved} shards move, since {reason}"), |plan, next| {
+                next.groups.extend(serving.iter().map(|group| (*group, vec![])));
+                (next.owners, plan.reason) = (owners, reason);
+            })
+        })
+    }
+
+    /// Halves all shards if they are too few, or if one is too heavy to be spread evenly.
+    fn split(&self, weights: &[Weight], groups: usize) -> Option<Step> {
+        let heavy = weights.iter().position(|weight| weight.divisible * groups as f64 > 0.5);
+        let why = match heavy {
+            _ if groups < 2 || 2 * weights.len() > SHARDS_MAX => return None,
+            Some(shard) => format!("s{shard} has more than half of a group's share"),
+            None if weights.len() < groups * SHARDS_PER_GROUP_MIN => {
+                format!("{groups} groups need more")
+            }
+            None => return None,
+        };
+        Some(self.step(
+            format!("the shards split into {}, since {why}", 2 * weights.len()),
+            |plan, next| {
+                *next = std::mem::take(next).split(2);
+                plan.is_splitting = true;
+            },
+        ))
+    }
+
+    /// Whether the groups and shards have come to rest, and all nodes answer.
+    fn is_calm(&self) -> bool {
+        let view = self.view;
+        view.have_all_adopted()
+            && view.plan.leaving.is_empty()
+            && view.plan.groups.values().all(|at| at.stage == Stage::Serving)
+            && view.staying().into_iter().all(|node| view.is_live(node))
+    }
+
+    fn spread_replicas(&self) -> Option<Step> {
+        let (view, counts) = (self.view, self.counts());
+        let (&from, most) = counts.iter().max_by_key(|(node, count)| (**count, Reverse(**node)))?;
+        let (&to, least) = counts.iter().min_by_key(|(_, count)| **count)?;
+        if most - least < 2 || !self.is_calm() {
+            return None;
+        }
+        let (&group, _) = view.plan.groups.iter().find(|(group, at)| {
+            at.nodes.contains(&from) && self.can_take(to, at) && view.is_placed(**group)
+        })?;
+        let text =
+            format!("{to} gets a replica of {group}, since it has {least} and {from} has {most}");
+        Some(
+            self.change_group(group, text, |at| {
+                at.moving = Some(ReplicaMove { from: Some(from), to })
+            }),
+        )
+    }
+
+    fn spread_leaders(&self) -> Option<Step> {
+        let groups = &self.view.plan.groups;
+        if self.view.plan.is_manual
+            || !self.is_calm()
+            || groups.values().any(|at| at.moving.is_some())
+        {
+            return None;
+        }
+        let before: BTreeMap<GroupId, Vec<NodeId>> =
+            groups.iter().map(|(id, at)| (*id, at.nodes.clone())).collect();
+        let mut after = before.clone();
+        balance::spread_leaders(&mut after);
+        (after != before).then(|| {
+            self.step("the leaders spread over the nodes".into(), |plan, _| {
+                plan.groups
+                    .values_mut()
+                    .zip(after.into_values())
+                    .for_each(|(at, nodes)| at.nodes = nodes);
+            })
+        })
+    }
+}

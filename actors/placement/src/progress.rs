@@ -1,0 +1,203 @@
+//! What moves, why, and how long it will take. Operators read it as JSON.
+
+use std::collections::BTreeMap;
+
+use quorate_protocol::{GroupId, NodeId};
+use quorate_shardmaster::{Placement, Stage};
+use serde::{Deserialize, Serialize};
+
+use crate::{messages::Size, overview::Overview};
+
+/// The placement of a divided store, as one node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// Whether everything is where it should be.
+    pub settled: bool,
+    /// Whether an operator has paused further moves.
+    pub paused: bool,
+    /// Whether an operator assigns the shards.
+    pub manual: bool,
+    /// How many nodes hold each key.
+    pub replicas: u8,
+    /// The number of groups that an operator has asked for; 0 lets it follow the number of nodes.
+    pub groups_wanted: u16,
+    /// A node that is silent for this many seconds has to leave.
+    pub lost_after_s: u32,
+    /// The number of shards.
+    pub shards: u16,
+    /// The number of the newest configuration.
+    pub configuration: u64,
+    /// The moves under way.
+    pub moves: Vec<Move>,
+    /// The bytes that these moves have yet to copy.
+    pub bytes_left: u64,
+    /// How long that takes at the recent pace, once there is one.
+    pub seconds_left: Option<u64>,
+    /// The nodes of the cluster.
+    pub nodes: Vec<NodeLoad>,
+    /// The groups that may hold shards.
+    pub groups: Vec<GroupLoad>,
+}
+
+/// One change that is under way.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Move {
+    /// What happens.
+    pub what: String,
+    /// Why.
+    pub why: String,
+    /// The bytes that it has yet to copy.
+    pub bytes_left: u64,
+}
+
+/// What one node carries.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeLoad {
+    /// Its number.
+    pub node: u32,
+    /// Whether it reports.
+    pub live: bool,
+    /// Whether it gives away its replicas.
+    pub leaving: bool,
+    /// The groups that it has a replica of.
+    pub groups: Vec<u32>,
+    /// How many of them it leads.
+    pub leads: u32,
+    /// The bytes of their keys and values.
+    pub bytes: u64,
+    /// The operations per second on them, averaged over about 20 seconds.
+    pub requests_per_s: u64,
+}
+
+/// What one group carries.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupLoad {
+    /// Its number.
+    pub group: u32,
+    /// How far it is in its life.
+    pub stage: Stage,
+    /// Its nodes. The first should lead.
+    pub nodes: Vec<u32>,
+    /// Its leader, if one is known.
+    pub leader: Option<u32>,
+    /// The number of its shards.
+    pub shards: u32,
+    /// The bytes of their keys and values.
+    pub bytes: u64,
+    /// The operations per second on them, averaged over about 20 seconds.
+    pub requests_per_s: u64,
+}
+
+impl Progress {
+    /// Describes the cluster. The caller knows whether it is settled, and the pace.
+    pub(crate) fn of(view: Overview<'_>) -> Progress {
+        let Overview { plan, configuration, cluster, .. } = view;
+        let (sizes, load) = (view.sizes(), view.load());
+        let group = |(group, at): (&GroupId, &Placement)| {
+            let sum = |of: &[Size]| {
+                let own =
+                    configuration.shards_of(*group).map(|shard| of[usize::from(shard.0)].total);
+                own.fold(0, u64::saturating_add)
+            };
+            GroupLoad {
+                group: group.0,
+                stage: at.stage,
+                nodes: at.nodes.iter().map(|node| node.0).collect(),
+                leader: view.leader(*group).map(|node| node.0),
+                shards: configuration.shards_of(*group).count() as u32,
+                bytes: sum(&sizes),
+                requests_per_s: sum(&load),
+            }
+        };
+        let groups: Vec<GroupLoad> = plan.groups.iter().map(group).collect();
+        let node = |node: NodeId| {
+            let own = || groups.iter().filter(|group| group.nodes.contains(&node.0));
+            NodeLoad {
+                node: node.0,
+                live: view.is_live(node),
+                leaving: plan.leaving.contains(&node),
+                groups: own().map(|group| group.group).collect(),
+                leads: own().filter(|group| group.leader == Some(node.0)).count() as u32,
+                bytes: own().map(|group| group.bytes).fold(0, u64::saturating_add),
+                requests_per_s: own()
+                    .map(|group| group.requests_per_s)
+                    .fold(0, u64::saturating_add),
+            }
+        };
+        let mut nodes: Vec<NodeLoad> =
+            cluster.members().into_iter().map(NodeId::home).map(node).collect();
+        nodes.sort_by_key(|node| node.node);
+        nodes.dedup();
+        let moves = moves(view);
+        Progress {
+            settled: false,
+            paused: plan.is_paused,
+            manual: plan.is_manual,
+            replicas: plan.replicas,
+            groups_wanted: plan.groups_wanted,
+            lost_after_s: plan.lost_after_s,
+            shards: configuration.shards(),
+            configuration: configuration.number,
+            bytes_left: moves.iter().map(|one| one.bytes_left).fold(0, u64::saturating_add),
+            seconds_left: None,
+            moves,
+            nodes,
+            groups,
+        }
+    }
+}
+
+/// The moves under way.
+pub(crate) fn moves(view: Overview<'_>) -> Vec<Move> {
+    let plan = view.plan;
+    let mut moves = vec![];
+    let mut add = |what: String, why: &str, bytes_left| {
+        moves.push(Move { what, why: why.into(), bytes_left })
+    };
+    if plan.is_splitting {
+        add(
+            format!("the keys split into {} shards", view.configuration.shards()),
+            "shards are the unit that moves",
+            0,
+        );
+    }
+    for node in &plan.leaving {
+        let why = if view.is_live(*node) { "it was removed" } else { "it was removed, or is lost" };
+        add(format!("{node} gives away its replicas"), why, 0);
+    }
+    let mut shards: BTreeMap<(GroupId, GroupId), (usize, u64)> = BTreeMap::new();
+    for (&group, placement) in &plan.groups {
+        let furthest = view.furthest(group);
+        match placement.stage {
+            Stage::Forming => add(format!("{group} forms"), "the nodes can carry more groups", 0),
+            Stage::Dissolving => {
+                add(format!("{group} dissolves"), "the nodes need fewer groups", 0)
+            }
+            Stage::Serving => {}
+        }
+        if let Some(moving) = placement.moving {
+            let here = view.replica(group, moving.to).map_or(0, |replica| replica.bytes);
+            let left = furthest.map_or(0, |furthest| furthest.bytes).saturating_sub(here);
+            let why = match moving.from {
+                Some(from) if !view.stays(from) => format!("{from} leaves"),
+                Some(from) => format!("{from} has more replicas"),
+                None => "the group has too few".into(),
+            };
+            add(format!("{} copies a replica of {group}", moving.to), &why, left);
+        } else if placement.stage != Stage::Forming && !view.is_placed(group) {
+            add(format!("{group} changes its members"), "they differ from the plan", 0);
+        }
+        let served =
+            furthest.and_then(|furthest| furthest.shards.as_ref()).filter(|_| !plan.is_splitting);
+        for (shard, size) in served.into_iter().flat_map(|shards| &shards.sizes) {
+            if let Some(to) = view.configuration.owner(*shard).filter(|to| *to != group) {
+                let (count, bytes) = shards.entry((group, to)).or_default();
+                (*count, *bytes) = (*count + 1, bytes.saturating_add(size.total));
+            }
+        }
+    }
+    for ((from, to), (count, bytes)) in shards {
+        add(format!("{count} shards move from {from} to {to}"), &plan.reason, bytes);
+    }
+    moves
+}

@@ -1,0 +1,139 @@
+//! The plan of a divided store: which groups exist, and on which nodes. Plain data.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use quorate_protocol::{Configuration as Members, GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use crate::messages::Refusal;
+
+/// The most replicas of one group.
+pub const REPLICAS_MAX: u8 = 9;
+/// The most groups of a plan.
+pub const GROUPS_MAX: u16 = 256;
+/// The default of [`Plan::lost_after_s`].
+pub const LOST_AFTER_S: u32 = 30 * 60;
+
+/// Where the groups are, and what the operators want. Nodes start and stop replicas as it says.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plan {
+    /// It rises with every change. 0 means that there is no plan yet.
+    pub number: u64,
+    /// The groups that may hold shards. The shardmaster's group is on every node, and is not listed.
+    pub groups: BTreeMap<GroupId, Placement>,
+    /// The highest group number so far. A group up to it that is not listed was dissolved.
+    pub last_group: GroupId,
+    /// The nodes that give away their replicas, and are then removed.
+    pub leaving: BTreeSet<NodeId>,
+    /// How many nodes hold each key.
+    pub replicas: u8,
+    /// The number of groups that an operator has asked for; 0 lets it follow the number of nodes.
+    pub groups_wanted: u16,
+    /// A node that is silent for this many seconds has to leave.
+    pub lost_after_s: u32,
+    /// Whether no further move begins.
+    pub is_paused: bool,
+    /// Whether an operator assigns the shards. Replicas still move.
+    pub is_manual: bool,
+    /// Whether the newest configuration has more shards than some group knows. Clerks get the one before.
+    pub is_splitting: bool,
+    /// Why the newest configuration has moved shards.
+    pub reason: String,
+}
+
+/// The nodes of one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Placement {
+    /// The group's first members. Only their data directories start its log.
+    pub formation: Members,
+    /// The nodes that clerks ask. The first should lead.
+    pub nodes: Vec<NodeId>,
+    /// A replica that is being copied to another node.
+    pub moving: Option<ReplicaMove>,
+    /// How far the group is in its life.
+    pub stage: Stage,
+}
+
+impl Placement {
+    /// The nodes that should have a replica now.
+    pub fn hosts(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().copied().chain(self.moving.map(|moving| moving.to))
+    }
+}
+
+/// A new replica, which joins before the old one leaves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaMove {
+    /// The node that loses its replica; `None` if the group grows.
+    pub from: Option<NodeId>,
+    /// The node that gets one.
+    pub to: NodeId,
+}
+
+/// The stages of a group's life.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Stage {
+    /// Its replicas start. It has never had a shard.
+    #[default]
+    Forming,
+    /// It may own shards.
+    Serving,
+    /// It gives its shards away, and is then deleted.
+    Dissolving,
+}
+
+impl fmt::Display for Stage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Stage::Forming => "forming",
+            Stage::Serving => "serving",
+            Stage::Dissolving => "dissolving",
+        })
+    }
+}
+
+/// An operator's change of the plan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Setting {
+    /// Sets [`Plan::is_paused`].
+    Pause,
+    /// Clears [`Plan::is_paused`] and [`Plan::is_manual`].
+    Resume,
+    /// Sets [`Plan::replicas`].
+    Replicas(u8),
+    /// Sets [`Plan::groups_wanted`].
+    Groups(u16),
+    /// Sets [`Plan::lost_after_s`].
+    LostAfter(u32),
+    /// Adds a node to [`Plan::leaving`].
+    Leave(NodeId),
+}
+
+impl Plan {
+    /// Applies an operator's change.
+    pub(crate) fn set(&mut self, setting: Setting) -> Result<(), Refusal> {
+        match setting {
+            _ if self.number == 0 => return Err(Refusal::NoPlan),
+            Setting::Pause => self.is_paused = true,
+            Setting::Resume => (self.is_paused, self.is_manual) = (false, false),
+            Setting::Replicas(count @ 1..=REPLICAS_MAX) => self.replicas = count,
+            Setting::Groups(count @ 0..=GROUPS_MAX) => self.groups_wanted = count,
+            Setting::LostAfter(seconds @ 1..) => self.lost_after_s = seconds,
+            Setting::Leave(node) => _ = self.leaving.insert(node.home()),
+            Setting::Replicas(_) | Setting::Groups(_) | Setting::LostAfter(_) => {
+                return Err(Refusal::OutOfRange);
+            }
+        }
+        self.number += 1;
+        Ok(())
+    }
+
+    /// Whether a group was in an earlier plan, and is gone.
+    pub fn has_dissolved(&self, group: GroupId) -> bool {
+        group != GroupId(0) && group <= self.last_group && !self.groups.contains_key(&group)
+    }
+}

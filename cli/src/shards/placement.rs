@@ -1,0 +1,125 @@
+//! Shows what each node of a divided store carries, and follows the moves.
+
+use std::{
+    io::{self, IsTerminal, Write},
+    time::Duration,
+};
+
+use indicatif::{ProgressBar, ProgressStyle};
+use quorate_client::Value;
+use quorate_placement::{GroupLoad, NodeLoad, Progress};
+
+use super::{LINE, LOOK, ask};
+use crate::{
+    clock,
+    exit::{Failure, Kind},
+    output::{table, thousands},
+};
+
+/// Asks a node for the placement; `None` if the store does not place its groups.
+pub(crate) fn progress(node: &str) -> Result<Option<Progress>, Failure> {
+    match ask(node, &["SHARDS".into(), "STATUS".into()])? {
+        Value::Bytes(json) => serde_json::from_slice(&json)
+            .map_err(|error| Failure::new(Kind::Refused, format!("unexpected reply: {error}"))),
+        _ => Ok(None),
+    }
+}
+
+/// Shows the progress that `look` returns on standard error, until it returns `None`.
+pub(crate) fn follow(
+    mut look: impl FnMut() -> Result<Option<Progress>, Failure>,
+) -> Result<(), Failure> {
+    let bar = io::stderr().is_terminal().then(ProgressBar::new_spinner);
+    if let (Some(bar), Ok(style)) = (&bar, ProgressStyle::with_template("{spinner} {wide_msg}")) {
+        bar.set_style(style);
+    }
+    let mut last_print = clock::now();
+    while let Some(now) = look()? {
+        let first = now.moves.iter().max_by_key(|one| one.bytes_left);
+        let text = first.map_or(summary(&now), |one| format!("{}; {}", summary(&now), one.what));
+        match &bar {
+            Some(bar) => bar.set_message(text),
+            None if last_print.elapsed() >= LINE => {
+                let _ = writeln!(io::stderr(), "{text}");
+                last_print = clock::now();
+            }
+            None => {}
+        }
+        clock::pause(2 * LOOK);
+    }
+    bar.iter().for_each(ProgressBar::finish_and_clear);
+    Ok(())
+}
+
+fn summary(now: &Progress) -> String {
+    let time = now
+        .seconds_left
+        .map(|seconds| format!(", about {}", humanized(Duration::from_secs(seconds))));
+    let state = match (now.settled, now.bytes_left) {
+        (true, _) => "nothing moves".to_string(),
+        (false, 0) => "the groups are changing".to_string(),
+        (false, bytes) => {
+            format!("{} bytes are left to copy{}", thousands(bytes), time.unwrap_or_default())
+        }
+    };
+    match (now.paused, now.manual) {
+        (true, _) => format!("{state}; paused until `quorate shards resume`"),
+        (false, true) => {
+            format!("{state}; shards are assigned by hand until `quorate shards resume`")
+        }
+        (false, false) => state,
+    }
+}
+
+fn humanized(time: Duration) -> String {
+    match time.as_secs() {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds => format!("{} min", seconds.div_ceil(60)),
+    }
+}
+
+/// Describes the placement in tables.
+pub(crate) fn describe(now: &Progress) -> String {
+    let list = |letter: char, of: &[u32]| {
+        of.iter().map(|n| format!("{letter}{n}")).collect::<Vec<_>>().join(",")
+    };
+    let node = |one: &NodeLoad| {
+        let state = match (one.live, one.leaving) {
+            (true, false) => "up",
+            (true, true) => "leaving",
+            (false, false) => "silent",
+            (false, true) => "silent, leaving",
+        };
+        let (bytes, requests) = (thousands(one.bytes), thousands(one.requests_per_s));
+        vec![
+            format!("n{}", one.node),
+            state.into(),
+            list('g', &one.groups),
+            one.leads.to_string(),
+            bytes,
+            requests,
+        ]
+    };
+    let group = |one: &GroupLoad| {
+        let leader = one.leader.map_or("-".into(), |node| format!("n{node}"));
+        let (bytes, requests) = (thousands(one.bytes), thousands(one.requests_per_s));
+        let (name, stage) = (format!("g{}", one.group), one.stage.to_string());
+        vec![name, stage, list('n', &one.nodes), leader, one.shards.to_string(), bytes, requests]
+    };
+    let nodes: Vec<Vec<String>> = now.nodes.iter().map(node).collect();
+    let groups: Vec<Vec<String>> = now.groups.iter().map(group).collect();
+    let lost = humanized(Duration::from_secs(now.lost_after_s.into()));
+    let mut text = format!(
+        "{} shards, {} replicas of each; a node is lost after {lost}\n\n",
+        now.shards, now.replicas
+    );
+    text += &table(&["node", "state", "groups", "leads", "bytes", "requests/s"], &nodes);
+    text += "\n";
+    text +=
+        &table(&["group", "stage", "nodes", "leader", "shards", "bytes", "requests/s"], &groups);
+    text += &format!("\n{}\n", summary(now));
+    for one in &now.moves {
+        text += &format!("- {}, since {}\n", one.what, one.why);
+    }
+    text
+}

@@ -1,0 +1,278 @@
+//! Connects the placement actor to the node's replicas.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use quorate_clerk::{CallOutcomes, Clerk, Message as ToClerk};
+use quorate_kvserver::{Command as ToStore, Reply as OfStore};
+use quorate_membership::Message as ToMembership;
+use quorate_placement::{
+    Config, Message, Order, Outbound, PlacementActor, Placer, ReplicaReport, ShardsReport, Size,
+    Survey,
+};
+use quorate_protocol::{GroupId, Name, Role};
+use quorate_rsm::{
+    Answers, Message as ToRsm, Outcome, Placing, Request, StateMachine, Status, Submit,
+};
+use quorate_runtime::{Effects, Mailbox, Peers, PendingActor, Sender};
+use quorate_shardmaster::{Command, Reply, Setting};
+use tokio::{
+    sync::{
+        mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+        oneshot::{Receiver, error::TryRecvError},
+    },
+    time::{Instant, timeout_at},
+};
+
+use crate::{
+    ask::{answer, ask},
+    group::Services,
+    groups::MASTERS,
+    replicas::Replicas,
+};
+
+/// A survey omits the answers that take longer.
+const SURVEY: Duration = Duration::from_millis(500);
+
+#[derive(Clone)]
+struct Wiring {
+    services: Services,
+    replicas: Replicas,
+    peers: Peers<Message>,
+    orders: Sender<Order>,
+    surveys: UnboundedSender<BTreeSet<GroupId>>,
+    revisions: UnboundedSender<(Command, String)>,
+}
+
+/// Starts the placement actor, and the tasks that ask the replicas on its behalf.
+pub(crate) fn start(
+    services: &Services,
+    replicas: &Replicas,
+    config: Config,
+    orders: Sender<Order>,
+) -> Mailbox<Message> {
+    let name = Name::of_node(config.me, Role::Placement);
+    let pending = PendingActor::<PlacementActor<Wiring>>::new(&services.node, name);
+    let mailbox = pending.mailbox();
+    let ((surveys, asked), (revisions, proposed)) = (unbounded_channel(), unbounded_channel());
+    let peers = Peers::new(mailbox.clone(), services.transport.clone());
+    let wiring = Wiring {
+        services: services.clone(),
+        replicas: replicas.clone(),
+        peers,
+        orders,
+        surveys,
+        revisions,
+    };
+    let surveying = survey_all(services.clone(), replicas.clone(), mailbox.clone(), asked);
+    replicas.own(actix_rt::spawn(surveying).abort_handle());
+    let revising = revise_all(replicas.clone(), name, services.node.wall_ms(), proposed);
+    replicas.own(actix_rt::spawn(revising).abort_handle());
+    replicas.own(pending.spawn(move |_| {
+        PlacementActor::new(Placer::new(config.clone(), wiring.replicas.division()), wiring.clone())
+    }));
+    mailbox
+}
+
+/// Returns a sender that asks for the progress, as JSON.
+pub(crate) fn progress(placement: &Mailbox<Message>) -> Sender<Sender<serde_json::Value>> {
+    let placement = placement.clone();
+    Sender::from_fn(move |_, reply| {
+        placement.inspect(|core: &Placer| serde_json::json!(core.progress()), reply)
+    })
+}
+
+/// Returns a sender that pauses or resumes the moves, and replies whether that was done.
+pub(crate) fn pause(clerk: &Mailbox<ToClerk>) -> Sender<(bool, Sender<bool>)> {
+    let clerk = clerk.clone();
+    Sender::from_fn(move |from, (is_paused, done): (bool, Sender<bool>)| {
+        let calls =
+            vec![(0, Command::Set(if is_paused { Setting::Pause } else { Setting::Resume }))];
+        let reply = Sender::from_fn(move |from, outcomes: CallOutcomes| {
+            done.send(
+                from,
+                matches!(outcomes[..], [(_, quorate_clerk::Outcome::Done(Reply::Done { .. }))]),
+            );
+        });
+        clerk.send(from, ToClerk::Administer { calls, reply });
+    })
+}
+
+impl Effects<Placer> for Wiring {
+    fn perform(&mut self, me: Name, outbound: Outbound) {
+        let directories = &self.services.directories;
+        match outbound {
+            Outbound::Peers(nodes, report) => {
+                self.peers.send_all(me, &nodes, Message::Report(report))
+            }
+            // The receivers are gone only during shutdown.
+            Outbound::Survey(lagging) => _ = self.surveys.send(lagging),
+            Outbound::Revise(command, text) => _ = self.revisions.send((command, text)),
+            Outbound::Order(order) => self.orders.send(me, order),
+            Outbound::Engine(group, request) => {
+                if let Some(engine) = self.replicas.engine(group) {
+                    engine.send(me, request);
+                }
+            }
+            Outbound::Members(group, from, configuration) => {
+                if let Some(membership) = directories.memberships.here(group) {
+                    membership.send(me.on(from), ToMembership::Members { configuration });
+                }
+            }
+            Outbound::Located { nodes, serving } => {
+                directories.servers.locate(nodes.clone());
+                directories.migrators.locate(nodes.clone());
+                directories.masters.locate(nodes);
+                self.replicas.serve(serving, me);
+            }
+        }
+    }
+}
+
+fn submit<M: StateMachine>(
+    rsm: &Mailbox<ToRsm<M>>,
+    me: Name,
+    (client_id, serial): (u64, u64),
+    command: M::Command,
+    reply: Sender<Answers<M::Reply>>,
+) {
+    let request = Request { client_id, serial, acked_below: serial, after: 0, command };
+    let (requests, placing) = (vec![(0, request)], Placing::UntilApplied);
+    rsm.send(me, ToRsm::Submit(Submit { requests, placing, reply }));
+}
+
+/// Submits one revision at a time. A revision counts once by its number, so a reused client id does no harm.
+async fn revise_all(
+    replicas: Replicas,
+    me: Name,
+    started_ms: u64,
+    mut proposed: UnboundedReceiver<(Command, String)>,
+) {
+    let client_id = started_ms << 16 | u64::from(me.node.0);
+    for serial in 1.. {
+        let Some((command, text)) = proposed.recv().await else { return };
+        let Some(master) = replicas.master() else { continue };
+        let answers =
+            ask(|reply| submit(&master.rsm, me, (client_id, serial), command, reply)).await;
+        if let Some([(_, Outcome::Done(Reply::Done { .. }))]) = answers.as_deref() {
+            tracing::info!("{text}");
+        }
+        // They were computed before this one was decided.
+        while proposed.try_recv().is_ok() {}
+    }
+}
+
+async fn survey_all(
+    services: Services,
+    replicas: Replicas,
+    placement: Mailbox<Message>,
+    mut asked: UnboundedReceiver<BTreeSet<GroupId>>,
+) {
+    let me = placement.name();
+    let mut reads: BTreeMap<GroupId, Receiver<()>> = BTreeMap::new();
+    while let Some(lagging) = asked.recv().await {
+        reads.retain(|_, read| read.try_recv() == Err(TryRecvError::Empty));
+        for group in lagging {
+            reads.entry(group).or_insert_with(|| read(&replicas, group, me));
+        }
+        placement.send(me, Message::Surveyed(Box::new(survey(&services, &replicas, me).await)));
+    }
+}
+
+/// Starts a linearizable read, which makes a replica find its leader and catch up.
+fn read(replicas: &Replicas, group: GroupId, me: Name) -> Receiver<()> {
+    let (done, receiver) = answer();
+    if let Some(master) = replicas.master().filter(|_| group == MASTERS) {
+        let reply = Sender::from_fn(move |from, _| done.send(from, ()));
+        submit(&master.rsm, me, (0, 0), Command::Query { number: None }, reply);
+    } else if let Some(store) = replicas.stores().get(&group) {
+        let reply = Sender::from_fn(move |from, _| done.send(from, ()));
+        submit(&store.group.rsm, me, (0, 0), ToStore::View, reply);
+    }
+    receiver
+}
+
+/// Sends a request at once, and returns its future answer.
+fn request<A: Send + 'static>(
+    deadline: Instant,
+    send: impl FnOnce(Sender<A>),
+) -> impl Future<Output = Option<A>> {
+    let (reply, receiver) = answer();
+    send(reply);
+    async move { timeout_at(deadline, receiver).await.ok()?.ok() }
+}
+
+async fn survey(services: &Services, replicas: &Replicas, me: Name) -> Survey {
+    let (deadline, mut survey) = (Instant::now() + SURVEY, Survey::default());
+    let mut states: BTreeMap<GroupId, (Status, Option<ShardsReport>)> = BTreeMap::new();
+    let (stays, stores) = (replicas.stays(), replicas.stores());
+    let ask_store = |(group, store): (&GroupId, &std::sync::Arc<crate::KvGroup>)| {
+        let (rsm, commands) =
+            (store.group.rsm.clone(), vec![(0, ToStore::View), (1, ToStore::Holdings)]);
+        let status = request(deadline, {
+            let rsm = rsm.clone();
+            move |reply| rsm.send(me, ToRsm::AskStatus(reply))
+        });
+        (
+            *group,
+            status,
+            request(deadline, move |reply| rsm.send(me, ToRsm::Peek { commands, reply })),
+        )
+    };
+    for (group, status, peeked) in stores.iter().map(ask_store).collect::<Vec<_>>() {
+        if let (Some(status), Some(answers)) = (status.await, peeked.await) {
+            states.insert(group, (status, shards(answers)));
+        }
+    }
+    if let Some(master) = replicas.master() {
+        let status = request(deadline, |reply| master.rsm.send(me, ToRsm::AskStatus(reply)));
+        let commands = vec![(0, Command::Plan)];
+        let peeked =
+            request(deadline, |reply| master.rsm.send(me, ToRsm::Peek { commands, reply }));
+        states.extend(status.await.map(|status| (MASTERS, (status, None))));
+        if let Some((_, Outcome::Done(Reply::Plan(plan, configuration)))) =
+            peeked.await.and_then(|mut all| all.pop())
+        {
+            (survey.plan, survey.configuration) = (plan, configuration);
+        }
+    }
+    if let Some(clerk) = &services.clerk {
+        survey.load =
+            request(deadline, |reply| Clerk::ask_load(clerk, reply)).await.unwrap_or_default();
+    }
+    for (group, (stay, view)) in stays {
+        let ((name, members), (status, shards)) =
+            (view.members(), states.remove(&group).unwrap_or_default());
+        let report = ReplicaReport {
+            stay,
+            name,
+            members,
+            leads: status.leader == Some(me.node.0),
+            is_ready: status.ready,
+            applied: status.applied,
+            level: status.feature_level,
+            bytes: status.fetched.map_or(status.size.1, |(here, _)| here),
+            shards,
+        };
+        survey.replicas.insert(group, report);
+    }
+    survey
+}
+
+fn shards(answers: Answers<OfStore>) -> Option<ShardsReport> {
+    let [(_, Outcome::Done(OfStore::View(view))), (_, Outcome::Done(OfStore::Holdings(holdings)))] =
+        &answers[..]
+    else {
+        return None;
+    };
+    let sizes =
+        holdings.shards.iter().map(|&(shard, total, heaviest)| (shard, Size { total, heaviest }));
+    Some(ShardsReport {
+        configuration: view.number,
+        moving: view.moving.len() as u32,
+        sizes: sizes.collect(),
+        partners: holdings.partners.clone(),
+    })
+}

@@ -1,0 +1,221 @@
+//! Runs of a store that grows: it begins undivided, servers join and leave, and the placement must come to rest.
+
+use std::{collections::BTreeMap, fmt, time::Duration};
+
+use quorate_placement::{Placer, Progress};
+use quorate_protocol::{
+    Address, Change, Configuration, FeatureLevel, GroupId, NodeId, log::Request,
+};
+use quorate_runtime::Rng;
+use quorate_shardmaster::{Command, Setting};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout};
+
+use super::groups;
+use crate::{
+    checkers::Violation,
+    clients::Client,
+    layout::{FOUNDERS, GROUP, MASTERS, group_dir},
+    world::{World, ask},
+};
+
+/// Maximum time until the placement rests after the last fault and the last change.
+const SETTLE_MAX: Duration = Duration::from_secs(180);
+
+/// An operator's change of a store that grows. It may have no effect, which is not a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Resize {
+    /// A server joins the cluster. One that was removed gets a new disk.
+    Add(NodeId),
+    /// A server is removed, unless fewer than three would remain.
+    Remove(NodeId),
+    /// Sets the number of groups; 0 lets it follow the servers.
+    Groups(u16),
+    /// Sets the replicas of each group.
+    Replicas(u8),
+    /// Sets the seconds after which a silent server is lost.
+    LostAfter(u32),
+    /// No further move begins.
+    Pause,
+    /// Moves begin again.
+    Resume,
+}
+
+impl fmt::Display for Resize {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Resize::Add(node) => write!(f, "add {node}"),
+            Resize::Remove(node) => write!(f, "remove {node}"),
+            Resize::Groups(count) => write!(f, "set {count} groups"),
+            Resize::Replicas(count) => write!(f, "set {count} replicas"),
+            Resize::LostAfter(seconds) => write!(f, "give up a server after {seconds} s"),
+            Resize::Pause => f.write_str("pause"),
+            Resize::Resume => f.write_str("resume"),
+        }
+    }
+}
+
+impl Resize {
+    pub(super) fn draw(rng: &mut Rng, servers: u32) -> Resize {
+        let node = NodeId(1 + rng.below(servers.into()) as u32);
+        match rng.below(20) {
+            0..8 => Resize::Add(node),
+            8..13 => Resize::Remove(node),
+            13..15 => Resize::Groups(rng.below(4) as u16),
+            15 => Resize::Replicas(3 + rng.below(3) as u8),
+            16 => Resize::LostAfter(4),
+            17 => Resize::Pause,
+            _ => Resize::Resume,
+        }
+    }
+
+    /// Makes the change. The first one divides the store. `wipe` gives a server an empty disk.
+    pub(super) async fn make(self, world: &World, admin: &Client, wipe: impl Fn(NodeId)) {
+        divide(world).await;
+        let setting = match self {
+            Resize::Add(node) => return add(world, node, wipe).await,
+            Resize::Remove(node) => Setting::Leave(node),
+            Resize::Groups(count) => Setting::Groups(count),
+            Resize::Replicas(count) => Setting::Replicas(count),
+            Resize::LostAfter(seconds) => Setting::LostAfter(seconds),
+            Resize::Pause => Setting::Pause,
+            Resize::Resume => Setting::Resume,
+        };
+        let plan = loop {
+            match admin.call(Command::Plan).await {
+                Some(quorate_clerk::Outcome::Done(quorate_shardmaster::Reply::Plan(plan, _)))
+                    if plan.number > 0 =>
+                {
+                    break plan;
+                }
+                _ => world.sleep_ms(100).await,
+            }
+        };
+        let voters = cluster(world).voters.into_iter().map(NodeId::home);
+        let staying = voters.filter(|node| !plan.leaving.contains(node));
+        if !matches!(self, Resize::Remove(_)) || staying.count() > FOUNDERS as usize {
+            admin.call(Command::Set(setting)).await;
+        }
+    }
+}
+
+/// The members of the shardmaster's group, as they are chosen.
+fn cluster(world: &World) -> Configuration {
+    world.trace.members().remove(&MASTERS).unwrap_or_default()
+}
+
+/// Sends a change to every engine of a group. The leader makes it.
+fn request(world: &World, group: GroupId, change: &Change) {
+    for node in world.servers().into_iter().filter(|node| world.runs(*node)) {
+        let Some(hosted) = world.node(node).hosted.clone() else { continue };
+        let request = Request::Reconfigure(change.clone());
+        hosted
+            .replicas
+            .engine(group)
+            .inspect(|engine| engine.send(hosted.placement.name(), request));
+    }
+}
+
+async fn divide(world: &World) {
+    while cluster(world).voters.is_empty() {
+        let mut has_level = false;
+        for node in world.servers() {
+            let status = if world.runs(node) {
+                timeout(LOOK, groups::status(world, node, GROUP)).await.ok().flatten()
+            } else {
+                None
+            };
+            has_level |= status.is_some_and(|status| status.feature_level >= FeatureLevel::GROWTH);
+        }
+        if has_level {
+            request(world, GROUP, &Change::Divide(vec![]));
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// The interval between attempts, and the time that a paused server gets to answer.
+const LOOK: Duration = Duration::from_millis(200);
+
+async fn add(world: &World, node: NodeId, wipe: impl Fn(NodeId)) {
+    let is_known = |now: Configuration| now.member_at(node).is_some() || now.is_expected(node);
+    if is_known(cluster(world)) {
+        return;
+    }
+    if cluster(world).last_life(node) > 0 {
+        // Its old directory may still be needed.
+        if !world.has_left(node) {
+            return;
+        }
+        wipe(node);
+    }
+    while !is_known(cluster(world)) {
+        request(world, MASTERS, &Change::Locate(node, Address::default()));
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+async fn progress(world: &World, node: NodeId) -> Option<Progress> {
+    let placement = world.runs(node).then(|| world.node(node))?.hosted.clone()?.placement;
+    timeout(LOOK, ask(|reply| placement.inspect(Placer::progress, reply))).await.ok()??
+}
+
+/// Waits until every member reports that the placement rests. Checks that the replicas are as it says, and evenly
+/// spread. Returns the servers of each group.
+pub(super) async fn settle(
+    world: &World,
+    admin: &Client,
+) -> Result<BTreeMap<GroupId, Vec<NodeId>>, Violation> {
+    let broken = |text: String| Violation::new("placement-rests", text);
+    let resume = Resize::Resume.make(world, admin, |_| {});
+    timeout(SETTLE_MAX, resume).await.map_err(|_| broken("the store is not divided".into()))?;
+    let (begun, mut rounds) = (Instant::now(), 0);
+    let (nodes, last) = loop {
+        let now = cluster(world);
+        let nodes: Vec<NodeId> = now.members().into_iter().map(NodeId::home).collect();
+        let mut all = vec![];
+        for node in &nodes {
+            all.push(progress(world, *node).await.unwrap_or_default());
+        }
+        let is_complete = now.lives.keys().all(|node| !now.is_expected(*node));
+        let restless = all
+            .iter()
+            .find(|one| !one.settled || one.paused || one.nodes.iter().any(|node| !node.live));
+        rounds = if restless.is_none() && is_complete { rounds + 1 } else { 0 };
+        // Longer than the interval of idle surveys, so that no node reports an old state.
+        if rounds > 12 {
+            break (nodes, all.swap_remove(0));
+        }
+        if begun.elapsed() > SETTLE_MAX {
+            return Err(broken(format!(
+                "{SETTLE_MAX:?} after healing, the members are {now}: {restless:?}"
+            )));
+        }
+        tokio::time::sleep(LOOK).await;
+    };
+    let counts = last.nodes.iter().map(|node| node.groups.len());
+    let replicas = usize::from(last.replicas).min(nodes.len());
+    let is_even = counts.clone().max() <= counts.min().map(|least| least + 1);
+    if !is_even || last.groups.iter().any(|group| group.nodes.len() != replicas) {
+        return Err(broken(format!("the replicas are uneven: {last:?}")));
+    }
+    let groups = last
+        .groups
+        .iter()
+        .map(|group| (GroupId(group.group), group.nodes.iter().copied().map(NodeId).collect()));
+    let groups: BTreeMap<GroupId, Vec<NodeId>> = groups.chain([(MASTERS, nodes.clone())]).collect();
+    for (group, node) in world
+        .trace
+        .members()
+        .into_keys()
+        .flat_map(|group| nodes.iter().map(move |node| (group, *node)))
+    {
+        let has_files =
+            world.disk(node).files().iter().any(|path| path.starts_with(group_dir(group)));
+        if has_files && groups.get(&group).is_none_or(|hosts| !hosts.contains(&node)) {
+            return Err(broken(format!("{node} keeps files of {group}")));
+        }
+    }
+    Ok(groups)
+}
