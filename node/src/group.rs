@@ -26,6 +26,7 @@ use tokio::task::AbortHandle;
 use crate::{
     engine::engine,
     group_config::{Engine, GroupConfig, NamedInboxes},
+    journal::share_from_growth,
 };
 
 /// A running replica: its mailboxes, and handles that abort it as a kill would.
@@ -105,8 +106,9 @@ fn replica<M: StateMachine>(
     let events = sorted(rsm.clone(), config.configured.clone(), config.testified.clone());
     let Engine { proposals, log, links, bytes, mut inboxes, mut aborts, .. } =
         engine(node, config, transport, journal, events);
-    let raised = rsm.clone();
+    let (raised, shared) = (rsm.clone(), journal.clone());
     let raise = Sender::from_fn(move |from, (to, reply)| {
+        let reply = share_from_growth(shared.clone(), reply);
         raised.send(from, ToRsm::Raise { to, reply });
     });
     let replica = Replica { engine: proposals.clone(), room: rsm.sender(), raise };

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_persistence::{JournalEvent, JournalMessage};
-use quorate_protocol::{GroupId, Name};
+use quorate_protocol::{FeatureLevel, GroupId, Name};
 use quorate_runtime::{Durability, JournalLink, Mailbox, Sender};
 
 /// A group's part of the node's journal.
@@ -45,4 +45,18 @@ impl JournalLink for GroupJournal {
     fn trim(&mut self, me: Name, below: u64) {
         self.journal.send(me, JournalMessage::Trim { group: self.group, below });
     }
+}
+
+/// Passes reports of a group's feature level on to `to`. Lets the node's groups share their commits
+/// once the level rules out older versions, which cannot read a shared journal.
+pub(crate) fn share_from_growth(
+    journal: Mailbox<JournalMessage>,
+    to: Sender<FeatureLevel>,
+) -> Sender<FeatureLevel> {
+    Sender::from_fn(move |from, level| {
+        if level >= FeatureLevel::GROWTH {
+            journal.send(from, JournalMessage::Share);
+        }
+        to.send(from, level);
+    })
 }

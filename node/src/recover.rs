@@ -19,7 +19,7 @@ use bytes::Bytes;
 use quorate_acceptor::{Acceptor, Record as Voted, Slot, Vote, is_own};
 use quorate_kvserver::Machine;
 use quorate_persistence::{
-    AtomicReader, DataDir, Disk, DiskError, Identity, LayoutError, Numbered, Peek, journal, peek,
+    AtomicReader, DataDir, Disk, DiskError, Identity, LayoutError, Numbered, Peek, look_group, peek,
 };
 use quorate_protocol::{
     Configuration, GroupId, Incarnation, Member, Name, NodeId, Role, log::Index,
@@ -123,7 +123,7 @@ impl Survivor {
         let checkpoint = newest_checkpoint(disk, &self.checkpoints(group))?;
         let mut records = vec![];
         let journal = DataDir::journal_in(&self.dir, group.0);
-        let looked = journal::look(disk, &journal, |record| records.push(record))
+        let looked = look_group(disk, &self.dir, group, |record| records.push(record))
             .map_err(|error| error.to_string())?;
         let log = read_log(&records, self.me().node, group);
         let log = log.map_err(|error| format!("{}: {error}", journal.display()))?;

@@ -1,160 +1,26 @@
 //! The journal actor, which implements group commit.
+//!
+//! A group that waits alone commits to its own journal. Groups that wait together commit to the
+//! shared journal, with one write and one sync for all.
 
-use std::{
-    collections::BTreeMap,
-    path::PathBuf,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quorate_protocol::{
     GroupId, Name,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_runtime::{Actor, Context, Sender, Timings, TimingsView};
+use quorate_runtime::{Actor, Context, Sender};
 
 use crate::{
     disk::Disk,
-    extent::{self, Extent},
-    journal::{Journal, JournalError, JournalOptions},
+    extent::{self, Extent, Owner},
+    journal::{JournalError, JournalOptions},
     messages::{JournalEvent, JournalMessage, Room},
+    shared::{SharedJournal, Tail},
+    subscribers::JournalSubscribers,
+    tracked::{Marked, TrackedJournal},
 };
-
-/// The actors to notify when the journal's actor restarts, and its counters. They live outside the actor, so they
-/// survive the restart.
-#[derive(Clone, Default)]
-pub struct JournalSubscribers {
-    senders: Arc<Mutex<BTreeMap<GroupId, Sender<JournalEvent>>>>,
-    watchers: Arc<Mutex<BTreeMap<GroupId, Sender<Room>>>>,
-    syncs: Arc<AtomicU64>,
-    /// The number of durable commits of each journal since its creation.
-    commits: Arc<Mutex<BTreeMap<GroupId, u64>>>,
-    bytes: Arc<AtomicU64>,
-    records: Arc<AtomicU64>,
-    sync_timings: Arc<Timings>,
-    /// Durations of recent syncs, in microseconds.
-    sync_times: Arc<[AtomicU32; SYNC_TIMES]>,
-    free_bytes: Arc<Mutex<Option<u64>>>,
-}
-
-/// Number of recent sync durations to keep.
-const SYNC_TIMES: usize = 32;
-
-/// Statistics of recent sync durations.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SyncTimes {
-    /// The median duration.
-    pub median: Duration,
-    /// The maximum duration.
-    pub longest: Duration,
-}
-
-impl JournalSubscribers {
-    fn add(&self, group: GroupId, sender: Sender<JournalEvent>) {
-        let mut senders = self.senders.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        senders.insert(group, sender);
-    }
-
-    fn remove(&self, group: GroupId) {
-        self.senders.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).remove(&group);
-        self.watchers.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).remove(&group);
-    }
-
-    fn all(&self) -> Vec<Sender<JournalEvent>> {
-        let senders = self.senders.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        senders.values().cloned().collect()
-    }
-
-    fn watch(&self, group: GroupId, sender: Sender<Room>) {
-        let mut watchers = self.watchers.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        watchers.insert(group, sender);
-    }
-
-    fn watchers(&self) -> Vec<Sender<Room>> {
-        let watchers = self.watchers.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        watchers.values().cloned().collect()
-    }
-
-    fn watcher(&self, group: GroupId) -> Option<Sender<Room>> {
-        let watchers = self.watchers.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        watchers.get(&group).cloned()
-    }
-
-    /// Returns the total durable commits of all open and discarded journals since their creation. A
-    /// commit is counted before its owner is notified.
-    pub fn commits(&self) -> u64 {
-        self.commits.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).values().sum()
-    }
-
-    fn count_commits(&self, group: GroupId, count: u64) {
-        let mut commits = self.commits.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        let known = commits.entry(group).or_default();
-        *known = count.max(*known);
-    }
-
-    /// Group commits so far: one write and one sync each.
-    pub fn syncs(&self) -> u64 {
-        self.syncs.load(Relaxed)
-    }
-
-    /// Returns the total bytes in group commits.
-    pub fn bytes(&self) -> u64 {
-        self.bytes.load(Relaxed)
-    }
-
-    /// Returns the total records in group commits.
-    pub fn records(&self) -> u64 {
-        self.records.load(Relaxed)
-    }
-
-    /// Returns the distribution of sync durations.
-    pub fn sync_timings(&self) -> TimingsView {
-        self.sync_timings.view()
-    }
-
-    /// Returns statistics of recent syncs, or `None` before the first sync.
-    pub fn sync_times(&self) -> Option<SyncTimes> {
-        let known = self.syncs().min(SYNC_TIMES as u64) as usize;
-        let times = self.sync_times.iter().take(known).map(|us| us.load(Relaxed));
-        let mut times: Vec<u32> = times.collect();
-        times.sort_unstable();
-        let time = |us: &u32| Duration::from_micros((*us).into());
-        Some(SyncTimes {
-            median: times.get(known / 2).map(time)?,
-            longest: times.last().map(time)?,
-        })
-    }
-
-    /// Returns the free disk space at the last check, in bytes. See [`JournalMessage::Look`].
-    pub fn free_bytes(&self) -> Option<u64> {
-        *self.free_bytes.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-    }
-
-    fn set_free_bytes(&self, bytes: u64) {
-        *self.free_bytes.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = Some(bytes);
-    }
-
-    /// Records a completed sync.
-    fn synced(&self, took: Duration) {
-        self.sync_timings.observe(took);
-        let place = self.syncs.load(Relaxed) as usize % SYNC_TIMES;
-        let us = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
-        self.sync_times[place].store(us, Relaxed);
-        self.syncs.fetch_add(1, Relaxed);
-    }
-}
-
-/// Bytes of the next segment to preallocate after a commit. A whole segment would delay later
-/// commits by milliseconds.
-const PREPARE_BYTES: usize = 128 * 1024;
-
-/// Each preallocation step costs a sync. If syncs take longer than this, preallocating the whole
-/// segment at once delays fewer commits.
-const PREPARE_SYNC_MAX: Duration = Duration::from_millis(10);
 
 /// Delay before retrying a write on a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(500);
@@ -162,6 +28,14 @@ const FULL_PAUSE: Duration = Duration::from_millis(500);
 /// held back meanwhile, so only traffic from other nodes can exceed this. The owner then restarts
 /// from its durable state and catches up once there is space.
 pub const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// A group with more waiting bytes commits alone. Writing them twice would cost more than a sync.
+const SHARED_BYTES_MAX: usize = 256 * 1024;
+/// Maximum number of groups in one shared commit. It keeps the commit within its size.
+const SHARED_GROUPS_MAX: usize = 1024;
+/// While the shared journal is larger than this many segments, each of its commits is followed by
+/// moving the oldest tail to its group's journal. At twice the size, all old tails move at once.
+const SHARED_SEGMENTS: u64 = 4;
 
 /// The journal actor's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -172,6 +46,8 @@ pub enum JournalTimer {
     Again(GroupId),
     /// Checks whether the free space exceeds the reserve again.
     Look,
+    /// Syncs the shared journal's written block.
+    SyncShared,
 }
 
 /// New commands are accepted only while this many segments fit on the disk. A write stuck on a
@@ -180,25 +56,53 @@ pub const RESERVE_SEGMENTS: u64 = 8;
 /// Minimum interval between free space checks, except under heavy writes.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// One group's journal.
+/// One group's journal, and the records that wait for it.
 struct Stream {
-    group: GroupId,
-    journal: Journal,
-    extent: Extent,
+    journal: TrackedJournal,
     reply: Sender<JournalEvent>,
     /// The last number appended, and the last one reported durable.
     appended: u64,
     reported: u64,
     hard_state: Bytes,
-    records: u64,
-    /// The append number that is written but not yet synced.
-    written: Option<u64>,
-    /// Whether appended records are still buffered because the disk was full.
+    /// The records that are appended and not written, and their size.
+    waiting: Vec<Marked>,
+    waiting_bytes: usize,
+    /// The append number that is written but not yet synced, and the journal that has it.
+    written: Option<(u64, Owner)>,
+    /// Whether the group has committed to its own journal since opening it (SHARED-3).
+    has_committed: bool,
+    /// Whether records still wait because the disk was full.
     full: bool,
     /// Whether the last report to the watcher was that space is low.
     reported_full: bool,
-    /// A trim that is deferred until the buffered records are written.
+    /// A trim that is deferred until the waiting records are written.
     trim_below: Option<u64>,
+}
+
+impl Stream {
+    /// Returns whether the group has appends that can be written now.
+    fn is_due(&self) -> bool {
+        self.written.is_none() && self.appended != self.reported && !self.full
+    }
+
+    fn can_share(&self) -> bool {
+        self.has_committed && self.waiting_bytes <= SHARED_BYTES_MAX
+    }
+
+    /// Notes that the waiting records are written to `owner`'s journal. Returns their count.
+    fn on_written(&mut self, owner: Owner) -> usize {
+        (self.written, self.waiting_bytes) = (Some((self.appended, owner)), 0);
+        std::mem::take(&mut self.waiting).len()
+    }
+
+    /// Tells the group that its written records are durable.
+    fn on_synced(&mut self, me: Name) {
+        let Some((number, _)) = self.written.take() else { return };
+        let number = if is_planted(Bug::LaterRecordsReported) { self.appended } else { number };
+        if std::mem::replace(&mut self.reported, number) != number {
+            self.reply.send(me, JournalEvent::Durable(number));
+        }
+    }
 }
 
 /// Owns a node's journals. Appends that arrive during a write and sync queue in the mailbox and
@@ -209,11 +113,23 @@ pub struct JournalActor {
     dir: Box<dyn Fn(GroupId) -> PathBuf>,
     options: JournalOptions,
     streams: BTreeMap<GroupId, Stream>,
+    /// `None` until the first group's journal is opened.
+    shared: Option<SharedJournal>,
     subscribers: JournalSubscribers,
     restarted: bool,
+    has_failed: bool,
     /// Time of the last free space check. The next field holds the bytes committed by then.
     space_check: Option<Duration>,
     space_check_bytes: u64,
+}
+
+/// The reason why the node must stop.
+struct Failure(String);
+
+impl From<JournalError> for Failure {
+    fn from(error: JournalError) -> Failure {
+        Failure(error.to_string())
+    }
 }
 
 impl JournalActor {
@@ -235,11 +151,56 @@ impl JournalActor {
             dir,
             options,
             streams,
+            shared: None,
             subscribers,
             restarted,
+            has_failed: false,
             space_check: None,
             space_check_bytes,
         }
+    }
+
+    /// Runs a step, and stops the node if it fails. No step follows a failed one, because it could
+    /// acknowledge records in a shared block that follow lost ones in a group's own journal.
+    fn attempt(
+        &mut self,
+        ctx: &mut Context<Self>,
+        step: impl FnOnce(&mut Self, &mut Context<Self>) -> Result<(), Failure>,
+    ) {
+        if !self.has_failed
+            && let Err(Failure(why)) = step(self, ctx)
+        {
+            self.has_failed = true;
+            ctx.fatal(why);
+        }
+    }
+
+    fn on_message(
+        &mut self,
+        message: JournalMessage,
+        ctx: &mut Context<Self>,
+    ) -> Result<(), Failure> {
+        match message {
+            JournalMessage::Open { group, reply } => self.open(group, reply, ctx)?,
+            JournalMessage::Append { group, number, records, hard_state } => {
+                self.append(group, number, records, hard_state, ctx);
+            }
+            JournalMessage::Trim { group, below } => self.trim(group, below, ctx)?,
+            JournalMessage::Discard { group, reply } => {
+                self.discard(group, ctx)?;
+                reply.send(ctx.name(), ());
+            }
+            JournalMessage::Share => self.subscribers.allow_sharing(),
+            JournalMessage::Watch { group, reply } => self.subscribers.watch(group, reply),
+            JournalMessage::Look { reply } => {
+                // A failed query must not block commits, which detect a full disk themselves.
+                if let Ok(bytes) = self.disk.available_bytes(&self.home) {
+                    self.subscribers.set_free_bytes(bytes);
+                }
+                reply.send(ctx.name(), ());
+            }
+        }
+        Ok(())
     }
 
     fn open(
@@ -247,37 +208,26 @@ impl JournalActor {
         group: GroupId,
         reply: Sender<JournalEvent>,
         ctx: &mut Context<Self>,
-    ) -> Result<(), String> {
-        if let Some(stream) = self.streams.get_mut(&group) {
-            // The owner has restarted. Keep its earlier appends, except records blocked by a full
-            // disk, which were never acknowledged.
-            Self::settle(stream, &self.subscribers, ctx)?;
-            self.streams.remove(&group);
-            ctx.cancel_timer(&JournalTimer::Again(group));
-        }
-        let dir = (self.dir)(group);
-        let extent = Extent::open(self.disk.clone(), &self.home, group, &dir);
-        let extent = extent.map_err(|error| error.to_string())?;
-        let opened = Journal::open(self.disk.clone(), &dir, self.options);
-        let (mut journal, records) = opened.map_err(|error| error.to_string())?;
-        journal.continue_at(extent.sequence_min());
-        let discarded = extent::discarded(self.disk.as_ref(), &self.home);
-        for (group, commits) in discarded.map_err(|error| error.to_string())? {
-            self.subscribers.count_commits(group, commits);
-        }
+    ) -> Result<(), Failure> {
+        // If the owner has restarted, keep its earlier appends, except records blocked by a full
+        // disk, which were never acknowledged.
+        self.settle(group, ctx)?;
+        self.close(group, ctx);
+        let (journal, mut records) = self.open_own(group)?;
+        let tail = self.shared.as_ref().and_then(|shared| shared.tail(group));
+        records.extend(tail.iter().flat_map(|tail| &tail.records).map(|(bytes, _)| bytes.clone()));
         self.subscribers.add(group, reply.clone());
-        self.subscribers.count_commits(group, journal.commits());
         reply.send(ctx.name(), JournalEvent::Recovered(records));
         let stream = Stream {
-            group,
             journal,
-            extent,
             reply,
             appended: 0,
             reported: 0,
-            hard_state: Bytes::new(),
-            records: 0,
+            hard_state: tail.map(|tail| tail.preamble.clone()).unwrap_or_default(),
+            waiting: vec![],
+            waiting_bytes: 0,
             written: None,
+            has_committed: false,
             full: false,
             reported_full: false,
             trim_below: None,
@@ -286,93 +236,252 @@ impl JournalActor {
         Ok(())
     }
 
-    fn discard(&mut self, group: GroupId, ctx: &mut Context<Self>) -> Result<(), JournalError> {
-        self.streams.remove(&group);
-        self.subscribers.remove(group);
-        ctx.cancel_timer(&JournalTimer::Sync(group));
+    /// Opens a group's own journal, and the shared one if this is the first.
+    fn open_own(&mut self, group: GroupId) -> Result<(TrackedJournal, Vec<Bytes>), JournalError> {
+        let (disk, home, options) = (&self.disk, &self.home, self.options);
+        let shared = match &mut self.shared {
+            Some(shared) => shared,
+            unopened => {
+                let shared = unopened.insert(SharedJournal::open(disk, home, options)?);
+                self.subscribers.count_commits(Owner::Shared, shared.journal.commits());
+                for (owner, commits) in extent::discarded(disk.as_ref(), home)? {
+                    self.subscribers.count_commits(owner, commits);
+                }
+                shared
+            }
+        };
+        let (owner, dir) = (Owner::Group(group), (self.dir)(group));
+        let (journal, records) = TrackedJournal::open(disk, home, owner, &dir, options)?;
+        shared.on_opened(group, &dir, journal.commits())?;
+        self.subscribers.count_commits(owner, journal.commits());
+        Ok((journal, records))
+    }
+
+    fn close(&mut self, group: GroupId, ctx: &mut Context<Self>) {
         ctx.cancel_timer(&JournalTimer::Again(group));
+        self.streams.remove(&group);
+    }
+
+    fn discard(&mut self, group: GroupId, ctx: &mut Context<Self>) -> Result<(), Failure> {
+        self.sync_shared(ctx)?;
+        self.close(group, ctx);
+        self.subscribers.remove(group);
         let dir = (self.dir)(group);
-        Extent::open(self.disk.clone(), &self.home, group, &dir)?.discard(&dir)
+        // The journal skips the block that the group's tail names, so the tail is void (SHARED-1).
+        Extent::open(self.disk.clone(), &self.home, Owner::Group(group), &dir)?.discard(&dir)?;
+        if let Some(shared) = &mut self.shared {
+            shared.release(group);
+        }
+        Ok(())
     }
 
     fn append(
         &mut self,
         group: GroupId,
         number: u64,
-        records: Vec<(Bytes, u64)>,
+        records: Vec<Marked>,
         hard_state: Bytes,
         ctx: &mut Context<Self>,
-    ) -> Result<(), String> {
+    ) {
         // A missing stream means that the owner has not yet learned of this actor's restart.
-        let Some(stream) = self.streams.get_mut(&group) else { return Ok(()) };
-        for (record, mark) in &records {
-            stream.journal.append(record, *mark).map_err(|error| error.to_string())?;
-        }
-        let waiting = stream.journal.buffered_bytes();
+        let Some(stream) = self.streams.get_mut(&group) else { return };
+        stream.waiting_bytes += records.iter().map(|(record, _)| record.len()).sum::<usize>();
+        stream.waiting.extend(records);
+        let waiting = stream.waiting_bytes;
         if stream.full && waiting > WAITING_BYTES_MAX {
             tracing::warn!(actor = %ctx.name(), %group, waiting, "the disk is full and too many records wait: dropping them");
             stream.reply.send(ctx.name(), JournalEvent::Lost);
-            self.streams.remove(&group);
-            ctx.cancel_timer(&JournalTimer::Again(group));
-            return Ok(());
+            return self.close(group, ctx);
         }
-        stream.records += records.len() as u64;
         stream.appended = number;
         stream.hard_state = hard_state;
         ctx.request_flush();
-        Ok(())
     }
 
-    fn write(&mut self, ctx: &mut Context<Self>) -> Result<(), String> {
+    /// Begins the next commits. A real disk completes them at once, a simulated one after a delay.
+    fn write(&mut self, ctx: &mut Context<Self>) -> Result<(), Failure> {
         let delay = self.disk.sync_delay();
-        for (group, stream) in &mut self.streams {
-            let idle = stream.written.is_some() || stream.appended == stream.reported;
-            if idle || stream.full || !Self::write_one(stream, &self.subscribers, ctx)? {
-                continue;
+        if self.subscribers.may_share() {
+            // Appends gather during a simulated sync, as they do while a real one blocks.
+            if self.streams.values().any(|stream| stream.written.is_some()) {
+                return Ok(());
             }
-            if delay.is_zero() {
-                Self::sync(stream, &self.subscribers, ctx)?;
-            } else {
-                ctx.set_timer(JournalTimer::Sync(*group), delay);
+            if self.write_shared()? {
+                match delay.is_zero() {
+                    true => self.sync_shared(ctx)?,
+                    false => ctx.set_timer(JournalTimer::SyncShared, delay),
+                }
+            }
+        }
+        let due = self.streams.iter().filter(|(_, stream)| stream.is_due());
+        for group in due.map(|(group, _)| *group).collect::<Vec<_>>() {
+            if self.write_own(group, ctx)? {
+                match delay.is_zero() {
+                    true => self.sync_own(group, ctx)?,
+                    false => ctx.set_timer(JournalTimer::Sync(group), delay),
+                }
             }
         }
         Ok(())
     }
 
-    /// Writes the appended records. Returns false if the disk is full.
-    fn write_one(
-        stream: &mut Stream,
-        subscribers: &JournalSubscribers,
-        ctx: &mut Context<Self>,
-    ) -> Result<bool, String> {
-        let was_full = stream.full;
-        let begun = stream.extent.begin().map_err(JournalError::from);
-        let committed = match begun.and_then(|()| stream.journal.write(&stream.hard_state)) {
-            // The disk is unchanged, and nothing was acknowledged.
-            Err(error) if error.is_full() => {
-                if !was_full {
-                    tracing::warn!(actor = %ctx.name(), group = %stream.group, "{error}");
-                }
-                (stream.full, stream.reported_full) = (true, true);
-                ctx.set_timer(JournalTimer::Again(stream.group), FULL_PAUSE);
-                Self::tell(stream.group, subscribers, Room::Full, ctx.name());
-                return Ok(false);
-            }
-            committed => committed.map_err(|error| error.to_string())?,
-        };
-        stream.full = false;
-        if was_full {
-            tracing::info!(actor = %ctx.name(), group = %stream.group, "disk space is available again");
-            ctx.cancel_timer(&JournalTimer::Again(stream.group));
+    /// Writes the waiting records of several groups as one block. Returns false if fewer than two
+    /// can share it or the disk is full. Each group then tries its own journal.
+    fn write_shared(&mut self) -> Result<bool, Failure> {
+        let Some(shared) = &mut self.shared else { return Ok(false) };
+        let due = self.streams.iter_mut().filter(|(_, own)| own.is_due() && own.can_share());
+        let due: Vec<_> = due.take(SHARED_GROUPS_MAX).collect();
+        if due.len() < 2 {
+            return Ok(false);
         }
-        subscribers.bytes.fetch_add(committed.bytes, Relaxed);
-        subscribers.records.fetch_add(std::mem::take(&mut stream.records), Relaxed);
-        stream.written = Some(stream.appended);
+        let additions = due.iter().map(|(group, stream)| {
+            let (preamble, records) = (stream.hard_state.clone(), stream.waiting.clone());
+            (**group, Tail { block: stream.journal.commits() + 1, preamble, records })
+        });
+        let bytes = match shared.write(additions.collect()) {
+            Err(error) if error.is_full() => return Ok(false),
+            written => written?,
+        };
+        let records = due.into_iter().map(|(_, stream)| stream.on_written(Owner::Shared));
+        self.subscribers.written(bytes, records.sum());
         Ok(true)
     }
 
+    /// Syncs the shared journal's written block, if there is one.
+    fn sync_shared(&mut self, ctx: &mut Context<Self>) -> Result<(), Failure> {
+        let Some(shared) = self.shared.as_mut().filter(|shared| shared.is_unsynced()) else {
+            return Ok(());
+        };
+        let begun = ctx.node().uptime();
+        let groups = shared.sync().map_err(unsynced)?;
+        let took = ctx.node().uptime() - begun;
+        self.subscribers.synced(took);
+        self.subscribers.count_commits(Owner::Shared, shared.journal.commits());
+        for group in groups {
+            if let Some(stream) = self.streams.get_mut(&group) {
+                stream.on_synced(ctx.name());
+            }
+        }
+        shared.journal.prepare(took)?;
+        self.shrink_shared(ctx)
+    }
+
+    /// Keeps the shared journal within [`SHARED_SEGMENTS`].
+    fn shrink_shared(&mut self, ctx: &mut Context<Self>) -> Result<(), Failure> {
+        let usual = SHARED_SEGMENTS * self.options.segment_bytes;
+        let mut bytes_max = usual;
+        while let Some(shared) = &mut self.shared {
+            shared.trim()?;
+            let is_large = shared.journal.bytes_on_disk() > bytes_max;
+            let Some(group) = shared.oldest().filter(|_| is_large) else { break };
+            if !self.move_tail(group, ctx)? {
+                break;
+            }
+            bytes_max = 2 * usual;
+        }
+        Ok(())
+    }
+
+    /// Commits a group's tail to its own journal. Returns false if the disk is full.
+    fn move_tail(&mut self, group: GroupId, ctx: &mut Context<Self>) -> Result<bool, Failure> {
+        if self.streams.contains_key(&group) {
+            self.sync_own(group, ctx)?;
+            let has_tail = self.shared.as_ref().is_some_and(|shared| shared.tail(group).is_some());
+            return if has_tail { self.commit_own(group, ctx) } else { Ok(true) };
+        }
+        // The group's replica has not started, and may never start.
+        let (mut journal, _) = self.open_own(group)?;
+        let Some(shared) = &mut self.shared else { return Ok(true) };
+        let Some(tail) = shared.tail(group) else { return Ok(true) };
+        match journal.write(&tail.records, &tail.preamble) {
+            Err(error) if error.is_full() => return Ok(false),
+            written => self.subscribers.written(written?, 0),
+        }
+        journal.sync().map_err(unsynced)?;
+        shared.release(group);
+        Ok(true)
+    }
+
+    /// Writes a group's tail and its waiting records to its own journal (SHARED-1). Returns false
+    /// if the disk is full.
+    fn write_own(&mut self, group: GroupId, ctx: &mut Context<Self>) -> Result<bool, Failure> {
+        let Some(stream) = self.streams.get_mut(&group) else { return Ok(false) };
+        let tail = self.shared.as_ref().and_then(|shared| shared.tail(group));
+        let records = tail.iter().flat_map(|tail| &tail.records).chain(&stream.waiting);
+        let bytes = match stream.journal.write(records, &stream.hard_state) {
+            // The disk is unchanged, and nothing was acknowledged.
+            Err(error) if error.is_full() => {
+                if !stream.full {
+                    tracing::warn!(actor = %ctx.name(), %group, "{error}");
+                }
+                (stream.full, stream.reported_full) = (true, true);
+                ctx.set_timer(JournalTimer::Again(group), FULL_PAUSE);
+                Self::tell(group, &self.subscribers, Room::Full, ctx.name());
+                return Ok(false);
+            }
+            written => written?,
+        };
+        if std::mem::take(&mut stream.full) {
+            tracing::info!(actor = %ctx.name(), %group, "disk space is available again");
+            ctx.cancel_timer(&JournalTimer::Again(group));
+        }
+        stream.has_committed |= bytes > 0;
+        self.subscribers.written(bytes, stream.on_written(Owner::Group(group)));
+        Ok(true)
+    }
+
+    /// Syncs the written block of a group's own journal, if there is one.
+    fn sync_own(&mut self, group: GroupId, ctx: &Context<Self>) -> Result<(), Failure> {
+        let owner = Owner::Group(group);
+        let is_unsynced = |stream: &&mut Stream| stream.written.is_some_and(|(_, to)| to == owner);
+        let Some(stream) = self.streams.get_mut(&group).filter(is_unsynced) else { return Ok(()) };
+        let begun = ctx.node().uptime();
+        stream.journal.sync().map_err(unsynced)?;
+        let took = ctx.node().uptime() - begun;
+        self.subscribers.synced(took);
+        self.subscribers.count_commits(owner, stream.journal.commits());
+        stream.on_synced(ctx.name());
+        if let Some(shared) = &mut self.shared {
+            shared.release(group);
+        }
+        if let Some(below) = stream.trim_below.take() {
+            stream.journal.trim(below)?;
+        }
+        Ok(stream.journal.prepare(took)?)
+    }
+
+    /// Writes to a group's own journal, and syncs it. Returns false if the disk is full.
+    fn commit_own(&mut self, group: GroupId, ctx: &mut Context<Self>) -> Result<bool, Failure> {
+        let is_written = self.write_own(group, ctx)?;
+        self.sync_own(group, ctx)?;
+        Ok(is_written)
+    }
+
+    /// Makes a group's appended records durable immediately. Returns false if the disk is full.
+    fn settle(&mut self, group: GroupId, ctx: &mut Context<Self>) -> Result<bool, Failure> {
+        self.sync_shared(ctx)?;
+        self.sync_own(group, ctx)?;
+        match self.streams.get(&group) {
+            Some(stream) if stream.appended > stream.reported || stream.full => {
+                self.commit_own(group, ctx)
+            }
+            _ => Ok(true),
+        }
+    }
+
+    fn trim(&mut self, group: GroupId, below: u64, ctx: &mut Context<Self>) -> Result<(), Failure> {
+        // The records that justify the trim must be durable before segments are deleted.
+        let is_settled = self.settle(group, ctx)?;
+        let Some(stream) = self.streams.get_mut(&group) else { return Ok(()) };
+        if is_settled || stream.appended == stream.reported {
+            return Ok(stream.journal.trim(below)?);
+        }
+        stream.trim_below = stream.trim_below.max(Some(below));
+        Ok(())
+    }
+
     /// Checks the free space if a check is due, and notifies the watchers.
-    fn check_free_space(&mut self, ctx: &mut Context<Self>) -> Result<(), String> {
+    fn check_free_space(&mut self, ctx: &mut Context<Self>) -> Result<(), Failure> {
         let (now, bytes) = (ctx.node().uptime(), self.subscribers.bytes());
         let reserve = RESERVE_SEGMENTS * self.options.segment_bytes;
         let written = bytes - self.space_check_bytes;
@@ -392,7 +501,7 @@ impl JournalActor {
             // The journal's directory exists only after the first commit.
             if stream.reported > 0 || stream.reported_full {
                 let free = self.disk.available_bytes(&(self.dir)(*group));
-                let is_short = free.map_err(|error| error.to_string())? < reserve;
+                let is_short = free.map_err(JournalError::from)? < reserve;
                 let should = is_short || stream.full;
                 match should {
                     // This repeats, since the watcher may have restarted.
@@ -417,83 +526,16 @@ impl JournalActor {
             watcher.send(me, room);
         }
     }
-
-    fn sync(
-        stream: &mut Stream,
-        subscribers: &JournalSubscribers,
-        ctx: &Context<Self>,
-    ) -> Result<(), String> {
-        if let Some(number) = stream.written.take() {
-            let begun = ctx.node().uptime();
-            stream.journal.sync().map_err(|error| unsynced(&error))?;
-            let took = ctx.node().uptime() - begun;
-            if let Some(extent) = stream.journal.extent() {
-                stream.extent.record_range(extent).map_err(|error| error.to_string())?;
-            }
-            subscribers.synced(took);
-            subscribers.count_commits(stream.group, stream.journal.commits());
-            let number = match is_planted(Bug::LaterRecordsReported) {
-                true => stream.appended,
-                false => number,
-            };
-            stream.reported = number;
-            stream.reply.send(ctx.name(), JournalEvent::Durable(number));
-            if let Some(below) = stream.trim_below.take() {
-                Self::trim_one(stream, below)?;
-            }
-            if took < PREPARE_SYNC_MAX {
-                stream.journal.prepare(PREPARE_BYTES).map_err(|error| error.to_string())?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Makes all appended records durable immediately. Returns false if the disk is full.
-    fn settle(
-        stream: &mut Stream,
-        subscribers: &JournalSubscribers,
-        ctx: &mut Context<Self>,
-    ) -> Result<bool, String> {
-        Self::sync(stream, subscribers, ctx)?;
-        if stream.appended > stream.reported {
-            if !Self::write_one(stream, subscribers, ctx)? {
-                return Ok(false);
-            }
-            Self::sync(stream, subscribers, ctx)?;
-        }
-        Ok(true)
-    }
-
-    fn trim(&mut self, group: GroupId, below: u64, ctx: &mut Context<Self>) -> Result<(), String> {
-        let Some(stream) = self.streams.get_mut(&group) else { return Ok(()) };
-        // The records that justify the trim must be durable before segments are deleted.
-        if !Self::settle(stream, &self.subscribers, ctx)? {
-            stream.trim_below = stream.trim_below.max(Some(below));
-            return Ok(());
-        }
-        Self::trim_one(stream, below)
-    }
-
-    fn trim_one(stream: &mut Stream, below: u64) -> Result<(), String> {
-        let through = below.saturating_sub(1);
-        if let (Some((_, last)), Some(first)) =
-            (stream.journal.extent(), stream.journal.first_after_trim(through))
-        {
-            stream.extent.record_range((first, last)).map_err(|error| error.to_string())?;
-        }
-        let trimmed = stream.journal.trim(through);
-        trimmed.map(drop).map_err(|error| error.to_string())
-    }
 }
 
-/// Returns the fatal error text for a failed sync. A full disk at write time is retried, but a disk
-/// that reports it only at sync time may have lost written data.
-fn unsynced(error: &JournalError) -> String {
+/// Describes a failed sync. A full disk at write time is retried, but a disk that reports it only at
+/// sync time may have lost written data.
+fn unsynced(error: JournalError) -> Failure {
     match error.is_full() {
-        true => format!(
+        true => Failure(format!(
             "{error}, reported only at sync time, so the last write may be lost: make room, and start the node again"
-        ),
-        false => error.to_string(),
+        )),
+        false => error.into(),
     }
 }
 
@@ -521,59 +563,24 @@ impl Actor for JournalActor {
     }
 
     fn receive(&mut self, _: Name, message: JournalMessage, ctx: &mut Context<Self>) {
-        let done = match message {
-            JournalMessage::Open { group, reply } => self.open(group, reply, ctx),
-            JournalMessage::Append { group, number, records, hard_state } => {
-                self.append(group, number, records, hard_state, ctx)
-            }
-            JournalMessage::Trim { group, below } => self.trim(group, below, ctx),
-            JournalMessage::Discard { group, reply } => {
-                let discarded = self.discard(group, ctx).map_err(|error| error.to_string());
-                discarded.map(|()| reply.send(ctx.name(), ()))
-            }
-            JournalMessage::Watch { group, reply } => {
-                self.subscribers.watch(group, reply);
-                Ok(())
-            }
-            JournalMessage::Look { reply } => {
-                // A failed query must not block commits, which detect a full disk themselves.
-                if let Ok(bytes) = self.disk.available_bytes(&self.home) {
-                    self.subscribers.set_free_bytes(bytes);
-                }
-                reply.send(ctx.name(), ());
-                Ok(())
-            }
-        };
-        or_fatal(done, ctx);
+        self.attempt(ctx, |actor, ctx| actor.on_message(message, ctx));
     }
 
     fn flush(&mut self, ctx: &mut Context<Self>) {
-        let written = self.write(ctx);
-        or_fatal(written, ctx);
-        let space_check = self.check_free_space(ctx);
-        or_fatal(space_check, ctx);
+        self.attempt(ctx, |actor, ctx| {
+            actor.write(ctx)?;
+            actor.check_free_space(ctx)
+        });
     }
 
     fn on_timer(&mut self, due: JournalTimer, ctx: &mut Context<Self>) {
-        let done = match due {
-            JournalTimer::Sync(group) | JournalTimer::Again(group) => {
-                match self.streams.get_mut(&group) {
-                    Some(stream) if due == JournalTimer::Sync(group) => {
-                        Self::sync(stream, &self.subscribers, ctx)
-                    }
-                    Some(stream) if stream.written.is_none() => {
-                        Self::settle(stream, &self.subscribers, ctx).map(drop)
-                    }
-                    _ => Ok(()),
-                }
-            }
+        self.attempt(ctx, |actor, ctx| match due {
+            JournalTimer::Sync(group) => actor.sync_own(group, ctx),
+            JournalTimer::SyncShared => actor.sync_shared(ctx),
+            JournalTimer::Again(group) => actor.settle(group, ctx).map(drop),
             JournalTimer::Look => Ok(()),
-        };
-        or_fatal(done, ctx);
+        });
         // Appends that arrived during the sync form the next commit.
-        let written = self.write(ctx);
-        or_fatal(written, ctx);
-        let space_check = self.check_free_space(ctx);
-        or_fatal(space_check, ctx);
+        self.flush(ctx);
     }
 }

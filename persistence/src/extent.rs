@@ -6,6 +6,7 @@
 //! ```text
 //! journal-g<group>-<first>-<last>    an empty file; segments first through last must exist
 //! journal-g<group>-<next>-0          the journal was discarded, and continues with block <next>
+//! journal-shared-<first>-<last>      the same range for the shared journal
 //! ```
 //! An update is a rename, which is atomic and works on a full disk.
 //!
@@ -17,6 +18,7 @@
 //! EXTENT-3. A journal never uses a sequence number again after it was discarded. So the count of a
 //!     directory's commits never falls.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -28,23 +30,39 @@ use crate::journal::{JournalError, commits, segment_name, sequence_of};
 /// First and last segment, by their first sequence numbers. A last of 0 means none.
 type Segments = (u64, u64);
 
-fn name_of(group: GroupId, (first, last): Segments) -> String {
-    format!("journal-{group}-{first:020}-{last:020}")
+/// Identifies one of a node's journals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Owner {
+    Group(GroupId),
+    Shared,
+}
+
+fn name_of(owner: Owner, (first, last): Segments) -> String {
+    match owner {
+        Owner::Group(group) => format!("journal-{group}-{first:020}-{last:020}"),
+        Owner::Shared => format!("journal-shared-{first:020}-{last:020}"),
+    }
 }
 
 /// Parses the name of an extent file. Returns `None` for any other file.
-pub(crate) fn parse(name: &str) -> Option<(GroupId, Segments)> {
-    let mut parts = name.strip_prefix("journal-g")?.splitn(3, '-');
-    let group = GroupId(parts.next()?.parse().ok()?);
+pub(crate) fn parse(name: &str) -> Option<(Owner, Segments)> {
+    let mut parts = name.strip_prefix("journal-")?.splitn(3, '-');
+    let owner = match parts.next()? {
+        "shared" => Owner::Shared,
+        group => Owner::Group(GroupId(group.strip_prefix('g')?.parse().ok()?)),
+    };
     let segments = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-    (name_of(group, segments) == name).then_some((group, segments))
+    (name_of(owner, segments) == name).then_some((owner, segments))
 }
 
-/// Returns the groups whose journals were discarded and not written since, with their commit counts.
-pub(crate) fn discarded(disk: &dyn Disk, home: &Path) -> Result<Vec<(GroupId, u64)>, DiskError> {
-    let names = disk.list(home)?;
+/// Returns the journals that were discarded and not written since, with their commit counts.
+pub(crate) fn discarded(disk: &dyn Disk, home: &Path) -> Result<BTreeMap<Owner, u64>, DiskError> {
+    let names = match disk.list(home) {
+        Err(error) if error.is_not_found() => vec![],
+        names => names?,
+    };
     let empty = names.iter().filter_map(|name| parse(name)).filter(|(_, (_, last))| *last == 0);
-    Ok(empty.filter_map(|(group, (next, _))| Some((group, next.checked_sub(1)?))).collect())
+    Ok(empty.filter_map(|(owner, (next, _))| Some((owner, next.checked_sub(1)?))).collect())
 }
 
 /// Checks that the journal in `dir` has the recorded segments.
@@ -74,13 +92,13 @@ pub(crate) fn check(
 pub(crate) struct Extent {
     disk: Arc<dyn Disk>,
     home: PathBuf,
-    group: GroupId,
+    owner: Owner,
     /// `None` until the extent file exists.
     recorded: Option<Segments>,
 }
 
 impl Extent {
-    /// Loads the extent of `group` from the data directory `home` and checks the journal in `dir`
+    /// Loads the extent of `owner` from the data directory `home` and checks the journal in `dir`
     /// against it. Completes a discard that a crash interrupted.
     ///
     /// # Errors
@@ -88,17 +106,17 @@ impl Extent {
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         home: &Path,
-        group: GroupId,
+        owner: Owner,
         dir: &Path,
     ) -> Result<Extent, JournalError> {
         disk.create_dir_all(home)?;
         // A rename by a killed process may be visible but not durable.
         disk.sync_dir(home)?;
         let names = disk.list(home)?;
-        let of_group = names.iter().filter_map(|name| parse(name)).filter(|(of, _)| *of == group);
-        let recorded = of_group.map(|(_, segments)| segments).max();
+        let own = names.iter().filter_map(|name| parse(name)).filter(|(of, _)| *of == owner);
+        let recorded = own.map(|(_, segments)| segments).max();
         check(disk.as_ref(), dir, recorded.unwrap_or_default())?;
-        let extent = Extent { disk, home: home.into(), group, recorded };
+        let extent = Extent { disk, home: home.into(), owner, recorded };
         extent.remove_discarded(dir)?;
         Ok(extent)
     }
@@ -145,7 +163,7 @@ impl Extent {
         if self.recorded.is_none() {
             let mut file = self.disk.create_temp(&self.home)?;
             file.sync_data()?;
-            file.persist(&self.home.join(name_of(self.group, (0, 0))))?;
+            file.persist(&self.home.join(name_of(self.owner, (0, 0))))?;
             self.disk.sync_dir(&self.home)?;
             self.recorded = Some((0, 0));
         }
@@ -158,7 +176,7 @@ impl Extent {
     /// Returns disk errors. The journal must not be used afterwards.
     pub(crate) fn record_range(&mut self, segments: Segments) -> Result<(), DiskError> {
         if let Some(former) = self.recorded.filter(|former| *former != segments) {
-            let path = |segments| self.home.join(name_of(self.group, segments));
+            let path = |segments| self.home.join(name_of(self.owner, segments));
             self.disk.rename(&path(former), &path(segments))?;
             self.disk.sync_dir(&self.home)?;
             self.recorded = Some(segments);
@@ -174,8 +192,9 @@ mod tests {
     #[test]
     fn names_are_read_as_they_are_written() {
         for segments in [(0, 0), (1, 1), (340, u64::MAX)] {
-            let name = name_of(GroupId(12), segments);
-            assert_eq!(parse(&name), Some((GroupId(12), segments)));
+            for owner in [Owner::Group(GroupId(12)), Owner::Shared] {
+                assert_eq!(parse(&name_of(owner, segments)), Some((owner, segments)));
+            }
         }
         for other in ["journal", "journal-g1", "journal-g1-1-2", "journal-g01-0-0", "identity"] {
             assert_eq!(parse(other), None, "{other}");

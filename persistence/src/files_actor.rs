@@ -15,13 +15,14 @@ use quorate_protocol::{
 use quorate_runtime::{Actor, Context, Sender};
 
 use crate::{
-    actor::{JournalSubscribers, or_fatal},
+    actor::or_fatal,
     disk::{Disk, DiskError},
     files::{Cursor, FileError, Sink, Stamp, dir_of, stamp},
     images::{self, CheckpointWriter, Image},
     layout::Numbered,
     messages::{FileEvent, FilesMessage, Reader, Writer},
     scrub::Scrub,
+    subscribers::JournalSubscribers,
 };
 
 /// Bytes that a long request processes and syncs per step: 1 MiB. Short requests and journal syncs

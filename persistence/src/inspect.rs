@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::disk::{DirLock, Disk, DiskError, Kind, TEMP_PREFIX};
-use crate::extent;
+use crate::extent::{self, Owner};
 use crate::files::{AtomicReader, FileError, read_atomic};
 use crate::images;
 use crate::journal::{self, JournalError};
@@ -11,6 +11,7 @@ use crate::layout::{DataDir, Identity, LayoutError, Numbered};
 use crate::pins::read_pins;
 use crate::real::LOCK_FILE;
 use crate::scrub::Damage;
+use crate::shared;
 
 /// A read-only handle to a data directory. No node can open the directory while it exists.
 #[derive(Debug)]
@@ -94,7 +95,10 @@ impl Inspection {
             }
             Err(other) => Damage { path: dir.into(), offset: 0, what: other.to_string() },
         };
-        self.damage.push(damage);
+        // The shared journal's check reads journals that are also checked alone.
+        if !self.damage.contains(&damage) {
+            self.damage.push(damage);
+        }
     }
 }
 
@@ -155,8 +159,14 @@ fn directory(
                     &format!("{error}; the node learns the members again from its peers"),
                 );
             }
-        } else if let Some((group, segments)) = extent::parse(&name) {
-            let missing = extent::check(disk, &DataDir::journal_in(dir, group.0), segments);
+        } else if let Some((owner, segments)) = extent::parse(&name) {
+            let missing = match owner {
+                Owner::Group(group) => {
+                    extent::check(disk, &DataDir::journal_in(dir, group.0), segments)
+                }
+                Owner::Shared => extent::check(disk, &DataDir::shared_journal_in(dir), segments)
+                    .and_then(|()| shared::check(disk, dir)),
+            };
             found.of_journal(dir, missing);
         } else if !is_atomic(&name) {
             found.note(&path, "not written by a node; skipped");

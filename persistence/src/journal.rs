@@ -66,7 +66,7 @@ use scan::Segment;
 pub(crate) use scan::verify;
 pub use segment::COMMIT_BYTES_MAX;
 use segment::{FRAME_BYTES, HEADER_BYTES};
-pub(crate) use segment::{segment_name, sequence_of};
+pub(crate) use segment::{put_record, records, segment_name, sequence_of};
 
 /// The former name of [`JournalSummary`].
 pub type Looked = JournalSummary;
@@ -211,6 +211,13 @@ impl Journal {
         Ok(())
     }
 
+    /// Drops the records that were appended and not written.
+    pub(crate) fn clear_buffer(&mut self) {
+        self.buffer.truncate(HEADER_BYTES);
+        self.buffer.shrink_to(BUFFER_BYTES_KEPT);
+        self.buffer_mark = 0;
+    }
+
     /// Makes everything appended so far durable: `write`, then `sync`.
     ///
     /// # Errors
@@ -253,9 +260,7 @@ impl Journal {
         match self.write_buffer(preamble) {
             Ok(bytes) => {
                 self.unsynced = Some(Unsynced { bytes, mark: self.buffer_mark });
-                self.buffer.truncate(HEADER_BYTES);
-                self.buffer.shrink_to(BUFFER_BYTES_KEPT);
-                self.buffer_mark = 0;
+                self.clear_buffer();
                 Ok(Committed { bytes: bytes as u64 })
             }
             Err(error) => {

@@ -8,6 +8,8 @@
 //! <dir>/members                  the last known members and their addresses
 //! <dir>/replicas                 the groups that this node has replicas of, once the store is divided
 //! <dir>/journal-g<N>-<first>-<last>   the segments that the journal of group N must have
+//! <dir>/journal-shared-<first>-<last> the same for the shared journal
+//! <dir>/journal/                 the shared journal: the newest records of groups that synced together
 //! <dir>/groups/g<N>/member       this directory's member id in group N, if it joined later
 //! <dir>/groups/g<N>/journal/     the journal of group N
 //! <dir>/groups/g<N>/checkpoint/  its checkpoints, each an atomic file named after an index:
@@ -22,7 +24,6 @@
 //! its promises, so its new directory is not a founder. It becomes a member only when its groups
 //! admit it.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -32,25 +33,28 @@ use quorate_protocol::GroupId;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{DirLock, Disk, DiskError, Kind, remove_leftovers};
-use crate::extent;
+use crate::extent::{self, Owner};
 use crate::files::{FileError, read_atomic, write_atomic};
 use crate::journal::{JournalError, commits};
 use crate::pins::read_pins;
 use crate::quarantine;
 
-/// The identity format that this version writes, and the newest that it reads. It also reads format
-/// 1, in which every directory is a founder.
+/// The identity format of a new directory. This version also reads format 1, in which every
+/// directory is a founder.
 pub const IDENTITY_FORMAT: u32 = 2;
+/// The identity format of a directory with a shared journal, and the newest that this version reads.
+/// Only the number differs. It keeps out older versions, which would overlook that journal's votes.
+pub const IDENTITY_FORMAT_SHARED: u32 = 3;
 
 pub(crate) const IDENTITY_FILE: &str = "identity";
 const LINEAGE_FILE: &str = "lineage";
 /// The file that lists a node's replicas in a divided store.
 pub const REPLICAS_FILE: &str = "replicas";
 
-/// The owner of a data directory. Only [`DataDir::fork`] changes it.
+/// The owner of a data directory. Only [`DataDir::fork`] changes the owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Format of this record, [`IDENTITY_FORMAT`].
+    /// Format of this record: [`IDENTITY_FORMAT`] or [`IDENTITY_FORMAT_SHARED`].
     pub format: u32,
     /// The cluster.
     pub cluster_id: String,
@@ -80,6 +84,17 @@ impl Identity {
         let file = dir.join(IDENTITY_FILE);
         let bytes = read_atomic(disk, &file)?;
         bytes.map(|bytes| decode(&file, &bytes)).transpose()
+    }
+
+    /// Durably raises the identity of `dir`, if it has one, to [`IDENTITY_FORMAT_SHARED`].
+    pub(crate) fn mark_shared(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
+        match Identity::read(disk, dir)? {
+            Some(identity) if identity.format < IDENTITY_FORMAT_SHARED => {
+                let identity = Identity { format: IDENTITY_FORMAT_SHARED, ..identity };
+                identity.write(disk, &dir.join(IDENTITY_FILE))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn write(&self, disk: &dyn Disk, file: &Path) -> Result<(), FileError> {
@@ -174,23 +189,35 @@ impl DataDir {
         self.path.join(LINEAGE_FILE)
     }
 
-    /// Returns the total number of commits in the journals of all groups, including discarded
-    /// ones.
+    /// Returns the total number of commits in all journals, including discarded ones.
     ///
     /// # Errors
     /// Fails if a journal is unreadable.
     pub fn commits(&self, disk: &dyn Disk) -> Result<u64, JournalError> {
-        let names = match disk.list(&self.path.join("groups")) {
+        DataDir::commits_in(disk, &self.path, |group| self.journal(group.0))
+    }
+
+    /// Like [`DataDir::commits`], for the data directory `path`. `dir` returns a group's journal
+    /// directory.
+    ///
+    /// # Errors
+    /// Fails if a journal is unreadable.
+    pub fn commits_in(
+        disk: &dyn Disk,
+        path: &Path,
+        dir: impl Fn(GroupId) -> PathBuf,
+    ) -> Result<u64, JournalError> {
+        let names = match disk.list(&path.join("groups")) {
             Err(error) if error.is_not_found() => vec![],
             names => names?,
         };
         let groups = names.iter().filter_map(|name| name.strip_prefix('g')?.parse().ok());
-        let mut counts: BTreeMap<_, _> = extent::discarded(disk, &self.path)?.into_iter().collect();
-        for group in groups {
-            let count = counts.entry(GroupId(group)).or_default();
-            *count = commits(disk, &self.journal(group))?.max(*count);
+        let mut counts = extent::discarded(disk, path)?;
+        for group in groups.map(GroupId) {
+            let count = counts.entry(Owner::Group(group)).or_default();
+            *count = commits(disk, &dir(group))?.max(*count);
         }
-        Ok(counts.values().sum())
+        Ok(counts.values().sum::<u64>() + commits(disk, &DataDir::shared_journal_in(path))?)
     }
 
     /// Assigns the directory to another cluster. `foreign` lists addresses that do not belong to
@@ -233,6 +260,11 @@ impl DataDir {
     /// Returns the journal directory of `group` in the data directory `path`.
     pub fn journal_in(path: &Path, group: u32) -> PathBuf {
         path.join("groups").join(format!("g{group}")).join("journal")
+    }
+
+    /// Returns the directory of the shared journal in the data directory `path`.
+    pub fn shared_journal_in(path: &Path) -> PathBuf {
+        path.join("journal")
     }
 
     /// The directory of the checkpoints of `group`.
@@ -351,6 +383,10 @@ fn sweep(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
         names => names?,
     };
     let mut removed = remove_leftovers(disk, path)? + remove_leftovers(disk, &groups)?;
+    let shared = DataDir::shared_journal_in(path);
+    if disk.kind(&shared)? == Some(Kind::Dir) {
+        removed += remove_leftovers(disk, &shared)?;
+    }
     for group in names.iter().map(|name| groups.join(name)) {
         for dir in [group.clone(), group.join("journal"), group.join("checkpoint")] {
             if disk.kind(&dir)? == Some(Kind::Dir) {
@@ -402,8 +438,8 @@ fn decode(file: &Path, bytes: &[u8]) -> Result<Identity, FileError> {
         what: "no identity can be read from it",
     };
     let Format { format } = rmp_serde::from_slice(bytes).map_err(unreadable)?;
-    if format > IDENTITY_FORMAT {
-        let (file, known) = (file.to_path_buf(), IDENTITY_FORMAT);
+    if format > IDENTITY_FORMAT_SHARED {
+        let (file, known) = (file.to_path_buf(), IDENTITY_FORMAT_SHARED);
         return Err(FileError::NewerFormat { file, found: format, known });
     }
     rmp_serde::from_slice(bytes).map_err(unreadable)

@@ -11,6 +11,8 @@
 //!   layout    the identity and layout of the data directory
 //!   journal   ordered records, group commit, torn tails; relies only on DISK-1 to DISK-5
 //!   extent    the journal segments that must exist
+//!   tracked   a journal together with its extent
+//!   shared    the journal in which several groups commit with one write and one sync
 //!   files     atomic, streamed files; relies only on DISK-1 to DISK-5
 //!   images    checkpoints: images of parts of a state, and the manifest that references them
 //!   inspect   read-only verification of a directory that is not in use
@@ -21,7 +23,7 @@
 //!
 //! # Invariants
 //! [`disk`] defines the disk guarantees DISK-1 to DISK-6. [`journal`] defines JOURNAL-1 to
-//! JOURNAL-5, and `extent` defines EXTENT-1 to EXTENT-3.
+//! JOURNAL-5, `extent` defines EXTENT-1 to EXTENT-3, and `shared` defines SHARED-1 to SHARED-4.
 //!
 //! # Non-goals
 //! - Retries. After a failed write or sync the journal rejects all calls, and the node exits. Only
@@ -44,12 +46,13 @@ pub mod pins;
 mod quarantine;
 pub mod real;
 mod scrub;
+mod shared;
 pub mod sim;
 mod simulated_full_disk;
+mod subscribers;
+mod tracked;
 
-pub use actor::{
-    JournalActor, JournalSubscribers, JournalTimer, RESERVE_SEGMENTS, SyncTimes, WAITING_BYTES_MAX,
-};
+pub use actor::{JournalActor, JournalTimer, RESERVE_SEGMENTS, WAITING_BYTES_MAX};
 pub use disk::{DirLock, Disk, DiskError, DiskFile, Kind, remove_leftovers};
 pub use files::{
     AtomicReader, Cursor, FileError, Sink, Stamp, read_atomic, remove_atomic, stamp, write_atomic,
@@ -65,8 +68,10 @@ pub use pins::{PINS_FORMAT, encode_pins, read_pins};
 pub use quarantine::{PROTECTED, set_aside, was_set_aside};
 pub use real::RealDisk;
 pub use scrub::{Damage, SCRUB_PAUSE, Scrub};
+pub use shared::look_group;
 pub use sim::{SimCounters, SimDisk};
 pub use simulated_full_disk::{FullDiskSwitch, SwitchableDisk};
+pub use subscribers::{JournalSubscribers, SyncTimes};
 
 /// The former name of [`JournalTimer`].
 pub type Due = JournalTimer;

@@ -48,6 +48,10 @@ pub enum JournalMessage {
         /// Receives the reply. The group's directory may be removed then.
         reply: Sender<()>,
     },
+    /// From a replica whose group has reached
+    /// [`FeatureLevel::GROWTH`](quorate_protocol::FeatureLevel::GROWTH): no older version can run
+    /// this node any more, so its groups may share their commits.
+    Share,
     /// From a group's wiring: report free space to its rsm, across restarts of either actor.
     Watch {
         /// The group that owns the journal.
@@ -63,7 +67,7 @@ pub enum JournalMessage {
     },
 }
 
-quorate_runtime::kinds!(JournalMessage { Open, Append, Trim, Discard, Watch, Look });
+quorate_runtime::kinds!(JournalMessage { Open, Append, Trim, Discard, Share, Watch, Look });
 
 impl fmt::Display for JournalMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -74,6 +78,7 @@ impl fmt::Display for JournalMessage {
             }
             JournalMessage::Trim { group, below } => write!(f, "Trim {group} below={below}"),
             JournalMessage::Discard { group, .. } => write!(f, "Discard {group}"),
+            JournalMessage::Share => f.write_str("Share"),
             JournalMessage::Watch { group, .. } => write!(f, "Watch {group}"),
             JournalMessage::Look { .. } => f.write_str("Look"),
         }

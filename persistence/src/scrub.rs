@@ -15,7 +15,7 @@ use crate::disk::{Disk, DiskError};
 use crate::files::{Cursor, FileError};
 use crate::images;
 use crate::journal::{self, JournalError};
-use crate::layout::Numbered;
+use crate::layout::{DataDir, Numbered};
 
 /// The pause between scrub steps. It limits the scrub to 1 MiB or one segment per second.
 pub const SCRUB_PAUSE: Duration = Duration::from_secs(1);
@@ -41,6 +41,7 @@ impl fmt::Display for Damage {
 /// What to scrub, how fast, and where to report damage.
 pub struct Scrub {
     groups: PathBuf,
+    shared_journal: PathBuf,
     pub(crate) pause: Duration,
     pub(crate) report: Sender<Damage>,
     /// The files remaining in this round.
@@ -63,7 +64,8 @@ impl Scrub {
     /// steps.
     pub fn new(dir: &Path, pause: Duration, report: Sender<Damage>) -> Self {
         let (groups, files) = (dir.join("groups"), VecDeque::new());
-        Scrub { groups, pause, report, files, cursor: None }
+        let shared_journal = DataDir::shared_journal_in(dir);
+        Scrub { groups, shared_journal, pause, report, files, cursor: None }
     }
 
     /// Reads the next `step_bytes` of a checkpoint, or the next segment. Returns any damage found.
@@ -143,16 +145,18 @@ impl Scrub {
             Err(error) if error.is_not_found() => Ok(Vec::new()),
             names => names,
         };
-        for group in names(&self.groups)? {
-            let group = self.groups.join(group);
-            let (journal, checkpoints) = (group.join("journal"), group.join("checkpoint"));
-            let firsts = names(&journal)?;
+        let closed_segments = |journal: &Path| -> Result<Vec<Target>, DiskError> {
+            let firsts = names(journal)?;
             let firsts: Vec<u64> =
                 firsts.iter().filter_map(|name| journal::sequence_of(name)).collect();
-            for pair in firsts.windows(2) {
-                let path = journal.join(journal::segment_name(pair[0]));
-                self.files.push_back(Target::Segment(path, pair[1]));
-            }
+            let path = |first| journal.join(journal::segment_name(first));
+            Ok(firsts.windows(2).map(|pair| Target::Segment(path(pair[0]), pair[1])).collect())
+        };
+        self.files.extend(closed_segments(&self.shared_journal)?);
+        for group in names(&self.groups)? {
+            let group = self.groups.join(group);
+            let checkpoints = group.join("checkpoint");
+            self.files.extend(closed_segments(&group.join("journal"))?);
             for name in names(&checkpoints)? {
                 let path = checkpoints.join(&name);
                 match Numbered::of(&name) {

@@ -210,6 +210,8 @@ bugs! {
     ConfigurationTooEarly = "configuration-too-early",
     /// The migrator deletes a fetched shard before it is durable at the destination.
     DeletedWhenFetched = "deleted-when-fetched",
+    /// The shared journal is trimmed for the group that wrote last, and loses another's tail.
+    SharedTailLost = "shared-tail-lost",
 
     // Members.
 

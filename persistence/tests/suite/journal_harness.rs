@@ -47,6 +47,14 @@ pub(crate) struct Journals {
 
 impl Journals {
     pub(crate) fn run(disk: &SimDisk, test: impl AsyncFnOnce(&Journals)) -> Replies {
+        Journals::run_with(disk, OPTIONS, test)
+    }
+
+    pub(crate) fn run_with(
+        disk: &SimDisk,
+        options: JournalOptions,
+        test: impl AsyncFnOnce(&Journals),
+    ) -> Replies {
         let runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = { runtime }.enable_time().start_paused(true).build().unwrap();
         LocalSet::new().block_on(&runtime, async {
@@ -63,7 +71,7 @@ impl Journals {
             let disk: Arc<dyn Disk> = Arc::new(disk.clone());
             let handle = pending.spawn(move |_| {
                 let dir = |group: GroupId| DataDir::journal_in(Path::new(HOME), group.0);
-                JournalActor::new(disk.clone(), HOME.into(), dir, OPTIONS, counters.clone(), false)
+                JournalActor::new(disk.clone(), HOME.into(), dir, options, counters.clone(), false)
             });
             test(&journals).await;
             journals.settle().await;

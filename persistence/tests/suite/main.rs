@@ -14,6 +14,7 @@ mod layout;
 mod real;
 mod scripts;
 mod scrub;
+mod shared;
 mod sim;
 
 use std::path::{Path, PathBuf};

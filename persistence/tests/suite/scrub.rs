@@ -188,3 +188,17 @@ fn a_process_without_descriptors_has_no_damage() {
     };
     finds_only_with(Bug::ExhaustionTakenForDamage, &disk, read);
 }
+
+#[test]
+fn the_shared_journal_is_scrubbed_too() {
+    let disk = SimDisk::new(1);
+    let dir = DataDir::shared_journal_in(Path::new("/data"));
+    let (mut journal, _) = Journal::open(Arc::new(disk.clone()), &dir, OPTIONS).unwrap();
+    for block in 1..=6 {
+        journal.append(&[7; 500], block).unwrap();
+        journal.commit(b"").unwrap();
+    }
+    let closed = &segments(&disk)[0];
+    disk.flip_bit(closed, 700, 3).unwrap();
+    assert_eq!(scrubbed(&disk).first().map(|damage| &damage.path), Some(closed));
+}

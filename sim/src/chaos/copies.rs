@@ -9,7 +9,7 @@ use std::{
 };
 
 use quorate_cluster::lineage::{Lineage, may_expel};
-use quorate_persistence::{SimDisk, journal};
+use quorate_persistence::{DataDir, SimDisk};
 use quorate_protocol::{Member, NodeId};
 use quorate_runtime::Transport;
 use tokio::time::timeout;
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::{
     checkers::Violation,
     clients::Client,
-    layout::group_dir,
+    layout::{DATA, group_dir},
     world::{Options, World},
 };
 
@@ -74,9 +74,8 @@ impl Copies {
 
     pub(super) fn image(&self, node: NodeId) -> Image {
         let (member, disk) = (self.member(node), copy_of(&self.world.disk(node)));
-        let groups = self.world.groups_on(node).into_iter();
-        let commits = groups.map(|group| journal::commits(&disk, &group_dir(group)));
-        let commits = commits.sum::<Result<u64, _>>().expect("no fault damages a journal");
+        let commits = DataDir::commits_in(&disk, DATA.as_ref(), group_dir);
+        let commits = commits.expect("no fault damages a journal");
         let lineage = self.lineages.get(&member).cloned().unwrap_or_default();
         Image { member, disk, lineage, commits }
     }

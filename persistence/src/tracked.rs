@@ -1,0 +1,93 @@
+//! A journal that keeps its extent up to date (EXTENT-1, EXTENT-2).
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+
+use crate::{
+    disk::Disk,
+    extent::{Extent, Owner},
+    journal::{Journal, JournalError, JournalOptions},
+};
+
+/// Bytes of the next segment to preallocate after a commit. A whole segment would delay later
+/// commits by milliseconds.
+const PREPARE_BYTES: usize = 128 * 1024;
+
+/// Each preallocation step costs a sync. If syncs take longer than this, preallocating the whole
+/// segment at once delays fewer commits.
+const PREPARE_SYNC_MAX: Duration = Duration::from_millis(10);
+
+/// A record, and the highest slot that it refers to.
+pub(crate) type Marked = (Bytes, u64);
+
+/// An open journal and its extent. The methods fail as those of [`Journal`] do.
+pub(crate) struct TrackedJournal {
+    journal: Journal,
+    extent: Extent,
+}
+
+impl TrackedJournal {
+    /// Opens the journal in `dir`, whose extent is in the data directory `home`.
+    pub(crate) fn open(
+        disk: &Arc<dyn Disk>,
+        home: &Path,
+        owner: Owner,
+        dir: &Path,
+        options: JournalOptions,
+    ) -> Result<(TrackedJournal, Vec<Bytes>), JournalError> {
+        let extent = Extent::open(disk.clone(), home, owner, dir)?;
+        let (mut journal, records) = Journal::open(disk.clone(), dir, options)?;
+        journal.continue_at(extent.sequence_min());
+        Ok((TrackedJournal { journal, extent }, records))
+    }
+
+    pub(crate) fn commits(&self) -> u64 {
+        self.journal.commits()
+    }
+
+    pub(crate) fn bytes_on_disk(&self) -> u64 {
+        self.journal.stats().bytes_on_disk
+    }
+
+    /// Writes the records as one block, and returns its size. If the disk is full, nothing has
+    /// changed.
+    pub(crate) fn write<'a>(
+        &mut self,
+        records: impl IntoIterator<Item = &'a Marked>,
+        preamble: &[u8],
+    ) -> Result<u64, JournalError> {
+        self.extent.begin()?;
+        for (record, mark) in records {
+            self.journal.append(record, *mark)?;
+        }
+        let written = self.journal.write(preamble);
+        self.journal.clear_buffer();
+        Ok(written?.bytes)
+    }
+
+    /// Makes the written block durable.
+    pub(crate) fn sync(&mut self) -> Result<(), JournalError> {
+        self.journal.sync()?;
+        match self.journal.extent() {
+            Some(segments) => Ok(self.extent.record_range(segments)?),
+            None => Ok(()),
+        }
+    }
+
+    /// Preallocates a part of the next segment, after a sync that `took` this long.
+    pub(crate) fn prepare(&mut self, took: Duration) -> Result<(), JournalError> {
+        if took < PREPARE_SYNC_MAX { self.journal.prepare(PREPARE_BYTES) } else { Ok(()) }
+    }
+
+    /// Drops leading segments whose marks are all below `below`.
+    pub(crate) fn trim(&mut self, below: u64) -> Result<(), JournalError> {
+        let through = below.saturating_sub(1);
+        if let (Some((_, last)), Some(first)) =
+            (self.journal.extent(), self.journal.first_after_trim(through))
+        {
+            self.extent.record_range((first, last))?;
+        }
+        self.journal.trim(through).map(drop)
+    }
+}
