@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 /// | 10 | 121db9b | `UsersChanged` and `UsersKnown` between gateways |
 /// | 11 | d5019e8 | histories in handshakes; the frames `Commits` and `Outdated` |
 /// | 12 | 33573d9 | `Loans` between kvservers; the operation `Fetch`, and the errors of loans |
-/// | 13 | | the messages of a store that grows |
+/// | 13 | 44caa65 | `Report` between placement actors; `Listening` and `Relayed` between gateways; the plan; copies of served shards |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -58,7 +58,7 @@ impl fmt::Display for Protocol {
 /// | 1 | 99b384f | times to live, transactions, databases, scripts, and versions that are never reused |
 /// | 2 | 1281da0 | commands encoded by number; fixes to commands that differed from Redis; scripts have the same permissions as in Redis |
 /// | 3 | 33573d9 | operations on keys of several shards and groups |
-/// | 4 | | a store is divided, its groups change, and its shards move while it serves |
+/// | 4 | 44caa65 | a store is divided, its groups change, and its shards move while it serves |
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

@@ -1,4 +1,4 @@
-//! A store grows from three nodes to six and back, under load, as docs/shards.md tells it.
+//! A store grows from three nodes to six and back, under load, as docs/growing.md tells it.
 //!
 //! `QUORATE_GROWTH_KEYS=1000000` runs the story at full size. `--nocapture` shows its figures.
 

@@ -1,1 +1,220 @@
+//! The planner's decisions, on a cluster that carries out every step at once.
 
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use quorate_protocol::{Change, Configuration as Members, Division, FeatureLevel, GroupId, NodeId};
+use quorate_shardmaster::{Configuration, Plan, Stage};
+
+use crate::{
+    Config, ReplicaReport, Report, ShardsReport, Size, members,
+    overview::{Heard, MASTERS, Overview},
+    planner::{Planner, Step},
+};
+
+const MIB: u64 = 1024 * 1024;
+
+struct Cluster {
+    plan: Plan,
+    configuration: Configuration,
+    members: Members,
+    down: BTreeSet<NodeId>,
+    /// The nodes that have given up on those that are down.
+    impatient: BTreeSet<NodeId>,
+    /// The bytes of each hash slot.
+    bytes: fn(u16) -> u64,
+    nodes: BTreeMap<NodeId, Heard>,
+}
+
+fn nodes(numbers: impl IntoIterator<Item = u32>) -> Vec<NodeId> {
+    numbers.into_iter().map(NodeId).collect()
+}
+
+impl Cluster {
+    /// Three nodes that have divided their store, and were joined by others.
+    fn of(count: u32, bytes: fn(u16) -> u64) -> Cluster {
+        let (plan, configuration, down, impatient, heard) = Default::default();
+        let members = Members::of(nodes(1..=count));
+        let mut cluster =
+            Cluster { plan, configuration, members, down, impatient, bytes, nodes: heard };
+        cluster.settle();
+        cluster
+    }
+
+    fn view(&self) -> Overview<'_> {
+        let Cluster { plan, configuration, members, nodes, .. } = self;
+        Overview { plan, configuration, cluster: members, nodes }
+    }
+
+    /// Has every node report that it has done what the plan says.
+    fn report(&mut self) {
+        let size = |shard: quorate_shardmaster::ShardId| {
+            let slots = shard.slots(self.configuration.shards()).map(self.bytes);
+            (shard, Size { total: slots.clone().sum(), heaviest: slots.max().unwrap_or_default() })
+        };
+        let replica = |node: NodeId, members: Members| ReplicaReport {
+            name: Some(node),
+            members,
+            is_ready: true,
+            level: FeatureLevel::GROWTH,
+            ..ReplicaReport::default()
+        };
+        let heard = |node: NodeId| {
+            let own = self.plan.groups.iter().filter(|(_, at)| at.hosts().any(|host| host == node));
+            let own = own.map(|(group, at)| {
+                let sizes = self.configuration.shards_of(*group).map(size).collect();
+                let shards = ShardsReport {
+                    configuration: self.configuration.number,
+                    sizes,
+                    ..ShardsReport::default()
+                };
+                (
+                    *group,
+                    ReplicaReport {
+                        shards: Some(shards),
+                        ..replica(node, Members::of(at.hosts()))
+                    },
+                )
+            });
+            let replicas = own.chain([(MASTERS, replica(node, self.members.clone()))]).collect();
+            let lost =
+                self.down.iter().copied().filter(|_| self.impatient.contains(&node)).collect();
+            let report = Arc::new(Report { replicas, lost, ..Report::default() });
+            let silence = Duration::from_secs(if self.down.contains(&node) { 60 } else { 0 });
+            (node, Heard { earlier: report.clone(), report, silence, has_reported: true })
+        };
+        self.nodes = self.members.voters.iter().copied().map(heard).collect();
+    }
+
+    fn next(&self) -> Option<Step> {
+        let config = Config {
+            me: NodeId(1),
+            groups: [(GroupId(1), nodes(1..=3))].into(),
+            is_sharded: false,
+            shards: 64,
+        };
+        let unused = self.view().groups_in(Stage::Dissolving).collect();
+        let division =
+            Division { voters: nodes(1..=3).into_iter().collect(), ..Division::default() };
+        Planner { config: &config, view: self.view(), unused }.next(&division)
+    }
+
+    /// Takes steps until there is none. Returns how many shards have changed their group.
+    fn settle(&mut self) -> usize {
+        let mut moved = 0;
+        for _ in 0..500 {
+            self.report();
+            let live = self.members.voters.iter().find(|node| !self.down.contains(node));
+            if let Some(change @ Change::Remove(_)) =
+                members::change(self.view(), MASTERS, *live.unwrap())
+            {
+                self.members = self.members.after(&change).unwrap();
+                continue;
+            }
+            let Some(Step { plan, configuration, .. }) = self.next() else { return moved };
+            if configuration.shards() == self.configuration.shards() {
+                moved += configuration
+                    .owners
+                    .iter()
+                    .zip(&self.configuration.owners)
+                    .filter(|(new, old)| new != old)
+                    .count();
+            }
+            (self.plan, self.configuration) = (plan, configuration);
+        }
+        panic!("the plan does not come to rest: {:?}", self.next());
+    }
+
+    /// The lowest and highest value among the nodes.
+    fn range(&self, of: fn(&crate::NodeLoad) -> u64) -> (u64, u64) {
+        let all = crate::Progress::of(self.view()).nodes;
+        (all.iter().map(of).min().unwrap(), all.iter().map(of).max().unwrap())
+    }
+
+    fn check_even(&self) {
+        let (count, groups) = (self.members.voters.len(), &self.plan.groups);
+        assert_eq!(groups.len(), if count > 3 { count } else { 1 });
+        assert!(groups.values().all(|at| at.nodes.len() == 3));
+        let firsts: BTreeSet<NodeId> = groups.values().map(|at| at.nodes[0]).collect();
+        assert_eq!(firsts.len(), groups.len(), "no node leads two groups");
+        let (least, most) = self.range(|node| node.bytes);
+        assert!(most * 4 <= least * 5, "{count} nodes hold from {least} to {most} bytes");
+    }
+}
+
+#[test]
+fn nodes_are_even_after_each_one_that_joins_or_leaves() {
+    let mut cluster = Cluster::of(3, |slot| 1000 + u64::from(slot % 7));
+    for node in nodes(4..=9) {
+        cluster.members.voters.insert(node);
+        let (moved, shards) = (cluster.settle(), cluster.configuration.owners.len());
+        cluster.check_even();
+        assert!(
+            node.0 == 4 || moved <= 2 * shards / node.0 as usize,
+            "{moved} of {shards} shards for {node}"
+        );
+    }
+    for node in nodes([2, 9, 1, 5, 7, 3]) {
+        cluster.plan.leaving.insert(node);
+        cluster.settle();
+        assert_eq!(cluster.members.member_at(node), None);
+        cluster.check_even();
+    }
+}
+
+#[test]
+fn shards_split_for_heavy_slots_side_by_side_and_not_for_one() {
+    let one = Cluster::of(4, |slot| if slot == 7 { 100 * MIB } else { 1000 });
+    assert_eq!(one.configuration.shards(), 64);
+    let many = Cluster::of(4, |slot| if slot < 256 { MIB } else { 1000 });
+    assert_eq!(many.configuration.shards(), 512);
+    many.check_even();
+}
+
+#[test]
+fn a_node_is_lost_only_if_a_majority_says_so_and_the_others_can_hold_its_replicas() {
+    let lose = |count: u32, impatient: &[u32]| {
+        let mut cluster = Cluster::of(count, |_| 1000);
+        cluster.down.insert(NodeId(1));
+        cluster.impatient = nodes(impatient.iter().copied()).into_iter().collect();
+        cluster.settle();
+        cluster.members.voters.len()
+    };
+    assert_eq!(lose(5, &[2, 3]), 5);
+    assert_eq!(lose(5, &[2, 3, 4]), 4);
+    assert_eq!(lose(3, &[2, 3]), 3);
+}
+
+#[test]
+fn a_pause_begins_no_move() {
+    let mut cluster = Cluster::of(4, |_| 1000);
+    cluster.plan.is_paused = true;
+    cluster.plan.leaving.insert(NodeId(1));
+    cluster.members.voters.insert(NodeId(5));
+    let before = cluster.plan.clone();
+    cluster.settle();
+    assert_eq!(cluster.plan, before);
+}
+
+/// PLACEMENT-2.
+#[test]
+fn a_voter_goes_only_after_its_successor_votes_and_a_majority_answers() {
+    let group = GroupId(1);
+    let change = |voters: &[u32], down: &[u32]| {
+        let mut cluster = Cluster::of(3, |_| 1000);
+        cluster.members.voters.insert(NodeId(4));
+        cluster.plan.groups.get_mut(&group).unwrap().nodes = nodes([1, 2, 4]);
+        cluster.down = nodes(down.iter().copied()).into_iter().collect();
+        cluster.report();
+        let own = &mut cluster.nodes.get_mut(&NodeId(1)).unwrap().report;
+        Arc::make_mut(own).replicas.get_mut(&group).unwrap().members =
+            Members::of(nodes(voters.iter().copied()));
+        members::change(cluster.view(), group, NodeId(1))
+    };
+    assert_eq!(change(&[1, 2, 3, 4], &[]), Some(Change::Remove(NodeId(3))));
+    assert_eq!(change(&[1, 2, 3], &[]), None, "n4 does not vote yet");
+    assert_eq!(change(&[1, 2, 3, 4], &[2, 4]), None, "n1 would be alone");
+}

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
-use quorate_kvserver::{Command as ToMachine, Op, Reply as OfMachine, View};
+use quorate_kvserver::{Command as ToMachine, Reply as OfMachine, View};
 use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_rsm::{Answers, Message as ToRsm, Outcome, Placing, Request, Status, Submit};
 use quorate_shardmaster::{Command, Configuration, Reply, ShardId};
@@ -129,7 +129,7 @@ async fn learn(world: &World) -> Result<(), Violation> {
                     ask(|reply| rsm.send(rsm.name(), ToRsm::Submit(read(reply)))).await.is_some()
                 }
                 (_, Some(replica)) => {
-                    let command = ToMachine::Op(Op::command(["dbsize"]));
+                    let command = ToMachine::View;
                     let (client_id, serial, acked_below, after) = (0, 0, 0, 0);
                     let request = Request { client_id, serial, acked_below, after, command };
                     let requests = vec![(0, request)];
