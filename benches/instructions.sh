@@ -2,8 +2,11 @@
 # What a put or a get costs: the instructions that three nodes carry out for each, in user mode, counted by callgrind. Unlike
 # times, they hardly depend on what else the machine does, so a change of one part in a hundred shows.
 #
+# One client sends batches of a fixed size, since the cost of an operation depends on its batch. It asks each node in turn, so
+# it does not matter which of them leads.
+#
 # Arguments: two programs to compare, the older one first. With none: that of this checkout alone.
-# Environment: WORKLOAD (put or get), ENGINE, SHARD_GROUPS (to divide the store), CLIENTS, SECONDS_EACH, ROWS, DIR (where the data goes), KEEP=1, SKIP_BUILD=1.
+# Environment: WORKLOAD (put or get), ENGINE, SHARD_GROUPS (to divide the store), BATCH, BATCHES (for each node), ROWS, DIR (where the data goes), KEEP=1, SKIP_BUILD=1.
 set -euo pipefail
 programs=()
 measured=()
@@ -12,18 +15,22 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 engine=${ENGINE:-raft}
 workload=${WORKLOAD:-put}
-clients=${CLIENTS:-64}
-seconds=${SECONDS_EACH:-15}
+batch=${BATCH:-64}
+batches=${BATCHES:-100}
 rows=${ROWS:-40}
 
 need valgrind valgrind
+need redis-benchmark redis-tools
 ((${#programs[@]})) || SKIP_BUILD=${SKIP_BUILD:-} build
 ((${#programs[@]})) || programs=("$PWD/$quorate")
 make_work
 
+# Sends this command to each node, in so many batches.
 load() {
-  "${programs[-1]}" bench --json --workload "$workload" --clients "$clients" --seconds "$1" \
-    --node "${quorate_nodes[$engine]}" 2>>"$work/load.log"
+  local node
+  for node in ${quorate_nodes[$engine]//,/ }; do
+    redis-benchmark -h "${node%:*}" -p "${node##*:}" -q -c 1 -P "$batch" -n $(($2 * batch)) -r 1000 -d 100 -t "$1" &>>"$work/load.log"
+  done
 }
 
 for program in "${programs[@]}"; do
@@ -34,9 +41,10 @@ for program in "${programs[@]}"; do
   quorate="valgrind --tool=callgrind --trace-children=yes --callgrind-out-file=$counts/%p $program"
   start_quorate "$engine" --faults false ${SHARD_GROUPS:+--groups "$SHARD_GROUPS"}
   nodes=("${quorate_pids[$engine,1]}" "${quorate_pids[$engine,2]}" "${quorate_pids[$engine,3]}")
-  load 5 >/dev/null
+  load set $((2000 / batch + 1))
   callgrind_control --zero "${nodes[@]}" &>>"$work/load.log"
-  load "$seconds" | field ops >"$counts/operations"
+  load "${workload/put/set}" "$batches"
+  echo $((3 * batches * batch)) >"$counts/operations"
   callgrind_control --dump "${nodes[@]}" &>>"$work/load.log"
   stop_quorate "$engine"
   echo "$program done" >&2
