@@ -212,6 +212,14 @@ bugs! {
     DeletedWhenFetched = "deleted-when-fetched",
     /// The shared journal is trimmed for the group that wrote last, and loses another's tail.
     SharedTailLost = "shared-tail-lost",
+    /// The new owner serves a shard after the first round of its copy, while the old one does too.
+    CopyServed = "copy-served",
+    /// A key that is written while its shard is copied keeps its old value, and nothing checks the size.
+    WriteNotHandedOver = "write-not-handed-over",
+    /// A key that is deleted while its shard is copied stays in the copy, and nothing checks the size.
+    DeletionNotHandedOver = "deletion-not-handed-over",
+    /// A session that changes while its shard is copied keeps its old replies.
+    SessionNotHandedOver = "session-not-handed-over",
 
     // Members.
 

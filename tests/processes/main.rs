@@ -30,6 +30,7 @@ mod manual;
 mod members;
 mod messages;
 mod monitoring;
+mod moves;
 mod nemesis;
 mod operators;
 mod page;

@@ -168,6 +168,7 @@ fn empty_piece(shard: ShardId, number: u64) -> Piece {
         next: None,
         total,
         extras: PieceExtras::default(),
+        round: None,
     }
 }
 

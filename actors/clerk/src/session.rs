@@ -23,6 +23,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(crate) const FORMATION: Duration = Duration::from_millis(500);
 /// The first pause before a retry while a shard moves.
 const DETOUR: Duration = Duration::from_millis(4);
+/// So many redirections get that pause. They last about as long as a shard may be unserved.
+const QUICK_DETOURS: u32 = 24;
 /// The bits of a token that number the attempt. The serial has the other 48.
 const ATTEMPT_BITS: u32 = 16;
 /// Attempts from this one on share a token, so no answer proves that one of them had no effect.
@@ -179,7 +181,7 @@ impl Attempts {
 
     /// Whether a retry should go to another server: this one is silent, or keeps redirecting.
     pub(crate) fn doubts_server(&self) -> bool {
-        self.is_last_in_doubt || self.detours % 8 == 7
+        self.is_last_in_doubt || self.detours > QUICK_DETOURS && self.detours % 8 == 7
     }
 
     /// Begins an attempt.
@@ -242,7 +244,7 @@ impl Attempts {
                 self.detours += 1;
                 let pause = match self.detours {
                     1 => Duration::ZERO,
-                    detours => DETOUR * (1 << detours.min(5)) / 4,
+                    detours => DETOUR * (1 << detours.saturating_sub(QUICK_DETOURS).min(3)),
                 };
                 Decision::Redirect { ask, number, pause }
             }

@@ -14,8 +14,9 @@
 //! # Shards
 //! In a sharded cluster (6.824 2015, Lab 4B), a group's machine consists of the store and a table
 //! of the group's shards (`shards/`). The group adopts configurations one by one, as log entries.
-//! It gives up a shard when the new owner requests it, sends it in pieces with its client sessions,
-//! and deletes it after it has arrived. `actors/migrator` drives the transfer.
+//! It sends a shard in pieces with its client sessions while it serves it. It then gives the shard
+//! up, sends what has changed, and deletes it after it has arrived. `actors/migrator` drives the
+//! transfer.
 //!
 //! # Keys of several groups
 //! An operation may have any keys. Its group borrows those of other groups (`loans/`). A clerk
@@ -50,6 +51,7 @@
 //!     session expires an hour after its last operation.
 //! KV-11. Collection items are accessed only at valid indexes.
 //! KV-12. A collection is modified only as its own type, and an empty collection is removed.
+//! KV-13. A key or session that changes during a round of its shard's copy travels in the next one.
 
 mod actor;
 pub mod backup;
@@ -90,8 +92,8 @@ pub use offline::{KeyRecord, OfflineStore};
 pub use once::{KEPT_ANSWER_BYTES_MAX, client_id};
 pub use request::{Message, Served};
 pub use shards::{
-    Command, Cursor, Holdings, Load, Machine, Moving, Pair, PairExtras, Phase, Piece, PieceExtras,
-    View,
+    Command, Cursor, Holdings, LARGE_KEY_BYTES, LargeKey, Load, Machine, Moving, Pair, PairExtras,
+    Phase, Piece, PieceExtras, PieceRound, ROUNDS_MAX, View,
 };
 pub use snapshot::{CHUNK_BYTES_MAX, Chunks, DecodeError, FORMAT, Restore, Snapshot};
 pub use store::{

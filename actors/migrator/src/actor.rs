@@ -69,6 +69,7 @@ impl Effects<Migrator> for Wiring {
             Outbound::Migrator(group, node, message) => {
                 self.migrators.send(me, group, node, message);
             }
+            Outbound::Warning(text) => tracing::warn!(actor = %me, "{text}"),
             Outbound::Master(node, message) => {
                 self.masters.send(me, GroupId(0), node, message);
             }

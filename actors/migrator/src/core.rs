@@ -1,16 +1,17 @@
 //! The migrator's state machine.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
-
-use quorate_kvserver::{Command, Cursor, Moving, Phase, Reply, View};
-use quorate_protocol::{
-    Core, GroupId, Name, Never, NodeId, Out,
-    planted_bugs::{Bug, is_planted},
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
 };
+
+use quorate_kvserver::{Command, Cursor, KvError, Moving, Phase, Reply, View};
+use quorate_protocol::{Core, FeatureLevel, GroupId, Name, Never, NodeId, Out};
 use quorate_rsm::{Answers, Outcome, StateChanged};
 use quorate_shardmaster::{Configuration, Message as ToMaster, ShardId};
 
-use crate::messages::Message;
+use crate::{configurations::Skip, messages::Message};
 
 /// Default approximate size of a piece, in bytes.
 pub const PIECE_BYTES: u32 = 256 * 1024;
@@ -40,10 +41,11 @@ pub struct Config {
     pub nodes: Vec<NodeId>,
     /// Maximum number of concurrent shard transfers.
     pub transfers: usize,
-    /// Approximate limit on the total bytes of those shards, which are unavailable in transit. Two
+    /// Approximate limit on the total bytes of those shards, which may be unavailable in transit. Two
     /// transfers are always allowed, regardless of size.
     pub transfer_bytes: u64,
-    /// Maximum number of pieces per shard that are submitted but not yet applied.
+    /// Maximum number of pieces per shard that are submitted but not yet applied. The first rounds
+    /// of all shards together have half as many, because clients wait behind them.
     pub pieces: usize,
     /// Approximate size of a piece, in bytes.
     pub piece_bytes: u32,
@@ -58,6 +60,8 @@ pub enum Timer {
     Soon,
     /// Resends the pending request to the shardmaster.
     Poll,
+    /// Stops waiting for further configurations to skip.
+    Skip,
 }
 
 /// The migrator's outgoing messages, by receiver.
@@ -85,6 +89,8 @@ pub enum Outbound {
     Migrator(GroupId, NodeId, Message),
     /// To the shardmaster on a node.
     Master(NodeId, ToMaster),
+    /// To the node's log, for the operator.
+    Warning(String),
 }
 
 /// An incoming shard transfer.
@@ -103,6 +109,8 @@ pub(crate) struct Transfer {
     pub(crate) pausing: bool,
     /// Number of pieces submitted but not yet applied.
     pub(crate) submitted: usize,
+    /// Whether the source group served the shard when it made the last piece.
+    pub(crate) is_served: bool,
     /// Remaining bytes, if known.
     pub(crate) bytes: Option<u64>,
     /// Whether the transfer has made no progress since the timer was set.
@@ -116,6 +124,8 @@ pub(crate) struct Deferral {
     pub(crate) times: u32,
     /// The source node to try next, if any node has replied.
     pub(crate) source: Option<usize>,
+    /// Whether a request had no reply. The source group may have given the shard up for it.
+    pub(crate) was_silent: bool,
 }
 
 /// The purpose of a pending rsm request.
@@ -127,7 +137,9 @@ pub(crate) enum Purpose {
     Piece(Pull),
     /// Gives up a shard that another migrator has requested.
     GiveUp(Pull),
-    /// Adopts the next configuration.
+    /// Begins a round that another migrator has requested.
+    Round(Pull),
+    /// Adopts the next configuration, or a later one.
     Configure,
     /// Stores a piece. `last` marks the shard's final piece.
     Receive { shard: ShardId, number: u64, last: bool },
@@ -162,6 +174,8 @@ pub struct Migrator {
     pub(crate) view_query: Option<bool>,
     /// The next configuration, once it is known.
     pub(crate) next: Option<Arc<Configuration>>,
+    /// The configurations before `next` that the group can skip.
+    pub(crate) skip: Option<Skip>,
     /// The configuration number whose successor was requested from `master`.
     pub(crate) awaiting: Option<u64>,
     pub(crate) master: usize,
@@ -170,6 +184,12 @@ pub struct Migrator {
     pub(crate) shard_bytes_estimate: u64,
     /// Shards that were deferred in favour of others.
     pub(crate) deferred: BTreeMap<ShardId, Deferral>,
+    /// Requests that wait until lent keys are back and their shard is given up.
+    pub(crate) held: BTreeMap<ShardId, Pull>,
+    /// When each group first requested a shard without rounds.
+    pub(crate) without_rounds: BTreeMap<GroupId, Duration>,
+    /// The moving shards, with their configurations, whose keys a warning has named.
+    pub(crate) warned: BTreeSet<(ShardId, u64)>,
     /// Whether the progress timer is set. `marked` is the newest token at its previous expiry.
     pub(crate) watching: bool,
     pub(crate) marked: u64,
@@ -195,10 +215,14 @@ impl Migrator {
             view: View::default(),
             view_query: None,
             next: None,
+            skip: None,
             awaiting: None,
             transfers: BTreeMap::new(),
             shard_bytes_estimate: PIECE_BYTES.into(),
             deferred: BTreeMap::new(),
+            held: BTreeMap::new(),
+            without_rounds: BTreeMap::new(),
+            warned: BTreeSet::new(),
             watching: false,
             marked: 0,
             quiet: 0,
@@ -256,7 +280,15 @@ impl Migrator {
     }
 
     fn is_busy(&self) -> bool {
-        !self.open.is_empty() || !self.view.moving.is_empty() || self.next.is_some()
+        !self.open.is_empty()
+            || !self.view.moving.is_empty()
+            || self.next.is_some()
+            || self.skip.is_some()
+    }
+
+    /// Whether the group can receive shards in rounds, and skip configurations.
+    pub(crate) fn has_growth(&self) -> bool {
+        self.view.level >= FeatureLevel::GROWTH
     }
 
     pub(crate) fn acts(&self) -> bool {
@@ -268,7 +300,7 @@ impl Migrator {
         }
     }
 
-    fn awaited(&self) -> impl Iterator<Item = (&Moving, &Cursor)> {
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = (&Moving, &Cursor)> {
         self.view.moving.iter().filter_map(|moving| match &moving.phase {
             Phase::Awaited { cursor, .. } => Some((moving, cursor)),
             _ => None,
@@ -276,78 +308,16 @@ impl Migrator {
     }
 
     /// Takes the next step based on the local view.
-    fn advance(&mut self, out: &mut Out<Self>) {
-        let View { number, .. } = self.view;
-        if self.next.as_ref().is_some_and(|next| next.number <= number) {
-            self.next = None;
-        }
+    pub(crate) fn advance(&mut self, out: &mut Out<Self>) {
         // Every replica follows the configurations, so the next leader knows them.
-        if self.next.is_none() && self.awaiting != Some(number) {
-            self.ask_master(out);
-        }
+        self.follow_master(out);
+        self.release_held(out);
+        self.warn_of_large_keys(out);
         if !self.acts() {
             return;
         }
         self.configure(out);
         self.start_transfers(out);
-    }
-
-    fn ask_master(&mut self, out: &mut Out<Self>) {
-        let Some(node) = self.config.masters.get(self.master).copied() else { return };
-        let above = self.view.number;
-        self.awaiting = Some(above);
-        out.send(Outbound::Master(node, ToMaster::Await { above, next: true }));
-        if node != self.config.me {
-            out.set_timer(Timer::Poll, self.config.poll, self.config.poll * 2);
-        }
-    }
-
-    fn configure(&mut self, out: &mut Out<Self>) {
-        let under_way = self.open.values().any(|open| matches!(open, Purpose::Configure));
-        let complete = self.awaited().next().is_none() || is_planted(Bug::ConfigurationTooEarly);
-        if let (Some(next), true, false) = (&self.next, complete, under_way) {
-            // The state machine requires that a returning shard has been handed over first.
-            let next = next.clone();
-            self.submit(Purpose::Configure, Command::Configure(next), out);
-        }
-    }
-
-    /// Starts transfers for awaited shards, a few at a time. Deferred shards go last, because their
-    /// source group may be permanently down.
-    pub(crate) fn start_transfers(&mut self, out: &mut Out<Self>) {
-        let awaited: BTreeMap<ShardId, u64> =
-            self.awaited().map(|(moving, _)| (moving.shard, moving.number)).collect();
-        self.transfers.retain(|shard, transfer| awaited.get(shard) == Some(&transfer.number));
-        self.deferred.retain(|shard, _| awaited.contains_key(shard));
-        let free = self.free();
-        let deferred = |shard: &ShardId| self.deferred.get(shard).copied().unwrap_or_default();
-        let new = self.awaited().filter(|(moving, _)| !self.transfers.contains_key(&moving.shard));
-        let mut new: Vec<(&Moving, &Cursor)> = new.collect();
-        new.sort_by_key(|(moving, _)| deferred(&moving.shard).times);
-        let new: Vec<(ShardId, Transfer)> = new
-            .into_iter()
-            .take(free)
-            .map(|(moving, cursor)| {
-                let nodes = moving.nodes.clone();
-                let own = nodes.iter().position(|node| *node == self.config.me);
-                let source = own.filter(|_| self.quiet < 2).unwrap_or(self.turn);
-                let transfer = Transfer {
-                    number: moving.number,
-                    from: moving.other,
-                    source: deferred(&moving.shard).source.unwrap_or(source),
-                    nodes,
-                    next: Some(cursor.clone()),
-                    pending: None,
-                    pausing: false,
-                    submitted: 0,
-                    bytes: None,
-                    quiet: false,
-                };
-                (moving.shard, transfer)
-            })
-            .collect();
-        self.transfers.extend(new);
-        self.pull_all(out);
     }
 
     fn on_answers(&mut self, answers: Answers<Reply>, out: &mut Out<Self>) {
@@ -362,7 +332,7 @@ impl Migrator {
             // pending.
             if reply.is_none() {
                 match purpose {
-                    Purpose::GiveUp(pull) | Purpose::Piece(pull) => {
+                    Purpose::GiveUp(pull) | Purpose::Round(pull) | Purpose::Piece(pull) => {
                         Migrator::answer(&pull, None, out);
                     }
                     // The timer will restart the transfer from the state in the log.
@@ -394,6 +364,11 @@ impl Migrator {
                     true => self.read_piece(pull, out),
                     false => Migrator::answer(&pull, None, out),
                 },
+                Purpose::Round(pull) => match reply {
+                    Some(Reply::Error(KvError::FeatureLevel { .. })) => self.give_up(pull, out),
+                    _ if done => self.read_piece(pull, out),
+                    _ => self.hold(pull, out),
+                },
                 Purpose::Piece(pull) => {
                     let piece = match reply {
                         Some(Reply::Piece(piece)) => piece,
@@ -412,7 +387,7 @@ impl Migrator {
     /// Retries sources that had no piece ready, unless other shards are waiting.
     fn on_soon(&mut self, out: &mut Out<Self>) {
         let waiting = self.awaited().count().saturating_sub(self.transfers.len());
-        let idle = |t: &Transfer| t.pausing && t.submitted == 0;
+        let idle = |t: &Transfer| t.pausing && t.submitted == 0 && t.next == Some(Cursor::Start);
         let idle = self.transfers.iter().filter(|(_, transfer)| idle(transfer));
         let idle: Vec<(ShardId, usize)> =
             idle.map(|(shard, transfer)| (*shard, transfer.source)).collect();
@@ -423,6 +398,10 @@ impl Migrator {
         }
         for transfer in self.transfers.values_mut() {
             transfer.pausing = false;
+        }
+        // The source may wait for this group's feature level, which rises without a notice.
+        if !self.has_growth() {
+            self.query_view(out);
         }
         match self.acts() {
             true => self.start_transfers(out),
@@ -501,16 +480,7 @@ impl Core for Migrator {
                 self.awaiting = None;
                 self.advance(out);
             }
-            Message::Told(configuration) => {
-                self.awaiting = None;
-                if configuration.number == self.view.number + 1 {
-                    self.next = Some(configuration);
-                    out.cancel_timer(Timer::Poll);
-                    self.quiet = 0;
-                    self.watch(out);
-                }
-                self.advance(out);
-            }
+            Message::Told(configuration) => self.on_told(configuration, out),
             Message::Pull { question, shard, number, after } => {
                 self.on_pull(Pull { from, question, shard, number, after }, out);
             }
@@ -524,12 +494,8 @@ impl Core for Migrator {
         match timer {
             Timer::Again => self.on_again(out),
             Timer::Soon => self.on_soon(out),
-            Timer::Poll => {
-                if self.next.is_none() {
-                    self.master = (self.master + 1) % self.config.masters.len().max(1);
-                    self.ask_master(out);
-                }
-            }
+            Timer::Poll => self.on_poll(out),
+            Timer::Skip => self.on_skip(out),
         }
     }
 

@@ -8,8 +8,12 @@
 //!      | <- Await 6 --- |                        |                  |                  |
 //!      | -- Told 7 ---> | -- Configure 7 ------> |                  | (has it as well) |
 //!      |                | <- s3 comes from g1 -- |                  |                  |
-//!      |                | -- Pull s3 ---------------------------->  | -- GiveUp s3 --> |  unserved
+//!      |                | -- Pull s3 ---------------------------->  | -- Round 1 ----> |  served
 //!      |                | <- Pulled: a piece ---------------------- | <- Piece ------- |
+//!      |                | -- Receive ----------> |                  |                  |
+//!      |                |     ... further rounds, each with the changes during the one before
+//!      |                | -- Pull s3, round 4 ------------------->  | -- Round 4 ----> |  little is left:
+//!      |                | <- Pulled: a piece ---------------------- | <- Piece ------- |  unserved
 //!      |                | -- Receive ----------> |                  |                  |
 //!      |                |     ... until the last piece: served      |                  |
 //!      |                | -- Received s3 ------------------------>  | -- Delete s3 --> |
@@ -23,6 +27,8 @@
 //! MIGRATOR-3. At most [`Config::transfers`] shards are pulled at once, each with a few pieces in
 //!     flight. This bounds memory, and the source group keeps serving the waiting shards.
 //! MIGRATOR-4. A reply is accepted only if it matches the latest request for its shard.
+//! MIGRATOR-5. A round is requested only after the one before it is applied. So the source group
+//!     gives a shard up only when the destination has the rest.
 //!
 //! # Which migrator acts
 //! The leader's migrator acts. Without a leader, or without progress for a while, any migrator
@@ -30,12 +36,15 @@
 //!
 //! # Deviations
 //! - The labs poll for configurations and freeze all moving shards at once. Here the shardmaster
-//!   pushes configurations, and a shard is frozen only when its transfer starts.
+//!   pushes configurations, and a shard is frozen only for the last round of its transfer. If one
+//!   of the two groups is below feature level 4, the transfer has only that round.
+//! - A group without shards skips the configurations that give it none.
 //! - A group adopts a configuration only after it has received all shards of the previous one. If a
 //!   source group is permanently down, the group waits and serves the shards it has.
 
 #[cfg(feature = "actor")]
 mod actor;
+mod configurations;
 mod core;
 mod messages;
 mod pulls;
@@ -44,4 +53,4 @@ mod serve;
 pub use crate::core::{Config, Migrator, Outbound, PIECE_BYTES, Timer};
 #[cfg(feature = "actor")]
 pub use actor::{MigratorActor, Wiring};
-pub use messages::Message;
+pub use messages::{Message, TAKES_ROUNDS};

@@ -4,9 +4,16 @@ use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use quorate_kvserver::{Cursor, Reply};
+use quorate_protocol::Protocol;
 use quorate_rsm::{Answers, StateChanged};
 use quorate_shardmaster::{Configuration, Notice, ShardId};
 use serde::{Deserialize, Serialize};
+
+/// The bit of a request id which says that the sender's group can receive a shard in rounds.
+///
+/// A node drops a message that its version lacks without an answer, so a new message could not tell
+/// an older node from a silent one. Older versions never set this bit, and echo it.
+pub const TAKES_ROUNDS: u64 = 1 << 63;
 
 /// A message to a migrator.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,7 +34,7 @@ pub enum Message {
     Told(Arc<Configuration>),
     /// From the destination group's migrator: requests a piece of a shard. The reply is `Pulled`.
     Pull {
-        /// The request id, echoed in the reply.
+        /// The request id, echoed in the reply. It may include [`TAKES_ROUNDS`].
         question: u64,
         /// The requested shard.
         shard: ShardId,
@@ -77,6 +84,13 @@ impl quorate_protocol::WireMessage for Message {
                 quorate_protocol::Class::Answer
             }
             _ => quorate_protocol::Class::Request,
+        }
+    }
+
+    fn protocol(&self) -> Protocol {
+        match self {
+            Message::Pull { after: Cursor::Round { .. }, .. } => Protocol::GROWTH,
+            _ => Protocol::OLDEST,
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Incoming shards. They are pulled in pieces from their former groups.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
-use quorate_kvserver::{Command, Piece};
+use quorate_kvserver::{Command, Cursor, Moving, Piece};
 use quorate_protocol::{
     GroupId, NodeId, Out,
     planted_bugs::{Bug, is_planted},
@@ -9,11 +11,63 @@ use quorate_protocol::{
 use quorate_shardmaster::ShardId;
 
 use crate::{
-    core::{Migrator, Outbound, Purpose, SOON, Timer},
-    messages::Message,
+    core::{Migrator, Outbound, Purpose, SOON, Timer, Transfer},
+    messages::{Message, TAKES_ROUNDS},
 };
 
+impl Transfer {
+    /// Whether it carries all keys of a shard that is still served. No client waits for that.
+    fn is_bulk(&self) -> bool {
+        self.is_served && matches!(self.next, Some(Cursor::Round { is_whole: true, .. }))
+    }
+}
+
 impl Migrator {
+    /// Starts transfers for awaited shards, a few at a time. Deferred shards go last, because their
+    /// source group may be permanently down.
+    pub(crate) fn start_transfers(&mut self, out: &mut Out<Self>) {
+        let awaited: BTreeMap<ShardId, u64> =
+            self.awaited().map(|(moving, _)| (moving.shard, moving.number)).collect();
+        self.transfers.retain(|shard, transfer| awaited.get(shard) == Some(&transfer.number));
+        self.deferred.retain(|shard, _| awaited.contains_key(shard));
+        let deferred = |shard: &ShardId| self.deferred.get(shard).copied().unwrap_or_default();
+        let new = self.awaited().filter(|(moving, _)| !self.transfers.contains_key(&moving.shard));
+        let mut new: Vec<(&Moving, &Cursor)> = new.collect();
+        new.sort_by_key(|(moving, _)| deferred(&moving.shard).times);
+        // A shard that may be given up already must not wait until others are copied.
+        let may_be_unserved = |moving: &Moving, cursor: &Cursor| {
+            self.has_growth() && (*cursor != Cursor::Start || deferred(&moving.shard).was_silent)
+        };
+        let free = self.free();
+        let new: Vec<(ShardId, Transfer)> = new
+            .into_iter()
+            .enumerate()
+            .filter(|(nth, (moving, cursor))| *nth < free || may_be_unserved(moving, cursor))
+            .take(self.config.transfers.saturating_sub(self.transfers.len()))
+            .map(|(_, (moving, cursor))| {
+                let nodes = moving.nodes.clone();
+                let own = nodes.iter().position(|node| *node == self.config.me);
+                let source = own.filter(|_| self.quiet < 2).unwrap_or(self.turn);
+                let transfer = Transfer {
+                    number: moving.number,
+                    from: moving.other,
+                    source: deferred(&moving.shard).source.unwrap_or(source),
+                    nodes,
+                    next: Some(cursor.clone()),
+                    pending: None,
+                    pausing: false,
+                    submitted: 0,
+                    is_served: false,
+                    bytes: None,
+                    quiet: false,
+                };
+                (moving.shard, transfer)
+            })
+            .collect();
+        self.transfers.extend(new);
+        self.pull_all(out);
+    }
+
     /// Returns how many more transfers may start now.
     pub(crate) fn free(&self) -> usize {
         let carried = self.transfers.len();
@@ -40,18 +94,28 @@ impl Migrator {
         self.transfers.remove(&shard);
         let deferred = self.deferred.entry(shard).or_default();
         (deferred.times, deferred.source) = (deferred.times.saturating_add(1), source);
+        deferred.was_silent |= source.is_none();
     }
 
     /// Requests the next piece of a shard, unless enough pieces are in flight.
     pub(crate) fn pull(&mut self, shard: ShardId, out: &mut Out<Self>) {
-        let question = self.last + 1;
+        let question = (self.last + 1) | if self.has_growth() { TAKES_ROUNDS } else { 0 };
+        let bulk = self.transfers.values().filter(|transfer| transfer.is_bulk());
+        let bulk: usize = bulk.map(|t| t.submitted + usize::from(t.pending.is_some())).sum();
         let Some(transfer) = self.transfers.get_mut(&shard) else { return };
         let Some(after) = transfer.next.clone() else { return };
+        // MIGRATOR-5.
+        let pieces_max = if after.is_between_rounds() { 1 } else { self.config.pieces };
         let busy = transfer.pending.is_some() || transfer.pausing;
-        if busy || transfer.submitted >= self.config.pieces || transfer.nodes.is_empty() {
+        if busy || transfer.submitted >= pieces_max || transfer.nodes.is_empty() {
             return;
         }
-        self.last = question;
+        if transfer.is_bulk() && bulk >= self.config.pieces.div_ceil(2) {
+            // Waiting for other shards is no failure.
+            transfer.quiet &= transfer.submitted > 0;
+            return;
+        }
+        self.last += 1;
         transfer.pending = Some(question);
         transfer.quiet = false;
         let node = transfer.nodes[transfer.source % transfer.nodes.len()];
@@ -73,7 +137,18 @@ impl Migrator {
         let shard = *shard;
         transfer.pending = None;
         let right = piece.filter(|piece| crc32fast::hash(piece) == crc);
-        let read = right.and_then(|piece| Some((Piece::decode(&piece).ok()?, piece)));
+        let read = right.and_then(|piece| match Piece::decode(&piece) {
+            Ok(read) => Some((read, piece)),
+            Err(error) => {
+                if self.warned.insert((shard, transfer.number)) {
+                    let from = transfer.from;
+                    out.send(Outbound::Warning(format!(
+                        "{shard} cannot move from {from}: {error}"
+                    )));
+                }
+                None
+            }
+        });
         let is_asked = |read: &Piece| {
             (read.shard, read.number) == (shard, transfer.number)
                 && transfer.next.as_ref() == Some(&read.after)
@@ -90,6 +165,7 @@ impl Migrator {
         transfer.quiet = false;
         transfer.submitted += 1;
         transfer.next = read.next;
+        transfer.is_served = read.round.is_some_and(|round| !round.is_last);
         let came: u64 =
             read.pairs.iter().map(|pair| (pair.key.len() + pair.value.len()) as u64).sum();
         transfer.bytes = Some(transfer.bytes.unwrap_or(read.total.bytes).saturating_sub(came));
@@ -150,6 +226,6 @@ impl Migrator {
             self.tell_received(shard, number, from, &nodes, out);
             return self.query_view(out);
         }
-        self.pull(shard, out);
+        self.pull_all(out);
     }
 }

@@ -1,6 +1,6 @@
 //! Outgoing shards. The new group pulls pieces, and a shard is deleted once it has arrived.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use quorate_kvserver::{Command, Moving, Phase};
@@ -9,24 +9,89 @@ use quorate_shardmaster::ShardId;
 
 use crate::{
     core::{Migrator, Outbound, PULLS_MAX, Pull, Purpose},
-    messages::Message,
+    messages::{Message, TAKES_ROUNDS},
 };
+
+/// How long a group that could send in rounds waits until the other group can receive them. A new
+/// group reaches its feature level a moment after it starts.
+const LEVEL_PATIENCE: Duration = Duration::from_secs(3);
+/// The last round may carry this fraction of a piece.
+const LAST_ROUND_DIVISOR: u32 = 4;
 
 impl Migrator {
     pub(crate) fn on_pull(&mut self, pull: Pull, out: &mut Out<Self>) {
-        let open = |open: &&Purpose| matches!(open, Purpose::Piece(_) | Purpose::GiveUp(_));
+        let open = |open: &&Purpose| {
+            matches!(open, Purpose::Piece(_) | Purpose::GiveUp(_) | Purpose::Round(_))
+        };
         if self.open.values().filter(open).count() >= PULLS_MAX {
             return;
         }
-        let leaving = |moving: &Moving| {
-            let same = (moving.shard, moving.number) == (pull.shard, pull.number);
-            same && moving.phase == Phase::Leaving
+        let Some(current) = self.leaving(&pull).map(|moving| moving.round) else {
+            return self.read_piece(pull, out);
         };
-        if self.view.moving.iter().any(leaving) {
-            let (shard, number) = (pull.shard, pull.number);
-            return self.submit(Purpose::GiveUp(pull), Command::GiveUp { shard, number }, out);
+        let (shard, number, round) = (pull.shard, pull.number, pull.after.round());
+        if pull.question & TAKES_ROUNDS == 0 && current == 0 {
+            match self.has_growth() && self.waits_for_level(pull.from.group, out.now) {
+                true => Migrator::answer(&pull, None, out),
+                false => self.give_up(pull, out),
+            }
+        } else if round > current {
+            let bytes_max = self.config.piece_bytes / LAST_ROUND_DIVISOR;
+            let command = Command::Round { shard, number, round, bytes_max };
+            self.submit(Purpose::Round(pull), command, out);
+        } else {
+            self.read_piece(pull, out);
         }
-        self.read_piece(pull, out);
+    }
+
+    /// The requested shard, if it is still served.
+    fn leaving(&self, pull: &Pull) -> Option<&Moving> {
+        self.view.moving.iter().find(|moving| {
+            (moving.shard, moving.number) == (pull.shard, pull.number)
+                && moving.phase == Phase::Leaving
+        })
+    }
+
+    fn waits_for_level(&mut self, group: GroupId, now: Duration) -> bool {
+        now < *self.without_rounds.entry(group).or_insert(now) + LEVEL_PATIENCE
+    }
+
+    pub(crate) fn give_up(&mut self, pull: Pull, out: &mut Out<Self>) {
+        let command = Command::GiveUp { shard: pull.shard, number: pull.number };
+        self.submit(Purpose::GiveUp(pull), command, out);
+    }
+
+    /// Keeps a request whose shard waits for lent keys. Clients wait too, so the piece must leave as
+    /// soon as there is one.
+    pub(crate) fn hold(&mut self, pull: Pull, out: &mut Out<Self>) {
+        self.held.insert(pull.shard, pull);
+        self.release_held(out);
+    }
+
+    pub(crate) fn release_held(&mut self, out: &mut Out<Self>) {
+        for (shard, pull) in std::mem::take(&mut self.held) {
+            match self.leaving(&pull) {
+                Some(_) => drop(self.held.insert(shard, pull)),
+                None => self.read_piece(pull, out),
+            }
+        }
+    }
+
+    /// Names the large keys of each last round, once.
+    pub(crate) fn warn_of_large_keys(&mut self, out: &mut Out<Self>) {
+        let id = |moving: &Moving| (moving.shard, moving.number);
+        self.warned.retain(|warned| self.view.moving.iter().any(|moving| id(moving) == *warned));
+        for moving @ Moving { shard, other, phase, large_keys, .. } in &self.view.moving {
+            let is_held_up = matches!(phase, Phase::GivenUp(_)) && !large_keys.is_empty();
+            if is_held_up && self.warned.insert(id(moving)) {
+                out.sends.extend(large_keys.iter().map(|key| {
+                    Outbound::Warning(format!(
+                        "the key {key} kept changing while {shard} was copied to {other}, so the \
+                         shard's clients wait until all of the key has moved; split it into smaller keys"
+                    ))
+                }));
+            }
+        }
     }
 
     pub(crate) fn read_piece(&mut self, pull: Pull, out: &mut Out<Self>) {

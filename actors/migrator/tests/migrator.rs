@@ -1,14 +1,15 @@
-//! Step-by-step tests of the migrator's inputs and outputs (MIGRATOR-1 to MIGRATOR-4).
+//! Step-by-step tests of the migrator's inputs and outputs (MIGRATOR-1 to MIGRATOR-5).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quorate_kvserver::{
-    Command, Cursor, Load, Moving, Pair, Phase, Piece, PieceExtras, Reply, Version, View,
+    Command, Cursor, KvError, LargeKey, Load, Moving, Pair, Phase, Piece, PieceExtras, PieceRound,
+    Reply, Version, View,
 };
-use quorate_migrator::{Config, Message, Migrator, Outbound, Timer};
+use quorate_migrator::{Config, Message, Migrator, Outbound, TAKES_ROUNDS, Timer};
 use quorate_protocol::{
-    Core, GroupId, Name, NodeId, Out, Role, TimerRequest,
+    Core, FeatureLevel, GroupId, Name, NodeId, Out, Role, TimerRequest,
     planted_bugs::{Bug, plant},
 };
 use quorate_rsm::{Outcome, StateChanged};
@@ -43,6 +44,7 @@ struct Scene {
     /// Sent messages that the test has not consumed yet.
     outbox: Vec<Outbound>,
     timers: BTreeMap<Timer, TimerRequest>,
+    now: Duration,
 }
 
 fn migrator_of(group: GroupId, node: u32) -> Name {
@@ -56,7 +58,8 @@ fn rsm() -> Name {
 /// Returns an incoming shard with no pieces received yet.
 fn awaited(shard: u16, other: GroupId) -> Moving {
     let phase = Phase::Awaited { cursor: Cursor::Start, here: Load::default(), total: None };
-    Moving { shard: ShardId(shard), number: NUMBER, other, nodes: nodes(other), phase }
+    let (shard, nodes) = (ShardId(shard), nodes(other));
+    Moving { shard, number: NUMBER, other, nodes, phase, round: 0, large_keys: vec![] }
 }
 
 fn going(shard: u16, phase: Phase) -> Moving {
@@ -68,7 +71,7 @@ fn nodes(group: GroupId) -> Vec<NodeId> {
 }
 
 fn view(moving: Vec<Moving>) -> View {
-    View { group: US, number: NUMBER, serving: 0, moving }
+    View { group: US, number: NUMBER, serving: 0, moving, level: FeatureLevel::FIRST }
 }
 
 fn piece(shard: u16, after: Cursor, next: Option<Cursor>) -> Piece {
@@ -89,6 +92,7 @@ fn piece(shard: u16, after: Cursor, next: Option<Cursor>) -> Piece {
         next,
         total,
         extras: PieceExtras::default(),
+        round: None,
     }
 }
 
@@ -110,7 +114,8 @@ impl Scene {
 
     fn with(config: Config, view: View) -> Scene {
         let migrator = Migrator::new(config, (6, 1000));
-        let mut scene = Scene { migrator, outbox: vec![], timers: BTreeMap::new() };
+        let mut scene =
+            Scene { migrator, outbox: vec![], timers: BTreeMap::new(), now: Duration::ZERO };
         let mut out = Out::default();
         scene.migrator.start(&mut out);
         scene.take(out);
@@ -130,7 +135,7 @@ impl Scene {
     }
 
     fn tell(&mut self, from: Name, message: Message) {
-        let mut out = Out::default();
+        let mut out = Out { now: self.now, ..Out::default() };
         self.migrator.on_message(from, message, &mut out);
         self.take(out);
     }
@@ -582,4 +587,167 @@ fn what_is_never_answered_is_begun_anew() {
         "{:?}",
         scene.outbox
     );
+}
+
+/// The view of a group that has the feature level for rounds.
+fn grown(moving: Vec<Moving>) -> View {
+    View { level: FeatureLevel::GROWTH, ..view(moving) }
+}
+
+fn in_round(round: u32, within: Cursor) -> Cursor {
+    Cursor::Round { round, is_whole: round == 1, within: within.into() }
+}
+
+/// A piece of a large shard that is still served.
+fn copied(shard: u16, after: Cursor, next: Cursor) -> Piece {
+    let round = PieceRound { is_first: false, is_last: false, time_ms: 0, replaced: vec![] };
+    let total = Load { keys: 9, bytes: 1 << 30 };
+    Piece { round: Some(round), total, ..piece(shard, after, Some(next)) }
+}
+
+impl Scene {
+    /// Has the replica apply a change.
+    fn changes_to(&mut self, view: View) {
+        self.tell(rsm(), Message::Stirred(StateChanged { leader: Some(ME) }));
+        self.applied(view);
+    }
+
+    /// Requests shard 2, and returns the commands that this submits.
+    fn is_pulled(&mut self, question: u64, after: Cursor) -> Vec<(u64, Command)> {
+        let pull = Message::Pull { question, shard: ShardId(2), number: NUMBER, after };
+        self.tell(migrator_of(THEY, 1), pull);
+        self.submitted()
+    }
+
+    fn pieces_read(&mut self) -> usize {
+        let is_piece = |outbound: &Outbound| {
+            matches!(outbound, Outbound::Peek { command: Command::Piece { .. }, .. })
+        };
+        self.take_sent(|outbound| is_piece(outbound).then_some(())).len()
+    }
+
+    fn warnings(&mut self) -> Vec<String> {
+        self.take_sent(|outbound| match outbound {
+            Outbound::Warning(text) => Some(text.clone()),
+            _ => None,
+        })
+    }
+}
+
+#[test]
+fn only_a_group_with_the_feature_level_asks_for_rounds() {
+    for (view, bit) in [(view as fn(_) -> _, 0), (grown, TAKES_ROUNDS)] {
+        assert_eq!(Scene::new(view(vec![awaited(1, THEY)])).pulls()[0].2 & TAKES_ROUNDS, bit);
+    }
+}
+
+/// MIGRATOR-5.
+#[test]
+fn a_round_is_requested_when_the_one_before_is_applied() {
+    let mut scene = Scene::new(grown(vec![awaited(1, THEY)]));
+    let (question, second) = (scene.pulls()[0].2, in_round(2, Cursor::Start));
+    scene.tell(migrator_of(THEY, 1), pulled(question, &copied(1, Cursor::Start, second.clone())));
+    assert!(scene.pulls().is_empty());
+    let token = scene.submitted()[0].0;
+    scene.count(token, 1);
+    assert_eq!(scene.pulls()[0].4, second);
+}
+
+/// MIGRATOR-3.
+#[test]
+fn first_rounds_share_a_few_pieces_and_later_rounds_do_not_wait_for_them() {
+    let config = Config { transfers: 3, transfer_bytes: u64::MAX, pieces: 4, ..config() };
+    let mut scene = Scene::with(config, grown((0..3).map(|shard| awaited(shard, THEY)).collect()));
+    let (mut pulls, mut pieces) = (scene.pulls(), [0; 3]);
+    while let Some((.., question, shard, after)) = pulls.pop() {
+        pieces[usize::from(shard)] += 1;
+        let next = in_round(if shard == 0 { 2 } else { 1 }, Cursor::Client(question));
+        scene.tell(migrator_of(THEY, 1), pulled(question, &copied(shard, after, next)));
+        pulls.extend(scene.pulls());
+    }
+    assert_eq!(pieces, [4, 1, 2], "each has a first piece");
+}
+
+#[test]
+fn a_shard_that_may_be_given_up_does_not_wait_for_the_copies_of_others() {
+    let phase =
+        Phase::Awaited { cursor: in_round(3, Cursor::Start), here: Load::default(), total: None };
+    let mut all: Vec<Moving> = (0..4).map(|shard| awaited(shard, THEY)).collect();
+    all.push(Moving { phase, ..awaited(9, THEY) });
+    let mut scene = Scene::with(Config { transfers: 8, transfer_bytes: 1, ..config() }, grown(all));
+    assert_eq!(scene.pulls().iter().map(|pull| pull.3).collect::<Vec<_>>(), [0, 1, 9]);
+}
+
+#[test]
+fn the_source_begins_each_round_once_and_answers_as_soon_as_lent_keys_are_back() {
+    let leaving = Moving { round: 1, ..going(2, Phase::Leaving) };
+    let mut scene = Scene::new(grown(vec![leaving]));
+    assert!(scene.is_pulled(TAKES_ROUNDS, in_round(1, Cursor::Client(1))).is_empty());
+    assert_eq!(scene.pieces_read(), 1);
+    let submitted = scene.is_pulled(TAKES_ROUNDS, in_round(2, Cursor::Start));
+    let [(token, Command::Round { round: 2, .. })] = submitted[..] else { panic!("{submitted:?}") };
+    scene.count(token, 0);
+    assert!(scene.peer_messages().is_empty() && scene.pieces_read() == 0);
+    scene.changes_to(grown(vec![going(2, Phase::GivenUp(Load::default()))]));
+    assert_eq!(scene.pieces_read(), 1);
+}
+
+#[test]
+fn a_shard_is_given_up_at_once_if_either_group_lacks_the_feature_level() {
+    let mut scene = Scene::new(view(vec![going(2, Phase::Leaving)]));
+    let token = scene.is_pulled(TAKES_ROUNDS, Cursor::Start)[0].0;
+    let refusal = Reply::Error(KvError::FeatureLevel { needed: FeatureLevel::GROWTH });
+    scene.tell(rsm(), Message::Answered(vec![(token, Outcome::Done(refusal))]));
+    assert!(matches!(scene.submitted()[..], [(_, Command::GiveUp { .. })]));
+
+    let mut scene = Scene::new(grown(vec![going(2, Phase::Leaving)]));
+    assert!(scene.is_pulled(1, Cursor::Start).is_empty(), "the other group may be new");
+    assert!(matches!(scene.peer_messages()[..], [(.., Message::Pulled { piece: None, .. })]));
+    scene.now += Duration::from_secs(3);
+    assert!(matches!(scene.is_pulled(2, Cursor::Start)[..], [(_, Command::GiveUp { .. })]));
+}
+
+#[test]
+fn a_key_that_holds_up_its_shard_is_named_once() {
+    let key = LargeKey { database: Default::default(), key: "jobs\x1b".into(), bytes: 5 << 20 };
+    let of = |phase| grown(vec![Moving { large_keys: vec![key.clone()], ..going(2, phase) }]);
+    let mut scene = Scene::new(of(Phase::Leaving));
+    assert!(scene.warnings().is_empty(), "a later round may still copy it");
+    (0..2).for_each(|_| scene.changes_to(of(Phase::GivenUp(Load::default()))));
+    let [text] = &scene.warnings()[..] else { panic!("one warning") };
+    assert!(text.starts_with(r#"the key "jobs\x1b" (database 0, 5242880 bytes)"#), "{text}");
+
+    let mut scene = Scene::new(view(vec![awaited(1, THEY)]));
+    let (question, mut piece) = (scene.pulls()[0].2, piece(1, Cursor::Start, None));
+    piece.pairs[0].value = vec![0; quorate_kvserver::VALUE_BYTES_MAX + 4].into();
+    scene.tell(migrator_of(THEY, 1), pulled(question, &piece));
+    let [text] = &scene.warnings()[..] else { panic!("one warning") };
+    assert!(text.starts_with(r#"s1 cannot move from g100: the key "k" "#), "{text}");
+}
+
+#[test]
+fn a_group_without_shards_skips_the_configurations_that_give_it_none() {
+    for gets_a_shard in [false, true] {
+        let mut scene = Scene::new(grown(vec![]));
+        let master = Name::new(NodeId(1), GroupId(0), Role::ShardMaster);
+        let tell = |scene: &mut Scene, number, owner| {
+            assert_eq!(scene.asked_masters(), [(NodeId(1), number - 1)]);
+            let next = Configuration { number, owners: vec![owner], ..Configuration::default() };
+            scene.tell(master, Message::Told(next.into()));
+        };
+        (NUMBER + 1..=50).for_each(|number| tell(&mut scene, number, THEY));
+        assert!(scene.submitted().is_empty());
+        match gets_a_shard {
+            true => tell(&mut scene, 51, US),
+            false => scene.run_out(Timer::Skip),
+        }
+        let submitted = scene.submitted();
+        let [(token, Command::Skip { from: NUMBER, to })] = &submitted[..] else {
+            panic!("{submitted:?}")
+        };
+        assert_eq!(to.number, 50);
+        scene.count(*token, 50);
+        scene.applied(View { number: 50, ..grown(vec![]) });
+        assert_eq!(scene.submitted().len(), usize::from(gets_a_shard));
+    }
 }

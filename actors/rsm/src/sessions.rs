@@ -235,6 +235,25 @@ impl<R: Clone> Sessions<R> {
         range.map(|(client_id, session)| (*client_id, SessionImage(session.clone())))
     }
 
+    /// Iterates over the clients whose sessions are new or differ from those in an earlier clone.
+    /// A kept reply changes only from deferred to complete, so `is_deferred` tells replies apart.
+    pub fn changed_since<'a>(
+        &'a self,
+        former: &'a Self,
+        is_deferred: fn(&R) -> bool,
+    ) -> impl Iterator<Item = u64> + 'a {
+        let state = move |(serial, reply): (&u64, &R)| (*serial, is_deferred(reply));
+        let has_changed = move |(client_id, now): &(&u64, &Arc<Session<R>>)| {
+            let is_same = |then: &Arc<Session<R>>| {
+                Arc::ptr_eq(then, now)
+                    || (then.acked_below, then.last_ms) == (now.acked_below, now.last_ms)
+                        && then.replies.iter().map(state).eq(now.replies.iter().map(state))
+            };
+            !former.clients.get(client_id).is_some_and(is_same)
+        };
+        self.clients.iter().filter(has_changed).map(|(client_id, _)| *client_id)
+    }
+
     /// Imports a session from another machine at local log time `time_ms`. The two logs have
     /// independent clocks, so the session's expiry restarts.
     pub fn adopt(&mut self, client_id: u64, image: SessionImage<R>, time_ms: u64) {

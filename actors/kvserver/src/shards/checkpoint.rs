@@ -12,6 +12,11 @@
 //! - 29: the function libraries (a u32 length, then the bytes);
 //! - 28: the users (a u32 length, then one ACL LIST line per user);
 //! - 27: the loans (a u32 length, then the bytes).
+//!
+//! If all other bits are set, the extras end with the table's size (u32) and the size of the rounds
+//! (u32). The rounds of outgoing shards then follow the table.
+
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use quorate_protocol::log::Index;
@@ -20,6 +25,7 @@ use quorate_shardmaster::ShardId;
 
 use super::{
     Machine,
+    rounds::Round,
     table::{ShardState, Table},
 };
 use crate::{
@@ -27,7 +33,7 @@ use crate::{
     loans::{Loans, Outputs},
     snapshot::Restore as StoreRestore,
     snapshot_parts::{self, UNITS, Unit},
-    store::Totals,
+    store::{Dirty, Totals},
     users::Users,
 };
 
@@ -36,18 +42,29 @@ const HAS_LIMIT: u32 = 1 << 30;
 const HAS_FUNCTIONS: u32 = 1 << 29;
 const HAS_USERS: u32 = 1 << 28;
 const HAS_LOANS: u32 = 1 << 27;
+/// The length that stands for separate sizes of the table and the rounds.
+const HAS_SIZES: u32 = HAS_LOANS - 1;
+
+/// The rounds of outgoing shards, and the keys that have changed during them.
+type Rounds = (BTreeMap<ShardId, Arc<Round>>, Dirty);
 
 impl Machine {
     pub(super) fn written_with(&self, store: Snapshot) -> Writer {
         let (table, unix) = (self.table.clone(), self.store.unix().of_log(0));
         let (limit, functions) = (self.store.limit(), self.store.functions().clone());
         let (users, loans) = (self.store.users().clone(), self.loans.clone());
+        let dirty = self.copied_slots().into_iter().flat_map(|slots| self.store.dirty(slots));
+        let rounds: Rounds = (self.rounds.clone(), dirty.collect());
         // Encoded lazily, on the file I/O thread.
         let head = std::iter::once_with(move || {
             let table = table.map(|table| rmp_serde::to_vec(&table));
             let table = table.map(|encoded| encoded.expect("a table is plain data"));
             let table = table.unwrap_or_default();
-            let (mut length, mut extras) = (table.len() as u32, vec![]);
+            let rounds = (!rounds.0.is_empty()).then(|| quorate_protocol::encode(&rounds));
+            let has_sizes = rounds.is_some() || table.len() >= HAS_SIZES as usize;
+            let rounds = rounds.unwrap_or_default();
+            let mut length = if has_sizes { HAS_SIZES } else { table.len() as u32 };
+            let mut extras = vec![];
             if unix != 0 {
                 length |= HAS_UNIX;
                 extras.extend_from_slice(&unix.to_le_bytes());
@@ -74,7 +91,11 @@ impl Machine {
                 extras.extend_from_slice(&(loans.len() as u32).to_le_bytes());
                 extras.extend_from_slice(&loans);
             }
-            Bytes::from([&length.to_le_bytes()[..], &extras, &table].concat())
+            if has_sizes {
+                extras.extend_from_slice(&(table.len() as u32).to_le_bytes());
+                extras.extend_from_slice(&(rounds.len() as u32).to_le_bytes());
+            }
+            Bytes::from([&length.to_le_bytes()[..], &extras, &table, &rounds].concat())
         });
         Writer::new(head.chain(store.encode_chunks()))
     }
@@ -90,6 +111,7 @@ pub(super) struct MachineRestore {
     functions: FunctionLibraries,
     users: Users,
     loans: Loans,
+    rounds: Rounds,
     /// `Some` once the table is decoded. Later bytes belong to the store.
     table: Option<Option<Table>>,
     store: StoreRestore,
@@ -109,6 +131,7 @@ impl MachineRestore {
             functions: FunctionLibraries::default(),
             users: Users::default(),
             loans: Loans::default(),
+            rounds: Rounds::default(),
             table: None,
             store: StoreRestore::new(),
             otherwise: Index(0),
@@ -173,10 +196,22 @@ impl Restoring<Machine> for MachineRestore {
             (self.loans, rest) =
                 (quorate_protocol::decode(loans).map_err(|error| error.to_string())?, behind);
         }
-        let length = len & !(HAS_UNIX | HAS_LIMIT | HAS_FUNCTIONS | HAS_USERS | HAS_LOANS);
+        let (mut length, mut rounds_length) = (len & HAS_SIZES, 0);
+        if length == HAS_SIZES {
+            let Some((table, behind)) = rest.split_first_chunk::<4>() else { return Ok(()) };
+            let Some((rounds, behind)) = behind.split_first_chunk::<4>() else { return Ok(()) };
+            (length, rounds_length) = (u32::from_le_bytes(*table), u32::from_le_bytes(*rounds));
+            rest = behind;
+        }
         let Some((table, rest)) = rest.split_at_checked(length as usize) else {
             return Ok(());
         };
+        let Some((rounds, rest)) = rest.split_at_checked(rounds_length as usize) else {
+            return Ok(());
+        };
+        if !rounds.is_empty() {
+            self.rounds = quorate_protocol::decode(rounds).map_err(|error| error.to_string())?;
+        }
         self.table = Some(match table {
             [] => None,
             table => {
@@ -217,6 +252,11 @@ impl Restoring<Machine> for MachineRestore {
         // The relay looks for the messages that have no answer yet.
         let outputs =
             Outputs { outbox: (!self.loans.is_unused()).then(Vec::new), completed: vec![] };
-        Ok(Machine { store, table, loans: self.loans, outputs, garbage: None })
+        let (rounds, dirty) = self.rounds;
+        let mut machine =
+            Machine { store, table, rounds, loans: self.loans, outputs, garbage: None };
+        machine.copied_slots().into_iter().for_each(|slots| machine.store.record_dirty(slots));
+        machine.store.restore_dirty(dirty);
+        Ok(machine)
     }
 }

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
-use quorate_protocol::{GroupId, NodeId};
+use quorate_protocol::{FeatureLevel, GroupId, NodeId};
 use quorate_rsm::SessionImage;
 use quorate_shardmaster::{Configuration, ShardId};
 use serde::{Deserialize, Serialize};
@@ -54,7 +54,7 @@ pub enum Command {
     Evict(Vec<Watched>),
     /// Queries the served and migrating shards. Returns [`Reply::View`].
     View,
-    /// From a migrator: read a piece of a shard that was given up. Returns [`Reply::Piece`].
+    /// From a migrator: read a piece of an outgoing shard. Returns [`Reply::Piece`].
     Piece {
         /// The shard id.
         shard: ShardId,
@@ -82,6 +82,26 @@ pub enum Command {
     /// For a backup: this group's part of a cut. Returns [`Reply::Captured`], or [`Reply::Count`] 0
     /// if the replica does not have it.
     CaptureOf(u64),
+    /// From a migrator, on behalf of the new owner: begin a round of a shard's copy. Requires
+    /// [`FeatureLevel::GROWTH`]. Returns [`Reply::Count`] 1 if that round has begun, otherwise 0.
+    Round {
+        /// The shard id.
+        shard: ShardId,
+        /// The configuration that moves the shard.
+        number: u64,
+        /// The round, from 1.
+        round: u32,
+        /// If no more than this is left to copy, the group gives the shard up.
+        bytes_max: u32,
+    },
+    /// From a migrator: adopt a later configuration at once, if the group has no shards. Requires
+    /// [`FeatureLevel::GROWTH`]. Returns the current configuration number as [`Reply::Count`].
+    Skip {
+        /// The migrator has seen that no configuration from this one to `to` gives the group a shard.
+        from: u64,
+        /// The configuration to adopt.
+        to: Arc<Configuration>,
+    },
     /// Asks the local replica for the sizes of its shards. Returns [`Reply::Holdings`].
     #[serde(skip)]
     Holdings,
@@ -115,6 +135,30 @@ pub enum Cursor {
         /// Number of items transferred.
         from: u64,
     },
+    /// The rounds before this one, and a part of it. Requires [`FeatureLevel::GROWTH`].
+    Round {
+        /// The round, from 1.
+        round: u32,
+        /// Whether the round carries the whole shard, and not only what has changed.
+        is_whole: bool,
+        /// The progress within the round.
+        within: Box<Cursor>,
+    },
+}
+
+impl Cursor {
+    /// The round that the next piece belongs to.
+    pub fn round(&self) -> u32 {
+        match self {
+            Cursor::Round { round, .. } => *round,
+            _ => 1,
+        }
+    }
+
+    /// Whether the next piece is the first of a later round.
+    pub fn is_between_rounds(&self) -> bool {
+        matches!(self, Cursor::Round { within, .. } if **within == Cursor::Start)
+    }
 }
 
 /// The size of a shard.
@@ -146,7 +190,7 @@ pub struct PairExtras {
     /// The database that the key is in.
     pub database: Database,
     /// The expiry time. Log time is relative to when the pair was read, because each log has its
-    /// own clock.
+    /// own clock. In a round it is the sender's: see [`PieceRound::time_ms`].
     pub deadline: Option<Deadline>,
     /// For a collection, the part that the value holds.
     #[serde(default)]
@@ -177,10 +221,30 @@ pub struct Piece {
     pub next: Option<Cursor>,
     /// The size of the whole shard.
     pub total: Load,
-    /// Set only in the first piece.
+    /// Set only in the first piece after the shard is given up.
     #[serde(default, skip_serializing_if = "PieceExtras::is_none")]
     pub extras: PieceExtras,
+    /// Set if the shard moves in rounds. [`Piece::encode`] then writes the pair of the piece and
+    /// this, which older versions refuse.
+    #[serde(skip)]
+    pub round: Option<PieceRound>,
 }
+
+/// What a piece of a round has in addition. Requires [`FeatureLevel::GROWTH`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PieceRound {
+    /// Whether this is the first piece of its round.
+    pub is_first: bool,
+    /// Whether this is the last round, in which no group serves the shard.
+    pub is_last: bool,
+    /// The sender's log time. That of a round's first piece converts the round's deadlines.
+    pub time_ms: u64,
+    /// The receiver first removes the keys of these hash slots: those with one hash, or all.
+    pub replaced: Vec<(u16, Option<u32>)>,
+}
+
+/// The first byte of an encoded pair of values.
+const PAIR_MARKER: u8 = 0x92;
 
 /// Group state that is sent along with a shard. Requires feature level 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -212,14 +276,30 @@ impl Piece {
     /// # Errors
     /// Fails if the bytes are not a valid piece.
     pub fn decode(bytes: &[u8]) -> Result<Piece, String> {
-        let piece: Piece = quorate_protocol::decode(bytes).map_err(|error| error.to_string())?;
+        let piece = match bytes.first() {
+            Some(&PAIR_MARKER) => quorate_protocol::decode(bytes)
+                .map(|(piece, round)| Piece { round: Some(round), ..piece }),
+            _ => quorate_protocol::decode(bytes),
+        };
+        let piece: Piece = piece.map_err(|error| error.to_string())?;
+        let has_form =
+            |next: &Cursor| matches!(next, Cursor::Round { .. }) == piece.round.is_some();
         let grows = piece.next.as_ref().is_none_or(|next| *next != piece.after);
         let fits = |pair: &Pair| {
+            // A part may end with an item that is nearly as long as a value.
+            let is_unbounded = piece.round.is_some() && pair.extras.part.is_some();
             pair.key.len() <= crate::KEY_BYTES_MAX
-                && pair.value.len() <= crate::VALUE_BYTES_MAX
+                && (pair.value.len() <= crate::VALUE_BYTES_MAX || is_unbounded)
                 && pair.version > Version(0)
         };
-        match grows && piece.pairs.iter().all(fits) {
+        if let Some(Pair { key, value, extras, .. }) = piece.pairs.iter().find(|pair| !fits(pair)) {
+            let (database, key, bytes) = (extras.database, key.clone(), value.len() as u64);
+            return Err(format!(
+                "the key {} does not fit a piece",
+                LargeKey { database, key, bytes }
+            ));
+        }
+        match grows && piece.next.iter().all(has_form) {
             true => Ok(piece),
             false => Err("invalid shard piece".into()),
         }
@@ -227,7 +307,10 @@ impl Piece {
 
     /// Encodes the piece.
     pub fn encode(&self) -> Bytes {
-        quorate_protocol::encode(self)
+        match &self.round {
+            Some(round) => quorate_protocol::encode(&(self, round)),
+            None => quorate_protocol::encode(self),
+        }
     }
 }
 
@@ -242,6 +325,9 @@ pub struct View {
     pub serving: u16,
     /// Incoming and outgoing shards.
     pub moving: Vec<Moving>,
+    /// The group's feature level. Like all of a view, it stays on its node.
+    #[serde(skip)]
+    pub level: FeatureLevel,
 }
 
 impl View {
@@ -268,12 +354,39 @@ pub struct Moving {
     pub nodes: Vec<NodeId>,
     /// The migration's progress.
     pub phase: Phase,
+    /// The round of the copy, from 1; 0 before the first, or if the shard moves without rounds.
+    #[serde(skip)]
+    pub round: u32,
+    /// At the old owner: large keys that this round carries again, because they keep changing. In
+    /// the last round, all clients of the shard wait for them.
+    #[serde(skip)]
+    pub large_keys: Vec<LargeKey>,
+}
+
+/// A key that holds up the move of its shard. `Display` escapes and shortens its name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LargeKey {
+    /// The database that the key is in.
+    pub database: Database,
+    /// The key.
+    pub key: Key,
+    /// Bytes of the key and its value.
+    pub bytes: u64,
+}
+
+impl fmt::Display for LargeKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const SHOWN_BYTES_MAX: usize = 200;
+        let (shown, rest) = self.key.split_at(self.key.len().min(SHOWN_BYTES_MAX));
+        let (name, more) = (shown.escape_ascii(), if rest.is_empty() { "" } else { "..." });
+        write!(f, "\"{name}\"{more} (database {}, {} bytes)", self.database.number(), self.bytes)
+    }
 }
 
 /// The phase of a shard migration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// Outgoing, and still served until the new owner requests it.
+    /// Outgoing, and still served until the new owner has nearly all of it.
     Leaving,
     /// No longer served, but kept until the new owner has it.
     GivenUp(Load),
@@ -283,7 +396,7 @@ pub enum Phase {
         cursor: Cursor,
         /// The amount received.
         here: Load,
-        /// The shard's size; unknown until the first piece arrives.
+        /// The shard's size as of the last piece; unknown until the first one arrives.
         total: Option<Load>,
     },
 }
@@ -307,6 +420,10 @@ impl fmt::Display for Command {
             Command::Unsettled => f.write_str("unsettled"),
             Command::Cut(id) => write!(f, "cut {id}"),
             Command::CaptureOf(id) => write!(f, "capture {id}"),
+            Command::Skip { to, .. } => write!(f, "skip to {}", to.number),
+            Command::Round { shard, number, round, .. } => {
+                write!(f, "round {round} of {shard}@{number}")
+            }
         }
     }
 }

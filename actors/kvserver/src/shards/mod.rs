@@ -1,19 +1,22 @@
 //! The machine of a group: the store, and which shards of it are the group's.
 //!
-//! A group adopts configurations one by one, each as an entry of its log. It serves an outgoing shard until the new
-//! group asks for it. Then an entry gives the shard up, and no more operations on it run here. Its keys and sessions
-//! travel in pieces, each an entry of the other log. The new group serves it after the last piece, and confirms; then
-//! it is deleted here. So a shard is unavailable only during its own transfer.
+//! A group adopts configurations one by one, each as an entry of its log. The keys and sessions of an outgoing shard
+//! travel in pieces, each an entry of the other log. The group serves the shard meanwhile, and sends what changes in
+//! further rounds. When little is left, an entry gives the shard up, and no more operations on it run here. The new group
+//! serves it after the last piece, and confirms; then it is deleted here. So a shard is unavailable only during its last
+//! round.
 
+mod arrivals;
 mod checkpoint;
 mod divide;
 mod messages;
 mod moves;
 mod operations;
 mod piece_builder;
+mod rounds;
 mod table;
 
-use std::{any::Any, sync::Arc};
+use std::{any::Any, collections::BTreeMap, sync::Arc};
 
 use quorate_protocol::{
     FeatureLevel, GroupId,
@@ -23,12 +26,14 @@ use quorate_protocol::{
 use quorate_rsm::{At, Caller, Garbage, Part, Restore, Scopes, StateMachine, Writer};
 use quorate_shardmaster::{Configuration, ShardId};
 
-use self::checkpoint::MachineRestore;
 pub use self::divide::Holdings;
 pub use self::messages::{
-    Command, Cursor, Load, Moving, Pair, PairExtras, Phase, Piece, PieceExtras, View,
+    Command, Cursor, LargeKey, Load, Moving, Pair, PairExtras, Phase, Piece, PieceExtras,
+    PieceRound, View,
 };
+pub use self::rounds::{LARGE_KEY_BYTES, ROUNDS_MAX};
 pub(crate) use self::table::Table;
+use self::{checkpoint::MachineRestore, rounds::Round};
 use crate::{
     Key, KvError, Op, RedisCall, Reply, Store, Value,
     backup::Capture,
@@ -49,6 +54,8 @@ pub struct Machine {
     store: Store,
     /// `None` if the store is unsharded: the group always serves all keys.
     table: Option<Table>,
+    /// The outgoing shards that move in rounds. Checkpoints share a round.
+    rounds: BTreeMap<ShardId, Arc<Round>>,
     loans: Loans,
     outputs: Outputs,
     /// Slots waiting to be freed, and the size of their keys and values.
@@ -73,7 +80,13 @@ impl Machine {
 
     /// Returns the served and migrating shards. The view of an unsharded machine is empty.
     pub fn view(&self) -> View {
-        self.table.as_ref().map(Table::view).unwrap_or_default()
+        let Some(mut view) = self.table.as_ref().map(Table::view) else { return View::default() };
+        for moving in &mut view.moving {
+            if let Some(round) = self.rounds.get(&moving.shard) {
+                (moving.round, moving.large_keys) = (round.number, round.large_keys.clone());
+            }
+        }
+        View { level: self.store.level(), ..view }
     }
 
     /// Returns the latest adopted configuration, or `None` if the store is unsharded.
@@ -180,6 +193,7 @@ impl StateMachine for Machine {
         let needed = match command {
             Command::Op(op) => op.feature_level(),
             Command::Loan { .. } | Command::Cut(_) | Command::CaptureOf(_) => Op::LOANS,
+            Command::Round { .. } | Command::Skip { .. } => FeatureLevel::GROWTH,
             _ => return None,
         };
         (!needed.is_first()).then_some((needed, Reply::Error(KvError::FeatureLevel { needed })))
@@ -310,7 +324,11 @@ impl StateMachine for Machine {
                 self.split_for(&next, scopes);
                 self.configure(next, scopes)
             }
+            Command::Skip { from, to } => self.skip(from, to, scopes),
             Command::GiveUp { shard, number } => self.give_up(shard, number, scopes),
+            Command::Round { shard, number, round, bytes_max } => {
+                self.begin_round((shard, number), round, bytes_max, scopes)
+            }
             Command::Receive { shard, number, piece } => {
                 self.receive(at, (shard, number), &piece, scopes)
             }

@@ -1,103 +1,264 @@
-//! Fills one piece of an outgoing shard.
+//! Makes the pieces of an outgoing shard.
 
-use std::{cmp::Ordering, ops::RangeInclusive};
+use std::{cmp::Ordering, collections::BTreeSet, ops::RangeInclusive};
 
-use quorate_rsm::Sessions;
+use quorate_rsm::{SessionImage, Sessions};
+use quorate_shardmaster::ShardId;
 
-use super::messages::{Cursor, Pair, PairExtras, Piece};
+use super::{
+    Machine,
+    messages::{Cursor, Load, Pair, PairExtras, Piece, PieceExtras, PieceRound},
+    table::ShardState,
+};
 use crate::{
-    Key, Reply, Store,
-    store::{Address, Entry, Text, hash},
+    FunctionLibraries, Key, Reply, Store,
+    store::{Address, Dirty, DirtySlot, Entry, Text, hash},
+    users::Users,
 };
 
-/// Each `add_` method continues after a cursor, and returns whether all the rest has fitted.
-pub(super) struct PieceBuilder<'a> {
+/// The encoded size of a pair without its key and value.
+const PAIR_BYTES: usize = 16;
+/// The work for one key of a round, as a number of bytes that take as long. It keeps pieces of
+/// short keys small, because the clients of both groups wait behind each piece.
+pub(super) const KEY_COST: usize = 128;
+
+/// The approximate size of a session in a piece.
+pub(super) fn session_bytes(image: &SessionImage<Reply>) -> usize {
+    image.weight() + image.replies().map(Reply::weight).sum::<usize>()
+}
+
+impl Machine {
+    /// Returns the piece that follows a cursor, or `None` if this replica cannot supply it.
+    pub(super) fn piece(
+        &self,
+        shard: ShardId,
+        number: u64,
+        after: &Cursor,
+        bytes_max: u32,
+    ) -> Option<Piece> {
+        let (state, round) = (self.table.as_ref()?.state(shard), self.rounds.get(&shard));
+        let (way, total, sessions) = match state {
+            ShardState::GivenUp(given) => (&given.0, given.1, &given.2),
+            ShardState::Leaving(way) => {
+                let (keys, bytes) = self.store.load(self.slots(shard));
+                (&**way, Load { keys, bytes }, &round?.sessions)
+            }
+            _ => return None,
+        };
+        let current = round.map_or(0, |round| round.number);
+        let (is_whole, within) = match after {
+            _ if way.number != number => return None,
+            Cursor::Round { round, .. } if *round > current => return None,
+            Cursor::Round { round, is_whole, within } if *round == current => {
+                (*is_whole, &**within)
+            }
+            // The receiver lacks an earlier round, so this one carries everything.
+            _ if round.is_some() => (true, &Cursor::Start),
+            _ => (true, after),
+        };
+        let (is_first, is_last) =
+            (*within == Cursor::Start, matches!(state, ShardState::GivenUp(_)));
+        let time_ms = self.store.time_ms();
+        let mut piece = Piece {
+            shard,
+            number,
+            after: after.clone(),
+            sessions: vec![],
+            pairs: vec![],
+            next: None,
+            total,
+            extras: if is_first && is_last { self.extras(shard) } else { PieceExtras::default() },
+            round: round.map(|_| PieceRound { is_first, is_last, time_ms, replaced: vec![] }),
+        };
+        // Another replica may have started the transfer at a different feature level.
+        let by_key = || match within {
+            _ if round.is_some() => None,
+            Cursor::Key(key) => Some(Some(key)),
+            Cursor::Hash(..) | Cursor::Items { .. } => None,
+            // A new group may have received collections while still at the first feature level.
+            _ => (self.store.level().is_first() && !self.has_collections(shard)).then_some(None),
+        };
+        let changes = round.filter(|_| !is_whole);
+        let mut builder = PieceBuilder::new(&self.store, &mut piece, within, bytes_max as usize);
+        let ends_round = builder.add_sessions(sessions, changes.map(|round| &round.clients))
+            && match by_key() {
+                Some(last) => builder.add_by_key(self.slots(shard), last),
+                None => builder.add_by_hash(self.slots(shard), changes.map(|round| &round.keys)),
+            };
+        let of_round = |round, is_whole, within| Cursor::Round { round, is_whole, within };
+        piece.next = match piece.next.take() {
+            _ if ends_round => (!is_last).then(|| of_round(current + 1, false, Box::default())),
+            Some(next) if round.is_some() => Some(of_round(current, is_whole, next.into())),
+            next => next,
+        };
+        Some(piece)
+    }
+
+    fn extras(&self, shard: ShardId) -> PieceExtras {
+        PieceExtras {
+            lost: self.store.lost(self.slots(shard)).collect(),
+            limit: self.store.limit(),
+            functions: FunctionLibraries::clone(self.store.functions()),
+            users: Users::clone(self.store.users()),
+            has_calendar: self.store.has_calendar(self.slots(shard)),
+        }
+    }
+
+    fn has_collections(&self, shard: ShardId) -> bool {
+        let mut entries = self.store.entries_from(self.slots(shard), (0, 0));
+        entries.any(|(_, entry)| entry.collection().is_some())
+    }
+}
+
+/// Each `add_` method continues after the cursor, and returns whether all the rest has fitted.
+struct PieceBuilder<'a> {
     store: &'a Store,
     piece: &'a mut Piece,
+    after: &'a Cursor,
     bytes: usize,
     bytes_max: usize,
+    /// What a pair counts besides its key and value.
+    pair_bytes: usize,
+    /// The log time that deadlines are relative to.
+    since: u64,
 }
 
 impl<'a> PieceBuilder<'a> {
-    pub(super) fn new(store: &'a Store, piece: &'a mut Piece, bytes_max: usize) -> Self {
-        PieceBuilder { store, piece, bytes: 0, bytes_max }
+    fn new(store: &'a Store, piece: &'a mut Piece, after: &'a Cursor, bytes_max: usize) -> Self {
+        let (pair_bytes, since) = match piece.round {
+            Some(_) => (KEY_COST, 0),
+            None => (PAIR_BYTES, store.time_ms()),
+        };
+        PieceBuilder { store, piece, after, bytes: 0, bytes_max, pair_bytes, since }
     }
 
-    pub(super) fn add_sessions(&mut self, sessions: &Sessions<Reply>, after: &Cursor) -> bool {
-        let client = match after {
-            Cursor::Start => Some(None),
-            Cursor::Client(client_id) => Some(Some(*client_id)),
-            Cursor::Key(_) | Cursor::Hash(..) | Cursor::Items { .. } => None,
+    fn add_sessions(&mut self, sessions: &Sessions<Reply>, only: Option<&BTreeSet<u64>>) -> bool {
+        let client = match self.after {
+            Cursor::Start => None,
+            Cursor::Client(client_id) => Some(*client_id),
+            _ => return true,
         };
-        if let Some(client) = client {
-            for (client_id, image) in sessions.after(client) {
-                if self.is_full() {
-                    return false;
-                }
-                self.bytes += image.weight() + image.replies().map(Reply::weight).sum::<usize>();
-                self.piece.sessions.push((client_id, image));
-                self.piece.next = Some(Cursor::Client(client_id));
+        let is_wanted = |client_id: &u64| only.is_none_or(|only| only.contains(client_id));
+        for (client_id, image) in sessions.after(client).filter(|(id, _)| is_wanted(id)) {
+            if self.is_full() {
+                return false;
             }
+            self.bytes += session_bytes(&image);
+            self.piece.sessions.push((client_id, image));
+            self.piece.next = Some(Cursor::Client(client_id));
         }
         true
     }
 
-    pub(super) fn add_by_key(&mut self, slots: RangeInclusive<u16>, last: Option<&Key>) -> bool {
+    fn add_by_key(&mut self, slots: RangeInclusive<u16>, last: Option<&Key>) -> bool {
         for entry in self.store.entries_by_key(slots, last) {
             if self.is_full() {
                 return false;
             }
-            self.bytes += entry.weight() as usize + 16;
+            self.bytes += entry.weight() as usize + self.pair_bytes;
             self.piece.pairs.push(self.pair(&entry));
             self.piece.next = self.piece.pairs.last().map(|pair| Cursor::Key(pair.key.clone()));
         }
         true
     }
 
-    pub(super) fn add_by_hash(&mut self, slots: RangeInclusive<u16>, after: &Cursor) -> bool {
-        let from = match after {
-            Cursor::Hash(slot, hash) => match hash.checked_add(1) {
-                Some(hash) => (*slot, hash),
-                None => (*slot + 1, 0),
-            },
-            Cursor::Items { place, .. } => *place,
-            _ => (0, 0),
+    fn add_by_hash(&mut self, slots: RangeInclusive<u16>, only: Option<&Dirty>) -> bool {
+        // The hash slot that the cursor is in, and the first hash that remains there.
+        let (begun, rest) = match self.after {
+            Cursor::Hash(slot, hash) => (Some(*slot), hash.checked_add(1)),
+            Cursor::Items { place: (slot, hash), .. } => (Some(*slot), Some(*hash)),
+            _ => (None, None),
         };
-        let mut last = None;
-        for (slot, entry) in self.store.entries_from(slots, from) {
-            let place = (slot, hash(entry.key()));
-            // Keys with the same hash go in the same piece.
-            if self.is_full() && last != Some(place) {
+        (begun.unwrap_or(0).max(*slots.start())..=*slots.end()).all(|slot| {
+            let is_begun = begun == Some(slot);
+            let dirty = only.map_or(Some(&DirtySlot::All), |only| only.get(&slot));
+            match (dirty, if is_begun { rest } else { Some(0) }) {
+                (None, _) | (_, None) => true,
+                (Some(DirtySlot::All), Some(from)) => self.add_slot((slot, from), is_begun),
+                (Some(DirtySlot::Hashes(hashes)), Some(from)) => {
+                    hashes.range(from..).all(|hash| self.add_place((slot, *hash)))
+                }
+            }
+        })
+    }
+
+    fn add_slot(&mut self, from: (u16, u32), is_begun: bool) -> bool {
+        if !is_begun {
+            if self.is_full() && self.piece.round.is_some() {
                 return false;
             }
-            let first = match after {
-                Cursor::Items { place: within, key: (database, key), from } if *within == place => {
-                    match entry.address().cmp(&Address { database: *database, key }) {
-                        Ordering::Less => continue,
-                        Ordering::Equal => *from as usize,
-                        Ordering::Greater => 0,
-                    }
-                }
-                _ => 0,
-            };
-            let mut pair = self.pair(entry);
-            if let Some(collection) = entry.collection() {
-                let room = self.bytes_max.saturating_sub(self.bytes);
-                let (part, items, to) = collection.part(first, room, self.store.time_ms());
-                (pair.value, pair.extras.part) = (items, Some(part));
-                if !part.is_last {
-                    let key = (pair.extras.database, pair.key.clone());
-                    self.piece.next = Some(Cursor::Items { place, key, from: to as u64 });
-                    self.piece.pairs.push(pair);
-                    return false;
+            self.replace(from.0, None);
+        }
+        let mut entries = self.store.entries_from(from.0..=from.0, from);
+        entries.all(|(slot, entry)| self.add_entry((slot, hash(entry.key())), entry))
+    }
+
+    fn add_place(&mut self, place: (u16, u32)) -> bool {
+        if self.is_full() {
+            return false;
+        }
+        if !matches!(self.after, Cursor::Items { place: begun, .. } if *begun == place) {
+            self.replace(place.0, Some(place.1));
+        }
+        self.store.entries_at(place).all(|entry| self.add_entry(place, entry))
+            && self.pass(place, PAIR_BYTES)
+    }
+
+    fn add_entry(&mut self, place: (u16, u32), entry: &Entry) -> bool {
+        let Address { database, key } = entry.address();
+        let at_item = |from: usize| {
+            let key = (database, Key::copy_from_slice(key));
+            Some(Cursor::Items { place, key, from: from as u64 })
+        };
+        let is_dirty = self.store.is_dirty(place);
+        if self.is_full() {
+            // The cursor must not pass over other keys with the same hash.
+            if self.piece.next == Some(Cursor::Hash(place.0, place.1)) && !is_dirty {
+                self.piece.next = at_item(0);
+            }
+            return false;
+        }
+        if is_dirty {
+            return self.pass(place, PAIR_BYTES);
+        }
+        let first = match self.after {
+            Cursor::Items { place: within, key: (database, key), from } if *within == place => {
+                match entry.address().cmp(&Address { database: *database, key }) {
+                    Ordering::Less => return true,
+                    Ordering::Equal => *from as usize,
+                    Ordering::Greater => 0,
                 }
             }
-            self.bytes += pair.key.len() + pair.value.len() + 16;
-            self.piece.pairs.push(pair);
-            self.piece.next = Some(Cursor::Hash(place.0, place.1));
-            last = Some(place);
+            _ => 0,
+        };
+        let mut pair = self.pair(entry);
+        if let Some(collection) = entry.collection() {
+            let room = self.bytes_max.saturating_sub(self.bytes);
+            let (part, items, to) = collection.part(first, room, self.since);
+            (pair.value, pair.extras.part) = (items, Some(part));
+            if !part.is_last {
+                self.piece.next = at_item(to);
+                self.piece.pairs.push(pair);
+                return false;
+            }
         }
+        let bytes = pair.key.len() + pair.value.len() + self.pair_bytes;
+        self.piece.pairs.push(pair);
+        self.pass(place, bytes)
+    }
+
+    /// Moves the cursor behind a place. Returns true.
+    fn pass(&mut self, (slot, hash): (u16, u32), bytes: usize) -> bool {
+        self.bytes += bytes;
+        self.piece.next = Some(Cursor::Hash(slot, hash));
         true
+    }
+
+    /// Has the receiver remove what earlier rounds have put into a hash slot, or at one hash of it.
+    fn replace(&mut self, slot: u16, hash: Option<u32>) {
+        if let Some(round) = &mut self.piece.round {
+            round.replaced.push((slot, hash));
+        }
     }
 
     fn is_full(&self) -> bool {
@@ -108,7 +269,7 @@ impl<'a> PieceBuilder<'a> {
         let Address { database, key } = entry.address();
         let value = entry.text().map(Text::into_bytes).unwrap_or_default();
         let key = Key::copy_from_slice(key);
-        let deadline = entry.deadline().map(|at| at.since(self.store.time_ms()));
+        let deadline = entry.deadline().map(|at| at.since(self.since));
         let extras = PairExtras { database, deadline, part: None };
         Pair { key, value, version: entry.version(), extras }
     }

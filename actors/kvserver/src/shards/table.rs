@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!              Configure: comes                          Configure: goes
-//!   absent ────────────────────▶ awaited        serving ────────────────▶ leaving   (still served)
-//!     ▲                            │ Receive ...    ▲                        │ GiveUp
+//!   absent ────────────────────▶ awaited        serving ────────────────▶ leaving   (served, and copied)
+//!     ▲                            │ Receive ...    ▲                        │ the last Round, or GiveUp
 //!     │ Delete                     └────────────────┘                        ▼
 //!     └─────────────────────────────────────────────────────────────────  given up
 //! ```
@@ -52,6 +52,26 @@ pub(crate) struct Arrival {
     pub(crate) here: Load,
     pub(crate) total: Option<Load>,
     pub(crate) sessions: Sessions<Reply>,
+    /// Set if the shard comes in rounds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lead: Option<ClockLead>,
+}
+
+/// How far this group's log time is ahead of the sender's, in milliseconds.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ClockLead {
+    /// When the current round began.
+    pub(crate) round_ms: i64,
+    /// The greatest of all rounds.
+    pub(crate) greatest_ms: i64,
+}
+
+impl Arrival {
+    /// Nothing has arrived yet.
+    pub(crate) fn new(way: Way) -> Self {
+        let (cursor, here, total, sessions, lead) = Default::default();
+        Arrival { way, cursor, here, total, sessions, lead }
+    }
 }
 
 /// Where a shard is, seen from one group.
@@ -143,7 +163,7 @@ impl Table {
             ShardState::Serving | ShardState::Leaving(_) => Ok(()),
             ShardState::GivenUp(_) if is_planted(Bug::GivenUpShardServed) => Ok(()),
             ShardState::GivenUp(given) => Err(given.0.other),
-            // The old owner serves the shard until this group requests it.
+            // The old owner serves the shard until this group has nearly all of it.
             ShardState::Awaited(_) if is_planted(Bug::AwaitedShardServed) => Ok(()),
             ShardState::Awaited(arrival) => Err(arrival.way.other),
             ShardState::Absent => {
@@ -253,20 +273,28 @@ impl Table {
                 }
                 (None, Some(new)) if new == self.group => ShardState::Serving,
                 (Some(old), Some(new)) if new == self.group => {
-                    let arrival = Arrival {
-                        way: way(old, &former),
-                        cursor: Cursor::Start,
-                        here: Load::default(),
-                        total: None,
-                        sessions: Sessions::default(),
-                    };
-                    ShardState::Awaited(arrival.into())
+                    ShardState::Awaited(Arrival::new(way(old, &former)).into())
                 }
                 _ => continue,
             };
             self.states[usize::from(shard.0)] = state;
         }
         turn
+    }
+
+    /// Adopts a later configuration if neither it nor the present one gives the group a shard. The
+    /// caller knows that those from `from` on give it none. Returns whether it has adopted it.
+    pub(crate) fn skip(&mut self, from: u64, to: Arc<Configuration>) -> bool {
+        let may_skip = (from..to.number).contains(&self.configuration.number)
+            && (1..=usize::from(SHARDS_MAX)).contains(&to.owners.len())
+            && !to.owners.contains(&self.group)
+            && self.states.iter().all(|state| matches!(state, ShardState::Absent));
+        if may_skip {
+            self.states.resize(to.owners.len(), ShardState::Absent);
+            self.configuration = to;
+            self.changes += 1;
+        }
+        may_skip
     }
 
     /// Lists the stored and awaited shards for a backup.
@@ -306,8 +334,14 @@ impl Table {
                 }
             };
             let Way { number, other, nodes } = way.clone();
-            moving.push(Moving { shard: ShardId(shard), number, other, nodes, phase });
+            let round = match &phase {
+                Phase::Awaited { cursor: Cursor::Round { round, .. }, .. } => *round,
+                _ => 0,
+            };
+            let shard = ShardId(shard);
+            moving.push(Moving { shard, number, other, nodes, phase, round, large_keys: vec![] });
         }
-        View { group: self.group, number: self.configuration.number, serving, moving }
+        let (group, number) = (self.group, self.configuration.number);
+        View { group, number, serving, moving, ..View::default() }
     }
 }

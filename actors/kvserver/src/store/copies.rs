@@ -261,7 +261,7 @@ impl Store {
                 _ if copy.is_omitted() || !serves(slot.number()) => {}
                 Some(entry) => {
                     self.filled += u64::from(entry.collection().is_some());
-                    self.change(slot.index(), |slot| slot.insert(entry));
+                    self.change_key(slot.index(), &copy.key, |slot| slot.insert(entry));
                     self.note_stored(copy.address());
                 }
                 None => drop(self.remove(copy.address())),

@@ -94,7 +94,10 @@ impl Store {
                 slot.lost = versions.max().unwrap_or_default().max(slot.lost);
                 removed
             });
-            removed.iter().for_each(|entry| self.note(entry.address(), "expired"));
+            for entry in &removed {
+                self.mark_key(at, entry.key());
+                self.note(entry.address(), "expired");
+            }
             most -= removed.len();
             self.expired += removed.len() as u64;
             let slot = self.slots[at].as_ref().filter(|_| most > 0);
@@ -107,7 +110,7 @@ impl Store {
     /// Removes up to `most` expired fields from a hash. Returns the number removed.
     fn remove_expired_fields(&mut self, address: Address<'_>, most: usize) -> usize {
         let now = self.now();
-        let removed = self.change(HashSlot::of(address.key).index(), |slot| {
+        let removed = self.change_key(HashSlot::of(address.key).index(), address.key, |slot| {
             slot.change_collection(slot.place(address), Version::next, |collection| {
                 let hash = Hash::of_mut(collection);
                 let removed = hash.map_or(0, |hash| hash.remove_expired(now, most));

@@ -10,6 +10,7 @@ mod changes;
 mod collection;
 mod copies;
 mod deadline;
+mod dirty;
 mod due;
 mod entry;
 mod expiry;
@@ -45,6 +46,7 @@ pub(crate) use self::{
     collection::{Collection, List, Set, Typed},
     copies::Copier,
     deadline::{Earliest, Now},
+    dirty::{Dirty, DirtySlot},
     entry::{Address, Content, Entry, Text},
     fields::{Fields, Order},
     hash::Hash,
@@ -110,6 +112,8 @@ pub struct Store {
     due: DeadlineTree,
     /// The slots whose deadlines are left out of it, because they hold a moving shard or borrowed keys.
     suspended: Vec<bool>,
+    /// The keys that have changed in the hash slots that are being copied. Empty if none is.
+    dirty: Vec<Option<DirtySlot>>,
     /// The log index being applied. `changed` holds the index of each unit's last change.
     index: Index,
     changed: Vec<Index>,
@@ -166,6 +170,7 @@ impl Store {
             totals: Totals::default(),
             due: DeadlineTree::default(),
             suspended: vec![false; usize::from(HASH_SLOT_COUNT)],
+            dirty: vec![],
             index: Index(0),
             changed: vec![Index(0); UNITS],
             time_ms: 0,
@@ -434,7 +439,7 @@ impl Store {
         if !is_of_type {
             return None;
         }
-        let (answer, is_empty) = self.change(at, |slot| {
+        let (answer, is_empty) = self.change_key(at, address.key, |slot| {
             slot.change_collection(place, next, |collection| {
                 let answer = C::of_mut(collection).map(change);
                 (answer, collection.is_empty())
@@ -447,7 +452,14 @@ impl Store {
         answer
     }
 
-    /// Modifies a hash slot and updates the store-wide bookkeeping.
+    /// Modifies one key of hash slot `at`.
+    fn change_key<T>(&mut self, at: usize, key: &[u8], change: impl FnOnce(&mut Slot) -> T) -> T {
+        self.mark_key(at, key);
+        self.change(at, change)
+    }
+
+    /// Modifies a hash slot and updates the store-wide bookkeeping. The caller marks the keys that
+    /// it changes as dirty (KV-13).
     fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Slot) -> T) -> T {
         self.changed[unit_of(at)] = self.index;
         if let Some(undo) = self.undo.last_mut() {
@@ -476,7 +488,11 @@ impl Store {
     ) -> Version {
         let now = self.now();
         self.filled += u64::from(matches!(content, Content::Collection(_)));
-        let version = self.change(HashSlot::of(address.key).index(), |slot| {
+        let at = HashSlot::of(address.key).index();
+        if !is_planted(Bug::WriteNotHandedOver) {
+            self.mark_key(at, address.key);
+        }
+        let version = self.change(at, |slot| {
             let lost = slot.lost;
             slot.put(address, content, deadline, |former| match former {
                 Some(former) if !former.has_expired(now) => former.version().next(),
@@ -499,6 +515,9 @@ impl Store {
         self.slots[at].as_ref()?.get(address)?;
         let lasts = self.level >= LASTING_VERSIONS && !is_planted(Bug::LostVersionForgotten);
         let now = self.now();
+        if !is_planted(Bug::DeletionNotHandedOver) {
+            self.mark_key(at, address.key);
+        }
         let removed = self.change(at, |slot| {
             let removed = slot.remove(address)?;
             if lasts {
@@ -523,6 +542,7 @@ impl Store {
     /// Inserts an entry from a snapshot or another group. The key must be absent.
     pub(crate) fn restore(&mut self, entry: Entry) {
         let at = HashSlot::of(entry.key()).index();
+        self.mark_key(at, entry.key());
         let former = self.change(at, |slot| slot.insert(entry));
         assert!(former.is_none(), "a snapshot names each key once");
     }
@@ -589,6 +609,7 @@ impl Store {
         for at in slots {
             if let Some(slot) = self.slots[at].clone().filter(|slot| slot.totals().keys > 0) {
                 self.note_many();
+                self.mark_slot(at);
                 self.change(at, |here| *here = slot.flushed());
                 self.garbage.push(slot);
             }
@@ -607,7 +628,6 @@ impl Store {
 
     /// Removes these hash slots and returns them, because freeing them may be slow.
     pub(crate) fn cut(&mut self, slots: RangeInclusive<u16>) -> Slots {
-        self.note_many();
         let cut = |at: usize| {
             self.suspended[at] = false;
             let slot = self.slots[at].take()?;

@@ -53,9 +53,10 @@ impl Store {
     ) -> bool {
         if part.from > 0 {
             let extend = |stored: &mut Collection| stored.extend(part, items, since);
-            let extended = self.change(HashSlot::of(address.key).index(), |slot| {
-                slot.change_collection(slot.place(address), |same| same, extend)
-            });
+            let extended =
+                self.change_key(HashSlot::of(address.key).index(), address.key, |slot| {
+                    slot.change_collection(slot.place(address), |same| same, extend)
+                });
             return extended == Some(true);
         }
         let collection = Collection::begin(part, items, since).filter(|_| !self.has(address));

@@ -14,6 +14,7 @@ mod loans_model;
 mod log;
 mod once;
 mod parts;
+mod rounds;
 mod scripts;
 mod shards;
 mod snapshot;

@@ -1,0 +1,196 @@
+//! The entries by which a group receives a shard, piece by piece.
+
+use std::ops::RangeInclusive;
+
+use quorate_protocol::{
+    FeatureLevel,
+    planted_bugs::{Bug, is_planted},
+};
+use quorate_rsm::{At, Scopes};
+use quorate_shardmaster::ShardId;
+
+use super::{
+    Cursor, Load, Machine, Pair, Piece, PieceExtras, PieceRound,
+    table::{Arrival, ClockLead, ShardState},
+};
+use crate::{
+    HashSlot, Reply,
+    store::{Address, CORRECTIONS, Content, Entry},
+};
+
+/// A copy starts over if this group's log time has fallen this far behind the sender's. The copied
+/// keys would otherwise outlive their deadlines by as much.
+const CLOCK_LAG_MS_MAX: i64 = 5_000;
+
+impl Machine {
+    pub(super) fn receive(
+        &mut self,
+        at: At,
+        (shard, number): (ShardId, u64),
+        piece: &[u8],
+        scopes: &mut Scopes<Reply>,
+    ) -> Reply {
+        let Ok(piece) = Piece::decode(piece) else { return Reply::Count(0) };
+        if (piece.shard, piece.number) != (shard, number) || !self.expects(&piece) {
+            return Reply::Count(0);
+        }
+        let Some(table) = &mut self.table else { return Reply::Count(0) };
+        let ShardState::Awaited(mut arrival) =
+            std::mem::take(&mut table.states[usize::from(shard.0)])
+        else {
+            unreachable!("the group expects a piece of the shard");
+        };
+        table.changes += 1;
+        let (next, total, slots) = (piece.next.clone(), piece.total, self.slots(shard));
+        let is_sound = self.store_piece(at, piece, &mut arrival);
+        let next = next.filter(|next| !(next.is_between_rounds() && is_planted(Bug::CopyServed)));
+        let is_unchecked = [Bug::WriteNotHandedOver, Bug::DeletionNotHandedOver];
+        let is_complete = arrival.here == total || is_unchecked.into_iter().any(is_planted);
+        let (state, count) = match next {
+            Some(next) if is_sound => {
+                arrival.cursor = next;
+                // Suspend expiry, because later parts of a collection need its first part.
+                self.store.suspend_expiry(slots);
+                (ShardState::Awaited(arrival), 1)
+            }
+            None if is_sound && is_complete => {
+                scopes.put(shard.0, arrival.sessions);
+                self.store.resume_expiry(slots);
+                self.store.note_many();
+                (ShardState::Serving, 1)
+            }
+            // No client has seen the data, so restart the transfer. The sender must keep the shard.
+            _ => {
+                self.discard(shard);
+                (ShardState::Awaited(Arrival::new(arrival.way).into()), 0)
+            }
+        };
+        if let Some(table) = &mut self.table {
+            table.set(shard, state);
+        }
+        Reply::Count(count)
+    }
+
+    /// Whether this is the next piece of an awaited shard.
+    fn expects(&self, piece: &Piece) -> bool {
+        let state = self.table.as_ref().map(|table| table.state(piece.shard));
+        let Some(ShardState::Awaited(arrival)) = state else { return false };
+        let (slots, level) = (self.slots(piece.shard), self.store.level());
+        let is_foreign = |pair: &Pair| !slots.contains(&HashSlot::of(&pair.key).number());
+        let is_here = |Pair { key, extras, .. }: &Pair| {
+            let is_first = extras.part.is_none_or(|part| part.from == 0);
+            is_first && self.store.has(Address { database: extras.database, key })
+        };
+        let fits = || match &piece.round {
+            Some(round) => {
+                level >= FeatureLevel::GROWTH
+                    && round.replaced.iter().all(|(slot, _)| slots.contains(slot))
+            }
+            None => {
+                arrival.total.is_none_or(|total| total == piece.total)
+                    && !piece.pairs.iter().any(is_here)
+            }
+        };
+        (arrival.way.number, &arrival.cursor) == (piece.number, &piece.after)
+            // A replica of an older version cannot read such a piece.
+            && (!piece.extras.has_calendar || level >= CORRECTIONS)
+            && piece.extras.lost.iter().all(|(slot, _)| slots.contains(slot))
+            && !piece.pairs.iter().any(is_foreign)
+            && fits()
+    }
+
+    /// Returns false if the transfer has to start over.
+    fn store_piece(&mut self, at: At, piece: Piece, arrival: &mut Arrival) -> bool {
+        let (slots, mut since) = (self.slots(piece.shard), at.time_ms as i64);
+        let mut has_extras = piece.after == Cursor::Start;
+        if let Some(round) = &piece.round {
+            let Some(lead) = self.clock_lead(at, round, arrival.lead, slots.clone()) else {
+                return false;
+            };
+            (arrival.lead, since) = (Some(lead), lead.round_ms);
+            has_extras = round.is_first && round.is_last;
+            self.remove_replaced(round);
+        }
+        arrival.total = Some(piece.total);
+        for (client_id, image) in piece.sessions {
+            arrival.sessions.adopt(client_id, image, at.time_ms);
+        }
+        let PieceExtras { lost, limit, functions, users, .. } = piece.extras;
+        for (slot, version) in lost {
+            self.store.raise_lost(HashSlot::numbered(slot), version);
+        }
+        // Cluster-wide changes reach only groups that serve a shard.
+        let serves =
+            |state: &ShardState| matches!(state, ShardState::Serving | ShardState::Leaving(_));
+        if has_extras && !self.table.iter().any(|table| table.states.iter().any(serves)) {
+            *self.store.limit_mut() = limit;
+            *self.store.functions_mut() = functions;
+            *self.store.users_mut() = users;
+        }
+        let (keys, bytes) = (self.store.len(), self.store.bytes());
+        let is_sound = piece.pairs.iter().all(|pair| self.store_pair(pair, since));
+        let (keys, bytes) = match piece.round {
+            Some(_) => self.store.load(slots),
+            None => (
+                arrival.here.keys + self.store.len() - keys,
+                arrival.here.bytes + self.store.bytes() - bytes,
+            ),
+        };
+        arrival.here = Load { keys, bytes };
+        is_sound
+    }
+
+    /// Returns the lead that converts a piece's deadlines, or `None` if those that were converted
+    /// before have become too late.
+    fn clock_lead(
+        &self,
+        at: At,
+        round: &PieceRound,
+        former: Option<ClockLead>,
+        slots: RangeInclusive<u16>,
+    ) -> Option<ClockLead> {
+        let now_ms = (at.time_ms as i64).saturating_sub_unsigned(round.time_ms);
+        let Some(former) = former else {
+            return Some(ClockLead { round_ms: now_ms, greatest_ms: now_ms });
+        };
+        let lags = former.greatest_ms.saturating_sub(now_ms) > CLOCK_LAG_MS_MAX;
+        // Clients wait during the last round, so it is too late to start over.
+        if lags && !round.is_last && self.store.has_deadlines(slots) {
+            return None;
+        }
+        // All keys of a round were written before its first piece, so none expires early.
+        let round_ms = if round.is_first { now_ms } else { former.round_ms };
+        Some(ClockLead { round_ms, greatest_ms: former.greatest_ms.max(round_ms) })
+    }
+
+    fn remove_replaced(&mut self, round: &PieceRound) {
+        for (slot, hash) in round.replaced.iter().copied() {
+            match hash {
+                Some(hash) => self.store.remove_copied((slot, hash)),
+                None if self.store.load(slot..=slot).0 > 0 => {
+                    // An earlier piece of the round may have brought the deleted version.
+                    let lost = self.store.lost(slot..=slot).next().unwrap_or_default().1;
+                    self.discard_slots(slot..=slot);
+                    self.store.raise_lost(HashSlot::numbered(slot), lost);
+                }
+                None => {}
+            }
+        }
+    }
+
+    /// Returns false if the pair does not follow from those before it.
+    fn store_pair(&mut self, Pair { key, value, version, extras }: &Pair, since: i64) -> bool {
+        let deadline = extras.deadline.map(|deadline| deadline.shifted(since));
+        let address = Address { database: extras.database, key };
+        match extras.part {
+            Some(part) => {
+                self.store.restore_part(address, part, value, (*version, deadline), since)
+            }
+            None if self.store.has(address) => false,
+            None => {
+                self.store.restore(Entry::new(address, Content::String(value), *version, deadline));
+                true
+            }
+        }
+    }
+}

@@ -1,0 +1,456 @@
+//! A shard is copied in rounds while it is served. It must arrive as it was given up (KV-13).
+
+use bytes::Bytes;
+use quorate_kvserver::{
+    Command, Cursor, Database, HashSlot, LARGE_KEY_BYTES, Machine, Moving, Op, Phase, Piece,
+    ROUNDS_MAX, RedisCall, Reply, VALUE_BYTES_MAX, Value,
+};
+use quorate_protocol::{
+    FeatureLevel, GroupId, encode,
+    planted_bugs::{Bug, plant},
+};
+use quorate_rsm::{Sessions, StateMachine};
+use quorate_shardmaster::ShardId;
+use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand_chacha::ChaCha8Rng;
+
+use crate::groups::{Group, Groups, configuration};
+
+/// The only shard of group 1 moves to group 2 in this configuration. Group 3 has all others.
+const NUMBER: u64 = 2;
+const SHARD: ShardId = ShardId(0);
+const SHARDS: u16 = 64;
+const OLD: u32 = 1;
+const NEW: u32 = 2;
+/// The request of a group's own actors.
+const OWN: (u64, u64, u64) = (0, 0, 0);
+
+/// The nth hash tag of the shard.
+fn tag(nth: usize) -> String {
+    let is_in_shard =
+        |tag: &String| ShardId::of_slot(HashSlot::of(tag.as_bytes()).number(), SHARDS) == SHARD;
+    (0..).map(|number| format!("{{{number}}}")).filter(is_in_shard).nth(nth).unwrap()
+}
+
+fn op(database: u8, words: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Op {
+    let args = words.into_iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
+    let database = Database::all().nth(database.into()).unwrap();
+    Op::Redis(RedisCall { database, ..RedisCall::new(args) })
+}
+
+fn restarted(group: &Group) -> Group {
+    let (mut restore, bytes) = (Machine::restore(), snapshot(group));
+    bytes.chunks(1000).for_each(|chunk| restore.feed(chunk).unwrap());
+    let mut machine = restore.finish().unwrap();
+    machine.on_feature_level(FeatureLevel::NEWEST);
+    machine.on_time(group.at);
+    Group { machine, ..group.clone() }
+}
+
+fn snapshot(group: &Group) -> Vec<u8> {
+    group.machine.snapshot().flatten().collect()
+}
+
+fn moving(group: &Group) -> Option<Moving> {
+    group.machine.view().moving.pop()
+}
+
+fn piece_of(group: &Group, after: &Cursor, bytes_max: u32) -> Option<Piece> {
+    let command = Command::Piece { shard: SHARD, number: NUMBER, after: after.clone(), bytes_max };
+    let Reply::Piece(piece) = group.machine.query(&command) else { panic!("no piece") };
+    piece.map(|piece| Piece::decode(&piece).unwrap())
+}
+
+/// The sessions' replies. A session's time is that of its group.
+fn replies(sessions: Option<&Sessions<Reply>>) -> Vec<(u64, Vec<Reply>)> {
+    let images = sessions.into_iter().flat_map(|sessions| sessions.after(None));
+    images.map(|(client_id, image)| (client_id, image.replies().cloned().collect())).collect()
+}
+
+struct Move {
+    groups: Groups,
+    serial: u64,
+    /// The most that the last round may carry.
+    left_max: u32,
+}
+
+impl Move {
+    fn new(left_max: u32) -> Move {
+        let mut owners = [3; SHARDS as usize];
+        owners[0] = OLD;
+        let mut groups = Groups::new(&owners);
+        owners[0] = NEW;
+        for id in 1..=3 {
+            groups.run(id, OWN, Command::Configure(configuration(NUMBER, &owners)));
+        }
+        Move { groups, serial: 0, left_max }
+    }
+
+    /// Runs a command. A `#` stands for the shard's first hash tag.
+    fn ask(&mut self, id: u32, line: &str) -> Reply {
+        self.serial += 1;
+        let op = op(0, line.replace('#', &tag(0)).split(' '));
+        self.groups.run(id, (1, self.serial, 0), op.into())
+    }
+
+    fn fill(&mut self, keys: usize) {
+        let pairs: String = (0..keys).map(|number| format!(" #{number} value")).collect();
+        assert_eq!(self.ask(OLD, &format!("mset{pairs}")), Reply::Redis(Value::OK));
+    }
+
+    fn is_served(&mut self, id: u32) -> bool {
+        self.groups.group(id).machine.served().any(|shard| shard == SHARD)
+    }
+
+    fn cursor(&mut self) -> Option<Cursor> {
+        match moving(self.groups.group(NEW))?.phase {
+            Phase::Awaited { cursor, .. } => Some(cursor),
+            _ => None,
+        }
+    }
+
+    /// Has the old owner begin the round that the new one needs.
+    fn begin_round(&mut self) -> Reply {
+        let (round, bytes_max) = (self.cursor().unwrap().round(), self.left_max);
+        self.groups.apply(
+            OLD,
+            OWN,
+            Command::Round { shard: SHARD, number: NUMBER, round, bytes_max },
+        )
+    }
+
+    fn receive(&mut self, piece: &Piece) -> bool {
+        let receive = Command::Receive { shard: SHARD, number: NUMBER, piece: piece.encode() };
+        self.groups.apply(NEW, OWN, receive) == Reply::Count(1)
+    }
+
+    fn next_piece(&mut self, bytes_max: u32) -> Piece {
+        assert_eq!(self.begin_round(), Reply::Count(1));
+        let cursor = self.cursor().unwrap();
+        piece_of(self.groups.group(OLD), &cursor, bytes_max).unwrap()
+    }
+
+    /// Carries the rest of a round, and returns its pieces.
+    fn round(&mut self, bytes_max: u32) -> Vec<Piece> {
+        let mut pieces = vec![];
+        while pieces.is_empty() || self.cursor().is_some_and(|next| !next.is_between_rounds()) {
+            let piece = self.next_piece(bytes_max);
+            assert!(self.receive(&piece));
+            pieces.push(piece);
+        }
+        pieces
+    }
+
+    fn finish(&mut self) {
+        while self.cursor().is_some() {
+            self.round(1000);
+        }
+    }
+
+    fn has_arrived_intact(&self) -> bool {
+        let [old, new, _] = &self.groups.groups[..] else { panic!("three groups") };
+        new.machine.served().eq([SHARD]) && old.machine.store() == new.machine.store()
+    }
+}
+
+/// Commands of every kind that changes keys. `K` is a key of the shard, `F` one of another group,
+/// and `N` a number.
+const WRITES: [&str; 27] = [
+    "set K N",
+    "set K N px N",
+    "append K N",
+    "del K",
+    "pexpire K N",
+    "persist K",
+    "rename K K",
+    "move K 1",
+    "rpush K N N N N N N N N N N N N",
+    "lpop K",
+    "lset K 0 N",
+    "sadd K N N N N N N",
+    "zadd K N N N N N N",
+    "hset K 1 N 2 N 3 N N N",
+    "hpexpire K N fields 2 1 2",
+    "xadd K * N N",
+    "xgroup create K N 0 mkstream",
+    "mset K N F N",
+    "mset F N K N",
+    "rename F K",
+    "rename K F",
+    "del F K",
+    "eval redis.call('set',KEYS[1],'x')redis.call('del',ARGV[1]) 1 K F",
+    "eval redis.call('del',KEYS[1])redis.call('set',ARGV[1],'y') 1 F K",
+    "swapdb 0 1",
+    "flushdb",
+    "flushall",
+];
+
+/// Applies a random write, which may stay deferred, and lets some time pass.
+fn write(scene: &mut Move, tags: &[String], rng: &mut ChaCha8Rng) {
+    // Commands on all keys are rare, or no shard would ever be large.
+    let kinds = if rng.random_ratio(1, 8) { WRITES.len() } else { WRITES.len() - 3 };
+    let words = WRITES[rng.random_range(0..kinds)].split(' ').map(|word| match word {
+        "K" => format!("{}{}", tags.choose(rng).unwrap(), rng.random_range(0..8)),
+        "F" => format!("foreign{}", rng.random_range(0..3)),
+        "N" => rng.random_range(1..300).to_string(),
+        word => word.into(),
+    });
+    let words: Vec<String> = words.collect();
+    let mut op = op(rng.random_range(0..2), &words);
+    if let (Op::Redis(call), true) = (&mut op, words.len() == 1 || words[0] == "swapdb") {
+        call.slots = vec![(0, 16_383)];
+    }
+    let home =
+        if op.keys().next().is_some_and(|key| key.starts_with(b"foreign")) { 3 } else { OLD };
+    scene.serial += 1;
+    scene.groups.group(OLD).at.time_ms += rng.random_range(0..5);
+    scene.groups.apply(home, (rng.random_range(1..20), scene.serial, 0), op.into());
+    (0..rng.random_range(0..8)).for_each(|_| _ = scene.groups.deliver());
+}
+
+/// Moves the shard under random writes, from lagging and restarted replicas. Returns the number of
+/// rounds, or what has gone wrong.
+fn move_under_writes(seed: u64) -> Result<u32, &'static str> {
+    let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+    let (mut scene, tags) = (Move::new(rng.random_range(0..1500)), [0, 1, 2].map(tag));
+    (0..80).for_each(|_| write(&mut scene, &tags, rng));
+    let (mut lagging, mut sessions) = (scene.groups.group(OLD).clone(), None);
+    let load = [0.05, 0.5, 1.0][seed as usize % 3];
+    while let Some(cursor) = scene.cursor() {
+        if scene.is_served(OLD) && rng.random_bool(load) {
+            (0..rng.random_range(0..3)).for_each(|_| write(&mut scene, &tags, rng));
+        }
+        // Lent keys hold back the last round. Its sessions are then not known here.
+        if scene.is_served(OLD) && rng.random_bool(0.7) {
+            scene.groups.deliver_all();
+        }
+        let is_settled = scene.is_served(OLD) && scene.groups.in_flight.is_empty();
+        let before = replies(scene.groups.group(OLD).scopes.get(SHARD.0));
+        let mut twin = rng.random_ratio(1, 10).then(|| restarted(scene.groups.group(OLD)));
+        if let Some(twin) = &mut twin {
+            std::mem::swap(twin, scene.groups.group(OLD));
+        }
+        let has_begun = scene.begin_round() == Reply::Count(1);
+        if let Some(mut twin) = twin {
+            let (round, bytes_max) = (cursor.round(), scene.left_max);
+            twin.apply(OWN, Command::Round { shard: SHARD, number: NUMBER, round, bytes_max });
+            assert!(snapshot(&twin) == snapshot(scene.groups.group(OLD)), "seed {seed}: KV-1");
+        }
+        if is_settled && !scene.is_served(OLD) {
+            sessions = Some(before);
+        }
+        if !has_begun {
+            (0..50).for_each(|_| _ = scene.groups.deliver());
+            continue;
+        }
+        let giver = if rng.random_bool(0.3) { &lagging } else { scene.groups.group(OLD) };
+        let Some(piece) = piece_of(giver, &cursor, rng.random_range(0..700)) else { continue };
+        // The stores are equal only if the clocks are.
+        let time_ms = piece.round.as_ref().map_or(giver.at.time_ms, |round| round.time_ms);
+        scene.groups.group(NEW).at.time_ms = time_ms;
+        if !scene.receive(&piece) {
+            return Err("the transfer starts over");
+        }
+        assert!(scene.cursor().is_none() || !scene.receive(&piece), "seed {seed}: twice");
+        if scene.is_served(OLD) && scene.is_served(NEW) {
+            return Err("two groups serve the shard");
+        }
+        if rng.random_bool(0.3) {
+            lagging = scene.groups.group(OLD).clone();
+        }
+        if scene.cursor().is_some() && rng.random_ratio(1, 10) {
+            *scene.groups.group(NEW) = restarted(scene.groups.group(NEW));
+        }
+    }
+    let arrived = replies(scene.groups.group(NEW).scopes.get(SHARD.0));
+    match (scene.has_arrived_intact(), sessions.is_none_or(|sessions| sessions == arrived)) {
+        (false, _) => Err("the keys differ"),
+        (_, false) => Err("the sessions differ"),
+        _ => Ok(moving(scene.groups.group(OLD)).unwrap().round),
+    }
+}
+
+#[test]
+fn a_shard_arrives_as_it_was_given_up_whatever_changes_meanwhile() {
+    let seeds = std::env::var("QUORATE_SEEDS").map_or(60, |seeds| seeds.parse().unwrap());
+    let rounds = |seed| move_under_writes(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    let rounds: Vec<u32> = (0..seeds).map(rounds).collect();
+    assert!([2, 3, 4, ROUNDS_MAX].iter().all(|count| rounds.contains(count)), "{rounds:?}");
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn what_is_not_handed_over_is_noticed() {
+    for (bug, expected) in [
+        (Bug::CopyServed, "two groups serve the shard"),
+        (Bug::WriteNotHandedOver, "the keys differ"),
+        (Bug::DeletionNotHandedOver, "the keys differ"),
+        (Bug::SessionNotHandedOver, "the sessions differ"),
+    ] {
+        plant(Some(bug));
+        let is_found = (0..60).any(|seed| move_under_writes(seed) == Err(expected));
+        plant(None);
+        assert!(is_found, "{bug:?}");
+    }
+}
+
+#[test]
+fn the_last_round_carries_only_what_has_changed() {
+    let mut scene = Move::new(1000);
+    scene.fill(500);
+    (2..100).for_each(|id| _ = scene.groups.run(OLD, (id, 1, 0), op(0, ["del", &tag(1)]).into()));
+    let first = scene.round(1000);
+    assert!(first.len() > 50 && scene.is_served(OLD) && !scene.is_served(NEW));
+    let Phase::Awaited { here, total, .. } = moving(scene.groups.group(NEW)).unwrap().phase else {
+        panic!("it is awaited")
+    };
+    assert_eq!((here.keys, Some(here)), (500, total));
+    scene.ask(OLD, "set #7 other");
+    scene.ask(OLD, "del #8");
+    let [last] = &scene.round(1000)[..] else { panic!("one piece") };
+    assert_eq!((last.pairs.len(), last.sessions.len()), (1, 1));
+    assert!(!scene.is_served(OLD) && scene.has_arrived_intact());
+    scene.groups.run(OLD, OWN, Command::Delete { shard: SHARD, number: NUMBER });
+    assert!(snapshot(scene.groups.group(OLD)).len() < 2000, "the round is gone too");
+}
+
+#[test]
+fn a_small_shard_is_given_up_at_once_and_travels_as_in_older_versions() {
+    let mut scene = Move::new(1000);
+    scene.fill(3);
+    let piece = scene.next_piece(1000);
+    assert!(!scene.is_served(OLD) && piece.round.is_none());
+    assert_eq!(piece.encode(), encode(&piece));
+}
+
+#[test]
+fn rounds_need_the_feature_level() {
+    let mut scene = Move::new(0);
+    scene.fill(3);
+    let round = Command::Round { shard: SHARD, number: NUMBER, round: 1, bytes_max: 0 };
+    assert_eq!(Machine::needs(&round).map(|(level, _)| level), Some(FeatureLevel::GROWTH));
+    let piece = scene.next_piece(1000);
+    scene.groups.group(NEW).machine.on_feature_level(Op::LOANS);
+    assert!(!scene.receive(&piece), "an older replica could not read it");
+    assert!(quorate_protocol::decode::<Piece>(&piece.encode()).is_err());
+}
+
+#[test]
+fn a_round_out_of_turn_has_no_effect() {
+    let mut scene = Move::new(0);
+    scene.fill(20);
+    scene.round(1000);
+    for (id, shard, number, round, count) in [
+        (OLD, SHARD, NUMBER, 1, 1),
+        (OLD, SHARD, NUMBER, 3, 0),
+        (OLD, SHARD, NUMBER + 1, 2, 0),
+        (OLD, ShardId(u16::MAX), NUMBER, 1, 0),
+        (NEW, SHARD, NUMBER, 1, 0),
+        (3, ShardId(1), NUMBER, 1, 0),
+    ] {
+        let before = snapshot(scene.groups.group(id));
+        let command = Command::Round { shard, number, round, bytes_max: u32::MAX };
+        assert_eq!(scene.groups.run(id, OWN, command), Reply::Count(count));
+        assert!(snapshot(scene.groups.group(id)) == before, "round {round} at g{id}");
+    }
+}
+
+#[test]
+fn a_receiver_that_has_missed_a_round_gets_the_whole_shard() {
+    let mut scene = Move::new(0);
+    scene.fill(50);
+    let first = scene.next_piece(1000);
+    assert!(scene.receive(&first));
+    scene.ask(OLD, &format!("del {}", first.pairs[0].key.escape_ascii()));
+    scene.groups.run(OLD, OWN, Command::GiveUp { shard: SHARD, number: NUMBER });
+    scene.finish();
+    assert!(scene.has_arrived_intact());
+}
+
+#[test]
+fn many_short_lived_keys_make_a_bounded_record() {
+    let mut scene = Move::new(0);
+    scene.fill(5);
+    scene.round(1000);
+    for number in 0..3000 {
+        scene.ask(OLD, &format!("set #brief{number} 1"));
+        scene.ask(OLD, &format!("del #brief{number}"));
+    }
+    scene.ask(OLD, "del #3");
+    let replaced = scene.round(u32::MAX).remove(0).round.unwrap().replaced;
+    assert!(matches!(replaced[..], [(_, None)]), "{} places", replaced.len());
+    scene.finish();
+    assert!(scene.has_arrived_intact());
+}
+
+#[test]
+fn a_large_key_that_keeps_changing_is_named_and_moves_in_the_last_round() {
+    let mut scene = Move::new(1000);
+    let item = "x".repeat(LARGE_KEY_BYTES as usize / 2);
+    scene.ask(OLD, &format!("rpush #queue\n {item} {item} {item}"));
+    scene.ask(OLD, &format!("rpush #still {item} {item} {item}"));
+    while scene.begin_round() == Reply::Count(1) && scene.is_served(OLD) {
+        scene.ask(OLD, "rpush #queue\n job");
+        let mut pairs = scene.round(1000).into_iter().flat_map(|piece| piece.pairs);
+        assert!(pairs.all(|pair| pair.key.ends_with(b"still")), "the queue would travel in vain");
+    }
+    let Moving { round, large_keys, .. } = moving(scene.groups.group(OLD)).unwrap();
+    let [key] = &large_keys[..] else { panic!("{large_keys:?}") };
+    assert_eq!(round, ROUNDS_MAX);
+    assert!(key.to_string().starts_with(&format!("\"{}queue\\n\" (database 0, 157", tag(0))));
+    scene.finish();
+    assert!(scene.has_arrived_intact());
+}
+
+/// A piece must fit one message between nodes.
+#[test]
+fn the_largest_values_travel_one_by_one() {
+    let (mut scene, key) = (Move::new(1000), tag(0));
+    let value = vec![7; VALUE_BYTES_MAX];
+    let push = op(0, [b"rpush", key.as_bytes(), &value[..900], &value[200..]]);
+    for write in
+        [push, op(1, [b"set", key.as_bytes(), &value]), op(2, [b"set", key.as_bytes(), &value])]
+    {
+        scene.groups.run(OLD, OWN, write.into());
+    }
+    let pairs: Vec<usize> = scene.round(1000).iter().map(|piece| piece.pairs.len()).collect();
+    assert_eq!(pairs[..3], [1, 1, 1]);
+    scene.finish();
+    assert!(scene.has_arrived_intact());
+}
+
+/// Each group has its own log time, which pauses while the group has no leader.
+#[test]
+fn a_time_to_live_runs_on_during_the_copy_whichever_clock_pauses() {
+    for (old_ms, new_ms) in [(20_000, 20_000), (0, 20_000), (20_000, 0)] {
+        let mut scene = Move::new(1000);
+        scene.groups.group(NEW).at.time_ms = 7_000_000;
+        scene.fill(50);
+        scene.ask(OLD, "set #early 1 px 100000");
+        scene.round(1000);
+        scene.groups.group(OLD).at.time_ms += old_ms;
+        scene.groups.group(NEW).at.time_ms += new_ms;
+        scene.fill(50);
+        scene.ask(OLD, "set #late 1 px 3000");
+        let piece = scene.next_piece(1000);
+        assert_eq!(scene.receive(&piece), new_ms >= old_ms, "a copy that has stalled starts over");
+        scene.finish();
+        assert_eq!(scene.ask(NEW, "pttl #early"), Reply::Redis(Value::Integer(80_000)));
+        assert_eq!(scene.ask(NEW, "pttl #late"), Reply::Redis(Value::Integer(3000)));
+    }
+}
+
+#[test]
+fn only_a_group_without_shards_skips_configurations() {
+    let mut groups = Groups::new(&[1, 1]);
+    let mut skip = |id, from, number, owners: &[u32]| {
+        groups.run(id, OWN, Command::Skip { from, to: configuration(number, owners) })
+    };
+    assert_eq!(skip(1, 1, 9, &[2, 2]), Reply::Count(1), "it has shards");
+    assert_eq!(skip(3, 1, 9, &[2, 3]), Reply::Count(1), "it gets one");
+    assert_eq!(skip(3, 2, 9, &[2, 2]), Reply::Count(1), "it is not known to have none in between");
+    assert_eq!(skip(3, 0, 9, &[2, 2, 2, 2]), Reply::Count(9));
+    assert_eq!(skip(3, 0, 5, &[1, 1]), Reply::Count(9), "an older one");
+    groups.run(3, OWN, Command::Configure(configuration(10, &[2, 2, 2, 3])));
+    assert_eq!(moving(groups.group(3)).map(|moving| moving.other), Some(GroupId(2)));
+}
