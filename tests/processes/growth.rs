@@ -3,8 +3,8 @@
 //! `QUORATE_GROWTH_KEYS=1000000` runs the story at full size. `--nocapture` shows its figures.
 
 use std::{
-    collections::BTreeMap, env, net::SocketAddr, sync::atomic::Ordering::SeqCst, thread,
-    time::Duration,
+    collections::BTreeMap, env, net::SocketAddr, path::Path, process::Command,
+    sync::atomic::Ordering::SeqCst, thread, time::Duration,
 };
 
 use quorate_history::Outcome;
@@ -110,6 +110,29 @@ fn check_stock(via: SocketAddr, keys: u64) {
     });
 }
 
+/// Checks that a subscriber hears of keys in all groups once, although its node has only some of them.
+fn check_events(subscriber: SocketAddr, writer: SocketAddr) {
+    let (mut listening, mut writing) = (connect(subscriber).unwrap(), connect(writer).unwrap());
+    let mut events = listening.as_pubsub();
+    events.psubscribe("__keyspace@0__:event:*").unwrap();
+    // The request to relay has gone to each other node, and this read follows it on the links.
+    redis::cmd("DBSIZE").exec(&mut connect(subscriber).unwrap()).unwrap();
+    for key in (0..100).map(|number| format!("event:{number}")) {
+        redis::cmd("SET").arg(&key).arg(1).exec(&mut writing).unwrap();
+        assert_eq!(
+            events.get_message().unwrap().get_channel_name(),
+            format!("__keyspace@0__:{key}")
+        );
+    }
+}
+
+/// Runs a command that writes a backup, and returns the number of its keys.
+fn saved_keys(command: &mut Command, file: &Path) -> u64 {
+    let (code, out, err) = run_within(CHANGE, command.args(["--json", "--out"]).arg(file));
+    assert_eq!(code, Some(0), "{out}{err}");
+    serde_json::from_str::<serde_json::Value>(&out).unwrap()["keys"].as_u64().unwrap()
+}
+
 /// The longest time in milliseconds that an operation took, among those that ended after `since`.
 fn longest_ms(load: &Load, since: u64) -> u64 {
     let ops = load.ops.lock().unwrap();
@@ -166,6 +189,12 @@ fn story(mut cluster: Cluster, name: &str) {
     let mut joiners = vec![];
     stage("three join", 6, &mut || joiners = join(&cluster, home, &["four", "five", "six"]));
     check_stock(joiners[0].resp, keys);
+    check_events(joiners[1].resp, home);
+    let urls =
+        (0..3).map(|node| cluster.debug(node)).chain(joiners.iter().map(|joiner| joiner.debug));
+    let urls: Vec<String> = urls.map(|debug| format!("http://{debug}")).collect();
+    let file = cluster.dir.path().join("backup");
+    assert!(saved_keys(quorate().args(["backup", "--debug", &urls.join(",")]), &file) >= keys);
     stage("two are removed", 4, &mut || {
         // One is asked itself.
         thread::scope(|scope| {
@@ -265,5 +294,10 @@ fn an_operator_steers_the_placement() {
         });
         cluster.kill(2);
         check_stock(cluster.resp(1), 2000);
+        // The first group's log has the keys from before the division.
+        cluster.kill(0);
+        let mut recover = quorate();
+        recover.args(["recover", "--force-new-group", "--from"]).arg(&cluster.configs[0].dir);
+        assert_eq!(saved_keys(&mut recover, &cluster.dir.path().join("recovered")), 2000);
     });
 }

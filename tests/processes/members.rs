@@ -469,16 +469,17 @@ fn a_node_is_known_by_the_name_that_it_advertises() {
 
 /// A sharded store refuses membership changes with a specific error, but lists its members.
 #[test]
-fn a_divided_store_keeps_its_members_and_shows_them() {
+fn a_sharded_store_below_the_level_keeps_its_members_and_shows_them() {
     let mut cluster = Cluster::of(Engine::Raft, 3).divided(2, 8);
+    cluster.configs[0].feature_level_max = Some(quorate_protocol::FeatureLevel(3));
     cluster.start_all();
     let (code, said) = members(cluster.resp(0), &["remove", "3"]);
-    assert!(code == Some(1) && said.contains("this store is divided"), "{said}");
+    assert!(code == Some(1) && said.contains("needs feature level 4"), "{said}");
     let (code, said) = members(cluster.resp(0), &["list"]);
     assert!(code == Some(0) && said.contains("shardmaster") && said.contains("g2"), "{said}");
     let four = Joiner::new(&cluster, "four");
     let (code, out, err) = run(&mut four.command(cluster.resp(0)));
-    assert!(code == Some(1) && err.contains("this store is divided"), "{out}{err}");
+    assert!(code == Some(1) && err.contains("needs feature level 4"), "{out}{err}");
 }
 
 /// A test for each engine.

@@ -9,7 +9,7 @@ use std::{
     env, fs,
     net::SocketAddr,
     process::{Command, Stdio},
-    sync::mpsc::{self, Receiver, RecvTimeoutError},
+    sync::mpsc::{self, Receiver, RecvTimeoutError, TryRecvError},
     thread,
     time::Duration,
 };
@@ -21,9 +21,11 @@ use crate::{
     common::{
         Cluster, NodeProcess,
         clients::{arq, node_js, python},
-        connect, http_get, now, pause, wait_until,
+        connect, http_get,
+        joiner::Joiner,
+        now, pause, run_within, wait_until,
     },
-    libraries,
+    growth, libraries,
 };
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/libraries");
@@ -178,6 +180,69 @@ fn passes_during_faults(engine: Engine, script: &mut Command, count: usize, kill
     let passed = output.lines().filter(|line| line.starts_with("ok ")).count();
     assert!(status.success() && passed == count, "{summary}\n{script:?}: {status}\n{output}");
     assert!(changes > 0 && kills > 0, "the programs ran without faults: {summary}");
+}
+
+/// Takes a store from three nodes to six and back, again and again, until the sender of `stop` is dropped. The first
+/// node stays. Returns the number of rounds.
+fn grow_and_shrink(cluster: &Cluster, stop: Receiver<()>) -> u32 {
+    let home = cluster.resp(0);
+    let (mut joiners, mut rounds): (Vec<Joiner>, u32) = (vec![], 0);
+    while rounds == 0 || stop.try_recv() != Err(TryRecvError::Disconnected) {
+        rounds += 1;
+        let names = ["a", "b", "c"].map(|name| format!("{name}{rounds}"));
+        let others = growth::progress(home)
+            .map_or(vec![2, 3], |now| now.nodes[1..].iter().map(|node| node.node).collect());
+        let mut new = growth::join(cluster, home, &names.each_ref().map(String::as_str));
+        growth::settled(home, 6);
+        for node in others {
+            growth::operate(home, &["members", "remove", &node.to_string()]);
+        }
+        growth::operate(home, &["shards", "set", "lost-after", "5"]);
+        drop(new.pop());
+        growth::settled(home, 3);
+        growth::operate(home, &["shards", "set", "lost-after", "600"]);
+        joiners.extend(new);
+    }
+    rounds
+}
+
+/// Programs run one after the other on one store, while nodes join, are removed and are killed for good.
+#[test]
+fn programs_run_while_the_store_grows_and_shrinks() {
+    let (Some(python), Some(modules)) = (python(), node_js()) else { return };
+    let of_python = |batch: &[&str]| {
+        let mut script = Command::new(&python);
+        script.arg(format!("{SCRIPTS}/programs.py")).arg(arq(&python)).arg(batch.join(","));
+        (script, batch.len())
+    };
+    let of_node_js = |batch: &[&str]| {
+        let mut script = Command::new("node");
+        script.arg(format!("{SCRIPTS}/programs.mjs")).arg(&modules).arg(batch.join(","));
+        (script, batch.len())
+    };
+    let engines = engines(Engine::Raft);
+    // The short run takes the first batches only.
+    let batches = if engines.len() > 1 { usize::MAX } else { 1 };
+    for engine in engines {
+        let cluster = Cluster::started_on(engine, 3);
+        growth::await_level(cluster.debug(0));
+        thread::scope(|scope| {
+            let (keep_growing, stop) = mpsc::channel::<()>();
+            let growing = scope.spawn(|| grow_and_shrink(&cluster, stop));
+            let scripts = NODE_JS_BATCHES.into_iter().take(batches).map(of_node_js);
+            for (mut script, count) in
+                scripts.chain(PYTHON_BATCHES.into_iter().take(batches).map(of_python))
+            {
+                let (code, out, err) =
+                    run_within(BATCH_TIMEOUT, script.arg(cluster.resp(0).to_string()));
+                let passed = out.lines().filter(|line| line.starts_with("ok ")).count();
+                assert!(code == Some(0) && passed == count, "{engine}: {script:?}\n{out}{err}");
+                redis::cmd("FLUSHALL").exec(&mut cluster.connect(0)).unwrap();
+            }
+            drop(keep_growing);
+            eprintln!("{engine}: the programs ran during {} rounds", growing.join().unwrap());
+        });
+    }
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod disks;
 mod diskv_sim;
 mod expiry;
 mod full_store;
+mod growth;
 mod kvpaxos;
 mod kvraft;
 mod kvraft1;
