@@ -44,11 +44,24 @@ impl Endpoint {
 
 /// Returns the debug endpoints of a whole cluster, given one node's client address.
 pub(crate) fn endpoints(node: &str) -> Vec<Endpoint> {
+    read(node, &cluster_nodes(node))
+}
+
+/// Returns the client addresses of a whole cluster, given one of them.
+pub(crate) fn clients(node: &str) -> Vec<String> {
+    addresses(node, &cluster_nodes(node))
+        .into_iter()
+        .map(|(_, host, port)| format!("{host}:{port}"))
+        .collect()
+}
+
+/// Returns the output of CLUSTER NODES, which is empty if the node does not answer.
+fn cluster_nodes(node: &str) -> String {
     let answer =
         Client::connect(node, LIMIT).and_then(|mut node| node.ask(&[b"CLUSTER", b"NODES"]));
     match answer {
-        Ok(Value::Bytes(text)) => read(node, &String::from_utf8_lossy(&text)),
-        _ => vec![],
+        Ok(Value::Bytes(text)) => String::from_utf8_lossy(&text).into_owned(),
+        _ => String::new(),
     }
 }
 
@@ -64,11 +77,18 @@ pub(crate) fn local_endpoints() -> Vec<Endpoint> {
     found.into_iter().find(|found| !found.is_empty()).unwrap_or(USUAL.iter().map(usual).collect())
 }
 
-/// Parses the output of CLUSTER NODES. The queried node keeps the host in `asked`, since its debug
-/// endpoints may listen on loopback only. Entries without a host use that host too.
 fn read(asked: &str, text: &str) -> Vec<Endpoint> {
+    let endpoint = |(id, host, port): (String, String, u16)| {
+        Some(Endpoint { url: format!("http://{host}:{}", port.checked_add(ABOVE)?), id: Some(id) })
+    };
+    addresses(asked, text).into_iter().filter_map(endpoint).collect()
+}
+
+/// Parses each node's id, host and port from the output of CLUSTER NODES. The queried node keeps the host in `asked`, since its debug
+/// endpoints may listen on loopback only. Entries without a host use that host too.
+fn addresses(asked: &str, text: &str) -> Vec<(String, String, u16)> {
     let asked = asked.rsplit_once(':').map_or(asked, |(host, _)| host);
-    let endpoint = |line: &str| {
+    let address = |line: &str| {
         let (id, rest) = line.split_once(' ')?;
         let (host, port) = rest.split('@').next()?.rsplit_once(':')?;
         let is_asked = rest.split(' ').nth(1).is_some_and(|flags| flags.starts_with("myself"));
@@ -78,10 +98,9 @@ fn read(asked: &str, text: &str) -> Vec<Endpoint> {
             host if host.contains(':') && !host.starts_with('[') => format!("[{host}]"),
             host => host.to_string(),
         };
-        let port = port.parse::<u16>().ok()?.checked_add(ABOVE)?;
-        Some(Endpoint { url: format!("http://{host}:{port}"), id: Some(id.to_string()) })
+        Some((id.to_string(), host, port.parse().ok()?))
     };
-    text.lines().filter_map(endpoint).collect()
+    text.lines().filter_map(address).collect()
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use clap::{Args as ClapArgs, Subcommand};
 use quorate_client::{ErrorCode, Value};
 use serde_json::{Value as Json, json};
 
+use crate::discovery;
 use crate::exit::{Done, Failure, Kind};
 use crate::output;
 use crate::remote::{Client, RequestError};
@@ -117,7 +118,7 @@ fn manage(args: Args) -> Done {
     };
     // The node that is asked may be the one that leaves.
     let others = match args.what {
-        Action::Remove { .. } => clients(&args.node),
+        Action::Remove { .. } => [vec![args.node.clone()], discovery::clients(&args.node)].concat(),
         _ => vec![],
     };
     match (ask(&args.node, LIMIT, &words)?, &args.what) {
@@ -141,14 +142,6 @@ fn manage(args: Args) -> Done {
         }
         (other, _) => Err(strange(&other)),
     }
-}
-
-/// The client addresses of this node and of the members that it knows.
-fn clients(node: &str) -> Vec<String> {
-    let listed = ask(node, LIMIT, &["MEMBERS".to_string(), "LIST".to_string()]).ok();
-    let first = listed.and_then(|answer| read(&answer)?.into_iter().next());
-    let members = first.into_iter().flat_map(|group| group.members).map(|member| member.client);
-    [node.to_string()].into_iter().chain(members).collect()
 }
 
 /// Shows how a node's replicas move away, until it is removed. Returns the members then.

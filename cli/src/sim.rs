@@ -419,6 +419,7 @@ fn command(args: &Args, schedule: &Schedule) -> String {
     words.push(format!("--faults {}", args.faults));
     words.extend(args.servers.map(|servers| format!("--servers {servers}")));
     // Only a soak shards by default, so a single run needs the flag.
+    words.extend(schedule.growth.map(|_| "--grow".to_string()));
     words.extend(schedule.divided.map(|divided| format!("--groups {}", divided.groups)));
     words.join(" ")
 }

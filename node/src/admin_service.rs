@@ -105,6 +105,9 @@ impl AdminService {
                 Managed::Placement(serde_json::to_string(&progress).unwrap_or_default())
             });
         }
+        if !self.catch_up().await {
+            return Managed::NoQuorum;
+        }
         let limit = CHANGE.max(Duration::from_millis(self.config.request_deadline_ms));
         match timeout(limit, self.manage(&call)).await {
             Ok(Ok(managed) | Err(managed)) => managed,
@@ -113,9 +116,6 @@ impl AdminService {
     }
 
     async fn manage(&self, call: &Manage) -> Result<Managed, Managed> {
-        if !self.catch_up().await {
-            return Err(Managed::NoQuorum);
-        }
         let was_divided = self.is_divided();
         if !was_divided && !self.divides(call).await? {
             let change = self.change(call)?;

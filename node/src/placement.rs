@@ -36,6 +36,9 @@ use crate::{
 /// A survey omits the answers that take longer.
 const SURVEY: Duration = Duration::from_millis(500);
 
+/// The most large keys in a replica's report.
+const LARGE_KEYS_MAX: usize = 8;
+
 #[derive(Clone)]
 struct Wiring {
     services: Services,
@@ -274,5 +277,12 @@ fn shards(answers: Answers<OfStore>) -> Option<ShardsReport> {
         moving: view.moving.len() as u32,
         sizes: sizes.collect(),
         partners: holdings.partners.clone(),
+        large_keys: view
+            .moving
+            .iter()
+            .flat_map(|one| &one.large_keys)
+            .take(LARGE_KEYS_MAX)
+            .map(ToString::to_string)
+            .collect(),
     })
 }

@@ -159,6 +159,7 @@ fn snippets(name: &str) -> Vec<(String, bool)> {
 const OTHERWISE: &[(&str, &str, &str)] = &[
     ("README.md", "cargo test", "this test is a part of it"),
     ("docs/copies.md", "quorate fork", "tests/processes/copies.rs"),
+    ("docs/growing.md", "quorate ", "tests/processes/growth.rs"),
     ("docs/import.md", "quorate ", "tests/processes/import.rs"),
     ("docs/kubernetes.md", "quorate certs", "tests/processes/kubernetes.rs"),
     ("docs/kubernetes.md", "kubectl ", "nothing: it needs a cluster, and the page says so"),

@@ -204,7 +204,7 @@ impl Placer {
         let view = self.view();
         let has_leaders =
             view.plan.groups.keys().all(|group| members::successor(view, *group).is_none());
-        let has_members = self.cluster.members() == self.cluster.voters;
+        let has_members = self.cluster.learners.is_empty() && !self.cluster.is_joint();
         self.is_settled = is_current
             && step.is_none()
             && moves.is_empty()

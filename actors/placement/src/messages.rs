@@ -118,6 +118,8 @@ pub struct ShardsReport {
     pub sizes: Vec<(ShardId, Size)>,
     /// The groups that its loans concern.
     pub partners: BTreeSet<GroupId>,
+    /// The keys that hold up a move because they are large and keep changing, described for people.
+    pub large_keys: Vec<String>,
 }
 
 /// The bytes or the load of a shard.

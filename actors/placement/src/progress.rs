@@ -189,6 +189,9 @@ pub(crate) fn moves(view: Overview<'_>) -> Vec<Move> {
         }
         let served =
             furthest.and_then(|furthest| furthest.shards.as_ref()).filter(|_| !plan.is_splitting);
+        for key in served.into_iter().flat_map(|shards| &shards.large_keys) {
+            add(format!("the key {key} holds up its shard"), "it is large and keeps changing", 0);
+        }
         for (shard, size) in served.into_iter().flat_map(|shards| &shards.sizes) {
             if let Some(to) = view.configuration.owner(*shard).filter(|to| *to != group) {
                 let (count, bytes) = shards.entry((group, to)).or_default();

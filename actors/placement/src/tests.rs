@@ -109,9 +109,9 @@ impl Cluster {
             self.report();
             let live = self.members.voters.iter().find(|node| !self.down.contains(node));
             if let Some(change @ Change::Remove(_)) =
-                members::change(self.view(), MASTERS, *live.unwrap())
+                members::change(self.view(), MASTERS, *live.expect("the cluster has it"))
             {
-                self.members = self.members.after(&change).unwrap();
+                self.members = self.members.after(&change).expect("the cluster has it");
                 continue;
             }
             let Some(Step { plan, configuration, .. }) = self.next() else { return moved };
@@ -131,7 +131,10 @@ impl Cluster {
     /// The lowest and highest value among the nodes.
     fn range(&self, of: fn(&crate::NodeLoad) -> u64) -> (u64, u64) {
         let all = crate::Progress::of(self.view()).nodes;
-        (all.iter().map(of).min().unwrap(), all.iter().map(of).max().unwrap())
+        (
+            all.iter().map(of).min().expect("the cluster has it"),
+            all.iter().map(of).max().expect("the cluster has it"),
+        )
     }
 
     fn check_even(&self) {
@@ -206,11 +209,11 @@ fn a_voter_goes_only_after_its_successor_votes_and_a_majority_answers() {
     let change = |voters: &[u32], down: &[u32]| {
         let mut cluster = Cluster::of(3, |_| 1000);
         cluster.members.voters.insert(NodeId(4));
-        cluster.plan.groups.get_mut(&group).unwrap().nodes = nodes([1, 2, 4]);
+        cluster.plan.groups.get_mut(&group).expect("the cluster has it").nodes = nodes([1, 2, 4]);
         cluster.down = nodes(down.iter().copied()).into_iter().collect();
         cluster.report();
-        let own = &mut cluster.nodes.get_mut(&NodeId(1)).unwrap().report;
-        Arc::make_mut(own).replicas.get_mut(&group).unwrap().members =
+        let own = &mut cluster.nodes.get_mut(&NodeId(1)).expect("the cluster has it").report;
+        Arc::make_mut(own).replicas.get_mut(&group).expect("the cluster has it").members =
             Members::of(nodes(voters.iter().copied()));
         members::change(cluster.view(), group, NodeId(1))
     };

@@ -82,9 +82,11 @@ impl Joiner {
     /// Waits until the node is a voter and has caught up with `like`. Returns its number.
     pub fn wait_member(&self, like: SocketAddr) -> u64 {
         wait_until(&format!("a full member: {}", self.log()), || {
-            let wanted = status(like)?["applied"].as_u64()?;
-            let own = status(self.debug)?;
-            let level = own["applied"].as_u64()? >= wanted;
+            // The first group is the shardmaster's, once the store is divided.
+            let (wanted, own) = (status(like)?["groups"][0].clone(), status(self.debug)?);
+            let first = &own["groups"][0];
+            let level = first["group"] == wanted["group"]
+                && first["applied"].as_u64()? >= wanted["applied"].as_u64()?;
             let is_voter = own["groups"][0]["members"]["voter"].as_bool()?;
             (is_voter && level).then(|| own["node"].as_u64()).flatten()
         })
