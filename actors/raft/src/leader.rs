@@ -1,7 +1,10 @@
 //! The leader: replicates, commits by counting, answers reads (sections 5.3, 5.4 and 8), and changes the members
 //! (section 6).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
 
 use quorate_protocol::{
     Configuration, LeaderClock, NodeId, Out,
@@ -71,9 +74,9 @@ impl Leader {
         }));
         leader.retarget(shared);
         leader.append(shared, vec![Payload::NoOp], out);
-        let Timings { heartbeat, quorum } = Timings::of(shared);
-        out.set_timer(Timer::Heartbeat, heartbeat, heartbeat);
-        out.set_timer(Timer::Quorum, quorum, quorum);
+        let timings = Timings::of(shared);
+        timings.set_on_beat(Timer::Heartbeat, timings.heartbeat, out);
+        timings.set_on_beat(Timer::Quorum, timings.quorum, out);
         leader
     }
 
@@ -215,8 +218,8 @@ impl Leader {
         if let Some(node) = self.transfer {
             self.hurry(shared, node, out);
         }
-        let Timings { heartbeat, .. } = Timings::of(shared);
-        out.set_timer(Timer::Heartbeat, heartbeat, heartbeat);
+        let timings = Timings::of(shared);
+        timings.set_on_beat(Timer::Heartbeat, timings.heartbeat, out);
     }
 
     /// Sends the commit index to all followers that lack it.
@@ -440,8 +443,8 @@ impl Leader {
         for progress in self.progress.values_mut() {
             progress.is_active = false;
         }
-        let Timings { quorum, .. } = Timings::of(shared);
-        out.set_timer(Timer::Quorum, quorum, quorum);
+        let timings = Timings::of(shared);
+        timings.set_on_beat(Timer::Quorum, timings.quorum, out);
         has_quorum
     }
 
@@ -514,13 +517,22 @@ impl Leader {
 }
 
 struct Timings {
-    heartbeat: std::time::Duration,
-    quorum: std::time::Duration,
+    heartbeat: Duration,
+    quorum: Duration,
 }
 
 impl Timings {
     fn of(shared: &Shared) -> Self {
         let timing = &shared.config.timing;
         Timings { heartbeat: timing.heartbeat, quorum: timing.election.1 }
+    }
+
+    /// Sets a timer to the node's last beat within `delay`. A node beats at the multiples of the
+    /// heartbeat interval. So all its leaders wake together, and their messages share a write.
+    fn set_on_beat(&self, timer: Timer, delay: Duration, out: &mut Out<Peer>) {
+        let past_beat = (out.now + delay).as_nanos().checked_rem(self.heartbeat.as_nanos());
+        let past_beat = Duration::from_nanos(past_beat.unwrap_or(0) as u64);
+        let delay = if past_beat < delay { delay - past_beat } else { delay };
+        out.set_timer(timer, delay, delay);
     }
 }

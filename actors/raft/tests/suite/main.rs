@@ -2,6 +2,7 @@
 //! once.
 
 mod alone;
+mod beats;
 mod common;
 mod groups;
 mod half_links;
