@@ -17,7 +17,7 @@ use crate::images;
 use crate::journal::{self, JournalError};
 use crate::layout::{DataDir, Numbered};
 
-/// The pause between scrub steps. It limits the scrub to 1 MiB or one segment per second.
+/// The pause between scrub steps. It limits the scrub to 1 MiB or one file per second.
 pub const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 
 /// A report of a damaged file.
@@ -48,6 +48,8 @@ pub struct Scrub {
     files: VecDeque<Target>,
     /// The position in the checkpoint being read.
     cursor: Option<Cursor>,
+    /// Steps to leave out, because a segment that is read whole was larger than one step.
+    steps_ahead: u64,
 }
 
 enum Target {
@@ -65,11 +67,15 @@ impl Scrub {
     pub fn new(dir: &Path, pause: Duration, report: Sender<Damage>) -> Self {
         let (groups, files) = (dir.join("groups"), VecDeque::new());
         let shared_journal = DataDir::shared_journal_in(dir);
-        Scrub { groups, shared_journal, pause, report, files, cursor: None }
+        Scrub { groups, shared_journal, pause, report, files, cursor: None, steps_ahead: 0 }
     }
 
     /// Reads the next `step_bytes` of a checkpoint, or the next segment. Returns any damage found.
     pub(crate) fn step(&mut self, disk: &dyn Disk, step_bytes: u64) -> Option<Damage> {
+        if self.steps_ahead > 0 {
+            self.steps_ahead -= 1;
+            return None;
+        }
         let done = match self.cursor.take() {
             Some(cursor) => self.read_on(disk, cursor, step_bytes),
             None => self.begin(disk, step_bytes),
@@ -94,11 +100,14 @@ impl Scrub {
                         Some(Damage { path: path.clone(), offset: 0, what: other.to_string() })
                     }
                 };
-                journal::verify(disk, &path, below).map_err(damage).map_err(|damage| {
-                    // A large file is unlinked first and then truncated in steps, even while it is open here.
-                    let is_there = || disk.exists(&path).unwrap_or(false);
-                    damage.filter(|_| is_there() || is_planted(Bug::RemovalTakenForDamage))
-                })
+                let bytes =
+                    journal::verify(disk, &path, below).map_err(damage).map_err(|damage| {
+                        // A large file is unlinked first and then truncated in steps, even while it is open here.
+                        let is_there = || disk.exists(&path).unwrap_or(false);
+                        damage.filter(|_| is_there() || is_planted(Bug::RemovalTakenForDamage))
+                    })?;
+                self.steps_ahead = bytes.saturating_sub(1) / step_bytes.max(1);
+                Ok(())
             }
             Some(Target::Manifest(path)) => {
                 let named =

@@ -97,14 +97,14 @@ pub(super) fn scan(
     Ok(SegmentScan { segment, sequence_next: sequence, end: offset as u64, torn })
 }
 
-/// Verifies a closed segment whose successor starts with block `below`.
-pub(crate) fn verify(disk: &dyn Disk, file: &Path, below: u64) -> Result<(), JournalError> {
+/// Verifies a closed segment whose successor starts with block `below`. Returns its size in bytes.
+pub(crate) fn verify(disk: &dyn Disk, file: &Path, below: u64) -> Result<u64, JournalError> {
     let name = file.file_name().and_then(|name| name.to_str());
     let first = name.and_then(sequence_of).unwrap_or_default();
     let content = disk.read(file)?;
     let scanned = scan(file, &content, first, Some(below), None)?;
     match scanned.sequence_next == below {
-        true => Ok(()),
+        true => Ok(content.len() as u64),
         false => {
             let (file, offset) = (file.to_path_buf(), scanned.end);
             Err(JournalError::Corrupt { file, offset, what: "blocks are missing at its end" })

@@ -7,8 +7,8 @@ use std::{
 };
 
 use quorate_persistence::{
-    Damage, DataDir, DirLock, Disk, DiskError, DiskFile, FilesActor, Journal, Kind, Numbered,
-    Scrub, SimDisk, write_atomic,
+    Damage, DataDir, DirLock, Disk, DiskError, DiskFile, FilesActor, Journal, JournalOptions, Kind,
+    Numbered, Scrub, SimDisk, write_atomic,
 };
 use quorate_protocol::planted_bugs::{Bug, plant};
 use quorate_runtime::Sender;
@@ -201,4 +201,24 @@ fn the_shared_journal_is_scrubbed_too() {
     let closed = &segments(&disk)[0];
     disk.flip_bit(closed, 700, 3).unwrap();
     assert_eq!(scrubbed(&disk).first().map(|damage| &damage.path), Some(closed));
+}
+
+#[test]
+fn a_segment_of_four_steps_is_read_a_quarter_as_often() {
+    let operations = |segment_bytes| {
+        let disk = SimDisk::new(1);
+        let dir = DataDir::journal_in(Path::new("/data"), 1);
+        let options = JournalOptions { segment_bytes, zero_fill: true, ..OPTIONS };
+        let (mut journal, _) = Journal::open(Arc::new(disk.clone()), &dir, options).unwrap();
+        for slot in 1..=2 {
+            journal.append(b"record", slot).unwrap();
+            journal.commit(b"").unwrap();
+            journal.roll();
+        }
+        let before = disk.counters().operations;
+        assert_eq!(scrubbed(&disk), []);
+        disk.counters().operations - before
+    };
+    let (small, large) = (operations(STEP), operations(4 * STEP));
+    assert!(3 * large < small && small < 5 * large, "{small} and {large} operations");
 }
