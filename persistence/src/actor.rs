@@ -37,6 +37,9 @@ const SHARED_GROUPS_MAX: usize = 1024;
 /// moving the oldest tail to its group's journal. At twice the size, all old tails move at once.
 const SHARED_SEGMENTS: u64 = 4;
 
+/// On a node with more groups than this, each begins with a short segment, since many may be idle.
+const FEW_GROUPS: usize = 2;
+
 /// The journal actor's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum JournalTimer {
@@ -393,6 +396,7 @@ impl JournalActor {
         let (mut journal, _) = self.open_own(group)?;
         let Some(shared) = &mut self.shared else { return Ok(true) };
         let Some(tail) = shared.tail(group) else { return Ok(true) };
+        journal.begin_short();
         match journal.write(&tail.records, &tail.preamble) {
             Err(error) if error.is_full() => return Ok(false),
             written => self.subscribers.written(written?, 0),
@@ -405,7 +409,11 @@ impl JournalActor {
     /// Writes a group's tail and its waiting records to its own journal (SHARED-1). Returns false
     /// if the disk is full.
     fn write_own(&mut self, group: GroupId, ctx: &mut Context<Self>) -> Result<bool, Failure> {
+        let are_many = self.streams.len() > FEW_GROUPS;
         let Some(stream) = self.streams.get_mut(&group) else { return Ok(false) };
+        if are_many && !stream.has_committed {
+            stream.journal.begin_short();
+        }
         let tail = self.shared.as_ref().and_then(|shared| shared.tail(group));
         let records = tail.iter().flat_map(|tail| &tail.records).chain(&stream.waiting);
         let bytes = match stream.journal.write(records, &stream.hard_state) {

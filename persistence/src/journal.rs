@@ -116,6 +116,8 @@ pub struct Journal {
     segments: VecDeque<Segment>,
     current: Option<Current>,
     spare: Option<Spare>,
+    /// Whether the next segment is short.
+    begins_short: bool,
     sequence_next: u64,
     /// Room for a block's header, then the records appended since the last `write`.
     buffer: Vec<u8>,
@@ -168,6 +170,7 @@ impl Journal {
             segments: VecDeque::new(),
             current: None,
             spare: None,
+            begins_short: false,
             sequence_next: 1,
             buffer: vec![0; HEADER_BYTES],
             buffer_mark: 0,

@@ -50,6 +50,11 @@ impl TrackedJournal {
         self.journal.stats().bytes_on_disk
     }
 
+    /// See [`Journal::begin_short`].
+    pub(crate) fn begin_short(&mut self) {
+        self.journal.begin_short();
+    }
+
     /// Writes the records as one block, and returns its size. If the disk is full, nothing has
     /// changed.
     pub(crate) fn write<'a>(

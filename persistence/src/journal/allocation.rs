@@ -19,7 +19,16 @@ const BULK_BLOCKS: usize = 8;
 /// The buffer for one write when zero-filling a new segment.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
+/// The size of a short segment: see [`Journal::begin_short`].
+const SHORT_BYTES: usize = 256 * 1024;
+
 impl Journal {
+    /// Makes the next segment short, if it is filled with zeros. A journal that is hardly used then
+    /// takes little time and space.
+    pub(crate) fn begin_short(&mut self) {
+        self.begins_short = self.options.zero_fill;
+    }
+
     /// Zero-fills up to `bytes_max` of the next segment once the current one is half full. Call it
     /// between commits, so that no commit waits for a whole segment to be filled.
     ///
@@ -64,6 +73,7 @@ impl Journal {
         let is_bulk = self.options.zero_fill && bytes_min > BULK_BYTES;
         let capacity = match is_bulk {
             true => (BULK_BLOCKS * bytes_min).min(BULK_BLOCKS * usual).max(bytes_min).max(usual),
+            false if self.begins_short => bytes_min.max(usual.min(SHORT_BYTES)),
             false => bytes_min.max(usual),
         };
         let zeros = self.options.zero_fill && !is_bulk;
@@ -86,6 +96,7 @@ impl Journal {
                 });
             }
         };
+        self.begins_short = false;
         let len = if zeros { capacity } else { HEADER_BYTES } as u64;
         self.segments.push_back(Segment { first_sequence, len, live: 0, mark: 0 });
         self.current = Some(Current { file, salt, end: HEADER_BYTES, capacity });

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, ops::RangeInclusive, path::Path, time::Duration};
 
 use quorate_persistence::{
-    Disk, Identity, JournalMessage, SimDisk, inspect,
+    Disk, Identity, JournalMessage, JournalOptions, SimDisk, inspect,
     layout::{IDENTITY_FORMAT, IDENTITY_FORMAT_SHARED},
     look_group,
 };
@@ -66,7 +66,7 @@ fn identity_format(disk: &SimDisk) -> u32 {
 #[test]
 fn fifty_groups_that_wait_together_cost_one_sync() {
     let (disk, groups) = (new_disk(1), Vec::from_iter(1..=50));
-    let options = quorate_persistence::JournalOptions { segment_bytes: 1 << 20, ..OPTIONS };
+    let options = JournalOptions { segment_bytes: 1 << 20, ..OPTIONS };
     let replies = Journals::run_with(&disk, options, async |journals| {
         journals.send(JournalMessage::Share);
         groups.iter().for_each(|group| journals.open(*group));
@@ -78,6 +78,22 @@ fn fifty_groups_that_wait_together_cost_one_sync() {
     });
     assert_eq!(replies.durable, groups.iter().map(|group| (*group, 3)).collect());
     assert_eq!(identity_format(&disk), IDENTITY_FORMAT_SHARED);
+}
+
+#[test]
+fn many_groups_begin_with_short_segments_and_a_busy_one_gets_long_ones() {
+    let (disk, groups) = (new_disk(1), Vec::from_iter(1..=10));
+    let options = JournalOptions { segment_bytes: 1 << 20, zero_fill: true, ..OPTIONS };
+    Journals::run_with(&disk, options, async |journals| {
+        groups.iter().for_each(|group| journals.open(*group));
+        together(journals, &groups, 1..=1).await;
+        together(journals, &[1], 2..=2500).await;
+    });
+    let mut sizes =
+        Vec::from_iter(segments(&disk).iter().map(|file| disk.peek(file).unwrap().len()));
+    sizes.sort_unstable();
+    assert_eq!(sizes, [&[256 << 10; 10][..], &[1 << 20]].concat());
+    assert_eq!(recovered(&disk)[&1], Vec::from_iter(1..=2500));
 }
 
 #[test]
@@ -232,7 +248,8 @@ fn damage_to_either_journal_stops_the_node_and_is_found_by_inspection() {
     let of = |dir| files.iter().filter(|file| file.starts_with(dir)).collect::<Vec<_>>();
     let (shared, own) = (of(SHARED), of("/data/groups/g1"));
     assert!(shared.len() > 1, "{files:?}");
-    let faults: [(&dyn Fn(&SimDisk), &str); 4] = [
+    type Fault<'a> = &'a dyn Fn(&SimDisk);
+    let faults: [(Fault<'_>, &str); 4] = [
         (&|disk| disk.flip_bit(shared[0], 100, 1).unwrap(), "is damaged"),
         (&|disk| disk.remove(shared[0]).unwrap(), "is missing"),
         (&|disk| disk.remove(shared[shared.len() - 1]).unwrap(), "is missing"),
