@@ -39,6 +39,7 @@ mod redis_cluster;
 mod released;
 mod sentinels;
 mod service;
+mod shared_journal;
 mod silence;
 mod speed;
 mod strangers;
