@@ -67,6 +67,8 @@ pub struct GroupConfig {
     pub rsm: RsmConfig,
     /// The highest feature level that this node agrees to, though it may support higher ones.
     pub agreed_level_max: FeatureLevel,
+    /// The feature level that all nodes supported when the group was made.
+    pub level_min: FeatureLevel,
     /// Timeouts and bounds of the migrator. Where no shardmaster is named, there is none.
     pub migrator: MigratorConfig,
     /// How long an operation may wait for lent keys, or for keys of other groups.
@@ -124,6 +126,7 @@ impl GroupConfig {
             snapshots,
             rsm,
             agreed_level_max: FeatureLevel::NEWEST,
+            level_min: FeatureLevel::FIRST,
             migrator,
             loan_patience: times.loan_patience,
         }

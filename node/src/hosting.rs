@@ -13,7 +13,7 @@ use quorate_persistence::{
 };
 use quorate_placement::{Config as PlacementConfig, Message as ToPlacement, Order};
 use quorate_protocol::{
-    Configuration, Division, GroupId, Incarnation, Name, NodeId, Role,
+    Configuration, Division, FeatureLevel, GroupId, Incarnation, Name, NodeId, Role,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_runtime::{Mailbox, Sender};
@@ -215,6 +215,9 @@ impl Hosting {
         // The order of the settings decides which migrator acts first.
         machines = self.around.groups.get(&group).cloned().unwrap_or(machines);
         let mut config = (self.around.config)(group, machines);
+        if !self.around.groups.contains_key(&group) {
+            config.level_min = FeatureLevel::GROWTH;
+        }
         if !formation.lives.is_empty() {
             config.nodes = formation.voters.iter().copied().collect();
             config.generations = formation.lives.clone();

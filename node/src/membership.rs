@@ -168,12 +168,13 @@ impl GroupReplica {
         services.directories.memberships.add(membership.clone());
         let (nodes, lives) = (config.machines(), shared.clone());
         let supports = config.rsm.supports.min(config.agreed_level_max);
+        let level_min = config.level_min;
         let abort = pending.spawn(move |ctx| {
             let state = lives.lock();
             // Must be nonzero, since 0 means "no request".
             let life = ctx.rng().number() | 1;
             let config = Config { me, nodes: nodes.clone(), retry: RETRY, supports, life };
-            let membership = Membership::new(config, state.membership.clone());
+            let membership = Membership::new(config, state.membership.clone()).at_least(level_min);
             let (replica, configuration) = (state.replica.clone(), state.configuration.clone());
             let membership = membership.knowing(replica, configuration, state.up.clone());
             MembershipActor::new(membership, wiring.clone())

@@ -158,6 +158,11 @@ impl<R: Clone, O> MembershipCore<R, O> {
         membership
     }
 
+    /// Raises the group to this level without asking its members. All nodes supported it when the group was made.
+    pub fn at_least(self, level: FeatureLevel) -> Self {
+        MembershipCore { levels: self.levels.at_least(level), ..self }
+    }
+
     /// Whether the node is a member of the group.
     pub fn state(&self) -> &MembershipState {
         &self.state

@@ -45,6 +45,8 @@ pub(crate) struct Levels {
     me: NodeId,
     /// The highest level that this node supports.
     supports: FeatureLevel,
+    /// The level that the cluster had when the group was made. It needs nobody's report.
+    least: FeatureLevel,
     /// The group's feature level, as last reported by the local rsm.
     level: FeatureLevel,
     /// The latest feature level report of each machine.
@@ -58,10 +60,15 @@ impl Levels {
         Levels {
             me,
             supports,
+            least: FeatureLevel::FIRST,
             level: FeatureLevel::FIRST,
             supported: BTreeMap::new(),
             support_question,
         }
+    }
+
+    pub(crate) fn at_least(self, least: FeatureLevel) -> Self {
+        Levels { least, ..self }
     }
 
     pub(crate) fn on_group_level(&mut self, level: FeatureLevel) {
@@ -127,7 +134,7 @@ impl Levels {
     /// The level that this node should request.
     pub(crate) fn common_level(&self, others: &[NodeId]) -> FeatureLevel {
         if !self.raises(others) {
-            return FeatureLevel::FIRST;
+            return self.least;
         }
         // A silent member may run a version without feature levels.
         let silent = match is_planted(Bug::SupportAssumed) {
@@ -139,6 +146,6 @@ impl Levels {
             _ => silent,
         };
         let others = others.iter().map(support);
-        others.chain([self.supports]).min().unwrap_or_default()
+        others.chain([self.supports]).min().unwrap_or_default().max(self.least)
     }
 }
