@@ -127,7 +127,7 @@ impl AdminService {
         } else if !was_divided {
             self.divide().await?;
         }
-        while !self.progress().await.is_some_and(|progress| progress.configuration > 0) {
+        while self.progress().await.is_none() {
             sleep(LOOK).await;
         }
         if *call == Manage::Divide {
