@@ -92,8 +92,8 @@ pub use offline::{KeyRecord, OfflineStore};
 pub use once::{KEPT_ANSWER_BYTES_MAX, client_id};
 pub use request::{Message, Served};
 pub use shards::{
-    Command, Cursor, Holdings, LARGE_KEY_BYTES, LargeKey, Load, Machine, Moving, Pair, PairExtras,
-    Phase, Piece, PieceExtras, PieceRound, ROUNDS_MAX, View,
+    Command, Cursor, Holdings, KEY_COST, LARGE_KEY_BYTES, LargeKey, Load, Machine, Moving, Pair,
+    PairExtras, Phase, Piece, PieceExtras, PieceRound, ROUNDS_MAX, View,
 };
 pub use snapshot::{CHUNK_BYTES_MAX, Chunks, DecodeError, FORMAT, Restore, Snapshot};
 pub use store::{

@@ -41,8 +41,9 @@ pub struct Config {
     pub nodes: Vec<NodeId>,
     /// Maximum number of concurrent shard transfers.
     pub transfers: usize,
-    /// Approximate limit on the total bytes of those shards, which may be unavailable in transit. Two
-    /// transfers are always allowed, regardless of size.
+    /// Approximate limit on the total bytes of those shards, which may be unavailable in transit. A
+    /// key counts [`KEY_COST`](quorate_kvserver::KEY_COST) more. Two transfers are always allowed,
+    /// regardless of size.
     pub transfer_bytes: u64,
     /// Maximum number of pieces per shard that are submitted but not yet applied. The first rounds
     /// of all shards together have half as many, because clients wait behind them.
@@ -111,7 +112,7 @@ pub(crate) struct Transfer {
     pub(crate) submitted: usize,
     /// Whether the source group served the shard when it made the last piece.
     pub(crate) is_served: bool,
-    /// Remaining bytes, if known.
+    /// The shard's size, if known.
     pub(crate) bytes: Option<u64>,
     /// Whether the transfer has made no progress since the timer was set.
     pub(crate) quiet: bool,

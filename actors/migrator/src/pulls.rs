@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_kvserver::{Command, Cursor, Moving, Piece};
+use quorate_kvserver::{Command, Cursor, KEY_COST, Load, Moving, Piece};
 use quorate_protocol::{
     GroupId, NodeId, Out,
     planted_bugs::{Bug, is_planted},
@@ -166,10 +166,10 @@ impl Migrator {
         transfer.submitted += 1;
         transfer.next = read.next;
         transfer.is_served = read.round.is_some_and(|round| !round.is_last);
-        let came: u64 =
-            read.pairs.iter().map(|pair| (pair.key.len() + pair.value.len()) as u64).sum();
-        transfer.bytes = Some(transfer.bytes.unwrap_or(read.total.bytes).saturating_sub(came));
-        self.shard_bytes_estimate = read.total.bytes;
+        // A shard counts until it has arrived, because small ones are unserved all that time.
+        let Load { keys, bytes } = read.total;
+        self.shard_bytes_estimate = bytes.saturating_add(keys.saturating_mul(KEY_COST as u64));
+        transfer.bytes = Some(self.shard_bytes_estimate);
         self.deferred.remove(&shard);
         let (number, last) = (transfer.number, transfer.next.is_none());
         let (from, nodes) = (transfer.from, transfer.nodes.clone());

@@ -15,8 +15,6 @@ use crate::{
 /// How long a group that could send in rounds waits until the other group can receive them. A new
 /// group reaches its feature level a moment after it starts.
 const LEVEL_PATIENCE: Duration = Duration::from_secs(3);
-/// The last round may carry this fraction of a piece.
-const LAST_ROUND_DIVISOR: u32 = 4;
 
 impl Migrator {
     pub(crate) fn on_pull(&mut self, pull: Pull, out: &mut Out<Self>) {
@@ -36,7 +34,8 @@ impl Migrator {
                 false => self.give_up(pull, out),
             }
         } else if round > current {
-            let bytes_max = self.config.piece_bytes / LAST_ROUND_DIVISOR;
+            // The last round is one piece.
+            let bytes_max = self.config.piece_bytes;
             let command = Command::Round { shard, number, round, bytes_max };
             self.submit(Purpose::Round(pull), command, out);
         } else {

@@ -326,12 +326,14 @@ fn a_few_shards_are_carried_at_one_time_each_a_few_pieces_ahead() {
 fn so_many_shards_are_carried_as_hold_few_bytes_together() {
     let all: Vec<Moving> = (0..20).map(|shard| awaited(shard, THEY)).collect();
     let config = || Config { transfers: 12, transfer_bytes: 1000, ..config() };
-    for (bytes, more) in [(100, 9), (1, 10), (0, 10), (500, 1), (600, 0), (100_000, 0)] {
+    for (keys, bytes, more) in
+        [(0, 100, 8), (0, 1, 10), (0, 0, 10), (0, 400, 1), (0, 600, 0), (1, 1, 0)]
+    {
         let mut scene = Scene::with(config(), view(all.clone()));
         let pulls = scene.pulls();
         assert_eq!(pulls.len(), 2, "two, whatever they hold");
         let (from, node, question, ..) = pulls[0].clone();
-        let total = Load { keys: 9, bytes };
+        let total = Load { keys, bytes };
         let first = Piece { total, ..piece(0, Cursor::Start, Some(at("a"))) };
         scene.tell(migrator_of(from, node.0), pulled(question, &first));
         let pulls: Vec<u16> = scene.pulls().iter().map(|(.., shard, _)| *shard).collect();

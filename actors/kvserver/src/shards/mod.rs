@@ -31,6 +31,7 @@ pub use self::messages::{
     Command, Cursor, LargeKey, Load, Moving, Pair, PairExtras, Phase, Piece, PieceExtras,
     PieceRound, View,
 };
+pub use self::piece_builder::KEY_COST;
 pub use self::rounds::{LARGE_KEY_BYTES, ROUNDS_MAX};
 pub(crate) use self::table::Table;
 use self::{checkpoint::MachineRestore, rounds::Round};

@@ -18,9 +18,9 @@ use crate::{
 
 /// The encoded size of a pair without its key and value.
 const PAIR_BYTES: usize = 16;
-/// The work for one key of a round, as a number of bytes that take as long. It keeps pieces of
+/// The work for one moving key, as a number of bytes that take as long. It keeps pieces of
 /// short keys small, because the clients of both groups wait behind each piece.
-pub(super) const KEY_COST: usize = 128;
+pub const KEY_COST: usize = 512;
 
 /// The approximate size of a session in a piece.
 pub(super) fn session_bytes(image: &SessionImage<Reply>) -> usize {

@@ -139,8 +139,9 @@ impl Store {
     /// them.
     pub(crate) fn suspend_expiry(&mut self, slots: RangeInclusive<u16>) {
         for slot in slots.map(usize::from) {
-            self.suspended[slot] = true;
-            self.due.set(slot, Earliest::NEVER);
+            if !std::mem::replace(&mut self.suspended[slot], true) {
+                self.due.set(slot, Earliest::NEVER);
+            }
         }
     }
 

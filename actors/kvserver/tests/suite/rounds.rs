@@ -212,7 +212,7 @@ fn write(scene: &mut Move, tags: &[String], rng: &mut ChaCha8Rng) {
 /// rounds, or what has gone wrong.
 fn move_under_writes(seed: u64) -> Result<u32, &'static str> {
     let rng = &mut ChaCha8Rng::seed_from_u64(seed);
-    let (mut scene, tags) = (Move::new(rng.random_range(0..1500)), [0, 1, 2].map(tag));
+    let (mut scene, tags) = (Move::new(rng.random_range(0..6000)), [0, 1, 2].map(tag));
     (0..80).for_each(|_| write(&mut scene, &tags, rng));
     let (mut lagging, mut sessions) = (scene.groups.group(OLD).clone(), None);
     let load = [0.05, 0.5, 1.0][seed as usize % 3];
@@ -243,8 +243,9 @@ fn move_under_writes(seed: u64) -> Result<u32, &'static str> {
             (0..50).for_each(|_| _ = scene.groups.deliver());
             continue;
         }
+        let bytes_max = rng.random_range(0..700) * [1, 4][seed as usize % 2];
         let giver = if rng.random_bool(0.3) { &lagging } else { scene.groups.group(OLD) };
-        let Some(piece) = piece_of(giver, &cursor, rng.random_range(0..700)) else { continue };
+        let Some(piece) = piece_of(giver, &cursor, bytes_max) else { continue };
         // The stores are equal only if the clocks are.
         let time_ms = piece.round.as_ref().map_or(giver.at.time_ms, |round| round.time_ms);
         scene.groups.group(NEW).at.time_ms = time_ms;
@@ -296,7 +297,7 @@ fn what_is_not_handed_over_is_noticed() {
 
 #[test]
 fn the_last_round_carries_only_what_has_changed() {
-    let mut scene = Move::new(1000);
+    let mut scene = Move::new(2000);
     scene.fill(500);
     (2..100).for_each(|id| _ = scene.groups.run(OLD, (id, 1, 0), op(0, ["del", &tag(1)]).into()));
     let first = scene.round(1000);
@@ -316,7 +317,7 @@ fn the_last_round_carries_only_what_has_changed() {
 
 #[test]
 fn a_small_shard_is_given_up_at_once_and_travels_as_in_older_versions() {
-    let mut scene = Move::new(1000);
+    let mut scene = Move::new(2000);
     scene.fill(3);
     let piece = scene.next_piece(1000);
     assert!(!scene.is_served(OLD) && piece.round.is_none());
@@ -385,7 +386,7 @@ fn many_short_lived_keys_make_a_bounded_record() {
 
 #[test]
 fn a_large_key_that_keeps_changing_is_named_and_moves_in_the_last_round() {
-    let mut scene = Move::new(1000);
+    let mut scene = Move::new(2000);
     let item = "x".repeat(LARGE_KEY_BYTES as usize / 2);
     scene.ask(OLD, &format!("rpush #queue\n {item} {item} {item}"));
     scene.ask(OLD, &format!("rpush #still {item} {item} {item}"));
@@ -405,7 +406,7 @@ fn a_large_key_that_keeps_changing_is_named_and_moves_in_the_last_round() {
 /// A piece must fit one message between nodes.
 #[test]
 fn the_largest_values_travel_one_by_one() {
-    let (mut scene, key) = (Move::new(1000), tag(0));
+    let (mut scene, key) = (Move::new(2000), tag(0));
     let value = vec![7; VALUE_BYTES_MAX];
     let push = op(0, [b"rpush", key.as_bytes(), &value[..900], &value[200..]]);
     for write in
@@ -423,7 +424,7 @@ fn the_largest_values_travel_one_by_one() {
 #[test]
 fn a_time_to_live_runs_on_during_the_copy_whichever_clock_pauses() {
     for (old_ms, new_ms) in [(20_000, 20_000), (0, 20_000), (20_000, 0)] {
-        let mut scene = Move::new(1000);
+        let mut scene = Move::new(2000);
         scene.groups.group(NEW).at.time_ms = 7_000_000;
         scene.fill(50);
         scene.ask(OLD, "set #early 1 px 100000");
