@@ -46,9 +46,9 @@ fn a_store_that_is_not_divided_is_one_group_on_all_nodes() {
     assert!(!node.topology.map().row(16383).reachable);
     node.on_status(&status(&[(1, 1)]));
     assert_eq!(ranges(&node), [(0, 16383, 1, true, vec![])]);
-    // An unsharded node ignores shard configurations.
+    assert!(!node.is_divided());
     node.on_configured(configuration(5, &[2, 3]));
-    assert_eq!(ranges(&node), [(0, 16383, 1, true, vec![])]);
+    assert!(node.is_divided(), "the first configuration divides the store");
 }
 
 #[test]
