@@ -159,7 +159,7 @@ impl<M: StateMachine> RsmActor<M> {
         }
     }
 
-    fn on_snapshots(&mut self, event: SnapshotsEvent) {
+    fn on_snapshots(&mut self, event: SnapshotsEvent, ctx: &Context<Self>) {
         match event {
             SnapshotsEvent::Carried { done, total, .. } => {
                 self.loader.set_progress(Some((done, total)))
@@ -170,7 +170,9 @@ impl<M: StateMachine> RsmActor<M> {
                     self.loader.read(index, &self.shell.ports);
                 }
             }
-            SnapshotsEvent::Served(is_fetched) => self.shell.checkpoints.set_fetched(is_fetched),
+            SnapshotsEvent::Served(is_fetched) => {
+                self.shell.checkpoints.set_fetched(is_fetched, ctx.uptime())
+            }
             // The snapshot transfer logs the error and retries.
             SnapshotsEvent::Failed { .. } => self.loader.set_progress(None),
         }
@@ -270,7 +272,7 @@ impl<M: StateMachine> RsmActor<M> {
     }
 
     fn save_if_needed(&mut self, ctx: &Context<Self>) {
-        if self.shell.checkpoints.is_needed(self.shell.ports.config.log_bytes_max) {
+        if self.shell.checkpoints.is_needed(ctx.uptime(), &self.shell.ports) {
             self.idle.reset_delay();
             self.save(ctx);
         }
@@ -328,7 +330,7 @@ impl<M: StateMachine> Actor for RsmActor<M> {
             Message::Engine(event) => self.on_engine(event, ctx),
             Message::File(event) => self.on_file(event, ctx),
             Message::Restored(state) => self.on_restored(state, ctx),
-            Message::Snapshots(event) => self.on_snapshots(event),
+            Message::Snapshots(event) => self.on_snapshots(event, ctx),
             Message::Room(room) => self.deliver(Inbound::Room(room), ctx),
             Message::TakeCheckpoint => self.save(ctx),
             Message::Raise { to, reply } => {

@@ -18,6 +18,9 @@ use crate::{
     sessions::Scopes,
 };
 
+/// The time that a replica has to load a checkpoint that it has fetched, and to ask for the log after it.
+const LOADING: Duration = Duration::from_secs(30);
+
 /// The checkpoints of this replica.
 pub(crate) struct Checkpoints {
     /// Log bytes since the last checkpoint started.
@@ -40,6 +43,8 @@ pub(crate) struct Checkpoints {
     discards_log: bool,
     /// Other replicas are fetching a checkpoint and will need the log after it.
     is_fetched: bool,
+    /// Node uptime until which they may still be loading it.
+    loaded_by: Duration,
     /// Number of checkpoints taken locally.
     taken: u64,
 }
@@ -57,6 +62,7 @@ impl Default for Checkpoints {
             kept_from: Index(1),
             discards_log: false,
             is_fetched: false,
+            loaded_by: Duration::ZERO,
             taken: 0,
         }
     }
@@ -87,8 +93,18 @@ impl Checkpoints {
         self.saving.is_some() || self.is_fetched
     }
 
-    pub(crate) fn set_fetched(&mut self, is_fetched: bool) {
-        self.is_fetched = is_fetched;
+    pub(crate) fn set_fetched(&mut self, is_fetched: bool, now: Duration) {
+        if std::mem::replace(&mut self.is_fetched, is_fetched) {
+            self.loaded_by = now + LOADING;
+        }
+    }
+
+    /// The log bytes to keep (RSM-5). Without the log after a fetched checkpoint, its receiver would
+    /// fetch the next one, and so on for ever. A log longer than the state is not worth keeping.
+    fn log_bytes_max(&self, now: Duration, ports: &Ports) -> u64 {
+        let is_awaited = self.is_fetched || now < self.loaded_by;
+        let state = self.images.iter().filter(|_| is_awaited).map(|image| image.bytes);
+        ports.config.log_bytes_max.max(state.sum())
     }
 
     pub(crate) fn add_log(&mut self, bytes: u64) {
@@ -101,7 +117,8 @@ impl Checkpoints {
 
     /// A checkpoint is needed after half of `log_bytes_max`, because one more generation of the log
     /// is kept for lagging replicas. Deleted state counts too, because it stays on disk until then.
-    pub(crate) fn is_needed(&self, log_bytes_max: u64) -> bool {
+    pub(crate) fn is_needed(&self, now: Duration, ports: &Ports) -> bool {
+        let log_bytes_max = self.log_bytes_max(now, ports);
         let bytes = self.bytes_since.saturating_add(self.garbage_bytes);
         log_bytes_max != u64::MAX && bytes >= (log_bytes_max / 2).max(1)
     }
@@ -181,7 +198,7 @@ impl Checkpoints {
             ports.config.stages.snapshots.observe(now.saturating_sub(self.started_at));
             // Under load, the log grows during a checkpoint by more than a healthy replica lags.
             let keeps_generation =
-                !self.discards_log && self.log_bytes() <= ports.config.log_bytes_max;
+                !self.discards_log && self.log_bytes() <= self.log_bytes_max(now, ports);
             self.kept_from = if keeps_generation { self.last.index.next() } else { index.next() };
             (self.last, self.images) = (position, images);
             self.announce(ports);
