@@ -109,11 +109,10 @@ impl Placer {
         let (bytes, time) = self.moved;
         let seconds = |pace: u64| self.bytes_left.div_ceil(pace.max(1));
         let pace = (bytes > 0).then(|| (bytes as f64 / time.as_secs_f64()) as u64);
-        (self.survey.plan.number > 0).then(|| Progress {
-            settled: self.is_settled,
-            seconds_left: pace.map(seconds),
-            ..Progress::of(self.view())
-        })
+        let now = (self.survey.plan.number > 0).then(|| Progress::of(self.view()))?;
+        // Reports may have come since the last survey.
+        let settled = self.is_settled && now.moves.is_empty() && members::have_leaders(self.view());
+        Some(Progress { settled, seconds_left: pace.map(seconds), ..now })
     }
 
     fn view(&self) -> Overview<'_> {
@@ -202,13 +201,11 @@ impl Placer {
             elapsed,
         );
         let view = self.view();
-        let has_leaders =
-            view.plan.groups.keys().all(|group| members::successor(view, *group).is_none());
         let has_members = self.cluster.learners.is_empty() && !self.cluster.is_joint();
         self.is_settled = is_current
             && step.is_none()
             && moves.is_empty()
-            && has_leaders
+            && members::have_leaders(view)
             && has_members
             && view.have_all_adopted()
             && view.plan.number > 0;

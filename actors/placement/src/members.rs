@@ -61,6 +61,18 @@ fn keeps_majority(view: Overview<'_>, group: GroupId, now: &Members, gone: NodeI
     rest.has_quorum(|voter| view.votes(group, voter.home(), now))
 }
 
+/// Whether each group has a leader, and that leader may stay.
+pub(crate) fn have_leaders(view: Overview<'_>) -> bool {
+    let may_stay = view.plan.is_manual || view.plan.is_paused;
+    view.plan.groups.iter().all(|(group, placement)| {
+        let mut live = placement.nodes.iter().copied().filter(|node| view.is_live(*node));
+        view.leader(*group).is_some_and(|leader| match may_stay {
+            true => placement.nodes.contains(&leader),
+            false => live.next() == Some(leader),
+        })
+    })
+}
+
 /// The voter that should take over from a group's leader, if any.
 pub(crate) fn successor(view: Overview<'_>, group: GroupId) -> Option<NodeId> {
     let (placement, leader) = (view.plan.groups.get(&group)?, view.leader(group)?);
