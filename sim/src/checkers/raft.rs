@@ -116,6 +116,7 @@ impl Checker {
         let former = std::mem::replace(&mut observed.commit, commit);
         (observed.term, observed.base) = (term, log.base().index);
         let last = (log.last(), log.last_term());
+        let former_last = observed.last.0;
         if last != observed.last {
             observed.last = last;
             matching(node, peer, &mut self.entries)?;
@@ -134,7 +135,7 @@ impl Checker {
             }
         }
         if commit > self.through {
-            self.on_committed(node, peer, members)?;
+            self.on_committed(node, peer, former_last, members)?;
         }
         if commit > former {
             let first = former.next().max(log.base_place().next());
@@ -195,8 +196,14 @@ impl Checker {
         Ok(())
     }
 
-    /// Checks a commit index that no peer has reached before.
-    fn on_committed(&mut self, node: NodeId, peer: &Peer, members: &mut Members) -> Checked {
+    /// Checks a commit index that no peer has reached before. The log ended at `former_last` before this step.
+    fn on_committed(
+        &mut self,
+        node: NodeId,
+        peer: &Peer,
+        former_last: LogIndex,
+        members: &mut Members,
+    ) -> Checked {
         let (term, commit, log) = (peer.term(), peer.commit(), peer.log());
         let holds = |voter: NodeId| {
             let commitments = self.commitments.get(&voter);
@@ -208,8 +215,12 @@ impl Checker {
         let alone = |voters: &BTreeSet<NodeId>| {
             holds(node) && self.testimonies.may_decide_alone(node, voters, &term)
         };
-        if !peer.leads() || !has_majority_or(log.configuration().0, holds, alone) {
-            let text = format!("{node} commits entry {commit} in {term}: no majority holds it");
+        // A commit lets the leader append the next configuration in the same step. That one does not judge it.
+        let (configuration, _) = log.configuration_at(former_last.max(commit));
+        if !peer.leads() || !has_majority_or(configuration, holds, alone) {
+            let text = format!(
+                "{node} commits entry {commit} in {term}: no majority of {configuration} holds it"
+            );
             return broken("a-majority-holds-what-is-committed", text);
         }
         if log.term_at(commit) != Some(term) {
