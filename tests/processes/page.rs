@@ -8,10 +8,13 @@ use std::{
     sync::atomic::Ordering::SeqCst,
 };
 
-use crate::common::{
-    Cluster,
-    clients::browser,
-    load::{Load, clients},
+use crate::{
+    common::{
+        Cluster,
+        clients::browser,
+        load::{Load, clients},
+    },
+    growth,
 };
 
 /// Each client's pause between operations, in milliseconds. It leaves CPU time for the browser.
@@ -61,4 +64,31 @@ fn the_page_says_how_the_service_is() {
 
     load.stop.store(true, SeqCst);
     at_work.into_iter().for_each(|client| client.join().unwrap());
+}
+
+#[test]
+fn the_page_shows_what_moves_and_resumes_it() {
+    let Some((modules, browser)) = browser() else { return };
+    let pictures = Path::new(env!("CARGO_TARGET_TMPDIR")).join("page");
+    fs::create_dir_all(&pictures).unwrap();
+    let cluster = Cluster::started(3);
+    let home = cluster.resp(0);
+    growth::await_level(cluster.debug(0));
+    let _four = growth::join(&cluster, home, &["four"]);
+    growth::settled(home, 4);
+    growth::operate(home, &["shards", "pause"]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| growth::operate(home, &["members", "remove", "3"]));
+        let mut script = Command::new("node");
+        script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/page/placement.mjs"));
+        script
+            .arg(modules)
+            .arg(browser)
+            .arg(format!("http://{}/", cluster.debug(0)))
+            .arg(&pictures);
+        let has_passed = script.status().unwrap().success();
+        // Otherwise the removal would wait for ever.
+        growth::operate(home, &["shards", "resume"]);
+        assert!(has_passed, "see what the browser's script said above");
+    });
 }

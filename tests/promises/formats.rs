@@ -24,6 +24,7 @@ use quorate_kvserver::{
     backup::{BACKUP_FORMAT, BackupError, Decoder, Encoder, Heading, Held, HeldAs, Point},
 };
 use quorate_node::peer_directory::{self, PEER_DIRECTORY_FORMAT};
+use quorate_node::replica_list::{REPLICA_LIST_FORMAT, ReplicaList};
 use quorate_persistence::{
     CHECKPOINT_FORMAT, DataDir, Disk, Expected, FileError, Journal, JournalError, JournalOptions,
     LayoutError, PINS_FORMAT, Reader, SimDisk, encode_pins, layout::IDENTITY_FORMAT, read_atomic,
@@ -63,7 +64,7 @@ struct Kind {
     newer: fn(&[u8]) -> Vec<u8>,
 }
 
-const KINDS: [Kind; 11] = [
+const KINDS: [Kind; 12] = [
     Kind {
         name: "lineage",
         format: LINEAGE_FORMAT,
@@ -94,6 +95,14 @@ const KINDS: [Kind; 11] = [
         written: || atomic(&peer_directory::encode(&configuration())),
         read: read_members,
         path: "/data/members",
+        newer: newer_content,
+    },
+    Kind {
+        name: "replicas",
+        format: REPLICA_LIST_FORMAT,
+        written: replicas,
+        read: read_replicas,
+        path: "/data/replicas",
         newer: newer_content,
     },
     Kind {
@@ -246,6 +255,22 @@ fn read_lineage(file: &[u8]) -> Result<String, String> {
 fn read_members(file: &[u8]) -> Result<String, String> {
     let disk = disk_with("/data/members", file);
     let found = peer_directory::read(disk.as_ref(), Path::new("/data/members"))?;
+    Ok(format!("{found:?}"))
+}
+
+fn replicas() -> Vec<u8> {
+    let Members { voters, lives, .. } = position().configuration;
+    let list = ReplicaList {
+        division: Some(quorate_protocol::Division { voters, lives }),
+        groups: [(GroupId(7), configuration())].into(),
+        stays: [(GroupId(1), 2)].into(),
+        discarded: [GroupId(1)].into(),
+    };
+    atomic(&list.encode())
+}
+
+fn read_replicas(file: &[u8]) -> Result<String, String> {
+    let found = ReplicaList::read(disk_with("/data/replicas", file).as_ref(), Path::new(DIR))?;
     Ok(format!("{found:?}"))
 }
 
