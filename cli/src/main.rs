@@ -10,6 +10,7 @@ mod check;
 mod clock;
 mod collection;
 mod crash;
+mod demo;
 mod discovery;
 mod doctor;
 mod encryption;
@@ -19,7 +20,9 @@ mod fork;
 mod formed_marker;
 mod http;
 mod import;
+mod inspect;
 mod join;
+mod killed;
 mod kv;
 mod local;
 mod login;
@@ -38,7 +41,10 @@ mod shards;
 mod sim;
 mod status;
 mod tcp;
+mod top;
+mod trace;
 mod verify;
+mod view;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -73,6 +79,9 @@ enum Command {
     /// Run a cluster of node processes on this machine, until Ctrl-C
     #[command(after_help = exit::HELP)]
     Local(local::Args),
+    /// Watch a cluster survive a dead leader and a lost disk, in half a minute
+    #[command(after_help = exit::HELP)]
+    Demo(demo::Args),
     /// Run one node, until Ctrl-C; with --join, add it to a running cluster
     #[command(after_help = exit::NODE_HELP)]
     Node(node::Args),
@@ -94,6 +103,15 @@ enum Command {
     /// Show the status of the nodes
     #[command(after_help = exit::HELP)]
     Status(status::Args),
+    /// Watch the nodes, groups and busiest actors, until Ctrl-C
+    #[command(after_help = exit::HELP)]
+    Top(top::Args),
+    /// Print or save every message that the actors handle
+    #[command(after_help = exit::HELP)]
+    Trace(trace::Args),
+    /// Step through a saved trace or a simulated run in a browser
+    #[command(after_help = exit::HELP)]
+    View(view::Args),
     /// Diagnose this machine and its node, and suggest fixes
     #[command(after_help = doctor::HELP)]
     Doctor(doctor::Args),
@@ -168,6 +186,10 @@ fn main() -> ExitCode {
         Command::Delete(args) => kv::delete(args),
         Command::Cas(args) => kv::cas(args),
         Command::Status(args) => status::run(args),
+        Command::Demo(args) => demo::run(&args),
+        Command::Top(args) => top::run(args),
+        Command::Trace(args) => trace::run(&args),
+        Command::View(args) => view::run(&args),
         Command::Doctor(args) => doctor::run(&args),
         Command::Shards(args) => shards::run(args),
         Command::Members(args) => members::run(args),

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use crate::clock;
 use crate::exit::{Done, Failure, Kind};
 use crate::output::say;
-use crate::{encryption, formed_marker, join, logs, members};
+use crate::{encryption, formed_marker, join, killed, logs, members};
 
 /// How long a graceful stop may take before the process exits.
 const STOP: Duration = Duration::from_secs(3);
@@ -54,7 +54,8 @@ impl Args {
 /// Runs `quorate node`.
 pub(crate) fn run(args: Args) -> Done {
     let json = args.json;
-    let (config, file, _lock, ports) = match &args.config {
+    let loses_disk = killed::stay_down();
+    let (mut config, file, _lock, ports) = match &args.config {
         Some(file) => {
             let config = NodeConfig::read(file);
             let config = config.map_err(|error| Failure::usage(error.to_string()).in_json(json))?;
@@ -71,6 +72,9 @@ pub(crate) fn run(args: Args) -> Done {
             (joined.config, joined.file, Some(joined.lock), joined.ports)
         }
     };
+    if loses_disk {
+        killed::wipe(&mut config).map_err(|failure| failure.in_json(json))?;
+    }
     let logs = logs::start(&args.log, &config).map_err(|failure| failure.in_json(json))?;
     logs.obey(file);
     if let Some(tls) = &config.tls {
@@ -100,11 +104,12 @@ pub(crate) fn run(args: Args) -> Done {
         let _ = say(&ready_line(ready, &cluster, &dir, json));
     };
     drop(ports);
-    let ended = process::run(config, on_ready, async move {
+    let stopped = async move {
         // Keep the sender alive, since dropping it stops the node.
         let _stop = stop;
         let _ = stopped.await;
-    });
+    };
+    let ended = process::run_killable(config, on_ready, stopped, Some(killed::kill));
     match ended {
         Ok(()) => {}
         Err(ExitReason::Failed(text)) => {

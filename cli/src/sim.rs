@@ -382,7 +382,8 @@ fn report(args: &Args, schedule: &Schedule, failed: &Failed, name: &str) -> Fail
     text += &match &saved {
         Ok(()) => format!(
             "the steps are in {}, and their transcript is in {}\n\
-             replay: quorate sim --replay {}",
+             replay: quorate sim --replay {2}\n\
+             step through it: quorate view {2}",
             file.display(),
             drawing.display(),
             file.display()

@@ -174,6 +174,7 @@ struct Cluster {
 impl Actor for Cluster {
     type Message = Message;
     type Timer = Infallible;
+    const IS_TRACED: bool = false;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
         let peers: Vec<Peer> = self.hub.retained.peers.borrow().values().cloned().collect();

@@ -279,7 +279,7 @@ impl PeerCounters {
         PeerView {
             node,
             sent: sent.iter().map(|(kind, tally)| tally.view(kind.to_string())).collect(),
-            received: received.map(|(name, tally)| tally.view(name.to_string())).collect(),
+            received: received.map(|(name, tally)| tally.view(name.released())).collect(),
             dropped: lost.filter(|(_, count)| *count > 0).collect(),
             connects: self.connects(),
             refusals: self.refusals(),

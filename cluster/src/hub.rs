@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_protocol::{Member, Name, NodeId};
+use quorate_protocol::{Member, Name, NodeId, Role};
 use quorate_runtime::{Class, Envelope, Mailbox, Rng, Sender};
 use quorate_tls::Encryption;
 use tokio::{
@@ -167,7 +167,7 @@ impl Hub {
         let Some(queue) = self.queue(to) else {
             return counters.drop_one(DropReason::UnknownNode);
         };
-        match self.verdict(from, to, envelope.class) {
+        match self.verdict((from, to), envelope.to.role, envelope.class) {
             Verdict::Once(Duration::ZERO) => queue.push(envelope),
             verdict => self.post_faulty(&queue, envelope, verdict),
         }
@@ -187,9 +187,10 @@ impl Hub {
         }
     }
 
-    fn verdict(&self, from: NodeId, to: NodeId, class: Class) -> Verdict {
+    /// Injected faults spare the debug endpoints, which have to show and heal them.
+    fn verdict(&self, (from, to): (NodeId, NodeId), receiver: Role, class: Class) -> Verdict {
         let faults = self.retained.faults.borrow();
-        if faults.is_none() {
+        if faults.is_none() || receiver == Role::Outside {
             return Verdict::Once(Duration::ZERO);
         }
         faults.decide(from, to, class, &mut self.rng.borrow_mut())
@@ -221,7 +222,7 @@ impl Hub {
         body: &[u8],
     ) -> bool {
         let counters = self.counters.of(peer);
-        let verdict = self.verdict(peer, self.me(), class);
+        let verdict = self.verdict((peer, self.me()), to.role, class);
         if let Verdict::Lost(loss) = verdict {
             counters.drop_one(loss.into());
         }

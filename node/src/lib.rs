@@ -17,6 +17,7 @@ mod host;
 pub mod hosting;
 mod journal;
 mod links;
+mod log_windows;
 mod members;
 pub mod membership;
 mod monitor;

@@ -13,6 +13,7 @@ use std::{
 };
 
 use actix_rt::System;
+use quorate_dashboard::Kill;
 use quorate_protocol::GroupId;
 use quorate_runtime::Sender;
 use tokio::{
@@ -25,7 +26,7 @@ use crate::{
     config::NodeConfig,
     damage::{heal_if_damaged, say},
     host::Host,
-    resources::{ClientPorts, open},
+    resources::{ClientPorts, Resources, open},
     startup,
 };
 
@@ -81,23 +82,37 @@ pub fn run(
     on_ready: impl FnOnce(Ready) + 'static,
     stop: impl Future<Output = ()> + 'static,
 ) -> Result<(), ExitReason> {
+    run_killable(config, on_ready, stop, None)
+}
+
+/// Like [`run`]. Where faults are allowed, the debug endpoints may call `kill` to have the process restarted.
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_killable(
+    config: NodeConfig,
+    on_ready: impl FnOnce(Ready) + 'static,
+    stop: impl Future<Output = ()> + 'static,
+    kill: Option<fn(Kill)>,
+) -> Result<(), ExitReason> {
     if Handle::try_current().is_ok() {
         let text = "a node blocks its thread: in async code, run it in `std::thread::spawn`";
         return Err(ExitReason::Failed(text.into()));
     }
     config.check().map_err(|error| error.to_string())?;
     let system = System::new();
-    system.block_on(serve(config, on_ready, stop))
+    system.block_on(serve(config, on_ready, stop, kill))
 }
 
 async fn serve(
     config: NodeConfig,
     on_ready: impl FnOnce(Ready),
     stop: impl Future<Output = ()>,
+    kill: Option<fn(Kill)>,
 ) -> Result<(), ExitReason> {
     let (version, cluster) = (env!("CARGO_PKG_VERSION"), &config.cluster_id);
     tracing::info!(node = config.node, %cluster, version, pid = std::process::id(), "the node starts");
-    let resources = open(config)?;
+    let resources = Resources { kill, ..open(config)? };
     let ports = ClientPorts::open(&resources)?;
     let (disk, dir) = (resources.disk.clone(), resources.config.dir.clone());
     let (ends, expulsion) = (Mutex::new(()), resources.expulsion.clone());

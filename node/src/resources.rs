@@ -46,6 +46,8 @@ pub(crate) struct Resources {
     pub(crate) encryptions: Option<Encryptions>,
     /// The maximum number of concurrent clients, capped by the file descriptor limit.
     pub(crate) clients_max: usize,
+    /// Carries out an injected kill, if the program can.
+    pub(crate) kill: Option<fn(quorate_dashboard::Kill)>,
 }
 
 /// The additional, client-facing resources of a key/value node.
@@ -159,6 +161,7 @@ pub(crate) fn open(mut config: NodeConfig) -> Result<Resources, String> {
     let lineage = copies::begin_run(disk.as_ref(), &dir)?;
     let dir = Rc::new(dir);
     Ok(Resources {
+        kill: None,
         config,
         disk,
         full_disk,

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, net::TcpListener, rc::Rc, sync::Arc, time::Dura
 use quorate_clerk::{Clerk, Config as ClerkConfig, Layout, Message as ToClerk, Servers};
 use quorate_cluster::{Faults, Inboxes};
 use quorate_dashboard::{
-    BackupOf, GroupStatus, Measured, Message as ToMonitor, Monitor, NodeStatus, Sources,
+    BackupOf, Exchange, GroupStatus, Measured, Message as ToMonitor, Monitor, NodeStatus, Sources,
 };
 use quorate_gateway::{
     AccessControl, Config as GatewayConfig, Counts, Gateway, Message as ToGateway, NodeInfo,
@@ -34,6 +34,7 @@ use crate::{
     host::{Host, wall_ms, wall_us},
     hosting::{self, Hosted, Surroundings},
     links::{self, Links},
+    log_windows,
     members::{Shared, Subscribers},
     monitor::{self, Meters},
     peer_directory::PeerDirectory,
@@ -333,13 +334,18 @@ impl<'a> Frontend<'a> {
             routes.send(from, ToClerk::Peer(node, up));
         });
         let peers = shared.peer_directory().peers();
+        let exchange = Arc::new(Exchange::new(wall_us()));
+        inboxes.open([(wiring.name, exchange.clone() as _)]);
         links::start(resources, host, links, inboxes, peers, peer_events)?;
         // The members may have changed while there were no links.
         shared.tell(wiring.name);
-        Ok(LiveNode { http: self.start_dashboard()?, groups: self.groups })
+        Ok(LiveNode { http: self.start_dashboard(exchange)?, groups: self.groups })
     }
 
-    fn start_dashboard(&self) -> Result<quorate_dashboard::Handle, String> {
+    fn start_dashboard(
+        &self,
+        exchange: Arc<Exchange>,
+    ) -> Result<quorate_dashboard::Handle, String> {
         let Groups { wiring, replicas, stages, .. } = &self.groups;
         let Wiring { resources, ports, host, links, monitor, .. } = wiring;
         let measured = Measured {
@@ -352,6 +358,11 @@ impl<'a> Frontend<'a> {
         let sources = Sources {
             node: host.node.clone(),
             cluster: links.get().cloned(),
+            exchange,
+            clients: ports.resp.local_addr().map_err(|error| error.to_string())?,
+            wall_us,
+            logs: log_windows::reader(host.node.clone()),
+            kill: resources.kill,
             journal: host.subscribers.clone(),
             measured,
             ask_status: Sender::from_fn(move |from, reply: Sender<NodeStatus>| {

@@ -34,6 +34,11 @@ pub trait Core: Sized {
 
     /// Panics, with the invariant's number, if one is broken. Called after every step.
     fn invariants(&self);
+
+    /// The state in one short line, for the trace.
+    fn summary(&self) -> String {
+        String::new()
+    }
 }
 
 /// A request to set or cancel a timer.

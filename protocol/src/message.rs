@@ -8,8 +8,10 @@ use crate::Protocol;
 
 /// An actor's message type. Each actor has one enum.
 pub trait Message: fmt::Display + Send + 'static {
-    /// The names of its kinds.
+    /// The names of its kinds, as metrics have them.
     const KINDS: &'static [&'static str];
+    /// The names that people read. They differ for kinds that were renamed after a release.
+    const NAMES: &'static [&'static str] = Self::KINDS;
     /// This message's index in [`Message::KINDS`].
     fn kind(&self) -> usize;
 }
@@ -50,6 +52,7 @@ macro_rules! kinds {
     ($message:ty { $($kind:ident $(as $name:literal)?),+ $(,)? }) => {
         impl $crate::Message for $message {
             const KINDS: &'static [&'static str] = &[$($crate::kind_name!($kind $($name)?)),+];
+            const NAMES: &'static [&'static str] = &[$(stringify!($kind)),+];
 
             fn kind(&self) -> usize {
                 #[derive(Clone, Copy)]

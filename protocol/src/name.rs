@@ -50,7 +50,10 @@ pub enum Role {
     Outside,
 }
 
-/// Debug routes, logs and metrics expose these names, so released names must not change.
+/// The names that releases have used for three roles. Metrics and `/debug/actors` keep them.
+const RELEASED: [(Role, &str); 3] =
+    [(Role::Migrator, "mover"), (Role::Snapshots, "courier"), (Role::Membership, "steward")];
+
 const ROLES: [(Role, &str); 18] = [
     (Role::Acceptor, "acceptor"),
     (Role::Proposer, "proposer"),
@@ -58,14 +61,14 @@ const ROLES: [(Role, &str); 18] = [
     (Role::Raft, "raft"),
     (Role::Rsm, "rsm"),
     (Role::KvServer, "kvserver"),
-    (Role::Migrator, "mover"),
+    (Role::Migrator, "migrator"),
     (Role::ShardMaster, "shardmaster"),
     (Role::Clerk, "clerk"),
     (Role::Gateway, "gateway"),
     (Role::Journal, "journal"),
     (Role::Files, "files"),
-    (Role::Snapshots, "courier"),
-    (Role::Membership, "steward"),
+    (Role::Snapshots, "snapshots"),
+    (Role::Membership, "membership"),
     (Role::Cluster, "cluster"),
     (Role::Monitor, "monitor"),
     (Role::Placement, "placement"),
@@ -73,6 +76,11 @@ const ROLES: [(Role, &str); 18] = [
 ];
 
 impl Role {
+    /// The role with this name, or with this former name.
+    pub fn named(text: &str) -> Option<Role> {
+        ROLES.iter().chain(&RELEASED).find(|(_, name)| *name == text).map(|(role, _)| *role)
+    }
+
     /// Whether this role is part of a consensus engine. The names of such actors include the node's
     /// generation.
     pub fn is_of_engine(self) -> bool {
@@ -113,6 +121,15 @@ impl Name {
     pub fn on(self, node: NodeId) -> Self {
         Name { node, ..self }
     }
+
+    /// The name as releases have written it. Labels of metrics must not change.
+    pub fn released(self) -> String {
+        let text = self.to_string();
+        match RELEASED.iter().find(|(role, _)| *role == self.role) {
+            Some((role, former)) => text.replace(&role.to_string(), former),
+            None => text,
+        }
+    }
 }
 
 impl fmt::Display for Name {
@@ -150,7 +167,6 @@ impl FromStr for Name {
             let machine = number(machine, 'n').filter(|number| *number <= NodeId::NUMBER_MAX)?;
             Some(NodeId(machine).in_life(life.parse().ok()?))
         };
-        let role = |part: &str| ROLES.iter().find(|(_, t)| *t == part).map(|(role, _)| *role);
         let parts: Vec<&str> = text.split('/').collect();
         let (node, group, role_text) = match parts[..] {
             [node, role] => (node, "g0", role),
@@ -160,7 +176,7 @@ impl FromStr for Name {
         Ok(Name {
             node: node_of(node).ok_or_else(bad)?,
             group: GroupId(number(group, 'g').ok_or_else(bad)?),
-            role: role(role_text).ok_or_else(bad)?,
+            role: Role::named(role_text).ok_or_else(bad)?,
         })
     }
 }
@@ -175,6 +191,7 @@ mod tests {
             for (group, life) in [(0, 0), (7, 0), (7, 2)] {
                 let name = Name::new(NodeId(3).in_life(life), GroupId(group), role);
                 assert_eq!(name.to_string().parse(), Ok(name));
+                assert_eq!(name.released().parse(), Ok(name));
             }
         }
         for bad in [

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 /// | 11 | d5019e8 | histories in handshakes; the frames `Commits` and `Outdated` |
 /// | 12 | 33573d9 | `Loans` between kvservers; the operation `Fetch`, and the errors of loans |
 /// | 13 | 44caa65 | `Report` between placement actors; `Listening` and `Relayed` between gateways; the plan; copies of served shards |
+/// | 14 | COMMIT14 | `Query` and `Reply` between debug endpoints |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -28,7 +29,7 @@ impl Protocol {
     /// The oldest protocol that this build supports.
     pub const OLDEST: Protocol = Protocol(6);
     /// The newest protocol that this build supports. Increase it for every new message or field.
-    pub const NEWEST: Protocol = Protocol(13);
+    pub const NEWEST: Protocol = Protocol(14);
     /// The first protocol that relays published messages between nodes.
     pub const MESSAGES: Protocol = Protocol(9);
     /// The first protocol in which nodes report changes to users.
@@ -39,6 +40,8 @@ impl Protocol {
     pub const LOANS: Protocol = Protocol(12);
     /// The first protocol in which a store is divided, and its groups change, while it serves.
     pub const GROWTH: Protocol = Protocol(13);
+    /// The first protocol in which the debug endpoints of nodes ask each other.
+    pub const INSPECTION: Protocol = Protocol(14);
 }
 
 impl fmt::Display for Protocol {

@@ -53,5 +53,5 @@ pub use peers::{Peer, deciders, wait_for};
 pub use record::{Record, Recorded, resolve_maybes};
 pub use seeds::{for_each_seed, seeds};
 pub use server::SimNode;
-pub use trace::{Line, Trace};
+pub use trace::{Line, Trace, trace_file};
 pub use world::{CHECKPOINTS, ENGINES, Options, World, run};

@@ -4,12 +4,12 @@ use std::{
     any::Any,
     collections::BTreeMap,
     fmt::{self, Write as _},
-    sync::{Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use quorate_protocol::{GroupId, Incarnation, Name, NodeId, log::Index};
-use quorate_runtime::Observer;
+use quorate_runtime::{Event, Observer, TraceBatch, Tracer};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
@@ -38,7 +38,6 @@ struct State {
     /// The last instant, and how many events it has seen.
     instant: (Instant, u64),
     line: String,
-    kept: Option<Vec<Line>>,
     checkers: Checkers,
     /// The first rule that was broken.
     violation: Option<Violation>,
@@ -55,6 +54,22 @@ pub struct Line {
     pub text: String,
 }
 
+impl Line {
+    /// The messages and notes among these events. Timers and flushes are left out.
+    pub fn all(events: &[Event]) -> Vec<Line> {
+        let shown = events
+            .iter()
+            .filter(|event| event.from.is_some() || !["Timer", "Flush"].contains(&event.kind));
+        shown
+            .map(|event| Line {
+                at: event.at,
+                way: event.from.zip(event.actor),
+                text: event.text.clone(),
+            })
+            .collect()
+    }
+}
+
 impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{:06} ", self.at.as_secs(), self.at.subsec_micros())?;
@@ -69,6 +84,7 @@ impl fmt::Display for Line {
 /// handles, or a running hash of those lines. Most worlds need neither and format no lines.
 pub struct Trace {
     base: Instant,
+    tracer: Arc<Tracer>,
     state: Mutex<State>,
     violated: Notify,
 }
@@ -76,17 +92,17 @@ pub struct Trace {
 impl Trace {
     pub(crate) fn new(options: &Options, members: &BTreeMap<GroupId, Vec<NodeId>>) -> Self {
         let hash = options.hash_trace.then_some(Hash(0xcbf2_9ce4_8422_2325));
-        let kept = options.keep_trace.then(Vec::new);
+        let tracer = Arc::new(Tracer::unbounded());
+        tracer.switch(options.keep_trace);
         let state = State {
             hash,
             events: 0,
             instant: (Instant::now(), 0),
             line: String::new(),
-            kept,
             checkers: Checkers::new(members),
             violation: None,
         };
-        Trace { base: Instant::now(), state: Mutex::new(state), violated: Notify::new() }
+        Trace { base: Instant::now(), tracer, state: Mutex::new(state), violated: Notify::new() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -95,10 +111,17 @@ impl Trace {
 
     /// Adds an event of the world itself.
     pub fn note(&self, event: fmt::Arguments<'_>) {
-        self.add(None, event);
+        self.note_as("Note", event);
     }
 
-    fn add(&self, way: Option<(Name, Name)>, event: fmt::Arguments<'_>) {
+    /// Adds an event of the world, with a kind that a viewer can look for.
+    pub(crate) fn note_as(&self, kind: &'static str, event: fmt::Arguments<'_>) {
+        self.count(None, event);
+        self.tracer.note(Event { kind, ..Event::default() }, &event);
+    }
+
+    /// Counts an event, and adds it to the hash.
+    fn count(&self, way: Option<(Name, Name)>, event: fmt::Arguments<'_>) {
         let mut state = self.state();
         let state = &mut *state;
         let now = Instant::now();
@@ -106,7 +129,7 @@ impl Trace {
         if state.instant.1 > EVENTS_PER_INSTANT_MAX {
             // A panic would be caught, and the actor would go on.
             eprintln!("livelock: actors exchange messages while no time passes. Last events:");
-            eprintln!("{}", tail(state.kept.as_deref(), 60));
+            eprintln!("{}", self.tail(60));
             std::process::abort();
         }
         state.events += 1;
@@ -120,9 +143,6 @@ impl Trace {
             debug_assert!(written.is_ok(), "writing to a string cannot fail");
             state.line.push('\n');
             hash.eat(&state.line);
-        }
-        if let Some(kept) = &mut state.kept {
-            kept.push(Line { at, way, text: event.to_string() });
         }
     }
 
@@ -159,7 +179,7 @@ impl Trace {
 
     /// Reports a violation. Only the first is kept, since later ones follow from it.
     pub fn accuse(&self, violation: Violation) {
-        self.note(format_args!("VIOLATION {violation}"));
+        self.note_as("Violation", format_args!("VIOLATION {violation}"));
         self.state().violation.get_or_insert(violation);
         self.violated.notify_one();
     }
@@ -218,33 +238,43 @@ impl Trace {
         }
     }
 
-    /// The stored lines.
+    /// The stored events.
+    pub fn recorded(&self) -> Vec<Event> {
+        self.tracer.events()
+    }
+
+    /// The stored messages and notes.
     pub fn lines(&self) -> Vec<Line> {
-        self.state().kept.clone().unwrap_or_default()
+        Line::all(&self.recorded())
     }
 
     /// The last `count` lines, if lines are kept.
     pub fn tail(&self, count: usize) -> String {
-        tail(self.state().kept.as_deref(), count)
+        let lines = self.lines();
+        lines[lines.len().saturating_sub(count)..].iter().map(|line| format!("{line}\n")).collect()
     }
 }
 
-fn tail(kept: Option<&[Line]>, count: usize) -> String {
-    let kept = kept.unwrap_or_default();
-    let mut text = String::new();
-    for line in &kept[kept.len().saturating_sub(count)..] {
-        text += &format!("{line}\n");
-    }
-    text
+/// The content of a trace file, which `quorate view` opens.
+pub fn trace_file(events: &[Event]) -> String {
+    let batch = TraceBatch {
+        events: events.iter().map(|event| event.view(0)).collect(),
+        ..TraceBatch::default()
+    };
+    serde_json::to_string(&batch).expect("a batch has no maps") + "\n"
 }
 
 impl Observer for Trace {
+    fn tracer(&self) -> Option<Arc<Tracer>> {
+        Some(self.tracer.clone())
+    }
+
     fn on_handle(&self, actor: Name, from: Name, message: &dyn fmt::Display) {
-        self.add(Some((from, actor)), format_args!("{message}"));
+        self.count(Some((from, actor)), format_args!("{message}"));
     }
 
     fn on_restart(&self, actor: Name, reason: &str, injected: bool) {
-        self.note(format_args!("{actor} restarts: {reason}"));
+        self.count(None, format_args!("{actor} restarts: {reason}"));
         self.state().checkers.on_restart(actor);
         if !injected {
             self.accuse(Violation::new("no-panic", format!("{actor}: {reason}")));

@@ -199,8 +199,8 @@ struct WriteTrace(Arc<Trace>);
 impl Drop for WriteTrace {
     fn drop(&mut self) {
         if let (true, Ok(path)) = (std::thread::panicking(), std::env::var(TRACE_FILE)) {
-            match std::fs::write(&path, self.0.tail(usize::MAX)) {
-                Ok(()) => eprintln!("the trace is in {path}"),
+            match std::fs::write(&path, crate::trace_file(&self.0.recorded())) {
+                Ok(()) => eprintln!("the trace is saved; open it with `quorate view {path}`"),
                 Err(error) => eprintln!("the trace could not be written to {path}: {error}"),
             }
         }

@@ -351,6 +351,11 @@ impl Core for Acceptor {
 
     fn on_timer(&mut self, Timer::Open: Timer, _: &mut Out<Self>) {}
 
+    fn summary(&self) -> String {
+        let last = self.votes.keys().next_back().unwrap_or(&self.forgotten);
+        format!("promised {}, {} votes through slot {last}", self.promised, self.votes.len())
+    }
+
     fn invariants(&self) {
         if let Some((slot, vote)) = self.votes.last_key_value() {
             assert!(

@@ -356,6 +356,14 @@ impl<U: Clone + PartialEq, A: Clone> Core for ClerkCore<U, A> {
         }
     }
 
+    fn summary(&self) -> String {
+        format!(
+            "{} operations under way, {} without a group",
+            self.operations.len(),
+            self.unplaced.len()
+        )
+    }
+
     fn invariants(&self) {
         assert!(
             self.operations.len() == 0 || self.wakes_at.is_some(),

@@ -1,7 +1,10 @@
 //! A node's HTTP interface: debug endpoints, metrics, and a status page for the whole cluster.
 //!
 //! ```text
-//!   GET  /                                   live page: the service, the nodes, and this node's actors
+//!   GET  /                                   the live page
+//!   GET  /debug/v1/{nodes,mailboxes,groups}  links, mailboxes and logs of all nodes
+//!   GET  /debug/v1/trace                     the steps of all actors, as server-sent events
+//!   POST /debug/v1/faults/{fault}            strike any node             (only with faults on)
 //!   GET  /debug/cluster                      the state of all nodes, as their monitors report it
 //!   GET  /debug/actors                       all actors
 //!   GET  /debug/actors/{name}                one actor: n1/g1/acceptor, n1/gateway
@@ -29,8 +32,8 @@
 //! Paxos group would never be ready before its first command: an idle group holds no election.
 //!
 //! # What always holds
-//! DASHBOARD-1. A GET has no side effects. It reads counters and sends only two messages:
-//!     `AskStatus` to the rsm and `Look` to the [`Monitor`]. An idle group stays idle, on the
+//! DASHBOARD-1. A GET has no side effects. It reads counters, asks for a status, or inspects
+//!     a core, which takes no step. An idle group stays idle, on the
 //!     network and on disk. A backup is an ordinary read: it requests one read barrier.
 //! DASHBOARD-2. At most one `AskStatus` and one `Look` are in flight, however many requests
 //!     arrive. A stuck rsm has one query in its mailbox, not one per scrape. No request waits
@@ -46,7 +49,10 @@
 //! DASHBOARD-7. If a token is set ([`Sources::token`]), a remote request without it learns only
 //!     whether the node is serving.
 //! DASHBOARD-8. Monitors contact each other only to answer a query, and do not keep asking an
-//!     unresponsive node. They never contact an older version that has no monitor.
+//!     unresponsive node. They never contact an older version that has no monitor. The same holds
+//!     for the queries of `/debug/v1`.
+//! DASHBOARD-9. No actor waits for a reader of the trace. A stream has a bounded rate, and tells its
+//!     reader how many events it has left out. Nothing is recorded while nobody reads.
 //!
 //! # Deviations
 //! - Only the monitor is an actor of the runtime. actix-web has its own threads, and sends to
@@ -59,22 +65,30 @@ mod access;
 mod answer;
 mod asker;
 mod backup;
+mod inspect;
 mod messages;
 mod metrics;
 mod monitor;
 mod page;
+mod replay;
 mod routes;
 mod server;
 mod sources;
 mod status;
 
 pub use backup::{AskCapture, BACKUP_STALL, BACKUPS_MAX, BackupOf, Captured};
+pub use inspect::{
+    ActorMailbox, Answers, Exchange, Kill, KindTimes, LinkState, LinkView, LogWindow, Mailboxes,
+    NodeAnswer, NodeState, RATE_MAX, RecentMessage, ReplicaView, Replicas, STREAMS_MAX,
+    STUCK_AFTER, SlotState, SlotView, Step, StuckActor,
+};
 pub use messages::{Figures, GroupFigures, History, Message, NodeView};
 pub use metrics::{Host, Measured};
 pub use monitor::{Late, Monitor, MonitorConfig, NodeLink};
+pub use replay::serve_replay;
 pub use server::{CONNECTIONS_MAX, Handle, KEEP_ALIVE, REQUEST_TIMEOUT, serve, spawn_thread};
 pub use sources::{
-    BODY_BYTES_MAX, BODY_TIMEOUT, HEADERS_BYTES_MAX, LOOK_TIMEOUT, STATUS_TIMEOUT, Sources,
-    TARGET_BYTES_MAX,
+    BODY_BYTES_MAX, BODY_TIMEOUT, HEADERS_BYTES_MAX, LOOK_TIMEOUT, ReadLogs, STATUS_TIMEOUT,
+    Sources, TARGET_BYTES_MAX,
 };
 pub use status::{GroupStatus, Members, MovingShard, NodeStatus, Shards};

@@ -4,31 +4,42 @@ use actix_web::{HttpResponse, web};
 
 use crate::routes::get_resource;
 
-/// A file's URL path, content type and content.
-struct File(&'static str, &'static str, &'static str);
+/// What the page shows.
+#[derive(Clone, Copy)]
+pub(crate) enum Mode {
+    /// The running cluster.
+    Live,
+    /// A saved trace.
+    Replay,
+}
 
-const HTML: &str = "text/html; charset=utf-8";
-const SCRIPT: &str = "text/javascript; charset=utf-8";
-const STYLE: &str = "text/css; charset=utf-8";
+/// Lists the path and content of each file.
+macro_rules! files {
+    ($($name:literal)+) => { [$((concat!("/", $name), include_str!(concat!("page/", $name)))),+] };
+}
 
-const FILES: [File; 13] = [
-    File("/", HTML, include_str!("page/index.html")),
-    File("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
-    File("/page.css", STYLE, include_str!("page/page.css")),
-    File("/colours.css", STYLE, include_str!("page/colours.css")),
-    File("/page.js", SCRIPT, include_str!("page/page.js")),
-    File("/overview.js", SCRIPT, include_str!("page/overview.js")),
-    File("/service.js", SCRIPT, include_str!("page/service.js")),
-    File("/nodes.js", SCRIPT, include_str!("page/nodes.js")),
-    File("/placement.js", SCRIPT, include_str!("page/placement.js")),
-    File("/actors.js", SCRIPT, include_str!("page/actors.js")),
-    File("/past.js", SCRIPT, include_str!("page/past.js")),
-    File("/chart.js", SCRIPT, include_str!("page/chart.js")),
-    File("/words.js", SCRIPT, include_str!("page/words.js")),
-];
+const FILES: [(&str, &str); 22] = files!(
+    "icon.svg" "page.css" "colours.css" "diagram.css" "page.js" "live.js" "replay.js" "dom.js" "words.js"
+    "overview.js" "service.js" "nodes.js" "past.js" "chart.js" "map.js" "faults.js" "mailboxes.js" "logs.js"
+    "placement.js" "writes.js" "causes.js" "diagram.js"
+);
 
-pub(crate) fn configure(app: &mut web::ServiceConfig) {
-    for File(path, kind, text) in FILES {
+pub(crate) fn configure(app: &mut web::ServiceConfig, mode: Mode) {
+    let mode = match mode {
+        Mode::Live => "live",
+        Mode::Replay => "replay",
+    };
+    let index = move || async move {
+        let page = include_str!("page/index.html").replace("{mode}", mode);
+        HttpResponse::Ok().content_type("text/html; charset=utf-8").body(page)
+    };
+    app.service(get_resource("/", index));
+    for (path, text) in FILES {
+        let kind = match path.rsplit('.').next() {
+            Some("js") => "text/javascript; charset=utf-8",
+            Some("css") => "text/css; charset=utf-8",
+            _ => "image/svg+xml",
+        };
         app.service(get_resource(path, move || async move {
             HttpResponse::Ok().content_type(kind).body(text)
         }));

@@ -26,6 +26,7 @@ use crate::{
     answer::{Refusal, json},
     asker::{Asker, NoAnswer},
     backup::{self, Backups},
+    inspect::{self, Inspector},
     messages::NodeView,
     metrics::{self, Scrape},
     page,
@@ -63,8 +64,9 @@ const FAULTS_EXAMPLE: &str = concat!(
 
 /// State shared by the handlers.
 pub(crate) struct AppState {
-    sources: Sources,
-    asker: Asker<NodeStatus>,
+    pub(crate) sources: Sources,
+    pub(crate) asker: Asker<NodeStatus>,
+    pub(crate) inspector: Inspector,
     looker: Asker<Vec<NodeView>>,
     placement: Asker<serde_json::Value>,
     backups: Backups,
@@ -72,11 +74,12 @@ pub(crate) struct AppState {
     faults: Mutex<Faults>,
 }
 
-type SharedState = web::Data<AppState>;
-type Answer = Result<HttpResponse, Refusal>;
+pub(crate) type SharedState = web::Data<AppState>;
+pub(crate) type Answer = Result<HttpResponse, Refusal>;
 
 pub(crate) fn configure(app: &mut web::ServiceConfig) {
-    app.configure(page::configure)
+    app.configure(|app| page::configure(app, page::Mode::Live))
+        .configure(inspect::configure)
         .service(get_resource("/debug/cluster", cluster))
         .service(get_resource("/debug/actors", actors))
         .service(get_resource("/debug/actors/{tail:.*}", actor).route(web::post().to(crash)))
@@ -327,12 +330,9 @@ async fn set_faults(request: HttpRequest, body: web::Payload, state: SharedState
         bad(format!("invalid faults: {error}. Write {FAULTS_EXAMPLE}; {{}} heals everything"))
     })?;
     known_nodes(&read, cluster).map_err(bad)?;
-    // Store and send under one lock, so the copy always matches the faults sent last.
-    let mut shown = state.faults();
-    cluster.set_faults(faults.clone());
-    *shown = faults;
-    tracing::warn!(faults = ?*shown, "faults were set from the debug endpoints");
-    Ok(json(&*shown))
+    state.change_faults(|former| *former = faults.clone());
+    tracing::warn!(?faults, "faults were set from the debug endpoints");
+    Ok(json(faults))
 }
 
 /// Rejects links to unknown nodes. Such a typo would otherwise be accepted silently.
@@ -419,7 +419,7 @@ fn readiness(status: &Status) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn wrong_method(request: &HttpRequest) -> Refusal {
+pub(crate) fn wrong_method(request: &HttpRequest) -> Refusal {
     let text = format!("{} {} is not supported; see `endpoints`", request.method(), request.path());
     Refusal::new(StatusCode::METHOD_NOT_ALLOWED, text).instead("endpoints", endpoints())
 }
@@ -430,7 +430,7 @@ fn unknown_path(request: &HttpRequest) -> Refusal {
 }
 
 fn endpoints() -> Vec<String> {
-    ENDPOINTS.iter().map(ToString::to_string).collect()
+    ENDPOINTS.iter().chain(&inspect::ENDPOINTS).map(ToString::to_string).collect()
 }
 
 impl AppState {
@@ -440,10 +440,28 @@ impl AppState {
         let looker = Asker::new(me, sources.look.clone(), LOOK_TIMEOUT);
         let faults = Mutex::new(sources.faults.clone());
         let placement = Asker::new(me, sources.placement.clone(), STATUS_TIMEOUT);
-        AppState { sources, asker, looker, placement, backups: Backups::default(), faults }
+        let inspector = Inspector::new(&sources);
+        AppState {
+            sources,
+            asker,
+            inspector,
+            looker,
+            placement,
+            backups: Backups::default(),
+            faults,
+        }
     }
 
-    fn faults(&self) -> MutexGuard<'_, Faults> {
+    /// Changes the faults of the links. It stores and sends under one lock, so the copy matches what was sent last.
+    pub(crate) fn change_faults(&self, change: impl FnOnce(&mut Faults)) {
+        let mut faults = self.faults();
+        change(&mut faults);
+        if let Some(cluster) = &self.sources.cluster {
+            cluster.set_faults(faults.clone());
+        }
+    }
+
+    pub(crate) fn faults(&self) -> MutexGuard<'_, Faults> {
         self.faults.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
@@ -483,7 +501,7 @@ impl AppState {
     }
 
     /// DASHBOARD-3: checks that fault injection is enabled and the request is not cross-origin.
-    fn faults_allowed(&self, request: &HttpRequest) -> Result<(), Refusal> {
+    pub(crate) fn faults_allowed(&self, request: &HttpRequest) -> Result<(), Refusal> {
         let forbidden = |text: &str| Err(Refusal::new(StatusCode::FORBIDDEN, text));
         if !self.sources.faults_allowed {
             return forbidden(
@@ -496,7 +514,7 @@ impl AppState {
 }
 
 /// DASHBOARD-3: rejects cross-origin requests.
-fn own_page(request: &HttpRequest) -> Result<(), Refusal> {
+pub(crate) fn own_page(request: &HttpRequest) -> Result<(), Refusal> {
     let text = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     let origin = text(header::ORIGIN).map(|origin| {
         origin.strip_prefix("http://").or(origin.strip_prefix("https://")).unwrap_or(origin)

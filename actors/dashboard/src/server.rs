@@ -16,6 +16,7 @@ use actix_web::{
 };
 
 use crate::{
+    inspect,
     routes::{self, AppState},
     sources::Sources,
 };
@@ -31,6 +32,14 @@ const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long requests in flight may take during a graceful shutdown.
 const SHUTDOWN_SECONDS: u64 = 1;
 
+/// The headers of every response.
+pub(crate) fn headers() -> DefaultHeaders {
+    DefaultHeaders::new()
+        .add(("Cache-Control", "no-store"))
+        .add(("Content-Security-Policy", "default-src 'self'; frame-ancestors 'none'"))
+        .add(("X-Content-Type-Options", "nosniff"))
+}
+
 /// Builds the server. It runs once its future is polled, on two actix-web threads: one acceptor and
 /// one worker. Await the future in a tokio runtime or an actix system.
 ///
@@ -39,15 +48,12 @@ const SHUTDOWN_SECONDS: u64 = 1;
 pub fn serve(listener: TcpListener, sources: Sources) -> io::Result<(Server, ServerHandle)> {
     let state = web::Data::new(AppState::new(sources));
     let app = move || {
-        let headers = DefaultHeaders::new()
-            .add(("Cache-Control", "no-store"))
-            .add(("Content-Security-Policy", "default-src 'self'; frame-ancestors 'none'"))
-            .add(("X-Content-Type-Options", "nosniff"));
+        inspect::start(&state);
         App::new()
             .app_data(state.clone())
             .configure(routes::configure)
             .wrap(from_fn(routes::bounded))
-            .wrap(headers)
+            .wrap(headers())
     };
     let server = HttpServer::new(app)
         .workers(1)

@@ -1,12 +1,19 @@
 //! The endpoints' data sources and request limits.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
 use quorate_cluster::{ClusterHandle, Faults};
 use quorate_persistence::{FullDiskSwitch, JournalSubscribers};
+use quorate_protocol::GroupId;
 use quorate_runtime::{Node, Sender};
 
-use crate::{backup::BackupOf, messages::NodeView, metrics::Measured, status::NodeStatus};
+use crate::{
+    backup::BackupOf,
+    inspect::{Exchange, Kill, LogWindow},
+    messages::NodeView,
+    metrics::Measured,
+    status::NodeStatus,
+};
 
 /// Timeout for the rsm's status reply.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,6 +33,11 @@ pub const HEADERS_BYTES_MAX: usize = 16 * 1024;
 /// Maximum size of a body.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
 
+/// Reads the end of one group's log, or of all, from the engines.
+pub type ReadLogs = Arc<dyn Fn(Option<GroupId>) -> Logs + Send + Sync>;
+
+type Logs = Pin<Box<dyn Future<Output = BTreeMap<GroupId, LogWindow>>>>;
+
 /// The data sources of the endpoints.
 #[derive(Clone)]
 pub struct Sources {
@@ -33,6 +45,16 @@ pub struct Sources {
     pub node: Node,
     /// Its links to other nodes, if it has any.
     pub cluster: Option<ClusterHandle>,
+    /// Receives what the debug endpoints of other nodes send over these links.
+    pub exchange: Arc<Exchange>,
+    /// The address that the node serves clients at.
+    pub clients: SocketAddr,
+    /// The time of day in microseconds, which orders the traces of several nodes.
+    pub wall_us: fn() -> u64,
+    /// Reads the replicas' logs.
+    pub logs: ReadLogs,
+    /// Ends the process and starts it again, if the program can do that.
+    pub kill: Option<fn(Kill)>,
     /// The journal's counters.
     pub journal: JournalSubscribers,
     /// Request and host metrics.

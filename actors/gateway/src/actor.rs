@@ -14,7 +14,7 @@ mod logins;
 mod masters;
 mod pushes;
 mod remote_listeners;
-mod reports;
+pub(crate) mod reports;
 mod requests;
 mod throttle;
 mod timer;
@@ -197,7 +197,7 @@ impl Gateway {
     fn write(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         let mut has_redirected = false;
         self.clients.write(id, &mut self.info, ctx, |client, needs_login, info| {
-            has_redirected = self.reports.add(client, needs_login, info, ctx.uptime());
+            has_redirected = self.reports.add((id, client), needs_login, info, ctx);
         });
         if has_redirected {
             if let Some(probe) = self.leaders.probe(&self.info.topology, ctx.now()) {
@@ -740,6 +740,9 @@ impl Actor for Gateway {
 
     fn receive(&mut self, from: Name, message: Message, ctx: &mut Context<Self>) {
         self.update_time(ctx);
+        if let Message::Input(id, _) | Message::Written(id) = &message {
+            ctx.trace_client(id.0);
+        }
         let may_change_master = matches!(
             message,
             Message::Peer(..)

@@ -68,6 +68,7 @@ mod tally;
 mod waiting;
 
 pub use access_log::AccessLogCall;
+pub use actor::reports::ANSWER_KINDS;
 pub use actor::{Config, Counts, Gateway, Timer, Totals};
 pub use channels::Channels;
 pub use cmd::{

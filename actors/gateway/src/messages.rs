@@ -216,7 +216,7 @@ impl fmt::Display for Message {
             Message::Closed(id) => write!(f, "Closed c{}", id.0),
             Message::Written(id) => write!(f, "Written c{}", id.0),
             Message::Unread(id) => write!(f, "Unread c{}", id.0),
-            Message::Outcomes(id, outcomes) => write!(f, "Outcomes c{} {}", id.0, outcomes.len()),
+            Message::Outcomes(_, outcomes) => write!(f, "Outcomes {}", outcomes.len()),
             Message::Administered(id, outcomes) => {
                 write!(f, "Administered c{} {}", id.0, outcomes.len())
             }

@@ -359,6 +359,10 @@ impl Core for Learner {
         }
     }
 
+    fn summary(&self) -> String {
+        format!("chosen below slot {}, seen below {}", self.below(), self.bound())
+    }
+
     fn invariants(&self) {
         self.votes.invariants();
         self.values.invariants();

@@ -693,6 +693,10 @@ impl<R: Clone, O> Core for MembershipCore<R, O> {
         }
     }
 
+    fn summary(&self) -> String {
+        format!("members {}, {} changes pending", self.configuration, self.pending_changes.len())
+    }
+
     fn invariants(&self) {
         if let MembershipState::Named(node, configuration) = &self.state {
             let admitted = configuration.admitted(self.config.me);

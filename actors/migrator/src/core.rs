@@ -500,6 +500,10 @@ impl Core for Migrator {
         }
     }
 
+    fn summary(&self) -> String {
+        format!("configuration {}, {} shards in transfer", self.view.number, self.transfers.len())
+    }
+
     fn invariants(&self) {
         assert!(
             self.transfers.len() <= self.config.transfers,

@@ -364,6 +364,15 @@ impl Core for Placer {
         self.ask_survey(out);
     }
 
+    fn summary(&self) -> String {
+        let state = if self.is_settled { "settled" } else { "not settled" };
+        format!(
+            "plan {} with {} groups, {state}",
+            self.survey.plan.number,
+            self.survey.plan.groups.len()
+        )
+    }
+
     fn invariants(&self) {
         let Survey { plan, configuration, .. } = &self.survey;
         let is_planned = |group| plan.number == 0 || plan.groups.contains_key(group);

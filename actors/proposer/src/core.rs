@@ -146,6 +146,15 @@ impl Proposer {
         matches!(self.phase, Phase::Leading(_))
     }
 
+    /// `follower`, `candidate` or `leader`.
+    pub fn role(&self) -> &'static str {
+        match self.phase {
+            Phase::Following => "follower",
+            Phase::Campaigning(_) => "candidate",
+            Phase::Leading(_) => "leader",
+        }
+    }
+
     /// The highest ballot seen.
     pub fn highest(&self) -> Ballot {
         self.ballots.highest()
@@ -542,6 +551,10 @@ impl Core for Proposer {
             lead.pump(&self.config, out);
             self.settle_own_barrier(out);
         }
+    }
+
+    fn summary(&self) -> String {
+        format!("{} in ballot {}, {} slots open", self.role(), self.highest(), self.open())
     }
 
     fn invariants(&self) {

@@ -202,6 +202,15 @@ impl Peer {
         matches!(self.role, Role::Leader(_))
     }
 
+    /// `follower`, `candidate` or `leader`.
+    pub fn role(&self) -> &'static str {
+        match self.role {
+            Role::Follower(_) => "follower",
+            Role::Candidate(_) => "candidate",
+            Role::Leader(_) => "leader",
+        }
+    }
+
     /// The current leader, if known.
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
@@ -558,6 +567,16 @@ impl Core for Peer {
             Role::Leader(_) => self.drive(Beat::None, out),
         }
         self.conclude(out);
+    }
+
+    fn summary(&self) -> String {
+        let (log, commit) = (self.log(), self.commit());
+        format!(
+            "{} in {}, log through {}, committed through {commit}",
+            self.role(),
+            self.term(),
+            log.last()
+        )
     }
 
     fn invariants(&self) {

@@ -662,6 +662,14 @@ impl<M: StateMachine, A: Clone + PartialEq> Core for RsmCore<M, A> {
         self.pump(out);
     }
 
+    fn summary(&self) -> String {
+        let (applied, level) = (self.position.index, self.replica.level());
+        match self.leader {
+            Some(leader) => format!("applied through {applied}, level {level}, leader {leader}"),
+            None => format!("applied through {applied}, level {level}, no leader"),
+        }
+    }
+
     fn invariants(&self) {
         assert!(self.position.index < self.next(), "RSM-1: the position is ahead of the state");
     }

@@ -13,6 +13,7 @@ use crate::{
     registry::Node,
     rng::Rng,
     supervisor::{Signal, Supervised},
+    trace,
 };
 
 /// An actor's behaviour. The actor is rebuilt from durable state after every panic.
@@ -21,6 +22,8 @@ pub trait Actor: Sized + Unpin + 'static {
     type Message: Message;
     /// The timers that the actor can set.
     type Timer: Ord + Clone + Unpin + 'static;
+    /// Whether the trace shows its steps. An actor that only carries the messages of others is left out.
+    const IS_TRACED: bool = true;
 
     /// Called after each start, to send initial messages and set timers.
     fn started(&mut self, _ctx: &mut Context<Self>) {}
@@ -139,6 +142,11 @@ impl<A: Actor> Context<A> {
         }
     }
 
+    /// Says in the trace that this step is about one client connection.
+    pub fn trace_client(&self, client: u64) {
+        trace::amend(|step| step.client = Some(client));
+    }
+
     /// Its own mailbox.
     pub fn mailbox(&self) -> &Mailbox<A::Message> {
         &self.mailbox
@@ -188,7 +196,7 @@ impl<A: Actor> Context<A> {
         if !self.flush_requested {
             self.flush_requested = true;
             #[expect(clippy::disallowed_methods, reason = "the runtime's own signal")]
-            self.addr.do_send(Signal::Flush);
+            self.addr.do_send(Signal::Flush(trace::cause()));
         }
     }
 
@@ -214,7 +222,7 @@ impl<A: Actor> Context<A> {
 
 fn seed_of(node: &Node, name: Name) -> u64 {
     // FNV-1a: any fixed mixing will do, as long as it is the same in every process.
-    let bytes = name.to_string();
+    let bytes = name.released();
     let start = 0xcbf2_9ce4_8422_2325 ^ node.seed();
     bytes.bytes().fold(start, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3))
 }

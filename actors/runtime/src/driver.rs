@@ -7,7 +7,10 @@ use quorate_protocol::{
     planted_bugs::{Bug, is_planted},
 };
 
-use crate::context::{Actor, Context};
+use crate::{
+    context::{Actor, Context},
+    trace,
+};
 
 /// Stores a core's records. Each append gets an increasing number, which is reported once the
 /// records are durable.
@@ -75,6 +78,7 @@ impl<C: Core<Outbound: 'static> + 'static> Driver<C> {
         self.out.now = ctx.uptime();
         self.out.is_syncing = self.durable < self.appended;
         step(&mut self.core, &mut self.out);
+        trace::amend(|traced| traced.state = self.core.summary());
         self.core.invariants();
         ctx.last_moment();
         let out = &mut self.out;

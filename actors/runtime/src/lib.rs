@@ -21,8 +21,8 @@
 //! - actix's own `Supervisor` does not survive a panic, so [`PendingActor::spawn`] drives the
 //!   context's future itself and catches its panics.
 //! - Timers are kept here, not in the context: actix polls every timer at every wake-up.
-//! - `Stats` and `Timings` are memory shared between threads. They are the one exception, so that
-//!   an unresponsive actor can be inspected.
+//! - `Stats`, `Timings` and the `Tracer` are memory shared between threads. They are the one exception,
+//!   so that an unresponsive actor can be inspected.
 
 mod context;
 mod driver;
@@ -35,6 +35,7 @@ mod rng;
 mod stats;
 mod supervisor;
 mod timings;
+mod trace;
 mod wire;
 
 pub use context::{Actor, Context, InjectedCrash};
@@ -49,6 +50,7 @@ pub use rng::Rng;
 pub use stats::{ActorView, HandledMessage, KindView, MailboxView, PanicView, Stats, Waiting};
 pub use supervisor::PendingActor;
 pub use timings::{Timings, TimingsView};
+pub use trace::{Cause, Event, EventView, TraceBatch, Tracer};
 pub use wire::{DecodeError, Directory, Envelope, Inbox, Link, PeerSender, Peers, Transport};
 
 /// The former name of [`HandledMessage`].

@@ -5,12 +5,16 @@ use std::{any::Any, fmt, sync::Arc};
 use actix::Recipient;
 use quorate_protocol::{Core, Message, Name};
 
-use crate::stats::Stats;
+use crate::{
+    stats::Stats,
+    trace::{self, Cause},
+};
 
 /// A queued message.
 pub struct Delivery<M> {
     pub(crate) from: Name,
     pub(crate) enqueued_at: u64,
+    pub(crate) cause: Cause,
     pub(crate) message: M,
 }
 
@@ -24,6 +28,19 @@ pub struct Inspection(Box<Inspector>);
 type Inspector = dyn FnOnce(&dyn Any) + Send;
 
 impl Inspection {
+    /// Creates an inspection that replies only if the core is a `C`.
+    pub(crate) fn new<C: 'static, T: 'static>(
+        name: Name,
+        read: impl FnOnce(&C) -> T + Send + 'static,
+        reply: Sender<T>,
+    ) -> Self {
+        Inspection(Box::new(move |core: &dyn Any| {
+            if let Some(core) = core.downcast_ref() {
+                reply.send(name, read(core));
+            }
+        }))
+    }
+
     /// Shows the core to the caller.
     pub fn run(self, core: &dyn Any) {
         (self.0)(core);
@@ -55,9 +72,13 @@ impl<M: Message> Mailbox<M> {
     /// Enqueues a message. Never blocks, and preserves each sender's order. A message to a
     /// terminated actor is dropped, as on a network.
     pub fn send(&self, from: Name, message: M) {
+        self.enqueue(from, message, trace::cause());
+    }
+
+    pub(crate) fn enqueue(&self, from: Name, message: M, cause: Cause) {
         let enqueued_at = self.stats.enqueue(message.kind());
         #[expect(clippy::disallowed_methods, reason = "the one place that speaks to actix")]
-        self.recipient.do_send(Delivery { from, enqueued_at, message });
+        self.recipient.do_send(Delivery { from, enqueued_at, cause, message });
     }
 
     /// Reads from the actor's core, after the messages that were sent before. The core takes no step,
@@ -67,14 +88,8 @@ impl<M: Message> Mailbox<M> {
         read: impl FnOnce(&C) -> T + Send + 'static,
         reply: Sender<T>,
     ) {
-        let name = self.name();
-        let inspector = move |core: &dyn Any| {
-            if let Some(core) = core.downcast_ref() {
-                reply.send(name, read(core));
-            }
-        };
         #[expect(clippy::disallowed_methods, reason = "the runtime's own signal")]
-        self.inspections.do_send(Inspection(Box::new(inspector)));
+        self.inspections.do_send(Inspection::new(self.name(), read, reply));
     }
 
     /// The actor's name.

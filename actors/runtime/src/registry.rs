@@ -16,7 +16,13 @@ use quorate_protocol::{GroupId, Name, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::{gate::Gate, stats::Stats, supervisor::Crash};
+use crate::{
+    gate::Gate,
+    mailbox::{Inspection, Sender},
+    stats::Stats,
+    supervisor::Fault,
+    trace::Tracer,
+};
 
 /// Limits on actor restarts.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +69,10 @@ pub trait Observer: Send + Sync {
     fn on_step(&self, _actor: Name, _core: &dyn Any) {}
     /// `actor` sends a message, after any wait for the disk. `outbound` is its core's `Outbound`.
     fn on_say(&self, _actor: Name, _outbound: &dyn Any) {}
+    /// The tracer that all observed nodes share. Without one, each node has its own.
+    fn tracer(&self) -> Option<Arc<Tracer>> {
+        None
+    }
 }
 
 /// When an injected crash happens.
@@ -95,7 +105,8 @@ impl std::error::Error for CrashError {}
 
 struct Entry {
     stats: Arc<Stats>,
-    crash: Recipient<Crash>,
+    faults: Recipient<Fault>,
+    inspections: Recipient<Inspection>,
 }
 
 struct Shared {
@@ -112,6 +123,7 @@ struct Shared {
     actors: Mutex<BTreeMap<Name, Entry>>,
     fatal: Box<dyn Fn(Fatal) + Send + Sync>,
     observer: Option<Arc<dyn Observer>>,
+    tracer: Arc<Tracer>,
 }
 
 /// A node's runtime: its actors, seed and fatal error handler. Cheap to clone.
@@ -130,6 +142,7 @@ impl Node {
         fatal: impl Fn(Fatal) + Send + Sync + 'static,
         observer: Option<Arc<dyn Observer>>,
     ) -> Self {
+        let tracer = observer.as_ref().and_then(|observer| observer.tracer());
         Node(Arc::new(Shared {
             node,
             base: Instant::now(),
@@ -142,6 +155,7 @@ impl Node {
             actors: Mutex::default(),
             fatal: Box::new(fatal),
             observer,
+            tracer: tracer.unwrap_or_else(|| Arc::new(Tracer::bounded())),
         }))
     }
 
@@ -179,6 +193,11 @@ impl Node {
         &self.0.gate
     }
 
+    /// Records the steps of the node's actors while it is on.
+    pub fn tracer(&self) -> &Arc<Tracer> {
+        &self.0.tracer
+    }
+
     pub(crate) fn base(&self) -> Instant {
         self.0.base
     }
@@ -204,8 +223,13 @@ impl Node {
         self.0.actors.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    pub(crate) fn register(&self, stats: Arc<Stats>, crash: Recipient<Crash>) {
-        self.actors().insert(stats.name(), Entry { stats, crash });
+    pub(crate) fn register(
+        &self,
+        stats: Arc<Stats>,
+        faults: Recipient<Fault>,
+        inspections: Recipient<Inspection>,
+    ) {
+        self.actors().insert(stats.name(), Entry { stats, faults, inspections });
     }
 
     /// Forgets the actors of a group, which were stopped for good.
@@ -223,13 +247,35 @@ impl Node {
         self.actors().get(&name).map(|entry| entry.stats.clone())
     }
 
+    /// Like [`crate::Mailbox::inspect`], by name. There is no reply if the actor has no core `C`.
+    pub fn inspect<C: 'static, T: 'static>(
+        &self,
+        name: Name,
+        read: impl FnOnce(&C) -> T + Send + 'static,
+        reply: Sender<T>,
+    ) {
+        if let Some(entry) = self.actors().get(&name) {
+            #[expect(clippy::disallowed_methods, reason = "the runtime's own signal")]
+            entry.inspections.do_send(Inspection::new(name, read, reply));
+        }
+    }
+
     /// Crashes an actor on purpose. It restarts in place; such restarts do not count towards the
     /// limit.
     pub fn crash(&self, name: Name, mode: CrashMode) -> Result<(), CrashError> {
+        self.inject(name, Fault::Crash(mode))
+    }
+
+    /// Makes an actor hang in a handler on purpose. The other actors of its thread wait too.
+    pub fn stall(&self, name: Name, time: Duration) -> Result<(), CrashError> {
+        self.inject(name, Fault::Stall(time))
+    }
+
+    fn inject(&self, name: Name, fault: Fault) -> Result<(), CrashError> {
         let actors = self.actors();
         let entry = actors.get(&name).ok_or(CrashError::Unknown(name))?;
         #[expect(clippy::disallowed_methods, reason = "not a message of the protocol")]
-        entry.crash.do_send(Crash(mode));
+        entry.faults.do_send(fault);
         Ok(())
     }
 }

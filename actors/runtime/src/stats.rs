@@ -4,14 +4,16 @@ use std::{
     cell::Cell,
     collections::VecDeque,
     sync::{
-        Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
-use quorate_protocol::Name;
+use quorate_protocol::{Message, Name};
 use serde::Serialize;
 use tokio::time::Instant;
+
+use crate::{registry::Node, trace::Tracer};
 
 /// Number of recently handled messages to keep.
 const RECENT_MAX: usize = 64;
@@ -52,6 +54,10 @@ pub struct KindView {
     pub enqueued: u64,
     /// How many were taken out of it.
     pub handled: u64,
+    /// How long those waited in all, in nanoseconds.
+    pub wait_ns: u64,
+    /// How long their handlers ran in all, in nanoseconds.
+    pub run_ns: u64,
 }
 
 /// The kind and age of a message that is queued or being handled.
@@ -77,7 +83,7 @@ pub struct PanicView {
 /// A summary of an actor.
 #[derive(Clone, Debug, Serialize)]
 pub struct ActorView {
-    /// Its name.
+    /// Its name, as [`Name::released`] has it.
     pub name: String,
     /// Messages waiting now.
     pub depth: u64,
@@ -101,6 +107,8 @@ pub struct MailboxView {
     pub actor: ActorView,
     /// Counts per message kind.
     pub kinds: Vec<KindView>,
+    /// Counts of the steps that handle no message: flushes, timers and injected stalls.
+    pub own_steps: Vec<KindView>,
     /// The oldest queued message.
     pub oldest: Option<Waiting>,
     /// The last messages, newest last.
@@ -113,16 +121,43 @@ thread_local! {
     static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
+/// A step that handles no message.
+#[derive(Clone, Copy)]
+pub(crate) enum OwnStep {
+    Flush,
+    Timer,
+    Stall,
+}
+
+/// Their names. In the counters they follow the kinds of messages.
+const OWN_STEPS: [&str; 3] = ["Flush", "Timer", "Stall"];
+
+impl OwnStep {
+    pub(crate) fn name(self) -> &'static str {
+        OWN_STEPS[self as usize]
+    }
+}
+
+#[derive(Default)]
 struct Counts {
     enqueued: AtomicU64,
     handled: AtomicU64,
+    wait_ns: AtomicU64,
+    run_ns: AtomicU64,
+}
+
+/// Adds to a counter that only the actor's thread writes, which saves an atomic addition.
+fn add(counter: &AtomicU64, more: u64) {
+    counter.store(counter.load(Relaxed) + more, Relaxed);
 }
 
 /// The counters of one mailbox. Its senders, its actor and the debug endpoints share them.
 pub struct Stats {
     name: Name,
     base: Instant,
+    tracer: Arc<Tracer>,
     kinds: &'static [&'static str],
+    names: &'static [&'static str],
     counts: Vec<Counts>,
     enqueued: AtomicU64,
     handled: AtomicU64,
@@ -141,13 +176,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Stats {
-    pub(crate) fn new(name: Name, base: Instant, kinds: &'static [&'static str]) -> Self {
-        let zero = || Counts { enqueued: AtomicU64::new(0), handled: AtomicU64::new(0) };
+    pub(crate) fn new<M: Message>(name: Name, node: &Node) -> Self {
+        let kinds = M::KINDS;
         Stats {
             name,
-            base,
+            base: node.base(),
+            tracer: node.tracer().clone(),
             kinds,
-            counts: kinds.iter().map(|_| zero()).collect(),
+            names: M::NAMES,
+            counts: kinds.iter().chain(&OWN_STEPS).map(|_| Counts::default()).collect(),
             enqueued: AtomicU64::new(0),
             handled: AtomicU64::new(0),
             waiting: (0..WAITING_SEEN_MAX).map(|_| AtomicU64::new(0)).collect(),
@@ -161,6 +198,10 @@ impl Stats {
     /// The actor's name.
     pub fn name(&self) -> Name {
         self.name
+    }
+
+    pub(crate) fn tracer(&self) -> &Tracer {
+        &self.tracer
     }
 
     fn ns(&self, at: Instant) -> u64 {
@@ -183,11 +224,26 @@ impl Stats {
     /// Records that handling of a message starts. Returns the start time.
     pub(crate) fn begin(&self, kind: usize, now: Instant) -> u64 {
         BEGAN.set(Some(now));
+        add(&self.handled, 1);
+        self.set_busy(kind, now)
+    }
+
+    /// Records that a step without a message starts. Returns the start time.
+    pub(crate) fn begin_own(&self, own: OwnStep, now: Instant) -> u64 {
+        self.set_busy(self.kinds.len() + own as usize, now)
+    }
+
+    fn set_busy(&self, kind: usize, now: Instant) -> u64 {
         let now = self.ns(now);
-        self.handled.fetch_add(1, Relaxed);
-        self.counts[kind].handled.fetch_add(1, Relaxed);
+        add(&self.counts[kind].handled, 1);
         self.busy.store((now << 8 | kind as u64) | 1 << 63, Relaxed);
         now
+    }
+
+    pub(crate) fn end_own(&self, own: OwnStep, began_at: u64) {
+        let counts = &self.counts[self.kinds.len() + own as usize];
+        add(&counts.run_ns, self.now_ns().saturating_sub(began_at));
+        self.busy.store(0, Relaxed);
     }
 
     pub(crate) fn end(&self, kind: usize, from: Name, enqueued_at: u64, began_at: u64) {
@@ -198,6 +254,8 @@ impl Stats {
             run_ns: self.now_ns().saturating_sub(began_at),
             at_ns: began_at,
         };
+        add(&self.counts[kind].wait_ns, raw.wait_ns);
+        add(&self.counts[kind].run_ns, raw.run_ns);
         BEGAN.set(None);
         self.busy.store(0, Relaxed);
         let mut recent = lock(&self.recent);
@@ -215,7 +273,12 @@ impl Stats {
     }
 
     fn kind(&self, index: u64) -> &'static str {
-        self.kinds.get(index as usize).copied().unwrap_or("?")
+        self.kinds.iter().chain(&OWN_STEPS).nth(index as usize).copied().unwrap_or("?")
+    }
+
+    /// The name that people read for a kind in these statistics.
+    pub fn name_of(&self, kind: &'static str) -> &'static str {
+        self.kinds.iter().position(|known| *known == kind).map_or(kind, |index| self.names[index])
     }
 
     /// How many messages of a kind were handled; 0 for an unknown kind.
@@ -235,7 +298,7 @@ impl Stats {
             age_ns: self.now_ns().saturating_sub((busy & !(1 << 63)) >> 8),
         });
         ActorView {
-            name: self.name.to_string(),
+            name: self.name.released(),
             depth: enqueued.saturating_sub(handled),
             enqueued,
             handled,
@@ -248,11 +311,16 @@ impl Stats {
     /// Returns detailed statistics.
     pub fn mailbox(&self) -> MailboxView {
         let actor = self.actor();
-        let kinds = self.kinds.iter().zip(&self.counts).map(|(kind, counts)| KindView {
-            kind,
-            enqueued: counts.enqueued.load(Relaxed),
-            handled: counts.handled.load(Relaxed),
-        });
+        let kinds =
+            self.kinds.iter().chain(&OWN_STEPS).zip(&self.counts).map(|(kind, counts)| KindView {
+                kind,
+                enqueued: counts.enqueued.load(Relaxed),
+                handled: counts.handled.load(Relaxed),
+                wait_ns: counts.wait_ns.load(Relaxed),
+                run_ns: counts.run_ns.load(Relaxed),
+            });
+        let mut kinds: Vec<KindView> = kinds.collect();
+        let own_steps = kinds.split_off(self.kinds.len());
         let oldest = (actor.depth > 0).then(|| {
             let first = actor.handled.max(actor.enqueued.saturating_sub(WAITING_SEEN_MAX));
             let raw = self.waiting[(first % WAITING_SEEN_MAX) as usize].load(Relaxed);
@@ -262,12 +330,12 @@ impl Stats {
         let recent = lock(&self.recent).clone();
         let recent = recent.iter().map(|raw| HandledMessage {
             kind: self.kind(raw.kind as u64),
-            from: raw.from.to_string(),
+            from: raw.from.released(),
             wait_ns: raw.wait_ns,
             run_ns: raw.run_ns,
             at_ns: raw.at_ns,
         });
         let recent = recent.collect();
-        MailboxView { kinds: kinds.collect(), oldest, recent, actor }
+        MailboxView { kinds, own_steps, oldest, recent, actor }
     }
 }

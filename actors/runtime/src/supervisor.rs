@@ -10,6 +10,7 @@ use std::{
     rc::Rc,
     sync::Arc,
     task::Poll,
+    time::Duration,
 };
 
 use actix::{Addr, AsyncContext, Handler};
@@ -23,19 +24,24 @@ use crate::{
     context::{Actor, Context, InjectedCrash},
     mailbox::{Delivery, Inspection, Mailbox},
     registry::{CrashMode, Node},
-    stats::Stats,
+    stats::{OwnStep, Stats},
+    trace::{Cause, Event},
 };
 
+/// An injected fault.
 #[derive(Clone, Copy)]
-pub(crate) struct Crash(pub(crate) CrashMode);
+pub(crate) enum Fault {
+    Crash(CrashMode),
+    Stall(Duration),
+}
 
-impl actix::Message for Crash {
+impl actix::Message for Fault {
     type Result = ();
 }
 
 /// Internal signals from the runtime to an actor.
 pub(crate) enum Signal {
-    Flush,
+    Flush(Cause),
     Tick,
 }
 
@@ -84,10 +90,16 @@ impl<A: Actor> Handler<Delivery<A::Message>> for Supervised<A> {
         if self.is_aborted.get() {
             return;
         }
-        let Delivery { from, enqueued_at, message } = delivery;
+        let Delivery { from, enqueued_at, cause, message } = delivery;
         let stats = self.ctx.mailbox().stats().clone();
         let kind = message.kind();
         let began_at = stats.begin(kind, self.ctx.begin());
+        if A::IS_TRACED && stats.tracer().is_on() {
+            let wait = Duration::from_nanos(began_at.saturating_sub(enqueued_at));
+            let (actor, from, kind) = (Some(stats.name()), Some(from), A::Message::NAMES[kind]);
+            let step = Event { actor, from, kind, wait, cause, ..Event::default() };
+            stats.tracer().begin(step, &message, self.ctx.now());
+        }
         match self.crash.take() {
             Some(CrashMode::AfterNext) => self.ctx.schedule_crash(),
             Some(_) => resume_unwind(Box::new(InjectedCrash)),
@@ -101,6 +113,24 @@ impl<A: Actor> Handler<Delivery<A::Message>> for Supervised<A> {
         }
         self.ctx.last_moment();
         stats.end(kind, from, enqueued_at, began_at);
+        stats.tracer().end();
+    }
+}
+
+impl<A: Actor> Supervised<A> {
+    /// Runs a step that handles no message.
+    fn own_step(&mut self, own: OwnStep, cause: Cause, run: impl FnOnce(&mut A, &mut Context<A>)) {
+        let Some(actor) = self.actor.as_mut().filter(|_| !self.is_aborted.get()) else { return };
+        let (stats, now) = (self.ctx.mailbox().stats().clone(), self.ctx.begin());
+        let began_at = stats.begin_own(own, now);
+        if A::IS_TRACED && stats.tracer().is_on() {
+            let step =
+                Event { actor: Some(stats.name()), kind: own.name(), cause, ..Event::default() };
+            stats.tracer().begin(step, &own.name(), now);
+        }
+        run(actor, &mut self.ctx);
+        stats.end_own(own, began_at);
+        stats.tracer().end();
     }
 }
 
@@ -108,20 +138,18 @@ impl<A: Actor> Handler<Signal> for Supervised<A> {
     type Result = ();
 
     fn handle(&mut self, signal: Signal, _: &mut Self::Context) {
-        if self.is_aborted.get() {
-            return;
-        }
-        let Some(actor) = &mut self.actor else { return };
-        self.ctx.begin();
         match signal {
-            Signal::Flush => {
-                self.ctx.take_flush();
-                actor.flush(&mut self.ctx);
-            }
+            Signal::Flush(cause) => self.own_step(OwnStep::Flush, cause, |actor, ctx| {
+                ctx.take_flush();
+                actor.flush(ctx);
+            }),
             Signal::Tick => {
+                self.ctx.begin();
                 for (at, timer) in self.ctx.due() {
                     if self.ctx.take_timer(&timer, at) {
-                        actor.on_timer(timer, &mut self.ctx);
+                        self.own_step(OwnStep::Timer, Cause::Unknown, |actor, ctx| {
+                            actor.on_timer(timer, ctx)
+                        });
                     }
                 }
                 self.ctx.set_alarm();
@@ -140,14 +168,20 @@ impl<A: Actor> Handler<Inspection> for Supervised<A> {
     }
 }
 
-impl<A: Actor> Handler<Crash> for Supervised<A> {
+impl<A: Actor> Handler<Fault> for Supervised<A> {
     type Result = ();
 
-    fn handle(&mut self, Crash(mode): Crash, _: &mut Self::Context) {
-        if mode == CrashMode::Now && !self.is_aborted.get() {
-            resume_unwind(Box::new(InjectedCrash));
+    fn handle(&mut self, fault: Fault, _: &mut Self::Context) {
+        match fault {
+            Fault::Crash(CrashMode::Now) if !self.is_aborted.get() => {
+                resume_unwind(Box::new(InjectedCrash))
+            }
+            Fault::Crash(mode) => self.crash = Some(mode),
+            #[expect(clippy::disallowed_methods, reason = "blocking is the fault")]
+            Fault::Stall(time) => {
+                self.own_step(OwnStep::Stall, Cause::Unknown, |_, _| std::thread::sleep(time))
+            }
         }
-        self.crash = Some(mode);
     }
 }
 
@@ -166,8 +200,8 @@ impl<A: Actor> PendingActor<A> {
         // In measurements, a bounded actix mailbox reordered messages and did not enforce its
         // bound.
         context.set_mailbox_capacity(0);
-        let stats = Arc::new(Stats::new(name, node.base(), A::Message::KINDS));
-        node.register(stats.clone(), context.address().recipient());
+        let stats = Arc::new(Stats::new::<A::Message>(name, node));
+        node.register(stats.clone(), context.address().recipient(), context.address().recipient());
         let mailbox = Mailbox {
             recipient: context.address().recipient(),
             inspections: context.address().recipient(),
@@ -239,7 +273,10 @@ impl<A: Actor> Supervisor<A> {
         let text = text.or_else(|| thrown.downcast_ref::<&str>().map(|text| text.to_string()));
         let text = text.unwrap_or_else(|| "injected crash".into());
         self.stats.restarted(text.clone(), injected);
-        let name = self.stats.name();
+        let (name, tracer) = (self.stats.name(), self.stats.tracer());
+        let restart = Event { actor: Some(name), kind: "Restart", ..Event::default() };
+        tracer.note(restart, &format_args!("{name} restarts: {text}"));
+        tracer.end();
         if let Some(observer) = self.node.observer() {
             observer.on_restart(name, &text, injected);
         }

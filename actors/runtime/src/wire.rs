@@ -11,7 +11,10 @@ use quorate_protocol::{
     Class, GroupId, Message, Name, NodeId, Protocol, Role, WireMessage, decode, encode,
 };
 
-use crate::mailbox::Mailbox;
+use crate::{
+    mailbox::Mailbox,
+    trace::{self, Cause, fingerprint},
+};
 
 /// An encoded message on its way to another node.
 #[derive(Clone, Debug)]
@@ -36,6 +39,9 @@ pub struct Envelope {
 fn envelope<M: WireMessage>(from: Name, to: Name, message: &M, body: Bytes) -> Envelope {
     let kind = M::KINDS.get(message.kind()).copied().unwrap_or("?");
     let (protocol, urgent) = (message.protocol(), message.is_urgent());
+    trace::amend(|step| {
+        step.sent.push((to, M::NAMES[message.kind()], fingerprint(from, to, &body)))
+    });
     Envelope { from, to, class: message.class(), kind, protocol, urgent, body }
 }
 
@@ -69,7 +75,11 @@ struct MailboxInbox<M: Message>(Mailbox<M>);
 impl<M: WireMessage> Inbox for MailboxInbox<M> {
     fn deliver(&self, from: Name, body: &[u8]) -> Result<(), DecodeError> {
         let message = decode(body).map_err(|error| DecodeError(error.to_string()))?;
-        self.0.send(from, message);
+        let cause = match self.0.stats.tracer().is_on() {
+            true => Cause::Wire(fingerprint(from, self.0.name(), body)),
+            false => Cause::Unknown,
+        };
+        self.0.enqueue(from, message, cause);
         Ok(())
     }
 }

@@ -313,6 +313,11 @@ impl Core for SnapshotTransfer {
         }
     }
 
+    fn summary(&self) -> String {
+        let fetches = if self.fetch.is_some() { "fetches one" } else { "fetches none" };
+        format!("keeps checkpoint {}, {fetches}, serves {} nodes", self.kept, self.pins.len())
+    }
+
     fn invariants(&self) {
         if let Some(fetch) = &self.fetch {
             let writing = matches!(fetch.operation, FileOperation::Writing { .. });

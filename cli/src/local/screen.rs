@@ -151,6 +151,7 @@ impl Screen {
             format!("{program} get greeting --node {}", address(last)),
             format!("{program} bench --node {}", all.join(",")),
             format!("curl -s http://{}/debug/actors", reached(first.ports.debug)),
+            format!("{program} top --debug http://{}", reached(first.ports.debug)),
         ];
         if let (Some(pid), true) = (first.pid, nodes.len() > 2) {
             lines.push(format!("kill -9 {pid}    # node {}: the other nodes continue", first.node));

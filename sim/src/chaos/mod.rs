@@ -36,7 +36,7 @@ mod workers;
 pub use fault::{Fault, Kind, Profile};
 pub use groups::{Change, Divided};
 pub use growth::Resize;
-pub use play::{Failed, Played, play, play_hashed, play_traced};
+pub use play::{Failed, Played, play, play_hashed, play_recorded, play_traced};
 pub use schedule::{Ask, Op, Plan, Schedule, ScheduleError, Step};
 pub use shrink::shrink;
 pub use transcript::transcript;

@@ -12,6 +12,7 @@ use std::{
 
 use quorate_protocol::{FeatureLevel, Name, NodeId};
 use quorate_rsm::Message as ToRsm;
+use quorate_runtime::Event;
 use quorate_runtime::Sender;
 use tokio::{
     sync::{
@@ -97,11 +98,17 @@ pub fn play_hashed(schedule: &Schedule) -> Result<Played, Failed> {
 
 /// Like `play`, but also returns the trace.
 pub fn play_traced(schedule: &Schedule) -> (Result<Played, Failed>, Vec<Line>) {
+    let (played, events) = play_recorded(schedule);
+    (played, Line::all(&events))
+}
+
+/// Like `play`, but also returns every step of every actor.
+pub fn play_recorded(schedule: &Schedule) -> (Result<Played, Failed>, Vec<Event>) {
     let servers = Options::servers(schedule.servers);
     play_in(schedule, Options { hash_trace: true, keep_trace: true, ..servers })
 }
 
-fn play_in(schedule: &Schedule, options: Options) -> (Result<Played, Failed>, Vec<Line>) {
+fn play_in(schedule: &Schedule, options: Options) -> (Result<Played, Failed>, Vec<Event>) {
     let options = Options {
         engine: schedule.engine,
         log_bytes_max: schedule.log_bytes_max.unwrap_or(u64::MAX),
@@ -138,18 +145,18 @@ fn play_in(schedule: &Schedule, options: Options) -> (Result<Played, Failed>, Ve
         })
     });
     let world = seen.borrow_mut().take();
-    let lines = world.map(|world| world.trace.lines()).unwrap_or_default();
+    let events = world.map(|world| world.trace.recorded()).unwrap_or_default();
     let played = match played {
         Ok(((played, at), violation)) => match (played, violation) {
             (_, Some(violation)) | (Err(violation), None) => Err(Failed { violation, at }),
             (Ok(played), None) => Ok(played),
         },
         Err(text) => {
-            let at = lines.last().map(|line| line.at).unwrap_or_default();
+            let at = events.last().map(|event| event.at).unwrap_or_default();
             Err(Failed { violation: Violation::new("no-panic", text), at })
         }
     };
-    (played, lines)
+    (played, events)
 }
 
 thread_local! {
@@ -294,7 +301,8 @@ impl Player {
         let begun = Instant::now();
         for step in &schedule.steps {
             tokio::time::sleep_until(begun + Duration::from_millis(step.at_ms)).await;
-            world.trace.note(format_args!("step {}", step.action));
+            let kind = if matches!(step.action, Action::Fault(_)) { "Fault" } else { "Note" };
+            world.trace.note_as(kind, format_args!("step {}", step.action));
             match &step.action {
                 Action::Ask(ask) => {
                     let workers = self.workers.borrow();

@@ -1,5 +1,6 @@
 // The groups of a divided store, and what moves between its nodes.
 
+import { ask, byId, html, setText } from "./dom.js";
 import { age, bytes, count } from "./words.js";
 
 const COLUMNS = [
@@ -19,41 +20,39 @@ function summary({ settled, paused, bytes_left, seconds_left }) {
 }
 
 function groupRow(group) {
-  const row = document.createElement("tr");
-  const head = document.createElement("th");
-  head.scope = "row";
-  head.textContent = `g${group.group}${group.stage === "serving" ? "" : `, ${group.stage}`}`;
-  row.append(head);
-  for (const [title, className, value] of COLUMNS) {
-    const cell = Object.assign(row.insertCell(), { className, textContent: value(group) });
-    cell.dataset.column = title;
-  }
-  return row;
+  const head = html("th", { scope: "row" }, `g${group.group}${group.stage === "serving" ? "" : `, ${group.stage}`}`);
+  const cell = ([title, className, value]) => html("td", { class: className, "data-column": title }, value(group));
+  return html("tr", {}, head, COLUMNS.map(cell));
 }
 
 function moveItem({ what, why, bytes_left }) {
-  const left = bytes_left > 0 ? ` (${bytes(bytes_left)} left)` : "";
-  return Object.assign(document.createElement("li"), { textContent: `${what}, since ${why}${left}` });
+  return html("li", {}, `${what}, since ${why}${bytes_left > 0 ? ` (${bytes(bytes_left)} left)` : ""}`);
 }
 
-export function show(placement) {
+/** A part of the bar, as wide as the group's share of the shards. */
+function share({ group, shards }) {
+  const part = html("span", {}, `g${group}`);
+  part.style.flexGrow = shards;
+  return part;
+}
+
+function show(placement) {
   shown = placement;
-  document.getElementById("placement").hidden = !placement;
+  byId("placement").hidden = !placement;
+  byId("undivided").hidden = Boolean(placement);
   if (!placement) return;
-  document.getElementById("moving").textContent = summary(placement);
-  document.getElementById("pause").textContent = placement.paused ? "Resume" : "Pause";
-  document.getElementById("moves").replaceChildren(...placement.moves.map(moveItem));
-  document.getElementById("groups").replaceChildren(...placement.groups.map(groupRow));
+  setText(byId("moving"), summary(placement));
+  setText(byId("pause"), placement.paused ? "Resume" : "Pause");
+  byId("moves").replaceChildren(...placement.moves.map(moveItem));
+  byId("shares").replaceChildren(...placement.groups.map(share));
+  byId("groups").replaceChildren(...placement.groups.map(groupRow));
 }
 
-export function isPaused() {
-  return shown.paused;
+export async function refresh() {
+  show(await ask("/debug/placement"));
 }
 
-export function showPaused(paused) {
-  show({ ...shown, paused });
-}
-
-export function showError(error) {
-  document.getElementById("moving").textContent = `That failed: ${error.message}.`;
-}
+byId("pause").addEventListener("click", () =>
+  ask(`/debug/placement?paused=${!shown.paused}`, "POST").then(
+    ({ paused }) => show({ ...shown, paused }),
+    (error) => setText(byId("moving"), `That failed: ${error.message}.`)));

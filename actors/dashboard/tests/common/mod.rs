@@ -169,6 +169,11 @@ pub(crate) fn build(plan: Plan) -> Scene {
         pause: Sender::from_fn(|from, (_, reply): (_, Sender<_>)| reply.send(from, false)),
         node: node.clone(),
         cluster: cluster.clone(),
+        exchange: Arc::new(quorate_dashboard::Exchange::new(0)),
+        clients: "127.0.0.1:7001".parse().unwrap(),
+        wall_us: || 1_000_000_000,
+        logs: Arc::new(|_| Box::pin(std::future::ready(Default::default()))),
+        kill: None,
         journal: JournalSubscribers::default(),
         measured: Measured {
             gateway: Arc::default(),

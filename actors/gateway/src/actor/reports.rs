@@ -2,16 +2,37 @@
 
 use std::{rc::Rc, time::Duration};
 
+use quorate_runtime::{Context, Event};
 use tokio::time::Instant;
 
 use super::{
+    Gateway,
     client::{Client, Clients},
     counts::{Counts, RateMeter},
 };
 use crate::{
-    AccessLogCall, NodeInfo, SlowLogCall, Usage, access_log::AccessLog, resp::Value,
+    AccessLogCall, ConnectionId, NodeInfo, SlowLogCall, Usage,
+    access_log::AccessLog,
+    command_stats::{Access, Completion},
+    resp::Value,
     slow_log::SlowLog,
 };
+
+/// The kinds of trace events that stand for an answered read and write. Their `wait` is the command's latency.
+pub const ANSWER_KINDS: [&str; 2] = ["ReadAnswered", "WriteAnswered"];
+
+/// Notes a command of the store in the trace. Its arguments stay out, since they may be secret.
+fn trace(id: ConnectionId, completion: &Completion, ctx: &Context<Gateway>) {
+    let tracer = ctx.node().tracer();
+    if let Some(access) = completion.access.filter(|_| tracer.is_on()) {
+        let kind = ANSWER_KINDS[usize::from(matches!(access, Access::Write))];
+        let (actor, wait) = (Some(ctx.name()), Duration::from_micros(completion.took_us));
+        tracer.note(
+            Event { actor, kind, wait, client: Some(id.0), ..Event::default() },
+            &completion.command,
+        );
+    }
+}
 
 pub(super) struct Reports {
     counts: Rc<Counts>,
@@ -29,15 +50,16 @@ impl Reports {
     /// Records a client's replies since the last call. Returns whether any was a redirect.
     pub(super) fn add(
         &mut self,
-        client: &mut Client,
+        (id, client): (ConnectionId, &mut Client),
         needs_login: bool,
         node: &mut NodeInfo,
-        uptime: Duration,
+        ctx: &Context<Gateway>,
     ) -> bool {
         let connection = &mut client.connection;
         for completion in connection.drain_answered() {
             self.counts.totals.time(&completion);
-            self.counts.load.borrow_mut().add(&completion, uptime);
+            self.counts.load.borrow_mut().add(&completion, ctx.uptime());
+            trace(id, &completion, ctx);
             node.commands.add(completion);
         }
         for slow in connection.take_slow() {

@@ -77,23 +77,30 @@ pub enum Message<M: StateMachine> {
     Checksum(Checksum),
 }
 
+const KINDS: [&str; 14] = [
+    "Submit",
+    "Peek",
+    "Engine",
+    "File",
+    "Restored",
+    "Snapshots",
+    "TakeCheckpoint",
+    "Stop",
+    "AskStatus",
+    "Room",
+    "Raise",
+    "Listen",
+    "AskChecksum",
+    "Checksum",
+];
+
 impl<M: StateMachine> quorate_runtime::Message for Message<M> {
-    const KINDS: &'static [&'static str] = &[
-        "Submit",
-        "Peek",
-        "Engine",
-        "File",
-        "Restored",
-        "Courier",
-        "TakeCheckpoint",
-        "Stop",
-        "AskStatus",
-        "Room",
-        "Raise",
-        "Listen",
-        "AskChecksum",
-        "Checksum",
-    ];
+    const KINDS: &'static [&'static str] = &{
+        let mut kinds = KINDS;
+        kinds[5] = "Courier";
+        kinds
+    };
+    const NAMES: &'static [&'static str] = &KINDS;
 
     fn kind(&self) -> usize {
         match self {

@@ -7,7 +7,9 @@ use std::{
 };
 
 use quorate_protocol::{GroupId, Name, NodeId, Role};
-use quorate_runtime::{Actor, Context, CrashMode, Limits, Message, Node, PendingActor};
+use quorate_runtime::{
+    Actor, Cause, Context, CrashMode, Event, Limits, Message, Node, PendingActor,
+};
 
 enum Command {
     Add(u64),
@@ -177,5 +179,46 @@ fn a_flush_comes_after_what_was_waiting_and_before_what_came_later() {
         mailbox.send(name(), Command::Add(1));
         settle().await;
         assert_eq!(*seen.lock().unwrap(), ["sum 1", "sum 2", "flush"]);
+    });
+}
+
+#[test]
+fn the_trace_has_each_step_with_its_cause_while_it_is_on() {
+    with_runtime(async |node, mailbox, _, _| {
+        mailbox.send(name(), Command::Add(1));
+        settle().await;
+        assert!(node.tracer().take().0.is_empty());
+        node.tracer().switch(true);
+        for command in [Command::Flush, Command::Panic, Command::Add(1)] {
+            mailbox.send(name(), command);
+            settle().await;
+        }
+        let steps: Vec<_> = node
+            .tracer()
+            .events()
+            .iter()
+            .map(|event| (event.id, event.kind, event.cause))
+            .collect();
+        let expected = [
+            (1, "Flush", Cause::Unknown),
+            (2, "Flush", Cause::Step(1)),
+            (3, "Panic", Cause::Unknown),
+            (4, "Restart", Cause::Step(3)),
+            (5, "Add", Cause::Unknown),
+        ];
+        assert_eq!(steps, expected);
+    });
+}
+
+#[test]
+fn a_trace_that_nobody_takes_is_bounded() {
+    with_runtime(async |node, mailbox, _, _| {
+        node.tracer().switch(true);
+        node.tracer().note(Event::default(), &"€".repeat(1000));
+        (1..70_000).for_each(|_| mailbox.send(name(), Command::Add(1)));
+        settle().await;
+        let (events, dropped) = node.tracer().take();
+        assert_eq!((events.len(), dropped), (65_536, 70_000 - 65_536));
+        assert_eq!(events[0].text, "€".repeat(53) + "…");
     });
 }

@@ -1,0 +1,44 @@
+//! Shares one answer among the requests of a moment, so that their number does not matter to the nodes.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::{sync::OnceCell, time::Instant};
+
+use super::lock;
+
+/// An answer serves requests for this long.
+const FRESH: Duration = Duration::from_millis(50);
+
+type Entry = Arc<OnceCell<(Instant, Bytes)>>;
+
+#[derive(Default)]
+pub(super) struct Cache(Mutex<BTreeMap<String, Entry>>);
+
+impl Cache {
+    /// Returns the fresh or pending answer for `key`, or else awaits `answer`.
+    pub(super) async fn get(&self, key: String, answer: impl Future<Output = Bytes>) -> Bytes {
+        let entry = {
+            let mut entries = lock(&self.0);
+            entries.retain(|_, entry| match entry.get() {
+                Some((at, _)) => at.elapsed() < FRESH,
+                None => Arc::strong_count(entry) > 1,
+            });
+            entries.entry(key).or_default().clone()
+        };
+        let timed = async || {
+            let answer = answer.await;
+            (Instant::now(), answer)
+        };
+        entry.get_or_init(timed).await.1.clone()
+    }
+
+    /// Forgets all answers, since a fault has changed what they say.
+    pub(super) fn clear(&self) {
+        lock(&self.0).clear();
+    }
+}

@@ -1,0 +1,238 @@
+//! Queries between the debug endpoints of nodes. They hold JSON, so that versions need not agree on each field.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use quorate_protocol::{GroupId, Name, NodeId, Protocol, Role, decode};
+use quorate_runtime::{Class, DecodeError, Inbox, Link, WireMessage};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, interval, timeout_at},
+};
+
+use super::{
+    local::{self, Query},
+    lock,
+};
+use crate::routes::{AppState, SharedState};
+
+/// The time that another node has to reply.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
+/// The interval between queries to a node that has not replied.
+const PROBE: Duration = Duration::from_secs(1);
+/// The queries of other nodes that may wait. Further ones are dropped.
+const QUERIES_MAX: usize = 64;
+
+/// A message between the debug endpoints of two nodes.
+#[derive(Serialize, Deserialize)]
+enum Message {
+    /// A [`Query`] as JSON.
+    Query { id: u64, json: Bytes },
+    /// The answer or an error text, as JSON.
+    Reply { id: u64, json: Bytes },
+}
+
+quorate_runtime::kinds!(Message { Query, Reply });
+
+impl WireMessage for Message {
+    fn class(&self) -> Class {
+        match self {
+            Message::Query { .. } => Class::Request,
+            Message::Reply { .. } => Class::Answer,
+        }
+    }
+
+    fn protocol(&self) -> Protocol {
+        Protocol::INSPECTION
+    }
+}
+
+impl fmt::Display for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Message::Query { id, .. } => write!(f, "Query {id}"),
+            Message::Reply { id, .. } => write!(f, "Reply {id}"),
+        }
+    }
+}
+
+type Incoming = (NodeId, u64, Bytes);
+
+/// Since when a node has not replied, and when it was asked last.
+struct Silence {
+    since: Instant,
+    asked: Instant,
+}
+
+#[derive(Default)]
+struct Outgoing {
+    last_id: u64,
+    pending: BTreeMap<(NodeId, u64), oneshot::Sender<Bytes>>,
+    silent: BTreeMap<NodeId, Silence>,
+}
+
+/// The inbox of a node's debug endpoints. Open it under the node's name with [`Role::Outside`].
+pub struct Exchange {
+    queries: mpsc::Sender<Incoming>,
+    /// The other end of `queries`, until the server takes it.
+    receiver: Mutex<Option<mpsc::Receiver<Incoming>>>,
+    outgoing: Mutex<Outgoing>,
+}
+
+impl Exchange {
+    /// Creates an exchange. Its ids follow `last_id`, which should differ between the runs of a node.
+    pub fn new(last_id: u64) -> Self {
+        let (queries, receiver) = mpsc::channel(QUERIES_MAX);
+        let outgoing = Mutex::new(Outgoing { last_id, ..Outgoing::default() });
+        Exchange { queries, receiver: Mutex::new(Some(receiver)), outgoing }
+    }
+}
+
+impl Inbox for Exchange {
+    fn deliver(&self, from: Name, body: &[u8]) -> Result<(), DecodeError> {
+        let node = from.node.home();
+        // A query that finds no room, or a reply that nobody awaits, counts as lost.
+        match decode(body).map_err(|error| DecodeError(error.to_string()))? {
+            Message::Query { id, json } => _ = self.queries.try_send((node, id, json)),
+            Message::Reply { id, json } => {
+                let mut outgoing = lock(&self.outgoing);
+                outgoing.silent.remove(&node);
+                _ = outgoing.pending.remove(&(node, id)).map(|reply| reply.send(json));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn send(state: &AppState, to: NodeId, message: &Message) {
+    if let Some(cluster) = &state.sources.cluster {
+        let me = Name::of_node(state.sources.node.id(), Role::Outside);
+        Link::new(GroupId(0), Role::Outside, Arc::new(cluster.clone())).send(me, to, message);
+    }
+}
+
+fn to_json(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).expect("the queries and views have only text keys").into()
+}
+
+/// Answers the queries of other nodes, and stops a trace that nobody reads.
+pub(super) async fn serve(state: SharedState) {
+    let Some(mut queries) = lock(&state.sources.exchange.receiver).take() else { return };
+    let mut ticks = interval(Duration::from_secs(1));
+    loop {
+        let (from, id, json) = tokio::select! {
+            Some(query) = queries.recv() => query,
+            _ = ticks.tick() => {
+                lock(&state.inspector.trace).stop_if_unread();
+                continue;
+            }
+        };
+        let state = state.clone();
+        actix_web::rt::spawn(async move {
+            let answer = match serde_json::from_slice(&json) {
+                Ok(query) => local::answer(&state, query).await,
+                Err(_) => Err("runs a version that does not know this request".into()),
+            };
+            send(&state, from, &Message::Reply { id, json: to_json(&answer) });
+        });
+    }
+}
+
+/// All nodes of the cluster, in order.
+pub(super) fn nodes(state: &AppState) -> Vec<NodeId> {
+    let peers = state.sources.cluster.iter().flat_map(|cluster| cluster.counters().view());
+    let mut nodes: Vec<NodeId> =
+        peers.filter(|peer| peer.is_linked.is_some()).map(|peer| peer.node).collect();
+    nodes.push(state.sources.node.id());
+    nodes.sort();
+    nodes
+}
+
+/// Why a node's answer is missing. Each text continues a sentence that begins with the node.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// The node has refused, or the query was not sent.
+    Refused(String),
+    /// The query was sent, and may still take effect.
+    Silent(Duration),
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Failure::Refused(why) => f.write_str(why),
+            Failure::Silent(time) => write!(f, "has not answered for {:.1} s", time.as_secs_f64()),
+        }
+    }
+}
+
+/// Sends a query to another node. A silent node is only probed, so that it delays no answer (DASHBOARD-8).
+fn begin(
+    state: &AppState,
+    node: NodeId,
+    query: &Query,
+) -> Result<oneshot::Receiver<Bytes>, Failure> {
+    let protocol =
+        state.sources.cluster.as_ref().and_then(|cluster| cluster.counters().of(node).protocol());
+    let mut outgoing = lock(&state.sources.exchange.outgoing);
+    if protocol.is_none_or(|protocol| protocol < Protocol::INSPECTION) {
+        outgoing.silent.remove(&node);
+        let why = if protocol.is_some() { "runs an older version" } else { "is not connected" };
+        return Err(Failure::Refused(why.into()));
+    }
+    outgoing.last_id += 1;
+    let id = outgoing.last_id;
+    if let Some(silence) = outgoing.silent.get_mut(&node) {
+        if silence.asked.elapsed() >= PROBE {
+            silence.asked = Instant::now();
+            send(state, node, &Message::Query { id, json: to_json(&Query::Node) });
+        }
+        return Err(Failure::Refused(Failure::Silent(silence.since.elapsed()).to_string()));
+    }
+    let (reply, replied) = oneshot::channel();
+    outgoing.pending.retain(|_, reply| !reply.is_closed());
+    outgoing.pending.insert((node, id), reply);
+    send(state, node, &Message::Query { id, json: to_json(query) });
+    Ok(replied)
+}
+
+/// Puts a query to each of these nodes at once. This node answers last, so its answer is the freshest.
+pub(super) async fn ask<T: DeserializeOwned>(
+    state: &SharedState,
+    queries: impl IntoIterator<Item = (NodeId, Query)>,
+) -> BTreeMap<NodeId, Result<T, Failure>> {
+    let (asked, me) = (Instant::now(), state.sources.node.id());
+    let (own, others): (Vec<_>, Vec<_>) = queries.into_iter().partition(|(node, _)| *node == me);
+    let begun: Vec<_> =
+        others.iter().map(|(node, query)| (*node, begin(state, *node, query))).collect();
+    let unreadable =
+        |error| Failure::Refused(format!("has sent an answer that cannot be read: {error}"));
+    let mut answers = BTreeMap::new();
+    for (node, begun) in begun {
+        let answer = async {
+            let Ok(Ok(json)) = timeout_at(asked + REPLY_TIMEOUT, begun?).await else {
+                let mut outgoing = lock(&state.sources.exchange.outgoing);
+                outgoing.silent.entry(node).or_insert(Silence { since: asked, asked });
+                return Err(Failure::Silent(REPLY_TIMEOUT));
+            };
+            serde_json::from_slice::<Result<T, String>>(&json)
+                .map_err(unreadable)?
+                .map_err(Failure::Refused)
+        };
+        answers.insert(node, answer.await);
+    }
+    for (node, query) in own {
+        let answer = local::answer(state, query).await.map_err(Failure::Refused);
+        answers.insert(
+            node,
+            answer.and_then(|json| serde_json::from_str(json.get()).map_err(unreadable)),
+        );
+    }
+    answers
+}

@@ -1,0 +1,99 @@
+//! Faults that an operator injects into any node (DASHBOARD-3).
+
+use std::time::Duration;
+
+use quorate_protocol::{Name, NodeId, Role};
+use quorate_runtime::CrashMode;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use crate::routes::SharedState;
+
+/// The longest time that a fault may last.
+pub(super) const LASTS_MAX: Duration = Duration::from_secs(60);
+/// A fault strikes this much later, so that its confirmation leaves first.
+const DELAY: Duration = Duration::from_millis(100);
+
+/// An order to end a node's process at once, and to start it again later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Kill {
+    /// How long it stays down.
+    pub down: Duration,
+    /// Whether it comes back with an empty data directory.
+    pub wipes: bool,
+}
+
+/// A fault of one node.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Fault {
+    Crash(Name),
+    Stall(Name, Duration),
+    Freeze(Duration),
+    Kill(Kill),
+    /// The link to this other node is cut.
+    Cut(NodeId),
+    Heal(NodeId),
+}
+
+/// Injects a fault. Returns what happens, or why nothing does.
+pub(super) fn inject(state: &SharedState, fault: Fault) -> Result<String, String> {
+    let (sources, me) = (&state.sources, state.sources.node.id());
+    if !sources.faults_allowed {
+        return Err(
+            "does not allow faults; write `allow_fault_injection = true` into its configuration"
+                .into(),
+        );
+    }
+    let text = match fault {
+        Fault::Crash(actor) | Fault::Stall(actor, _) if sources.node.mailbox(actor).is_none() => {
+            return Err(format!("has no actor {actor}; /debug/v1/mailboxes lists them"));
+        }
+        Fault::Kill(_) if sources.kill.is_none() => {
+            return Err("runs within another program, which cannot be killed from here".into());
+        }
+        Fault::Crash(actor) => format!("{actor} crashes, and restarts from its durable state"),
+        Fault::Stall(actor, time) => format!("{actor} hangs for {time:?}"),
+        Fault::Freeze(time) => format!("{me} freezes for {time:?}"),
+        Fault::Kill(Kill { down, wipes: false }) => {
+            format!("{me} is killed, and restarts after {down:?}")
+        }
+        Fault::Kill(Kill { down, wipes: true }) => {
+            format!("{me} loses its disk, and restarts after {down:?}")
+        }
+        Fault::Cut(other) => format!("The link between {me} and {other} is cut"),
+        Fault::Heal(other) => format!("The link between {me} and {other} is healed"),
+    };
+    tracing::warn!("a fault was injected from the debug endpoints: {text}");
+    let note = quorate_runtime::Event {
+        actor: Some(Name::of_node(me, Role::Outside)),
+        kind: "Fault",
+        ..Default::default()
+    };
+    sources.node.tracer().note(note, &text);
+    match fault {
+        Fault::Cut(other) => state.change_faults(|faults| faults.cut(me, other)),
+        Fault::Heal(other) => state.change_faults(|faults| {
+            faults.heal(me, other);
+            faults.heal(other, me);
+        }),
+        _ => _ = actix_web::rt::spawn(strike(state.clone(), fault)),
+    }
+    Ok(text)
+}
+
+async fn strike(state: SharedState, fault: Fault) {
+    sleep(DELAY).await;
+    let node = &state.sources.node;
+    // An actor may have gone meanwhile, with its replica.
+    match (fault, &state.sources.kill) {
+        (Fault::Crash(actor), _) => _ = node.crash(actor, CrashMode::Now),
+        (Fault::Stall(actor, time), _) => _ = node.stall(actor, time.min(LASTS_MAX)),
+        (Fault::Freeze(time), _) => {
+            node.gate().close();
+            sleep(time.min(LASTS_MAX)).await;
+            node.gate().open();
+        }
+        (Fault::Kill(order), Some(kill)) => kill(order),
+        (Fault::Kill(_) | Fault::Cut(_) | Fault::Heal(_), _) => {}
+    }
+}

@@ -1,0 +1,154 @@
+//! Answers a query about this node. Only the replicas are asked: all else is read from counters.
+
+use std::time::Duration;
+
+use quorate_protocol::{GroupId, Name, Role};
+use quorate_runtime::{ActorView, Stats, Waiting};
+use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
+use tokio::time::timeout;
+
+use super::{
+    faults::{self, Fault},
+    lock,
+    trace_log::TraceQuery,
+    views::*,
+};
+use crate::routes::{AppState, SharedState};
+
+/// An actor that is in one step for this long counts as stuck.
+pub const STUCK_AFTER: Duration = Duration::from_millis(400);
+/// The same for the steps that write or read a whole snapshot.
+const SNAPSHOT_STUCK_AFTER: Duration = Duration::from_secs(60);
+/// The time that the replicas have to answer.
+const REPLICAS_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// What a node is asked.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Query {
+    /// Its [`NodeState`].
+    Node,
+    /// Its [`Mailboxes`], or one of them, with the `last` messages of each.
+    Mailboxes { actor: Option<Name>, last: usize },
+    /// Its [`Replicas`], or one of them.
+    Replicas { group: Option<GroupId> },
+    /// A part of its trace.
+    Trace(TraceQuery),
+    /// It shall suffer a fault.
+    Fault(Fault),
+}
+
+/// Returns the answer as JSON, or the rest of a sentence that begins with the node.
+pub(super) async fn answer(state: &SharedState, query: Query) -> Result<Box<RawValue>, String> {
+    let json = match query {
+        Query::Node => to_raw_value(&node(state)),
+        Query::Mailboxes { actor, last } => {
+            let all = state.sources.node.mailboxes();
+            let wanted = all.iter().filter(|stats| actor.is_none_or(|actor| actor == stats.name()));
+            to_raw_value(&Mailboxes { actors: wanted.map(|stats| mailbox(stats, last)).collect() })
+        }
+        Query::Replicas { group } => to_raw_value(&replicas(state, group).await?),
+        Query::Trace(query) => to_raw_value(&lock(&state.inspector.trace).read(&query)),
+        Query::Fault(fault) => to_raw_value(&faults::inject(state, fault)?),
+    };
+    json.map_err(|error| format!("cannot write its answer: {error}"))
+}
+
+fn step(stats: &Stats, waiting: &Waiting) -> Step {
+    Step { kind: stats.name_of(waiting.kind).into(), age_us: waiting.age_ns / 1000 }
+}
+
+/// The step that an actor is stuck in, if any.
+fn stuck(stats: &Stats, actor: &ActorView) -> Option<Step> {
+    let busy = actor.busy.as_ref()?;
+    let is_snapshot =
+        stats.name().role == Role::Files && ["Checkpoint", "Read"].contains(&busy.kind);
+    let limit = if is_snapshot { SNAPSHOT_STUCK_AFTER } else { STUCK_AFTER };
+    (Duration::from_nanos(busy.age_ns) >= limit).then(|| step(stats, busy))
+}
+
+fn node(state: &AppState) -> NodeState {
+    let (sources, faults) = (&state.sources, state.faults());
+    let me = sources.node.id();
+    let peers = sources.cluster.iter().flat_map(|cluster| cluster.counters().view());
+    let links = peers.filter_map(|peer| {
+        let is_cut = faults.is_cut(me, peer.node) || faults.is_cut(peer.node, me);
+        let state = match peer.is_linked? {
+            _ if is_cut => LinkState::Cut,
+            true => LinkState::Up,
+            false => LinkState::Down,
+        };
+        let sent = peer.sent.iter().map(|tally| tally.envelopes).sum();
+        let dropped = peer.dropped.values().sum();
+        Some(LinkView { to: peer.node, state, sent, dropped, queued_bytes: peer.queued_bytes })
+    });
+    let stuck = sources.node.mailboxes().into_iter().filter_map(|stats| {
+        let step = stuck(&stats, &stats.actor())?;
+        Some(StuckActor { actor: stats.name().to_string(), step })
+    });
+    NodeState {
+        clients: sources.clients.to_string(),
+        commands: sources.measured.gateway.counters().commands,
+        allows_faults: sources.faults_allowed,
+        frozen: sources.node.gate().is_closed(),
+        stuck: stuck.collect(),
+        links: links.collect(),
+    }
+}
+
+fn mailbox(stats: &Stats, last: usize) -> ActorMailbox {
+    let view = stats.mailbox();
+    let kinds = view.kinds.iter().chain(&view.own_steps).filter(|kind| kind.handled > 0);
+    let kinds = kinds.map(|of| KindTimes {
+        kind: stats.name_of(of.kind).into(),
+        handled: of.handled,
+        wait_us: of.wait_ns / 1000,
+        run_us: of.run_ns / 1000,
+    });
+    let recent =
+        view.recent[view.recent.len().saturating_sub(last)..].iter().map(|message| RecentMessage {
+            kind: stats.name_of(message.kind).into(),
+            // The statistics have the released names.
+            from: message
+                .from
+                .parse()
+                .map_or_else(|_| message.from.clone(), |name: Name| name.to_string()),
+            wait_us: message.wait_ns / 1000,
+            run_us: message.run_ns / 1000,
+        });
+    ActorMailbox {
+        actor: stats.name().to_string(),
+        depth: view.actor.depth,
+        oldest: view.oldest.as_ref().map(|waiting| step(stats, waiting)),
+        running: view.actor.busy.as_ref().map(|waiting| step(stats, waiting)),
+        stuck: stuck(stats, &view.actor).is_some(),
+        handled: view.actor.handled,
+        restarts: view.actor.restarts,
+        last_panic: view.actor.last_panic.as_ref().map(|panic| panic.message.clone()),
+        kinds: kinds.collect(),
+        recent: recent.collect(),
+    }
+}
+
+async fn replicas(state: &AppState, only: Option<GroupId>) -> Result<Replicas, String> {
+    let late = || format!("has replicas that have not answered within {REPLICAS_TIMEOUT:?}");
+    let read = async {
+        // The status comes first: while it is stuck, no inspections pile up (DASHBOARD-2).
+        let status = state.asker.ask().await.ok()?;
+        Some((status, (state.sources.logs)(only).await))
+    };
+    let (status, mut logs) =
+        timeout(REPLICAS_TIMEOUT, read).await.ok().flatten().ok_or_else(late)?;
+    let wanted =
+        status.groups.into_iter().filter(|status| only.is_none_or(|only| only.0 == status.group));
+    let replicas = wanted.map(|status| {
+        let mut log = logs.remove(&GroupId(status.group));
+        for slot in log.iter_mut().flat_map(|log| &mut log.slots) {
+            if slot.state == SlotState::Committed && slot.index <= status.status.applied {
+                slot.state = SlotState::Applied;
+            }
+        }
+        ReplicaView { status, lag: 0, log }
+    });
+    Ok(Replicas { replicas: replicas.collect() })
+}

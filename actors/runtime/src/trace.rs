@@ -1,0 +1,313 @@
+//! The trace: each step of each actor, with the step that caused it.
+//!
+//! A message carries the id of the step that sent it. A message between nodes carries nothing extra: sender and
+//! receiver both record a fingerprint of its bytes. While the tracer is off, a step reads one flag.
+
+use std::{
+    cell::{Cell, RefCell},
+    fmt::{self, Write as _},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use quorate_protocol::{Name, NodeId};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+/// The events that wait for [`Tracer::take`]. Further ones are only counted.
+const EVENTS_MAX: usize = 1 << 16;
+/// The bytes of a message's text that are kept.
+const TEXT_BYTES_MAX: usize = 160;
+
+/// What has put a message into a mailbox.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Cause {
+    /// A socket, a timer, or a step from before the trace.
+    #[default]
+    Unknown,
+    /// The step with this id, on the same node.
+    Step(u64),
+    /// A message with this fingerprint came over a link.
+    Wire(u32),
+}
+
+/// One step of an actor, or a note about what has happened.
+#[derive(Clone, Debug, Default)]
+pub struct Event {
+    /// Its number, in the order of beginnings.
+    pub id: u64,
+    /// The actor; `None` for a note about the simulated world.
+    pub actor: Option<Name>,
+    /// The sender, if the step handles a message.
+    pub from: Option<Name>,
+    /// The kind of message or note.
+    pub kind: &'static str,
+    /// The message or note as people read it.
+    pub text: String,
+    /// When it began, since the tracer was created.
+    pub at: Duration,
+    /// How long the message had waited.
+    pub wait: Duration,
+    /// How long the step ran.
+    pub run: Duration,
+    /// What caused it.
+    pub cause: Cause,
+    /// The receiver, kind and fingerprint of each message to another node.
+    pub sent: Vec<(Name, &'static str, u32)>,
+    /// The actor's core after the step; empty if the core took no step.
+    pub state: String,
+    /// The client connection that it is about, if only one.
+    pub client: Option<u64>,
+}
+
+/// An [`Event`] as JSON has it. docs/inspecting.md explains the fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EventView {
+    /// Its number, which is unique on its node.
+    pub id: u64,
+    /// The actor's name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub actor: Option<String>,
+    /// The sender's name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+    /// The kind of message or note.
+    pub kind: String,
+    /// The message or note as people read it.
+    pub text: String,
+    /// When it began.
+    pub at_us: u64,
+    /// How long the message had waited.
+    pub wait_us: u64,
+    /// How long the step ran.
+    pub run_us: u64,
+    /// The id of the step that caused it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<u64>,
+    /// The fingerprint of a message from another node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wire: Option<u32>,
+    /// The receiver, kind and fingerprint of each message to another node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sent: Vec<(String, String, u32)>,
+    /// The actor's core after the step.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub state: String,
+    /// The client connection that it is about.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client: Option<u64>,
+}
+
+impl Event {
+    /// The JSON form. `epoch_us` is added to the time, and to the ids, so that those of two runs of a node differ.
+    pub fn view(&self, epoch_us: u64) -> EventView {
+        let (cause, wire) = match self.cause {
+            Cause::Unknown => (None, None),
+            Cause::Step(id) => (Some(epoch_us + id), None),
+            Cause::Wire(fingerprint) => (None, Some(fingerprint)),
+        };
+        let sent =
+            self.sent.iter().map(|(to, kind, wire)| (to.to_string(), kind.to_string(), *wire));
+        EventView {
+            id: epoch_us + self.id,
+            actor: self.actor.map(|name| name.to_string()),
+            from: self.from.map(|name| name.to_string()),
+            kind: self.kind.into(),
+            text: self.text.clone(),
+            at_us: epoch_us + self.at.as_micros() as u64,
+            wait_us: self.wait.as_micros() as u64,
+            run_us: self.run.as_micros() as u64,
+            cause,
+            wire,
+            sent: sent.collect(),
+            state: self.state.clone(),
+            client: self.client,
+        }
+    }
+}
+
+thread_local! {
+    /// The id of the traced step that this thread is in.
+    static CAUSE: Cell<Cause> = const { Cell::new(Cause::Unknown) };
+    /// That step.
+    static STEP: RefCell<Option<Event>> = const { RefCell::new(None) };
+}
+
+/// The cause of a message that is sent now.
+pub(crate) fn cause() -> Cause {
+    CAUSE.get()
+}
+
+/// Adds to the present step, if it is traced.
+pub(crate) fn amend(change: impl FnOnce(&mut Event)) {
+    if cause() != Cause::Unknown {
+        STEP.with_borrow_mut(|step| step.as_mut().map(change));
+    }
+}
+
+/// Identifies a message between two nodes. Its ends hold the numbers that tell it from others.
+pub(crate) fn fingerprint(from: Name, to: Name, body: &[u8]) -> u32 {
+    let route =
+        [from.node.home().0, to.node.home().0, to.group.0, to.role as u32, body.len() as u32];
+    let ends = body.iter().take(48).chain(body.iter().rev().take(16)).map(|byte| u32::from(*byte));
+    // FNV-1a.
+    route
+        .into_iter()
+        .chain(ends)
+        .fold(0x811c_9dc5, |hash, word| (hash ^ word).wrapping_mul(0x0100_0193))
+}
+
+/// Keeps the beginning of a text. Its error ends the formatting.
+struct Beginning {
+    text: String,
+    bytes_max: usize,
+}
+
+impl fmt::Write for Beginning {
+    fn write_str(&mut self, more: &str) -> fmt::Result {
+        let room = self.bytes_max - self.text.len();
+        if more.len() <= room {
+            self.text.push_str(more);
+            return Ok(());
+        }
+        let end = (0..=room).rfind(|end| more.is_char_boundary(*end)).unwrap_or(0);
+        self.text.push_str(&more[..end]);
+        self.bytes_max = self.text.len();
+        Err(fmt::Error)
+    }
+}
+
+#[derive(Default)]
+struct Recorded {
+    events: Vec<Event>,
+    dropped: u64,
+}
+
+/// Records the steps of a node's actors, or of all nodes of a simulation.
+pub struct Tracer {
+    base: Instant,
+    is_on: AtomicBool,
+    is_bounded: bool,
+    last_id: AtomicU64,
+    recorded: Mutex<Recorded>,
+}
+
+impl Tracer {
+    /// Creates a tracer that is off, and that never keeps more than a bounded number of events.
+    pub(crate) fn bounded() -> Self {
+        Tracer { is_bounded: true, ..Tracer::unbounded() }
+    }
+
+    /// Creates a tracer that is off, and that keeps every event in full.
+    pub fn unbounded() -> Self {
+        Tracer {
+            base: Instant::now(),
+            is_on: AtomicBool::new(false),
+            is_bounded: false,
+            last_id: AtomicU64::new(0),
+            recorded: Mutex::default(),
+        }
+    }
+
+    /// Whether it records.
+    pub fn is_on(&self) -> bool {
+        self.is_on.load(Relaxed)
+    }
+
+    /// Starts or stops recording.
+    pub fn switch(&self, is_on: bool) {
+        self.is_on.store(is_on, Relaxed);
+    }
+
+    /// The time since it was created.
+    pub fn now(&self) -> Duration {
+        Instant::now().saturating_duration_since(self.base)
+    }
+
+    /// Removes the events in the order of their ends. Also returns how many found no room. It holds up no actor.
+    pub fn take(&self) -> (Vec<Event>, u64) {
+        let Recorded { events, dropped } = std::mem::take(&mut *self.recorded());
+        (events, dropped)
+    }
+
+    /// Copies the events in the order of their beginnings.
+    pub fn events(&self) -> Vec<Event> {
+        let mut events = self.recorded().events.clone();
+        events.sort_by_key(|event| event.id);
+        events
+    }
+
+    /// Records something that is not a step. The present step is its cause, and gives it its time.
+    pub fn note(&self, event: Event, text: &dyn fmt::Display) {
+        if self.is_on() {
+            let (id, text) = (self.next_id(), self.text(text));
+            let at =
+                STEP.with_borrow(|step| step.as_ref().map_or_else(|| self.now(), |step| step.at));
+            self.record(Event { id, text, at, cause: cause(), ..event });
+        }
+    }
+
+    /// Begins a step on this thread. Call it only while the tracer is on.
+    pub(crate) fn begin(&self, event: Event, text: &dyn fmt::Display, now: Instant) {
+        let (id, at) = (self.next_id(), now.saturating_duration_since(self.base));
+        STEP.set(Some(Event { id, at, text: self.text(text), ..event }));
+        CAUSE.set(Cause::Step(id));
+    }
+
+    /// Ends this thread's step, if it is traced.
+    pub(crate) fn end(&self) {
+        if CAUSE.take() != Cause::Unknown
+            && let Some(step) = STEP.take()
+        {
+            self.record(Event { run: self.now().saturating_sub(step.at), ..step });
+        }
+    }
+
+    fn next_id(&self) -> u64 {
+        self.last_id.fetch_add(1, Relaxed) + 1
+    }
+
+    fn text(&self, text: &dyn fmt::Display) -> String {
+        let bytes_max = if self.is_bounded { TEXT_BYTES_MAX } else { usize::MAX };
+        let mut kept = Beginning { text: String::with_capacity(48), bytes_max };
+        if write!(kept, "{text}").is_err() {
+            kept.text.push('…');
+        }
+        kept.text
+    }
+
+    fn record(&self, event: Event) {
+        let mut recorded = self.recorded();
+        match self.is_bounded && recorded.events.len() >= EVENTS_MAX {
+            true => recorded.dropped += 1,
+            false => recorded.events.push(event),
+        }
+    }
+
+    fn recorded(&self) -> MutexGuard<'_, Recorded> {
+        self.recorded.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One message of a trace stream, and one line of a trace file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TraceBatch {
+    /// The version of this form: 1.
+    pub version: u32,
+    /// The events, by time.
+    pub events: Vec<EventView>,
+    /// How many events were left out since the batch before.
+    pub lost: u64,
+    /// The nodes that have not answered. Their events may follow.
+    pub silent: Vec<NodeId>,
+}
+
+impl Default for TraceBatch {
+    fn default() -> Self {
+        TraceBatch { version: 1, events: vec![], lost: 0, silent: vec![] }
+    }
+}

@@ -1,0 +1,53 @@
+//! Requests to the routes under `/debug/v1`.
+
+use quorate_dashboard::Answers;
+use serde::de::DeserializeOwned;
+
+use crate::{discovery, http};
+
+/// Returns the given debug URLs, or else those of the local cluster.
+pub(crate) fn urls(given: Vec<String>) -> Vec<String> {
+    match given.is_empty() {
+        true => discovery::local_endpoints().into_iter().map(|endpoint| endpoint.url).collect(),
+        false => given,
+    }
+}
+
+/// Calls `ask` with each URL until it succeeds. The error is that of the first.
+pub(crate) fn first<T>(
+    urls: &[String],
+    mut ask: impl FnMut(&str) -> Result<T, String>,
+) -> Result<T, String> {
+    let mut errors = vec![];
+    let found = urls.iter().find_map(|url| ask(url).map_err(|error| errors.push(error)).ok());
+    found.ok_or_else(|| errors.into_iter().next().unwrap_or_default())
+}
+
+fn request<T: DeserializeOwned>(method: &str, url: &str, path: &str) -> Result<T, String> {
+    let answer = http::request(method, url, &format!("/debug/v1/{path}"))?;
+    if (200..300).contains(&answer.status) {
+        return serde_json::from_str(&answer.body)
+            .map_err(|error| format!("{url} has sent no valid answer: {error}"));
+    }
+    let body: serde_json::Value = serde_json::from_str(&answer.body).unwrap_or_default();
+    Err(format!("{url}: {}", body["error"].as_str().unwrap_or("the request was refused")))
+}
+
+/// Asks one node for the answers of all.
+pub(crate) fn get<T: DeserializeOwned>(url: &str, path: &str) -> Result<Answers<T>, String> {
+    request("GET", url, path)
+}
+
+/// Injects a fault, such as `kill?node=2`.
+pub(crate) fn inject(url: &str, fault: &str) -> Result<(), String> {
+    request::<serde_json::Value>("POST", url, &format!("faults/{fault}")).map(|_| ())
+}
+
+/// Formats a time in microseconds.
+pub(crate) fn time(us: u64) -> String {
+    match us {
+        ..1000 => format!("{us} µs"),
+        1000..1_000_000 => format!("{:.1} ms", us as f64 / 1e3),
+        _ => format!("{:.1} s", us as f64 / 1e6),
+    }
+}
