@@ -21,6 +21,7 @@ mod groups;
 mod growth;
 mod healing;
 mod import;
+mod inspect;
 mod kubernetes;
 mod large_values;
 mod libraries;

@@ -4,7 +4,7 @@ use std::{
     fs,
     io::{BufRead, BufReader, Write},
     path::Path,
-    process::{Command, Stdio},
+    process::{Child, Command, Stdio},
     sync::atomic::Ordering::SeqCst,
 };
 
@@ -13,6 +13,7 @@ use crate::{
         Cluster,
         clients::browser,
         load::{Load, clients},
+        quorate, run,
     },
     growth,
 };
@@ -20,28 +21,32 @@ use crate::{
 /// Each client's pause between operations, in milliseconds. It leaves CPU time for the browser.
 const PACE_MS: u64 = 20;
 
-#[test]
-fn the_page_says_how_the_service_is() {
-    let Some((modules, browser)) = browser() else { return };
+/// A script of the folder `page`, which still needs the page's address. Its screenshots go to `target/tmp/page`.
+fn script(name: &str) -> Option<Command> {
+    let (modules, browser) = browser()?;
     let pictures = Path::new(env!("CARGO_TARGET_TMPDIR")).join("page");
     fs::create_dir_all(&pictures).unwrap();
+    let mut command = Command::new("node");
+    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/processes/page").join(name));
+    command.arg(modules).arg(browser).arg(pictures);
+    Some(command)
+}
+
+fn address(cluster: &Cluster) -> String {
+    format!("http://{}/", cluster.debug(0))
+}
+
+#[test]
+fn the_page_says_how_the_service_is() {
+    let Some(mut script) = script("page.mjs") else { return };
     let mut cluster = Cluster::started(3);
     let load = Load::new();
     load.pace_ms.store(PACE_MS, SeqCst);
     let nodes = [cluster.resp(0), cluster.resp(1)];
     let at_work = clients(&load, 4, &nodes, 1, 10);
 
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/page/page.mjs");
-    let mut looking = Command::new("node")
-        .arg(script)
-        .arg(modules)
-        .arg(browser)
-        .arg(format!("http://{}/", cluster.debug(0)))
-        .arg(&pictures)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut looking =
+        script.arg(address(&cluster)).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut go_on = looking.stdin.take().unwrap();
     let mut seen = BufReader::new(looking.stdout.take().unwrap()).lines();
     let mut expect = |text: &str| {
@@ -68,9 +73,7 @@ fn the_page_says_how_the_service_is() {
 
 #[test]
 fn the_page_shows_what_moves_and_resumes_it() {
-    let Some((modules, browser)) = browser() else { return };
-    let pictures = Path::new(env!("CARGO_TARGET_TMPDIR")).join("page");
-    fs::create_dir_all(&pictures).unwrap();
+    let Some(mut script) = script("placement.mjs") else { return };
     let cluster = Cluster::started(3);
     let home = cluster.resp(0);
     growth::await_level(cluster.debug(0));
@@ -79,16 +82,70 @@ fn the_page_shows_what_moves_and_resumes_it() {
     growth::operate(home, &["shards", "pause"]);
     std::thread::scope(|scope| {
         scope.spawn(|| growth::operate(home, &["members", "remove", "3"]));
-        let mut script = Command::new("node");
-        script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/page/placement.mjs"));
-        script
-            .arg(modules)
-            .arg(browser)
-            .arg(format!("http://{}/", cluster.debug(0)))
-            .arg(&pictures);
-        let has_passed = script.status().unwrap().success();
+        let has_passed = script.arg(address(&cluster)).status().unwrap().success();
         // Otherwise the removal would wait for ever.
         growth::operate(home, &["shards", "resume"]);
         assert!(has_passed, "see what the browser's script said above");
     });
+}
+
+#[test]
+fn the_page_follows_a_write_and_injects_faults() {
+    let Some(mut script) = script("inside.mjs") else { return };
+    let cluster = Cluster::started(3);
+    let load = Load::new();
+    // So few commands that the trace has all their steps.
+    load.pace_ms.store(5 * PACE_MS, SeqCst);
+    let at_work = clients(&load, 1, &[cluster.resp(0)], 1, 10);
+    let has_passed = script.arg(address(&cluster)).status().unwrap().success();
+    load.stop.store(true, SeqCst);
+    at_work.into_iter().for_each(|client| client.join().unwrap());
+    assert!(has_passed, "see what the browser's script said above");
+}
+
+/// A `quorate view`, which ends with the test.
+struct Viewer(Child);
+
+impl Viewer {
+    /// Returns it with the address of its page.
+    fn open(file: &Path, flags: &[&str]) -> (Viewer, String) {
+        let mut command = quorate();
+        command.args(["view", "--json"]).arg(file).args(flags).stdout(Stdio::piped());
+        let mut viewer = Viewer(command.spawn().unwrap());
+        let line =
+            BufReader::new(viewer.0.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+        let said: serde_json::Value = serde_json::from_str(&line).unwrap();
+        (viewer, said["url"].as_str().expect(&line).into())
+    }
+}
+
+impl Drop for Viewer {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+/// A kept schedule breaks its rule again only with its bug, and only a debug build has that.
+#[cfg(debug_assertions)]
+#[test]
+fn the_page_replays_a_regression_and_a_saved_trace() {
+    let Some(mut script) = script("replay.mjs") else { return };
+    let cluster = Cluster::started(3);
+    let (load, file) = (Load::new(), cluster.dir.path().join("trace.jsonl"));
+    load.pace_ms.store(PACE_MS, SeqCst);
+    let at_work = clients(&load, 1, &[cluster.resp(0)], 1, 10);
+    let (code, out, err) = run(quorate()
+        .args(["trace", "--seconds", "3", "--debug", &address(&cluster), "--out"])
+        .arg(&file));
+    load.stop.store(true, SeqCst);
+    at_work.into_iter().for_each(|client| client.join().unwrap());
+    assert_eq!(code, Some(0), "{out}{err}");
+    let (_trace, saved) = Viewer::open(&file, &[]);
+    let schedule = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/regressions/a-failed-sync-whose-blocks-are-still-read.json");
+    let (_schedule, simulated) = Viewer::open(&schedule, &["--plant", "failed-sync-tried-again"]);
+    assert!(
+        script.args([simulated, saved]).status().unwrap().success(),
+        "see what the browser's script said above"
+    );
 }
