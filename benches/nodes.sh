@@ -29,6 +29,7 @@ for engine in ${ENGINES:-paxos raft}; do
   for count in 3 6 9; do
     while ((${#nodes[@]} < count)); do
       log=$work/$engine-$((${#nodes[@]} + 1)).log
+      touch "$log"
       $quorate node --join "$first" --dir "${log%.log}" --json >"$log" 2>>"$work/joined.log" &
       nodes+=($!)
       pids+=($!)

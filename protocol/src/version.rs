@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 /// | 11 | d5019e8 | histories in handshakes; the frames `Commits` and `Outdated` |
 /// | 12 | 33573d9 | `Loans` between kvservers; the operation `Fetch`, and the errors of loans |
 /// | 13 | 44caa65 | `Report` between placement actors; `Listening` and `Relayed` between gateways; the plan; copies of served shards |
-/// | 14 | COMMIT14 | `Query` and `Reply` between debug endpoints |
+/// | 14 | d58e55a | `Query` and `Reply` between debug endpoints |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
