@@ -105,6 +105,7 @@ hears 1 tour.md 'redis-cli -p 7003'
 follow tour.md 'quorate put'
 hears blue tour.md 'quorate get'
 hears ready tour.md 'quorate status'
+hears commands/s tour.md 'quorate top'
 follow tour.md 'quorate bench --node' >bench &
 bench=$!
 kill_node=$(page_command tour.md 'kill -9 PID')
@@ -129,6 +130,7 @@ begin tour.md 'quorate local --engine raft'
 begin tour.md 'quorate node --join'
 joined=${running[-1]}
 hears n4 tour.md 'quorate members list'
+follow tour.md 'quorate shards status' >/dev/null
 follow tour.md 'quorate members remove 4' >/dev/null
 status=0
 wait "$joined" || status=$?

@@ -161,6 +161,7 @@ const OTHERWISE: &[(&str, &str, &str)] = &[
     ("docs/copies.md", "quorate fork", "tests/processes/copies.rs"),
     ("docs/growing.md", "quorate ", "tests/processes/growth.rs"),
     ("docs/import.md", "quorate ", "tests/processes/import.rs"),
+    ("docs/inspecting.md", "", "tests/processes/inspect.rs and page.rs"),
     ("docs/kubernetes.md", "quorate certs", "tests/processes/kubernetes.rs"),
     ("docs/kubernetes.md", "kubectl ", "nothing: it needs a cluster, and the page says so"),
     ("docs/machines.md", "cd ", "packaging/three-machines.sh is there"),
@@ -292,10 +293,8 @@ fn a_configuration_written_for_a_release_means_the_same() {
 #[test]
 fn the_debug_endpoints_exist() {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("actors/dashboard/src");
-    let sources = fs::read_dir(sources).expect("the dashboard has sources");
-    let paths = sources.map(|entry| entry.expect("it can be listed").path());
-    let files = paths.filter(|path| path.is_file());
-    let code: String = files.map(|path| fs::read_to_string(path).unwrap_or_default()).collect();
+    let files = ["routes.rs", "inspect/routes.rs"];
+    let code = files.map(|file| fs::read_to_string(sources.join(file)).expect(file)).concat();
     for line in commands().iter().filter(|line| line.starts_with("curl ")) {
         let url = line.split("http://").nth(1).unwrap_or_else(|| panic!("`{line}` has no address"));
         let path = url.split_once('/').map_or("", |(_, path)| path);

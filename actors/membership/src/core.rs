@@ -694,7 +694,7 @@ impl<R: Clone, O> Core for MembershipCore<R, O> {
     }
 
     fn summary(&self) -> String {
-        format!("members {}, {} changes pending", self.configuration, self.pending_changes.len())
+        format!("members [{}], {} changes pending", self.configuration, self.pending_changes.len())
     }
 
     fn invariants(&self) {

@@ -25,7 +25,7 @@ await withBrowser(async (open) => {
     await waitForText(page, "#states", "leader in");
     await check(view, "replay-broken-rule");
     await pressByKeyboard(view, "Previous fault");
-    await waitForText(page, `${CURRENT}.alarm`, "step ");
+    await waitForText(page, `${CURRENT}.alarm`, "Fault: ");
   }
   const view = await open({ width: 1280, colorScheme: "dark" }, more[0]);
   await waitForText(view.page, "#step", /^Step 1 of/);

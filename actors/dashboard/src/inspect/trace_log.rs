@@ -4,7 +4,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use quorate_gateway::ANSWER_KINDS;
 use quorate_protocol::{GroupId, Role};
-use quorate_runtime::{Event, EventView, Tracer};
+use quorate_runtime::{Cause, Event, EventView, Tracer};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -14,6 +14,9 @@ const EVENTS_MAX: usize = 1 << 16;
 const UNREAD: Duration = Duration::from_secs(3);
 /// An excerpt reaches this far beyond its command, for the slower replicas and for clocks that differ.
 const MARGIN_US: u64 = 2000;
+
+/// The steps from an answer back to its group: through the gateway and the clerk.
+const CAUSES_MAX: usize = 5;
 
 /// The events that a reader wants.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -39,6 +42,8 @@ pub(super) struct Command {
     pub(super) took_us: u64,
     /// Its connection; `None` on the other nodes.
     pub(super) client: Option<u64>,
+    /// The group that has answered it, if the trace shows that.
+    pub(super) group: Option<GroupId>,
 }
 
 /// The events to return if there are too many.
@@ -46,7 +51,7 @@ pub(super) struct Command {
 pub(super) enum Excerpt {
     Nothing,
     Newest,
-    /// Those during this command, without the steps for other clients.
+    /// Those during this command, without the steps for other clients and groups.
     During(Command),
 }
 
@@ -152,15 +157,34 @@ impl TraceLog {
                 answered_us: self.epoch_us + answer.at.as_micros() as u64,
                 took_us: answer.wait.as_micros() as u64,
                 client: answer.client,
+                group: self.group_of(answer),
             }),
         }
     }
 
-    fn is_during(&self, event: &Event, Command { answered_us, took_us, client }: Command) -> bool {
+    /// Follows an answer's causes back to the first sender of a group.
+    fn group_of(&self, answer: &Event) -> Option<GroupId> {
+        let cause =
+            |event: &&Event| self.events.iter().rfind(|step| Cause::Step(step.id) == event.cause);
+        let senders = std::iter::successors(Some(answer), cause)
+            .take(CAUSES_MAX)
+            .filter_map(|event| event.from);
+        senders.map(|sender| sender.group).find(|group| *group != GroupId(0))
+    }
+
+    fn is_during(
+        &self,
+        event: &Event,
+        Command { answered_us, took_us, client, group }: Command,
+    ) -> bool {
         let began_us = self.epoch_us + event.at.as_micros() as u64;
         began_us <= answered_us.saturating_add(MARGIN_US)
             && began_us + event.run.as_micros() as u64 + MARGIN_US
                 >= answered_us.saturating_sub(took_us)
             && (event.client.is_none() || event.client == client)
+            && event
+                .actor
+                .zip(group)
+                .is_none_or(|(actor, group)| [GroupId(0), group].contains(&actor.group))
     }
 }

@@ -7,6 +7,7 @@ const STEPS_MAX = 120;
 /** The machine of an actor: `n3` for `n3.1/g1/raft`. */
 export const nodeOf = (actor) => actor?.match(/^n\d+/)?.[0];
 export const roleOf = (actor) => actor?.slice(actor.lastIndexOf("/") + 1);
+const groupOf = (actor) => actor?.match(/\/(g\d+)\//)?.[1];
 export const isAnswer = ({ kind }) => kind === "WriteAnswered" || kind === "ReadAnswered";
 
 function add(map, key, value) {
@@ -51,7 +52,7 @@ export class Trace {
   /** The messages of a step to other nodes that no step has handled. */
   unreceived = (event) => (event.sent ?? []).filter(([, , wire]) => !this.effects(event).some((effect) => effect.wire === wire));
 
-  /** The steps of a command, and those among them that its answer has waited for. */
+  /** The steps of a command, those among them that its answer has waited for, and whether the trace lacks some. */
   follow(answer) {
     const began = answer.at_us - answer.wait_us;
     const place = new Map(this.events.map((event, place) => [event, place]));
@@ -68,9 +69,12 @@ export class Trace {
       event = this.cause(event) ?? (event.kind === "Timer" ? near(event, -1, (one) => one.actor === actor) : undefined);
     }
     const steps = new Set(path);
+    const group = [...path].map(({ actor, from }) => groupOf(actor) ?? groupOf(from)).find(Boolean);
+    const isOurs = (event) => event.client === undefined && [undefined, group].includes(groupOf(event.actor));
+    const first = [...path].at(-1);
     const branch = (event, left) => {
       for (const effect of this.effects(event)) {
-        if (left === 0 || steps.size >= STEPS_MAX || steps.has(effect) || effect.client !== undefined) continue;
+        if (left === 0 || steps.size >= STEPS_MAX || steps.has(effect) || !isOurs(effect)) continue;
         steps.add(effect);
         branch(effect, left - 1);
       }
@@ -79,13 +83,14 @@ export class Trace {
     // Forward from the socket, until it joins a batch. An actor passes on what it has collected when it flushes.
     const inputs = this.events.filter(({ kind, actor, client }) => kind === "Input" && actor === answer.actor && client === answer.client);
     let event = inputs.findLast(({ at_us }) => at_us <= began + 50);
+    const isBroken = !event || (first.at_us > event.at_us && (first.cause ?? first.wire) !== undefined && !this.cause(first));
     for (let left = 8; event && left > 0; left -= 1) {
       const { actor } = event;
       path.add(event);
       steps.add(event);
       if (roleOf(actor) === "rsm") break;
-      event = this.effects(event).find((effect) => !isAnswer(effect)) ?? near(event, 1, (one) => one.actor === actor && one.kind === "Flush");
+      event = this.effects(event).find(isOurs) ?? near(event, 1, (one) => one.actor === actor && one.kind === "Flush");
     }
-    return { steps: [...steps].sort((one, other) => place.get(one) - place.get(other)), path };
+    return { steps: [...steps].sort((one, other) => place.get(one) - place.get(other)), path, isBroken };
   }
 }

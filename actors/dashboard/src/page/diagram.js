@@ -52,7 +52,9 @@ function arrow([x1, y1], [x2, y2], kind) {
   return svg("path", { class: `arrow ${kind}`, transform: turn, d: `M0 0H${kind === "lost" ? length : end}${tip}` });
 }
 
-function words(event) {
+/** What a step does, for people. */
+export function words(event) {
+  if (event.kind === "Fault") return event.text.replace(/^(step )?/, "Fault: ");
   if (isAnswer(event)) return `answers ${event.text.toUpperCase()} after ${time(event.wait_us)}`;
   if (event.kind === "Flush" && !event.from) return roleOf(event.actor) === "journal" ? "writes and syncs" : "passes on what it has collected";
   return event.kind === "Timer" && !event.from ? "a timer fires" : event.text;
@@ -78,7 +80,7 @@ export function draw(place, trace, steps, { path, current, originUs = steps[0]?.
   const lost = new Map(steps.map((event) => [event, trace.unreceived(event).filter(([to]) => isLost(event, to))]));
   const ends = steps.flatMap((event) => [event.actor, event.wire && event.from, ...lost.get(event).map(([to]) => to)]);
   const layout = layOut(ends.filter(Boolean), isWide);
-  const [top, height] = [layout.byActor ? 108 : 26, isWide ? 24 : 40];
+  const [top, height] = [layout.byActor ? 120 : 26, isWide ? 24 : 40];
   const bottom = top + steps.length * height;
   const rows = new Map(steps.map((event, row) => [event, top + (row + 0.5) * height]));
   const point = (event) => [layout.x(event.actor), rows.get(event)];

@@ -1,7 +1,7 @@
 // Steps through a saved trace, forward and back, with the state of each core.
 
 import { Trace } from "./causes.js";
-import { draw, title } from "./diagram.js";
+import { draw, title, words } from "./diagram.js";
 import { byId, html, setText } from "./dom.js";
 import { count } from "./words.js";
 
@@ -18,7 +18,6 @@ const broken = events.findIndex(({ kind }) => kind === "Violation");
 const faults = events.flatMap(({ kind }, place) => (kind === "Fault" ? [place] : []));
 // A message near the end may just have been on its way.
 const isLost = ({ at_us }) => isWhole && events.at(-1).at_us - at_us > 500_000;
-// A simulation begins at 0, and a live trace at the time of day.
 const originUs = events[0]?.at_us ?? 0;
 
 let place = 0;
@@ -53,7 +52,7 @@ function go(to) {
   const steps = [...neighbours(-1, ROWS_BEFORE).reverse(), place, ...neighbours(1, ROWS_AFTER)].map((at) => events[at]);
   draw(byId("replay-diagram"), trace, steps, { current, originUs, isLost });
   const who = current.actor ? `${title(current.actor)}${current.from ? `, from ${title(current.from)}` : ""}: ` : "";
-  setText(byId("step"), `Step ${count(place + 1)} of ${count(events.length)}. ${who}${current.text}`);
+  setText(byId("step"), `Step ${count(place + 1)} of ${count(events.length)}. ${who}${words(current)}`);
   byId("position").value = place;
   showStates();
 }
@@ -79,7 +78,7 @@ byId("former-fault").hidden = byId("next-fault").hidden = faults.length === 0;
 byId("views").hidden = byId("service-view").hidden = document.querySelector("footer").hidden = true;
 byId("replay-view").hidden = false;
 setText(byId("cluster"), "replay");
-setText(byId("stuck"), broken < 0 ? "" : events[broken].text.replace("VIOLATION", "This run breaks the rule"));
+setText(byId("stuck"), broken < 0 ? "" : events[broken].text.split("\n")[0].replace("VIOLATION", "This run breaks the rule"));
 setText(byId("seen-from"), `${count(faults.length)} ${faults.length === 1 ? "fault" : "faults"}${lost > 0 ? `; ${count(lost)} events were left out` : ""}`);
 setText(byId("step"), "The trace has no events.");
 go(faults[0] ?? 0);

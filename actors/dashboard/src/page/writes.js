@@ -56,11 +56,11 @@ function show(what) {
   const isLost = ({ actor }, to) => isCut(actor, to) || (isWhole && !batches.some(({ silent }) => silent.some((node) => `n${node}` === nodeOf(to))));
   const latest = new Set(batches.at(-1)?.events);
   const isNews = (event) => !latest.has(event) && (event.kind !== "Timer" || event.sent || trace.effects(event).length > 0);
-  const { steps, path } = answer ? trace.follow(answer) : { steps: trace.events.filter(isNews).slice(-MESSAGES_SHOWN) };
+  const { steps, path, isBroken } = answer ? trace.follow(answer) : { steps: trace.events.filter(isNews).slice(-MESSAGES_SHOWN) };
   draw(byId("diagram"), trace, steps, { path, isLost });
   const cuts = cut.map(({ one, other }) => ` The link between n${one} and n${other} is cut.`).join("");
   const text = answer ? `${describe(answer)}. The answer has waited for the steps on the bold line.` : steps.length > 0 ? "The last steps of all actors." : "The actors are idle.";
-  setText(byId("followed"), text + cuts);
+  setText(byId("followed"), text + (isBroken ? " The trace lacks some of them." : "") + cuts);
 }
 
 function pause(pauses) {
