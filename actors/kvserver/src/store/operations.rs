@@ -13,6 +13,9 @@ impl Store {
         match op {
             Op::Redis(call) => self.apply_call(call, commands::apply),
             Op::Fetch { call, need } => {
+                // After a split its keys may lie in several groups, and a loan may omit values.
+                let borrowed = if *need == Need::Version { Need::Version } else { Need::Whole };
+                call.keys().for_each(|key| self.record(key, borrowed));
                 self.expire_for(call);
                 self.fetch(call, *need, self.time_ms)
             }
