@@ -190,10 +190,10 @@ impl Placer {
         self.survey = survey;
         self.follow_cluster(&division, elapsed);
         self.report(&division, out);
-        self.follow_plan(out);
-        self.note_unused(out.now);
         let is_current =
             self.nodes.values().all(|heard| heard.report.plan <= self.survey.plan.number);
+        self.follow_plan(is_current, out);
+        self.note_unused(out.now);
         let step = self.next_step(&division, out.now);
         let moves = progress::moves(self.view());
         self.note_pace(
@@ -248,24 +248,27 @@ impl Placer {
     }
 
     /// Orders the replicas that the plan gives this node, and drops those that have no group.
-    fn follow_plan(&self, out: &mut Out<Self>) {
+    fn follow_plan(&self, is_current: bool, out: &mut Out<Self>) {
         let (me, view) = (self.config.me, self.view());
         let Survey { plan, replicas, .. } = &self.survey;
         if plan.number == 0 {
             return;
         }
+        let awaits = |now: &Members| now.member_at(me).is_some() || now.is_expected(me);
         for (&group, own) in replicas {
             let is_elsewhere =
                 plan.groups.get(&group).is_some_and(|at| at.hosts().all(|node| node != me));
+            // This plan may be one that the node replays after a restart. The group may count on its vote by now.
+            let leaders = view.leader(group).and_then(|leader| view.replica(group, leader));
+            let is_unwanted = is_current && leaders.is_some_and(|leader| !awaits(&leader.members));
             if plan.has_dissolved(group) {
                 out.send(Outbound::Order(Order::Drop(group, own.stay)));
-            } else if is_elsewhere && own.name.is_none() {
+            } else if is_elsewhere && is_unwanted && own.name.is_none() {
                 out.send(Outbound::Order(Order::Withdraw(group, own.stay)));
             }
         }
         let own = plan.groups.iter().filter(|(_, at)| at.hosts().any(|node| node == me));
         for (&group, placement) in own.clone().filter(|(group, _)| !replicas.contains_key(group)) {
-            let awaits = |now: &Members| now.member_at(me).is_some() || now.is_expected(me);
             if view.furthest(group).is_none_or(|furthest| awaits(&furthest.members)) {
                 out.send(Outbound::Order(Order::Add(group, placement.formation.clone())));
             }
