@@ -21,6 +21,9 @@ use crate::{
 /// The time that a replica has to load a checkpoint that it has fetched, and to ask for the log after it.
 const LOADING: Duration = Duration::from_secs(30);
 
+/// A smaller checkpoint is fetched and loaded within a few round trips.
+const QUICK_BYTES_MAX: u64 = 1 << 20;
+
 /// The checkpoints of this replica.
 pub(crate) struct Checkpoints {
     /// Log bytes since the last checkpoint started.
@@ -103,8 +106,8 @@ impl Checkpoints {
     /// fetch the next one, and so on for ever. A log longer than the state is not worth keeping.
     fn log_bytes_max(&self, now: Duration, ports: &Ports) -> u64 {
         let is_awaited = self.is_fetched || now < self.loaded_by;
-        let state = self.images.iter().filter(|_| is_awaited).map(|image| image.bytes);
-        ports.config.log_bytes_max.max(state.sum())
+        let state: u64 = self.images.iter().filter(|_| is_awaited).map(|image| image.bytes).sum();
+        ports.config.log_bytes_max.max(if state < QUICK_BYTES_MAX { 0 } else { state })
     }
 
     pub(crate) fn add_log(&mut self, bytes: u64) {
