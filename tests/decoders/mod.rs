@@ -16,7 +16,7 @@ macro_rules! for_all {
     ($callback:ident) => {
         $callback! {
             requests answers connections dumps rdb_files append_only_files
-            frames acceptors proposers learners rafts memberships snapshots kvservers clerks monitors
+            frames acceptors proposers learners rafts memberships snapshots kvservers clerks monitors placements
             known_votes known_logs
             votes terms pins lineages rosters journal_begins journal_ends atomic_files identities machines
             checkpoints images backups
@@ -55,6 +55,7 @@ pub(crate) fn target(name: &str) -> Option<Target> {
         "kvservers" => nodes::kvservers(),
         "clerks" => nodes::clerks(),
         "monitors" => nodes::monitors(),
+        "placements" => nodes::placements(),
         "votes" => nodes::votes(),
         "terms" => nodes::terms(),
         "pins" => disk::pins(),

@@ -392,6 +392,19 @@ pub(super) fn monitors() -> Target {
     messages(vec![ToMonitor::Ask, ToMonitor::Told(figures)])
 }
 
+pub(super) fn placements() -> Target {
+    use quorate_placement::{Message, ReplicaReport, Report, ShardsReport, Size};
+    let size = Size { total: 900, heaviest: 80 };
+    let sizes = vec![(quorate_shardmaster::ShardId(3), size)];
+    let shards =
+        Some(ShardsReport { sizes, large_keys: vec!["big".into()], ..ShardsReport::default() });
+    let replica =
+        ReplicaReport { name: Some(NodeId(2)), applied: 7, shards, ..ReplicaReport::default() };
+    let (replicas, lost) = ([(GroupId(1), replica)].into(), [NodeId(3)].into());
+    let report = Report { plan: 5, replicas, load: vec![size], lost, ..Report::default() };
+    messages(vec![Message::Report(report.into())])
+}
+
 // Records of acceptors, Raft peers and node services use the same encoding as messages.
 
 pub(super) fn votes() -> Target {

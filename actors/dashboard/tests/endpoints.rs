@@ -33,7 +33,9 @@ fn every_actor_is_listed_and_shown() {
         for slash in ["/", "%2F"] {
             let full = scene.get(&format!("/debug/actors/{path}{slash}mailbox")).json();
             assert_eq!(full["name"], "n1/g1/acceptor", "{path}");
-            assert_eq!(full["kinds"][0], json!({ "kind": "Ping", "enqueued": 1, "handled": 1 }));
+            let (wait_ns, run_ns) = (&full["recent"][0]["wait_ns"], &full["recent"][0]["run_ns"]);
+            let ping = json!({ "kind": "Ping", "enqueued": 1, "handled": 1, "wait_ns": wait_ns, "run_ns": run_ns });
+            assert_eq!(full["kinds"][0], ping);
             assert_eq!(full["recent"][0]["from"], "n1/outside");
         }
     }
@@ -471,7 +473,10 @@ fn the_page_is_whole() {
         // Follow the page's URLs and its modules' imports.
         let named =
             text.split('"').filter_map(|part| part.strip_prefix("./").or(part.strip_prefix('/')));
-        for part in named.filter(|part| !part.contains(' ')) {
+        // The live trace never ends, and only `quorate view` has a saved one.
+        for part in named
+            .filter(|part| !part.contains(' ') && !["debug/v1/trace", "trace.jsonl"].contains(part))
+        {
             if found.insert(part.to_string()) {
                 let answer = scene.get(&format!("/{part}"));
                 assert_eq!(answer.status, 200, "{part}");

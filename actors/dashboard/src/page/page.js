@@ -1,3 +1,3 @@
 // The page shows a running cluster, or a saved trace.
 
-await import(`./${document.body.dataset.mode}.js`);
+await (document.body.dataset.mode === "replay" ? import("./replay.js") : import("./live.js"));
