@@ -373,6 +373,8 @@ fn test_unreliable3() {
         });
         let clerks: Vec<JoinHandle<u32>> = clerks.collect();
         six_changes(&lab).await;
+        // A few lost messages in a row can cost one clerk most of that time.
+        lab.world.sleep_ms(2000).await;
         stop.set(true);
         lab.world.net.set_lossy(false);
         for clerk in clerks {
