@@ -52,7 +52,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show what each node carries, and what moves [default]
+    /// Show what each node carries, and what moves. This is the default
     Status {
         /// Show the progress until nothing moves any more
         #[arg(long)]
