@@ -199,8 +199,8 @@ impl<M: StateMachine> RsmActor<M> {
             path.display()
         ));
             }
-            FileEvent::Checkpointed { id, images, .. } => {
-                checkpoints.on_saved(Index(id), images, ctx.uptime(), ports);
+            FileEvent::Checkpointed { id, images, bytes } => {
+                checkpoints.on_saved(Index(id), (images, bytes), ctx.uptime(), ports);
                 self.save_if_needed(ctx);
             }
             // Replies arrive in order, so a request that is neither running nor answered was lost.

@@ -40,6 +40,8 @@ pub(crate) struct Checkpoints {
     last: Position,
     /// The images of `last`, sorted by part.
     images: Vec<Image>,
+    /// The bytes that the last local checkpoint wrote. Its manifest may be larger than its images.
+    written_bytes: u64,
     /// The first retained log index. It may precede the checkpoint.
     kept_from: Index,
     /// Discard all of the log that the last checkpoint, or the one being written, covers.
@@ -62,6 +64,7 @@ impl Default for Checkpoints {
             generation_bytes: 0,
             last: Position::default(),
             images: vec![],
+            written_bytes: 0,
             kept_from: Index(1),
             discards_log: false,
             is_fetched: false,
@@ -106,8 +109,9 @@ impl Checkpoints {
     /// fetch the next one, and so on for ever. A log longer than the state is not worth keeping.
     fn log_bytes_max(&self, now: Duration, ports: &Ports) -> u64 {
         let is_awaited = self.is_fetched || now < self.loaded_by;
-        let state: u64 = self.images.iter().filter(|_| is_awaited).map(|image| image.bytes).sum();
-        ports.config.log_bytes_max.max(if state < QUICK_BYTES_MAX { 0 } else { state })
+        let state = self.written_bytes.max(self.images.iter().map(|image| image.bytes).sum());
+        let is_kept = is_awaited && state >= QUICK_BYTES_MAX;
+        ports.config.log_bytes_max.max(if is_kept { state } else { 0 })
     }
 
     pub(crate) fn add_log(&mut self, bytes: u64) {
@@ -192,12 +196,12 @@ impl Checkpoints {
     pub(crate) fn on_saved(
         &mut self,
         index: Index,
-        images: Vec<Image>,
+        (images, written_bytes): (Vec<Image>, u64),
         now: Duration,
         ports: &Ports,
     ) {
         if let Some(position) = self.saving.take_if(|saving| saving.index == index) {
-            self.taken += 1;
+            (self.taken, self.written_bytes) = (self.taken + 1, written_bytes);
             ports.config.stages.snapshots.observe(now.saturating_sub(self.started_at));
             // Under load, the log grows during a checkpoint by more than a healthy replica lags.
             let keeps_generation =
