@@ -301,7 +301,10 @@ impl Checkers {
                 _ = self.groups.entry(*group).or_insert_with(|| Group::new(formation))
             }
             Order::Drop(group, _) => {
-                _ = self.groups.entry(*group).and_modify(|group| group.is_dissolved = true)
+                if let Some(group) = self.groups.get_mut(group) {
+                    // Its majority is gone for good, and a node that has not heard of that may still campaign.
+                    (group.is_dissolved, group.elections) = (true, Default::default());
+                }
             }
             Order::Divide(_) | Order::Withdraw(..) => {}
         }
@@ -377,7 +380,8 @@ impl Checkers {
 
     /// Records that no more faults will occur.
     pub(crate) fn on_healed(&mut self) {
-        self.groups.values_mut().for_each(|group| group.elections.on_healed());
+        let groups = self.groups.values_mut().filter(|group| !group.is_dissolved);
+        groups.for_each(|group| group.elections.on_healed());
     }
 
     /// Records that a server runs on an older copy of its disk until the next wipe.
