@@ -11,6 +11,7 @@
 //!
 //! A replica moves in four steps. The plan names the new node. The group admits it, and it copies the state. The plan
 //! then drops the old node, so that clerks turn away from it. The group removes it, and it deletes its files.
+//! The replica of a silent node is removed first, so that the group's majority does not need the copy.
 //!
 //! # Invariants
 //! PLACEMENT-1. A revision takes effect only on the plan and the configuration that it was computed from.

@@ -290,7 +290,9 @@ impl Planner<'_> {
             }
             let leaving = nodes.iter().copied().filter(|node| !view.stays(*node));
             let from = leaving.clone().min_by_key(|node| view.is_live(*node));
-            if nodes.len() - leaving.count() < wanted {
+            // A silent node goes first. A new Paxos voter raises the majority at once, and votes only after its copy.
+            let is_silent = from.is_some_and(|from| !view.is_live(from));
+            if !is_silent && nodes.len() - leaving.count() < wanted {
                 // The emptiest node gets it, even if that takes until its present copy has ended.
                 let to = emptiest.iter().copied().find(|node| !nodes.contains(node))?;
                 let why = from
@@ -307,7 +309,12 @@ impl Planner<'_> {
             let members = &view.furthest(group)?.members;
             let rest =
                 nodes.iter().filter(|node| **node != from && view.votes(group, **node, members));
-            let text = format!("{from} loses its replica of {group}, which should have {wanted}");
+            let text = match is_silent {
+                true => {
+                    format!("{from} loses its replica of {group}, since it leaves and is silent")
+                }
+                false => format!("{from} loses its replica of {group}, which should have {wanted}"),
+            };
             (2 * rest.count() > nodes.len() - 1)
                 .then(|| self.change_group(group, text, |at| at.nodes.retain(|node| *node != from)))
         })

@@ -123,6 +123,10 @@ impl Cluster {
                     .filter(|(new, old)| new != old)
                     .count();
             }
+            for (group, at) in plan.groups.iter().filter(|(_, at)| at.moving.is_some()) {
+                let live = at.nodes.iter().filter(|node| !self.down.contains(node)).count();
+                assert!(2 * live > at.hosts().count(), "the majority of {group} needs a copy");
+            }
             (self.plan, self.configuration) = (plan, configuration);
         }
         panic!("the plan does not come to rest: {:?}", self.next());
