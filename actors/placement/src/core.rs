@@ -125,8 +125,9 @@ impl Placer {
         let lags = |(group, own): (&GroupId, &crate::ReplicaReport)| {
             let mut earlier =
                 self.nodes.values().filter_map(|heard| heard.earlier.replicas.get(group));
-            let is_leaderless = self.view().leader(*group).is_none();
-            (own.is_ready && (is_leaderless || earlier.any(|one| one.applied > own.applied)))
+            // An idle leader may not learn of its successor either.
+            let is_in_doubt = self.view().leaders(*group).count() != 1;
+            (own.is_ready && (is_in_doubt || earlier.any(|one| one.applied > own.applied)))
                 .then_some(*group)
         };
         out.send(Outbound::Survey(self.survey.replicas.iter().filter_map(lags).collect()));

@@ -80,12 +80,15 @@ impl<'a> Overview<'a> {
         replicas.max_by_key(|one| (one.applied, one.leads))
     }
 
-    /// The live node that leads a group. Of several that believe so, the furthest counts.
+    /// The live nodes that believe that they lead a group.
+    pub(crate) fn leaders(self, group: GroupId) -> impl Iterator<Item = NodeId> + 'a {
+        let leads = move |node: &NodeId| self.replica(group, *node).is_some_and(|own| own.leads);
+        self.nodes.keys().copied().filter(move |node| self.is_live(*node)).filter(leads)
+    }
+
+    /// The furthest of those.
     pub(crate) fn leader(self, group: GroupId) -> Option<NodeId> {
-        let live = self.nodes.keys().copied().filter(|node| self.is_live(*node));
-        let leaders = live.filter_map(|node| Some((self.replica(group, node)?, node)));
-        let leaders = leaders.filter(|(replica, _)| replica.leads);
-        leaders.max_by_key(|(replica, _)| replica.applied).map(|(_, node)| node)
+        self.leaders(group).max_by_key(|node| self.replica(group, *node).map(|own| own.applied))
     }
 
     /// Whether a node is live, and its replica is a voter among these members.
