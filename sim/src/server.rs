@@ -104,7 +104,13 @@ impl World {
             let is_intact = |(group, members): (GroupId, Configuration)| {
                 members.members().iter().all(|member| self.is_intact(member.home(), group))
             };
-            return self.trace.members().into_iter().all(is_intact);
+            // A removed server is needed until the others have confirmed its removal (MEMBERSHIP-3).
+            let members = self.trace.members();
+            let is_leaving = members.get(&GroupId(0)).is_some_and(|cluster| {
+                let is_removed = cluster.member_at(node).is_none() && cluster.last_life(node) > 0;
+                is_removed && !self.has_left(node)
+            });
+            return !is_leaving && members.into_iter().all(is_intact);
         }
         let keeps = |group: GroupId| {
             let members = self.members(group);
