@@ -230,7 +230,10 @@ impl Tracer {
 
     /// Removes the events in the order of their ends. Also returns how many found no room. It holds up no actor.
     pub fn take(&self) -> (Vec<Event>, u64) {
-        let Recorded { events, dropped } = std::mem::take(&mut *self.recorded());
+        // Growing the next buffer would copy it, on an actor's thread.
+        let events = Vec::with_capacity(self.recorded().events.len() * 5 / 4);
+        let next = Recorded { events, dropped: 0 };
+        let Recorded { events, dropped } = std::mem::replace(&mut *self.recorded(), next);
         (events, dropped)
     }
 

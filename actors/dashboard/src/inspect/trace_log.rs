@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 /// The events that are kept.
-const EVENTS_MAX: usize = 1 << 16;
+const EVENTS_MAX: usize = 1 << 14;
 /// The tracer stops when nobody has read for this long.
 const UNREAD: Duration = Duration::from_secs(3);
 /// An excerpt reaches this far beyond its command, for the slower replicas and for clocks that differ.
