@@ -7,9 +7,9 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 engine=${ENGINE:-paxos}
-cases=${CASES:-nobody trace page requests}
-runs=${RUNS:-5}
-seconds=${SECONDS_EACH:-4}
+cases=${CASES:-nobody trace page requests again}
+runs=${RUNS:-9}
+seconds=${SECONDS_EACH:-2}
 
 need curl curl
 need chromium chromium
@@ -17,9 +17,12 @@ build
 make_work
 start_quorate "$engine"
 debug=${quorate_debugs[$engine,1]}
+load "$engine" --workload put --clients 64 --fill --seconds 3 >/dev/null
 
 # Each starts its processes in the background.
 look_nobody() { :; }
+# This case shows the noise.
+look_again() { :; }
 look_trace() { curl -sN "$debug/debug/v1/trace" >/dev/null & }
 look_page() {
   chromium --headless --no-sandbox --user-data-dir="$work/browser" --remote-debugging-port=0 --window-size=1280,900 \
@@ -40,7 +43,10 @@ for run in $(seq "$runs"); do
       "look_$case"
       mapfile -t lookers < <(jobs -p | grep -vx "${quorate_locals[$engine]}")
       pids+=("${lookers[@]}")
-      load "$engine" --workload put --clients "$clients" --seconds "$seconds" >"$work/$clients-$case-$run.json"
+      before=$(cpu_ms "${quorate_pids[@]}")
+      load "$engine" --workload put --clients "$clients" --seconds "$seconds" --warmup 0 >"$work/$clients-$case-$run.json"
+      ops=$(field ops <"$work/$clients-$case-$run.json")
+      echo "{\"cpu_ns\":$((($(cpu_ms "${quorate_pids[@]}") - before) * 1000000 / ops))}" >>"$work/$clients-$case-$run.json"
       ((${#lookers[@]} == 0)) || { kill "${lookers[@]}"; wait "${lookers[@]}" || true; }
       # The nodes stop recording three seconds after the last reader.
       [[ $case != trace && $case != page ]] || sleep 4
@@ -56,11 +62,11 @@ ratio() {
   done | awk '{ print $1 / $2 }' | spread | awk '{ printf "%.2f (%.2f to %.2f)", $1, $2, $3 }'
 }
 
-echo "| clients | who looks | puts per second, to nobody | p99, to nobody |"
-echo "|--:|---|--:|--:|"
+echo "| clients | who looks | puts per second, to nobody | p99, to nobody | the nodes' CPU per put, to nobody |"
+echo "|--:|---|--:|--:|--:|"
 for clients in ${CLIENTS:-1 64}; do
   for case in ${cases#nobody}; do
-    echo "| $clients | $case | $(ratio "$clients" "$case" ops_per_second) | $(ratio "$clients" "$case" p99_us) |"
+    echo "| $clients | $case | $(ratio "$clients" "$case" ops_per_second) | $(ratio "$clients" "$case" p99_us) | $(ratio "$clients" "$case" cpu_ns) |"
   done
 done
 [ ! -f "$work/requests" ] || echo "$(grep -c 200 "$work/requests") debug requests were answered in all"

@@ -13,13 +13,13 @@ build
 make_work
 
 puts() { load "$engine" --workload put --keys "$keys" --value-size 100 --warmup 0 "$@"; }
-longest_ms() { puts --clients 1 --rate 500 --seconds "$seconds" | field max_us | awk '{ print $1 / 1000 }'; }
+longest_ms() { puts --clients 1 --seconds "$seconds" | field max_us | awk '{ print $1 / 1000 }'; }
 cell() { spread <"$work/$1" | awk '{ printf "%.0f (%.0f to %.0f)", $1, $2, $3 }'; }
 
 echo "| engine | keys | the move, ms | longest put during it, ms | without a move |"
 echo "|---|--:|--:|--:|--:|"
 for engine in ${ENGINES:-paxos raft}; do
-  for keys in ${KEYS:-10000 100000 500000}; do
+  for keys in ${KEYS:-300000}; do
     start_quorate "$engine" --groups 2 --shards 1
     puts --fill --pipeline 64 --seconds 1 >/dev/null
     rm -f "$work"/{move,during,without}
@@ -28,7 +28,8 @@ for engine in ${ENGINES:-paxos raft}; do
       # The client has begun by then.
       sleep 0.5
       began=$(date +%s%3N)
-      $quorate shards move s0 "g$((1 + run % 2))" --dir "$work/$engine" >>"$work/load.log" 2>&1
+      $quorate shards move s0 "g$((1 + run % 2))" --node "${quorate_nodes[$engine]%%,*}" --dir "$work/$engine" >/dev/null 2>&1 ||
+        die "the shard did not move"
       echo $(($(date +%s%3N) - began)) >>"$work/move"
       kill -0 $! 2>/dev/null || die "the move outlasted the client: raise SECONDS_EACH"
       wait $!
