@@ -143,14 +143,16 @@ async fn add(world: &World, node: NodeId, wipe: impl Fn(NodeId)) {
     if is_known(cluster(world)) {
         return;
     }
-    if cluster(world).last_life(node) > 0 {
+    let life = cluster(world).last_life(node);
+    if life > 0 {
         // Its old directory may still be needed.
         if !world.has_left(node) {
             return;
         }
         wipe(node);
     }
-    while !is_known(cluster(world)) {
+    // It may join and be removed again between two looks.
+    while !is_known(cluster(world)) && cluster(world).last_life(node) == life {
         request(world, MASTERS, &Change::Locate(node, Address::default()));
         tokio::time::sleep(LOOK).await;
     }
