@@ -459,7 +459,9 @@ impl Leader {
     }
 
     pub(crate) fn on_transfer(&mut self, shared: &Shared, node: NodeId, out: &mut Out<Peer>) {
-        if node == shared.me() || !shared.configuration().voters.contains(&node) {
+        // Proposals would wait for an unreachable node until the transfer times out.
+        let is_able = shared.configuration().voters.contains(&node) && !shared.is_down(node);
+        if node == shared.me() || !is_able {
             return;
         }
         self.transfer = Some(node);
