@@ -419,6 +419,12 @@ impl Peer {
 
     fn on_link_down(&mut self, node: NodeId, out: &mut Out<Self>) {
         self.shared.down.insert(node);
+        if let Role::Leader(leader) = &mut self.role
+            && leader.successor().is_some_and(|successor| successor.home() == node)
+        {
+            leader.abort_transfer();
+            out.want_drained();
+        }
         if let Role::Follower(follower) = &mut self.role
             && follower.leader.is_some_and(|leader| leader.home() == node)
         {

@@ -471,7 +471,12 @@ impl Leader {
         out.want_drained();
     }
 
-    /// Aborts the leadership transfer because the target did not campaign in time.
+    /// The target of the leadership transfer, if one is under way.
+    pub(crate) fn successor(&self) -> Option<NodeId> {
+        self.transfer
+    }
+
+    /// Aborts the leadership transfer because the target is unreachable, or did not campaign in time.
     pub(crate) fn abort_transfer(&mut self) {
         self.transfer = None;
     }

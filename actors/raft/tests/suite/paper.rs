@@ -708,11 +708,13 @@ fn the_lead_is_handed_over_to_who_has_everything() {
 
 #[test]
 fn the_lead_is_not_handed_over_to_a_node_whose_link_is_down() {
-    let mut solo = leader(THREE, &[1]);
-    solo.receive(1, Message::LinkDown(node(2)));
-    solo.receive(1, Message::Transfer { to: node(2) });
-    solo.receive(1, Message::Log(Request::Propose(proposal(1, 1))));
-    assert_eq!(solo.peer.log().last(), LogIndex(3));
+    let (down, transfer) = (Message::LinkDown(node(2)), Message::Transfer { to: node(2) });
+    for messages in [[down.clone(), transfer.clone()], [transfer, down]] {
+        let mut solo = leader(THREE, &[1]);
+        messages.into_iter().for_each(|message| _ = solo.receive(1, message));
+        solo.receive(1, Message::Log(Request::Propose(proposal(1, 1))));
+        assert_eq!(solo.peer.log().last(), LogIndex(3));
+    }
 }
 
 /// Thesis, 3.10: TimeoutNow starts an election immediately, without a pre-vote.
