@@ -102,7 +102,9 @@ impl World {
         if self.options.growth.is_some() {
             // The members change meanwhile, so only one disk is lost at a time.
             let is_intact = |(group, members): (GroupId, Configuration)| {
-                members.members().iter().all(|member| self.is_intact(member.home(), group))
+                // A group has two voters between the loss of a node and its successor.
+                (members.voters.len() > 2 || members.member_at(node).is_none())
+                    && members.members().iter().all(|member| self.is_intact(member.home(), group))
             };
             // A removed server is needed until the others have confirmed its removal (MEMBERSHIP-3).
             let members = self.trace.members();

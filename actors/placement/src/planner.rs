@@ -292,6 +292,10 @@ impl Planner<'_> {
             let from = leaving.clone().min_by_key(|node| view.is_live(*node));
             // A silent node goes first. A new Paxos voter raises the majority at once, and votes only after its copy.
             let is_silent = from.is_some_and(|from| !view.is_live(from));
+            if is_silent && !from.is_some_and(|from| view.is_absent(from) || view.is_lost(from)) {
+                // It may only be restarting, and then its replica still protects the group.
+                return None;
+            }
             if !is_silent && nodes.len() - leaving.count() < wanted {
                 // The emptiest node gets it, even if that takes until its present copy has ended.
                 let to = emptiest.iter().copied().find(|node| !nodes.contains(node))?;
