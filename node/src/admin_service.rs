@@ -295,13 +295,13 @@ impl AdminService {
                     "{member} is a member already, at {}; use `replace` to change its address",
                     peer_directory.address(*node)
                 )),
-                None => Ok(Change::Locate(*node, address.clone())),
+                None => Ok(now.locate(*node, address.clone())),
             },
             Manage::Replace(node, address) => match (now.member_at(*node), address) {
                 (None, _) => refused(format!("{node} is not a member: `add` it")),
                 // The group admits the node on its own request, without operator action.
                 (Some(_), None) => Err(Managed::AlreadySo(now.to_string())),
-                (Some(_), Some(address)) => Ok(Change::Locate(*node, address.clone())),
+                (Some(_), Some(address)) => Ok(now.locate(*node, address.clone())),
             },
         }
     }

@@ -102,7 +102,7 @@ pub enum Change {
         address: Address,
     },
     /// Sets a machine's address. A non-member is then expected to join from there, with any data
-    /// directory.
+    /// directory. See [`Configuration::locate`] for the generation in the id.
     Locate(NodeId, Address),
     /// Hands the cluster's nodes to the shardmaster's group, and expects these further machines. Requires
     /// [`FeatureLevel::GROWTH`](crate::FeatureLevel::GROWTH).
@@ -116,7 +116,7 @@ impl fmt::Display for Change {
             Change::Add(member) => write!(f, "add {member}"),
             Change::Remove(node) => write!(f, "remove {node}"),
             Change::Join { ticket, address } => write!(f, "join {ticket} at {address}"),
-            Change::Locate(node, address) => write!(f, "{node} is at {address}"),
+            Change::Locate(node, address) => write!(f, "{} is at {address}", node.home()),
             Change::Divide(_) => f.write_str("divide"),
         }
     }
@@ -231,6 +231,17 @@ impl Configuration {
         }
     }
 
+    /// Returns the change that gives a machine this address. It names the machine's next generation, so a copy that
+    /// arrives after a removal does not bring the machine back. Generation 0, as older versions send it, is never stale.
+    pub fn locate(&self, machine: NodeId, address: Address) -> Change {
+        Change::Locate(machine.in_life(self.last_life(machine).saturating_add(1)), address)
+    }
+
+    /// Whether a machine is a member, or is expected.
+    pub fn awaits(&self, machine: NodeId) -> bool {
+        self.member_at(machine).is_some() || self.is_expected(machine)
+    }
+
     /// Returns the configuration with a new address for a member or an expected machine.
     fn located(
         &self,
@@ -241,7 +252,7 @@ impl Configuration {
         let mut next = self.clone();
         let number = self.last_life(machine);
         let present = self.lives.get(&machine);
-        let is_known = self.member_at(machine).is_some() || self.is_expected(machine);
+        let is_known = self.awaits(machine);
         let incarnation = match (ticket, present) {
             (Some(ticket), _) => ticket,
             (None, Some(life)) if is_known => life.incarnation,
@@ -307,7 +318,13 @@ impl Configuration {
                     None => self.located(self.next_machine()?, Some(*ticket), address),
                 };
             }
-            Change::Locate(node, address) => return self.located(node.home(), None, address),
+            Change::Locate(node, address) => {
+                let is_stale = (1..=self.last_life(*node)).contains(&node.life());
+                return match is_stale && !self.awaits(*node) {
+                    true => Err(ChangeError::Impossible("it was removed meanwhile: add it again")),
+                    false => self.located(node.home(), None, address),
+                };
+            }
             Change::Divide(machines) => return self.divided(machines),
         };
         let mut next = Configuration { outgoing: BTreeSet::new(), ..self.clone() };
@@ -347,7 +364,7 @@ impl Configuration {
             }
             Change::Join { .. } | Change::Locate(..) | Change::Divide(_) => {}
             Change::Remove(_) => {
-                if self.member_at(machine).is_none() && !self.is_expected(machine) {
+                if !self.awaits(machine) {
                     return Err(ChangeError::AlreadySo);
                 }
                 if next.voters.is_empty() {
@@ -514,6 +531,21 @@ mod tests {
         let many =
             (0..EXPECTED_MAX as u64).fold(formed, |known, n| known.after(&join(n + 1, 1)).unwrap());
         assert!(matches!(many.after(&join(99, 1)), Err(ChangeError::Impossible(_))));
+    }
+
+    #[test]
+    fn a_delayed_request_to_add_a_machine_does_not_undo_its_removal() {
+        let formed = Configuration::of(nodes(&[1, 2, 3]));
+        let add = formed.locate(NodeId(4), at(1));
+        let expected = formed.after(&add).unwrap();
+        let joined = expected.after(&Change::Add(member(4, 7))).unwrap();
+        for before in [expected, joined] {
+            assert_eq!(before.after(&add), Err(ChangeError::AlreadySo));
+            let removed = before.after(&Change::Remove(NodeId(4))).unwrap();
+            assert!(matches!(removed.after(&add), Err(ChangeError::Impossible(_))));
+            let again = removed.after(&removed.locate(NodeId(4), at(1))).unwrap();
+            assert!(again.is_expected(NodeId(4)));
+        }
     }
 
     #[test]

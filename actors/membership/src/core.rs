@@ -194,7 +194,13 @@ impl<R: Clone, O> MembershipCore<R, O> {
         if self.state == MembershipState::Gone || others.is_empty() {
             return;
         }
-        let wants = self.is_joiner().then_some(self.last_generation);
+        let wants = self.is_joiner().then(|| match self.state {
+            // MEMBERSHIP-2. It repeats the request that gave it its name.
+            MembershipState::Named(node, _) | MembershipState::Member(node) => {
+                node.life().saturating_sub(1)
+            }
+            MembershipState::Blank | MembershipState::Gone => self.last_generation,
+        });
         let Some(intervals) = self.join_requests.attempt(wants.is_some()) else { return };
         let incarnation = self.config.me.incarnation;
         let join_request = Inbound::JoinRequest { incarnation, wants };
@@ -248,8 +254,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
                     let configuration = configuration.clone();
                     self.state = MembershipState::Named(node, configuration.clone());
                     out.send(Outbound::Record(node, configuration));
-                } else if configuration.member_at(me.node).is_none()
-                    && !configuration.is_expected(me.node)
+                } else if !configuration.awaits(me.node)
                     && configuration.division.is_none()
                     && !self.warned
                 {

@@ -31,6 +31,7 @@
 //! MEMBERSHIP-2. A directory that crashes before it saves its name gets the same name again, and no
 //!     other directory ever gets it. A join request names the generation that it replaces, as far
 //!     as it knows. So a delayed request from a directory that was lost too replaces no member.
+//!     A directory that has a name never asks for a later one.
 //! MEMBERSHIP-3. A member whose generation has ended is notified, and its node stops. This waits
 //!     until the removal is chosen and the configuration is no longer joint, since its vote may be
 //!     needed until then. A machine that is removed without a replacement also waits, as does its

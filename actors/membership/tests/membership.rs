@@ -305,6 +305,22 @@ fn a_machine_that_is_expected_is_taken_in_when_it_asks() {
     assert!(matches!(&outbound[..], [Outbound::Engine(..), Outbound::Peers(..)]), "{outbound:?}");
 }
 
+/// MEMBERSHIP-2. As a member it would be a voter that never runs.
+#[test]
+fn a_removed_directory_is_not_admitted_when_its_machine_is_added_again() {
+    let joined = formed().after(&join(7)).unwrap().after(&Change::Add(member(4, 7))).unwrap();
+    let removed = joined.after(&Change::Remove(NodeId(4))).unwrap();
+    let expecting = removed.after(&removed.locate(NodeId(4), address(4))).unwrap();
+    let mut old = membership(member(4, 7), MembershipState::Member(NodeId(4).in_life(1)));
+    step(&mut old, Membership::start);
+    // One report is no majority, so it does not stop yet.
+    assert!(receive(&mut old, 1, members_message(expecting.clone())).is_empty());
+    let outbound = step(&mut old, |old, out| old.on_timer(Timer::Again, out));
+    let [Outbound::Peers(_, join_request), ..] = &outbound[..] else { panic!("{outbound:?}") };
+    let outbound = receive(&mut knowing(1, &expecting), 4, join_request.clone());
+    assert!(matches!(&outbound[..], [Outbound::Peers(_, Message::Members { .. })]), "{outbound:?}");
+}
+
 /// MEMBERSHIP-5.
 #[test]
 fn an_operator_is_told_when_a_change_is_chosen_and_otherwise_that_it_is_not_known() {

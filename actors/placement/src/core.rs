@@ -165,7 +165,7 @@ impl Placer {
             };
             let is_news = match own.name {
                 Some(name) => members.last_life(me) > name.life(),
-                None => members.member_at(me).is_some() || members.is_expected(me),
+                None => members.awaits(me),
             };
             if is_news {
                 out.send(Outbound::Members(*group, from, members.clone()));
@@ -255,13 +255,13 @@ impl Placer {
         if plan.number == 0 {
             return;
         }
-        let awaits = |now: &Members| now.member_at(me).is_some() || now.is_expected(me);
         for (&group, own) in replicas {
             let is_elsewhere =
                 plan.groups.get(&group).is_some_and(|at| at.hosts().all(|node| node != me));
             // This plan may be one that the node replays after a restart. The group may count on its vote by now.
             let leaders = view.leader(group).and_then(|leader| view.replica(group, leader));
-            let is_unwanted = is_current && leaders.is_some_and(|leader| !awaits(&leader.members));
+            let is_unwanted =
+                is_current && leaders.is_some_and(|leader| !leader.members.awaits(me));
             if plan.has_dissolved(group) {
                 out.send(Outbound::Order(Order::Drop(group, own.stay)));
             } else if is_elsewhere && is_unwanted && own.name.is_none() {
@@ -270,7 +270,7 @@ impl Placer {
         }
         let own = plan.groups.iter().filter(|(_, at)| at.hosts().any(|node| node == me));
         for (&group, placement) in own.clone().filter(|(group, _)| !replicas.contains_key(group)) {
-            if view.furthest(group).is_none_or(|furthest| awaits(&furthest.members)) {
+            if view.furthest(group).is_none_or(|furthest| furthest.members.awaits(me)) {
                 out.send(Outbound::Order(Order::Add(group, placement.formation.clone())));
             }
         }

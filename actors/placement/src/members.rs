@@ -14,14 +14,13 @@ pub(crate) fn change(view: Overview<'_>, group: GroupId, me: NodeId) -> Option<C
     let placement = view.plan.groups.get(&group)?;
     // A node that still runs a former replica would be admitted under that replica's incarnation.
     let is_missing = |node: &NodeId| {
-        now.member_at(*node).is_none()
-            && !now.is_expected(*node)
+        !now.awaits(*node)
             && view.is_live(*node)
             && view.replica(group, *node).is_none_or(|replica| replica.name.is_none())
     };
     if let Some(node) = placement.hosts().find(is_missing) {
         // Only the shardmaster's group keeps addresses.
-        return Some(Change::Locate(node, Address::default()));
+        return Some(now.locate(node, Address::default()));
     }
     let expected = now.lives.keys().copied().filter(|node| now.is_expected(*node));
     let machines = now.members().into_iter().map(NodeId::home).chain(expected);

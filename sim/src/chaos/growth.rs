@@ -139,8 +139,7 @@ async fn divide(world: &World) {
 const LOOK: Duration = Duration::from_millis(200);
 
 async fn add(world: &World, node: NodeId, wipe: impl Fn(NodeId)) {
-    let is_known = |now: Configuration| now.member_at(node).is_some() || now.is_expected(node);
-    if is_known(cluster(world)) {
+    if cluster(world).awaits(node) {
         return;
     }
     let life = cluster(world).last_life(node);
@@ -152,8 +151,8 @@ async fn add(world: &World, node: NodeId, wipe: impl Fn(NodeId)) {
         wipe(node);
     }
     // It may join and be removed again between two looks.
-    while !is_known(cluster(world)) && cluster(world).last_life(node) == life {
-        request(world, MASTERS, &Change::Locate(node, Address::default()));
+    while !cluster(world).awaits(node) && cluster(world).last_life(node) == life {
+        request(world, MASTERS, &cluster(world).locate(node, Address::default()));
         tokio::time::sleep(LOOK).await;
     }
 }
