@@ -129,8 +129,8 @@ impl Client {
         &self.clerk
     }
 
-    /// Executes an operation and waits for its outcome. Retries after a full disk or a full store,
-    /// since those refusals have no effect.
+    /// Executes an operation and waits for its outcome. Retries after a full disk, a full store or
+    /// keys that were not lent in time, since those refusals have no effect.
     ///
     /// # Panics
     /// If the clerk crashes meanwhile.
@@ -138,7 +138,7 @@ impl Client {
         loop {
             let outcome = self.attempt(op.clone()).await;
             match outcome.expect("a clerk answers every operation, once") {
-                Outcome::Refused(Refusal::DiskFull)
+                Outcome::Refused(Refusal::DiskFull | Refusal::KeysUnavailable)
                 | Outcome::Done(Reply::Error(KvError::OutOfMemory)) => {
                     tokio::time::sleep(FULL_PAUSE).await;
                 }
@@ -304,7 +304,9 @@ impl Client {
                 Outcome::Done(Reply::Error(
                     KvError::OutOfMemory | KvError::FeatureLevel { .. },
                 )) => return None,
-                Outcome::Refused(Refusal::DiskFull) => tokio::time::sleep(FULL_PAUSE).await,
+                Outcome::Refused(Refusal::DiskFull | Refusal::KeysUnavailable) => {
+                    tokio::time::sleep(FULL_PAUSE).await
+                }
                 outcome => panic!("a named Append: {outcome:?}"),
             }
         }
