@@ -6,7 +6,10 @@
 //! ```
 
 use std::{
+    io,
+    panic::resume_unwind,
     sync::mpsc,
+    thread,
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -24,9 +27,9 @@ use crate::resources::{Resources, random};
 const SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 /// The minimum segment size, however small the log limit is.
 const SEGMENT_BYTES_MIN: u64 = 512;
-/// The `nice` increment of the files thread.
+/// The `nice` increment of the threads for files and for the debug endpoints.
 #[cfg(target_os = "linux")]
-const FILES_NICE: i32 = 5;
+const BACKGROUND_NICE: i32 = 5;
 /// Shorter segments are not filled with zeros.
 const ZERO_FILL_BYTES: u64 = 64 * 1024;
 
@@ -121,10 +124,21 @@ fn give_way() {
     #[cfg(target_os = "linux")]
     {
         use rustix::process::{getpriority_process, setpriority_process};
-        let nice = getpriority_process(None).map_or(0, |nice| nice + FILES_NICE);
+        let nice = getpriority_process(None).map_or(0, |nice| nice + BACKGROUND_NICE);
         // The priority is best effort.
         let _ = setpriority_process(None, nice.min(19));
     }
+}
+
+/// Runs `start` so that the threads which it starts give way. They inherit the priority of their creator.
+pub(crate) fn giving_way<T: Send>(start: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    thread::scope(|scope| {
+        let creator = thread::Builder::new().spawn_scoped(scope, || {
+            give_way();
+            start()
+        })?;
+        creator.join().unwrap_or_else(|panic| resume_unwind(panic))
+    })
 }
 
 fn files(

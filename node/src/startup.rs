@@ -7,12 +7,20 @@
 //!   LiveNode    other nodes and the debug endpoints reach them
 //! ```
 
-use std::{collections::BTreeSet, net::TcpListener, rc::Rc, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::TcpListener,
+    rc::Rc,
+    sync::{Arc, mpsc},
+    thread,
+    time::Duration,
+};
 
 use quorate_clerk::{Clerk, Config as ClerkConfig, Layout, Message as ToClerk, Servers};
 use quorate_cluster::{Faults, Inboxes};
 use quorate_dashboard::{
-    BackupOf, Exchange, GroupStatus, Measured, Message as ToMonitor, Monitor, NodeStatus, Sources,
+    BackupOf, Exchange, GroupStatus, Kill, Measured, Message as ToMonitor, Monitor, NodeStatus,
+    Sources,
 };
 use quorate_gateway::{
     AccessControl, Config as GatewayConfig, Counts, Gateway, Message as ToGateway, NodeInfo,
@@ -31,7 +39,7 @@ use crate::{
     config::{NodeConfig, Redirect},
     group::{Directories, Services},
     groups::{GROUP, SHARDS, first_groups, form, group_config, groups, masters},
-    host::{Host, wall_ms, wall_us},
+    host::{Host, giving_way, wall_ms, wall_us},
     hosting::{self, Hosted, Surroundings},
     links::{self, Links},
     log_windows,
@@ -353,7 +361,7 @@ impl<'a> Frontend<'a> {
             stages: stages.clone(),
             host: host_usage(resources),
         };
-        let name = wiring.name;
+        let (name, faults_allowed) = (wiring.name, resources.config.allow_fault_injection);
         let ask = replicas.ask(name);
         let sources = Sources {
             node: host.node.clone(),
@@ -362,7 +370,7 @@ impl<'a> Frontend<'a> {
             clients: ports.resp.local_addr().map_err(|error| error.to_string())?,
             wall_us,
             logs: log_windows::reader(host.node.clone()),
-            kill: resources.kill,
+            kill: resources.kill.filter(|_| faults_allowed).map(on_own_thread).transpose()?,
             journal: host.subscribers.clone(),
             measured,
             ask_status: Sender::from_fn(move |from, reply: Sender<NodeStatus>| {
@@ -383,14 +391,22 @@ impl<'a> Frontend<'a> {
             },
             faults: Faults::none(),
             full_disk: resources.full_disk.clone(),
-            faults_allowed: resources.config.allow_fault_injection,
+            faults_allowed,
             version: env!("CARGO_PKG_VERSION").to_string(),
             names: names(&resources.config),
             token: resources.config.debug_token.clone(),
         };
-        quorate_dashboard::spawn_thread(duplicate(&ports.debug)?, sources)
+        let listener = duplicate(&ports.debug)?;
+        giving_way(|| quorate_dashboard::spawn_thread(listener, sources))
             .map_err(|error| error.to_string())
     }
+}
+
+/// Gives `kill` a thread of normal priority, since the restarted process inherits that of the calling thread.
+fn on_own_thread(kill: fn(Kill)) -> Result<mpsc::Sender<Kill>, String> {
+    let (orders, received) = mpsc::channel();
+    let thread = thread::Builder::new().spawn(move || received.into_iter().for_each(kill));
+    thread.map(|_| orders).map_err(|error| error.to_string())
 }
 
 impl LiveNode<'_> {

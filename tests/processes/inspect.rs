@@ -241,6 +241,31 @@ fn a_reader_that_gets_too_little_is_told_how_much_it_lost() {
     wait_until("a stream that was closed makes room", || Stream::open(via, "").ok());
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn the_debug_endpoints_give_way_but_a_node_that_they_restart_does_not() {
+    let cluster = Cluster::started(1);
+    // The `nice` value of each thread, by name.
+    let threads = || -> Option<Vec<(String, i32)>> {
+        let tasks = fs::read_dir(format!("/proc/{}/task", cluster.pid(0))).ok()?;
+        let thread = |task: fs::DirEntry| {
+            let stat = fs::read_to_string(task.path().join("stat")).ok()?;
+            let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
+            Some((name.to_string(), fields.split_whitespace().nth(16)?.parse().ok()?))
+        };
+        Some(tasks.flatten().filter_map(thread).collect())
+    };
+    let debug = |threads: &[(String, i32)]| {
+        threads.iter().find(|(name, _)| name == "n1-debug").map(|(_, nice)| *nice)
+    };
+    let before = threads().unwrap();
+    let normal = before[0].1;
+    assert_eq!(debug(&before), Some((normal + 5).min(19)));
+    inject(cluster.debug(0), "kill?node=1&ms=60000");
+    let after = wait_until("the process is down", || threads().filter(|all| debug(all).is_none()));
+    assert_eq!(after[0].1, normal);
+}
+
 #[test]
 fn bad_requests_are_refused_with_advice() {
     let mut cluster = Cluster::new(2);

@@ -1,6 +1,12 @@
 //! The endpoints' data sources and request limits.
 
-use std::{collections::BTreeMap, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    pin::Pin,
+    sync::{Arc, mpsc},
+    time::Duration,
+};
 
 use quorate_cluster::{ClusterHandle, Faults};
 use quorate_persistence::{FullDiskSwitch, JournalSubscribers};
@@ -54,7 +60,7 @@ pub struct Sources {
     /// Reads the replicas' logs.
     pub logs: ReadLogs,
     /// Ends the process and starts it again, if the program can do that.
-    pub kill: Option<fn(Kill)>,
+    pub kill: Option<mpsc::Sender<Kill>>,
     /// The journal's counters.
     pub journal: JournalSubscribers,
     /// Request and host metrics.

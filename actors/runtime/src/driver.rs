@@ -78,7 +78,7 @@ impl<C: Core<Outbound: 'static> + 'static> Driver<C> {
         self.out.now = ctx.uptime();
         self.out.is_syncing = self.durable < self.appended;
         step(&mut self.core, &mut self.out);
-        trace::amend(|traced| traced.state = self.core.summary());
+        trace::describe_core(|| self.core.summary());
         self.core.invariants();
         ctx.last_moment();
         let out = &mut self.out;

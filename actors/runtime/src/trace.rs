@@ -2,6 +2,8 @@
 //!
 //! A message carries the id of the step that sent it. A message between nodes carries nothing extra: sender and
 //! receiver both record a fingerprint of its bytes. While the tracer is off, a step reads one flag.
+//!
+//! Most of a traced step's cost is the text of its message and core. So a reader limits how many steps are described.
 
 use std::{
     cell::{Cell, RefCell},
@@ -45,7 +47,7 @@ pub struct Event {
     pub from: Option<Name>,
     /// The kind of message or note.
     pub kind: &'static str,
-    /// The message or note as people read it.
+    /// The message or note as people read it; empty if the step is not described.
     pub text: String,
     /// When it began, since the tracer was created.
     pub at: Duration,
@@ -57,7 +59,7 @@ pub struct Event {
     pub cause: Cause,
     /// The receiver, kind and fingerprint of each message to another node.
     pub sent: Vec<(Name, &'static str, u32)>,
-    /// The actor's core after the step; empty if the core took no step.
+    /// The actor's core after the step; empty if the core took no step, or the step is not described.
     pub state: String,
     /// The client connection that it is about, if only one.
     pub client: Option<u64>,
@@ -117,7 +119,7 @@ impl Event {
             actor: self.actor.map(|name| name.to_string()),
             from: self.from.map(|name| name.to_string()),
             kind: self.kind.into(),
-            text: self.text.clone(),
+            text: if self.text.is_empty() { self.kind.into() } else { self.text.clone() },
             at_us: epoch_us + self.at.as_micros() as u64,
             wait_us: self.wait.as_micros() as u64,
             run_us: self.run.as_micros() as u64,
@@ -147,6 +149,15 @@ pub(crate) fn amend(change: impl FnOnce(&mut Event)) {
     if cause() != Cause::Unknown {
         STEP.with_borrow_mut(|step| step.as_mut().map(change));
     }
+}
+
+/// Adds the state of its core to the present step, if it is described.
+pub(crate) fn describe_core(summary: impl FnOnce() -> String) {
+    amend(|step| {
+        if !step.text.is_empty() {
+            step.state = summary();
+        }
+    });
 }
 
 /// Identifies a message between two nodes. Its ends hold the numbers that tell it from others.
@@ -193,13 +204,14 @@ pub struct Tracer {
     is_on: AtomicBool,
     is_bounded: bool,
     last_id: AtomicU64,
+    last_described_id: AtomicU64,
     recorded: Mutex<Recorded>,
 }
 
 impl Tracer {
-    /// Creates a tracer that is off, and that never keeps more than a bounded number of events.
+    /// Creates a tracer that is off, keeps a bounded number of events, and describes steps only on request.
     pub(crate) fn bounded() -> Self {
-        Tracer { is_bounded: true, ..Tracer::unbounded() }
+        Tracer { is_bounded: true, last_described_id: AtomicU64::new(0), ..Tracer::unbounded() }
     }
 
     /// Creates a tracer that is off, and that keeps every event in full.
@@ -209,6 +221,7 @@ impl Tracer {
             is_on: AtomicBool::new(false),
             is_bounded: false,
             last_id: AtomicU64::new(0),
+            last_described_id: AtomicU64::new(u64::MAX),
             recorded: Mutex::default(),
         }
     }
@@ -221,6 +234,11 @@ impl Tracer {
     /// Starts or stops recording.
     pub fn switch(&self, is_on: bool) {
         self.is_on.store(is_on, Relaxed);
+    }
+
+    /// Describes at least the steps among the next `events`. Notes always have their text.
+    pub fn describe_next(&self, events: u64) {
+        self.last_described_id.fetch_max(self.last_id.load(Relaxed) + events, Relaxed);
     }
 
     /// The time since it was created.
@@ -257,7 +275,9 @@ impl Tracer {
     /// Begins a step on this thread. Call it only while the tracer is on.
     pub(crate) fn begin(&self, event: Event, text: &dyn fmt::Display, now: Instant) {
         let (id, at) = (self.next_id(), now.saturating_duration_since(self.base));
-        STEP.set(Some(Event { id, at, text: self.text(text), ..event }));
+        let is_described = id <= self.last_described_id.load(Relaxed);
+        let text = if is_described { self.text(text) } else { String::new() };
+        STEP.set(Some(Event { id, at, text, ..event }));
         CAUSE.set(Cause::Step(id));
     }
 

@@ -224,11 +224,15 @@ impl Cluster {
         self.start_by(i, program);
     }
 
+    /// The id of a node's process.
+    pub fn pid(&self, i: usize) -> u32 {
+        self.running[i].as_ref().expect("the node runs").child.id()
+    }
+
     /// Suspends or resumes a node's process.
     pub fn freeze(&self, i: usize, is_frozen: bool) {
-        let node = self.running[i].as_ref().expect("the node runs");
         let signal = if is_frozen { "-STOP" } else { "-CONT" };
-        let status = Command::new("kill").args([signal, &node.child.id().to_string()]).status();
+        let status = Command::new("kill").args([signal, &self.pid(i).to_string()]).status();
         assert!(status.expect("kill is there").success());
     }
 

@@ -93,7 +93,7 @@ async fn strike(state: SharedState, fault: Fault) {
             sleep(time.min(LASTS_MAX)).await;
             node.gate().open();
         }
-        (Fault::Kill(order), Some(kill)) => kill(order),
+        (Fault::Kill(order), Some(kill)) => _ = kill.send(order),
         (Fault::Kill(_) | Fault::Cut(_) | Fault::Heal(_), _) => {}
     }
 }

@@ -12,6 +12,8 @@ use tokio::time::Instant;
 const EVENTS_MAX: usize = 1 << 14;
 /// The tracer stops when nobody has read for this long.
 const UNREAD: Duration = Duration::from_secs(3);
+/// A node describes at least this many events after each query, since a filter may admit few of them.
+const DESCRIBED_MIN: usize = 512;
 /// An excerpt reaches this far beyond its command, for the slower replicas and for clocks that differ.
 const MARGIN_US: u64 = 2000;
 
@@ -119,6 +121,7 @@ impl TraceLog {
     }
 
     pub(super) fn read(&mut self, query: &TraceQuery) -> TracePart {
+        self.tracer.describe_next(query.events_max.max(DESCRIBED_MIN) as u64);
         self.tracer.switch(true);
         self.read_at = Instant::now();
         self.collect();

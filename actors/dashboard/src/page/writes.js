@@ -9,6 +9,8 @@ import { count, time } from "./words.js";
 const BATCHES_KEPT = 8;
 const SLOW_KEPT = 6;
 const MESSAGES_SHOWN = 40;
+// Under load a write stays for this long, so that it can be read.
+const WRITE_STAYS_MS = 3000;
 
 let source = null;
 let batches = [];
@@ -20,6 +22,7 @@ let newest = null;
 let slow = [];
 /** What the diagram shows: such a command, or batches without one. */
 let shown = null;
+let shownAt = 0;
 
 export function setContext(clients, cut) {
   context = { clients, cut };
@@ -47,7 +50,7 @@ function onBatch(batch) {
 const describe = ({ text, actor, wait_us }) => `${text.toUpperCase()} at ${nodeOf(actor)}, ${time(wait_us)}`;
 
 function show(what) {
-  shown = what;
+  [shown, shownAt] = [what, performance.now()];
   const { answer, batches, cut } = what;
   const trace = new Trace(batches.flatMap(({ events }) => events));
   const isWhole = batches.every(({ lost }) => lost === 0);
@@ -79,6 +82,7 @@ export function refresh() {
   }
   if (isPaused) return;
   if (byId("scope").value === "all") return show({ batches, cut: context.cut });
+  if (shown?.answer && batches.at(-1)?.lost > 0 && performance.now() - shownAt < WRITE_STAYS_MS) return;
   if (newest) return newest === shown || show(newest);
   byId("diagram").replaceChildren();
   setText(byId("followed"), `No write has come yet. Try: redis-cli -p ${context.clients.split(":").at(-1)} set colour green`);

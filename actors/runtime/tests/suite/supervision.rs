@@ -211,6 +211,21 @@ fn the_trace_has_each_step_with_its_cause_while_it_is_on() {
 }
 
 #[test]
+fn the_trace_describes_as_many_steps_as_its_most_demanding_reader_wants() {
+    with_runtime(async |node, mailbox, _, _| {
+        node.tracer().switch(true);
+        node.tracer().describe_next(2);
+        node.tracer().describe_next(1);
+        (0..3).for_each(|_| mailbox.send(name(), Command::Add(1)));
+        settle().await;
+        let steps = node.tracer().events();
+        let described: Vec<_> = steps.iter().map(|step| !step.text.is_empty()).collect();
+        assert_eq!(described, [true, true, false]);
+        assert_eq!(steps[2].view(0).text, "Add", "a reader gets the kind instead");
+    });
+}
+
+#[test]
 fn a_trace_that_nobody_takes_is_bounded() {
     with_runtime(async |node, mailbox, _, _| {
         node.tracer().switch(true);
