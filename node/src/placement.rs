@@ -277,6 +277,7 @@ fn shards(answers: Answers<OfStore>) -> Option<ShardsReport> {
         moving: view.moving.len() as u32,
         sizes: sizes.collect(),
         partners: holdings.partners.clone(),
+        may_borrow: holdings.may_borrow,
         large_keys: view
             .moving
             .iter()

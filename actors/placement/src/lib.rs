@@ -22,6 +22,8 @@
 //!     enough nodes remain for all replicas.
 //! PLACEMENT-5. A data directory founds a group at most once. Each later stay in the group has another incarnation, so
 //!     it never votes under a name whose promises it has deleted. The node's `replicas` file counts the stays.
+//! PLACEMENT-6. A new group gets shards only when it may borrow keys. Until then, a script that touches a key of another
+//!     shard would fail halfway.
 
 #[cfg(feature = "actor")]
 mod actor;

@@ -120,6 +120,8 @@ pub struct ShardsReport {
     pub partners: BTreeSet<GroupId>,
     /// The keys that hold up a move because they are large and keep changing, described for people.
     pub large_keys: Vec<String>,
+    /// Whether the group knows that it may borrow keys.
+    pub may_borrow: bool,
 }
 
 /// The bytes or the load of a shard.

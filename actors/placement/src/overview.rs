@@ -132,6 +132,12 @@ impl<'a> Overview<'a> {
         shards.is_some_and(|own| own.configuration == self.configuration.number && own.moving == 0)
     }
 
+    /// Whether a new group can take shards (PLACEMENT-6).
+    pub(crate) fn is_formed(self, group: GroupId) -> bool {
+        let shards = self.furthest(group).and_then(|furthest| furthest.shards.as_ref());
+        shards.is_some_and(|own| own.may_borrow) && self.has_adopted(group) && self.is_placed(group)
+    }
+
     /// Whether every shard is where the newest configuration says, and all groups know it.
     pub(crate) fn have_all_adopted(self) -> bool {
         let mut groups = self.plan.groups.iter();

@@ -174,7 +174,7 @@ impl Planner<'_> {
         let delete =
             |group: GroupId, text| self.step(text, |plan, _| _ = plan.groups.remove(&group));
         view.plan.groups.iter().find_map(|(&group, placement)| match placement.stage {
-            Stage::Forming if view.has_adopted(group) && view.is_placed(group) => {
+            Stage::Forming if view.is_formed(group) => {
                 Some(self.change_group(group, format!("{group} is ready"), |at| {
                     at.stage = Stage::Serving
                 }))

@@ -24,6 +24,8 @@ struct Cluster {
     down: BTreeSet<NodeId>,
     /// The nodes that have given up on those that are down.
     impatient: BTreeSet<NodeId>,
+    /// The groups that do not know yet that they may borrow keys.
+    unable: BTreeSet<GroupId>,
     /// The bytes of each hash slot.
     bytes: fn(u16) -> u64,
     nodes: BTreeMap<NodeId, Heard>,
@@ -36,10 +38,10 @@ fn nodes(numbers: impl IntoIterator<Item = u32>) -> Vec<NodeId> {
 impl Cluster {
     /// Three nodes that have divided their store, and were joined by others.
     fn of(count: u32, bytes: fn(u16) -> u64) -> Cluster {
-        let (plan, configuration, down, impatient, heard) = Default::default();
+        let (plan, configuration, down, impatient, unable, heard) = Default::default();
         let members = Members::of(nodes(1..=count));
         let mut cluster =
-            Cluster { plan, configuration, members, down, impatient, bytes, nodes: heard };
+            Cluster { plan, configuration, members, down, impatient, unable, bytes, nodes: heard };
         cluster.settle();
         cluster
     }
@@ -69,6 +71,7 @@ impl Cluster {
                 let shards = ShardsReport {
                     configuration: self.configuration.number,
                     sizes,
+                    may_borrow: !self.unable.contains(group),
                     ..ShardsReport::default()
                 };
                 (
@@ -204,6 +207,17 @@ fn a_pause_begins_no_move() {
     let before = cluster.plan.clone();
     cluster.settle();
     assert_eq!(cluster.plan, before);
+}
+
+/// PLACEMENT-6.
+#[test]
+fn a_new_group_gets_no_shard_before_it_may_borrow() {
+    let mut cluster = Cluster::of(4, |_| 1000);
+    cluster.members.voters.insert(NodeId(5));
+    cluster.unable.insert(GroupId(5));
+    assert_eq!(cluster.settle(), 0);
+    cluster.unable.clear();
+    assert!(cluster.settle() > 0);
 }
 
 /// PLACEMENT-2.

@@ -22,6 +22,8 @@ pub struct Holdings {
     pub shards: Vec<(ShardId, u64, u64)>,
     /// The groups that loans still concern. This group is among them while it has lent or deferred anything.
     pub partners: BTreeSet<GroupId>,
+    /// Whether the group knows that it may borrow keys.
+    pub may_borrow: bool,
 }
 
 impl Machine {
@@ -71,7 +73,8 @@ impl Machine {
             (shard, bytes, most)
         };
         let shards = table.served().map(size).collect();
-        Holdings { shards, partners: self.loans.partners(table.group) }
+        let (partners, may_borrow) = (self.loans.partners(table.group), self.loans.is_enabled());
+        Holdings { shards, partners, may_borrow }
     }
 }
 
