@@ -13,7 +13,7 @@ use std::{
 use quorate_node::config::NodeConfig;
 use quorate_protocol::FeatureLevel;
 
-use crate::common::{Cluster, free_address};
+use crate::common::{Cluster, REQUEST_DEADLINE_MS, free_address};
 
 /// Copies a directory recursively.
 fn copy(from: &Path, to: &Path) {
@@ -42,7 +42,7 @@ fn store(release: &Path, name: &str) -> Cluster {
         let config = NodeConfig::of_toml(&text).expect("a configuration of a release is read");
         let data = dir.path().join(format!("n{node}"));
         copy(&home.join("data"), &data);
-        NodeConfig { dir: data, ..config }
+        NodeConfig { dir: data, request_deadline_ms: REQUEST_DEADLINE_MS, ..config }
     };
     let mut configs: Vec<NodeConfig> = (1..=3).map(read).collect();
     for at in 0..configs.len() {

@@ -151,7 +151,11 @@ pub fn client(load: Arc<Load>, id: u64, nodes: Vec<SocketAddr>, seed: u64, keys:
             }
             Err(error) if certainly_not(&error) => {
                 let code = error.code().unwrap_or_default().to_string();
-                *load.refused.lock().unwrap().entry(code).or_default() += 1;
+                let first = || {
+                    println!("the first refusal of its kind, at {} ms: {error}", at / 1000);
+                    0
+                };
+                *load.refused.lock().unwrap().entry(code).or_insert_with(first) += 1;
                 pause(5);
                 continue;
             }

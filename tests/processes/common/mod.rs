@@ -41,6 +41,8 @@ pub fn on_each_engine(test: impl Fn(Engine) + Copy + Send) {
 
 /// The timeout for expected events. It is generous because the machine may be busy.
 pub const PATIENCE: Duration = Duration::from_secs(60);
+/// The deadline of commands in tests. Tests run side by side, so a node may get little of the CPU.
+pub const REQUEST_DEADLINE_MS: u64 = 10_000;
 
 #[expect(clippy::disallowed_methods, reason = "real processes live in real time")]
 pub fn now() -> Instant {
@@ -141,7 +143,7 @@ impl Cluster {
             reads: Reads::Barrier,
             log_bytes_max: 256 * 1024,
             clients_max: 1000,
-            request_deadline_ms: 10_000,
+            request_deadline_ms: REQUEST_DEADLINE_MS,
             login_deadline_ms: 60_000,
             group_threads: 0,
             feature_level_max: None,
