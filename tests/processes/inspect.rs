@@ -262,7 +262,9 @@ fn the_debug_endpoints_give_way_but_a_node_that_they_restart_does_not() {
     let normal = before[0].1;
     assert_eq!(debug(&before), Some((normal + 5).min(19)));
     inject(cluster.debug(0), "kill?node=1&ms=60000");
-    let after = wait_until("the process is down", || threads().filter(|all| debug(all).is_none()));
+    // While the process is replaced, no thread may be readable.
+    let is_down = |all: &Vec<_>| !all.is_empty() && debug(all).is_none();
+    let after = wait_until("the process is down", || threads().filter(is_down));
     assert_eq!(after[0].1, normal);
 }
 
