@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 /// | 12 | 33573d9 | `Loans` between kvservers; the operation `Fetch`, and the errors of loans |
 /// | 13 | 44caa65 | `Report` between placement actors; `Listening` and `Relayed` between gateways; the plan; copies of served shards |
 /// | 14 | d58e55a | `Query` and `Reply` between debug endpoints |
+/// | 15 | COMMIT5 | the operations of feature level 5; memory in the placement's reports |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -29,7 +30,7 @@ impl Protocol {
     /// The oldest protocol that this build supports.
     pub const OLDEST: Protocol = Protocol(6);
     /// The newest protocol that this build supports. Increase it for every new message or field.
-    pub const NEWEST: Protocol = Protocol(14);
+    pub const NEWEST: Protocol = Protocol(15);
     /// The first protocol that relays published messages between nodes.
     pub const MESSAGES: Protocol = Protocol(9);
     /// The first protocol in which nodes report changes to users.
@@ -42,6 +43,8 @@ impl Protocol {
     pub const GROWTH: Protocol = Protocol(13);
     /// The first protocol in which the debug endpoints of nodes ask each other.
     pub const INSPECTION: Protocol = Protocol(14);
+    /// The first protocol that carries the operations of [`FeatureLevel::ONE_STORE`].
+    pub const ONE_STORE: Protocol = Protocol(15);
 }
 
 impl fmt::Display for Protocol {
@@ -62,6 +65,7 @@ impl fmt::Display for Protocol {
 /// | 2 | 1281da0 | commands encoded by number; fixes to commands that differed from Redis; scripts have the same permissions as in Redis |
 /// | 3 | 33573d9 | operations on keys of several shards and groups |
 /// | 4 | 44caa65 | a store is divided, its groups change, and its shards move while it serves |
+/// | 5 | COMMIT5 | groups share a node's memory by need; one step swaps a replica; users, functions and settings change once |
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -72,9 +76,11 @@ impl FeatureLevel {
     /// The level of a new group.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// The highest level that this build supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(4);
+    pub const NEWEST: FeatureLevel = FeatureLevel(5);
     /// The first level at which a store is divided, and its groups change, while it serves.
     pub const GROWTH: FeatureLevel = FeatureLevel(4);
+    /// The first level at which the groups of a store share its memory limit, users, functions and settings.
+    pub const ONE_STORE: FeatureLevel = FeatureLevel(5);
 
     /// Whether this is the level of a new group, which is never serialized.
     pub fn is_first(&self) -> bool {
