@@ -126,6 +126,11 @@ fn every_release_opens_divided() {
     every_release_opens("divided");
 }
 
+#[test]
+fn every_release_opens_grown() {
+    every_release_opens("grown");
+}
+
 /// A cluster that is held at the first feature level has only strings, and `TYPE` says so.
 #[test]
 fn types_are_told_at_the_first_feature_level() {

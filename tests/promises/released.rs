@@ -56,6 +56,7 @@ forms! {
     "kvserver::Message": quorate_kvserver::Message,
     "learner::Message": quorate_learner::Message,
     "mover::Message": quorate_migrator::Message,
+    "placement::Message": quorate_placement::Message,
     "proposer::Message": quorate_proposer::Message,
     "raft::Message": quorate_raft::Message,
     "shardmaster::Message": quorate_shardmaster::Message,

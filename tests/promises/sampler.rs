@@ -20,6 +20,9 @@ const FRUITLESS_TURNS_MAX: usize = 4;
 /// Lists are empty at this nesting depth, so that recursive types terminate.
 const LISTS_MAX: usize = 3;
 
+/// The variant that holds a command by its number.
+const NUMBERED: &str = "Do";
+
 /// A sample and the name of its outermost variant.
 pub(crate) struct Sample<T> {
     pub(crate) variant: String,
@@ -32,9 +35,17 @@ pub(crate) fn samples<T: DeserializeOwned>() -> Vec<Sample<T>> {
     let (mut sampler, mut found, mut fruitless) = (Sampler::default(), vec![], 0);
     while fruitless < FRUITLESS_TURNS_MAX * sampler.outermost_variants().max(1) {
         let known = sampler.seen.len();
-        sampler.outermost = None;
+        (sampler.outermost, sampler.is_numbered) = (None, false);
         sampler.full = found.len() % 2 == 0;
-        let value = T::deserialize(&mut sampler).expect("every value of its type is taken");
+        let value = match T::deserialize(&mut sampler) {
+            Ok(value) => value,
+            // Numbered commands check their content. The logs in the stores of a release hold them.
+            Err(_) if sampler.is_numbered => {
+                (sampler.lists, fruitless) = (0, fruitless + 1);
+                continue;
+            }
+            Err(error) => panic!("no sample: {error}"),
+        };
         let variant = sampler.outermost.take().unwrap_or_default();
         found.push(Sample { variant, value });
         fruitless = if sampler.seen.len() > known { 0 } else { fruitless + 1 };
@@ -52,6 +63,8 @@ struct Sampler {
     /// The current list nesting depth.
     lists: usize,
     number: u64,
+    /// Whether the sample holds a command that is encoded by its number.
+    is_numbered: bool,
 }
 
 impl Sampler {
@@ -80,6 +93,7 @@ impl Sampler {
         let chosen = *chosen.expect("an enum that is decoded has variants");
         let times = self.seen.entry((within, name, chosen)).or_default();
         *times += 1;
+        self.is_numbered |= chosen == NUMBERED;
         if self.outermost.is_none() {
             self.outermost = Some(chosen.to_string());
             self.full = *times % 2 == 1;

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Makes the data directories of a release: three nodes on each engine, and a divided store, with keys in
+# Makes the data directories of a release: three nodes on each engine, a sharded store, and one that the
+# placement has spread over three groups (from feature level 4). Each has keys in
 # checkpoints and in the log behind them. `tests/processes/released.rs` opens them. The lines of `writes` come last,
 # so that a newer version has to apply them again, and `answers` is what the release says to the lines of `reads`.
 #
@@ -22,11 +23,17 @@ store() {
   done
   port=$(grep -o '"resp":"[^"]*"' "$dir.out" | head -1 | grep -o '[0-9]*"$' | tr -d '"')
   for ((i = 0; i < 400; i++)); do echo "SET key:$i \"value $i of $name\""; done | redis-cli -p "$port" >/dev/null
+  if [[ $name == grown ]]; then
+    "$binary" shards divide --node "127.0.0.1:$port" >/dev/null
+    "$binary" shards set groups 3 --node "127.0.0.1:$port" >/dev/null
+    "$binary" shards status --wait --node "127.0.0.1:$port" >/dev/null
+  fi
   for ((i = 0; i < 400; i += 7)); do echo "APPEND key:$i \" and more\""; done | redis-cli -p "$port" >/dev/null
   for ((i = 0; i < 400; i += 10)); do echo "DEL key:$i"; done | redis-cli -p "$port" >/dev/null
   for ((i = 0; i < 42; i++)); do echo "INCR counter"; done | redis-cli -p "$port" >/dev/null
   redis-cli -p "$port" <"$here/writes" >"$dir.out"
-  if grep -n '^(error)\|^ERR\|^WRONGTYPE\|^INDETERMINATE' "$dir.out"; then exit 1; fi
+  # The writes to `former-*` get WRONGTYPE from feature level 2.
+  if grep -n '^(error)\|^ERR\|^INDETERMINATE' "$dir.out"; then exit 1; fi
   exec 3<>"/dev/tcp/127.0.0.1/$port"
   cat "$here/reads" >&3
   cat <&3 >"$dir.answers"
@@ -47,3 +54,4 @@ store() {
 store paxos --engine paxos
 store raft --engine raft
 store divided --groups 2 --shards 8
+store grown --engine paxos
