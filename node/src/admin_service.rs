@@ -200,6 +200,9 @@ impl AdminService {
                 "without {node} no majority of the nodes would answer. Start the others first, or remove them instead"
             )));
         }
+        if let Some(why) = progress.shortage_without(node) {
+            return Err(Managed::Refused(why));
+        }
         match self.administer(Command::Set(Setting::Leave(node))).await {
             Some(Outcome::Done(Reply::Done { .. })) => {}
             Some(Outcome::Done(Reply::Refused(why))) => {

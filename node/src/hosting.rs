@@ -202,7 +202,7 @@ impl Hosting {
         self.save().await;
         tracing::info!("the store is divided, and places its groups by itself");
         self.around.divided.send(self.name(), division.clone());
-        self.hosted.replicas.divide(division.clone());
+        self.hosted.replicas.divide(division.clone(), self.name());
         if is_new {
             self.take(MASTERS).and_then(|replica| self.begin(replica))?;
         }

@@ -13,7 +13,7 @@ use quorate_membership::{
 };
 use quorate_persistence::{Disk, read_atomic};
 use quorate_protocol::{
-    Configuration, GroupId, Member, Name, NodeId, Role,
+    Configuration, FeatureLevel, GroupId, Member, Name, NodeId, Role,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_runtime::{Inbox, Mailbox, PendingActor, Sender};
@@ -42,6 +42,8 @@ struct State {
     replica: Option<Replica>,
     configuration: Option<Configuration>,
     up: BTreeSet<NodeId>,
+    /// Whether the placement decides about the group.
+    is_placed: bool,
 }
 
 /// A read-only view of the membership in one group.
@@ -111,6 +113,15 @@ impl GroupReplica {
         })
     }
 
+    /// Returns a sender that hands the group to the placement, with a level that all nodes support.
+    pub(crate) fn placer(&self) -> Sender<FeatureLevel> {
+        let (to, shared) = (self.membership.clone(), self.shared.clone());
+        Sender::from_fn(move |from, level| {
+            shared.lock().is_placed = true;
+            to.send(from, ToMembership::Placed(level));
+        })
+    }
+
     /// The inbox of the membership actor, for messages from other nodes.
     pub fn inbox(&self) -> (Name, Arc<dyn Inbox>) {
         (self.membership.name(), self.membership.inbox())
@@ -149,7 +160,13 @@ impl GroupReplica {
             },
         };
         let up = BTreeSet::new();
-        let shared = State { membership: member_state, replica: None, configuration: None, up };
+        let shared = State {
+            membership: member_state,
+            replica: None,
+            configuration: None,
+            up,
+            is_placed: false,
+        };
         let shared = Shared(Arc::new(Mutex::new(shared)));
         let pending =
             PendingActor::<MembershipActor>::new(&services.node, config.name(Role::Membership));
@@ -177,6 +194,7 @@ impl GroupReplica {
             let membership = Membership::new(config, state.membership.clone()).at_least(level_min);
             let (replica, configuration) = (state.replica.clone(), state.configuration.clone());
             let membership = membership.knowing(replica, configuration, state.up.clone());
+            let membership = if state.is_placed { membership.placed() } else { membership };
             MembershipActor::new(membership, wiring.clone())
         });
         let (to, known) = (membership.clone(), shared.clone());

@@ -6,11 +6,11 @@ use std::{
 };
 
 use quorate_clerk::{CallOutcomes, Clerk, Message as ToClerk};
-use quorate_kvserver::{Command as ToStore, Reply as OfStore};
+use quorate_kvserver::{Command as ToStore, MemoryUse, Neighbours, Reply as OfStore};
 use quorate_membership::Message as ToMembership;
 use quorate_placement::{
-    Config, Message, Order, Outbound, PlacementActor, Placer, ReplicaReport, ShardsReport, Size,
-    Survey,
+    Config, MemoryReport, Message, Order, Outbound, PlacementActor, Placer, ReplicaReport,
+    ShardsReport, Size, Survey,
 };
 use quorate_protocol::{GroupId, Name, Role};
 use quorate_rsm::{
@@ -47,6 +47,7 @@ struct Wiring {
     orders: Sender<Order>,
     surveys: UnboundedSender<BTreeSet<GroupId>>,
     revisions: UnboundedSender<(Command, String)>,
+    shares: UnboundedSender<(GroupId, ToStore)>,
 }
 
 /// Starts the placement actor, and the tasks that ask the replicas on its behalf.
@@ -60,6 +61,7 @@ pub(crate) fn start(
     let pending = PendingActor::<PlacementActor<Wiring>>::new(&services.node, name);
     let mailbox = pending.mailbox();
     let ((surveys, asked), (revisions, proposed)) = (unbounded_channel(), unbounded_channel());
+    let (shares, told) = unbounded_channel();
     let peers = Peers::new(mailbox.clone(), services.transport.clone());
     let wiring = Wiring {
         services: services.clone(),
@@ -68,10 +70,15 @@ pub(crate) fn start(
         orders,
         surveys,
         revisions,
+        shares,
     };
     let surveying = survey_all(services.clone(), replicas.clone(), mailbox.clone(), asked);
     replicas.own(actix_rt::spawn(surveying).abort_handle());
-    let revising = revise_all(replicas.clone(), name, services.node.wall_ms(), proposed);
+    // A command counts once by its number, or is repeated until it shows. So a reused client id does no harm.
+    let client_id = services.node.wall_ms() << 16 | u64::from(config.me.0);
+    let sharing = share_all(replicas.clone(), name, client_id, told);
+    replicas.own(actix_rt::spawn(sharing).abort_handle());
+    let revising = revise_all(replicas.clone(), name, client_id, proposed);
     replicas.own(actix_rt::spawn(revising).abort_handle());
     replicas.own(pending.spawn(move |_| {
         PlacementActor::new(Placer::new(config.clone(), wiring.replicas.division()), wiring.clone())
@@ -113,6 +120,11 @@ impl Effects<Placer> for Wiring {
             // The receivers are gone only during shutdown.
             Outbound::Survey(lagging) => _ = self.surveys.send(lagging),
             Outbound::Revise(command, text) => _ = self.revisions.send((command, text)),
+            Outbound::Share { group, number, neighbours: (bytes, pinned) } => {
+                let neighbours = Neighbours::new(bytes, pinned);
+                _ = self.shares.send((group, ToStore::Share { number, neighbours }));
+            }
+            Outbound::Raise(group, level) => self.replicas.raise(group, level, me),
             Outbound::Order(order) => self.orders.send(me, order),
             Outbound::Engine(group, request) => {
                 if let Some(engine) = self.replicas.engine(group) {
@@ -146,14 +158,34 @@ fn submit<M: StateMachine>(
     rsm.send(me, ToRsm::Submit(Submit { requests, placing, reply }));
 }
 
-/// Submits one revision at a time. A revision counts once by its number, so a reused client id does no harm.
+/// Submits one command at a time to each group, and drops those that come meanwhile.
+async fn share_all(
+    replicas: Replicas,
+    me: Name,
+    client_id: u64,
+    mut told: UnboundedReceiver<(GroupId, ToStore)>,
+) {
+    let mut open: BTreeMap<GroupId, Receiver<Answers<OfStore>>> = BTreeMap::new();
+    for serial in 1.. {
+        let Some((group, command)) = told.recv().await else { return };
+        open.retain(|_, answers| answers.try_recv() == Err(TryRecvError::Empty));
+        if let Some(store) = replicas.stores().get(&group) {
+            open.entry(group).or_insert_with(|| {
+                let (reply, answers) = answer();
+                submit(&store.group.rsm, me, (client_id, serial), command, reply);
+                answers
+            });
+        }
+    }
+}
+
+/// Submits one revision at a time.
 async fn revise_all(
     replicas: Replicas,
     me: Name,
-    started_ms: u64,
+    client_id: u64,
     mut proposed: UnboundedReceiver<(Command, String)>,
 ) {
-    let client_id = started_ms << 16 | u64::from(me.node.0);
     for serial in 1.. {
         let Some((command, text)) = proposed.recv().await else { return };
         let Some(master) = replicas.master() else { continue };
@@ -278,6 +310,7 @@ fn shards(answers: Answers<OfStore>) -> Option<ShardsReport> {
         sizes: sizes.collect(),
         partners: holdings.partners.clone(),
         may_borrow: holdings.may_borrow,
+        memory: Some(memory(&holdings.memory)),
         large_keys: view
             .moving
             .iter()
@@ -286,4 +319,12 @@ fn shards(answers: Answers<OfStore>) -> Option<ShardsReport> {
             .map(ToString::to_string)
             .collect(),
     })
+}
+
+fn memory(used: &MemoryUse) -> MemoryReport {
+    let mut report = MemoryReport::default();
+    (report.limit, report.can_evict, report.is_cache) = (used.limit, used.can_evict, used.is_cache);
+    report.shards.clone_from(&used.shards);
+    report.neighbours = used.neighbours.map(|others| (others.bytes, others.pinned));
+    report
 }

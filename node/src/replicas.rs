@@ -10,7 +10,7 @@ use quorate_dashboard::{AskCapture, Captured, GroupStatus, Members, MovingShard,
 use quorate_kvserver::{Command, Phase, Reply, View};
 use quorate_membership::Replica;
 use quorate_protocol::{
-    Configuration, Division, GroupId, Name, NodeId,
+    Configuration, Division, FeatureLevel, GroupId, Name, NodeId,
     log::{Index, Request},
 };
 use quorate_rsm::{Answers, Changed, Checksum, Message as ToRsm, Outcome, Status};
@@ -55,6 +55,7 @@ struct ReplicaSet {
 struct Membership {
     view: MembershipView,
     links: Sender<(NodeId, bool)>,
+    placer: Sender<FeatureLevel>,
     abort: AbortHandle,
     /// How often the node has left the group before.
     stay: u32,
@@ -142,8 +143,22 @@ impl Replicas {
         self.all().division.clone()
     }
 
-    pub(crate) fn divide(&self, division: Division) {
-        self.all().division = Some(division);
+    /// Hands the groups to the placement.
+    pub(crate) fn divide(&self, division: Division, me: Name) {
+        let mut all = self.all();
+        all.division = Some(division);
+        for (_, membership) in all.memberships.iter().filter(|(group, _)| **group != MASTERS) {
+            membership.placer.send(me, FeatureLevel::FIRST);
+        }
+    }
+
+    /// Raises a group to a level that all nodes support.
+    pub(crate) fn raise(&self, group: GroupId, level: FeatureLevel, me: Name) {
+        let all = self.all();
+        match all.master.as_ref().filter(|_| group == MASTERS) {
+            Some(master) => master.replica.raise.send(me, (level, Sender::from_fn(|_, _| {}))),
+            None => _ = all.memberships.get(&group).inspect(|one| one.placer.send(me, level)),
+        }
     }
 
     /// Returns the groups that have not admitted the node yet.
@@ -177,7 +192,11 @@ impl Replicas {
     pub(crate) fn add(&self, replica: &GroupReplica, stay: u32, me: Name) {
         let (links, mut all) = (replica.links(), self.all());
         all.up.iter().for_each(|node| links.send(me, (*node, true)));
-        let membership = Membership { view: replica.view(), links, abort: replica.abort(), stay };
+        let (view, placer, abort) = (replica.view(), replica.placer(), replica.abort());
+        if all.division.is_some() && replica.group() != MASTERS {
+            placer.send(me, FeatureLevel::FIRST);
+        }
+        let membership = Membership { view, links, placer, abort, stay };
         all.memberships.insert(replica.group(), membership);
     }
 

@@ -107,6 +107,16 @@ pub enum Change {
     /// Hands the cluster's nodes to the shardmaster's group, and expects these further machines. Requires
     /// [`FeatureLevel::GROWTH`](crate::FeatureLevel::GROWTH).
     Divide(Vec<(NodeId, Address)>),
+    /// Admits an expected machine as a learner, or replaces a learner that lost its disk. `node` names the latest known
+    /// generation, as in Replace. Requires [`FeatureLevel::ONE_STORE`](crate::FeatureLevel::ONE_STORE).
+    Learn(Member),
+    /// Makes a learner a voter. Requires [`FeatureLevel::ONE_STORE`](crate::FeatureLevel::ONE_STORE).
+    Promote {
+        /// The learner's member id.
+        learner: NodeId,
+        /// The machine whose voter leaves in the same step.
+        replaced: Option<NodeId>,
+    },
 }
 
 impl fmt::Display for Change {
@@ -118,6 +128,11 @@ impl fmt::Display for Change {
             Change::Join { ticket, address } => write!(f, "join {ticket} at {address}"),
             Change::Locate(node, address) => write!(f, "{} is at {address}", node.home()),
             Change::Divide(_) => f.write_str("divide"),
+            Change::Learn(member) => write!(f, "add {member} as a learner"),
+            Change::Promote { learner, replaced: None } => write!(f, "promote {learner}"),
+            Change::Promote { learner, replaced: Some(node) } => {
+                write!(f, "swap {node} for {learner}")
+            }
         }
     }
 }
@@ -185,6 +200,16 @@ impl Configuration {
     /// Returns a machine's member id. During a replacement, returns the latest generation.
     pub fn member_at(&self, machine: NodeId) -> Option<NodeId> {
         self.members().into_iter().filter(|node| node.home() == machine.home()).max()
+    }
+
+    /// Whether one of the voters is on this machine.
+    pub fn has_voter_at(&self, machine: NodeId) -> bool {
+        self.voters.iter().any(|voter| voter.home() == machine.home())
+    }
+
+    /// Whether a member is a learner that waits for [`Change::Promote`], and does not replace a lost disk.
+    pub fn awaits_promotion(&self, node: NodeId) -> bool {
+        self.learners.contains(&node) && !self.has_voter_at(node)
     }
 
     /// Returns the latest generation assigned to a machine, or 0 if none was assigned since the
@@ -272,6 +297,45 @@ impl Configuration {
         Ok(next)
     }
 
+    /// Returns the configuration with a further learner.
+    fn with_learner(&self, member: Member) -> Result<Configuration, ChangeError> {
+        if self.admitted(member).is_some() {
+            return Err(ChangeError::AlreadySo);
+        }
+        if self.has_voter_at(member.node) || !self.awaits(member.node) {
+            return Err(ChangeError::Impossible("it is a voter, or is not expected"));
+        }
+        let is_member = self.member_at(member.node).is_some();
+        let mut next =
+            self.after(&if is_member { Change::Replace(member) } else { Change::Add(member) })?;
+        let node = member.node.in_life(next.last_life(member.node));
+        next.voters.remove(&node);
+        next.learners.insert(node);
+        Ok(next)
+    }
+
+    /// Returns the configuration in which a learner votes, and the voter on `replaced` does not.
+    fn promoted(
+        &self,
+        learner: NodeId,
+        replaced: Option<NodeId>,
+    ) -> Result<Configuration, ChangeError> {
+        if self.voters.contains(&learner) {
+            return Err(ChangeError::AlreadySo);
+        }
+        if !self.awaits_promotion(learner) || replaced.is_some_and(|node| !self.has_voter_at(node))
+        {
+            return Err(ChangeError::Impossible("the members have changed meanwhile"));
+        }
+        let mut next = Configuration { outgoing: BTreeSet::new(), ..self.clone() };
+        next.learners.remove(&learner);
+        next.voters.insert(learner);
+        match replaced {
+            Some(node) => next.after(&Change::Remove(node)),
+            None => Ok(next),
+        }
+    }
+
     /// Returns the configuration with its division.
     fn divided(&self, machines: &[(NodeId, Address)]) -> Result<Configuration, ChangeError> {
         if self.division.is_some() {
@@ -326,6 +390,8 @@ impl Configuration {
                 };
             }
             Change::Divide(machines) => return self.divided(machines),
+            Change::Learn(member) => return self.with_learner(*member),
+            Change::Promote { learner, replaced } => return self.promoted(*learner, *replaced),
         };
         let mut next = Configuration { outgoing: BTreeSet::new(), ..self.clone() };
         let other = |node: &NodeId| node.home() != machine;
@@ -362,7 +428,11 @@ impl Configuration {
                 };
                 next.voters.insert(node);
             }
-            Change::Join { .. } | Change::Locate(..) | Change::Divide(_) => {}
+            Change::Join { .. }
+            | Change::Locate(..)
+            | Change::Divide(_)
+            | Change::Learn(_)
+            | Change::Promote { .. } => {}
             Change::Remove(_) => {
                 if !self.awaits(machine) {
                     return Err(ChangeError::AlreadySo);
@@ -589,6 +659,27 @@ mod tests {
         let other = Member { node: third, ..member(3, 8) };
         let next = half_way.after(&Change::Replace(other)).unwrap();
         assert_eq!(next.members(), [NodeId(1), NodeId(2), NodeId(3).in_life(2)].into());
+    }
+
+    #[test]
+    fn one_step_swaps_a_voter_for_a_learner() {
+        let formed = Configuration::of(nodes(&[1, 2, 3]));
+        let learn = Change::Learn(member(4, 7));
+        assert!(matches!(formed.after(&learn), Err(ChangeError::Impossible(_))), "not expected");
+        let expected = formed.after(&formed.locate(NodeId(4), at(1))).unwrap();
+        let (learning, learner) = (expected.after(&learn).unwrap(), NodeId(4).in_life(1));
+        assert_eq!((&learning.voters, &learning.learners), (&formed.voters, &[learner].into()));
+        assert_eq!(learning.after(&learn), Err(ChangeError::AlreadySo));
+        let swap = Change::Promote { learner, replaced: Some(NodeId(3)) };
+        let swapped = learning.after(&swap).unwrap();
+        assert_eq!(swapped.members(), [NodeId(1), NodeId(2), learner].into());
+        assert_eq!((swapped.voters.len(), swapped.last_life(NodeId(3))), (3, 1));
+        assert_eq!(swapped.after(&swap), Err(ChangeError::AlreadySo));
+        // The learner loses its disk. A delayed swap must not give the lost directory a vote.
+        let again = learning.after(&Change::Learn(Member { node: learner, ..member(4, 8) }));
+        let again = again.unwrap();
+        assert_eq!(again.learners, [NodeId(4).in_life(2)].into());
+        assert!(matches!(again.after(&swap), Err(ChangeError::Impossible(_))));
     }
 
     #[test]

@@ -296,6 +296,10 @@ bugs! {
     ReturningReplicaVotes = "returning-replica-votes",
     /// A group is deleted while its shards are still on their way.
     DissolvedTooEarly = "dissolved-too-early",
+    /// A group removes a voter before its successor votes.
+    VoterLeavesFirst = "voter-leaves-first",
+    /// The groups of a node get equal parts of its memory limit, whatever they hold.
+    MemoryInEqualParts = "memory-in-equal-parts",
 }
 
 impl fmt::Display for Bug {

@@ -101,18 +101,7 @@ impl World {
     pub fn can_lose(&self, node: NodeId) -> bool {
         if self.options.growth.is_some() {
             // The members change meanwhile, so only one disk is lost at a time.
-            let is_intact = |(group, members): (GroupId, Configuration)| {
-                // A group has two voters between the loss of a node and its successor.
-                (members.voters.len() > 2 || members.member_at(node).is_none())
-                    && members.members().iter().all(|member| self.is_intact(member.home(), group))
-            };
-            // A removed server is needed until the others have confirmed its removal (MEMBERSHIP-3).
-            let members = self.trace.members();
-            let is_leaving = members.get(&GroupId(0)).is_some_and(|cluster| {
-                let is_removed = cluster.member_at(node).is_none() && cluster.last_life(node) > 0;
-                is_removed && !self.has_left(node)
-            });
-            return !is_leaving && members.into_iter().all(is_intact);
+            return !self.is_recovering.get() || self.has_recovered();
         }
         let keeps = |group: GroupId| {
             let members = self.members(group);
@@ -120,6 +109,27 @@ impl World {
             2 * members.iter().filter(gone).count() < members.len()
         };
         self.groups_on(node).into_iter().all(keeps)
+    }
+
+    /// Notes that a disk of a store that grows was lost.
+    pub(crate) fn begin_recovery(&self) {
+        self.is_recovering.set(true);
+    }
+
+    /// Whether no group depends on a lost disk: all voters are intact, and have confirmed the newest members.
+    pub(crate) fn has_recovered(&self) -> bool {
+        let is_whole = |(group, now): (GroupId, Configuration)| {
+            let confirms = |node: NodeId| {
+                let hosted = self.runs(node).then(|| self.node(node).hosted.clone()).flatten();
+                let known = hosted.and_then(|hosted| hosted.replicas.members().remove(&group));
+                known.is_some_and(|(_, known)| known.voters == now.voters && !known.is_joint())
+            };
+            let mut voters = now.voters.iter().map(|voter| voter.home());
+            !now.is_joint() && voters.all(|node| self.is_intact(node, group) && confirms(node))
+        };
+        let has_recovered = self.trace.members().into_iter().all(is_whole);
+        self.is_recovering.set(self.is_recovering.get() && !has_recovered);
+        has_recovered
     }
 
     /// The highest feature level that a server supports: the first, until it is upgraded.

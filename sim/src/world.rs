@@ -115,6 +115,8 @@ pub struct World {
     pub(crate) disks: Rc<RefCell<BTreeMap<NodeId, SimDisk>>>,
     /// How often a server has lost its disk.
     pub(crate) lost: Rc<RefCell<BTreeMap<NodeId, u64>>>,
+    /// Whether a store that grows may still depend on a disk that it has lost.
+    pub(crate) is_recovering: Rc<std::cell::Cell<bool>>,
     /// Which feature level the version of each server supports.
     pub(crate) versions: Rc<RefCell<BTreeMap<NodeId, FeatureLevel>>>,
     /// Servers that may exit because a disk fault was injected.
@@ -235,6 +237,7 @@ impl World {
             nodes: Rc::default(),
             disks: Rc::default(),
             lost: Rc::default(),
+            is_recovering: Rc::default(),
             versions: Rc::default(),
             excused: Arc::default(),
             struck: Arc::default(),

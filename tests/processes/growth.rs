@@ -88,7 +88,7 @@ fn in_batches(keys: u64, each: impl FnMut(std::ops::Range<u64>)) {
     (0..keys).step_by(1000).map(|first| first..keys.min(first + 1000)).for_each(each);
 }
 
-fn fill(via: SocketAddr, keys: u64) {
+pub(crate) fn fill(via: SocketAddr, keys: u64) {
     let mut connection = connect(via).unwrap();
     in_batches(keys, |range| {
         let pairs: Vec<(String, String)> =
@@ -97,7 +97,7 @@ fn fill(via: SocketAddr, keys: u64) {
     });
 }
 
-fn check_stock(via: SocketAddr, keys: u64) {
+pub(crate) fn check_stock(via: SocketAddr, keys: u64) {
     let mut connection = connect(via).unwrap();
     in_batches(keys, |range| {
         let names: Vec<String> = range.clone().map(|key| format!("stock:{key}")).collect();

@@ -6,10 +6,14 @@ use std::{collections::BTreeMap, time::Duration};
 use quorate_kvserver::Value;
 use quorate_node::config::Engine;
 use quorate_protocol::{
-    FeatureLevel,
+    FeatureLevel, NodeId,
     planted_bugs::{Bug, plant},
 };
-use quorate_sim::{Client, ENGINES, Options, World, for_each_seed, run};
+use quorate_sim::{
+    Client, ENGINES, Growth, Options, World,
+    chaos::{Resize, resize},
+    for_each_seed, run,
+};
 use tokio::time::timeout;
 
 /// The timeout for expected events.
@@ -113,4 +117,48 @@ fn what_goes_to_make_room_is_gone_and_never_an_older_value() {
             assert_eq!(on(engine, seed, evicts), Ok(()), "{engine}");
         }
     });
+}
+
+/// Fills three servers to nine tenths of their limit, adds two and removes two. Returns the number of keys that are gone.
+fn lost_to_growth(engine: Engine, seed: u64) -> usize {
+    const KEYS: usize = 200;
+    let options = Options { engine, growth: Some(Growth { shards: 16 }), ..Options::servers(5) };
+    run(seed, options, async |world| {
+        world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
+        let [four, five] = [4, 5].map(NodeId);
+        [four, five].into_iter().for_each(|node| world.wipe(node));
+        world.start_all(false);
+        let client = Client::new(&world, world.servers());
+        let policy: [&[u8]; 4] = [b"config", b"set", b"maxmemory-policy", b"allkeys-lru"];
+        while client.redis(&policy, 1).await.is_none() {
+            // The group is not at the feature level yet.
+            world.sleep_ms(50).await;
+        }
+        // Each key takes 166 bytes.
+        client.limit_memory(KEYS as u64 * 185).await;
+        let key = |number: usize| format!("k{number:05}");
+        for number in 0..KEYS {
+            client.put(&key(number), "x".repeat(100)).await;
+        }
+        resize(&world, &[Resize::Add(four), Resize::Add(five)]).await.unwrap();
+        resize(&world, &[1, 4].map(|node| Resize::Remove(NodeId(node)))).await.unwrap();
+        let (client, mut gone) = (Client::new(&world, world.servers()), 0);
+        for number in 0..KEYS {
+            gone += usize::from(client.get(&key(number)).await.is_empty());
+        }
+        gone
+    })
+}
+
+#[test]
+fn growing_and_shrinking_evicts_no_key() {
+    for_each_seed("growth", 2, |seed| {
+        for engine in ENGINES {
+            assert_eq!(lost_to_growth(engine, seed), 0, "{engine}");
+        }
+    });
+    plant(Some(Bug::MemoryInEqualParts));
+    let gone = lost_to_growth(Engine::Raft, 1);
+    plant(None);
+    assert!(gone > 0, "the planted error was not found");
 }

@@ -54,8 +54,12 @@ fn engines(bug: Bug) -> &'static [Engine] {
 }
 
 /// Bugs that need a store that grows.
-const OF_GROWTH: [Bug; 3] =
-    [Bug::SplitForgetsSessions, Bug::ReturningReplicaVotes, Bug::DissolvedTooEarly];
+const OF_GROWTH: [Bug; 4] = [
+    Bug::SplitForgetsSessions,
+    Bug::ReturningReplicaVotes,
+    Bug::DissolvedTooEarly,
+    Bug::VoterLeavesFirst,
+];
 
 /// Returns the number of groups for a turn, and whether the store grows. Shard bugs need a sharded store.
 fn groups(bug: Bug, turn: u64) -> (u32, bool) {
@@ -71,8 +75,9 @@ fn groups(bug: Bug, turn: u64) -> (u32, bool) {
 
 /// Bugs that random simulation rarely or never triggers. Dedicated tests find them: persistence's
 /// `scrub.rs`, rsm's `own_batches.rs` and `liveness.rs`, the proposer's `forgetting.rs` and
-/// `alone.rs`, `migrator.rs`, `stalls.rs` here, the exactly-once model, and the model of loans.
-const ELSEWHERE: [Bug; 17] = [
+/// `alone.rs`, `migrator.rs`, `stalls.rs` and `full_store.rs` here, the exactly-once model, and the model of loans.
+const ELSEWHERE: [Bug; 18] = [
+    Bug::MemoryInEqualParts,
     Bug::LoansDeadlock,
     Bug::RenumberedBatchRefused,
     Bug::WaitIsAnOperation,

@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 
 use quorate_protocol::{
-    Core, Durability, DurableCore, Fenced, Name, NodeId, Out,
+    Configuration, Core, Durability, DurableCore, Fenced, Name, NodeId, Out,
     planted_bugs::{Bug, is_planted},
 };
 
-use crate::messages::{
-    Answer, Ballot, Entry, Message, Progress, Record, Report, Round, Slot, Value, Vote, VoterState,
+use crate::{
+    membership::is_former,
+    messages::{
+        Answer, Ballot, Entry, Message, Progress, Record, Report, Round, Slot, Value, Vote,
+        VoterState,
+    },
 };
 
 /// Maximum bytes of values in one part of a Promise.
@@ -35,6 +39,8 @@ pub struct Acceptor {
     /// Lost members that this acceptor ignores, even if a configuration lists them as voters
     /// (ACCEPTOR-6).
     fenced: Fenced,
+    /// The members, if some have left. Not persisted.
+    members: Option<Box<Configuration>>,
 }
 
 /// The acceptor's outgoing messages, by receiver.
@@ -319,6 +325,10 @@ impl Core for Acceptor {
             // ACCEPTOR-5, ACCEPTOR-6.
             Message::Prepare { .. } | Message::Accept { .. } | Message::Confirm { .. }
                 if self.waits || self.fenced.holds(from.node) => {}
+            // A removed node that is started again would depose the leader.
+            Message::Prepare { .. }
+                if self.members.as_ref().is_some_and(|now| is_former(now, from.node)) => {}
+            Message::Members(members) => self.members = Some(members),
             Message::Testify { .. } if self.waits => {}
             Message::Testify { lost, above } => self.on_testify(from.node, lost, above, out),
             Message::Prepare { ballot, from: slot } => {

@@ -41,8 +41,8 @@
 //!     uses. See the proposer's `sole_survivor.rs`.
 //!
 //! # Members
-//! An acceptor replies to every proposer. The proposer uses the slot's configuration to decide
-//! which replies count: see [`Membership`].
+//! An acceptor replies to every proposer, except to the campaign of a former member. The proposer
+//! uses the slot's configuration to decide which replies count: see [`Membership`].
 //!
 //! # Deviations
 //! - One promise covers every slot (multi-decree), as in PMMC.

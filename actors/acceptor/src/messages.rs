@@ -156,6 +156,9 @@ pub enum Message {
     /// a voter are durable here.
     #[serde(skip)]
     Intact,
+    /// From the local proposer: a configuration that is in effect. The acceptor ignores the campaigns of former members.
+    #[serde(skip)]
+    Members(Box<quorate_protocol::Configuration>),
     /// From the local proposer: a member is permanently lost. The acceptor fences it, promises a
     /// ballot far above all known ones, and reports its votes.
     #[serde(skip)]
@@ -338,6 +341,7 @@ quorate_protocol::kinds!(Message {
     Recall,
     Forget,
     Intact,
+    Members,
     Testify,
     Journal,
 });
@@ -399,6 +403,7 @@ impl fmt::Display for Message {
             Message::Recall => f.write_str("Recall"),
             Message::Forget { below } => write!(f, "Forget below={below}"),
             Message::Intact => f.write_str("Intact"),
+            Message::Members(members) => write!(f, "Members {members}"),
             Message::Testify { lost, .. } => write!(f, "Testify lost={lost}"),
             Message::Journal(event) => write!(f, "{event}"),
         }

@@ -92,12 +92,12 @@ pub use offline::{KeyRecord, OfflineStore};
 pub use once::{KEPT_ANSWER_BYTES_MAX, client_id};
 pub use request::{Message, Served};
 pub use shards::{
-    Command, Cursor, Holdings, KEY_COST, LARGE_KEY_BYTES, LargeKey, Load, Machine, Moving, Pair,
-    PairExtras, Phase, Piece, PieceExtras, PieceRound, ROUNDS_MAX, View,
+    Command, Cursor, Holdings, KEY_COST, LARGE_KEY_BYTES, LargeKey, Load, Machine, MemoryUse,
+    Moving, Pair, PairExtras, Phase, Piece, PieceExtras, PieceRound, ROUNDS_MAX, View,
 };
 pub use snapshot::{CHUNK_BYTES_MAX, Chunks, DecodeError, FORMAT, Restore, Snapshot};
 pub use store::{
     ANSWER_BYTES_MAX, Changes, CollectionPart, Copies, Deadline, EvictionPolicy, Function,
-    FunctionLibraries, KeyEvent, Kind, LIBRARIES_BYTES_MAX, MemoryLimit, Need, Store,
+    FunctionLibraries, KeyEvent, Kind, LIBRARIES_BYTES_MAX, MemoryLimit, Need, Neighbours, Store,
 };
 pub use value::{Publication, Value};

@@ -77,7 +77,7 @@ impl Learner {
     }
 
     /// Whether this node joined later and has not yet learned the log up to where it becomes a
-    /// voter. It must fetch the earlier slots, since they may never be announced to it.
+    /// voter. It must fetch the earlier slots, since its acceptor ignores them.
     pub(crate) fn is_newcomer(&self) -> bool {
         let Some(membership) = &self.members.membership else {
             return self.mode == Mode::Log && self.forgotten() <= Slot(1) && self.recalled;
@@ -87,7 +87,9 @@ impl Learner {
         }
         let newest = membership.newest().configuration;
         let given = newest.lives.get(&self.me.home()).map_or(0, |life| life.number);
-        given < self.me.life() || (newest.is_joint() && !newest.outgoing.contains(&self.me))
+        given < self.me.life()
+            || newest.learners.contains(&self.me)
+            || (newest.is_joint() && !newest.outgoing.contains(&self.me))
     }
 
     /// Records that this node's state is durable through `saved`.

@@ -56,7 +56,8 @@ quorate_runtime::kinds!(Message {
     Short,
     Supports,
     AskSupport,
-    Level
+    Level,
+    Placed
 });
 
 impl quorate_runtime::WireMessage for Message {
@@ -78,6 +79,9 @@ impl quorate_runtime::WireMessage for Message {
                 Protocol::GROWTH
             }
             Message::ChangeRequest { change: Change::Divide(_) } => Protocol::GROWTH,
+            Message::ChangeRequest { change: Change::Learn(_) | Change::Promote { .. } } => {
+                Protocol::ONE_STORE
+            }
             _ => Protocol::OLDEST,
         }
     }

@@ -112,6 +112,8 @@ pub struct MembershipCore<R, O> {
     removal_notices: RemovalNotices,
     full_disks: FullDisks,
     levels: Levels,
+    /// Whether the placement promotes the learners. Otherwise each asks for its own vote.
+    is_placed: bool,
     warned: bool,
     /// The latest known generation of this machine.
     last_generation: u16,
@@ -135,6 +137,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
             removal_notices: RemovalNotices::default(),
             full_disks: FullDisks::default(),
             levels,
+            is_placed: false,
             warned: false,
             last_generation: 0,
         }
@@ -161,6 +164,17 @@ impl<R: Clone, O> MembershipCore<R, O> {
     /// Raises the group to this level without asking its members. All nodes supported it when the group was made.
     pub fn at_least(self, level: FeatureLevel) -> Self {
         MembershipCore { levels: self.levels.at_least(level), ..self }
+    }
+
+    /// Leaves the group's learners and feature level to the placement, as [`Inbound::Placed`] does.
+    pub fn placed(mut self) -> Self {
+        self.on_placed(FeatureLevel::FIRST);
+        self
+    }
+
+    fn on_placed(&mut self, level: FeatureLevel) {
+        self.is_placed = true;
+        self.levels.follow_cluster(level);
     }
 
     /// Whether the node is a member of the group.
@@ -207,9 +221,24 @@ impl<R: Clone, O> MembershipCore<R, O> {
         out.send(Outbound::Peers(others.clone(), join_request));
         if wants.is_some() {
             self.seek_testimony(&others, out);
+            self.seek_vote(out);
         }
         let after = self.config.retry * intervals;
         out.set_timer(Timer::Again, after, after * 3 / 2);
+    }
+
+    /// Asks for a vote once the local engine has learned of its own admission, and so has the state before it.
+    fn seek_vote(&self, out: &mut Out<Self>) {
+        let MembershipState::Member(learner) = self.state else { return };
+        if self.is_placed || !self.configuration.awaits_promotion(learner) {
+            return;
+        }
+        if self.levels.has_learners() {
+            let change = Change::Promote { learner, replaced: None };
+            out.send(Outbound::Peers(self.other_members(), Inbound::ChangeRequest { change }));
+        } else {
+            self.ask_level(out);
+        }
     }
 
     fn on_join_request(
@@ -222,11 +251,14 @@ impl<R: Clone, O> MembershipCore<R, O> {
         if !self.is_configured {
             return;
         }
-        let replaces = wants.is_some() && self.configuration.member_at(from).is_some();
+        let has_voter = self.configuration.has_voter_at(from);
+        let replaces = wants.is_some() && has_voter;
         self.testimonies.note_join_request(Member { node: from, incarnation }, replaces);
         if let (Some(life), Some(replica)) = (wants, &self.replica) {
             let member = Member { node: from.in_life(life), incarnation };
             let change = match self.configuration.member_at(from) {
+                // MEMBERSHIP-7.
+                _ if !has_voter && self.levels.has_learners() => Some(Change::Learn(member)),
                 Some(_) => Some(Change::Replace(member)),
                 // MEMBERSHIP-4.
                 None => self.configuration.is_expected(from).then_some(Change::Add(member)),
@@ -672,6 +704,10 @@ impl<R: Clone, O> Core for MembershipCore<R, O> {
                 self.report_support_to(from.node.home(), question, out);
             }
             Inbound::Level(level) => self.levels.on_group_level(level),
+            Inbound::Placed(level) => {
+                self.on_placed(level);
+                self.ask_level(out);
+            }
             Inbound::Recorded => {
                 if let MembershipState::Named(node, configuration) = &self.state {
                     let (node, configuration) = (*node, configuration.clone());

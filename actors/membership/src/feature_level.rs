@@ -4,6 +4,9 @@
 //! support more, it asks them again, and counts only the processes that had said so before. So there was a moment when
 //! all nodes ran the newer version, even if a report from before a downgrade arrives late. Older versions do not know
 //! these messages, and get none.
+//!
+//! The placement may move a group to any node. So such a group follows the level that the whole cluster supports, once
+//! it has [`FeatureLevel::GROWTH`].
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -45,8 +48,10 @@ pub(crate) struct Levels {
     me: NodeId,
     /// The highest level that this node supports.
     supports: FeatureLevel,
-    /// The level that the cluster had when the group was made. It needs nobody's report.
+    /// A level that the whole cluster supports. It needs nobody's report.
     least: FeatureLevel,
+    /// The highest level that the members may agree on among themselves.
+    most: FeatureLevel,
     /// The group's feature level, as last reported by the local rsm.
     level: FeatureLevel,
     /// The latest feature level report of each machine.
@@ -61,6 +66,7 @@ impl Levels {
             me,
             supports,
             least: FeatureLevel::FIRST,
+            most: supports,
             level: FeatureLevel::FIRST,
             supported: BTreeMap::new(),
             support_question,
@@ -69,6 +75,17 @@ impl Levels {
 
     pub(crate) fn at_least(self, least: FeatureLevel) -> Self {
         Levels { least, ..self }
+    }
+
+    /// Follows the cluster, whose nodes all support `level`.
+    pub(crate) fn follow_cluster(&mut self, level: FeatureLevel) {
+        self.least = self.least.max(level.min(self.supports));
+        self.most = self.most.min(FeatureLevel::GROWTH);
+    }
+
+    /// Whether new members are learners first.
+    pub(crate) fn has_learners(&self) -> bool {
+        self.level.max(self.least) >= FeatureLevel::ONE_STORE
     }
 
     pub(crate) fn on_group_level(&mut self, level: FeatureLevel) {
@@ -146,6 +163,6 @@ impl Levels {
             _ => silent,
         };
         let others = others.iter().map(support);
-        others.chain([self.supports]).min().unwrap_or_default().max(self.least)
+        others.chain([self.most]).min().unwrap_or_default().max(self.least)
     }
 }

@@ -46,6 +46,7 @@
 //! MEMBERSHIP-6. The feature level of the group is raised only to a level that every member has
 //!     reported as supported within the last few seconds: see `feature_level.rs`. A group that is made while the cluster
 //!     runs begins at the level that making it needs.
+//! MEMBERSHIP-7. From feature level 5, a further member is a learner until it has the group's state.
 //!
 //! When one of three members loses its disk, the other two may never be up at the same time. The
 //! newcomer then relays the state of one to the other, which can continue with it: see

@@ -97,6 +97,9 @@ pub enum Inbound<R, O> {
     /// From the rsm of this node: the feature level of the group.
     #[serde(skip)]
     Level(FeatureLevel),
+    /// From the node: the placement decides about this group, and all nodes of the cluster support this level.
+    #[serde(skip)]
+    Placed(FeatureLevel),
 }
 
 /// The outcome of a change that an operator has asked for.
@@ -136,6 +139,7 @@ impl<R, O> fmt::Display for Inbound<R, O> {
             Inbound::Supports { level, .. } => write!(f, "Supports {level}"),
             Inbound::AskSupport { .. } => f.write_str("AskSupport"),
             Inbound::Level(level) => write!(f, "Level {level}"),
+            Inbound::Placed(level) => write!(f, "Placed level={level}"),
         }
     }
 }

@@ -67,7 +67,7 @@ impl Testimonies {
         // the disks helps, so neither may be fenced.
         let is_blank = |(node, incarnation): (&NodeId, &Incarnation)| {
             let other = Member { node: *node, incarnation: *incarnation };
-            let is_missed = *node != member.node.home() && now.member_at(*node).is_some();
+            let is_missed = *node != member.node.home() && now.has_voter_at(*node);
             is_missed && now.admitted(other).is_none()
         };
         lost.filter(|_| takes_its_place && !self.newcomers.iter().any(is_blank))

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::{GroupId, NodeId};
 
-use crate::messages::Size;
+use crate::{memory::Memory, messages::Size};
 
 /// Smaller stores and lighter loads are spread by the number of shards alone.
 const BYTES_MIN: u64 = 1024 * 1024;
@@ -47,12 +47,13 @@ pub(crate) fn weigh(sizes: &[Size], load: &[Size]) -> Vec<Weight> {
     (0..sizes.len()).map(weight).collect()
 }
 
-/// Gives the shards of other groups to `serving`, and moves shards among those until they are even. Returns the number
-/// of shards that move.
+/// Gives the shards of other groups to `serving`, and moves shards among those until they are even. Only shards
+/// that fit move. Returns their number.
 pub(crate) fn spread_shards(
     owners: &mut [GroupId],
     weights: &[Weight],
     serving: &[GroupId],
+    mut memory: Memory,
 ) -> usize {
     let mut sums: BTreeMap<GroupId, (f64, usize)> =
         serving.iter().map(|id| (*id, (0.0, 0))).collect();
@@ -65,25 +66,32 @@ pub(crate) fn spread_shards(
     let (mut bytes, mut tolerance) = (0, TOLERANCE / serving.len().max(1) as f64);
     // Each move lowers the sum of squares, and the bound ends the loop in spite of rounding.
     for _ in 0..4 * owners.len() {
-        let by_sum = |one: &(&GroupId, &(f64, usize)), other: &(&GroupId, &(f64, usize))| {
-            one.1.0.total_cmp(&other.1.0).then(one.1.1.cmp(&other.1.1))
-        };
-        let Some((&to, &(least, _))) = sums.iter().min_by(by_sum) else { break };
+        let mut lightest: Vec<(GroupId, (f64, usize))> = sums.clone().into_iter().collect();
+        lightest
+            .sort_by(|(_, one), (_, other)| one.0.total_cmp(&other.0).then(one.1.cmp(&other.1)));
+        // Without a limit, no shard suits another group unless one suits the lightest.
+        lightest.truncate(if memory.limit > 0 { usize::MAX } else { 1 });
         let by_share =
             |one: &usize, other: &usize| weights[*one].share.total_cmp(&weights[*other].share);
-        let homeless = (0..owners.len()).filter(|shard| !sums.contains_key(&owners[*shard]));
-        // A shard of more than half the gap would only swap the roles of the two groups.
-        let evens = |shard: &usize| {
-            let (gap, share) = (sums[&owners[*shard]].0 - least, weights[*shard].share);
-            gap > tolerance && share > 0.0 && share < gap * 0.7
-        };
         let of_heaviest = |one: &usize, other: &usize| {
             sums[&owners[*one]].0.total_cmp(&sums[&owners[*other]].0).then(by_share(one, other))
         };
-        let shard = homeless
-            .max_by(by_share)
-            .or_else(|| (0..owners.len()).filter(evens).max_by(of_heaviest));
-        let Some(shard) = shard.filter(|_| bytes < ROUND_BYTES_MAX) else { break };
+        let shard_for = |(to, (least, _)): (GroupId, (f64, usize))| {
+            let fits = |shard: &usize| memory.admits_shard(*shard, to);
+            let homeless = (0..owners.len()).filter(|shard| !sums.contains_key(&owners[*shard]));
+            // A shard of more than half the gap would only swap the roles of the two groups.
+            let evens = |shard: &usize| {
+                let Some((sum, _)) = sums.get(&owners[*shard]) else { return false };
+                let (gap, share) = (sum - least, weights[*shard].share);
+                gap > tolerance && share > 0.0 && share < gap * 0.7
+            };
+            let shard = (homeless.filter(fits).max_by(by_share))
+                .or_else(|| (0..owners.len()).filter(evens).filter(fits).max_by(of_heaviest));
+            Some((shard?, to))
+        };
+        let next = lightest.into_iter().find_map(shard_for);
+        let Some((shard, to)) = next.filter(|_| bytes < ROUND_BYTES_MAX) else { break };
+        memory.reserve(shard, to);
         let Weight { share, bytes: size, .. } = weights[shard];
         sums.entry(owners[shard])
             .and_modify(|(sum, count)| (*sum, *count) = (*sum - share, *count - 1));

@@ -7,20 +7,22 @@ use std::{
 };
 
 use quorate_protocol::{
-    Configuration as Members, Core, Division, GroupId, Name, Never, NodeId, Out, log::Request,
+    Configuration as Members, Core, Division, FeatureLevel, GroupId, Name, Never, NodeId, Out,
+    log::Request,
 };
 use quorate_shardmaster::{Command, Stage};
 
 use crate::{
     load::Load,
     members,
+    memory::Memory,
     messages::{Message, Order, Outbound, Report, Survey},
     overview::{Heard, MASTERS, Overview},
     planner::{Planner, Step},
     progress::{self, Progress},
 };
 
-/// The interval between surveys while something moves, and otherwise.
+/// The interval between surveys while something moves or memory is tight, and otherwise.
 const BUSY: Duration = Duration::from_millis(100);
 const IDLE: Duration = Duration::from_secs(1);
 /// A dissolving group stays for this long after nothing needs it, since a late message may still name it.
@@ -60,6 +62,8 @@ pub struct Placer {
     /// The cluster's nodes, this one included.
     nodes: BTreeMap<NodeId, Heard>,
     cluster: Members,
+    /// A feature level that all nodes support.
+    level: FeatureLevel,
     load: Load,
     /// Since when nothing has needed each dissolving group.
     unused_since: BTreeMap<GroupId, Duration>,
@@ -83,6 +87,7 @@ impl Placer {
             due_at: Duration::ZERO,
             nodes: BTreeMap::new(),
             cluster: Members::default(),
+            level: FeatureLevel::FIRST,
             load: Load::default(),
             unused_since: BTreeMap::new(),
             handovers: BTreeMap::new(),
@@ -117,7 +122,13 @@ impl Placer {
 
     fn view(&self) -> Overview<'_> {
         let Survey { plan, configuration, .. } = &self.survey;
-        Overview { plan, configuration, cluster: &self.cluster, nodes: &self.nodes }
+        Overview {
+            plan,
+            configuration,
+            cluster: &self.cluster,
+            nodes: &self.nodes,
+            level: self.level,
+        }
     }
 
     fn ask_survey(&mut self, out: &mut Out<Self>) {
@@ -190,13 +201,16 @@ impl Placer {
         }
         self.survey = survey;
         self.follow_cluster(&division, elapsed);
+        self.follow_level(out);
         self.report(&division, out);
         let is_current =
             self.nodes.values().all(|heard| heard.report.plan <= self.survey.plan.number);
         self.follow_plan(is_current, out);
         self.note_unused(out.now);
-        let step = self.next_step(&division, out.now);
-        let moves = progress::moves(self.view());
+        let memory = Memory::of(self.view());
+        self.share_memory(&memory, out);
+        let step = self.next_step(&division, &memory, out.now);
+        let moves = progress::moves(self.view(), &memory);
         self.note_pace(
             moves.iter().map(|one| one.bytes_left).fold(0, u64::saturating_add),
             elapsed,
@@ -214,7 +228,7 @@ impl Placer {
             self.lead_groups(out);
             self.revise(step, out);
         }
-        self.survey_after(if self.is_settled { IDLE } else { BUSY }, out);
+        self.survey_after(if self.is_settled && !memory.is_tight() { IDLE } else { BUSY }, out);
     }
 
     /// Follows the cluster's members, and counts the silence of each.
@@ -230,6 +244,40 @@ impl Placer {
         self.nodes.values_mut().for_each(|heard| heard.silence += elapsed);
         // A node that still reports may be newer than this node's list, or may have to learn of its removal.
         self.nodes.retain(|node, heard| machines.contains(node) || heard.silence < 5 * IDLE);
+    }
+
+    /// Raises this node's replicas to the level that all nodes support.
+    fn follow_level(&mut self, out: &mut Out<Self>) {
+        let heard = self.nodes.values().flat_map(|heard| &heard.report.replicas);
+        // The groups of a store that began with shards may have risen before it was divided, each with its own nodes.
+        let of_all = heard
+            .chain(&self.survey.replicas)
+            .filter(|(group, _)| **group == MASTERS || !self.config.is_sharded);
+        self.level = of_all.map(|(_, one)| one.level).fold(self.level, FeatureLevel::max);
+        for (group, own) in &mut self.survey.replicas {
+            if self.level < FeatureLevel::ONE_STORE {
+                // An older node could not read the report.
+                own.shards.iter_mut().for_each(|shards| shards.memory = None);
+            } else if own.is_ready && own.level < self.level {
+                out.send(Outbound::Raise(*group, self.level));
+            }
+        }
+    }
+
+    /// Tells the groups that this node leads how much memory their neighbours use.
+    fn share_memory(&self, memory: &Memory, out: &mut Out<Self>) {
+        let number = self.survey.configuration.number;
+        for (&group, own) in &self.survey.replicas {
+            let shards = own.shards.as_ref().filter(|shards| shards.configuration == number);
+            let is_able = own.level >= FeatureLevel::ONE_STORE && self.survey.plan.number > 0;
+            if let Some(own) = shards.and_then(|shards| shards.memory.as_ref())
+                && is_able
+                && self.acts_for(group)
+                && let Some(neighbours) = memory.news_for(group, own)
+            {
+                out.send(Outbound::Share { group, number, neighbours });
+            }
+        }
     }
 
     fn report(&mut self, division: &Division, out: &mut Out<Self>) {
@@ -327,10 +375,10 @@ impl Placer {
         };
     }
 
-    fn next_step(&self, division: &Division, now: Duration) -> Option<Step> {
+    fn next_step(&self, division: &Division, memory: &Memory, now: Duration) -> Option<Step> {
         let unused = self.unused_since.iter().filter(|(_, since)| now - **since >= LINGER);
         let unused = unused.map(|(group, _)| *group).collect();
-        Planner { config: &self.config, view: self.view(), unused }.next(division)
+        Planner { config: &self.config, view: self.view(), memory, unused }.next(division)
     }
 
     /// PLACEMENT-1.

@@ -1,21 +1,23 @@
 //! Placement: spreads groups, replicas, leaders and shards over the nodes of a divided store.
 //!
 //! Each node runs one placement actor. It surveys the node's replicas and reports them to all nodes. The shardmaster's
-//! log holds the [`Plan`](quorate_shardmaster::Plan), so the actor needs no durable state. It has three duties:
+//! log holds the [`Plan`](quorate_shardmaster::Plan), so the actor needs no durable state. It has these duties:
 //!
 //! ```text
 //!   on every node            start the replicas that the plan names; drop those of dissolved groups     core.rs
 //!   on a group's leader      admit and remove members until they are those of the plan                  members.rs
+//!                            tell the group how much memory its neighbours use                         memory.rs
 //!   on the leader of g0      compute the plan's next step from the reports, and submit it               planner.rs
 //! ```
 //!
-//! A replica moves in four steps. The plan names the new node. The group admits it, and it copies the state. The plan
-//! then drops the old node, so that clerks turn away from it. The group removes it, and it deletes its files.
-//! The replica of a silent node is removed first, so that the group's majority does not need the copy.
+//! A replica moves in four steps. The plan names the new node. The group admits it as a learner, and it copies the state.
+//! The plan then drops the old node, so that clerks turn away from it. The group swaps the two in one change, and the old
+//! node deletes its files. Below feature level 5, the new replica votes first, and a second change removes the old one.
 //!
 //! # Invariants
 //! PLACEMENT-1. A revision takes effect only on the plan and the configuration that it was computed from.
-//! PLACEMENT-2. A group removes a voter only when all nodes of the plan are voters, and a majority of them answers.
+//! PLACEMENT-2. A voter goes only in exchange for a learner that has the state, or when all nodes of the plan are voters
+//!     and a majority of them answers. That holds for the voter of a lost node too, since the node may return.
 //! PLACEMENT-3. A group is deleted only when every group has adopted a configuration without it, no shard is in transit,
 //!     and no loan concerns it.
 //! PLACEMENT-4. A node counts as lost only if a majority of the nodes has not heard from it for the plan's time, and
@@ -24,6 +26,8 @@
 //!     it never votes under a name whose promises it has deleted. The node's `replicas` file counts the stays.
 //! PLACEMENT-6. A new group gets shards only when it may borrow keys. Until then, a script that touches a key of another
 //!     shard would fail halfway.
+//! PLACEMENT-7. A move begins only if it takes no node above the memory limit. Only a cache that has lost a node evicts
+//!     keys for a move.
 
 #[cfg(feature = "actor")]
 mod actor;
@@ -31,6 +35,7 @@ mod balance;
 mod core;
 mod load;
 mod members;
+mod memory;
 mod messages;
 mod overview;
 mod planner;
@@ -41,5 +46,7 @@ mod tests;
 pub use crate::core::{Config, Placer, Timer};
 #[cfg(feature = "actor")]
 pub use actor::PlacementActor;
-pub use messages::{Message, Order, Outbound, ReplicaReport, Report, ShardsReport, Size, Survey};
+pub use messages::{
+    MemoryReport, Message, Order, Outbound, ReplicaReport, Report, ShardsReport, Size, Survey,
+};
 pub use progress::{GroupLoad, Move, NodeLoad, Progress};

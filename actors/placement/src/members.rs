@@ -1,6 +1,10 @@
 //! Brings the members and the leader of a group in line with the plan.
 
-use quorate_protocol::{Address, Change, Configuration as Members, GroupId, NodeId};
+use quorate_protocol::{
+    Address, Change, Configuration as Members, GroupId, NodeId,
+    planted_bugs::{Bug, is_planted},
+};
+use quorate_shardmaster::Placement;
 
 use crate::overview::{MASTERS, Overview};
 
@@ -22,25 +26,43 @@ pub(crate) fn change(view: Overview<'_>, group: GroupId, me: NodeId) -> Option<C
         // Only the shardmaster's group keeps addresses.
         return Some(now.locate(node, Address::default()));
     }
+    let is_extra = |node: &NodeId| placement.hosts().all(|host| host != *node);
+    let has_learned = |learner: &NodeId| {
+        placement.nodes.contains(&learner.home())
+            && view.has_learned(group, learner.home())
+            && view.replica(group, learner.home()).is_some_and(|one| one.name == Some(*learner))
+    };
+    if let Some(learner) = now.learners.iter().copied().find(has_learned) {
+        let leads = |node: NodeId| node == me && own.leads;
+        let extra = now.voters.iter().map(|voter| voter.home()).filter(is_extra);
+        return match extra.min_by_key(|node| (view.is_live(*node), leads(*node))) {
+            // A leader hands over first, which spares the group an election. It may need the learner for that.
+            Some(node) if leads(node) => {
+                let has_successor = placement.nodes.iter().any(|node| now.has_voter_at(*node));
+                (!has_successor).then_some(Change::Promote { learner, replaced: None })
+            }
+            Some(node) if is_planted(Bug::VoterLeavesFirst) => Some(Change::Remove(node)),
+            replaced => Some(Change::Promote { learner, replaced }),
+        };
+    }
     let expected = now.lives.keys().copied().filter(|node| now.is_expected(*node));
     let machines = now.members().into_iter().map(NodeId::home).chain(expected);
-    // A leader hands over first, which spares the group an election.
-    let mut extra = machines.filter(|node| *node != me || !own.leads);
-    let node = extra.find(|node| placement.hosts().all(|host| host != *node))?;
     // PLACEMENT-2.
-    let is_voter = |node: &NodeId| now.voters.iter().any(|voter| voter.home() == *node);
-    let is_safe = placement.nodes.iter().all(is_voter) && keeps_majority(view, group, now, node);
-    (is_safe || !is_voter(&node)).then_some(Change::Remove(node))
+    let may_go = |node: &NodeId| {
+        !now.has_voter_at(*node)
+            || (*node != me || !own.leads)
+                && placement.nodes.iter().all(|node| now.has_voter_at(*node))
+                && keeps_majority(view, group, now, *node)
+    };
+    machines.filter(is_extra).find(may_go).map(Change::Remove)
 }
 
 /// Removes a leaving node from the cluster, once no group has or needs its replicas.
 fn removal_of_node(view: Overview<'_>, now: &Members) -> Option<Change> {
     let is_empty = |node: NodeId| {
-        let is_needed = |(group, at): (&GroupId, &quorate_shardmaster::Placement)| {
-            let members = view.furthest(*group).map(|furthest| &furthest.members);
+        let is_needed = |(group, at): (&GroupId, &Placement)| {
             at.hosts().any(|host| host == node)
-                || members.is_none_or(|members| members.member_at(node).is_some())
-                // It drops a replica only after a majority has confirmed that they can do without it.
+                || !does_without(view, *group, node)
                 || view.is_live(node) && view.replica(*group, node).is_some()
         };
         !view.plan.groups.iter().any(is_needed)
@@ -52,6 +74,20 @@ fn removal_of_node(view: Overview<'_>, now: &Members) -> Option<Change> {
             && keeps_majority(view, MASTERS, now, *node)
     };
     leaving.find(may_go).map(Change::Remove)
+}
+
+/// Whether a majority of a group has confirmed that a node is no member. Until then, a lost disk may make the group need
+/// the node's vote again.
+fn does_without(view: Overview<'_>, group: GroupId, node: NodeId) -> bool {
+    let Some(now) = view.furthest(group).map(|furthest| &furthest.members) else { return false };
+    let confirms = |voter: NodeId| {
+        view.replica(group, voter.home()).is_some_and(|one| {
+            one.name == Some(voter)
+                && one.members.member_at(node).is_none()
+                && one.members.last_life(node) >= now.last_life(node)
+        })
+    };
+    now.member_at(node).is_none() && now.has_quorum(confirms)
 }
 
 /// Whether a majority of the voters without `gone` answers.

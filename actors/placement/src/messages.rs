@@ -122,6 +122,25 @@ pub struct ShardsReport {
     pub large_keys: Vec<String>,
     /// Whether the group knows that it may borrow keys.
     pub may_borrow: bool,
+    /// Its memory. Reports omit it until all nodes support [`FeatureLevel::ONE_STORE`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<MemoryReport>,
+}
+
+/// The memory of one replica.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MemoryReport {
+    /// The limit of each node in bytes; 0 means unlimited.
+    pub limit: u64,
+    /// Whether the policy lets the group evict one of its keys.
+    pub can_evict: bool,
+    /// Whether the policy may evict any key.
+    pub is_cache: bool,
+    /// The bytes that count towards the limit, for each shard that is here or on its way.
+    pub shards: Vec<(ShardId, u64)>,
+    /// What the group was last told: the bytes of its neighbours, and the part that no eviction frees.
+    pub neighbours: Option<(u64, u64)>,
 }
 
 /// The bytes or the load of a shard.
@@ -159,6 +178,17 @@ pub enum Outbound {
     Engine(GroupId, Request),
     /// To the local membership actor of a group: this node reports these members.
     Members(GroupId, NodeId, Members),
+    /// To the local replica of a group: all nodes support this feature level.
+    Raise(GroupId, FeatureLevel),
+    /// To the local replica of a group: the memory that other groups use on its fullest node.
+    Share {
+        /// The group.
+        group: GroupId,
+        /// The configuration that says which shards are the group's own.
+        number: u64,
+        /// The bytes of the other shards, and the part that no eviction frees.
+        neighbours: (u64, u64),
+    },
     /// To the local shardmaster, with a sentence for the log.
     Revise(Command, String),
     /// To the node: where the groups are.

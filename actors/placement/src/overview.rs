@@ -3,9 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quorate_protocol::{Configuration as Members, FeatureLevel, GroupId, NodeId};
-use quorate_shardmaster::{Configuration, Plan, Stage};
+use quorate_shardmaster::{Configuration, Placement, Plan, Stage};
 
-use crate::messages::{ReplicaReport, Report, Size};
+use crate::{
+    memory::Memory,
+    messages::{ReplicaReport, Report, Size},
+};
 
 /// The shardmaster's group. Its members are the cluster's nodes.
 pub(crate) const MASTERS: GroupId = GroupId(0);
@@ -32,6 +35,8 @@ pub(crate) struct Overview<'a> {
     /// The members of the shardmaster's group.
     pub(crate) cluster: &'a Members,
     pub(crate) nodes: &'a BTreeMap<NodeId, Heard>,
+    /// A feature level that all nodes support.
+    pub(crate) level: FeatureLevel,
 }
 
 impl<'a> Overview<'a> {
@@ -97,17 +102,35 @@ impl<'a> Overview<'a> {
         self.is_live(node) && name.is_some_and(|name| members.voters.contains(&name))
     }
 
-    /// Whether a node votes in a group, and has applied all that any replica had a moment ago.
+    /// Whether a node votes in a group, and has its state.
     pub(crate) fn has_caught_up(self, group: GroupId, node: NodeId) -> bool {
+        self.is_current(group, node, |members, name| members.voters.contains(&name))
+    }
+
+    /// Whether a node is a learner that the placement may promote, and has the group's state.
+    pub(crate) fn has_learned(self, group: GroupId, node: NodeId) -> bool {
+        let level = self.furthest(group).map_or(self.level, |one| one.level.max(self.level));
+        level >= FeatureLevel::ONE_STORE && self.is_current(group, node, Members::awaits_promotion)
+    }
+
+    /// Whether a node is live, has a role in a group, and has applied all that any replica had a moment ago.
+    fn is_current(
+        self,
+        group: GroupId,
+        node: NodeId,
+        has_role: fn(&Members, NodeId) -> bool,
+    ) -> bool {
         let (Some(replica), Some(furthest)) = (self.replica(group, node), self.furthest(group))
         else {
             return false;
         };
+        let has_role = |members| replica.name.is_some_and(|name| has_role(members, name));
         let earlier = self.nodes.values().filter_map(|heard| heard.earlier.replicas.get(&group));
-        replica.is_ready
+        self.is_live(node)
+            && replica.is_ready
             && !replica.members.is_joint()
-            && self.votes(group, node, &replica.members)
-            && self.votes(group, node, &furthest.members)
+            && has_role(&replica.members)
+            && has_role(&furthest.members)
             && earlier.map(|one| one.applied).all(|applied| replica.applied >= applied)
     }
 
@@ -125,11 +148,17 @@ impl<'a> Overview<'a> {
             && members.iter().all(|member| placement.nodes.contains(&member.home()))
     }
 
-    /// Whether a group has adopted the newest configuration, and has no shard in transit.
+    /// Whether a group has adopted the cluster's feature level and the newest configuration, and has no shard in transit.
     pub(crate) fn has_adopted(self, group: GroupId) -> bool {
-        let furthest = self.furthest(group).filter(|one| one.level >= FeatureLevel::GROWTH);
-        let shards = furthest.and_then(|furthest| furthest.shards.as_ref());
-        shards.is_some_and(|own| own.configuration == self.configuration.number && own.moving == 0)
+        let level = self.level.max(FeatureLevel::GROWTH);
+        let furthest = self.furthest(group).filter(|one| one.level >= level);
+        furthest.and_then(|furthest| furthest.shards.as_ref()).is_some_and(|own| {
+            // Until then it would take an equal part of the memory limit.
+            let knows_neighbours = own.memory.as_ref().is_some_and(|own| own.neighbours.is_some());
+            own.configuration == self.configuration.number
+                && own.moving == 0
+                && (knows_neighbours || level < FeatureLevel::ONE_STORE)
+        })
     }
 
     /// Whether a new group can take shards (PLACEMENT-6).
@@ -146,6 +175,39 @@ impl<'a> Overview<'a> {
 
     pub(crate) fn groups_in(self, stage: Stage) -> impl Iterator<Item = GroupId> + 'a {
         self.plan.groups.iter().filter(move |(_, at)| at.stage == stage).map(|(group, _)| *group)
+    }
+
+    /// The live nodes that stay and could get a replica of a group.
+    pub(crate) fn candidates(self, at: &'a Placement) -> impl Iterator<Item = NodeId> + 'a {
+        self.staying()
+            .into_iter()
+            .filter(move |node| self.is_live(*node) && !at.nodes.contains(node))
+    }
+
+    /// Whether a group needs a further replica.
+    pub(crate) fn lacks_replica(self, at: &Placement) -> bool {
+        let is_needed = match at.stage {
+            Stage::Forming => false,
+            Stage::Serving => true,
+            Stage::Dissolving => !at.nodes.iter().all(|node| self.is_live(*node)),
+        };
+        is_needed && at.nodes.iter().filter(|node| self.stays(**node)).count() < self.replicas()
+    }
+
+    /// Whether a group needs a further replica that fits on no node.
+    pub(crate) fn is_too_large(self, group: GroupId, memory: &Memory) -> bool {
+        let at = self.plan.groups.get(&group).filter(|_| memory.limit > 0);
+        at.filter(|at| at.moving.is_none() && self.lacks_replica(at)).is_some_and(|at| {
+            self.candidates(at).next().is_some()
+                && !self.candidates(at).any(|node| memory.admits_replica(group, node))
+        })
+    }
+
+    /// The smallest of those groups. It gives shards away until its replica fits.
+    pub(crate) fn shrinking(self, memory: &Memory) -> Option<GroupId> {
+        let large =
+            self.groups_in(Stage::Serving).filter(|group| self.is_too_large(*group, memory));
+        large.min_by_key(|group| self.configuration.shards_of(*group).count())
     }
 
     /// Whether no configuration and no loan needs a group.

@@ -16,6 +16,7 @@ use quorate_shardmaster::{
 use crate::{
     balance::{self, Weight},
     core::Config,
+    memory::Memory,
     overview::Overview,
 };
 
@@ -38,6 +39,7 @@ pub(crate) struct Step {
 pub(crate) struct Planner<'a> {
     pub(crate) config: &'a Config,
     pub(crate) view: Overview<'a>,
+    pub(crate) memory: &'a Memory,
     /// The dissolving groups that nothing has needed for a while.
     pub(crate) unused: BTreeSet<GroupId>,
 }
@@ -60,8 +62,10 @@ impl Planner<'_> {
                 .have_all_adopted()
                 .then(|| self.step(text, |plan, _| plan.is_splitting = false));
         }
-        let finishing =
-            self.forget_removed().or_else(|| self.finish_move()).or_else(|| self.finish_group());
+        let finishing = (self.forget_removed())
+            .or_else(|| self.finish_move())
+            .or_else(|| self.undo_move())
+            .or_else(|| self.finish_group());
         if finishing.is_some() || plan.is_paused || cluster.is_joint() {
             return finishing;
         }
@@ -140,7 +144,8 @@ impl Planner<'_> {
     fn give_up_lost(&self) -> Option<Step> {
         let (view, staying) = (self.view, self.view.staying());
         let live = staying.iter().filter(|node| view.is_live(**node)).count();
-        let node = staying.into_iter().find(|node| view.is_lost(*node))?;
+        let mut members = view.cluster.members().into_iter().map(NodeId::home);
+        let node = members.find(|node| !view.plan.leaving.contains(node) && view.is_lost(*node))?;
         let text =
             format!("{node} has been silent for {} s, and has to leave", view.plan.lost_after_s);
         (live >= view.plan.replicas.into())
@@ -156,7 +161,7 @@ impl Planner<'_> {
                 return Some(self.change_group(*group, text, |at| at.moving = None));
             }
             let text = format!("the replica of {group} on {to} has caught up");
-            self.view.has_caught_up(*group, to).then(|| {
+            (self.view.has_learned(*group, to) || self.view.has_caught_up(*group, to)).then(|| {
                 self.change_group(*group, text, |at| {
                     match at.nodes.iter_mut().find(|node| Some(**node) == from) {
                         Some(node) => *node = to,
@@ -165,6 +170,24 @@ impl Planner<'_> {
                     at.moving = None;
                 })
             })
+        })
+    }
+
+    /// Gives a replica back to the voter that still has it, if its successor has fallen silent before the swap.
+    fn undo_move(&self) -> Option<Step> {
+        let view = self.view;
+        let mut groups = view.plan.groups.iter().filter(|(_, at)| at.stage != Stage::Forming);
+        groups.find_map(|(&group, placement)| {
+            let members = &view.replica(group, view.leader(group)?)?.members;
+            let is_gone = |node: &NodeId| {
+                !members.has_voter_at(*node) && (view.is_absent(*node) || view.is_lost(*node))
+            };
+            let place = placement.nodes.iter().position(is_gone).filter(|_| !members.is_joint())?;
+            let mut voters = members.voters.iter().map(|voter| voter.home());
+            let former = voters.find(|voter| placement.hosts().all(|host| host != *voter));
+            let silent = placement.nodes[place];
+            let text = format!("{silent} gets no replica of {group}, since it is silent");
+            Some(self.change_group(group, text, |at| _ = at.nodes.splice(place..=place, former)))
         })
     }
 
@@ -238,6 +261,11 @@ impl Planner<'_> {
         let why = format!("{} nodes should have {wanted}", staying.len());
         let groups = view.plan.groups.iter().filter(|(_, at)| at.stage != Stage::Dissolving);
         if groups.clone().count() > wanted {
+            // Small groups fit into the remaining room more easily, so their replicas move first.
+            let is_tight = self.memory.total() > self.memory.limit;
+            if is_tight && !view.plan.leaving.is_empty() {
+                return None;
+            }
             let (group, placement) = groups.max_by_key(|(group, at)| {
                 let leaving = at.nodes.iter().filter(|node| !view.stays(**node)).count();
                 (
@@ -289,16 +317,12 @@ impl Planner<'_> {
                 return None;
             }
             let leaving = nodes.iter().copied().filter(|node| !view.stays(*node));
-            let from = leaving.clone().min_by_key(|node| view.is_live(*node));
-            // A silent node goes first. A new Paxos voter raises the majority at once, and votes only after its copy.
-            let is_silent = from.is_some_and(|from| !view.is_live(from));
-            if is_silent && !from.is_some_and(|from| view.is_absent(from) || view.is_lost(from)) {
-                // It may only be restarting, and then its replica still protects the group.
-                return None;
-            }
-            if !is_silent && nodes.len() - leaving.count() < wanted {
+            let from = leaving.min_by_key(|node| view.is_live(*node));
+            if view.lacks_replica(placement) {
                 // The emptiest node gets it, even if that takes until its present copy has ended.
-                let to = emptiest.iter().copied().find(|node| !nodes.contains(node))?;
+                let fits = |node: &NodeId| self.memory.admits_replica(group, *node);
+                let to =
+                    emptiest.iter().copied().filter(|node| !nodes.contains(node)).find(fits)?;
                 let why = from
                     .map_or(format!("it should have {wanted}"), |from| format!("{from} leaves"));
                 let text = format!("{to} gets a replica of {group}, since {why}");
@@ -313,12 +337,7 @@ impl Planner<'_> {
             let members = &view.furthest(group)?.members;
             let rest =
                 nodes.iter().filter(|node| **node != from && view.votes(group, **node, members));
-            let text = match is_silent {
-                true => {
-                    format!("{from} loses its replica of {group}, since it leaves and is silent")
-                }
-                false => format!("{from} loses its replica of {group}, which should have {wanted}"),
-            };
+            let text = format!("{from} loses its replica of {group}, which should have {wanted}");
             (2 * rest.count() > nodes.len() - 1)
                 .then(|| self.change_group(group, text, |at| at.nodes.retain(|node| *node != from)))
         })
@@ -330,10 +349,11 @@ impl Planner<'_> {
             return None;
         }
         let is_manual = view.plan.is_manual;
-        let is_dissolving =
-            |group: &GroupId| view.groups_in(Stage::Dissolving).any(|other| other == *group);
-        let dissolving = view.configuration.owners.iter().find(|owner| is_dissolving(owner));
+        let mut emptying = view.groups_in(Stage::Dissolving);
+        let dissolving = emptying.find(|group| view.configuration.owners.contains(group));
+        let shrinking = view.shrinking(self.memory);
         let mut serving: Vec<GroupId> = view.groups_in(Stage::Serving).collect();
+        serving.retain(|group| Some(*group) != shrinking);
         serving.retain(|group| !is_manual || view.configuration.groups.contains_key(group));
         let weights = balance::weigh(&view.sizes(), &view.load());
         if is_manual && dissolving.is_none() {
@@ -343,10 +363,11 @@ impl Planner<'_> {
             return Some(step);
         }
         let mut owners = view.configuration.owners.clone();
-        let moved = balance::spread_shards(&mut owners, &weights, &serving);
-        let reason = match dissolving {
-            Some(group) => format!("{group} dissolves"),
-            None => "the groups' bytes and load are uneven".to_string(),
+        let moved = balance::spread_shards(&mut owners, &weights, &serving, self.memory.clone());
+        let reason = match (dissolving, shrinking) {
+            (Some(group), _) => format!("{group} dissolves"),
+            (None, Some(group)) => format!("no further node has memory for {group}"),
+            (None, None) => "the groups' bytes and load are uneven".to_string(),
         };
         (moved > 0).then(|| {
             self.step(format!("{moved} shards move, since {reason}"), |plan, next| {
@@ -387,13 +408,26 @@ impl Planner<'_> {
 
     fn spread_replicas(&self) -> Option<Step> {
         let (view, counts) = (self.view, self.counts());
-        let (&from, most) = counts.iter().max_by_key(|(node, count)| (**count, Reverse(**node)))?;
-        let (&to, least) = counts.iter().min_by_key(|(_, count)| **count)?;
-        if most - least < 2 || !self.is_calm() {
+        // Uneven replicas may be the reason why a leaving node's do not fit.
+        let makes_room = view.have_all_adopted() && view.shrinking(self.memory).is_some();
+        if !self.is_calm() && !makes_room {
             return None;
         }
-        let (&group, _) = view.plan.groups.iter().find(|(group, at)| {
-            at.nodes.contains(&from) && self.can_take(to, at) && view.is_placed(**group)
+        let emptiest: Vec<(NodeId, usize)> =
+            self.emptiest().into_iter().map(|node| (node, counts[&node])).collect();
+        let mut fullest = emptiest.clone();
+        fullest.sort_by_key(|(_, count)| Reverse(*count));
+        let pairs = fullest.iter().flat_map(|from| emptiest.iter().map(|to| (*from, *to)));
+        let mut uneven = pairs.filter(|((_, most), (_, least))| *most >= least + 2);
+        let (group, (from, most), (to, least)) = uneven.find_map(|(from, to)| {
+            let (group, _) = view.plan.groups.iter().find(|(group, at)| {
+                at.stage == Stage::Serving
+                    && at.nodes.contains(&from.0)
+                    && self.can_take(to.0, at)
+                    && view.is_placed(**group)
+                    && self.memory.admits_replica(**group, to.0)
+            })?;
+            Some((*group, from, to))
         })?;
         let text =
             format!("{to} gets a replica of {group}, since it has {least} and {from} has {most}");

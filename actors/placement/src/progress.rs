@@ -6,7 +6,7 @@ use quorate_protocol::{GroupId, NodeId};
 use quorate_shardmaster::{Placement, Stage};
 use serde::{Deserialize, Serialize};
 
-use crate::{messages::Size, overview::Overview};
+use crate::{memory::Memory, messages::Size, overview::Overview};
 
 /// The placement of a divided store, as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +37,12 @@ pub struct Progress {
     pub nodes: Vec<NodeLoad>,
     /// The groups that may hold shards.
     pub groups: Vec<GroupLoad>,
+    /// The memory limit of each node; 0 means unlimited.
+    #[serde(default)]
+    pub memory_limit: u64,
+    /// The bytes of one copy of all keys, as the limit counts them; 0 without a limit.
+    #[serde(default)]
+    pub memory_bytes: u64,
 }
 
 /// One change that is under way.
@@ -89,6 +95,22 @@ pub struct GroupLoad {
 }
 
 impl Progress {
+    /// Says why the other nodes cannot hold the keys of a live node, if they cannot.
+    pub fn shortage_without(&self, node: NodeId) -> Option<String> {
+        self.nodes.iter().find(|one| one.node == node.0 && one.live && !one.leaving)?;
+        let rest =
+            self.nodes.iter().filter(|one| one.node != node.0 && !one.leaving).count() as u64;
+        let copies = rest.min(self.replicas.into());
+        let each = self.memory_bytes.saturating_mul(copies).checked_div(rest)?;
+        (each > self.memory_limit).then(|| {
+            format!(
+                "without {node}, each of {rest} nodes would need {each} bytes of memory, and maxmemory is {}. \
+                 Raise maxmemory, delete keys or add a node first",
+                self.memory_limit
+            )
+        })
+    }
+
     /// Describes the cluster. The caller knows whether it is settled, and the pace.
     pub(crate) fn of(view: Overview<'_>) -> Progress {
         let Overview { plan, configuration, cluster, .. } = view;
@@ -128,8 +150,11 @@ impl Progress {
             cluster.members().into_iter().map(NodeId::home).map(node).collect();
         nodes.sort_by_key(|node| node.node);
         nodes.dedup();
-        let moves = moves(view);
+        let memory = Memory::of(view);
+        let moves = moves(view, &memory);
         Progress {
+            memory_limit: memory.limit,
+            memory_bytes: memory.total(),
             settled: false,
             paused: plan.is_paused,
             manual: plan.is_manual,
@@ -148,7 +173,7 @@ impl Progress {
 }
 
 /// The moves under way.
-pub(crate) fn moves(view: Overview<'_>) -> Vec<Move> {
+pub(crate) fn moves(view: Overview<'_>, memory: &Memory) -> Vec<Move> {
     let plan = view.plan;
     let mut moves = vec![];
     let mut add = |what: String, why: &str, bytes_left| {
@@ -174,6 +199,10 @@ pub(crate) fn moves(view: Overview<'_>) -> Vec<Move> {
                 add(format!("{group} dissolves"), "the nodes need fewer groups", 0)
             }
             Stage::Serving => {}
+        }
+        if waits_for_memory(view, memory, group, placement) {
+            let why = "the other nodes are full: raise maxmemory, delete keys or add a node";
+            add(format!("{group} waits for memory"), why, 0);
         }
         if let Some(moving) = placement.moving {
             let here = view.replica(group, moving.to).map_or(0, |replica| replica.bytes);
@@ -203,4 +232,20 @@ pub(crate) fn moves(view: Overview<'_>) -> Vec<Move> {
         add(format!("{count} shards move from {from} to {to}"), &plan.reason, bytes);
     }
     moves
+}
+
+/// Whether a group has to give away a replica or its shards, and nothing of it fits elsewhere.
+fn waits_for_memory(view: Overview<'_>, memory: &Memory, group: GroupId, at: &Placement) -> bool {
+    let mut shards = view.configuration.shards_of(group).peekable();
+    let shrinking = view.shrinking(memory);
+    let fits_elsewhere = |shard: quorate_shardmaster::ShardId| {
+        let mut others = view.groups_in(Stage::Serving).filter(|other| Some(*other) != shrinking);
+        others.any(|other| memory.admits_shard(shard.0.into(), other))
+    };
+    let has_to_move = at.stage == Stage::Dissolving || shrinking == Some(group);
+    let is_by_hand = view.plan.is_manual && at.stage == Stage::Serving;
+    memory.limit > 0
+        && has_to_move
+        && shards.peek().is_some()
+        && (is_by_hand || !shards.any(fits_elsewhere))
 }

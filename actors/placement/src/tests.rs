@@ -10,7 +10,8 @@ use quorate_protocol::{Change, Configuration as Members, Division, FeatureLevel,
 use quorate_shardmaster::{Configuration, Plan, Stage};
 
 use crate::{
-    Config, ReplicaReport, Report, ShardsReport, Size, members,
+    Config, MemoryReport, ReplicaReport, Report, ShardsReport, Size, members,
+    memory::Memory,
     overview::{Heard, MASTERS, Overview},
     planner::{Planner, Step},
 };
@@ -28,6 +29,8 @@ struct Cluster {
     unable: BTreeSet<GroupId>,
     /// The bytes of each hash slot.
     bytes: fn(u16) -> u64,
+    /// The memory limit of each node.
+    limit: u64,
     nodes: BTreeMap<NodeId, Heard>,
 }
 
@@ -40,15 +43,24 @@ impl Cluster {
     fn of(count: u32, bytes: fn(u16) -> u64) -> Cluster {
         let (plan, configuration, down, impatient, unable, heard) = Default::default();
         let members = Members::of(nodes(1..=count));
-        let mut cluster =
-            Cluster { plan, configuration, members, down, impatient, unable, bytes, nodes: heard };
+        let mut cluster = Cluster {
+            plan,
+            configuration,
+            members,
+            down,
+            impatient,
+            unable,
+            bytes,
+            limit: 0,
+            nodes: heard,
+        };
         cluster.settle();
         cluster
     }
 
     fn view(&self) -> Overview<'_> {
         let Cluster { plan, configuration, members, nodes, .. } = self;
-        Overview { plan, configuration, cluster: members, nodes }
+        Overview { plan, configuration, cluster: members, nodes, level: FeatureLevel::ONE_STORE }
     }
 
     /// Has every node report that it has done what the plan says.
@@ -61,16 +73,24 @@ impl Cluster {
             name: Some(node),
             members,
             is_ready: true,
-            level: FeatureLevel::GROWTH,
+            level: FeatureLevel::ONE_STORE,
             ..ReplicaReport::default()
         };
         let heard = |node: NodeId| {
             let own = self.plan.groups.iter().filter(|(_, at)| at.hosts().any(|host| host == node));
             let own = own.map(|(group, at)| {
-                let sizes = self.configuration.shards_of(*group).map(size).collect();
+                let sizes: Vec<_> = self.configuration.shards_of(*group).map(size).collect();
+                let limited = sizes.iter().filter(|_| self.limit > 0);
+                let memory = MemoryReport {
+                    limit: self.limit,
+                    shards: limited.map(|(shard, size)| (*shard, size.total)).collect(),
+                    neighbours: Some((0, 0)),
+                    ..MemoryReport::default()
+                };
                 let shards = ShardsReport {
                     configuration: self.configuration.number,
                     sizes,
+                    memory: Some(memory),
                     may_borrow: !self.unable.contains(group),
                     ..ShardsReport::default()
                 };
@@ -102,7 +122,8 @@ impl Cluster {
         let unused = self.view().groups_in(Stage::Dissolving).collect();
         let division =
             Division { voters: nodes(1..=3).into_iter().collect(), ..Division::default() };
-        Planner { config: &config, view: self.view(), unused }.next(&division)
+        Planner { config: &config, view: self.view(), memory: &Memory::of(self.view()), unused }
+            .next(&division)
     }
 
     /// Takes steps until there is none. Returns how many shards have changed their group.
@@ -110,6 +131,8 @@ impl Cluster {
         let mut moved = 0;
         for _ in 0..500 {
             self.report();
+            let fullest = self.fullest();
+            assert!(self.limit == 0 || fullest <= self.limit, "a node has {fullest} bytes");
             let live = self.members.voters.iter().find(|node| !self.down.contains(node));
             if let Some(change @ Change::Remove(_)) =
                 members::change(self.view(), MASTERS, *live.expect("the cluster has it"))
@@ -126,13 +149,17 @@ impl Cluster {
                     .filter(|(new, old)| new != old)
                     .count();
             }
-            for (group, at) in plan.groups.iter().filter(|(_, at)| at.moving.is_some()) {
-                let live = at.nodes.iter().filter(|node| !self.down.contains(node)).count();
-                assert!(2 * live > at.hosts().count(), "the majority of {group} needs a copy");
+            for (group, at) in &plan.groups {
+                let wanted = self.view().replicas();
+                assert!(at.nodes.len() >= wanted, "{group} has fewer than {wanted} replicas");
             }
             (self.plan, self.configuration) = (plan, configuration);
         }
         panic!("the plan does not come to rest: {:?}", self.next());
+    }
+
+    fn fullest(&self) -> u64 {
+        crate::Progress::of(self.view()).nodes.iter().map(|node| node.bytes).max().unwrap_or(0)
     }
 
     /// The lowest and highest value among the nodes.
@@ -238,4 +265,65 @@ fn a_voter_goes_only_after_its_successor_votes_and_a_majority_answers() {
     assert_eq!(change(&[1, 2, 3, 4], &[]), Some(Change::Remove(NodeId(3))));
     assert_eq!(change(&[1, 2, 3], &[]), None, "n4 does not vote yet");
     assert_eq!(change(&[1, 2, 3, 4], &[2, 4]), None, "n1 would be alone");
+}
+
+/// PLACEMENT-2.
+#[test]
+fn one_change_swaps_a_voter_for_a_learner_that_has_the_state() {
+    let (group, learner) = (GroupId(1), NodeId(4));
+    let change = |learned: u64, down: &[u32]| {
+        let mut cluster = Cluster::of(3, |_| 1000);
+        cluster.members.voters.insert(learner);
+        cluster.plan.groups.get_mut(&group).expect("the cluster has it").nodes = nodes([1, 2, 4]);
+        cluster.down = nodes(down.iter().copied()).into_iter().collect();
+        cluster.report();
+        for (node, heard) in &mut cluster.nodes {
+            if let Some(own) = Arc::make_mut(&mut heard.report).replicas.get_mut(&group) {
+                own.members = Members { learners: [learner].into(), ..Members::of(nodes(1..=3)) };
+                (own.applied, own.leads) =
+                    (if *node == learner { learned } else { 9 }, node.0 == 1);
+            }
+            heard.earlier = heard.report.clone();
+        }
+        let planned = cluster.next().map(|step| step.plan.groups[&group].nodes.clone());
+        (members::change(cluster.view(), group, NodeId(1)), planned)
+    };
+    let swap = Change::Promote { learner, replaced: Some(NodeId(3)) };
+    assert_eq!(change(9, &[]).0, Some(swap.clone()));
+    assert_eq!(change(9, &[3]).0, Some(swap));
+    assert_eq!(change(5, &[3]).0, None, "the lost voter may return before the copy has ended");
+    assert_eq!(change(9, &[4]), (None, Some(nodes(1..=3))), "the voter gets its place back");
+}
+
+/// PLACEMENT-7. `settle` checks the limit after every step.
+#[test]
+fn a_full_store_spreads_over_further_nodes_within_the_limit() {
+    let mut cluster = Cluster::of(4, |_| 1000);
+    cluster.limit = cluster.fullest();
+    for node in nodes(5..=8) {
+        cluster.members.voters.insert(node);
+        cluster.settle();
+        cluster.check_even();
+    }
+}
+
+/// PLACEMENT-7.
+#[test]
+fn a_node_leaves_if_its_keys_fit_and_otherwise_says_why_it_waits() {
+    const TOTAL: u64 = 16_384 * 1000;
+    for (count, node) in (4..=8).flat_map(|count| [(count, 1), (count, count - 1)]) {
+        let mut cluster = Cluster::of(count, |_| 1000);
+        let needed = 3 * TOTAL / u64::from(count - 1);
+        cluster.limit = needed * 95 / 100;
+        cluster.report();
+        assert!(crate::Progress::of(cluster.view()).shortage_without(NodeId(node)).is_some());
+        cluster.plan.leaving.insert(NodeId(node));
+        cluster.settle();
+        let moves = crate::Progress::of(cluster.view()).moves;
+        assert!(moves.iter().any(|one| one.what.ends_with("waits for memory")), "{moves:?}");
+        // Replicas move as a whole, so some room stays unused.
+        cluster.limit = needed * 120 / 100;
+        cluster.settle();
+        assert_eq!(cluster.members.member_at(NodeId(node)), None, "n{node} of {count}");
+    }
 }

@@ -97,9 +97,14 @@ impl Leader {
             return LeadStatus::Finished;
         }
         self.window.until = until;
-        self.window.newest = position.configuration.clone();
+        let former = std::mem::replace(&mut self.window.newest, position.configuration.clone());
+        let members = self.window.newest.members();
+        // The removal of a learner does not end this ballot.
+        for learner in former.learners.difference(&members).filter(|n| !self.voters.contains(n)) {
+            self.peers.retire(*learner);
+        }
         // Include new members, which need the log before they can vote.
-        self.add_peers(self.window.newest.members(), down);
+        self.add_peers(members, down);
         self.on_below(known)
     }
 

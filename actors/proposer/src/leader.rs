@@ -303,7 +303,7 @@ impl Leader {
         round: Round,
         out: &mut Out<Proposer>,
     ) {
-        if self.rounds.votes(round).is_none() {
+        if self.rounds.votes(round).is_none() || self.peers.is_retired(from) {
             return;
         }
         if from != self.me && !self.peers.contains(from) {

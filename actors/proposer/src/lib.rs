@@ -40,6 +40,8 @@
 //! Chosen values are durable on the voters that chose them. Later voters learn these values, but
 //! learning does not persist them. So a new member does not vote until it has saved them all
 //! (ACCEPTOR-5). Any majority that agrees on the next change then holds the chosen values.
+//! A further member is a learner first, and fetches the state while no majority needs it. So it
+//! only has to save the last slots when it becomes a voter.
 //!
 //! # Reads
 //! A read is linearizable at an index if all writes acknowledged before the read lie below that

@@ -1,6 +1,6 @@
 //! Configurations: which voters a campaign asks, when leadership ends, and how the members change.
 
-use quorate_acceptor::{Ballot, Slot, ruler};
+use quorate_acceptor::{Ballot, Message as ToAcceptor, Slot, ruler};
 use quorate_learner::Mode;
 use quorate_protocol::{
     Change, Configuration, NodeId, Out,
@@ -10,7 +10,7 @@ use quorate_protocol::{
 use crate::{
     barriers::PROBE_SEQ,
     configuration_window::LeadStatus,
-    core::{Phase, Proposer},
+    core::{Outbound, Phase, Proposer},
 };
 
 /// Maximum retries to a leader that must first bring a pending configuration into effect.
@@ -53,6 +53,7 @@ impl Proposer {
             // change.
             self.retries.reset();
             out.want_drained();
+            self.shut_out_former_members(out);
         }
         let status = match &mut self.phase {
             Phase::Leading(lead) => lead.on_members(position, &self.down),
@@ -66,6 +67,18 @@ impl Proposer {
         {
             // The campaign asked the voters of a superseded configuration.
             self.campaign_on(out);
+        }
+    }
+
+    /// Tells the local acceptor whose campaigns to ignore. A node that was removed itself still serves the former
+    /// configuration, which its successors may need.
+    pub(crate) fn shut_out_former_members(&self, out: &mut Out<Self>) {
+        let me = self.config.me.node;
+        let has_removed =
+            |now: &&Configuration| now.lives.keys().any(|machine| !now.awaits(*machine));
+        let now = self.positions.configuration().filter(|now| !now.is_joint() && now.votes(me));
+        if let Some(now) = now.filter(has_removed) {
+            out.send(Outbound::Acceptors(vec![me], ToAcceptor::Members(Box::new(now.clone()))));
         }
     }
 

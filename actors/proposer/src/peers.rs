@@ -25,6 +25,8 @@ struct Peer {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Peers {
     peers: BTreeMap<NodeId, Peer>,
+    /// The learners that were removed during this ballot.
+    retired: BTreeSet<NodeId>,
 }
 
 impl Peers {
@@ -32,6 +34,16 @@ impl Peers {
     pub(crate) fn add(&mut self, node: NodeId, down: &BTreeSet<NodeId>) {
         let new = || Peer { down: down.contains(&node.home()), ..Peer::default() };
         self.peers.entry(node).or_insert_with(new);
+    }
+
+    /// Sends nothing more to `node`.
+    pub(crate) fn retire(&mut self, node: NodeId) {
+        self.peers.remove(&node);
+        self.retired.insert(node);
+    }
+
+    pub(crate) fn is_retired(&self, node: NodeId) -> bool {
+        self.retired.contains(&node)
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -150,6 +150,10 @@ impl Proposer {
     /// Steps down if `ballot` is the highest so far. Pending requests then go to its proposer.
     pub(crate) fn observe_ballot(&mut self, ballot: Ballot, out: &mut Out<Self>) {
         if self.ballots.observe(ballot) {
+            if ballot.proposer.is_some_and(|proposer| self.positions.has_left(proposer.node)) {
+                // The acceptor may have restarted, and forgotten the members.
+                self.shut_out_former_members(out);
+            }
             self.reconfiguration.end_handover();
             self.step_down(out);
         }

@@ -2,7 +2,7 @@
 
 use quorate_acceptor::{Slot, foreseen, is_former};
 use quorate_protocol::{
-    NodeId,
+    Configuration, NodeId,
     log::{Index, Position},
 };
 
@@ -66,6 +66,11 @@ impl Positions {
 
     pub(crate) fn knows_members(&self) -> bool {
         self.view.is_some()
+    }
+
+    /// The configuration at the furthest position.
+    pub(crate) fn configuration(&self) -> Option<&Configuration> {
+        self.view.as_ref().map(|view| &view.configuration)
     }
 
     /// Whether a configuration is chosen but not yet in effect.

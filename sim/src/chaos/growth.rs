@@ -100,6 +100,31 @@ impl Resize {
     }
 }
 
+/// Makes changes to a store that grows, and waits until its placement rests. The added servers must run, with empty disks.
+///
+/// # Errors
+/// The placement does not come to rest, or is uneven.
+pub async fn resize(world: &World, changes: &[Resize]) -> Result<(), Violation> {
+    let admin = Client::new(world, vec![]);
+    for change in changes {
+        change.make(world, &admin, |_| {}).await;
+    }
+    settle(world, &admin).await.map(|_| ())
+}
+
+/// Checks that no replacement leaves a group with fewer voters than the store began with.
+pub(super) async fn guard_voters(world: World) {
+    loop {
+        for (group, members) in world.trace.members() {
+            if members.voters.len() < FOUNDERS as usize {
+                let text = format!("{group} has only the voters {members}");
+                return world.trace.accuse(Violation::new("replacements-keep-the-voters", text));
+            }
+        }
+        tokio::time::sleep(LOOK / 4).await;
+    }
+}
+
 /// The members of the shardmaster's group, as they are chosen.
 fn cluster(world: &World) -> Configuration {
     world.trace.members().remove(&MASTERS).unwrap_or_default()

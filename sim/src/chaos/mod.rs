@@ -35,7 +35,7 @@ mod workers;
 
 pub use fault::{Fault, Kind, Profile};
 pub use groups::{Change, Divided};
-pub use growth::Resize;
+pub use growth::{Resize, resize};
 pub use play::{Failed, Played, play, play_hashed, play_recorded, play_traced};
 pub use schedule::{Ask, Op, Plan, Schedule, ScheduleError, Step};
 pub use shrink::shrink;

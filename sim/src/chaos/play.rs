@@ -265,6 +265,7 @@ impl Player {
         if schedule.growth.is_some() {
             // The later servers are no founders.
             world.servers().into_iter().skip(FOUNDERS as usize).for_each(|node| world.wipe(node));
+            world.spawn(growth::guard_voters(world.clone()));
         }
         world.start_all(false);
         let (resizes, pending) = unbounded_channel();

@@ -242,7 +242,7 @@ impl Restoring<Machine> for MachineRestore {
         *store.limit_mut() = limit;
         *store.functions_mut() = self.functions;
         *store.users_mut() = self.users;
-        store.share(table.as_ref().map_or(1, Table::neighbours));
+        table.iter().for_each(|table| store.share(table.share()));
         for (shard, state) in (0..).zip(table.iter().flat_map(|table| &table.states)) {
             if let ShardState::GivenUp(_) | ShardState::Awaited(_) = state {
                 let shards = table.as_ref().map_or(1, Table::shards);

@@ -10,7 +10,7 @@ use quorate_rsm::Scopes;
 use quorate_shardmaster::{Configuration, ShardId};
 
 use super::{
-    Machine,
+    Machine, MemoryUse,
     table::{ShardState, Table},
 };
 use crate::{Op, Reply};
@@ -24,6 +24,8 @@ pub struct Holdings {
     pub partners: BTreeSet<GroupId>,
     /// Whether the group knows that it may borrow keys.
     pub may_borrow: bool,
+    /// The memory that it uses.
+    pub memory: MemoryUse,
 }
 
 impl Machine {
@@ -74,7 +76,7 @@ impl Machine {
         };
         let shards = table.served().map(size).collect();
         let (partners, may_borrow) = (self.loans.partners(table.group), self.loans.is_enabled());
-        Holdings { shards, partners, may_borrow }
+        Holdings { shards, partners, may_borrow, memory: self.memory_use(table) }
     }
 }
 

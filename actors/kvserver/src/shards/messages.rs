@@ -102,6 +102,14 @@ pub enum Command {
         /// The configuration to adopt.
         to: Arc<Configuration>,
     },
+    /// From the placement: the memory that other groups use. Requires [`FeatureLevel::ONE_STORE`]. Returns
+    /// [`Reply::Count`] 1, or 0 if the group has another configuration.
+    Share {
+        /// The configuration that says which shards are the group's own.
+        number: u64,
+        /// The memory of the other shards.
+        neighbours: crate::Neighbours,
+    },
     /// Asks the local replica for the sizes of its shards. Returns [`Reply::Holdings`].
     #[serde(skip)]
     Holdings,
@@ -415,6 +423,7 @@ impl fmt::Display for Command {
             Command::View => f.write_str("view"),
             Command::Piece { shard, number, .. } => write!(f, "piece {shard}@{number}"),
             Command::Capture => f.write_str("capture"),
+            Command::Share { neighbours, .. } => write!(f, "share with {} bytes", neighbours.bytes),
             Command::Holdings => f.write_str("holdings"),
             Command::Loan { from, message } => write!(f, "{message} from {}", from.group),
             Command::Unsettled => f.write_str("unsettled"),

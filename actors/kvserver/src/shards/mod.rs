@@ -9,6 +9,7 @@
 mod arrivals;
 mod checkpoint;
 mod divide;
+mod memory;
 mod messages;
 mod moves;
 mod operations;
@@ -27,6 +28,7 @@ use quorate_rsm::{At, Caller, Garbage, Part, Restore, Scopes, StateMachine, Writ
 use quorate_shardmaster::{Configuration, ShardId};
 
 pub use self::divide::Holdings;
+pub use self::memory::MemoryUse;
 pub use self::messages::{
     Command, Cursor, LargeKey, Load, Moving, Pair, PairExtras, Phase, Piece, PieceExtras,
     PieceRound, View,
@@ -195,6 +197,7 @@ impl StateMachine for Machine {
             Command::Op(op) => op.feature_level(),
             Command::Loan { .. } | Command::Cut(_) | Command::CaptureOf(_) => Op::LOANS,
             Command::Round { .. } | Command::Skip { .. } => FeatureLevel::GROWTH,
+            Command::Share { .. } => FeatureLevel::ONE_STORE,
             _ => return None,
         };
         (!needed.is_first()).then_some((needed, Reply::Error(KvError::FeatureLevel { needed })))
@@ -326,6 +329,7 @@ impl StateMachine for Machine {
                 self.configure(next, scopes)
             }
             Command::Skip { from, to } => self.skip(from, to, scopes),
+            Command::Share { number, neighbours } => self.share_memory(number, neighbours),
             Command::GiveUp { shard, number } => self.give_up(shard, number, scopes),
             Command::Round { shard, number, round, bytes_max } => {
                 self.begin_round((shard, number), round, bytes_max, scopes)

@@ -25,7 +25,7 @@ impl Machine {
         let Some(table) = &mut self.table else { return Reply::Count(0) };
         if table.may_adopt(&next) {
             let turn = table.take_over(next);
-            self.store.share(table.neighbours());
+            self.store.share(table.share());
             for shard in turn.dropped {
                 scopes.take(shard.0);
                 self.discard(shard);
@@ -47,7 +47,7 @@ impl Machine {
             if let Some(parts @ 2..) = table.shards().checked_div(before) {
                 self.loans.split(parts, table, scopes);
             }
-            self.store.share(table.neighbours());
+            self.store.share(table.share());
             self.greet();
         }
         Reply::Count(self.configuration().map_or(0, |configuration| configuration.number))

@@ -22,9 +22,10 @@ use serde::{Deserialize, Serialize};
 
 use super::messages::{Cursor, Load, Moving, Phase, View};
 use crate::{
-    HashSlot, Key, Op, Peer,
+    HashSlot, Key, Neighbours, Op, Peer,
     backup::{Held, HeldAs},
     messages::Reply,
+    store::Share,
 };
 
 /// The other side of a move.
@@ -107,6 +108,9 @@ pub(crate) struct Table {
     pub(crate) states: Vec<ShardState>,
     /// Number of changes to this table.
     pub(crate) changes: u64,
+    /// The memory of the other groups, once the placement reports it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) neighbours: Option<Neighbours>,
 }
 
 /// The work that follows from adopting a configuration.
@@ -119,7 +123,7 @@ pub(crate) struct ConfigurationChange {
 impl Table {
     /// Creates a table without a configuration.
     pub(crate) fn new(group: GroupId) -> Self {
-        Table { group, configuration: Arc::default(), states: vec![], changes: 0 }
+        Table { group, configuration: Arc::default(), states: vec![], changes: 0, neighbours: None }
     }
 
     /// Validates a decoded table.
@@ -139,12 +143,15 @@ impl Table {
         self.states.len() as u16
     }
 
-    /// Returns the largest number of groups on any of this group's nodes, including this group.
-    pub(crate) fn neighbours(&self) -> usize {
+    /// Returns the group's part of the memory limit.
+    pub(crate) fn share(&self) -> Share {
+        if let Some(neighbours) = self.neighbours.filter(|_| !is_planted(Bug::MemoryInEqualParts)) {
+            return Share::Rest { neighbours, owed: 0 };
+        }
         let groups = &self.configuration.groups;
         let nodes = groups.get(&self.group).into_iter().flatten();
-        let on = |node| groups.values().filter(|nodes| nodes.contains(node)).count();
-        nodes.map(on).max().unwrap_or(1)
+        let on = |node| groups.values().filter(|nodes| nodes.contains(node)).count() as u64;
+        Share::OneOf(nodes.map(on).max().unwrap_or(1))
     }
 
     pub(crate) fn state(&self, shard: ShardId) -> &ShardState {
@@ -273,6 +280,8 @@ impl Table {
                 }
                 (None, Some(new)) if new == self.group => ShardState::Serving,
                 (Some(old), Some(new)) if new == self.group => {
+                    // The neighbours' bytes include this shard, which must not count twice.
+                    self.neighbours = self.neighbours.map(|_| Neighbours::default());
                     ShardState::Awaited(Arrival::new(way(old, &former)).into())
                 }
                 _ => continue,

@@ -3,6 +3,9 @@
 //! The limit is in the log, so all replicas agree on it. Their access statistics differ, because
 //! only one replica, usually the leader, serves each read. So the leader chooses the keys to evict,
 //! and a log entry removes them.
+//!
+//! The limit bounds a node, which may have several groups. The log tells a group how much the others
+//! hold ([`Neighbours`]), and it may use the rest.
 
 use std::{
     collections::BTreeSet,
@@ -79,7 +82,7 @@ impl EvictionPolicy {
     }
 
     /// Whether the policy evicts only keys with a deadline.
-    fn is_volatile(self) -> bool {
+    pub(crate) fn is_volatile(self) -> bool {
         self.name().starts_with("volatile")
     }
 }
@@ -107,6 +110,37 @@ impl MemoryLimit {
         let limit = bytes.first_chunk().map(|limit| u64::from_le_bytes(*limit))?;
         Some(MemoryLimit { bytes: limit, policy })
     }
+}
+
+/// The memory that other groups use beside a group, on the fullest of its nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Neighbours {
+    /// Their bytes, with the room that is reserved for moves.
+    pub bytes: u64,
+    /// The bytes of those groups that cannot evict a key.
+    pub pinned: u64,
+}
+
+impl Neighbours {
+    /// Creates it from its fields.
+    pub fn new(bytes: u64, pinned: u64) -> Neighbours {
+        Neighbours { bytes, pinned }
+    }
+}
+
+/// A group's part of its nodes' memory limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Share {
+    /// One of this many equal parts, until the placement reports the neighbours.
+    OneOf(u64),
+    /// What the neighbours leave.
+    Rest {
+        neighbours: Neighbours,
+        /// The bytes that this group has yet to evict for its nodes. Only the leader's choice of keys depends on it, so
+        /// checkpoints omit it.
+        owed: u64,
+    },
 }
 
 /// Counts reads and writes on this replica. It is the logical clock for recency.
@@ -165,9 +199,18 @@ impl AccessStats {
 }
 
 impl Store {
-    /// Sets how many groups share a node's limit, including this one.
-    pub(crate) fn share(&mut self, groups: usize) {
-        self.sharers = groups.max(1) as u64;
+    /// Sets this group's part of the limit.
+    pub(crate) fn share(&mut self, share: Share) {
+        self.share = share;
+    }
+
+    /// Takes the memory that the neighbours use. Above the limit, each group evicts in proportion to its size.
+    pub(crate) fn share_with(&mut self, neighbours: Neighbours) {
+        let own = self.limited_bytes();
+        let over = own.saturating_add(neighbours.bytes).saturating_sub(self.limit.bytes);
+        let evictable = own.saturating_add(neighbours.bytes.saturating_sub(neighbours.pinned));
+        let owed = (u128::from(over) * u128::from(own)).div_ceil(evictable.max(1).into());
+        self.share = Share::Rest { neighbours, owed: owed as u64 };
     }
 
     /// Returns a key's LFU counter on this replica.
@@ -187,29 +230,49 @@ impl Store {
         self.totals.bytes + self.totals.keys * ENTRY_BYTES
     }
 
-    /// Bytes beyond the limit.
+    /// Bytes beyond the limit, beside this many bytes of other groups.
+    fn bytes_over(&self, beside: u64) -> u64 {
+        let limit = match self.share {
+            _ if self.limit.bytes == 0 => return 0,
+            Share::OneOf(parts) => self.limit.bytes / parts,
+            Share::Rest { .. } => self.limit.bytes,
+        };
+        self.limited_bytes().saturating_add(beside).saturating_sub(limit)
+    }
+
+    /// Bytes that this group should evict.
     fn surplus_bytes(&self) -> u64 {
-        match self.limit.bytes {
-            0 => 0,
-            limit => self.limited_bytes().saturating_sub(limit / self.sharers),
+        match self.share {
+            Share::OneOf(_) => self.bytes_over(0),
+            Share::Rest { neighbours, owed } => {
+                self.bytes_over(0).max(owed.min(self.bytes_over(neighbours.bytes)))
+            }
         }
     }
 
-    /// Whether the store exceeds its limit and cannot evict any key.
+    /// Whether the policy lets the store evict one of its keys.
+    pub(crate) fn can_evict(&self) -> bool {
+        match self.limit.policy {
+            EvictionPolicy::Noeviction => false,
+            policy if policy.is_volatile() => self.totals.deadlines > 0,
+            _ => self.totals.keys > 0,
+        }
+    }
+
+    /// Whether a node exceeds the limit, and no eviction can change that.
     pub(crate) fn is_full(&self) -> bool {
-        let may_go = match self.limit.policy {
-            EvictionPolicy::Noeviction => 0,
-            policy if policy.is_volatile() => self.totals.deadlines,
-            _ => self.totals.keys,
+        let pinned = match self.share {
+            Share::OneOf(_) => 0,
+            Share::Rest { neighbours, .. } => neighbours.pinned,
         };
-        may_go == 0 && self.surplus_bytes() > 0
+        !self.can_evict() && self.bytes_over(pinned) > 0
     }
 
     /// Chooses keys to evict to get within the limit, up to the maximum for one log entry. The seed
     /// `chance` should differ between calls.
     pub(crate) fn surplus(&self, mut chance: u64) -> Vec<Watched> {
         let (policy, mut surplus) = (self.limit.policy, self.surplus_bytes());
-        if surplus == 0 || self.is_full() {
+        if surplus == 0 || !self.can_evict() {
             return vec![];
         }
         let now = self.uses.now();
@@ -261,7 +324,7 @@ impl Store {
 
     /// Removes the chosen keys whose versions are unchanged.
     pub(crate) fn evict(&mut self, chosen: &[Watched]) -> u64 {
-        let mut evicted = 0;
+        let (mut evicted, before) = (0, self.limited_bytes());
         self.name_changes("", "evicted");
         for Watched { database, key, version } in chosen {
             let address = Address { database: *database, key };
@@ -269,6 +332,10 @@ impl Store {
             evicted += u64::from(is_same && self.remove(address).is_some());
         }
         self.evicted += evicted;
+        let freed = before - self.limited_bytes();
+        if let Share::Rest { owed, .. } = &mut self.share {
+            *owed = owed.saturating_sub(freed);
+        }
         evicted
     }
 }

@@ -52,7 +52,7 @@ pub(crate) use self::{
     hash::Hash,
     items::Items,
     key_hash::hash,
-    limit::ENTRY_BYTES,
+    limit::{ENTRY_BYTES, Share},
     slot::{Slot, Totals},
     sorted_set::SortedSet,
     stream::{Consumer, Group, Head, Id, Pending, Stream, fields},
@@ -68,7 +68,7 @@ pub use self::{
 };
 pub use self::{
     functions::{Function, FunctionLibraries, LIBRARIES_BYTES_MAX},
-    limit::{EvictionPolicy, MemoryLimit},
+    limit::{EvictionPolicy, MemoryLimit, Neighbours},
 };
 use crate::{
     Database, HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, Key, Snapshot, VALUE_BYTES_MAX, Version,
@@ -135,8 +135,8 @@ pub struct Store {
     /// Shared between clones.
     functions: Arc<FunctionLibraries>,
     users: Arc<Users>,
-    /// Number of groups that share the node's memory limit.
-    sharers: u64,
+    /// This group's part of the memory limit.
+    share: Share,
     uses: AccessClock,
     /// Numbers of keys expired and evicted since this replica started.
     expired: u64,
@@ -184,7 +184,7 @@ impl Store {
             limit: MemoryLimit::default(),
             functions: Arc::default(),
             users: Arc::default(),
-            sharers: 1,
+            share: Share::OneOf(1),
             uses: AccessClock::default(),
             expired: 0,
             evicted: 0,

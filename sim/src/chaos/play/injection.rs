@@ -16,6 +16,8 @@ use crate::chaos::{copies::Image, fault::Fault, groups};
 
 /// How often servers tell each other their commits, in runs with copies.
 const HANDSHAKE_MS: u64 = 300;
+/// How often a run looks whether the store has recovered from a lost disk.
+const RECOVERY_LOOK_MS: u64 = 100;
 
 impl Player {
     /// Kills and restarts servers that have exited or whose disk has stopped.
@@ -41,10 +43,6 @@ impl Player {
         let world = self.world.clone();
         world.spawn(async move {
             tokio::time::sleep(after).await;
-            // Restarting a removed server is a fault too: each start may depose a Paxos leader.
-            while self.healed.get() && self.world.has_left(node) {
-                tokio::time::sleep(RESTART).await;
-            }
             self.start(node);
         });
     }
@@ -109,6 +107,15 @@ impl Player {
             }
             Fault::Wipe { node, down_ms } => {
                 self.change_disk(*node, ms(*down_ms), || world.wipe(*node));
+                if world.options.growth.is_some() {
+                    world.begin_recovery();
+                    let player = self.clone();
+                    world.spawn(async move {
+                        while !player.world.has_recovered() {
+                            player.world.sleep_ms(RECOVERY_LOOK_MS).await;
+                        }
+                    });
+                }
                 true
             }
             Fault::OldCopy { node, ms: age } => self.copies.as_ref().is_some_and(|copies| {

@@ -24,9 +24,7 @@ impl World {
                 admitted.is_some() && !now.is_joint()
             }
             Change::Remove(node) => now.member_at(*node).is_none() && !now.is_joint(),
-            Change::Join { .. } | Change::Locate(..) | Change::Divide(_) => {
-                now.after(&change).is_err()
-            }
+            _ => now.after(&change).is_err(),
         };
         // The former voters are needed until the new members have saved all earlier slots.
         let has_it =

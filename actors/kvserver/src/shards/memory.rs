@@ -1,0 +1,54 @@
+//! A group reports the memory of its shards to the placement, and learns how much the other groups use.
+
+use quorate_protocol::planted_bugs::{Bug, is_planted};
+use quorate_shardmaster::ShardId;
+
+use super::{
+    Machine,
+    table::{ShardState, Table},
+};
+use crate::{EvictionPolicy, MemoryLimit, Neighbours, Reply, store::ENTRY_BYTES};
+
+/// The memory that a group uses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemoryUse {
+    /// The limit of each node in bytes; 0 means unlimited.
+    pub limit: u64,
+    /// Whether the policy lets the group evict one of its keys.
+    pub can_evict: bool,
+    /// Whether the policy may evict any key.
+    pub is_cache: bool,
+    /// The bytes that count towards the limit, for each shard that is here or on its way. Empty without a limit.
+    pub shards: Vec<(ShardId, u64)>,
+    /// What the group knows of the others.
+    pub neighbours: Option<Neighbours>,
+}
+
+impl Machine {
+    pub(super) fn share_memory(&mut self, number: u64, neighbours: Neighbours) -> Reply {
+        let table = self.table.as_mut().filter(|table| table.configuration.number == number);
+        let Some(table) = table else { return Reply::Count(0) };
+        table.neighbours = Some(neighbours);
+        if !is_planted(Bug::MemoryInEqualParts) {
+            self.store.share_with(neighbours);
+        }
+        Reply::Count(1)
+    }
+
+    pub(super) fn memory_use(&self, table: &Table) -> MemoryUse {
+        let MemoryLimit { bytes: limit, policy } = self.store.limit();
+        let is_here = |shard: &ShardId| !matches!(table.state(*shard), ShardState::Absent);
+        let size = |shard: ShardId| {
+            let (keys, bytes) = self.store.load(self.slots(shard));
+            (shard, bytes + keys * ENTRY_BYTES)
+        };
+        MemoryUse {
+            limit,
+            can_evict: self.store.can_evict(),
+            is_cache: policy != EvictionPolicy::Noeviction && !policy.is_volatile(),
+            shards: table.all().filter(|shard| limit > 0 && is_here(shard)).map(size).collect(),
+            neighbours: table.neighbours,
+        }
+    }
+}
