@@ -29,6 +29,7 @@ pub(super) fn exchange() -> Exchange {
         (1, Command::Configure(configuration)),
         (0, command("sadd b one two")),
         (1, command("sadd a two three")),
+        (0, command("acl setuser reader on +get")),
         (0, command("sunionstore d a b c")),
     ];
     let (mut messages, mut midway, mut scopes) =

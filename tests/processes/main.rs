@@ -41,6 +41,7 @@ mod released;
 mod sentinels;
 mod service;
 mod shared_journal;
+mod shared_state;
 mod silence;
 mod speed;
 mod strangers;

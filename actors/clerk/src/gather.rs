@@ -1,7 +1,7 @@
 //! Commands that run shard by shard: a part for each shard, and one outcome out of theirs.
 //!
-//! Each part is atomic, and the whole is not. This serves reads of all keys, and changes to what all groups keep alike.
-//! It also serves MSET and its like until all groups can lend keys.
+//! Each part is atomic, and the whole is not. This serves reads of all keys. It also serves MSET and its like until all
+//! groups can lend keys, and changes of users, functions and settings until all have feature level 5.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,9 @@ pub(crate) fn parts(op: &Op, shards: u16) -> Vec<Part> {
 
 /// Splits a command on all keys of some hash slots.
 fn by_slots(call: &RedisCall, shards: u16) -> Vec<Part> {
-    let in_slots = call.slots.iter().flat_map(|&(first, last)| {
+    // A cluster client sends its change to every leader, so each covers only its own slots.
+    let is_broadcast = call.slots.len() > 1 && call.changes_shared_state();
+    let in_slots = call.slots.iter().skip(is_broadcast.into()).flat_map(|&(first, last)| {
         let (from, to) = (ShardId::of_slot(first, shards), ShardId::of_slot(last, shards));
         (from.0..=to.0).map(ShardId).map(move |shard| {
             let slots = shard.slots(shards);

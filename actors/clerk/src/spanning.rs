@@ -101,7 +101,7 @@ impl Spanning {
     /// Chooses how an operation on several shards begins.
     pub(crate) fn begin(&self, op: Op, routes: &Routes, shards: u16) -> Next {
         let Some(call) = op.call() else { return whole(op, shards) };
-        if !call.slots.is_empty() && !op.changes_all_keys() {
+        if !call.slots.is_empty() && !op.changes_all_keys() && !op.changes_shared_state() {
             return in_parts(op, shards);
         }
         let mut groups = shards_of(&op, shards).map(|shard| routes.owner(shard));
@@ -140,7 +140,10 @@ impl Spanning {
             (Step::Finish(Outcome::Done(Reply::Error(KvError::CrossShard))), Method::Whole)
                 if gather::is_divisible(&op) =>
             {
-                self.support = Support::Lacking;
+                // A change of the shared state needs a higher level than loans do.
+                if !op.changes_shared_state() {
+                    self.support = Support::Lacking;
+                }
                 in_parts(op, shards)
             }
             (Step::Finish(outcome), method) => {

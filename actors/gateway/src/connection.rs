@@ -233,6 +233,7 @@ impl Connection {
         if self.replies.pending(seq).is_some_and(|pending| pending.changes_users) {
             if !matches!(answer, Value::Error(_)) {
                 (self.changed_users, self.wants_users) = (Some((seq, answer)), true);
+                self.awaits = true;
                 return;
             }
             self.awaits = false;

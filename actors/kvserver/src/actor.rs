@@ -121,7 +121,11 @@ impl KvServer {
     ) {
         let Some(Relaying { relay, servers, .. }) = &mut self.relaying else { return };
         for ((group, node), messages) in step(relay, ctx.uptime()) {
-            for messages in in_messages(messages, LoanMessage::weight) {
+            // A node of an older version must still get those that it can read.
+            let (old, new): (Vec<_>, Vec<_>) =
+                messages.into_iter().partition(|message| message.feature_level() == Op::LOANS);
+            let kinds = [old, new].into_iter().filter(|messages| !messages.is_empty());
+            for messages in kinds.flat_map(|messages| in_messages(messages, LoanMessage::weight)) {
                 servers.send(
                     ctx.name(),
                     group,

@@ -22,7 +22,9 @@ pub struct RedisCall {
     pub database: Database,
     /// Unix time in microseconds on the client's node. It differs for each command.
     pub unix_us: u64,
-    /// Inclusive hash slot ranges that restrict a keyspace-wide command. Empty means all slots.
+    /// Inclusive hash slot ranges that restrict a keyspace-wide command. Empty means all slots. A
+    /// cluster client's change of functions, users or settings has all slots, and then those that
+    /// its node leads.
     pub slots: Vec<(u16, u16)>,
     /// For a script: the user whose rules apply to its commands. Empty means no limits.
     pub user: Bytes,

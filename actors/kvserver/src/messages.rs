@@ -153,6 +153,11 @@ impl Op {
             .is_some_and(|call| !call.is_read && is_for_all(call) && call.is_about_keyspace())
     }
 
+    /// Whether it changes the functions, users or settings of the whole store.
+    pub fn changes_shared_state(&self) -> bool {
+        self.calls().any(RedisCall::changes_shared_state)
+    }
+
     /// How much of its keys a read needs at first. A collection may be too large to fetch.
     pub fn need(&self) -> Need {
         let needs_value =
@@ -329,8 +334,8 @@ pub enum KvError {
     TooLong,
     /// The store exceeds its memory limit and cannot evict any key. Requires feature level 1.
     OutOfMemory,
-    /// The keys span shards, and not all groups have the feature level [`Op::LOANS`]. A transaction
-    /// that changes functions, users or settings gets this error at any level.
+    /// The keys span shards, and not all groups have the feature level [`Op::LOANS`]. A change of
+    /// functions, users or settings needs [`FeatureLevel::ONE_STORE`].
     CrossShard,
     /// The group has a lower feature level than the operation needs: not all its members support it yet.
     FeatureLevel {

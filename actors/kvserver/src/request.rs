@@ -101,7 +101,10 @@ impl quorate_runtime::WireMessage for Message {
             Message::Serve { requests, .. } => {
                 requests.iter().map(|(_, request)| of(&request.command)).max()
             }
-            Message::Loans { .. } => Some(Protocol::LOANS),
+            Message::Loans { messages, .. } => {
+                let is_new = messages.iter().any(|message| message.feature_level() > Op::LOANS);
+                Some(if is_new { Protocol::ONE_STORE } else { Protocol::LOANS })
+            }
             // Reads and versioned Puts, which every version has.
             _ => None,
         };

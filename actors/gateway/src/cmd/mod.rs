@@ -85,6 +85,9 @@ const ALONE: [&str; 17] = [
     "slowlog",
 ];
 
+/// The subcommands among them that the store executes, so that a transaction may have them.
+const NOT_ALONE: [&str; 2] = ["acl|deluser", "acl|setuser"];
+
 /// Parses a request into an action. `args` contains at least the command name.
 pub fn read(args: Vec<Bytes>, session: &mut Session, node: &NodeInfo) -> Action {
     let name = args.first().map_or(&[][..], |name| name);
@@ -128,7 +131,9 @@ pub fn read(args: Vec<Bytes>, session: &mut Session, node: &NodeInfo) -> Action 
     let monitor_lines = is_shown.then(|| monitor::line(&args, session, node));
     let is_queued = !["exec", "discard", "multi", "watch", "quit", "reset"].contains(&spec.name);
     let action = match &mut session.transaction {
-        Some(_) if ALONE.iter().any(|name| is_of(spec, name)) => {
+        Some(_)
+            if ALONE.iter().any(|name| is_of(spec, name)) && !NOT_ALONE.contains(&spec.name) =>
+        {
             refused(session, error::fixed("ERR Command not allowed inside a transaction"))
         }
         Some(transaction) if is_queued => Action::Answer(transaction.queue(args)),

@@ -10,6 +10,8 @@ use quorate_shardmaster::ShardId;
 use super::{Action, Call, ParseResult, Shape, spec::Spec};
 use crate::{NodeInfo, Redirect, resp::Value};
 
+const ALL_SLOTS: (u16, u16) = (0, HASH_SLOT_COUNT - 1);
+
 /// The table entries of these commands.
 pub(super) fn specs() -> impl Iterator<Item = Spec> {
     commands::all().map(spec_of)
@@ -39,7 +41,7 @@ pub(super) fn own_slots(node: &NodeInfo) -> Vec<(u16, u16)> {
     let own: Vec<(u16, u16)> = own.collect();
     match node.redirect {
         Redirect::Always if !own.is_empty() => own,
-        _ => vec![(0, HASH_SLOT_COUNT - 1)],
+        _ => vec![ALL_SLOTS],
     }
 }
 
@@ -74,6 +76,11 @@ pub(super) fn forward(call: &mut Call<'_>) -> ParseResult {
         (true, true) => vec![(0, 0)],
         (false, _) => vec![],
     };
+    // Users, functions and settings belong to the whole store, whichever slots this node leads.
+    let is_shared = !is_read && command.is_some_and(|command| command.group != "generic");
+    if is_shared && slots.first().is_some_and(|first| *first != ALL_SLOTS) {
+        slots.insert(0, ALL_SLOTS);
+    }
     if !slots.is_empty() && call.spec.name == "scan" {
         match scanned(call, &slots) {
             Some(scanned) => slots = vec![scanned],

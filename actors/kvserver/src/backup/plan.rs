@@ -47,9 +47,12 @@ impl Plan {
                     && held.state.is_whole()
             });
         }
-        // A group without shards may lack the libraries.
-        let libraries =
-            headings.iter().map(|heading| &heading.libraries).max_by_key(|all| all.len());
+        // A group without shards may lack the libraries, or have old ones.
+        let is_source = |heading: &Heading| {
+            heading.groups.iter().any(|point| self.sources.contains(&Some(point.group)))
+        };
+        let newest = headings.iter().max_by_key(|one| (is_source(one), one.libraries.len()));
+        let libraries = newest.map(|heading| &heading.libraries);
         whole.libraries = libraries.cloned().unwrap_or_default();
         whole.taken_ms = headings.iter().map(|heading| heading.taken_ms).min().unwrap_or_default();
         whole

@@ -1,6 +1,6 @@
 //! Which keys a command accesses, and whether it needs their values.
 
-use super::{key_positions::Keys, sort, sort_options};
+use super::{context::ALL_SLOTS, key_positions::Keys, sort, sort_options};
 use crate::{
     HashSlot, Key, RedisCall, Store,
     store::{Address, Need},
@@ -35,9 +35,16 @@ impl RedisCall {
         has_no_keys && !self.is_read || self.is_about_keyspace()
     }
 
-    /// Whether the command changes what all groups keep alike: functions, users or settings.
-    pub(crate) fn changes_shared_state(&self) -> bool {
+    /// Whether the command changes the functions, users or settings of the groups whose hash slots it names.
+    pub(crate) fn changes_shared_state_by_slots(&self) -> bool {
         !self.is_read && !self.slots.is_empty() && !self.is_about_keyspace()
+    }
+
+    /// Whether the command changes the functions, users or settings of the whole store.
+    pub fn changes_shared_state(&self) -> bool {
+        (self.slots.is_empty() || self.slots.starts_with(ALL_SLOTS))
+            && self.concerns_all_groups()
+            && !self.is_about_keyspace()
     }
 
     /// Each named key, and whether the command may need its value.

@@ -273,7 +273,7 @@ impl Writer<'_> {
 
     /// Whether the command covers all hash slots.
     pub(super) fn is_about_all(&self) -> bool {
-        self.slots == ALL_SLOTS
+        self.slots.starts_with(ALL_SLOTS)
     }
 
     pub(super) fn functions(&self) -> &FunctionLibraries {

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
+use super::shared::SHARED_SLOT;
 use crate::{HASH_SLOT_COUNT, Key, Need, Op};
 
 /// The work that needs the keys.
@@ -58,15 +59,6 @@ impl Span {
             Some(_) => Span::Listed,
         }
     }
-
-    /// The hash slots to lock.
-    pub(super) fn slots(self) -> Option<(u16, u16)> {
-        match self {
-            Span::None => None,
-            Span::Slots(first, last) => Some((first, last)),
-            Span::Store | Span::Listed => Some((0, HASH_SLOT_COUNT - 1)),
-        }
-    }
 }
 
 /// Keys to lock, in all databases, and how much of each to copy.
@@ -76,19 +68,38 @@ pub(super) struct Claim {
     pub(super) span: Span,
     /// The Unix time of the request, by which the lender judges deadlines.
     pub(super) unix_us: u64,
+    /// Whether it also locks the users, functions and settings. Requires feature level 5.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_shared_state: bool,
 }
 
 impl Claim {
     /// The keys that an operation names.
     pub(super) fn of(op: &Op, span: Span) -> Claim {
         let unix_us = op.calls().map(|call| call.unix_us).max().unwrap_or_default();
-        let mut claim = Claim { keys: BTreeMap::new(), span, unix_us };
+        let mut claim = Claim { span, unix_us, ..Claim::default() };
         op.keys().for_each(|key| claim.add(key, Need::Version));
         for call in op.calls() {
             let read = call.key_uses().into_iter().filter(|(_, needs_value)| *needs_value);
             read.for_each(|(key, _)| claim.add(key, Need::Small));
         }
         claim
+    }
+
+    /// The hash slots to lock.
+    pub(super) fn slots(&self) -> Option<(u16, u16)> {
+        match self.span {
+            Span::None => None,
+            Span::Slots(first, last) => Some((first, last)),
+            _ if self.has_shared_state => Some((0, SHARED_SLOT)),
+            Span::Store | Span::Listed => Some((0, HASH_SLOT_COUNT - 1)),
+        }
+    }
+
+    /// Adds the users, functions and settings. Commands on any key depend on them, so it locks all keys.
+    pub(super) fn add_shared_state(&mut self) {
+        self.span = if self.span == Span::None { Span::Store } else { Span::Listed };
+        self.has_shared_state = true;
     }
 
     /// Adds a key, or raises its need.
@@ -102,7 +113,7 @@ impl Claim {
     pub(super) fn extend(&mut self, keys: &BTreeMap<Key, Need>, is_about_all: bool) {
         keys.iter().for_each(|(key, need)| self.add(key, Need::Small.min(*need)));
         // Another group may execute the operation, and that has no keys of the home's shard.
-        if is_about_all || self.span != Span::None {
+        if is_about_all || matches!(self.span, Span::Slots(..)) {
             self.span = Span::Listed;
         }
     }

@@ -281,7 +281,7 @@ impl Home {
             });
             all.extend(returning.take(REPEATED_RETURNS_MAX).map(|(loan, lender, effect)| {
                 let step = self.give_back_step(lender.group, loan, effect);
-                Envelope { bytes: effect.changes.weight(), ..Envelope::new(lender, step) }
+                Envelope { bytes: effect.weight(), ..Envelope::new(lender, step) }
             }));
         }
         all
@@ -399,13 +399,15 @@ impl Home {
 
     /// Returns each lender's keys with their changes.
     fn commit(&mut self, operation: &mut Operation, result: &Execution, turn: &mut Turn<'_>) {
-        let Execution::Done { reply, changes, moves_deadlines } = result else { return };
+        let Execution::Done { reply, changes, moves_deadlines, shared } = result else { return };
         let mut changes = operation.split(changes, turn.table);
         let job = Some(&operation.job).filter(|job| job.runs_everywhere());
         for (group, loan) in std::mem::take(&mut operation.loans) {
             let changes = changes.remove(&Some(group)).unwrap_or_default();
             let job = job.filter(|_| group != operation.executor).cloned();
-            self.give_back(&loan, Effect { changes, moves_deadlines: *moves_deadlines, job }, turn);
+            let shared = shared.clone().filter(|_| group != operation.executor);
+            let moves_deadlines = *moves_deadlines;
+            self.give_back(&loan, Effect { changes, moves_deadlines, job, shared }, turn);
         }
         let scope = operation.caller.scope;
         // The shard is gone only if all groups have left the store.

@@ -16,6 +16,7 @@ use super::{
     claim::{Claim, Job, Span},
     locks::{Locks, Ticket},
     messages::{Effect, Execution, Grant, Order, Peer, Step},
+    shared::SharedState,
     turn::Turn,
 };
 use crate::{
@@ -130,8 +131,7 @@ impl Lender {
         turn: &mut Turn<'_>,
     ) -> (Ticket, bool) {
         let keys = || claim.keys.keys().filter(|_| claim.span < Span::Store);
-        let has_same_slots =
-            former.is_some_and(|former| former.claim.span.slots() == claim.span.slots());
+        let has_same_slots = former.is_some_and(|former| former.claim.slots() == claim.slots());
         match former.map(|former| former.state) {
             Some(State::Held(ticket, _)) if has_same_slots && self.locks.extend(ticket, keys()) => {
                 return (ticket, true);
@@ -139,7 +139,7 @@ impl Lender {
             Some(state) => self.unlock(state, turn),
             None => {}
         }
-        self.locks.request(id, keys(), claim.span.slots())
+        self.locks.request(id, keys(), claim.slots())
     }
 
     fn unlock(&mut self, state: State, turn: &mut Turn<'_>) {
@@ -183,7 +183,8 @@ impl Lender {
             (Some((last, _)), _) if *last > attempt => return,
             (_, State::Held(ticket, _)) => {
                 let is_remote = id.0 != turn.table.group;
-                (Arc::new(execute(order, (&self.locks, ticket), is_remote, turn)), false)
+                let held = (&self.locks, ticket, &*loan.claim);
+                (Arc::new(execute(order, held, is_remote, turn)), false)
             }
             _ => return,
         };
@@ -247,18 +248,26 @@ fn grant(claim: &Claim, since: u64, turn: &Turn<'_>) -> Grant {
 /// The commit point of an operation, unless it has needed a key that is out of reach (LOANS-2).
 fn execute(
     order: &Order,
-    (locks, ticket): (&Locks<LoanId>, Ticket),
+    (locks, ticket, claim): (&Locks<LoanId>, Ticket, &Claim),
     is_remote: bool,
     turn: &mut Turn<'_>,
 ) -> Execution {
-    let done =
-        |reply| Execution::Done { reply, changes: Copies::default(), moves_deadlines: false };
+    let done = |reply| Execution::Done {
+        reply,
+        changes: Copies::default(),
+        moves_deadlines: false,
+        shared: None,
+    };
     let op: &Op = match order.job.op() {
         Some(op) if !order.job.runs_everywhere() => op,
         _ => return done(run_on_own_keys(&order.job, turn)),
     };
     if turn.store.is_full() && op.may_grow() {
         return done(Reply::Error(KvError::OutOfMemory));
+    }
+    let before = claim.has_shared_state.then(|| turn.sharing.state(turn.store));
+    if let Some(reply) = before.as_ref().and_then(|_| turn.sharing.repeat(op)) {
+        return done(reply);
     }
     let table = turn.table;
     let elsewhere = table.all().filter(|shard| order.is_listed && table.serves(*shard).is_err());
@@ -273,22 +282,40 @@ fn execute(
         let has_all = order.is_listed || !access.is_about_all;
         has_all && !access.lacks_values() && access.not_borrowed().all(is_in_reach)
     };
+    let shared_bytes = before.as_ref().map_or(0, |before| before.weight() + op.weight());
     let fits = |Attempt { reply, changes, .. }: &Attempt| {
-        let reply = if is_remote { reply.weight() } else { 0 };
-        changes.as_ref().is_some_and(|changes| changes.weight() + reply <= OPERATION_BYTES_MAX)
+        let others = shared_bytes + if is_remote { reply.weight() } else { 0 };
+        changes.as_ref().is_some_and(|changes| changes.weight() + others <= OPERATION_BYTES_MAX)
     };
     turn.store.serve_nothing();
     let (attempt, is_kept) = turn.store.attempt(op, &borrowed, |it| is_complete(it) && fits(it));
     let is_too_large = !is_kept && is_complete(&attempt);
     let Attempt { reply, access, changes } = attempt;
     let names: usize = access.keys.keys().map(|key| key.len() + 16).sum();
+    let shared = before.and_then(|before| settle(&before, (op, &reply), is_kept, turn));
     match changes.filter(|_| is_kept) {
         Some(changes) => {
-            Execution::Done { reply, changes, moves_deadlines: access.moves_deadlines }
+            Execution::Done { reply, changes, moves_deadlines: access.moves_deadlines, shared }
         }
         None if is_too_large || names > OPERATION_BYTES_MAX => Execution::TooLarge,
         None => Execution::Incomplete { keys: access.keys, is_about_all: access.is_about_all },
     }
+}
+
+/// Commits or undoes what an attempt has done to the shared state. Returns the state for the other groups.
+fn settle(
+    before: &SharedState,
+    (op, reply): (&Op, &Reply),
+    is_kept: bool,
+    turn: &mut Turn<'_>,
+) -> Option<SharedState> {
+    if !is_kept {
+        before.write_to(turn.store);
+        return None;
+    }
+    let changed = turn.sharing.changed(before, turn.store);
+    turn.sharing.commit(op, reply, changed.as_ref());
+    changed
 }
 
 fn take_back(effect: &Effect, lent_ms: u64, turn: &mut Turn<'_>) {
@@ -298,6 +325,9 @@ fn take_back(effect: &Effect, lent_ms: u64, turn: &mut Turn<'_>) {
     let table = turn.table;
     let serves = |slot| table.serves(ShardId::of_slot(slot, table.shards())).is_ok();
     turn.store.take_back(&effect.changes, since, serves);
+    if let Some(state) = &effect.shared {
+        turn.sharing.adopt(state, turn.store);
+    }
     if let Some(job) = &effect.job {
         run_on_own_keys(job, turn);
     }

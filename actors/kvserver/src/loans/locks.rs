@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 use serde::{Deserialize, Serialize};
 
+use super::shared::SHARED_SLOT;
 use crate::{HashSlot, Key};
 
 /// A request's place in the order of arrival.
@@ -120,6 +121,8 @@ impl<O: Copy> Locks<O> {
         let is_free = || {
             request.keys.iter().all(|(slot, key)| self.wanting(*slot, key).all(is_first))
                 && request.slots.is_none_or(|slots| self.within(slots).all(is_first))
+                // Any operation may read the shared state, even one that locks nothing.
+                && self.ranges_over((SHARED_SLOT, SHARED_SLOT)).all(is_first)
         };
         let is_granted = !request.is_granted && (is_free() || is_planted(Bug::KeyLentTwice));
         self.requests.entry(ticket).and_modify(|request| request.is_granted |= is_granted);

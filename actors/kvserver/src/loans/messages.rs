@@ -2,12 +2,15 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use quorate_protocol::{GroupId, NodeId};
+use quorate_protocol::{FeatureLevel, GroupId, NodeId};
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
 
-use super::claim::{Claim, Job};
-use crate::{Copies, Key, Need, Reply};
+use super::{
+    claim::{Claim, Job},
+    shared::SharedState,
+};
+use crate::{Copies, Key, Need, Op, Reply};
 
 /// A group and its nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,8 +29,13 @@ pub struct LoanMessage(pub(super) Step);
 /// A home numbers its loans and operations, and never reuses a number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Step {
-    /// The sender's group can lend keys. `are_all_able` says that all groups can.
-    Hello { are_all_able: bool, is_answer: bool },
+    /// The sender's group has this feature level. `are_all_able` says that all groups have it.
+    Hello {
+        are_all_able: bool,
+        is_answer: bool,
+        #[serde(default = "first_level", skip_serializing_if = "is_first_level")]
+        level: FeatureLevel,
+    },
     /// To a lender: lock these keys and send copies. A higher round replaces the claim. The home has
     /// settled all loans of this lender below `settled_below`.
     Lend { loan: u64, round: u32, settled_below: u64, claim: Arc<Claim> },
@@ -49,6 +57,14 @@ pub(super) enum Step {
     Resume { operation: u64, detours: u32 },
     /// From the home to itself: an operation has waited too long.
     Abort { operation: u64 },
+}
+
+fn first_level() -> FeatureLevel {
+    Op::LOANS
+}
+
+fn is_first_level(level: &FeatureLevel) -> bool {
+    *level == Op::LOANS
 }
 
 /// What a lender hands over.
@@ -83,7 +99,13 @@ pub(super) struct Order {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Execution {
     /// The operation is committed.
-    Done { reply: Reply, changes: Copies, moves_deadlines: bool },
+    Done {
+        reply: Reply,
+        changes: Copies,
+        moves_deadlines: bool,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        shared: Option<SharedState>,
+    },
     /// The attempt was undone, because some of the keys that it accessed were out of reach.
     Incomplete { keys: BTreeMap<Key, Need>, is_about_all: bool },
     /// The attempt was undone, because its changes exceed one message.
@@ -98,6 +120,15 @@ pub(super) struct Effect {
     pub(super) moves_deadlines: bool,
     /// A job that each group does on its own keys.
     pub(super) job: Option<Job>,
+    /// The users, functions and settings, if the operation has changed them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) shared: Option<SharedState>,
+}
+
+impl Effect {
+    pub(super) fn weight(&self) -> usize {
+        self.changes.weight() + self.shared.as_ref().map_or(0, SharedState::weight)
+    }
 }
 
 /// Identifies a message and its repetitions between two groups.
@@ -106,7 +137,7 @@ pub(super) type StepId = (&'static str, u64, u32);
 impl Step {
     pub(super) fn id(&self) -> StepId {
         match *self {
-            Step::Hello { is_answer, .. } => ("hello", 0, is_answer.into()),
+            Step::Hello { is_answer, level, .. } => ("hello", level.0.into(), is_answer.into()),
             Step::Lend { loan, round, .. } => ("lend", loan, round),
             Step::Queued { loan, round } => ("queued", loan, round),
             Step::Lent { loan, round, .. } => ("lent", loan, round),
@@ -135,13 +166,31 @@ impl LoanMessage {
             Step::Lent { grant, .. } => grant.copies.as_ref().map_or(0, |copies| copies.weight()),
             Step::Execute { order, .. } => order.weight(),
             Step::Executed { result, .. } => match &**result {
-                Execution::Done { reply, changes, .. } => reply.weight() + changes.weight(),
+                Execution::Done { reply, changes, shared, .. } => {
+                    reply.weight()
+                        + changes.weight()
+                        + shared.as_ref().map_or(0, SharedState::weight)
+                }
                 Execution::Incomplete { keys, .. } => keys.keys().map(|key| key.len() + 16).sum(),
                 Execution::TooLarge => 0,
             },
-            Step::Return { effect, .. } => effect.changes.weight(),
+            Step::Return { effect, .. } => effect.weight(),
             _ => 0,
         }
+    }
+
+    /// The feature level that its receiver must have.
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        let has_shared_state = match &self.0 {
+            Step::Hello { level, .. } => return Op::LOANS.max(*level),
+            Step::Lend { claim, .. } => claim.has_shared_state,
+            Step::Executed { result, .. } => {
+                matches!(**result, Execution::Done { shared: Some(_), .. })
+            }
+            Step::Return { effect, .. } => effect.shared.is_some(),
+            _ => false,
+        };
+        if has_shared_state { FeatureLevel::ONE_STORE } else { Op::LOANS }
     }
 
     /// Whether the message gives up an operation that has waited too long.

@@ -25,6 +25,7 @@
 //! LOANS-3. A loan takes effect once, however often its messages arrive.
 //! LOANS-4. An operation that waits in one group holds no keys in that group or in one with a higher id. So none deadlock.
 //! LOANS-5. A shard that is wanted elsewhere takes no new operations, then no new loans, and moves when it has neither.
+//! LOANS-6. A group that serves a shard has the newest users, functions and settings, or a change of them holds its locks.
 
 mod claim;
 mod cuts;
@@ -34,6 +35,7 @@ mod locks;
 mod messages;
 mod operation;
 mod relay;
+mod shared;
 mod turn;
 
 use std::{
@@ -42,7 +44,7 @@ use std::{
 };
 
 use quorate_protocol::{
-    GroupId,
+    FeatureLevel, GroupId,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_rsm::{Caller, Scopes};
@@ -56,6 +58,7 @@ use self::{
     lender::Lender,
     messages::Step,
     operation::LoanState,
+    shared::{SHARED_SLOT, Sharing},
     turn::Turn,
 };
 pub use self::{
@@ -65,6 +68,7 @@ pub use self::{
 };
 pub(crate) use self::{
     relay::{Deliveries, Relay},
+    shared::SharedState,
     turn::Outputs,
 };
 use crate::{
@@ -72,6 +76,9 @@ use crate::{
     shards::Table,
     store::{Access, Attempt, Borrowed},
 };
+
+/// The levels whose features wait until all groups have them.
+const COMMON_LEVELS: [FeatureLevel; 2] = [Op::LOANS, FeatureLevel::ONE_STORE];
 
 /// The replicated state of a group's loans.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -86,6 +93,8 @@ pub(crate) struct Loans {
     /// The shards that their new owners have asked for, with the configurations that move them.
     closing: BTreeSet<(ShardId, u64)>,
     pub(crate) cuts: Cuts,
+    #[serde(default, skip_serializing_if = "Sharing::is_unused")]
+    pub(crate) sharing: Sharing,
 }
 
 /// The parts of a machine that its loans work on.
@@ -102,9 +111,14 @@ impl Loans {
         self.is_enabled
     }
 
+    /// Whether an operation borrows the whole store, in order to change its users, functions or settings.
+    pub(crate) fn changes_shared_state(&self, op: &Op) -> bool {
+        self.is_enabled && self.sharing.is_enabled && op.changes_shared_state()
+    }
+
     /// Whether a checkpoint can leave the state out.
     pub(crate) fn is_unused(&self) -> bool {
-        !self.is_enabled && self.able.is_empty()
+        !self.is_enabled && self.able.is_empty() && self.sharing.is_unused()
     }
 
     /// Statistics, by name.
@@ -117,32 +131,47 @@ impl Loans {
         ]
     }
 
-    /// Enables loans once all groups are known to have the level, and asks those that are not.
+    /// Enables each feature once all groups are known to have its level, and asks those that are not.
     pub(crate) fn greet(&mut self, store: &Store, table: &Table, outputs: &mut Outputs) {
-        let hellos = self.hellos(store, table);
-        self.is_enabled |= hellos.as_ref().is_some_and(Vec::is_empty);
-        if self.is_enabled {
-            self.able.clear();
-        }
-        if let Some(hellos) = hellos {
-            outputs.outbox.get_or_insert_default().extend(hellos);
+        for level in COMMON_LEVELS {
+            let hellos = self.hellos(level, store, table);
+            let (is_enabled, able) = self.support_mut(level);
+            *is_enabled |= hellos.as_ref().is_some_and(Vec::is_empty);
+            if *is_enabled {
+                able.clear();
+            }
+            if let Some(hellos) = hellos {
+                outputs.outbox.get_or_insert_default().extend(hellos);
+            }
         }
     }
 
-    fn hellos(&self, store: &Store, table: &Table) -> Option<Vec<Envelope>> {
-        let may_enable =
-            !self.is_enabled && store.level() >= Op::LOANS && table.owners().next().is_some();
-        let is_unknown =
-            |peer: &Peer| peer.group != table.group && !self.able.contains(&peer.group);
-        let hello =
-            |peer| Envelope::new(&peer, Step::Hello { are_all_able: false, is_answer: false });
+    /// Whether all groups have had a level, and which ones are known to have it until then.
+    fn support_mut(&mut self, level: FeatureLevel) -> (&mut bool, &mut BTreeSet<GroupId>) {
+        match level == Op::LOANS {
+            true => (&mut self.is_enabled, &mut self.able),
+            false => (&mut self.sharing.is_enabled, &mut self.sharing.able),
+        }
+    }
+
+    fn hellos(&self, level: FeatureLevel, store: &Store, table: &Table) -> Option<Vec<Envelope>> {
+        let (is_enabled, able) = match level == Op::LOANS {
+            true => (self.is_enabled, &self.able),
+            false => (self.sharing.is_enabled, &self.sharing.able),
+        };
+        let may_enable = !is_enabled && store.level() >= level && table.owners().next().is_some();
+        let is_unknown = |peer: &Peer| peer.group != table.group && !able.contains(&peer.group);
+        let hello = |peer| {
+            Envelope::new(&peer, Step::Hello { are_all_able: false, is_answer: false, level })
+        };
         may_enable.then(|| table.groups().filter(is_unknown).map(hello).collect())
     }
 
     /// The messages that have no answer yet.
     pub(crate) fn unsettled(&self, store: &Store, table: &Table) -> Vec<Envelope> {
         let mut all = self.home.unsettled(&table.own());
-        all.extend(self.hellos(store, table).into_iter().flatten());
+        let hellos = COMMON_LEVELS.into_iter().filter_map(|level| self.hellos(level, store, table));
+        all.extend(hellos.flatten());
         all
     }
 
@@ -176,6 +205,8 @@ impl Loans {
         }
         let is_free = |key| table.serves_key(key) && (is_blind || !locks.holds(key, None));
         op.keys().all(is_free)
+            && !self.changes_shared_state(op)
+            && (is_blind || !locks.holds_any((SHARED_SLOT, SHARED_SLOT)))
             && match Span::of(op, || table.is_in_one_shard(op)) {
                 Span::None => true,
                 Span::Slots(first, last) => is_blind || !locks.holds_any((first, last)),
@@ -220,6 +251,9 @@ impl Loans {
         parts: Parts<'_>,
     ) -> Reply {
         let mut claim = Claim::of(&op, Span::of(&op, || parts.table.is_in_one_shard(&op)));
+        if self.changes_shared_state(&op) {
+            claim.add_shared_state();
+        }
         access.into_iter().for_each(|access| claim.extend(&access.keys, access.is_about_all));
         self.begin(caller, Job::Op(Arc::new(op)), claim, parts)
     }
@@ -248,11 +282,13 @@ impl Loans {
         LoanMessage(step): LoanMessage,
         mut parts: Parts<'_>,
     ) -> Reply {
-        if let Step::Hello { are_all_able, is_answer } = step {
-            self.able.insert(from.group);
-            self.is_enabled |= are_all_able;
+        if let Step::Hello { are_all_able, is_answer, level } = step {
+            let (is_enabled, able) = self.support_mut(level);
+            able.insert(from.group);
+            *is_enabled |= are_all_able;
             self.greet(parts.store, parts.table, &mut Outputs::default());
-            let answer = Step::Hello { are_all_able: self.is_enabled, is_answer: true };
+            let are_all_able = *self.support_mut(level).0;
+            let answer = Step::Hello { are_all_able, is_answer: true, level };
             parts
                 .outputs
                 .outbox
@@ -268,9 +304,10 @@ impl Loans {
 
     /// Runs `first`, and then all steps that follow from it within this group.
     fn run(&mut self, parts: &mut Parts<'_>, first: impl FnOnce(&mut Roles<'_>, &mut Turn<'_>)) {
-        let Loans { home, lender, closing, cuts, .. } = self;
+        let Loans { home, lender, closing, cuts, sharing, .. } = self;
         let Parts { store, table, scopes, outputs } = parts;
-        let mut turn = Turn { store, table, scopes, cuts, outputs, local: VecDeque::new() };
+        let mut turn =
+            Turn { store, table, scopes, cuts, sharing, outputs, local: VecDeque::new() };
         let (mut roles, own) = (Roles { home, lender, closing }, table.own());
         first(&mut roles, &mut turn);
         loop {

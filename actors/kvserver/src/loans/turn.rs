@@ -7,6 +7,7 @@ use quorate_rsm::{Caller, Scopes};
 use super::{
     cuts::Cuts,
     messages::{Envelope, Peer, Step},
+    shared::Sharing,
 };
 use crate::{Reply, Store, shards::Table};
 
@@ -25,6 +26,7 @@ pub(super) struct Turn<'a> {
     pub(super) table: &'a Table,
     pub(super) scopes: &'a mut Scopes<Reply>,
     pub(super) cuts: &'a mut Cuts,
+    pub(super) sharing: &'a mut Sharing,
     pub(super) outputs: &'a mut Outputs,
     /// Messages from the group to itself. They are handled within the same entry.
     pub(super) local: VecDeque<Step>,

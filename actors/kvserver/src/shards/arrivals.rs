@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     HashSlot, Reply,
+    loans::SharedState,
     store::{Address, CORRECTIONS, Content, Entry},
 };
 
@@ -94,6 +95,7 @@ impl Machine {
         (arrival.way.number, &arrival.cursor) == (piece.number, &piece.after)
             // A replica of an older version cannot read such a piece.
             && (!piece.extras.has_calendar || level >= CORRECTIONS)
+            && (piece.extras.shared_version == 0 || level >= FeatureLevel::ONE_STORE)
             && piece.extras.lost.iter().all(|(slot, _)| slots.contains(slot))
             && !piece.pairs.iter().any(is_foreign)
             && fits()
@@ -115,17 +117,18 @@ impl Machine {
         for (client_id, image) in piece.sessions {
             arrival.sessions.adopt(client_id, image, at.time_ms);
         }
-        let PieceExtras { lost, limit, functions, users, .. } = piece.extras;
+        let PieceExtras { lost, limit, functions, users, shared_version: version, .. } =
+            piece.extras;
         for (slot, version) in lost {
             self.store.raise_lost(HashSlot::numbered(slot), version);
         }
-        // Cluster-wide changes reach only groups that serve a shard.
         let serves =
             |state: &ShardState| matches!(state, ShardState::Serving | ShardState::Leaving(_));
-        if has_extras && !self.table.iter().any(|table| table.states.iter().any(serves)) {
-            *self.store.limit_mut() = limit;
-            *self.store.functions_mut() = functions;
-            *self.store.users_mut() = users;
+        if has_extras {
+            let serves_any = self.table.iter().any(|table| table.states.iter().any(serves));
+            let state =
+                SharedState { version, limit, functions: functions.into(), users: users.into() };
+            self.loans.sharing.receive(&state, serves_any, &mut self.store);
         }
         let (keys, bytes) = (self.store.len(), self.store.bytes());
         let is_sound = piece.pairs.iter().all(|pair| self.store_pair(pair, since));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_protocol::{FeatureLevel, GroupId, NodeId};
 use quorate_rsm::SessionImage;
 use quorate_shardmaster::{Configuration, ShardId};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{
     CollectionPart, Deadline, FunctionLibraries, LoanMessage, MemoryLimit, Peer,
@@ -247,7 +247,7 @@ pub struct PieceRound {
 const PAIR_MARKER: u8 = 0x92;
 
 /// Group state that is sent along with a shard. Requires feature level 1.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct PieceExtras {
     /// The highest deleted version in each hash slot.
     pub lost: Vec<(u16, Version)>,
@@ -260,8 +260,25 @@ pub struct PieceExtras {
     pub users: Users,
     /// Whether the shard has Unix-time deadlines. Requires feature level 2, because older versions
     /// cannot read such a piece.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub has_calendar: bool,
+    /// The version of the limit, the functions and the users. One above 0 requires feature level 5.
+    #[serde(default)]
+    pub shared_version: u64,
+}
+
+/// Fields are encoded by position, so only the last ones can be left out.
+impl Serialize for PieceExtras {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let PieceExtras { lost, limit, functions, users, has_calendar, shared_version } = self;
+        match (has_calendar, shared_version) {
+            (false, 0) => (lost, limit, functions, users).serialize(serializer),
+            (true, 0) => (lost, limit, functions, users, has_calendar).serialize(serializer),
+            _ => {
+                (lost, limit, functions, users, has_calendar, shared_version).serialize(serializer)
+            }
+        }
+    }
 }
 
 impl PieceExtras {

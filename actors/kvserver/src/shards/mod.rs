@@ -193,7 +193,8 @@ impl StateMachine for Machine {
     fn needs(command: &Command) -> Option<(FeatureLevel, Reply)> {
         let needed = match command {
             Command::Op(op) => op.feature_level(),
-            Command::Loan { .. } | Command::Cut(_) | Command::CaptureOf(_) => Op::LOANS,
+            Command::Loan { message, .. } => message.feature_level(),
+            Command::Cut(_) | Command::CaptureOf(_) => Op::LOANS,
             Command::Round { .. } | Command::Skip { .. } => FeatureLevel::GROWTH,
             _ => return None,
         };

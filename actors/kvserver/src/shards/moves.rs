@@ -24,6 +24,9 @@ impl Machine {
     ) -> Reply {
         let Some(table) = &mut self.table else { return Reply::Count(0) };
         if table.may_adopt(&next) {
+            if table.states.iter().all(|state| matches!(state, ShardState::Absent)) {
+                self.loans.sharing.forget_version();
+            }
             let turn = table.take_over(next);
             self.store.share(table.neighbours());
             for shard in turn.dropped {

@@ -20,11 +20,13 @@ impl Machine {
     pub(super) fn refuse(&self, op: &Op) -> Option<KvError> {
         let table = self.table.as_ref()?;
         let number = table.configuration.number;
-        if table.shards() == 0 || self.assumes_undivided(op, table) {
+        if table.shards() == 0 || self.assumes_undivided(op, table) && !self.borrows_store(op) {
             return Some(KvError::WrongGroup { ask: GroupId(0), number });
         }
-        let may_span =
-            || self.loans.is_enabled() && !op.calls().any(RedisCall::changes_shared_state);
+        let may_span = || {
+            self.loans.is_enabled() && !op.calls().any(RedisCall::changes_shared_state_by_slots)
+                || self.loans.changes_shared_state(op)
+        };
         if op.key().is_none() && !may_span() && !table.is_in_one_shard(op) {
             return Some(KvError::CrossShard);
         }
@@ -32,6 +34,11 @@ impl Machine {
         let ask =
             table.serves(shard).err().or(self.loans.is_closing(shard).then_some(table.group))?;
         Some(KvError::WrongGroup { ask, number })
+    }
+
+    /// Whether an operation reaches all groups, although it may name no hash slots.
+    fn borrows_store(&self, op: &Op) -> bool {
+        self.loans.changes_shared_state(op) && !op.calls().any(RedisCall::is_about_keyspace)
     }
 
     /// Whether a read needs keys of other groups, or keys that are lent.

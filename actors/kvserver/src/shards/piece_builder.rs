@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     FunctionLibraries, Key, Reply, Store,
+    loans::SharedState,
     store::{Address, Dirty, DirtySlot, Entry, Text, hash},
     users::Users,
 };
@@ -95,11 +96,14 @@ impl Machine {
     }
 
     fn extras(&self, shard: ShardId) -> PieceExtras {
+        let SharedState { version, limit, functions, users } =
+            self.loans.sharing.state(&self.store);
         PieceExtras {
             lost: self.store.lost(self.slots(shard)).collect(),
-            limit: self.store.limit(),
-            functions: FunctionLibraries::clone(self.store.functions()),
-            users: Users::clone(self.store.users()),
+            limit,
+            functions: FunctionLibraries::clone(&functions),
+            users: Users::clone(&users),
+            shared_version: version,
             has_calendar: self.store.has_calendar(self.slots(shard)),
         }
     }

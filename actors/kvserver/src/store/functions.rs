@@ -23,7 +23,7 @@ pub struct FunctionLibraries {
     texts: BTreeMap<String, Bytes>,
     /// All functions, by their names in lower case.
     functions: BTreeMap<String, Function>,
-    /// Recent changes and their replies. A sharded store receives each change once per shard.
+    /// Recent changes and their replies. Below feature level 5, each shard receives a change.
     changes: VecDeque<(u64, Value)>,
 }
 
@@ -72,6 +72,12 @@ impl FunctionLibraries {
     /// Whether there are no libraries and no recorded changes.
     pub(crate) fn is_none(&self) -> bool {
         *self == FunctionLibraries::default()
+    }
+
+    /// The approximate size in a message.
+    pub(crate) fn weight(&self) -> usize {
+        let texts = self.texts.iter().map(|(name, text)| weight(name, text));
+        texts.chain(self.functions.values().map(Function::weight)).sum()
     }
 
     /// Looks up a function, ignoring case. Also returns its library's source.

@@ -258,6 +258,14 @@ impl Store {
         Arc::make_mut(&mut self.users)
     }
 
+    pub(crate) fn set_functions_and_users(
+        &mut self,
+        functions: Arc<FunctionLibraries>,
+        users: Arc<Users>,
+    ) {
+        (self.functions, self.users) = (functions, users);
+    }
+
     pub(crate) fn limit(&self) -> MemoryLimit {
         self.limit
     }

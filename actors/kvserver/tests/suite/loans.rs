@@ -25,7 +25,7 @@ pub(crate) fn checkpoint(machine: &Machine) -> Vec<u8> {
 }
 
 /// Parses a command. `a`, `b` and `c` at the start of a word with a colon mean keys of the three groups.
-fn op(line: &str) -> Op {
+pub(crate) fn op(line: &str) -> Op {
     let word = |word: &str| match word.split_once(':') {
         Some((group @ ("a" | "b" | "c"), name)) => {
             key(usize::from(group.as_bytes()[0] - b'a'), name)
@@ -40,7 +40,7 @@ fn op(line: &str) -> Op {
     })
 }
 
-fn atomic(lines: &[&str]) -> Op {
+pub(crate) fn atomic(lines: &[&str]) -> Op {
     Op::Atomic { conditions: vec![], ops: lines.iter().map(|line| op(line)).collect() }
 }
 
@@ -50,22 +50,22 @@ fn home(op: &Op) -> u32 {
         .map_or(1, |slot| OWNERS[usize::from(ShardId::of_slot(slot.number(), 3).0)])
 }
 
-struct Store {
-    groups: Groups,
-    serial: u64,
+pub(crate) struct Store {
+    pub(crate) groups: Groups,
+    pub(crate) serial: u64,
 }
 
 impl Store {
-    fn new() -> Store {
+    pub(crate) fn new() -> Store {
         Store { groups: Groups::new(&OWNERS), serial: 0 }
     }
 
-    fn run(&mut self, op: Op) -> Reply {
+    pub(crate) fn run(&mut self, op: Op) -> Reply {
         self.serial += 1;
         self.groups.run(home(&op), (1, self.serial, 0), op.into())
     }
 
-    fn ask(&mut self, line: &str) -> Value {
+    pub(crate) fn ask(&mut self, line: &str) -> Value {
         match self.run(op(line)) {
             Reply::Redis(value) => value,
             reply => panic!("{line}: {reply:?}"),
@@ -73,7 +73,7 @@ impl Store {
     }
 
     /// Applies the first command of a client, and leaves its messages in flight.
-    fn begin(&mut self, client: u64, op: Op) -> Reply {
+    pub(crate) fn begin(&mut self, client: u64, op: Op) -> Reply {
         self.groups.apply(home(&op), (client, 1, 0), op.into())
     }
 
@@ -82,7 +82,7 @@ impl Store {
     }
 
     /// Makes a list of about this many mebibytes.
-    fn fill(&mut self, key: &str, mebibytes: usize) {
+    pub(crate) fn fill(&mut self, key: &str, mebibytes: usize) {
         let line = format!("rpush {key}{}", format!(" {}", "x".repeat(16 * 1024)).repeat(64));
         (0..mebibytes).for_each(|_| _ = self.ask(&line));
     }

@@ -17,4 +17,5 @@ mod parts;
 mod rounds;
 mod scripts;
 mod shards;
+mod shared_state;
 mod snapshot;

@@ -277,8 +277,8 @@ fn registered(
     }
 }
 
-/// Applies a change to state that all groups share. A sharded store receives the change once per
-/// shard, but applies it only once.
+/// Applies a change to state that all groups share. Below feature level 5, a group receives the
+/// change once per shard, but applies it only once.
 pub(in crate::commands) fn change(
     writer: &mut Writer<'_>,
     args: &[Bytes],

@@ -1,0 +1,134 @@
+//! The state that belongs to the whole store: users, functions and settings.
+//!
+//! Each group has a copy. A change borrows the whole store, so one group executes it, once. The other groups get the
+//! resulting state with its version when their keys return. No shard is in transit meanwhile, and a shard brings the state
+//! to its new group (LOANS-6).
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use quorate_protocol::GroupId;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::{FunctionLibraries, HASH_SLOT_COUNT, MemoryLimit, Op, Reply, Store, users::Users};
+
+/// The number under which the shared state is locked. It follows the last hash slot.
+pub(super) const SHARED_SLOT: u16 = HASH_SLOT_COUNT;
+
+/// The shared state at one version.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SharedState {
+    pub(crate) version: u64,
+    pub(crate) limit: MemoryLimit,
+    pub(crate) functions: Arc<FunctionLibraries>,
+    pub(crate) users: Arc<Users>,
+}
+
+impl SharedState {
+    /// The approximate size in a message.
+    pub(super) fn weight(&self) -> usize {
+        self.functions.weight() + self.users.lines().map(|line| line.len() + 1).sum::<usize>()
+    }
+
+    pub(super) fn write_to(&self, store: &mut Store) {
+        *store.limit_mut() = self.limit;
+        store.set_functions_and_users(self.functions.clone(), self.users.clone());
+    }
+}
+
+/// The last change from a cluster client. Such a client sends each change to every leader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Broadcast {
+    /// The SHA-256 digest of its arguments.
+    digest: [u8; 32],
+    /// The version that it has left.
+    version: u64,
+    /// The leaders that have sent it, each by its first hash slot.
+    senders: BTreeSet<u16>,
+    reply: Reply,
+}
+
+/// What a group knows about its copy of the shared state. It keeps its default below feature level 5.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Sharing {
+    /// Whether all groups have had the level. Until then each shard executes a change.
+    pub(super) is_enabled: bool,
+    /// The groups that are known to have the level, until all have it.
+    pub(super) able: BTreeSet<GroupId>,
+    version: u64,
+    broadcast: Option<Broadcast>,
+}
+
+impl Sharing {
+    pub(super) fn is_unused(&self) -> bool {
+        *self == Sharing::default()
+    }
+
+    pub(super) fn enable(&mut self) {
+        self.is_enabled = true;
+        self.able.clear();
+    }
+
+    /// The group's copy.
+    pub(crate) fn state(&self, store: &Store) -> SharedState {
+        let (functions, users) = (store.functions().clone(), store.users().clone());
+        SharedState { version: self.version, limit: store.limit(), functions, users }
+    }
+
+    /// Replaces the group's copy with a newer one.
+    pub(super) fn adopt(&mut self, state: &SharedState, store: &mut Store) {
+        if state.version > self.version {
+            state.write_to(store);
+            self.version = state.version;
+            self.enable();
+        }
+    }
+
+    /// Takes the state that comes with a shard. Changes below feature level 5 raise no version, and reach only the groups
+    /// that serve a shard.
+    pub(crate) fn receive(&mut self, state: &SharedState, serves_any: bool, store: &mut Store) {
+        match state.version == self.version && !serves_any {
+            true => state.write_to(store),
+            false => self.adopt(state, store),
+        }
+    }
+
+    /// Lets the next shard bring any version. Versions start anew after all groups have left a store.
+    pub(crate) fn forget_version(&mut self) {
+        (self.version, self.broadcast) = (0, None);
+    }
+
+    /// Returns the state for the other groups, after an operation has run on `before`. `None` if they have it already.
+    pub(super) fn changed(&self, before: &SharedState, store: &Store) -> Option<SharedState> {
+        let after = self.state(store);
+        // Copies without a version may differ.
+        (after != *before || self.version == 0)
+            .then(|| SharedState { version: self.version + 1, ..after })
+    }
+
+    /// Returns the reply to the last change, if a further leader repeats it.
+    pub(super) fn repeat(&mut self, op: &Op) -> Option<Reply> {
+        let (digest, sender) = broadcast_of(op)?;
+        let last = self.broadcast.as_mut()?;
+        let is_same = (last.digest, last.version) == (digest, self.version);
+        (is_same && last.senders.insert(sender)).then(|| last.reply.clone())
+    }
+
+    /// Records a committed change.
+    pub(super) fn commit(&mut self, op: &Op, reply: &Reply, state: Option<&SharedState>) {
+        self.version = state.map_or(self.version, |state| state.version);
+        self.broadcast = broadcast_of(op).map(|(digest, sender)| Broadcast {
+            digest,
+            version: self.version,
+            senders: [sender].into(),
+            reply: reply.clone(),
+        });
+    }
+}
+
+/// The digest and the sender of a cluster client's change.
+fn broadcast_of(op: &Op) -> Option<([u8; 32], u16)> {
+    let call = op.call()?;
+    let (sender, _) = call.slots.get(1)?;
+    Some((Sha256::digest(quorate_protocol::encode(&call.args)).into(), *sender))
+}

@@ -1,0 +1,107 @@
+//! Users, functions and settings of a sharded store change as those of one Redis do.
+
+use std::time::Duration;
+
+use quorate_node::config::{Engine, Redirect};
+use quorate_protocol::FeatureLevel;
+use redis::{Connection, RedisResult, Value};
+
+use crate::{
+    common::{Cluster, ask, now, on_each_engine, wait_until},
+    groups::settled,
+};
+
+const LIBRARY: &str = "#!lua name=l\nredis.register_function('f', function() return 7 end)";
+
+fn call<T: redis::FromRedisValue>(connection: &mut Connection, words: &[&str]) -> RedisResult<T> {
+    redis::cmd(words[0]).arg(&words[1..]).query(connection)
+}
+
+fn start(cluster: &mut Cluster) {
+    cluster.start_all();
+    settled(cluster);
+}
+
+/// A change within a transaction needs all groups to know each other's level.
+fn await_common_level(cluster: &Cluster) {
+    wait_until("all groups have the level", || {
+        let mut change = redis::pipe();
+        change.atomic().cmd("CONFIG").arg(&["SET", "maxmemory", "0"]);
+        change.query::<()>(&mut cluster.connect(0)).ok()
+    });
+}
+
+#[test]
+fn users_functions_and_settings_change_once_in_1024_shards() {
+    on_each_engine(|engine| {
+        let mut cluster = Cluster::of(engine, 3).divided(3, 1024);
+        start(&mut cluster);
+        await_common_level(&cluster);
+        let admin = &mut cluster.connect(1);
+        call::<()>(admin, &["ACL", "SETUSER", "s", "on", "nopass", "(+get ~a*)"]).unwrap();
+        let users: Vec<String> = ask(&cluster, 2, &["ACL", "LIST"]);
+        assert_eq!(users.concat().matches("+get").count(), 1);
+        assert_eq!(call(admin, &["ACL", "DELUSER", "s"]), Ok(1));
+
+        call::<()>(admin, &["ACL", "SETUSER", "y", "on", ">old"]).unwrap();
+        call::<()>(admin, &["ACL", "SETUSER", "y", ">new", "<old"]).unwrap();
+        for node in 0..3 {
+            let login = |password| call::<()>(&mut cluster.connect(node), &["AUTH", "y", password]);
+            assert!(login("old").is_err() && login("new").is_ok());
+        }
+
+        let begin = now();
+        let endless =
+            call::<Value>(admin, &["FUNCTION", "LOAD", "#!lua name=l\nwhile true do end"]);
+        assert_eq!(endless.unwrap_err().code(), Some("ERR"));
+        assert!(begin.elapsed() < Duration::from_secs(10), "{:?}", begin.elapsed());
+
+        let mut changes = redis::pipe();
+        changes.atomic().set("key", 1).ignore().cmd("FUNCTION").arg(&["LOAD", LIBRARY]);
+        changes.cmd("CONFIG").arg(&["SET", "maxmemory", "1gb"]).cmd("ACL").arg(&["DELUSER", "y"]);
+        assert_eq!(changes.query(admin), Ok(("l".to_string(), "OK".to_string(), 1)));
+        for key in 0..12 {
+            assert_eq!(ask::<u64>(&cluster, key % 3, &["FCALL", "f", "1", &key.to_string()]), 7);
+        }
+    });
+}
+
+#[test]
+fn every_leader_confirms_the_library_of_a_cluster_client() {
+    let mut cluster = Cluster::of(Engine::Raft, 3).divided(3, 12);
+    cluster.configs.iter_mut().for_each(|config| config.redirect = Redirect::Always);
+    start(&mut cluster);
+    await_common_level(&cluster);
+    let nodes: String = ask(&cluster, 0, &["CLUSTER", "NODES"]);
+    let is_leader = |node: &usize| {
+        let address = format!("{}@", cluster.resp(*node));
+        nodes.lines().any(|line| line.contains(&address) && line.split(' ').count() > 8)
+    };
+    let leaders: Vec<usize> = (0..3).filter(is_leader).collect();
+    assert!(!leaders.is_empty(), "{nodes}");
+    for leader in &leaders {
+        assert_eq!(ask::<String>(&cluster, *leader, &["FUNCTION", "LOAD", LIBRARY]), "l");
+    }
+    ask::<()>(&cluster, leaders[0], &["ACL", "SETUSER", "everywhere"]);
+    for node in 0..3 {
+        assert_eq!(ask::<Vec<String>>(&cluster, node, &["ACL", "USERS"]).len(), 2);
+    }
+}
+
+#[test]
+fn users_change_before_and_after_all_groups_have_the_level() {
+    let mut cluster = Cluster::of(Engine::Paxos, 2).divided(2, 2);
+    for config in &mut cluster.configs {
+        let groups = &mut config.sharding.as_mut().unwrap().groups;
+        groups.iter_mut().for_each(|group| group.nodes = vec![group.group]);
+    }
+    cluster.configs[1].feature_level_max = Some(FeatureLevel::GROWTH);
+    start(&mut cluster);
+    ask::<()>(&cluster, 0, &["MSET", "a", "1", "b", "2"]);
+    ask::<()>(&cluster, 0, &["ACL", "SETUSER", "before"]);
+    cluster.kill(1);
+    cluster.configs[1].feature_level_max = None;
+    cluster.start(1);
+    await_common_level(&cluster);
+    assert_eq!(ask::<u64>(&cluster, 1, &["ACL", "DELUSER", "before"]), 1);
+}
