@@ -46,5 +46,6 @@ mod silence;
 mod speed;
 mod strangers;
 mod streams;
+mod time_to_live;
 mod users;
 mod waiting;

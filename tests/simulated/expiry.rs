@@ -191,6 +191,44 @@ fn a_lease_is_held_for_its_time_and_never_comes_back() {
     });
 }
 
+/// Partitions of every kind, in which nobody writes, add next to nothing to a time to live.
+#[test]
+fn a_time_to_live_runs_on_through_partitions() {
+    const TTL: Duration = Duration::from_secs(600);
+    for_each_seed("partitions", 4, |seed| {
+        for engine in ENGINES {
+            run(seed, Options { engine, ..Options::servers(3) }, async |world| {
+                world
+                    .servers()
+                    .into_iter()
+                    .for_each(|node| world.install(node, FeatureLevel::NEWEST));
+                world.start_all(false);
+                let client = Client::new(&world, world.shuffled());
+                while !put(&world, &client, 0, TTL, 1).await {
+                    world.sleep_ms(50).await;
+                }
+                let sent = Instant::now();
+                assert!(put(&world, &client, 1, TTL, 1).await);
+                for alone in [1, 3, 2, 3] {
+                    world.sleep_ms(19_000).await;
+                    world.shuffled()[..alone].iter().for_each(|node| world.net.disconnect(*node));
+                    world.sleep_ms(19_000).await;
+                    world.net.heal();
+                    world.servers().into_iter().for_each(|node| world.net.connect(node));
+                    world.sleep_ms(10_000).await;
+                    client.put("other", "v").await;
+                }
+                let left = client.run(Op::command(["pttl", KEY])).await;
+                let Outcome::Done(Reply::Redis(Value::Integer(left))) = left else {
+                    panic!("{left:?}")
+                };
+                let late = left - (TTL - sent.elapsed()).as_millis() as i64;
+                assert!((0..1000).contains(&late), "seed {seed}, {engine}: {late} ms late");
+            });
+        }
+    });
+}
+
 /// The checks detect bugs planted in the expiry rules.
 #[test]
 fn planted_errors_of_time_are_found() {

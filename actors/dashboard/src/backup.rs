@@ -113,7 +113,6 @@ impl Backups {
             ))
         };
         let permit = self.enter().ok_or_else(full)?;
-        let taken_ms = (of.wall_ms)();
         let capture = match ask(of, group, cut, me).await.map_err(unready)? {
             Captured::Done(capture) => capture,
             Captured::Refused(why) => return Err(unready(format!("g{group}: {why}"))),
@@ -127,7 +126,7 @@ impl Backups {
             cluster_id: of.cluster_id.clone(),
             engine: of.engine.clone(),
             program: version.to_string(),
-            taken_ms,
+            taken_ms: (of.wall_ms)(),
             ..Heading::default()
         };
         let shared = Arc::new(Shared {

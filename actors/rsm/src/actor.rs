@@ -323,8 +323,8 @@ impl<M: StateMachine> Actor for RsmActor<M> {
                 self.deliver(Inbound::Submit { requests, placing, reply }, ctx)
             }
             Message::Peek { commands, reply } => {
-                let answer =
-                    |(token, command)| (token, Outcome::Done(core.machine().query(&command)));
+                let now = ctx.uptime();
+                let answer = |(token, command)| (token, Outcome::Done(core.peek(&command, now)));
                 reply.send(me, commands.into_iter().map(answer).collect());
             }
             Message::Engine(event) => self.on_engine(event, ctx),

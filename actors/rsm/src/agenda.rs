@@ -7,7 +7,7 @@ use quorate_protocol::FeatureLevel;
 pub(crate) struct Agenda {
     /// Raise the group to this feature level.
     pub(crate) level: FeatureLevel,
-    /// Advance log time, because a deadline of the machine has passed.
+    /// Advance log time, because the machine has a deadline.
     pub(crate) tick: bool,
     /// Have all replicas compute a checksum.
     pub(crate) checksum: bool,

@@ -5,14 +5,15 @@ use std::{collections::VecDeque, time::Duration};
 use bytes::Bytes;
 use quorate_protocol::{
     FeatureLevel,
+    log::Index,
     planted_bugs::{Bug, is_planted},
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{limits::Limits, machine::StateMachine, messages::Request};
 
 /// The payload of a log entry, encoded once for all replicas.
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 pub struct Batch<C> {
     /// Log time when it was proposed.
     pub(crate) time_ms: u64,
@@ -21,18 +22,38 @@ pub struct Batch<C> {
     pub(crate) requests: Vec<Request<C>>,
     /// The feature level to raise the group to before the requests run. Omitted at the first level,
     /// so that versions without feature levels can decode the batch.
-    #[serde(default, skip_serializing_if = "FeatureLevel::is_first")]
+    #[serde(default)]
     pub(crate) level: FeatureLevel,
-    /// Replicas compute a checksum after the requests. Fields are encoded by position, so `level`
-    /// must be written too.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Replicas compute a checksum after the requests.
+    #[serde(default)]
     pub(crate) checksum: bool,
+    /// If the batch gets this index, its proposer had applied all entries before it, and log time
+    /// advances to `time_ms` (RSM-9). Requires feature level 5.
+    #[serde(default)]
+    pub(crate) sets_time_at: Option<Index>,
+}
+
+/// Fields are encoded by position, so only the last ones can be left out.
+impl<C: Serialize> Serialize for Batch<C> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Batch { time_ms, once, requests, level, checksum, sets_time_at } = self;
+        if sets_time_at.is_some() {
+            (time_ms, once, requests, level, checksum, sets_time_at).serialize(serializer)
+        } else if *checksum {
+            (time_ms, once, requests, level, checksum).serialize(serializer)
+        } else if !level.is_first() {
+            (time_ms, once, requests, level).serialize(serializer)
+        } else {
+            (time_ms, once, requests).serialize(serializer)
+        }
+    }
 }
 
 impl<C> Batch<C> {
     /// Creates a batch of `requests` at log time 0, with no flags set.
     pub fn of(requests: Vec<Request<C>>) -> Self {
-        Batch { time_ms: 0, once: false, requests, level: FeatureLevel::FIRST, checksum: false }
+        let level = FeatureLevel::FIRST;
+        Batch { time_ms: 0, once: false, requests, level, checksum: false, sets_time_at: None }
     }
 }
 

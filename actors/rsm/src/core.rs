@@ -152,6 +152,16 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
         self.own.waiting() + self.offers.waiting() + self.reads.len() + self.deferred.len()
     }
 
+    /// Answers a read from the local state, which may be stale.
+    pub(crate) fn peek(&self, command: &M::Command, now: Duration) -> M::Reply {
+        self.machine().read(self.at(now), command).unwrap_or_else(|| self.machine().query(command))
+    }
+
+    /// The last applied entry, and this replica's estimate of log time.
+    fn at(&self, now: Duration) -> At {
+        At { index: Index(self.next().0.saturating_sub(1)), time_ms: self.time.now_ms(now) }
+    }
+
     /// The status, without the fields about checkpoints.
     pub fn status(&self) -> Status {
         let figures = self.machine().figures().into_iter();
@@ -278,10 +288,10 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
             out.send(Outbound::QueueTime(out.now.saturating_sub(oldest.since)));
         }
         let ids = requests.iter().map(Request::id).collect();
-        let Agenda { level, checksum, .. } = std::mem::take(&mut self.agenda);
-        // Fields are encoded by position, so `checksum` needs a `level` before it.
-        let level = if checksum { level.max(self.level()) } else { level };
-        let command = self.encode(Batch { level, checksum, ..Batch::of(requests) }, out.now);
+        let Agenda { level, checksum, tick } = std::mem::take(&mut self.agenda);
+        let sets_time_at = (tick && self.level() >= FeatureLevel::ONE_STORE).then(|| self.next());
+        let batch = Batch { level, checksum, sets_time_at, ..Batch::of(requests) };
+        let command = self.encode(batch, out.now);
         let id = self.own.propose(OwnBatch {
             command: command.clone(),
             requests: ids,
@@ -402,8 +412,10 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
         let ownership =
             if is_offered { Ownership::Own } else { self.own.in_flight().ownership(id) };
         let result = self.replica.apply(index, proposal, ownership);
-        let is_from_leader = self.replica.time_ms() > time_ms && !level.is_first();
-        self.time.learn(self.replica.time_ms(), is_from_leader, out.now);
+        // Below this level no replica can correct the log, so each follows the leader.
+        let follows = level < FeatureLevel::ONE_STORE && self.replica.time_ms() > time_ms;
+        let restarts = !level.is_first() && (follows || self.replica.last_requests() == index);
+        self.time.learn(self.replica.time_ms(), restarts, out.now);
         match result {
             Ok(Some(result)) => self.on_applied(index, id, result, out),
             // The batch was chosen after its successor, so it will never be applied.
@@ -454,8 +466,7 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
         let mut reads = self.reads.take_passed(reached);
         reads.extend(awaiting);
         machine.prefetch(reads.iter().map(|read| &read.request.command));
-        let time_ms = self.time.now_ms(out.now);
-        let at = At { index: Index(self.next().0.saturating_sub(1)), time_ms };
+        let at = self.at(out.now);
         let (mut answered, mut undecided) = (Vec::with_capacity(reads.len()), vec![]);
         for Read { request, waiter } in reads {
             let is_read = M::is_read(&request.command);
@@ -513,16 +524,21 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 self.time.update_engine(self.replica.time_ms(), out.now).map(Outbound::Engine),
             );
         }
-        match self.machine().due().map(|deadline| self.time.delay(deadline, is_leader, out.now)) {
-            Some(delay) => out.set_timer(Timer::Due, delay, delay),
-            None => out.cancel_timer(Timer::Due),
-        }
+        let Some(deadline) = self.machine().due() else { return out.cancel_timer(Timer::Due) };
+        let corrects = self.level() >= FeatureLevel::ONE_STORE
+            && self.own.under_way() == 0
+            && self.time.is_ahead_of(self.replica.time_ms(), out.now);
+        let delay = match corrects {
+            true => Duration::ZERO,
+            false => self.time.delay(deadline, is_leader, self.is_full, out.now),
+        };
+        out.set_timer(Timer::Due, delay, delay);
     }
 
     fn on_install(&mut self, state: Restored<M>, out: &mut Out<Self>) {
         assert!(state.position.index.next() >= self.next(), "RSM-6: the state goes back");
         self.position = state.position.clone();
-        self.time.learn(state.time_ms, false, out.now);
+        self.time.learn(state.time_ms, !state.level.is_first(), out.now);
         let former =
             std::mem::replace(&mut self.replica, Replica::restore(state, self.limits.supports));
         out.send(Outbound::Garbage(Garbage { what: Box::new(former), bytes: 0 }));

@@ -11,9 +11,13 @@ use quorate_protocol::{
 
 /// Extra delay before a follower wakes the machine, in case the leader does not.
 const SUBSTITUTE_AFTER: Duration = Duration::from_secs(1);
-/// If the deadline is further away than this, the machine is woken halfway. A leader change loses
-/// the time elapsed since the last entry.
-const HALVED_FROM: Duration = Duration::from_secs(10);
+/// While the machine has a deadline, the log gets an entry this often. A replica that restarts or
+/// catches up knows only the time of the last entry.
+const RECORDED_EVERY: Duration = Duration::from_secs(1);
+/// The same while the disk is short of space.
+const RECORDED_EVERY_IF_FULL: Duration = Duration::from_secs(60);
+/// If a new entry's time is this far behind a replica's count, the replica corrects the log.
+const LAG_MS_MAX: u64 = 250;
 /// Delay before waking a machine again whose deadline has already passed.
 const PAUSE: Duration = Duration::from_millis(2);
 
@@ -33,10 +37,10 @@ impl LogTime {
         self.clock.now_ms(now)
     }
 
-    /// Advances the clock to the time of the applied state. A new time from the leader replaces the
-    /// local estimate.
-    pub(crate) fn learn(&mut self, ms: u64, is_from_leader: bool, now: Duration) {
-        if is_from_leader {
+    /// Advances the clock to the time of the applied state. With `restarts`, that time replaces the
+    /// local estimate (RSM-9).
+    pub(crate) fn learn(&mut self, ms: u64, restarts: bool, now: Duration) {
+        if restarts {
             self.clock = LogClock::new(now);
         }
         self.clock.learn(ms, now);
@@ -59,12 +63,21 @@ impl LogTime {
         Some(ToEngine::KeepTime { ms: applied_ms + extra })
     }
 
+    /// Whether the log lacks time that this replica has counted, as it does after a leader change.
+    pub(crate) fn is_ahead_of(&self, applied_ms: u64, now: Duration) -> bool {
+        self.now_ms(now) > applied_ms.saturating_add(LAG_MS_MAX)
+    }
+
     /// How long to wait before proposing an entry for a deadline of the machine.
-    pub(crate) fn delay(&self, deadline_ms: u64, is_leader: bool, now: Duration) -> Duration {
-        let delay = match Duration::from_millis(deadline_ms.saturating_sub(self.now_ms(now))) {
-            left if left > HALVED_FROM => left / 2,
-            left => left + PAUSE,
-        };
+    pub(crate) fn delay(
+        &self,
+        deadline_ms: u64,
+        is_leader: bool,
+        is_full: bool,
+        now: Duration,
+    ) -> Duration {
+        let left = Duration::from_millis(deadline_ms.saturating_sub(self.now_ms(now))) + PAUSE;
+        let delay = left.min(if is_full { RECORDED_EVERY_IF_FULL } else { RECORDED_EVERY });
         if is_leader { delay } else { delay + SUBSTITUTE_AFTER }
     }
 }

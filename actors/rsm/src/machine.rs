@@ -105,8 +105,8 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
     /// Advances log time. Called for each entry, before its commands.
     fn on_time(&mut self, _at: At) {}
 
-    /// The log time of the machine's next deadline. The rsm ensures an entry at that time, even
-    /// without client requests.
+    /// The log time of the machine's next deadline. The rsm ensures an entry at that time, and
+    /// one each second until then, even without client requests.
     fn due(&self) -> Option<u64> {
         None
     }

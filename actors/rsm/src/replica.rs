@@ -33,6 +33,8 @@ pub struct Replica<M: StateMachine> {
     level_max: FeatureLevel,
     /// Entries that were missing. Only a log that is recovered after a disaster has any.
     holes: u64,
+    /// The last entry with requests that this replica has applied. It is not replicated.
+    last_requests: Index,
 }
 
 /// A replica's complete state at one log position.
@@ -128,7 +130,18 @@ impl<M: StateMachine> Replica<M> {
     /// The state before the first entry.
     pub fn new(machine: M, level_max: FeatureLevel) -> Self {
         let (scopes, origins, level) = (Scopes::default(), Arc::default(), FeatureLevel::FIRST);
-        Replica { machine, scopes, origins, time_ms: 0, level, next: Index(1), level_max, holes: 0 }
+        let (time_ms, next, last_requests) = (0, Index(1), Index(0));
+        Replica {
+            machine,
+            scopes,
+            origins,
+            time_ms,
+            level,
+            next,
+            level_max,
+            holes: 0,
+            last_requests,
+        }
     }
 
     /// The state of a checkpoint.
@@ -136,8 +149,18 @@ impl<M: StateMachine> Replica<M> {
         let Restored { mut machine, scopes, origins, time_ms, position, level, .. } = restored;
         machine.on_feature_level(level);
         let origins = if is_planted(Bug::OriginsNotRestored) { Arc::default() } else { origins };
-        let next = position.index.next();
-        Replica { machine, scopes, origins, time_ms, level, next, level_max, holes: 0 }
+        let (next, last_requests) = (position.index.next(), Index(0));
+        Replica {
+            machine,
+            scopes,
+            origins,
+            time_ms,
+            level,
+            next,
+            level_max,
+            holes: 0,
+            last_requests,
+        }
     }
 
     /// The state machine.
@@ -177,6 +200,10 @@ impl<M: StateMachine> Replica<M> {
         self.level
     }
 
+    pub(crate) fn last_requests(&self) -> Index {
+        self.last_requests
+    }
+
     pub(crate) fn holes(&self) -> u64 {
         self.holes
     }
@@ -205,7 +232,8 @@ impl<M: StateMachine> Replica<M> {
         let batch: Batch<M::Command> = quorate_protocol::decode(&proposal.command)
             .map_err(|error| ApplyError::Unreadable { index, cause: error.to_string() })?;
         let entry_ms = if self.level.is_first() { batch.time_ms } else { proposal.time_ms };
-        self.time_ms = self.time_ms.max(entry_ms);
+        let counted_ms = if batch.sets_time_at == Some(index) { batch.time_ms } else { 0 };
+        self.time_ms = self.time_ms.max(entry_ms).max(counted_ms);
         let at = At { index, time_ms: self.time_ms };
         self.machine.on_time(at);
         let may_skip = batch.once || self.holes > 0;
@@ -216,6 +244,9 @@ impl<M: StateMachine> Replica<M> {
             check_level(batch.level, self.level_max)?;
             self.level = batch.level;
             self.machine.on_feature_level(batch.level);
+        }
+        if !batch.requests.is_empty() {
+            self.last_requests = index;
         }
         let is_own = ownership != Ownership::Foreign;
         let outcomes = Vec::with_capacity(if is_own { batch.requests.len() } else { 0 });

@@ -36,7 +36,7 @@ pub struct Heading {
     pub engine: String,
     /// The version of the program that wrote the backup.
     pub program: String,
-    /// Start of the backup in Unix milliseconds, by the writer's clock.
+    /// Unix milliseconds just after the capture, by the writer's clock. Times to live count from it.
     pub taken_ms: u64,
     /// Whether the source was one survivor's data directory instead of a running group. Such a
     /// backup may contain unacknowledged writes and miss acknowledged ones.

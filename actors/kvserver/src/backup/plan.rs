@@ -54,7 +54,8 @@ impl Plan {
         let newest = headings.iter().max_by_key(|one| (is_source(one), one.libraries.len()));
         let libraries = newest.map(|heading| &heading.libraries);
         whole.libraries = libraries.cloned().unwrap_or_default();
-        whole.taken_ms = headings.iter().map(|heading| heading.taken_ms).min().unwrap_or_default();
+        // An earlier time would shorten the times to live of a later capture.
+        whole.taken_ms = headings.iter().map(|heading| heading.taken_ms).max().unwrap_or_default();
         whole
     }
 }

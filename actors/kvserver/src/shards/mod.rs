@@ -111,6 +111,22 @@ impl Machine {
         self.store.set_small_bytes_max(bytes);
     }
 
+    /// Executes a read that is no client's. Deadlines that leave the group count from `at`, since
+    /// the last entry may be old.
+    fn inspect(&self, at: At, command: &Command) -> Reply {
+        let time_ms = at.time_ms.max(self.store.time_ms());
+        match command {
+            Command::Capture => {
+                Reply::Captured(Arc::new(Capture { time_ms, ..self.capture(at.index) }))
+            }
+            Command::Piece { shard, number, after, bytes_max } => {
+                let piece = self.piece((*shard, *number), after, *bytes_max, time_ms);
+                Reply::Piece(piece.map(|piece| piece.encode()))
+            }
+            command => self.query(command),
+        }
+    }
+
     /// Whether a key is served here, and is not lent.
     fn has_free(&self, key: &Key) -> bool {
         self.table.as_ref().is_none_or(|table| table.serves_key(key) && !self.loans.is_lent(key))
@@ -218,7 +234,7 @@ impl StateMachine for Machine {
     }
 
     fn read(&self, at: At, command: &Command) -> Option<Reply> {
-        let Command::Op(op) = command else { return Some(self.query_at(at.index, command)) };
+        let Command::Op(op) = command else { return Some(self.inspect(at, command)) };
         match self.refuse(op) {
             Some(error) => Some(Reply::Error(error)),
             None if self.awaits_keys(op) => None,
@@ -350,13 +366,9 @@ impl StateMachine for Machine {
                 Some(error) => Reply::Error(error),
                 None => self.store.query(op),
             },
-            Command::Piece { shard, number, after, bytes_max } => {
-                let piece = self.piece(*shard, *number, after, *bytes_max);
-                Reply::Piece(piece.map(|piece| piece.encode()))
-            }
+            Command::Piece { .. } | Command::Capture => self.query_at(Index(0), command),
             Command::View => Reply::View(self.view()),
             Command::Holdings => Reply::Holdings(self.holdings()),
-            Command::Capture => self.query_at(Index(0), command),
             Command::CaptureOf(id) => {
                 self.loans.cuts.capture(*id).map_or(Reply::Count(0), Reply::Captured)
             }
@@ -370,10 +382,7 @@ impl StateMachine for Machine {
     }
 
     fn query_at(&self, index: Index, command: &Command) -> Reply {
-        match command {
-            Command::Capture => Reply::Captured(Arc::new(self.capture(index))),
-            command => self.query(command),
-        }
+        self.inspect(At { index, time_ms: 0 }, command)
     }
 
     fn note_changes(&mut self, wanted: bool) {

@@ -30,12 +30,13 @@ pub(super) fn session_bytes(image: &SessionImage<Reply>) -> usize {
 
 impl Machine {
     /// Returns the piece that follows a cursor, or `None` if this replica cannot supply it.
+    /// `time_ms` is the log time now.
     pub(super) fn piece(
         &self,
-        shard: ShardId,
-        number: u64,
+        (shard, number): (ShardId, u64),
         after: &Cursor,
         bytes_max: u32,
+        time_ms: u64,
     ) -> Option<Piece> {
         let (state, round) = (self.table.as_ref()?.state(shard), self.rounds.get(&shard));
         let (way, total, sessions) = match state {
@@ -59,7 +60,6 @@ impl Machine {
         };
         let (is_first, is_last) =
             (*within == Cursor::Start, matches!(state, ShardState::GivenUp(_)));
-        let time_ms = self.store.time_ms();
         let mut piece = Piece {
             shard,
             number,
@@ -80,7 +80,8 @@ impl Machine {
             _ => (self.store.level().is_first() && !self.has_collections(shard)).then_some(None),
         };
         let changes = round.filter(|_| !is_whole);
-        let mut builder = PieceBuilder::new(&self.store, &mut piece, within, bytes_max as usize);
+        let mut builder =
+            PieceBuilder::new((&self.store, time_ms), &mut piece, within, bytes_max as usize);
         let ends_round = builder.add_sessions(sessions, changes.map(|round| &round.clients))
             && match by_key() {
                 Some(last) => builder.add_by_key(self.slots(shard), last),
@@ -128,10 +129,15 @@ struct PieceBuilder<'a> {
 }
 
 impl<'a> PieceBuilder<'a> {
-    fn new(store: &'a Store, piece: &'a mut Piece, after: &'a Cursor, bytes_max: usize) -> Self {
+    fn new(
+        (store, time_ms): (&'a Store, u64),
+        piece: &'a mut Piece,
+        after: &'a Cursor,
+        bytes_max: usize,
+    ) -> Self {
         let (pair_bytes, since) = match piece.round {
             Some(_) => (KEY_COST, 0),
-            None => (PAIR_BYTES, store.time_ms()),
+            None => (PAIR_BYTES, time_ms),
         };
         PieceBuilder { store, piece, after, bytes: 0, bytes_max, pair_bytes, since }
     }

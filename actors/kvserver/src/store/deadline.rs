@@ -1,7 +1,7 @@
 //! Deadlines of keys and fields.
 //!
-//! There are two clocks. A time to live (`EX`) uses log time, which pauses while a group has no
-//! leader, so a lock never expires early. An absolute time (`EXAT`) uses the calendar (Unix time),
+//! There are two clocks. A time to live (`EX`) uses log time, which never runs faster than real
+//! time, so a lock never expires early. An absolute time (`EXAT`) uses the calendar (Unix time),
 //! which advances even while all nodes are down.
 
 use serde::{Deserialize, Serialize};

@@ -1,0 +1,105 @@
+//! Backups, exports, moves and outages neither shorten nor lengthen a time to live.
+
+use std::time::{Duration, Instant};
+
+use quorate_node::config::Engine;
+
+use crate::{
+    common::{Cluster, ask, now, on_each_engine, pause, quorate, run, wait_until},
+    groups::settled,
+    growth::await_level,
+};
+
+const TTL_MS: u64 = 600_000;
+/// How long nothing is written.
+const IDLE_MS: u64 = 4_000;
+/// What the steps between the nodes may add on a busy machine.
+const LATE_MAX: Duration = Duration::from_secs(2);
+
+/// When a key and a hash field got their times to live.
+struct Written {
+    sent: Instant,
+    acknowledged: Instant,
+}
+
+impl Written {
+    fn at(cluster: &Cluster) -> Written {
+        let ttl = TTL_MS.to_string();
+        ask::<()>(cluster, 0, &["HSET", "{k}hash", "field", "v"]);
+        let sent = now();
+        ask::<()>(cluster, 0, &["SET", "k", "v", "PX", &ttl]);
+        ask::<()>(cluster, 0, &["HPEXPIRE", "{k}hash", &ttl, "FIELDS", "1", "field"]);
+        Written { sent, acknowledged: now() }
+    }
+
+    #[track_caller]
+    fn check(&self, cluster: &Cluster, via: usize) {
+        // The first answer shows that the store serves.
+        ask::<()>(cluster, via, &["EXISTS", "k"]);
+        let least = self.acknowledged.elapsed();
+        let key: u64 = ask(cluster, via, &["PTTL", "k"]);
+        let (field,): (u64,) = ask(cluster, via, &["HPTTL", "{k}hash", "FIELDS", "1", "field"]);
+        let most = self.sent.elapsed();
+        for passed in [key, field].map(|left| Duration::from_millis(TTL_MS - left)) {
+            assert!(passed <= most, "{passed:?} have counted after {most:?}");
+            assert!(passed + LATE_MAX >= least, "only {passed:?} have counted after {least:?}");
+        }
+    }
+}
+
+#[test]
+fn a_backup_of_an_idle_store_keeps_times_to_live() {
+    let (cluster, restored) = (Cluster::started(1), Cluster::started(1));
+    let written = Written::at(&cluster);
+    pause(IDLE_MS);
+    let (file, debug) = (cluster.dir.path().join("backup"), format!("http://{}", cluster.debug(0)));
+    let saved = run(quorate().args(["backup", "--out"]).arg(&file).args(["--debug", &debug]));
+    assert_eq!(saved.0, Some(0), "{saved:?}");
+    let node = restored.resp(0).to_string();
+    let loaded = run(quorate().arg("restore").arg(&file).args(["--node", &node]));
+    assert_eq!(loaded.0, Some(0), "{loaded:?}");
+    written.check(&restored, 0);
+}
+
+#[test]
+fn a_time_to_live_runs_on_while_no_majority_answers() {
+    on_each_engine(|engine| {
+        let mut cluster = Cluster::started_on(engine, 3);
+        await_level(cluster.debug(0));
+        let written = Written::at(&cluster);
+        let survivor = (cluster.leader() + 1) % 3;
+        ask::<()>(&cluster, survivor, &["GET", "k"]);
+        let others = [(survivor + 1) % 3, (survivor + 2) % 3];
+        others.iter().for_each(|node| cluster.kill(*node));
+        pause(IDLE_MS);
+        others.iter().for_each(|node| cluster.start(*node));
+        wait_until("a restarted node learns the time", || {
+            let passed = TTL_MS - ask::<u64>(&cluster, others[0], &["PTTL", "k"]);
+            let late = written.acknowledged.elapsed().saturating_sub(Duration::from_millis(passed));
+            (late < LATE_MAX / 2).then_some(())
+        });
+        ask::<()>(&cluster, survivor, &["SET", "other", "v"]);
+        written.check(&cluster, survivor);
+    });
+}
+
+#[test]
+fn a_moving_shard_keeps_times_to_live_after_its_group_has_changed_leaders() {
+    let mut cluster = Cluster::of(Engine::Raft, 3).divided(2, 1);
+    cluster.start_all();
+    let move_to = |cluster: &Cluster, group| {
+        ask::<()>(cluster, 0, &["SHARDS", "MOVE", "s0", group]);
+        settled(cluster);
+    };
+    ask::<()>(&cluster, 0, &["GET", "k"]);
+    move_to(&cluster, "g1");
+    let written = Written::at(&cluster);
+    pause(IDLE_MS);
+    for node in 0..3 {
+        cluster.kill(node);
+        cluster.start(node);
+        ask::<()>(&cluster, node, &["GET", "k"]);
+    }
+    move_to(&cluster, "g2");
+    written.check(&cluster, 0);
+}
