@@ -150,6 +150,8 @@ begin tour.md 'quorate local --nodes 5 --dir data'
 redis-cli -p 7001 set colour green >/dev/null
 follow backups.md 'quorate backup --out all.backup --dir data' >/dev/null
 follow backups.md 'quorate verify all.backup' >/dev/null
+follow backups.md 'quorate backup --out - ' 2>/dev/null
+hears 'a whole backup' backups.md 'gunzip'
 begin backups.md 'quorate local --port 7300 --dir new'
 follow backups.md 'quorate restore all.backup' >/dev/null
 [ "$(redis-cli -p 7301 get colour)" = green ] || die 'colour is not restored'

@@ -5,7 +5,7 @@
 //! longer than needed.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -36,7 +36,7 @@ const BLOCKS_WAITING: usize = 16;
 /// `quorate backup`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// The file to create; it must not exist
+    /// The file to create, which must not exist; - is standard output
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
     #[command(flatten)]
@@ -325,13 +325,11 @@ fn read(open: GroupStream, send: &SyncSender<Result<Block, String>>) {
     }
 }
 
-/// Opens a backup file for reading.
-pub(crate) fn open_file(path: &Path) -> Result<(Decoder<io::BufReader<File>>, Heading), String> {
-    let named = |error: String| format!("{}: {error}", path.display());
-    let file = File::open(path).map_err(|error| named(error.to_string()))?;
-    if fs::metadata(path).is_ok_and(|metadata| metadata.is_dir()) {
-        return Err(named("a directory, not a backup".into()));
-    }
-    let reader = io::BufReader::with_capacity(1 << 20, file);
-    Decoder::begin(reader).map_err(|error| named(error.to_string()))
+/// Reads the heading of a backup, from the file's current position. `path` names it in errors.
+pub(crate) fn decode<'a>(
+    file: &'a File,
+    path: &Path,
+) -> Result<(Decoder<io::BufReader<&'a File>>, Heading), Failure> {
+    Decoder::begin(io::BufReader::with_capacity(1 << 20, file))
+        .map_err(|error| Failure::of_file(path, error))
 }

@@ -10,9 +10,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use quorate_history::{Budget, History, ReadError, Reason, Verdict, Window, check_watched, read};
 use serde_json::{Value as Json, json};
 
-use crate::clock;
 use crate::exit::{Done, Failure, Kind};
 use crate::output::{bytes, say, thousands};
+use crate::{clock, pipe};
 
 /// What the exit codes mean, for --help.
 pub(crate) const HELP: &str = "Exit codes: 0 linearizable; 1 violation: no order of the operations \
@@ -157,7 +157,7 @@ fn load(path: &Path) -> Result<History, Failure> {
     let unreadable = |error: io::Error| {
         Failure::usage(format!("{name} cannot be read: {error}; give the path of a history"))
     };
-    let file = File::open(path).map_err(unreadable)?;
+    let file = pipe::open(path).map_err(unreadable)?;
     let meta = file.metadata().map_err(unreadable)?;
     if meta.is_dir() {
         return Err(Failure::usage(format!("{name} is a directory; give the path of a history")));

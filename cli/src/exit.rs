@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io::Write;
+use std::path::Path;
 use std::process::ExitCode;
 
 use serde_json::json;
@@ -80,6 +81,11 @@ impl Failure {
     /// A usage or configuration error.
     pub(crate) fn usage(text: impl Into<String>) -> Failure {
         Failure::new(Kind::Usage, text)
+    }
+
+    /// A file cannot be read or written.
+    pub(crate) fn of_file(path: &Path, why: impl fmt::Display) -> Failure {
+        Failure::new(Kind::Refused, format!("{}: {why}", path.display()))
     }
 
     /// Selects JSON output if `json` is set, unless the failure is silent.

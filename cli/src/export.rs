@@ -2,36 +2,33 @@
 
 use std::{
     collections::BTreeMap,
-    fmt::Display,
     fs::File,
-    io::{BufReader, BufWriter, Seek, Write},
+    io::{BufWriter, Seek, Write},
     path::{Path, PathBuf},
 };
 
 use clap::{Args as ClapArgs, ValueEnum};
-use quorate_kvserver::{
-    Database, Flavor, KeyRecord, Object,
-    backup::{Decoder, Heading},
-};
+use quorate_kvserver::{Database, Flavor, KeyRecord, Object, backup::Heading};
 use quorate_rdb::{Writer, version_for};
 use serde_json::json;
 
 use crate::{
-    backup::Nodes,
+    backup::{Nodes, decode},
     clock,
-    exit::{Done, Failure, Kind},
+    exit::{Done, Failure},
     import::MARKER,
     new_file::NewFile,
     output::{say, thousands},
+    pipe,
     progress::Progress,
 };
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// The file to create; it must not exist
+    /// The file to create, which must not exist; - is standard output
     #[arg(long, value_name = "FILE", default_value = "dump.rdb")]
     out: PathBuf,
-    /// Convert this backup instead of reading a running store
+    /// Convert this backup instead of reading a running store; - is standard input
     #[arg(long, value_name = "BACKUP", conflicts_with_all = ["debug", "dir"])]
     from: Option<PathBuf>,
     #[command(flatten)]
@@ -68,8 +65,8 @@ fn export(args: Args) -> Done {
     let (new_file, start) = (NewFile::at(&out)?, clock::now());
     let name = from.as_ref().unwrap_or(&out);
     let backup = match &from {
-        Some(path) => File::open(path).map_err(|error| failure(path, error))?,
-        None => temporary_backup(nodes, &out, json)?,
+        Some(path) => pipe::open_seekable(path).map_err(|error| Failure::of_file(path, error))?,
+        None => temporary_backup(nodes, &new_file, &out, json)?,
     };
     let flavor = match flavor {
         Server::Redis74 => Flavor::Redis74,
@@ -84,7 +81,7 @@ fn export(args: Args) -> Done {
             Ok(())
         })?;
     let (needs, bytes) = new_file.write(|file| {
-        let unwritten = |error| failure(&out, error);
+        let unwritten = |error| Failure::of_file(&out, error);
         let mut writer = Writer::new(file, version, &heading.libraries).map_err(unwritten)?;
         each_record(&backup, name, Progress::new("exported", keys, json), |record| {
             writer.push(record).map_err(unwritten)
@@ -97,17 +94,22 @@ fn export(args: Args) -> Done {
         true => json!({ "file": file, "file_bytes": bytes, "keys": keys, "needs": needs, "seconds": seconds }).to_string(),
         false => format!("{file}: {} keys, {} bytes in {seconds:.1} s. It needs at least {needs}. Start the server with `appendonly no` to load it", thousands(keys), thousands(bytes)),
     };
-    say(&text)
-        .map_err(|error| failure(&out, format!("done, but the result cannot be printed: {error}")))
+    say(&text).map_err(|error| {
+        Failure::of_file(&out, format!("done, but the result cannot be printed: {error}"))
+    })
 }
 
-/// Takes a backup into a file without a name, on the disk of `out`.
-fn temporary_backup(nodes: Nodes, out: &Path, json: bool) -> Result<File, Failure> {
-    let file =
-        tempfile::tempfile_in(out.with_file_name(".")).map_err(|error| failure(out, error))?;
+/// Takes a backup into a file without a name.
+fn temporary_backup(
+    nodes: Nodes,
+    new_file: &NewFile,
+    out: &Path,
+    json: bool,
+) -> Result<File, Failure> {
+    let file = new_file.temporary().map_err(|error| Failure::of_file(out, error))?;
     let mut writer = BufWriter::new(&file);
     nodes.save(&mut writer, json)?;
-    writer.flush().map_err(|error| failure(out, error))?;
+    writer.flush().map_err(|error| Failure::of_file(out, error))?;
     drop(writer);
     Ok(file)
 }
@@ -119,14 +121,13 @@ fn each_record(
     mut progress: Progress,
     mut visit: impl FnMut(&KeyRecord) -> Done,
 ) -> Result<(Heading, u64), Failure> {
-    backup.rewind().map_err(|error| failure(name, error))?;
-    let (mut decoder, heading) =
-        Decoder::begin(BufReader::new(backup)).map_err(|error| failure(name, error))?;
+    backup.rewind().map_err(|error| Failure::of_file(name, error))?;
+    let (mut decoder, heading) = decode(backup, name)?;
     let (taken_ms, mut keys) = (heading.taken_ms as i64, 0);
-    let invalid = || failure(name, "the parts of a collection do not fit together");
+    let invalid = || Failure::of_file(name, "the parts of a collection do not fit together");
     // Blocks of different groups alternate, and each group may be in the middle of a key.
     let mut open: BTreeMap<u32, Object> = BTreeMap::new();
-    while let Some(block) = decoder.next_block().map_err(|error| failure(name, error))? {
+    while let Some(block) = decoder.next_block().map_err(|error| Failure::of_file(name, error))? {
         for pair in block.pairs {
             let object = match open.remove(&block.group) {
                 Some(object) => object.extend(&pair, taken_ms),
@@ -144,8 +145,4 @@ fn each_record(
         progress.at(keys);
     }
     if open.is_empty() { Ok((heading, keys)) } else { Err(invalid()) }
-}
-
-fn failure(path: &Path, why: impl Display) -> Failure {
-    Failure::new(Kind::Refused, format!("{}: {why}", path.display()))
 }

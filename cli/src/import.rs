@@ -52,7 +52,7 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
     #[arg(
-        help = "redis://[[USER][:PASSWORD]@]HOST[:PORT] or rediss://.. (REDISCLI_AUTH may hold the password), an RDB or AOF file, or a directory with an AOF manifest"
+        help = "redis://[[USER][:PASSWORD]@]HOST[:PORT] or rediss://.. (REDISCLI_AUTH may hold the password), an RDB or AOF file (- is standard input), or a directory with an AOF manifest"
     )]
     source: String,
     /// Client addresses of Quorate's nodes; with several, one may fail

@@ -33,6 +33,7 @@ mod node;
 mod output;
 mod packaged;
 mod password;
+mod pipe;
 mod progress;
 mod recover;
 mod remote;

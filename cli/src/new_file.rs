@@ -1,4 +1,4 @@
-//! Atomic file creation: the file appears complete or not at all.
+//! Atomic file creation: the file appears complete or not at all. A pipe may take its place.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -7,16 +7,27 @@ use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
 use crate::exit::{Failure, Kind};
+use crate::pipe;
 
 /// A file to be created.
 pub(crate) struct NewFile {
     path: PathBuf,
-    dir: PathBuf,
+    place: Place,
+}
+
+enum Place {
+    Directory(PathBuf),
+    Pipe(File),
 }
 
 impl NewFile {
-    /// Checks that the path does not exist yet.
+    /// Checks that the path is a pipe, or does not exist yet.
     pub(crate) fn at(path: &Path) -> Result<NewFile, Failure> {
+        let unwritable =
+            |error| Failure::usage(format!("{} cannot be written: {error}", path.display()));
+        if let Some(pipe) = pipe::writer(path).map_err(unwritable)? {
+            return Ok(NewFile { path: path.to_path_buf(), place: Place::Pipe(pipe) });
+        }
         if path.symlink_metadata().is_ok() {
             let text = format!("{} exists: choose another name, or remove it", path.display());
             return Err(Failure::usage(text));
@@ -29,30 +40,67 @@ impl NewFile {
             let text = format!("{} is not a directory: create it first", dir.display());
             return Err(Failure::usage(text));
         }
-        Ok(NewFile { path: path.to_path_buf(), dir })
+        Ok(NewFile { path: path.to_path_buf(), place: Place::Directory(dir) })
+    }
+
+    /// Creates a file without a name on the same disk. For a pipe, it is in `TMPDIR`.
+    pub(crate) fn temporary(&self) -> io::Result<File> {
+        match &self.place {
+            Place::Directory(dir) => tempfile::tempfile_in(dir),
+            Place::Pipe(_) => tempfile::tempfile(),
+        }
     }
 
     /// Writes the file with `fill` and makes it durable. Returns the result of `fill` and the file
     /// size.
     pub(crate) fn write<T>(
         &self,
-        fill: impl FnOnce(&mut BufWriter<&File>) -> Result<T, Failure>,
+        fill: impl FnOnce(&mut Output<'_>) -> Result<T, Failure>,
     ) -> Result<(T, u64), Failure> {
         let failed = |error: io::Error| {
-            let path = self.path.display();
-            let text = format!("{path} cannot be written: {error}; no partial file remains");
+            let remains = match self.place {
+                Place::Directory(_) => "no partial file remains",
+                Place::Pipe(_) => "discard what has arrived",
+            };
+            let text = format!("{} cannot be written: {error}; {remains}", self.path.display());
             Failure::new(Kind::Refused, text)
         };
-        let begun = PendingFile::new(&self.dir).map_err(failed)?;
-        let mut file = BufWriter::with_capacity(1 << 20, begun.file());
-        let done = fill(&mut file)?;
-        file.flush().map_err(failed)?;
-        drop(file);
-        begun.file().sync_all().map_err(failed)?;
-        let bytes = begun.file().metadata().map_err(failed)?.len();
-        begun.persist(&self.path).map_err(failed)?;
-        File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
-        Ok((done, bytes))
+        let write = |file: &File| {
+            let mut output = Output { file: BufWriter::with_capacity(1 << 20, file), bytes: 0 };
+            let done = fill(&mut output)?;
+            output.flush().map_err(failed)?;
+            // Standard output may be a file too.
+            if file.metadata().map_err(failed)?.is_file() {
+                file.sync_all().map_err(failed)?;
+            }
+            Ok((done, output.bytes))
+        };
+        match &self.place {
+            Place::Pipe(pipe) => write(pipe),
+            Place::Directory(dir) => {
+                let pending = PendingFile::new(dir).map_err(failed)?;
+                let written = write(pending.file())?;
+                pending.persist(&self.path).map_err(failed)?;
+                File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
+                Ok(written)
+            }
+        }
+    }
+}
+
+/// Buffers and counts the bytes of a new file.
+pub(crate) struct Output<'a> {
+    file: BufWriter<&'a File>,
+    bytes: u64,
+}
+
+impl Write for Output<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write(bytes).inspect(|written| self.bytes += *written as u64)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
     }
 }
 
@@ -150,7 +198,7 @@ mod tests {
         assert!(failure.err().unwrap().text.contains("cannot be written"));
         assert_eq!((names(), fs::read(&path).unwrap()), (1, b"content".to_vec()));
         let given_up = NewFile::at(&dir.path().join("other")).unwrap();
-        let refused = |_: &mut BufWriter<&File>| Err::<(), _>(Failure::usage("no"));
+        let refused = |_: &mut Output<'_>| Err::<(), _>(Failure::usage("no"));
         assert!(given_up.write(refused).is_err() && names() == 1);
     }
 }

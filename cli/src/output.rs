@@ -1,15 +1,25 @@
 //! Terminal output: lines, tables, bytes and colours.
 
 use std::io::{self, IsTerminal, Write};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use serde_json::{Value, json};
 
-/// Writes one whole line to standard output and flushes it.
+/// Whether standard output carries a file's content.
+static IS_RESERVED: AtomicBool = AtomicBool::new(false);
+
+/// Sends all later lines to standard error.
+pub(crate) fn reserve_stdout() {
+    IS_RESERVED.store(true, Relaxed);
+}
+
+/// Writes one whole line to standard output, unless that is reserved, and flushes it.
 pub(crate) fn say(line: &str) -> io::Result<()> {
-    let mut out = io::stdout().lock();
-    out.write_all(line.as_bytes())?;
-    out.write_all(b"\n")?;
-    out.flush()
+    let write = |out: &mut dyn Write| writeln!(out, "{line}").and_then(|()| out.flush());
+    match IS_RESERVED.load(Relaxed) {
+        true => write(&mut io::stderr().lock()),
+        false => write(&mut io::stdout().lock()),
+    }
 }
 
 /// Bytes in JSON, as in histories: text when they are UTF-8, otherwise `{"hex": "00ff"}`.

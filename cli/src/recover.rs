@@ -35,7 +35,8 @@ pub(crate) struct Args {
     /// Confirm that the majority is permanently lost, along with any writes that no survivor has
     #[arg(long)]
     force_new_group: bool,
-    /// The backup to create for `quorate restore`; without it, only show each survivor's progress
+    /// The backup to create for `quorate restore` (- is standard output); without it, only show
+    /// each survivor's progress
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     /// Print the result as JSON

@@ -3,6 +3,7 @@
 //! The whole file is verified first. Function libraries are loaded before the keys. A pair is
 //! stored if its key is absent, and ignored if the same pair exists. Retries are therefore safe.
 
+use std::io::Seek;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,12 +12,12 @@ use quorate_client::{ErrorCode, Value, encode};
 use quorate_kvserver::{Database, Pair};
 use serde_json::json;
 
-use crate::backup::{described, groups_of, open_file};
+use crate::backup::{decode, described, groups_of};
 use crate::exit::{Done, Failure, Kind};
 use crate::output::{bytes as shown, say, thousands};
 use crate::progress::Progress;
 use crate::remote::{Client, RequestError};
-use crate::{clock, verify};
+use crate::{clock, pipe, verify};
 
 /// The maximum pairs and bytes per batch. The last pair may exceed the byte limit.
 const PAIRS: usize = 512;
@@ -31,7 +32,7 @@ const NAMED: usize = 5;
 /// `quorate restore`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// The backup
+    /// The backup; - is standard input
     file: PathBuf,
     /// Client address of any node of the new cluster
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7001")]
@@ -56,11 +57,13 @@ pub(crate) fn run(args: Args) -> Done {
 fn restore(args: Args) -> Done {
     let Args { file, node, go_on, wait_ms, json } = args;
     let begun = clock::now();
+    let mut input = pipe::open_seekable(&file).map_err(|error| Failure::of_file(&file, error))?;
     let mut progress = Progress::new("checked", 0, json);
-    let (heading, end) = verify::backup(&file, &mut progress)?;
+    let (heading, end) = verify::backup(&input, &file, &mut progress)?;
     drop(progress);
     let patience = Duration::from_millis(wait_ms);
-    let (mut decoder, _) = open_file(&file).map_err(|text| Failure::new(Kind::Refused, text))?;
+    input.rewind().map_err(|error| Failure::of_file(&file, error))?;
+    let (mut decoder, _) = decode(&input, &file)?;
     let (taken_ms, has_calendar) = (heading.taken_ms, decoder.has_calendar());
     let node_asked = node.clone();
     let mut sender =

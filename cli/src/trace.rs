@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::exit::{Done, Failure, Kind};
 use crate::inspect::{self, time};
 use crate::output::{say, thousands};
-use crate::{clock, http};
+use crate::{clock, http, pipe};
 
 /// `quorate trace`.
 #[derive(Debug, ClapArgs)]
@@ -70,7 +70,8 @@ fn follow(args: &Args) -> Done {
     let unwritable = |error| {
         Failure::usage(format!("{name} cannot be written: {error}; name another file with --out"))
     };
-    let mut file = args.out.as_ref().map(File::create_new).transpose().map_err(unwritable)?;
+    let create = |path: &PathBuf| pipe::writer(path)?.map_or_else(|| File::create_new(path), Ok);
+    let mut file = args.out.as_ref().map(create).transpose().map_err(unwritable)?;
     let (begun, mut first_us, mut events, mut lost) = (clock::now(), None, 0, 0);
     let broken =
         |why: String| Failure::new(Kind::Unreachable, format!("the trace has ended: {why}"));

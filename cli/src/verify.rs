@@ -13,9 +13,10 @@ use quorate_persistence::{
 };
 use serde_json::{Value as Json, json};
 
-use crate::backup::{described, groups_of, open_file};
+use crate::backup::{decode, described, groups_of};
 use crate::exit::{Done, Failure, Kind};
 use crate::output::{say, thousands};
+use crate::pipe;
 use crate::progress::Progress;
 
 /// What the exit codes mean, for --help.
@@ -25,7 +26,7 @@ pub(crate) const HELP: &str = "Exit codes: 0 no damage; 1 something is damaged o
 /// `quorate verify`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// A backup, or the data directory of a node
+    /// A backup (- is standard input), or the data directory of a node
     path: PathBuf,
     /// Print the result as JSON
     #[arg(long)]
@@ -40,11 +41,12 @@ pub(crate) fn run(args: Args) -> Done {
 
 fn verify(args: &Args) -> Done {
     let Args { path, json } = args;
-    if path.is_dir() {
+    if path.is_dir() && !pipe::is_standard(path) {
         return directory(path, *json);
     }
     let mut progress = Progress::new("checked", 0, *json);
-    let (heading, end) = backup(path, &mut progress)?;
+    let file = pipe::open(path).map_err(|error| Failure::of_file(path, error))?;
+    let (heading, end) = backup(&file, path, &mut progress)?;
     drop(progress);
     let text = match json {
         true => {
@@ -239,17 +241,17 @@ fn unreadable(error: &DiskError, dir: &Path) -> Failure {
 ///
 /// # Errors
 /// The backup is unreadable or damaged. The message says where.
-pub(crate) fn backup(path: &Path, progress: &mut Progress) -> Result<(Heading, End), Failure> {
-    let (mut decoder, heading) =
-        open_file(path).map_err(|text| Failure::new(Kind::Refused, text))?;
+pub(crate) fn backup(
+    file: &File,
+    path: &Path,
+    progress: &mut Progress,
+) -> Result<(Heading, End), Failure> {
+    let (mut decoder, heading) = decode(file, path)?;
     loop {
         match decoder.next_block() {
             Ok(Some(_)) => progress.at(decoder.read().keys),
             Ok(None) => return Ok((heading, decoder.read())),
-            Err(error) => {
-                let text = format!("{}: {error}", path.display());
-                return Err(Failure::new(Kind::Refused, text));
-            }
+            Err(error) => return Err(Failure::of_file(path, error)),
         }
     }
 }

@@ -35,6 +35,7 @@ mod moves;
 mod nemesis;
 mod operators;
 mod page;
+mod pipes;
 mod programs;
 mod redis_cluster;
 mod released;

@@ -119,7 +119,7 @@ fn the_binary_understands_every_command() {
     for line in commands() {
         let own = line.strip_prefix("cargo run --release -- ").or(line.strip_prefix("quorate "));
         if let Some(arguments) = own {
-            check(&line, arguments);
+            check(&line, arguments.split(" | ").next().unwrap_or_default());
             checked += 1;
         }
     }

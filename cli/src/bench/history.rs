@@ -11,7 +11,7 @@ use rand::TryRngCore;
 use rand::rngs::OsRng;
 
 use super::plan::{self, Kind};
-use crate::clock;
+use crate::{clock, pipe};
 
 /// One more than the highest number that a key can hold.
 const KEYS_MAX: u64 = 10_000_000_000_000;
@@ -34,7 +34,8 @@ impl History {
     /// # Errors
     /// The file cannot be created.
     pub(crate) fn create(path: &Path) -> Result<History, String> {
-        let file = File::create(path)
+        let file = pipe::writer(path)
+            .and_then(|pipe| pipe.map_or_else(|| File::create(path), Ok))
             .map_err(|error| format!("{} cannot be written: {error}", path.display()))?;
         let recorder = Recorder::new(BufWriter::with_capacity(1 << 20, file));
         let number = OsRng.try_next_u64().map_err(|error| error.to_string())?;

@@ -1,7 +1,6 @@
 //! The import of an RDB file, an AOF, or a directory of AOFs. All is read before anything is written.
 
 use std::{
-    fmt::Display,
     fs::{self, File},
     io::BufReader,
     path::{Path, PathBuf},
@@ -18,8 +17,9 @@ use super::{
 };
 use crate::{
     clock,
-    exit::{Done, Failure, Kind},
+    exit::{Done, Failure},
     output::thousands,
+    pipe,
 };
 
 pub(super) fn import(
@@ -62,11 +62,13 @@ fn import_snapshot(
     drop(progress);
     if let Err(error) = result {
         on_damage(path, &error, until_damage, report)?;
-    } else if reader.has_sequel().map_err(|error| failure(path, error))? {
+    } else if reader.has_sequel().map_err(|error| Failure::of_file(path, error))? {
         return Ok(None);
     }
     let again = || {
-        read(file).map(|reader| reader.take(items as usize)).map_err(|error| failure(path, error))
+        read(file)
+            .map(|reader| reader.take(items as usize))
+            .map_err(|error| Failure::of_file(path, error))
     };
     for item in again()?.take_while(|_| has_omissions) {
         if let Ok(Item::Unsupported(why, key)) = item {
@@ -76,7 +78,7 @@ fn import_snapshot(
     report.check_omissions()?;
     let mut loader = Loader::begin(target, report.progress("imported", items))?;
     for item in again()? {
-        loader.push(&item.map_err(|error| failure(path, error))?, target)?;
+        loader.push(&item.map_err(|error| Failure::of_file(path, error))?, target)?;
     }
     loader.finish(target).map(Some)
 }
@@ -90,7 +92,7 @@ fn import_commands(
 ) -> Result<u64, Failure> {
     let mut store = OfflineStore::new(clock::wall_ms());
     for (path, file) in files {
-        std::io::Seek::rewind(&mut &*file).map_err(|error| failure(path, error))?;
+        std::io::Seek::rewind(&mut &*file).map_err(|error| Failure::of_file(path, error))?;
         report.event(
             "reading",
             &format!("Reading {}", path.display()),
@@ -114,10 +116,10 @@ fn import_commands(
 
 fn on_damage(path: &Path, error: &Error, until_damage: bool, report: &mut Report) -> Done {
     if !error.problem.is_located() {
-        return Err(failure(path, error));
+        return Err(Failure::of_file(path, error));
     }
     if !until_damage {
-        return Err(failure(
+        return Err(Failure::of_file(
             path,
             format!("{error}; nothing was written. --until-damage imports what precedes it"),
         ));
@@ -134,42 +136,36 @@ fn on_damage(path: &Path, error: &Error, until_damage: bool, report: &mut Report
 /// Opens all files at once, since a running Redis may replace them.
 fn files(path: &Path) -> Result<Vec<(PathBuf, File)>, Failure> {
     let open = |path: PathBuf| {
-        File::open(&path).map_err(|error| failure(&path, error)).map(|file| (path, file))
+        pipe::open_seekable(&path)
+            .map_err(|error| Failure::of_file(&path, error))
+            .map(|file| (path, file))
     };
     let is_manifest = |path: &Path| path.extension().is_some_and(|ending| ending == "manifest");
-    if path.is_dir() {
-        let entries = fs::read_dir(path).map_err(|error| failure(path, error))?.flatten();
+    if path.is_dir() && !pipe::is_standard(path) {
+        let entries = fs::read_dir(path).map_err(|error| Failure::of_file(path, error))?.flatten();
         return match &entries
             .map(|entry| entry.path())
             .filter(|path| is_manifest(path) && path.is_file())
             .collect::<Vec<_>>()[..]
         {
             [manifest] => files(manifest),
-            _ => Err(failure(
+            _ => Err(Failure::of_file(
                 path,
                 "the directory needs exactly one *.manifest; name Redis' appendonlydir, or a file",
             )),
         };
     }
     if !is_manifest(path) {
-        return match fs::metadata(path) {
-            Ok(metadata) if !metadata.is_file() => {
-                Err(failure(path, "the import reads its input twice; save it to a file first"))
-            }
-            Ok(metadata) if metadata.len() == 0 => {
-                Err(failure(path, Error { offset: 0, problem: Problem::Truncated }))
-            }
-            _ => Ok(vec![open(path.into())?]),
-        };
+        let (path, file) = open(path.into())?;
+        if file.metadata().is_ok_and(|metadata| metadata.len() == 0) {
+            return Err(Failure::of_file(&path, Error { offset: 0, problem: Problem::Truncated }));
+        }
+        return Ok(vec![(path, file)]);
     }
-    let text = fs::read_to_string(path).map_err(|error| failure(path, error))?;
+    let text = fs::read_to_string(path).map_err(|error| Failure::of_file(path, error))?;
     match aof::manifest(&text) {
-        Ok(names) if names.is_empty() => Err(failure(path, "the manifest names no file")),
+        Ok(names) if names.is_empty() => Err(Failure::of_file(path, "the manifest names no file")),
         Ok(names) => names.into_iter().map(|name| open(path.with_file_name(name))).collect(),
-        Err(line) => Err(failure(path, format!("line {line} of the manifest is invalid"))),
+        Err(line) => Err(Failure::of_file(path, format!("line {line} of the manifest is invalid"))),
     }
-}
-
-fn failure(path: &Path, why: impl Display) -> Failure {
-    Failure::new(Kind::Refused, format!("{}: {why}", path.display()))
 }
