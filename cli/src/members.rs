@@ -121,14 +121,24 @@ fn manage(args: Args) -> Done {
         Action::Remove { .. } => [vec![args.node.clone()], discovery::clients(&args.node)].concat(),
         _ => vec![],
     };
-    match (ask(&args.node, LIMIT, &words)?, &args.what) {
+    let mut answer = send(&args.node, LIMIT, &words);
+    // A removed node may stop before it answers. Another one confirms the removal then.
+    let is_repeated = matches!(answer, Err(RequestError::NoAnswer(_)));
+    if is_repeated {
+        let mut rest = others.iter().filter(|other| **other != args.node);
+        let accepted = |other: &String| {
+            send(other, LIMIT, &words).ok().filter(|answer| matches!(answer, Value::Array(_)))
+        };
+        answer = rest.find_map(accepted).map_or(answer, Ok);
+    }
+    match (judge(answer)?, &args.what) {
         (answer, Action::List) => list(&args, &answer),
         (Value::Array(parts), _) => {
             let text = |at: usize| match parts.get(at) {
                 Some(Value::Bytes(text)) => String::from_utf8_lossy(text).into_owned(),
                 _ => String::new(),
             };
-            let (before, mut members) = (text(0) == "already", text(1));
+            let (before, mut members) = (text(0) == "already" && !is_repeated, text(1));
             if let (Action::Remove { number }, "leaving") = (&args.what, text(0).as_str()) {
                 members = await_removal(&others, &named(number))?;
             }
@@ -161,7 +171,9 @@ fn await_removal(clients: &[String], node: &str) -> Result<String, Failure> {
     let words = ["MEMBERS", "REMOVE", node].map(String::from);
     let confirmed = |client: &String| match ask(client, LIMIT, &words) {
         Ok(Value::Array(parts)) => match &parts[..] {
-            [_, Value::Bytes(members)] => Some(String::from_utf8_lossy(members).into_owned()),
+            [Value::Bytes(state), Value::Bytes(members)] if state[..] != *b"leaving" => {
+                Some(String::from_utf8_lossy(members).into_owned())
+            }
             _ => None,
         },
         _ => None,
@@ -177,8 +189,16 @@ fn strange(answer: &Value) -> Failure {
 }
 
 fn ask(node: &str, limit: Duration, words: &[String]) -> Result<Value, Failure> {
+    judge(send(node, limit, words))
+}
+
+fn send(node: &str, limit: Duration, words: &[String]) -> Result<Value, RequestError> {
     let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-    let answer = Client::connect(node, limit).and_then(|mut client| client.ask(&words));
+    Client::connect(node, limit).and_then(|mut client| client.ask(&words))
+}
+
+/// Turns an error reply, or the lack of a reply, into a failure.
+fn judge(answer: Result<Value, RequestError>) -> Result<Value, Failure> {
     match answer {
         Ok(Value::Error(text)) => {
             let kind = match ErrorCode::of(&text) {

@@ -191,7 +191,7 @@ impl AdminService {
         self.make(group, &Change::Divide(machines)).await.map(|_| ())
     }
 
-    /// Has a node give away its replicas, and waits until it is removed.
+    /// Has a node give away its replicas, and waits until it is removed, unless it is this node.
     async fn drain(&self, node: NodeId) -> Result<Managed, Managed> {
         let progress = self.progress().await.unwrap_or_default();
         let rest = progress.nodes.iter().filter(|other| other.node != node.0 && !other.leaving);
@@ -207,16 +207,19 @@ impl AdminService {
             }
             _ => return Err(Managed::Unknown),
         }
+        // MEMBERSHIP-5. The removal goes on by itself from here, so no answer may deny it.
         loop {
             let now = self.shared.peer_directory().newest().clone();
+            if node == self.me.node {
+                // This node stops when it is removed, which may be at any moment.
+                return Ok(Managed::Leaving(now.to_string()));
+            }
             if now.member_at(node).is_none() && !now.is_joint() {
                 // MEMBERSHIP-3. The reply waits until the others can do without the node.
-                let (now, _) = self.make(MASTERS, &Change::Remove(node)).await?;
-                return Ok(Managed::Done(now.to_string()));
-            }
-            if node == self.me.node && self.replicas.members().len() == 1 {
-                // This node stops when it is removed, and could not answer then.
-                return Ok(Managed::Leaving(now.to_string()));
+                return Ok(match self.make(MASTERS, &Change::Remove(node)).await {
+                    Ok((now, _)) => Managed::Done(now.to_string()),
+                    Err(_) => Managed::Leaving(now.to_string()),
+                });
             }
             sleep(LOOK).await;
         }

@@ -482,6 +482,29 @@ fn a_sharded_store_below_the_level_keeps_its_members_and_shows_them() {
     assert!(code == Some(1) && err.contains("needs feature level 4"), "{out}{err}");
 }
 
+/// The others may remove a node faster than it looks at its own request. A stall makes that certain.
+fn a_node_that_is_asked_for_its_own_removal_reports_it(engine: Engine) {
+    let mut cluster = Cluster::started_on(engine, 3);
+    let mut four = Joiner::new(&cluster, "four");
+    four.start(cluster.resp(0));
+    four.wait_member(cluster.debug(0));
+    let (first, third) = (cluster.resp(0), cluster.resp(2));
+    let shards = |word: &str| {
+        let (code, out, err) = run(quorate().args(["shards", word, "--node", &first.to_string()]));
+        (code == Some(0)).then_some(out + &err)
+    };
+    wait_until("the moves pause", || shards("pause"));
+    let asked = std::thread::spawn(move || members(third, &["remove", "3"]));
+    wait_until("n3 is leaving", || shards("status").filter(|said| said.contains("leaving")));
+    cluster.freeze(2, true);
+    wait_until("the moves resume", || shards("resume"));
+    wait_until("n3 is removed", || (cluster_nodes(first) == [1, 2, 4]).then_some(()));
+    cluster.freeze(2, false);
+    let (code, said) = asked.join().unwrap();
+    assert!(code == Some(0) && said.starts_with("the members are n1,n2,n4.1."), "{said}");
+    ended(&mut cluster, 2);
+}
+
 /// A test for each engine.
 macro_rules! on_each_engine {
     ($($name:ident)*) => {
@@ -501,6 +524,7 @@ on_each_engine! {
     a_node_that_was_down_finds_those_who_came_meanwhile
     a_node_that_is_killed_while_it_joins_goes_on
     the_leader_is_killed_in_the_middle_of_a_change
+    a_node_that_is_asked_for_its_own_removal_reports_it
     what_cannot_be_done_is_said
     two_that_join_at_once_are_two
     an_address_that_is_taken_costs_no_number
