@@ -10,10 +10,13 @@ mod changes;
 mod compare;
 mod file;
 mod follower;
+mod info;
 mod load;
 mod login;
+mod loss;
 mod replication;
 mod report;
+mod servers;
 mod source;
 mod stop;
 mod switch;
@@ -23,6 +26,7 @@ mod users;
 use std::{
     io::{self, BufRead},
     path::Path,
+    rc::Rc,
     sync::mpsc::{Receiver, channel},
     time::Duration,
 };
@@ -52,12 +56,15 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
     #[arg(
-        help = "redis://[[USER][:PASSWORD]@]HOST[:PORT] or rediss://.. (REDISCLI_AUTH may hold the password), an RDB or AOF file (- is standard input), or a directory with an AOF manifest"
+        help = "redis://[[USER][:PASSWORD]@]HOST[:PORT] or rediss://.. of a master or a Sentinel (REDISCLI_AUTH and SENTINEL_AUTH may hold their passwords), an RDB or AOF file (- is standard input), or a directory with an AOF manifest"
     )]
     source: String,
     /// Client addresses of Quorate's nodes; with several, one may fail
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:7001")]
     node: Vec<String>,
+    /// The master to import, if the source is a Sentinel that watches several
+    #[arg(long, value_name = "NAME")]
+    master_name: Option<String>,
     /// Resume an unfinished import; this may replace everything in the store
     #[arg(long = "continue")]
     resumes: bool,
@@ -89,11 +96,16 @@ pub(crate) fn run(args: &Args) -> Done {
 }
 
 fn import(args: &Args) -> Done {
-    let login =
-        args.source.contains("://").then(|| Login::parse(&args.source, &args.tls)).transpose()?;
+    let login = args
+        .source
+        .contains("://")
+        .then(|| Login::parse(&args.source, args.master_name.clone(), &args.tls))
+        .transpose()?;
     match login {
-        None if args.users || args.switch => {
-            return Err(Failure::usage("--users and --switch need a redis:// address"));
+        None if args.users || args.switch || args.master_name.is_some() => {
+            return Err(Failure::usage(
+                "--users, --switch and --master-name need a redis:// address",
+            ));
         }
         Some(_) if args.until_damage => return Err(Failure::usage("--until-damage needs a file")),
         _ => {}
@@ -117,10 +129,12 @@ fn import(args: &Args) -> Done {
 /// Follows the server until the switch, and reconnects after failures.
 fn import_server(args: &Args, login: &Login, target: &mut Target, report: &mut Report) -> Done {
     let orders = (!args.switch).then(switch_orders);
-    let mut source = Source::connect(login, &[]).map_err(Failure::from)?;
+    let servers = Rc::default();
+    let mut source =
+        Source::connect(login, &servers, target.is_unfinished()).map_err(Failure::from)?;
     let mut first_failure = None;
     loop {
-        let (masters, positions) = (source.addresses(), target.positions().to_vec());
+        let positions = target.positions().to_vec();
         let follower = Follower::start(login, source, target, report);
         let Err(mut stop) =
             follower.and_then(|follower| follow(follower, login, args.users, orders.as_ref()))
@@ -140,7 +154,7 @@ fn import_server(args: &Args, login: &Login, target: &mut Target, report: &mut R
             }
             // Each attempt may make Redis fork, so the delay grows.
             clock::pause((since.elapsed() / 2).clamp(RECONNECT_DELAY, RECONNECT_DELAY * 20));
-            match Source::connect(login, &masters) {
+            match Source::connect(login, &servers, true) {
                 Ok(source) => break source,
                 Err(error) => stop = error,
             }

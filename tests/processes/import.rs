@@ -1,5 +1,7 @@
 //! `quorate import` and `quorate export` with a real Redis. Ordinary read commands judge the result.
 
+mod source;
+
 use std::{
     collections::BTreeMap,
     fs,
@@ -350,35 +352,6 @@ fn a_redis_cluster_moves_into_a_divided_store() {
     assert!(error.to_string().contains("NOREPLICAS"), "{error}");
     assert_eq!(ask::<u64>(&cluster, 1, &["GET", "acknowledged"]), writer.join().unwrap());
     assert_equal(&Vec::from_iter(&masters), cluster.connect(1));
-}
-
-#[test]
-fn a_restarted_redis_is_loaded_again_unless_it_has_lost_its_data() {
-    let Some(mut redis) = Redis::with(&["--repl-diskless-sync", "no"]) else { return };
-    let cluster = Cluster::started(1);
-    fill(&mut redis.connect(), ACROSS_SLOTS);
-    let running = Import::start(&mut import(url(redis.address), &cluster));
-    running.expect("ready");
-    call::<()>(&mut redis.connect(), "SWAPDB 3 4");
-    running.expect("ready");
-    assert!(ask::<bool>(&cluster, 0, &["EXISTS", "big:hash"]));
-    call::<()>(&mut redis.connect(), "SET unsaved 1");
-    wait_until("the key arrives", || ask::<Option<u64>>(&cluster, 0, &["GET", "unsaved"]));
-    redis.restart();
-    running.expect("ready");
-    let [file, aside] = ["dump.rdb", "aside"].map(|name| redis.dir.path().join(name));
-    fs::rename(&file, &aside).unwrap();
-    redis.restart();
-    assert!(running.expect("error").to_string().contains("may have lost its data"));
-    assert!(
-        ask::<bool>(&cluster, 0, &["EXISTS", "big:hash"])
-            && !ask::<bool>(&cluster, 0, &["EXISTS", "unsaved"])
-    );
-    fs::rename(&aside, &file).unwrap();
-    redis.restart();
-    redis.connect();
-    ends(import(url(redis.address), &cluster).args(["--continue", "--switch"]), 0, "Now: ");
-    assert_equal(&[&redis], cluster.connect(0));
 }
 
 #[test]

@@ -24,6 +24,9 @@ pub(super) struct Position {
     pub(super) offset: u64,
     /// The selected database.
     pub(super) database: u64,
+    /// Identifies the master's process, which may change `id` without losing anything.
+    #[serde(default)]
+    pub(super) run_id: String,
 }
 
 /// A command to execute once in the store.

@@ -19,8 +19,10 @@ use super::{
     batch::{BYTES_MAX, Batch, Key, Mode},
     changes::{Changes, Exception, Position, Replay, Work},
     compare::{SKEW_MS, differences, length_query},
+    info::Info,
     load::{Loader, read},
     login::Login,
+    loss::{self, Evictions},
     replication::{self, Event},
     report::{Report, show},
     source::{Query, Source, array, bytes},
@@ -40,6 +42,7 @@ pub(super) struct Follower<'a> {
     target: &'a mut Target,
     report: &'a mut Report,
     changes: Changes,
+    evictions: Evictions,
     events: Receiver<(usize, Event)>,
     /// The keys that `--skip` leaves out.
     omitted: BTreeSet<Key>,
@@ -59,18 +62,24 @@ impl<'a> Follower<'a> {
         let positions = if resumes {
             target.positions().to_vec()
         } else {
+            let masters = source.describe("default")?;
+            loss::check_history(&masters, target.positions(), &source, report)?;
+            loss::check_room(&masters)?;
             vec![Position::default(); source.masters().len()]
         };
+        let evictions = Evictions::new(&mut source)?;
         let ((send, events), owner) = (sync_channel(QUEUE_MAX), Arc::new(()));
         for (master, address) in source.addresses().iter().enumerate() {
             let position = resumes.then(|| positions[master].clone());
-            replication::spawn(
-                login.connect(address)?,
-                master,
-                position,
-                send.clone(),
-                Arc::downgrade(&owner),
-            );
+            let mut link = login.connect(address)?;
+            if source.is_redis_7() {
+                replication::leave_at_shutdown(
+                    &mut link,
+                    login.connect(address)?,
+                    Arc::downgrade(&owner),
+                )?;
+            }
+            replication::spawn(link, master, position, send.clone(), Arc::downgrade(&owner));
         }
         drop(send);
         let (event, text) = if resumes {
@@ -88,6 +97,7 @@ impl<'a> Follower<'a> {
             target,
             report,
             changes: Changes::new(positions),
+            evictions,
             events,
             omitted: BTreeSet::new(),
             _owner: owner,
@@ -106,6 +116,10 @@ impl<'a> Follower<'a> {
         self.report
     }
 
+    pub(super) fn evicted_keys(&self) -> u64 {
+        self.evictions.total()
+    }
+
     fn download(&mut self) -> Result<(Vec<File>, Vec<Position>), Stop> {
         let (mut files, mut positions, mut total) = (vec![], self.changes.positions().to_vec(), 0);
         while files.len() < positions.len() {
@@ -118,7 +132,10 @@ impl<'a> Follower<'a> {
                         json!({ "bytes": total }),
                     );
                 }
-                (master, Event::Snapshot(file, position)) => {
+                (master, Event::Snapshot(file, mut position)) => {
+                    // The connection is older than the link, so the same process answers.
+                    let server = Info::of(&self.source.ask(master, &[b"INFO", b"server"])?);
+                    position.run_id = server.get("run_id").into();
                     files.push(file);
                     positions[master] = position.clone();
                     self.changes.on_snapshot(master, position);
@@ -151,8 +168,8 @@ impl<'a> Follower<'a> {
         self.report.check_omissions()?;
         let present: u64 = self.target.counts()?.iter().sum();
         if keys < present / 2 {
-            return Err(Stop::refused(format!(
-                "Redis now has {keys} keys and Quorate has {present}. Redis may have lost its data, so the copy stays. To discard it, run FLUSHALL at Quorate"
+            return Err(loss::copy_stays(&format!(
+                "Redis now has {keys} keys and Quorate has {present}"
             )));
         }
         let mut loader = Loader::begin(self.target, self.report.progress("loaded", keys))?;
@@ -209,6 +226,7 @@ impl<'a> Follower<'a> {
             Event::End(stop) => return Err(stop),
             Event::Download(_) | Event::Snapshot(..) => return Ok(()),
         };
+        self.source.servers().on_command(&args);
         match self.changes.on_command(master, &args, offset) {
             Ok(()) => {}
             Err(Exception::Database(number)) => {
@@ -243,6 +261,7 @@ impl<'a> Follower<'a> {
     /// Gives the store every write that the source acknowledged before this call.
     pub(super) fn catch_up(&mut self) -> Result<(), Stop> {
         let goals = self.source.offsets()?;
+        self.evictions.check(&mut self.source, self.report)?;
         while self
             .changes
             .positions()

@@ -10,7 +10,7 @@ use std::{
 
 use clap::Args as ClapArgs;
 use percent_encoding::percent_decode_str;
-use quorate_client::{DirectConnection, Value};
+use quorate_client::DirectConnection;
 use rustls::{
     ClientConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
@@ -18,11 +18,16 @@ use rustls::{
 };
 use url::Url;
 
-use super::stop::Stop;
+use super::{
+    info::{Info, ask, info},
+    stop::Stop,
+};
 use crate::{exit::Failure, remote::Client};
 
 /// Redis gives up on a silent master after the same time.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+/// A server that the import can do without must answer within this time.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default, ClapArgs)]
@@ -62,12 +67,19 @@ pub(super) struct Login {
     address: String,
     user: Option<Vec<u8>>,
     password: Option<Vec<u8>>,
+    sentinel_password: Option<Vec<u8>>,
+    /// The master's name at the Sentinels.
+    master_name: Option<String>,
     tls: Option<Arc<ClientConfig>>,
 }
 
 impl Login {
     /// Errors never repeat the URL, since it may hold a password.
-    pub(super) fn parse(url: &str, tls: &TlsArgs) -> Result<Login, Failure> {
+    pub(super) fn parse(
+        url: &str,
+        master_name: Option<String>,
+        tls: &TlsArgs,
+    ) -> Result<Login, Failure> {
         let invalid = || {
             Failure::usage(
                 "the source must look like redis://USER:PASSWORD@HOST:PORT or rediss://..; the import takes all databases, so name none",
@@ -84,8 +96,8 @@ impl Login {
             _ => return Err(invalid()),
         };
         let decode = |text| percent_decode_str(text).collect::<Vec<u8>>();
-        let variable = || {
-            std::env::var_os("REDISCLI_AUTH")
+        let variable = |name| {
+            std::env::var_os(name)
                 .filter(|text| !text.is_empty())
                 .map(|text| text.into_encoded_bytes())
         };
@@ -96,7 +108,9 @@ impl Login {
                 url.port().unwrap_or(6379)
             ),
             user: Some(decode(url.username())).filter(|user| !user.is_empty()),
-            password: url.password().map(decode).or_else(variable),
+            password: url.password().map(decode).or_else(|| variable("REDISCLI_AUTH")),
+            sentinel_password: variable("SENTINEL_AUTH"),
+            master_name,
             tls,
         })
     }
@@ -105,8 +119,38 @@ impl Login {
         &self.address
     }
 
-    /// Connects to this server, or to another node of its cluster.
+    pub(super) fn master_name(&self) -> Option<&str> {
+        self.master_name.as_deref()
+    }
+
+    /// Connects to a server of the source.
     pub(super) fn connect(&self, address: &str) -> Result<Client, Stop> {
+        self.open(address, TIMEOUT, self.user.as_deref(), self.password.as_deref())
+    }
+
+    /// Connects to a server or a Sentinel, and reads its INFO.
+    pub(super) fn probe(&self, address: &str, timeout: Duration) -> Result<(Client, Info), Stop> {
+        let attempt = |user, password| {
+            let mut client = self.open(address, timeout, user, password)?;
+            info(&mut client, "default").map(|info| (client, info))
+        };
+        match attempt(self.user.as_deref(), self.password.as_deref()) {
+            // A Sentinel often has another password than its servers, or none.
+            Err(stop @ Stop::Fatal(_)) => {
+                let second = attempt(None, self.sentinel_password.as_deref());
+                second.ok().filter(|(_, info)| info.is_sentinel()).ok_or(stop)
+            }
+            result => result,
+        }
+    }
+
+    fn open(
+        &self,
+        address: &str,
+        timeout: Duration,
+        user: Option<&[u8]>,
+        password: Option<&[u8]>,
+    ) -> Result<Client, Stop> {
         let open = async {
             let connection = DirectConnection::open(address, CONNECT_TIMEOUT).await?;
             match &self.tls {
@@ -117,17 +161,13 @@ impl Login {
                 None => io::Result::Ok(connection),
             }
         };
-        let mut client = Client::over(address, TIMEOUT, open).map_err(|error| {
+        let mut client = Client::over(address, timeout, open).map_err(|error| {
             Stop::Reconnect(format!("Redis at {address} cannot be reached: {error}"))
         })?;
-        if let Some(password) = &self.password {
-            let args: Vec<&[u8]> = [Some(&b"AUTH"[..]), self.user.as_deref(), Some(password)]
-                .into_iter()
-                .flatten()
-                .collect();
-            if let Value::Error(error) = client.ask_here(&args)? {
-                return Err(Stop::of_reply(address, &error));
-            }
+        if let Some(password) = password {
+            let args: Vec<&[u8]> =
+                [Some(&b"AUTH"[..]), user, Some(password)].into_iter().flatten().collect();
+            ask(&mut client, &args)?;
         }
         Ok(client)
     }
@@ -139,11 +179,11 @@ mod tests {
 
     #[test]
     fn a_url_gives_the_address_and_the_login() {
-        let login = Login::parse("redis://me:p%40ss@[::1]", &TlsArgs::default()).unwrap();
+        let login = Login::parse("redis://me:p%40ss@[::1]", None, &TlsArgs::default()).unwrap();
         assert_eq!(login.address, "[::1]:6379");
         assert_eq!((login.user, login.password), (Some(b"me".into()), Some(b"p@ss".into())));
         for url in ["redis://:secret@localhost/3", "http://:secret@localhost", "redis://:secret@"] {
-            let failure = Login::parse(url, &TlsArgs::default()).err().unwrap();
+            let failure = Login::parse(url, None, &TlsArgs::default()).err().unwrap();
             assert!(!failure.text.contains("secret"));
         }
     }

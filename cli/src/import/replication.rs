@@ -11,7 +11,13 @@ use bytes::Bytes;
 use quorate_client::encode;
 use quorate_rdb::aof::read_command;
 
-use super::{changes::Position, login::TIMEOUT, stop::Stop};
+use super::{
+    changes::Position,
+    info::{ask, info},
+    login::TIMEOUT,
+    source::bytes,
+    stop::Stop,
+};
 use crate::{clock, remote::Client};
 
 const ACK_EVERY: Duration = Duration::from_millis(200);
@@ -47,6 +53,35 @@ pub(super) fn spawn(
     });
 }
 
+/// Has the master close `link` when it shuts down. The thread ends when `owner` is gone.
+///
+/// Redis 7 waits ten seconds for a replica that has not acknowledged everything, and container
+/// runtimes kill it after as long, before it has saved. The link may be blocked, so this needs a
+/// connection and a thread of its own.
+pub(super) fn leave_at_shutdown(
+    link: &mut Client,
+    mut watcher: Client,
+    owner: Weak<()>,
+) -> Result<(), Stop> {
+    let id = match ask(link, &[b"CLIENT", b"ID"]) {
+        // A user without this right can still follow.
+        Err(Stop::Fatal(_)) => return Ok(()),
+        reply => bytes(&reply?),
+    };
+    std::thread::spawn(move || {
+        while owner.strong_count() > 0 {
+            let ends = info(&mut watcher, "server").is_ok_and(|info| info.is_shutting_down());
+            // Redis has paused its writes, and the import uses this time to copy the last ones.
+            clock::pause(ACK_EVERY);
+            if ends {
+                // The server may have exited already.
+                let _ = ask(&mut watcher, &[b"CLIENT", b"KILL", b"ID", &id]);
+            }
+        }
+    });
+    Ok(())
+}
+
 type Emit<'a> = &'a dyn Fn(Event) -> io::Result<()>;
 
 fn replicate(
@@ -79,7 +114,7 @@ fn replicate(
             match download(&mut input, emit)? {
                 Ok(file) => emit(Event::Snapshot(
                     file,
-                    Position { id: id.to_string(), offset, database: 0 },
+                    Position { id: id.to_string(), offset, ..Position::default() },
                 ))?,
                 Err(error) => {
                     return Ok(Stop::refused(format!(
@@ -143,7 +178,7 @@ fn closed() -> io::Error {
 }
 
 /// A connection that sends heartbeats while it is being read. They acknowledge nothing, since WAIT
-/// must not count the import as a replica.
+/// and FAILOVER must not count the import as a replica.
 struct Link {
     client: Client,
     owner: Weak<()>,

@@ -1,39 +1,26 @@
 //! Ordinary connections to the source: one server, or all masters of a Redis Cluster.
 
-use std::collections::BTreeMap;
+use std::{
+    cell::{RefCell, RefMut},
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
 
 use bytes::Bytes;
 use quorate_client::{ErrorCode, Value, encode};
 use quorate_kvserver::{Database, HASH_SLOT_COUNT, HashSlot};
 use quorate_rdb::{Item, decode_dump};
 
-use super::{batch::Key, changes::Position, login::Login, report::show, stop::Stop};
+use super::{
+    batch::Key,
+    changes::Position,
+    info::{Info, address, info},
+    login::Login,
+    report::show,
+    servers::{Servers, Survey, not_a_master},
+    stop::Stop,
+};
 use crate::remote::Client;
-
-/// The fields of a reply to INFO.
-pub(super) struct Info(BTreeMap<String, String>);
-
-impl Info {
-    fn of(reply: &Value) -> Info {
-        let text = text(reply);
-        Info(
-            text.lines()
-                .filter_map(|line| line.split_once(':'))
-                .map(|(name, value)| (name.into(), value.into()))
-                .collect(),
-        )
-    }
-
-    fn get(&self, name: &str) -> &str {
-        self.0.get(name).map_or("", String::as_str)
-    }
-
-    fn number(&self, name: &str) -> Result<u64, Stop> {
-        self.get(name).parse().map_err(|_| {
-            Stop::refused(format!("the server's INFO lacks {name}; import an RDB file instead"))
-        })
-    }
-}
 
 /// How much to read about a key.
 #[derive(Clone, Copy)]
@@ -71,15 +58,23 @@ pub(super) struct Source {
     owners: Vec<usize>,
     /// Whether all masters run version 7.0 or newer.
     is_redis_7: bool,
+    servers: Rc<RefCell<Servers>>,
 }
 
 impl Source {
-    /// Connects to the named server or, failing that, to another known node of its cluster.
-    pub(super) fn connect(login: &Login, others: &[String]) -> Result<Source, Stop> {
-        let first = others.iter().fold(login.connect(login.address()), |result, other| {
-            result.or_else(|_| login.connect(other))
-        });
-        let mut source = Source { masters: vec![first?], owners: vec![], is_redis_7: true };
+    /// Connects to the current masters. See [`Servers::locate`] for `has_begun`.
+    pub(super) fn connect(
+        login: &Login,
+        servers: &Rc<RefCell<Servers>>,
+        has_begun: bool,
+    ) -> Result<Source, Stop> {
+        let first = login.connect(&servers.borrow_mut().locate(login, has_begun)?)?;
+        let mut source = Source {
+            masters: vec![first],
+            owners: vec![],
+            is_redis_7: true,
+            servers: servers.clone(),
+        };
         if source.info(0, "cluster")?.get("cluster_enabled") == "1" {
             let (addresses, owners) = source.layout()?;
             source.masters =
@@ -97,9 +92,13 @@ impl Source {
                 ));
             }
             source.is_redis_7 &= version >= vec![7];
+            if info.is_shutting_down() {
+                let address = source.masters[master].address();
+                return Err(Stop::Reconnect(format!("Redis at {address} is shutting down")));
+            }
         }
         source.check_masters()?;
-        source.offsets().map(|_| source)
+        source.survey(login).map(|_| source)
     }
 
     /// The sorted addresses of a cluster's masters, and the master of each slot.
@@ -115,8 +114,7 @@ impl Source {
                     "{}:{port}",
                     self.masters[0].address().rsplit_once(':').unwrap_or_default().0
                 ),
-                host if host.contains(':') => format!("[{host}]:{port}"),
-                host => format!("{host}:{port}"),
+                host => address(&host, &port.to_string()),
             };
             slots.get_mut(*first as usize..=*last as usize).unwrap_or_default().fill(Some(address));
         }
@@ -133,7 +131,7 @@ impl Source {
 
     /// Fails if a cluster has gained or lost a master, or is moving a slot.
     pub(super) fn check_masters(&mut self) -> Result<(), Stop> {
-        if self.owners.is_empty() {
+        if !self.is_cluster() {
             return Ok(());
         }
         for master in self.masters() {
@@ -149,6 +147,34 @@ impl Source {
             true => Ok(()),
             false => Err(Stop::Reconnect("the masters of the Redis Cluster have changed".into())),
         }
+    }
+
+    /// Asks the replicas and Sentinels. Fails during a failover.
+    pub(super) fn survey(&mut self, login: &Login) -> Result<Survey, Stop> {
+        let masters = self.describe("default")?;
+        self.servers().survey(login, &masters)
+    }
+
+    pub(super) fn servers(&self) -> RefMut<'_, Servers> {
+        self.servers.borrow_mut()
+    }
+
+    /// The addresses of the replicas that are connected to a master.
+    pub(super) fn replicas(&mut self) -> Result<BTreeSet<String>, Stop> {
+        Ok(self.describe("replication")?.values().flat_map(Info::replicas).collect())
+    }
+
+    /// The start of the id of each Sentinel that is connected to the master.
+    pub(super) fn sentinels(&mut self) -> Result<Vec<String>, Stop> {
+        let clients = text(&self.ask(0, &[b"CLIENT", b"LIST", b"TYPE", b"pubsub"])?);
+        let id = |field: &str| {
+            Some(field.strip_prefix("name=sentinel-")?.strip_suffix("-pubsub")?.to_string())
+        };
+        Ok(clients.split_whitespace().filter_map(id).collect())
+    }
+
+    pub(super) fn is_cluster(&self) -> bool {
+        !self.owners.is_empty()
     }
 
     pub(super) fn is_redis_7(&self) -> bool {
@@ -202,19 +228,28 @@ impl Source {
     }
 
     fn info(&mut self, master: usize, section: &str) -> Result<Info, Stop> {
-        self.ask(master, &[b"INFO", section.as_bytes()]).map(|reply| Info::of(&reply))
+        info(&mut self.masters[master], section)
+    }
+
+    /// Reads a section of INFO that includes the replication. The addresses sort like the masters.
+    /// Fails if a master has become a replica.
+    pub(super) fn describe(&mut self, section: &str) -> Result<BTreeMap<String, Info>, Stop> {
+        let describe = |client: &mut Client| {
+            let info = info(client, section)?;
+            if !info.is_master() {
+                return Err(not_a_master(client.address()));
+            }
+            self.servers.borrow_mut().on_master(client.address(), &info);
+            Ok((client.address().to_string(), info))
+        };
+        self.masters.iter_mut().map(describe).collect()
     }
 
     /// The current end of each master's replication stream.
     pub(super) fn offsets(&mut self) -> Result<Vec<u64>, Stop> {
-        self.masters()
-            .map(|master| match self.info(master, "replication")? {
-                info if info.get("role") == "master" => info.number("master_repl_offset"),
-                _ => Err(Stop::Reconnect(format!(
-                    "{} is not a master; name the server that takes the writes",
-                    self.masters[master].address()
-                ))),
-            })
+        self.describe("replication")?
+            .values()
+            .map(|info| info.number("master_repl_offset"))
             .collect()
     }
 
@@ -229,6 +264,17 @@ impl Source {
             }
         }
         Ok(positions.len() == self.masters.len())
+    }
+
+    /// The keys that the masters have evicted since they started.
+    pub(super) fn evicted_keys(&mut self) -> Result<u64, Stop> {
+        let masters = self.masters();
+        let count = |master| Ok(self.info(master, "stats")?.number("evicted_keys").unwrap_or(0));
+        masters.map(count).sum()
+    }
+
+    pub(super) fn key_count(&mut self) -> Result<u64, Stop> {
+        Ok(self.counts()?.values().map(|(keys, _)| keys).sum())
     }
 
     /// For each database that has keys: all keys, and those that may expire.
@@ -345,6 +391,6 @@ pub(super) fn bytes(reply: &Value) -> Bytes {
     }
 }
 
-fn text(reply: &Value) -> String {
+pub(super) fn text(reply: &Value) -> String {
     String::from_utf8_lossy(&bytes(reply)).into_owned()
 }

@@ -1,5 +1,7 @@
 //! The reasons to stop following a server.
 
+use std::fmt;
+
 use quorate_client::ErrorCode;
 
 use crate::{
@@ -54,6 +56,15 @@ impl From<Stop> for Failure {
         match stop {
             Stop::Reconnect(why) => Failure::new(Kind::Unreachable, why),
             Stop::Fatal(failure) => failure,
+        }
+    }
+}
+
+impl fmt::Display for Stop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Stop::Reconnect(why) => f.write_str(why),
+            Stop::Fatal(failure) => failure.fmt(f),
         }
     }
 }

@@ -1,21 +1,23 @@
 //! The switch: pause writes at Redis, drain, compare, and make Redis refuse writes for good.
 //!
 //! The pause ends by itself if the import dies. It is not enough, though: Redis would execute and
-//! acknowledge the paused writes afterwards, and Quorate would lack them.
+//! acknowledge the paused writes afterwards, and Quorate would lack them. The replicas get the fence
+//! too, since a failover would otherwise lift it.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
-use quorate_client::Value;
 use serde_json::json;
 
 use super::{
+    ROUND,
     follower::Follower,
+    info::{ask, info},
     login::Login,
     source::{Source, array, bytes},
     stop::Stop,
 };
-use crate::{clock, output::thousands};
+use crate::{clock, output::thousands, remote::Client};
 
 const PAUSE: Duration = Duration::from_secs(10);
 /// No master has this many replicas, so it answers each write with NOREPLICAS.
@@ -23,18 +25,42 @@ const FENCE: [(&str, &str); 2] =
     [("min-replicas-max-lag", "10"), ("min-replicas-to-write", "1000000")];
 /// Scripts of Redis 6.2 ignore that fence, so it also stays paused.
 const LASTING_PAUSE: Duration = Duration::from_secs(365 * 24 * 3600);
+/// A Sentinel announces itself every two seconds.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// A server that gets the fence.
+struct Server {
+    client: Client,
+    /// Its own values for the settings of the fence.
+    settings: Vec<Bytes>,
+}
+
+/// All servers that take writes, or may after a failover.
+struct Fence {
+    masters: Vec<Server>,
+    replicas: Vec<Server>,
+    /// The replicas that were connected to a master when the switch began.
+    attached: BTreeSet<String>,
+    /// The replicas that cannot get the fence. Each has its address and the reason.
+    unfenced: Vec<(String, String)>,
+}
 
 pub(super) fn switch(follower: &mut Follower<'_>, login: &Login) -> Result<(), Stop> {
-    let settings = settings(follower.source())?;
+    let mut fence = Fence::prepare(follower, login)?;
     let undo = format!(
         "`CONFIG SET {} {}` and `CLIENT UNPAUSE`",
         FENCE[1].0,
-        settings[0][1].escape_ascii()
+        fence.masters[0].settings[1].escape_ascii()
     );
+    let servers: Vec<String> =
+        fence.servers().map(|server| server.client.address().into()).collect();
     follower.report().event(
         "switching",
-        &format!("Switching. To let Redis take writes again, run {undo} on each master."),
-        json!({}),
+        &format!(
+            "Switching. To let Redis take writes again, run {undo} on {}.",
+            servers.join(", ")
+        ),
+        json!({ "servers": servers }),
     );
     // Each round leaves fewer keys to compare during the pause.
     let mut before = usize::MAX;
@@ -44,12 +70,9 @@ pub(super) fn switch(follower: &mut Follower<'_>, login: &Login) -> Result<(), S
         before = left;
     }
     let start = clock::now();
-    let keys = stop_writes(follower).inspect_err(|_| {
-        let masters = follower.source().addresses().into_iter().zip(&settings);
-        let stuck: Vec<String> = masters
-            .filter(|(address, values)| !restore(login, address, values))
-            .map(|(address, _)| address)
-            .collect();
+    let keys = fence.stop_writes(follower).inspect_err(|_| {
+        let stuck = fence.servers().filter(|server| server.restore(login).is_err());
+        let stuck: Vec<&str> = stuck.map(|server| server.client.address()).collect();
         let text = match stuck.is_empty() {
             true => "The switch is cancelled, and Redis takes writes again.".into(),
             false => format!("The switch is cancelled. Run {undo} on {}.", stuck.join(", ")),
@@ -59,60 +82,147 @@ pub(super) fn switch(follower: &mut Follower<'_>, login: &Login) -> Result<(), S
     follower.finish().map_err(|failure| {
         Stop::refused(format!("{failure}. Quorate has all data, and Redis takes no writes"))
     })?;
-    let pause_ms = start.elapsed().as_millis() as u64;
-    let text = format!(
+    let (pause_ms, evicted) = (start.elapsed().as_millis() as u64, follower.evicted_keys());
+    let mut text = format!(
         "Now: point your programs at Quorate. It has {} keys, and the switch took {pause_ms} ms.\nRedis takes no writes until it restarts.",
         thousands(keys)
     );
-    follower.report().event("switched", &text, json!({ "keys": keys, "pause_ms": pause_ms }));
+    if evicted > 0 {
+        text += &format!("\nRedis evicted {} keys during the import.", thousands(evicted));
+    }
+    for (address, why) in &fence.unfenced {
+        text += &format!(
+            "\nShut down the replica {address}, which would take writes after a failover: {why}"
+        );
+    }
+    let unfenced: Vec<&String> = fence.unfenced.iter().map(|(address, _)| address).collect();
+    let fields =
+        json!({ "keys": keys, "pause_ms": pause_ms, "evicted": evicted, "unfenced": unfenced });
+    follower.report().event("switched", &text, fields);
     Ok(())
 }
 
-fn stop_writes(follower: &mut Follower<'_>) -> Result<u64, Stop> {
-    pause(follower.source(), PAUSE)?;
-    follower.conclude()?;
-    let source = follower.source();
-    for (name, value) in FENCE {
-        ask_all(source, &[b"CONFIG", b"SET", name.as_bytes(), value.as_bytes()])?;
+impl Fence {
+    /// Connects to all servers, and changes nothing. Fails if another server may take writes.
+    fn prepare(follower: &mut Follower<'_>, login: &Login) -> Result<Fence, Stop> {
+        let has_sentinels = await_sentinels(follower)?;
+        let source = follower.source();
+        let (attached, survey) = (source.replicas()?, source.survey(login)?);
+        if has_sentinels && !survey.is_confirmed {
+            return Err(Stop::refused(format!(
+                "Sentinels watch Redis, and none confirms that it is still the master: {}. Put their password into \
+                 SENTINEL_AUTH, or stop them",
+                survey.silent_sentinels.first().map_or("none has announced itself", String::as_str)
+            )));
+        }
+        // A Redis Cluster names its masters itself.
+        if let Some(why) =
+            survey.missing.first().filter(|_| !survey.is_confirmed && !source.is_cluster())
+        {
+            return Err(Stop::refused(format!(
+                "a server has left the replication, and may take writes as a master: {why}. Make sure that it does not; a \
+                 resumed import ignores it"
+            )));
+        }
+        let masters =
+            source.addresses().into_iter().map(|address| Server::new(login.connect(&address)?));
+        let masters = masters.collect::<Result<_, _>>()?;
+        let mut fence =
+            Fence { masters, replicas: vec![], attached, unfenced: survey.inaccessible };
+        for client in survey.replicas {
+            let address = client.address().to_string();
+            match Server::new(client) {
+                Ok(replica) => fence.replicas.push(replica),
+                Err(stop) => fence.unfenced.push((address, stop.to_string())),
+            }
+        }
+        match fence.unfenced.first().filter(|_| has_sentinels) {
+            None => Ok(fence),
+            Some((address, why)) => Err(Stop::refused(format!(
+                "a Sentinel may promote the replica {address}, and the import cannot end its writes: {why}. Give the \
+                 import the same login there, or stop the Sentinels"
+            ))),
+        }
     }
-    if !source.is_redis_7() {
-        pause(source, LASTING_PAUSE)?;
+
+    fn servers(&mut self) -> impl Iterator<Item = &mut Server> {
+        self.masters.iter_mut().chain(&mut self.replicas)
     }
-    // The first pause may have ended early, so only this check proves that nothing is missing.
-    let keys = follower.conclude()?;
-    if follower.source().is_redis_7() {
-        ask_all(follower.source(), &[b"CLIENT", b"UNPAUSE"])?;
+
+    fn stop_writes(&mut self, follower: &mut Follower<'_>) -> Result<u64, Stop> {
+        self.masters.iter_mut().try_for_each(|master| master.pause(PAUSE))?;
+        follower.conclude()?;
+        let is_redis_7 = follower.source().is_redis_7();
+        for server in self.servers() {
+            for (name, value) in FENCE {
+                ask(&mut server.client, &[b"CONFIG", b"SET", name.as_bytes(), value.as_bytes()])?;
+            }
+            if !is_redis_7 {
+                server.pause(LASTING_PAUSE)?;
+            }
+        }
+        // The first pause may have ended early, so only these checks prove that nothing is missing.
+        self.check_replicas(follower.source())?;
+        let keys = follower.conclude()?;
+        for master in self.masters.iter_mut().filter(|_| is_redis_7) {
+            ask(&mut master.client, &[b"CLIENT", b"UNPAUSE"])?;
+        }
+        Ok(keys)
     }
-    Ok(keys)
+
+    /// Fails if a replica may have been promoted before it had the fence.
+    fn check_replicas(&mut self, source: &mut Source) -> Result<(), Stop> {
+        let mut has_changed = source.replicas()? != self.attached;
+        for replica in &mut self.replicas {
+            has_changed |= info(&mut replica.client, "replication")?.is_master();
+        }
+        match has_changed {
+            true => Err(Stop::refused(
+                "the replicas of Redis have changed during the switch, as in a failover",
+            )),
+            false => Ok(()),
+        }
+    }
 }
 
-fn pause(source: &mut Source, time: Duration) -> Result<(), Stop> {
-    ask_all(source, &[b"CLIENT", b"PAUSE", time.as_millis().to_string().as_bytes(), b"WRITE"])
+/// Follows until the master's Sentinels have announced their addresses. Returns whether it has any.
+fn await_sentinels(follower: &mut Follower<'_>) -> Result<bool, Stop> {
+    let (ids, start) = (follower.source().sentinels()?, clock::now());
+    while start.elapsed() < ANNOUNCEMENT_TIMEOUT
+        && !ids.iter().all(|id| follower.source().servers().knows_sentinel(id))
+    {
+        clock::pause(ROUND);
+        follower.follow()?;
+    }
+    Ok(!ids.is_empty())
 }
 
-fn ask_all(source: &mut Source, args: &[&[u8]]) -> Result<(), Stop> {
-    source.masters().try_for_each(|master| source.ask(master, args).map(drop))
-}
+impl Server {
+    fn new(mut client: Client) -> Result<Server, Stop> {
+        let read = |(name, _): &(&str, &str)| {
+            let reply = ask(&mut client, &[b"CONFIG", b"GET", name.as_bytes()])?;
+            // An import that was killed during its switch leaves the fence behind.
+            Ok(array(&reply)
+                .get(1)
+                .map(bytes)
+                .filter(|value| value != FENCE[1].1)
+                .unwrap_or("0".into()))
+        };
+        let settings = FENCE.iter().map(read).collect::<Result<_, Stop>>()?;
+        Ok(Server { client, settings })
+    }
 
-/// Each master's values for the settings of the fence.
-fn settings(source: &mut Source) -> Result<Vec<Vec<Bytes>>, Stop> {
-    let masters = source.masters();
-    let mut read = |master, name: &str| {
-        let value =
-            array(&source.ask(master, &[b"CONFIG", b"GET", name.as_bytes()])?).get(1).map(bytes);
-        // An import that was killed during its switch leaves the fence behind.
-        Ok(value.filter(|value| value != FENCE[1].1).unwrap_or("0".into()))
-    };
-    masters.map(|master| FENCE.iter().map(|(name, _)| read(master, name)).collect()).collect()
-}
+    fn pause(&mut self, time: Duration) -> Result<(), Stop> {
+        let ms = time.as_millis().to_string();
+        ask(&mut self.client, &[b"CLIENT", b"PAUSE", ms.as_bytes(), b"WRITE"]).map(drop)
+    }
 
-/// Lifts the fence and the pause. It uses a new connection, since the old one may have failed.
-fn restore(login: &Login, address: &str, values: &[Bytes]) -> bool {
-    let Ok(mut client) = login.connect(address) else { return false };
-    let mut ask = |args: &[&[u8]]| matches!(client.ask_here(args), Ok(Value::Bytes(_)));
-    let is_set = FENCE
-        .iter()
-        .zip(values)
-        .all(|((name, _), value)| ask(&[b"CONFIG", b"SET", name.as_bytes(), value]));
-    ask(&[b"CLIENT", b"UNPAUSE"]) && is_set
+    /// Lifts the fence and the pause. It uses a new connection, since the old one may have failed.
+    fn restore(&self, login: &Login) -> Result<(), Stop> {
+        let mut client = login.connect(self.client.address())?;
+        let set = FENCE.iter().zip(&self.settings).try_for_each(|((name, _), value)| {
+            ask(&mut client, &[b"CONFIG", b"SET", name.as_bytes(), value]).map(drop)
+        });
+        ask(&mut client, &[b"CLIENT", b"UNPAUSE"]).and(set)
+    }
 }

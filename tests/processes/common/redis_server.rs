@@ -1,6 +1,7 @@
 //! A real redis-server for a test.
 
 use std::{
+    fs,
     net::{SocketAddr, TcpStream},
     process::{Child, Command, Stdio},
 };
@@ -23,13 +24,25 @@ impl Redis {
     }
 
     pub fn with(options: &[&str]) -> Option<Redis> {
+        Redis::spawn(&[], &[&["--save", "", "--repl-diskless-sync-delay", "0"], options].concat())
+    }
+
+    /// Starts a Sentinel that watches nothing yet.
+    pub fn sentinel() -> Option<Redis> {
+        Redis::spawn(&["empty.conf", "--sentinel"], &[])
+    }
+
+    fn spawn(mode: &[&str], options: &[&str]) -> Option<Redis> {
         if !installed("redis-server") {
             return None;
         }
         let (address, dir, mut command) =
             (free_address(), TempDir::new().unwrap(), Command::new("redis-server"));
+        // A Sentinel keeps its state in its configuration.
+        fs::write(dir.path().join("empty.conf"), "").unwrap();
+        command.args(mode);
         command.args(["--port", &address.port().to_string(), "--bind", &address.ip().to_string()]);
-        command.args(["--save", "", "--repl-diskless-sync-delay", "0"]).args(options);
+        command.args(options);
         let process = command.current_dir(dir.path()).stdout(Stdio::null()).spawn().unwrap();
         let redis = Redis { address, dir, command, process };
         wait_until("redis-server listens", || TcpStream::connect(address).ok());
@@ -50,7 +63,12 @@ impl Redis {
         self.process = self.command.spawn().unwrap();
     }
 
-    fn kill(&mut self) {
+    /// Waits until the server has exited by itself.
+    pub fn wait(&mut self) {
+        wait_until("redis-server exits", || self.process.try_wait().unwrap());
+    }
+
+    pub fn kill(&mut self) {
         // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
