@@ -36,6 +36,7 @@ mod nemesis;
 mod node_memory;
 mod operators;
 mod page;
+mod pipes;
 mod programs;
 mod redis_cluster;
 mod released;
