@@ -1,13 +1,14 @@
 //! A store that grows, on virtual time: faults during its moves, and what a further server saves.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
+use quorate_clerk::Message as ToClerk;
 use quorate_node::config::Engine;
-use quorate_protocol::NodeId;
+use quorate_protocol::{FeatureLevel, GroupId, NodeId};
 use quorate_sim::{
-    ENGINES, Growth,
-    chaos::{Ask, Op, Plan, Resize, Schedule, Step, play, play_traced, schedule::Action},
-    seeds,
+    Client, ENGINES, Growth, Options, World,
+    chaos::{Ask, Op, Plan, Resize, Schedule, Step, play, play_traced, resize, schedule::Action},
+    run, seeds,
 };
 
 fn draw(engine: Engine, seed: u64, faults: &str) -> Schedule {
@@ -79,5 +80,90 @@ fn the_busiest_of_nine_servers_gets_fewer_messages_than_that_of_three() {
         let [three, six, nine] = [3, 6, 9].map(|servers| messages(engine, servers));
         println!("{engine}, (busiest, all) for 3, 6 and 9 servers: {three:?} {six:?} {nine:?}");
         assert!(six.0 < three.0 && nine.0 < three.0, "{engine}: {three:?} {six:?} {nine:?}");
+    }
+}
+
+/// Commands on one key and on keys of several groups. Each `#` becomes a number.
+const COMMANDS: [&str; 9] = [
+    "incr n#",
+    "get k#",
+    "mset k# 1 k# 1 k# 1",
+    "mget k# k# k# k#",
+    "lpush l# 1",
+    "rpoplpush l# l#",
+    "sadd s# 1",
+    "sunionstore s# s# s#",
+    "set e# 1 px 200",
+];
+
+/// Sends commands for ever, and records those that take too long.
+async fn time_commands(world: World, mut chance: u64, slow: Rc<RefCell<Vec<String>>>) {
+    /// A clerk asks another server after half a second. No change may need that.
+    const LIMIT: Duration = Duration::from_millis(450);
+    let client = Client::new(&world, (1..=3).map(NodeId).collect());
+    // The clerk of a node follows the node's shardmaster. This one has to ask.
+    let (clerk, clock) = (client.clerk().clone(), world.clone());
+    world.spawn(async move {
+        loop {
+            clerk.send(clerk.name(), ToClerk::Nodes(GroupId(0), (1..=3).map(NodeId).collect()));
+            clerk.send(clerk.name(), ToClerk::MasterStarted);
+            clock.sleep_ms(20).await;
+        }
+    });
+    let mut draw = |below: u64| {
+        chance = chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (chance >> 33) % below
+    };
+    loop {
+        let words = COMMANDS[draw(COMMANDS.len() as u64) as usize].split(' ');
+        let words: Vec<String> =
+            words.map(|word| word.replace('#', &draw(40).to_string())).collect();
+        let (args, begun): (Vec<&[u8]>, _) =
+            (words.iter().map(|word| word.as_bytes()).collect(), world.elapsed());
+        client.redis(&args, 1).await.expect("the store has the feature level");
+        let took = world.elapsed() - begun;
+        if took > LIMIT {
+            slow.borrow_mut().push(format!("{words:?} at {begun:.3?} took {took:.0?}"));
+        }
+        world.sleep_ms(100).await;
+    }
+}
+
+/// Grows a store to six servers, splits it, and shrinks it again, so that replicas leave servers and return to them.
+/// Returns the commands that took too long.
+async fn slow_commands(world: World, seed: u64) -> Vec<String> {
+    world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
+    let joiners = [4, 5, 6].map(NodeId);
+    joiners.into_iter().for_each(|node| world.wipe(node));
+    world.start_all(false);
+    let client = Client::new(&world, (1..=3).map(NodeId).collect());
+    while client.redis(&[b"lpush", b"l0", b"1"], 1).await.is_none() {
+        // The group is not at the feature level yet.
+        world.sleep_ms(50).await;
+    }
+    let slow = Rc::default();
+    for number in 0..8 {
+        world.spawn(time_commands(world.clone(), seed + number, Rc::clone(&slow)));
+    }
+    for changes in [
+        &joiners.map(Resize::Add)[..],
+        &[Resize::Groups(8)],
+        &[Resize::Groups(0), Resize::Remove(NodeId(4)), Resize::Remove(NodeId(5))],
+        &[Resize::Remove(NodeId(6))],
+    ] {
+        resize(&world, changes).await.unwrap();
+    }
+    slow.take()
+}
+
+#[test]
+fn changes_without_a_fault_make_no_command_wait_for_a_timeout() {
+    for engine in ENGINES {
+        for seed in seeds(if engine == Engine::Raft { 3 } else { 1 }) {
+            let growth = Some(Growth { shards: 16 });
+            let options = Options { engine, growth, expects_loss: false, ..Options::servers(6) };
+            let slow = run(seed, options, async |world| slow_commands(world, seed).await);
+            assert!(slow.is_empty(), "{engine}, seed {seed}: {slow:#?}");
+        }
     }
 }

@@ -121,6 +121,8 @@ struct Shared {
     seed: u64,
     limits: Limits,
     actors: Mutex<BTreeMap<Name, Entry>>,
+    /// How often the actors of each group were stopped for good.
+    departures: Mutex<BTreeMap<GroupId, u64>>,
     fatal: Box<dyn Fn(Fatal) + Send + Sync>,
     observer: Option<Arc<dyn Observer>>,
     tracer: Arc<Tracer>,
@@ -153,6 +155,7 @@ impl Node {
             seed,
             limits,
             actors: Mutex::default(),
+            departures: Mutex::default(),
             fatal: Box::new(fatal),
             observer,
             tracer: tracer.unwrap_or_else(|| Arc::new(Tracer::bounded())),
@@ -202,8 +205,15 @@ impl Node {
         self.0.base
     }
 
-    pub(crate) fn seed(&self) -> u64 {
-        self.0.seed
+    /// The seed for the actors of a group. It changes when the group leaves the node. Actors draw their client ids from
+    /// it, and a group that returns would take their requests for duplicates.
+    pub(crate) fn seed(&self, group: GroupId) -> u64 {
+        let departures = self.departures().get(&group).copied().unwrap_or_default();
+        self.0.seed.wrapping_add(departures.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    }
+
+    fn departures(&self) -> MutexGuard<'_, BTreeMap<GroupId, u64>> {
+        self.0.departures.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
     pub(crate) fn limits(&self) -> Limits {
@@ -235,6 +245,7 @@ impl Node {
     /// Forgets the actors of a group, which were stopped for good.
     pub fn unregister(&self, group: GroupId) {
         self.actors().retain(|name, _| name.group != group);
+        *self.departures().entry(group).or_default() += 1;
     }
 
     /// The mailboxes of all actors, by name.

@@ -237,3 +237,22 @@ fn a_trace_that_nobody_takes_is_bounded() {
         assert_eq!(events[0].text, "€".repeat(53) + "…");
     });
 }
+
+#[test]
+fn actors_of_a_group_that_returns_draw_other_numbers() {
+    with_runtime(async |node, _, seen, _| {
+        let drawn = EventLog::default();
+        for _ in 0..2 {
+            let (drawn, seen) = (drawn.clone(), seen.clone());
+            let actor = PendingActor::<Counter>::new(&node, name()).spawn(move |ctx| {
+                drawn.lock().unwrap().push(ctx.rng().number().to_string());
+                Counter { seen: seen.clone(), sum: 0 }
+            });
+            settle().await;
+            actor.abort();
+            node.unregister(name().group);
+        }
+        let drawn = drawn.lock().unwrap();
+        assert_ne!(drawn[0], drawn[1]);
+    });
+}
