@@ -52,6 +52,11 @@ enum Action {
         /// The node number, as n4 or 4
         number: String,
     },
+    /// Cancel the removal of a node that still has replicas
+    Keep {
+        /// The node number, as n4 or 4
+        number: String,
+    },
     /// Replace a member's machine with one that has an empty directory, or change its address
     Replace {
         /// The node number, as n4 or 4
@@ -96,6 +101,10 @@ fn manage(args: Args) -> Done {
                 "{} is no longer a member: it is notified and stops; its directory is then no longer needed",
                 named(number)
             )
+        }
+        Action::Keep { number } => {
+            words.extend(["KEEP".into(), number.clone()]);
+            format!("{} stays", named(number))
         }
         Action::Replace { number, peer, client } => {
             words.extend(["REPLACE".into(), number.clone()]);
@@ -156,7 +165,7 @@ fn manage(args: Args) -> Done {
 
 /// Shows how a node's replicas move away, until it is removed. Returns the members then.
 fn await_removal(clients: &[String], node: &str) -> Result<String, Failure> {
-    let mut asked = &clients[0];
+    let (mut asked, mut was_leaving) = (&clients[0], false);
     placement::follow(|| {
         let answer = |client| Some((client, placement::progress(String::as_str(client)).ok()??));
         let text = format!(
@@ -164,8 +173,16 @@ fn await_removal(clients: &[String], node: &str) -> Result<String, Failure> {
         );
         let (client, now) =
             clients.iter().find_map(answer).ok_or(Failure::new(Kind::Unknown, text))?;
-        asked = client;
-        Ok(Some(now).filter(|now| now.nodes.iter().any(|one| format!("n{}", one.node) == node)))
+        let own = now.nodes.iter().find(|one| format!("n{}", one.node) == node);
+        let is_leaving = own.map(|own| own.leaving);
+        if was_leaving && asked == client && is_leaving == Some(false) {
+            return Err(Failure::new(
+                Kind::Refused,
+                format!("the removal of {node} was cancelled"),
+            ));
+        }
+        (asked, was_leaving) = (client, is_leaving == Some(true));
+        Ok(is_leaving.map(|_| now))
     })?;
     // MEMBERSHIP-3. The repeated request returns once the others can do without the node.
     let words = ["MEMBERS", "REMOVE", node].map(String::from);

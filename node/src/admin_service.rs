@@ -20,7 +20,7 @@ use quorate_protocol::{
     Address, Change, Configuration, FeatureLevel, GroupId, Name, NodeId, Protocol,
 };
 use quorate_runtime::{Directory, Mailbox, Sender};
-use quorate_shardmaster::{Command, Reply, Setting};
+use quorate_shardmaster::{Command, Plan, Refusal, Reply};
 use tokio::{
     sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
     time::{sleep, timeout},
@@ -116,6 +116,9 @@ impl AdminService {
     }
 
     async fn manage(&self, call: &Manage) -> Result<Managed, Managed> {
+        if let Manage::Keep(node) = call {
+            return self.keep(*node).await;
+        }
         let was_divided = self.is_divided();
         if !was_divided && !self.divides(call).await? {
             let change = self.change(call)?;
@@ -142,7 +145,7 @@ impl AdminService {
         if let Change::Remove(node) = change
             && self.shared.peer_directory().newest().member_at(node).is_some()
         {
-            return self.drain(node).await;
+            return self.drain(node.home()).await;
         }
         let (now, before) = self.make(MASTERS, &change).await?;
         Ok(self.made(&change, &now, before))
@@ -193,23 +196,14 @@ impl AdminService {
 
     /// Has a node give away its replicas, and waits until it is removed, unless it is this node.
     async fn drain(&self, node: NodeId) -> Result<Managed, Managed> {
-        let progress = self.progress().await.unwrap_or_default();
-        let rest = progress.nodes.iter().filter(|other| other.node != node.0 && !other.leaving);
-        if 2 * rest.clone().filter(|other| other.live).count() <= rest.count() {
-            return Err(Managed::Refused(format!(
-                "without {node} no majority of the nodes would answer. Start the others first, or remove them instead"
-            )));
-        }
-        if let Some(why) = progress.shortage_without(node) {
-            return Err(Managed::Refused(why));
-        }
-        match self.administer(Command::Set(Setting::Leave(node))).await {
-            Some(Outcome::Done(Reply::Done { .. })) => {}
-            Some(Outcome::Done(Reply::Refused(why))) => {
-                return Err(Managed::Refused(why.to_string()));
+        self.revise(|plan, progress| {
+            if plan.leaving.contains(&node) {
+                return Ok(());
             }
-            _ => return Err(Managed::Unknown),
-        }
+            plan.leaving.insert(node);
+            progress.objection_to_removing(node).map_or(Ok(()), Err)
+        })
+        .await?;
         // MEMBERSHIP-5. The removal goes on by itself from here, so no answer may deny it.
         loop {
             let now = self.shared.peer_directory().newest().clone();
@@ -219,12 +213,65 @@ impl AdminService {
             }
             if now.member_at(node).is_none() && !now.is_joint() {
                 // MEMBERSHIP-3. The reply waits until the others can do without the node.
-                return Ok(match self.make(MASTERS, &Change::Remove(node)).await {
+                return Ok(match self.make(MASTERS, &now.removal(node)).await {
                     Ok((now, _)) => Managed::Done(now.to_string()),
                     Err(_) => Managed::Leaving(now.to_string()),
                 });
             }
             sleep(LOOK).await;
+        }
+    }
+
+    /// Cancels a removal.
+    async fn keep(&self, node: NodeId) -> Result<Managed, Managed> {
+        let now = self.shared.peer_directory().newest().clone();
+        if now.member_at(node).is_none() {
+            return Err(Managed::Refused(format!("{node} is not a member; the members are {now}")));
+        }
+        // The placement may be removing a node without replicas at this moment.
+        let cancel = |plan: &mut Plan, _: &Progress| {
+            let has_replicas = plan.groups.values().any(|group| group.nodes.contains(&node));
+            match !plan.leaving.remove(&node) || has_replicas {
+                true => Ok(()),
+                false => Err(format!("{node} has given away its replicas, so its removal goes on")),
+            }
+        };
+        Ok(match self.is_divided() && self.revise(cancel).await? {
+            true => Managed::Done(now.to_string()),
+            false => Managed::AlreadySo(now.to_string()),
+        })
+    }
+
+    /// Changes the newest plan, so that neither a concurrent call nor a delayed copy gets past the checks of `change`.
+    /// Returns whether the plan has changed.
+    async fn revise(
+        &self,
+        change: impl Fn(&mut Plan, &Progress) -> Result<(), String>,
+    ) -> Result<bool, Managed> {
+        loop {
+            let Some(Outcome::Done(Reply::Plan(before, configuration))) =
+                self.administer(Command::Plan).await
+            else {
+                return Err(Managed::NoQuorum);
+            };
+            let (mut plan, mut progress) =
+                (Plan::clone(&before), self.progress().await.unwrap_or_default());
+            for one in &mut progress.nodes {
+                one.leaving = plan.leaving.contains(&NodeId(one.node));
+            }
+            change(&mut plan, &progress).map_err(Managed::Refused)?;
+            if plan == *before {
+                return Ok(false);
+            }
+            plan.number += 1;
+            match self.administer(Command::Revise { plan: plan.into(), configuration }).await {
+                Some(Outcome::Done(Reply::Done { .. })) => return Ok(true),
+                Some(Outcome::Done(Reply::Refused(Refusal::Outdated))) => {}
+                Some(Outcome::Done(Reply::Refused(why))) => {
+                    return Err(Managed::Refused(why.to_string()));
+                }
+                _ => return Err(Managed::Unknown),
+            }
         }
     }
 
@@ -286,10 +333,12 @@ impl AdminService {
             ));
         }
         match call {
-            Manage::List | Manage::Checksum(..) | Manage::Placement | Manage::Divide => {
-                refused("this changes no members".into())
-            }
-            Manage::Remove(node) => Ok(Change::Remove(*node)),
+            Manage::List
+            | Manage::Checksum(..)
+            | Manage::Placement
+            | Manage::Divide
+            | Manage::Keep(_) => refused("this changes no members".into()),
+            Manage::Remove(node) => Ok(now.removal(*node)),
             Manage::Join(ticket, address) => {
                 Ok(Change::Join { ticket: *ticket, address: address.clone() })
             }

@@ -92,7 +92,7 @@ pub enum Change {
     Replace(Member),
     /// Adds a machine as a member. `node` names its latest known generation, as in Replace.
     Add(Member),
-    /// Removes a member or an expected machine.
+    /// Removes a member or an expected machine. See [`Configuration::removal`] for the generation in the id.
     Remove(NodeId),
     /// Assigns an unused node number to a new machine, which is then expected to join.
     Join {
@@ -124,7 +124,7 @@ impl fmt::Display for Change {
         match self {
             Change::Replace(member) => write!(f, "replace {member}"),
             Change::Add(member) => write!(f, "add {member}"),
-            Change::Remove(node) => write!(f, "remove {node}"),
+            Change::Remove(node) => write!(f, "remove {}", node.home()),
             Change::Join { ticket, address } => write!(f, "join {ticket} at {address}"),
             Change::Locate(node, address) => write!(f, "{} is at {address}", node.home()),
             Change::Divide(_) => f.write_str("divide"),
@@ -260,6 +260,12 @@ impl Configuration {
     /// arrives after a removal does not bring the machine back. Generation 0, as older versions send it, is never stale.
     pub fn locate(&self, machine: NodeId, address: Address) -> Change {
         Change::Locate(machine.in_life(self.last_life(machine).saturating_add(1)), address)
+    }
+
+    /// Returns the change that removes a machine. It names the machine's next generation, so a copy that arrives after the
+    /// machine has joined again does not remove it.
+    pub fn removal(&self, machine: NodeId) -> Change {
+        Change::Remove(machine.in_life(self.last_life(machine).saturating_add(1)))
     }
 
     /// Whether a machine is a member, or is expected.
@@ -433,9 +439,12 @@ impl Configuration {
             | Change::Divide(_)
             | Change::Learn(_)
             | Change::Promote { .. } => {}
-            Change::Remove(_) => {
+            Change::Remove(node) => {
                 if !self.awaits(machine) {
                     return Err(ChangeError::AlreadySo);
+                }
+                if (1..self.last_life(machine)).contains(&node.life()) {
+                    return Err(ChangeError::Impossible("it has joined again meanwhile"));
                 }
                 if next.voters.is_empty() {
                     return Err(ChangeError::Impossible("it is the last member"));
@@ -616,6 +625,18 @@ mod tests {
             let again = removed.after(&removed.locate(NodeId(4), at(1))).unwrap();
             assert!(again.is_expected(NodeId(4)));
         }
+    }
+
+    #[test]
+    fn a_delayed_removal_spares_a_machine_that_has_joined_again() {
+        let (formed, third) = (Configuration::of(nodes(&[1, 2, 3])), NodeId(3));
+        let removal = formed.removal(third);
+        let removed = formed.after(&removal).unwrap();
+        let expected = removed.after(&removed.locate(third, at(1))).unwrap();
+        let add = Change::Add(Member { node: third.in_life(1), ..member(3, 7) });
+        let back = expected.after(&add).unwrap();
+        assert!(matches!(back.after(&removal), Err(ChangeError::Impossible(_))));
+        assert_eq!(back.after(&back.removal(third)).unwrap().member_at(third), None);
     }
 
     #[test]

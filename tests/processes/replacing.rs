@@ -1,4 +1,4 @@
-//! A group replaces the replica of a lost node, and survives a lost disk meanwhile.
+//! Nodes leave a store that has grown, and no group gets weaker for it.
 
 use std::net::SocketAddr;
 
@@ -44,4 +44,28 @@ fn loses_a_disk_during_a_replacement(engine: Engine) {
 #[test]
 fn a_group_survives_a_lost_disk_while_it_replaces_a_lost_node() {
     on_each_engine(loses_a_disk_during_a_replacement);
+}
+
+#[test]
+fn the_last_node_cannot_leave_and_removals_can_be_cancelled() {
+    let cluster = Cluster::started(3);
+    let home = cluster.resp(0);
+    await_level(cluster.debug(0));
+    operate(home, &["shards", "divide"]);
+    operate(home, &["shards", "pause"]);
+    // Each node is asked for its own removal, and all at the same time.
+    let remove = |node: usize| {
+        let reply =
+            redis::cmd("MEMBERS").arg("REMOVE").arg(node + 1).exec(&mut cluster.connect(node));
+        reply.err().map(|error| error.to_string())
+    };
+    let refusals: Vec<String> = std::thread::scope(|scope| {
+        let threads = [0, 1, 2].map(|node| scope.spawn(move || remove(node)));
+        threads.into_iter().filter_map(|thread| thread.join().unwrap()).collect()
+    });
+    assert!(matches!(&refusals[..], [one] if one.contains("the last node")), "{refusals:?}");
+    let kept = ["1", "2", "3"].map(|node| operate(home, &["members", "keep", node]));
+    assert_eq!(kept.iter().filter(|said| said.contains("nothing changed")).count(), 1, "{kept:?}");
+    operate(home, &["shards", "resume"]);
+    assert!(settled(home, 3).nodes.iter().all(|node| !node.leaving));
 }

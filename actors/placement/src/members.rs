@@ -54,7 +54,7 @@ pub(crate) fn change(view: Overview<'_>, group: GroupId, me: NodeId) -> Option<C
                 && placement.nodes.iter().all(|node| now.has_voter_at(*node))
                 && keeps_majority(view, group, now, *node)
     };
-    machines.filter(is_extra).find(may_go).map(Change::Remove)
+    machines.filter(is_extra).find(may_go).map(|node| now.removal(node))
 }
 
 /// Removes a leaving node from the cluster, once no group has or needs its replicas.
@@ -73,7 +73,7 @@ fn removal_of_node(view: Overview<'_>, now: &Members) -> Option<Change> {
             && is_empty(*node)
             && keeps_majority(view, MASTERS, now, *node)
     };
-    leaving.find(may_go).map(Change::Remove)
+    leaving.find(may_go).map(|node| now.removal(node))
 }
 
 /// Whether a majority of a group has confirmed that a node is no member. Until then, a lost disk may make the group need

@@ -95,13 +95,22 @@ pub struct GroupLoad {
 }
 
 impl Progress {
-    /// Says why the other nodes cannot hold the keys of a live node, if they cannot.
-    pub fn shortage_without(&self, node: NodeId) -> Option<String> {
-        self.nodes.iter().find(|one| one.node == node.0 && one.live && !one.leaving)?;
-        let rest =
-            self.nodes.iter().filter(|one| one.node != node.0 && !one.leaving).count() as u64;
-        let copies = rest.min(self.replicas.into());
-        let each = self.memory_bytes.saturating_mul(copies).checked_div(rest)?;
+    /// Says why a node cannot be removed now, if it cannot.
+    pub fn objection_to_removing(&self, node: NodeId) -> Option<String> {
+        let others = self.nodes.iter().filter(|one| one.node != node.0 && !one.leaving);
+        let (rest, live) =
+            (others.clone().count() as u64, others.filter(|one| one.live).count() as u64);
+        if rest == 0 {
+            return Some(format!("{node} is the last node that stays"));
+        }
+        if 2 * live <= rest {
+            return Some(format!(
+                "without {node} no majority of the nodes would answer. Start the others first, or remove them instead"
+            ));
+        }
+        // The replicas of a silent node have to go somewhere in any case.
+        self.nodes.iter().find(|one| one.node == node.0 && one.live)?;
+        let each = self.memory_bytes.saturating_mul(rest.min(self.replicas.into())) / rest;
         (each > self.memory_limit).then(|| {
             format!(
                 "without {node}, each of {rest} nodes would need {each} bytes of memory, and maxmemory is {}. \

@@ -262,7 +262,7 @@ fn a_voter_goes_only_after_its_successor_votes_and_a_majority_answers() {
             Members::of(nodes(voters.iter().copied()));
         members::change(cluster.view(), group, NodeId(1))
     };
-    assert_eq!(change(&[1, 2, 3, 4], &[]), Some(Change::Remove(NodeId(3))));
+    assert_eq!(change(&[1, 2, 3, 4], &[]), Some(Change::Remove(NodeId(3).in_life(1))));
     assert_eq!(change(&[1, 2, 3], &[]), None, "n4 does not vote yet");
     assert_eq!(change(&[1, 2, 3, 4], &[2, 4]), None, "n1 would be alone");
 }
@@ -316,7 +316,7 @@ fn a_node_leaves_if_its_keys_fit_and_otherwise_says_why_it_waits() {
         let needed = 3 * TOTAL / u64::from(count - 1);
         cluster.limit = needed * 95 / 100;
         cluster.report();
-        assert!(crate::Progress::of(cluster.view()).shortage_without(NodeId(node)).is_some());
+        assert!(crate::Progress::of(cluster.view()).objection_to_removing(NodeId(node)).is_some());
         cluster.plan.leaving.insert(NodeId(node));
         cluster.settle();
         let moves = crate::Progress::of(cluster.view()).moves;

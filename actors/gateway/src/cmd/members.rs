@@ -30,6 +30,8 @@ const SUBCOMMANDS: &[Spec] = &[
         "ticket peer-address client-address",
         "Assigns a number to a joining node and returns this node's settings",
     ),
+    sub("members|keep", 3, keep)
+        .says("number", "Cancels the removal of a node that still has replicas"),
     sub("members|list", 2, list).says("", "Lists the members of each group on this node"),
     sub("members|remove", 3, remove).says("number", "Removes a node from the cluster permanently"),
     sub("members|replace", -3, replace).says(
@@ -114,6 +116,10 @@ fn add(call: &mut Call<'_>) -> ParseResult {
 
 fn remove(call: &mut Call<'_>) -> ParseResult {
     Ok(Action::Manage(Manage::Remove(node(call)?)))
+}
+
+fn keep(call: &mut Call<'_>) -> ParseResult {
+    Ok(Action::Manage(Manage::Keep(node(call)?)))
 }
 
 fn replace(call: &mut Call<'_>) -> ParseResult {

@@ -15,6 +15,8 @@ pub enum Manage {
     Add(NodeId, Address),
     /// Remove this node.
     Remove(NodeId),
+    /// Cancel the removal of this node.
+    Keep(NodeId),
     /// Replace this member's machine, with its old directory or an empty one. `None` keeps the
     /// address.
     Replace(NodeId, Option<Address>),
