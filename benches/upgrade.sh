@@ -2,7 +2,7 @@
 # A cluster of three goes from a released version to this one, node after node, under 32 clients, and back
 # again before the feature level is raised: is what the clients saw linearizable, and how long did writes stop?
 #
-#   benches/upgrade.sh              from 008dd5c, both engines, about a minute each once both versions are built
+#   benches/upgrade.sh              from 78ae6e7, both engines, about a minute each once both versions are built
 #
 # The steps, each of which stops one node (SIGTERM) and starts it in the other version:
 #   1. n3 and n2 to the new version, then back;
@@ -14,9 +14,13 @@
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-from=${FROM:-008dd5c}
+from=${FROM:-78ae6e7}
 # The highest feature level of that version.
-former_level=$([ "$from" = 01e41cb ] && echo 0 || echo 1)
+case $from in
+  01e41cb) former_level=0 ;;
+  008dd5c) former_level=1 ;;
+  *) former_level=4 ;;
+esac
 systems=${SYSTEMS:-paxos raft}
 clients=${CLIENTS:-32}
 

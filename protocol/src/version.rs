@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 /// | 12 | 33573d9 | `Loans` between kvservers; the operation `Fetch`, and the errors of loans |
 /// | 13 | 44caa65 | `Report` between placement actors; `Listening` and `Relayed` between gateways; the plan; copies of served shards |
 /// | 14 | d58e55a | `Query` and `Reply` between debug endpoints |
-/// | 15 | COMMIT5 | the operations of feature level 5; memory in the placement's reports |
+/// | 15 | dc7f360 | the operations of feature level 5; memory in the placement's reports |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -65,7 +65,7 @@ impl fmt::Display for Protocol {
 /// | 2 | 1281da0 | commands encoded by number; fixes to commands that differed from Redis; scripts have the same permissions as in Redis |
 /// | 3 | 33573d9 | operations on keys of several shards and groups |
 /// | 4 | 44caa65 | a store is divided, its groups change, and its shards move while it serves |
-/// | 5 | COMMIT5 | groups share a node's memory by need; one step swaps a replica; users, functions and settings change once |
+/// | 5 | dc7f360 | groups share a node's memory by need; one step swaps a replica; users, functions and settings change once |
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

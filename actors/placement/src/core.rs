@@ -27,6 +27,8 @@ const BUSY: Duration = Duration::from_millis(100);
 const IDLE: Duration = Duration::from_secs(1);
 /// A dissolving group stays for this long after nothing needs it, since a late message may still name it.
 const LINGER: Duration = Duration::from_secs(3);
+/// The first bytes say little about the pace, so an estimate needs one such part of those that are left.
+const PACE_PARTS: u64 = 20;
 /// The least time between two requests for another leader of a group.
 const HANDOVER: Duration = Duration::from_secs(2);
 
@@ -113,7 +115,8 @@ impl Placer {
     pub fn progress(&self) -> Option<Progress> {
         let (bytes, time) = self.moved;
         let seconds = |pace: u64| self.bytes_left.div_ceil(pace.max(1));
-        let pace = (bytes > 0).then(|| (bytes as f64 / time.as_secs_f64()) as u64);
+        let is_known = bytes > self.bytes_left / PACE_PARTS;
+        let pace = is_known.then(|| (bytes as f64 / time.as_secs_f64()) as u64);
         let now = (self.survey.plan.number > 0).then(|| Progress::of(self.view()))?;
         // Reports may have come since the last survey.
         let settled = self.is_settled && now.moves.is_empty() && members::have_leaders(self.view());
