@@ -34,6 +34,7 @@ mod monitoring;
 mod moves;
 mod nemesis;
 mod operators;
+mod order;
 mod page;
 mod programs;
 mod redis_cluster;

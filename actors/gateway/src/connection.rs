@@ -141,8 +141,9 @@ impl Connection {
         }
         let mut submissions = Vec::new();
         loop {
-            if let Some((work, pending)) = self.held.take() {
-                let (work, pending) = self.replies.in_order(work, pending, node);
+            self.replies.release_messages(&mut self.session.outbox.published);
+            if let Some((mut work, mut pending)) = self.held.take() {
+                self.replies.put_in_order((&mut work, &mut pending), &mut submissions, node);
                 let is_paused = node.pauses(true) && !matches!(work, Work::Gateway(_));
                 if is_paused || self.replies.conflicts(&pending) {
                     self.held = Some((work, pending));
@@ -214,7 +215,7 @@ impl Connection {
         let Some(pending) = self.replies.pending(seq) else { return };
         let command = pending.begun.command;
         let mut answer = match pending.responder.clone() {
-            Responder::Clerk(shape @ Shape::Each(_)) => self.executed(shape, outcome),
+            Responder::Clerk(shape @ Shape::Each(_)) => self.executed(seq, shape, outcome),
             Responder::Clerk(shape) => shape.answer(outcome),
             Responder::Ordered(shape) => shape.answer(of_read(outcome)),
             Responder::Versions(call) => self.watch(*call, outcome),
@@ -222,7 +223,7 @@ impl Connection {
         };
         self.replies.count_keys(command, &answer);
         if matches!(answer, Value::Telling(..)) {
-            self.session.outbox.published.extend(answer.take_published());
+            self.replies.hold_messages(seq, answer.take_published());
         }
         if let Some(mut waiting) = self.may_wait.take() {
             if !self.ending && commands::goes_on_waiting(&mut waiting.call, &answer) {
@@ -269,7 +270,7 @@ impl Connection {
     }
 
     /// Handles the outcome of EXEC.
-    fn executed(&mut self, shape: Shape, outcome: Outcome) -> Value {
+    fn executed(&mut self, seq: Seq, shape: Shape, outcome: Outcome) -> Value {
         let is_done = matches!(outcome, Outcome::Done(Reply::Each(_)));
         if let Some(before) = self.session.before_exec.take() {
             self.awaits = false;
@@ -280,7 +281,7 @@ impl Connection {
             }
         }
         let mut answer = shape.answer(outcome);
-        self.session.outbox.published.extend(answer.take_published());
+        self.replies.hold_messages(seq, answer.take_published());
         answer
     }
 
@@ -355,7 +356,9 @@ impl Connection {
             // The gateway asks for the users again.
             self.wants_users |= pending.changes_users;
             let value = match pending.responder.clone() {
-                Responder::Clerk(shape @ Shape::Each(_)) => self.executed(shape, lost(is_read)),
+                Responder::Clerk(shape @ Shape::Each(_)) => {
+                    self.executed(seq, shape, lost(is_read))
+                }
                 Responder::Clerk(shape) => shape.answer(lost(is_read)),
                 Responder::Ordered(shape) => shape.answer(lost(true)),
                 Responder::Versions(call) => self.watch(*call, lost(true)),
@@ -449,7 +452,10 @@ impl Connection {
         }
         let begun = self.again_since.take();
         let mut begun = begun.unwrap_or_else(|| CommandStart::new(&args, node));
+        let released = self.session.outbox.published.len();
         let action = cmd::read(args, &mut self.session, node);
+        let published = self.session.outbox.published.drain(released..).collect();
+        self.replies.hold_messages(self.replies.next_seq(), published);
         begun.command = self.session.last_command;
         let silent = matches!(self.session.replies, Replies::Off | Replies::SkipThis);
         if self.session.replies == Replies::SkipThis {

@@ -13,10 +13,10 @@
 //!
 //! # Invariants
 //! GATEWAY-1. Replies are sent in request order, one per request unless it is suppressed.
-//! GATEWAY-2. A pipeline sees its own effects. While a connection has a write of a key in flight,
-//!     its read of that key follows the write through the log or is held back. A write is held back
-//!     while a read of its key is in flight outside the log. Operations are submitted in request
-//!     order.
+//! GATEWAY-2. A connection's commands keep their order. While it has a write in flight, its read
+//!     follows the write through the log or is held back. A write is held back while a read is in
+//!     flight outside the log. A message is published after all earlier requests have their
+//!     outcomes. Operations are submitted in request order.
 //! GATEWAY-3. An error that makes client libraries retry (TRYAGAIN, CLUSTERDOWN, LOADING) is
 //!     returned only when the command was certainly not executed.
 //! GATEWAY-4. A connection's memory is bounded: one incomplete request, [`OUTSTANDING_MAX`]

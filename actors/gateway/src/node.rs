@@ -8,7 +8,7 @@ mod topology;
 use std::{collections::BTreeSet, sync::Arc};
 
 use quorate_kvserver::{HashSlot, Op};
-use quorate_protocol::NodeId;
+use quorate_protocol::{FeatureLevel, NodeId};
 use quorate_shardmaster::Configuration;
 
 pub use self::{
@@ -138,12 +138,21 @@ impl NodeInfo {
     }
 
     /// Whether a read may follow earlier writes through the log. Its group must have the required
-    /// feature level, and its keys must share a hash slot.
+    /// feature level. In a divided store, its keys must share a hash slot.
     pub(crate) fn orders(&self, read: &Op) -> bool {
+        if !self.is_divided() {
+            return self.replicas.have_level(Op::ATOMIC) && read.keys().next().is_some();
+        }
         let mut slots = read.hash_slots();
         let Some(first) = slots.next() else { return false };
-        let level = self.topology.group_of(first).and_then(|group| self.replicas.level(group));
-        level.is_some_and(|level| level >= Op::ATOMIC) && slots.all(|slot| slot == first)
+        let has_level = match self.topology.group_of(first).map(|group| self.replicas.level(group))
+        {
+            Some(Some(level)) => level >= Op::ATOMIC,
+            // Only adjacent versions share a cluster, so the other groups are not far behind.
+            Some(None) => self.replicas.have_level(FeatureLevel::GROWTH),
+            None => false,
+        };
+        has_level && slots.all(|slot| slot == first)
     }
 
     /// The number of shards, or `None` if the store is undivided. It is 0 until the configuration is known.

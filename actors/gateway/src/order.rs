@@ -1,24 +1,22 @@
 //! Decides which operations of one connection may be in flight together.
 //!
 //! The clerk preserves the order of writes, but a read takes a different path and may overtake a
-//! write. A client that pipelines `SET k 1` and `GET k` must still see its own write, and a read
-//! must not see a later write. So a read and a write that share a key run one after the other, or
-//! the read goes through the log too.
+//! write, or be overtaken. Other clients can see that, whatever the keys are. So reads and writes
+//! run one after the other, or the reads go through the log too.
 //!
 //! In a divided store, the clerk orders the writes whose first keys share a shard. So a write on
-//! several shards runs alone in them. All other operations run concurrently.
+//! several shards runs alone in them. All other writes run concurrently.
 
-use std::collections::BTreeMap;
-
-use quorate_kvserver::{Key, Op};
+use quorate_kvserver::Op;
 use quorate_shardmaster::{Command, ShardId};
 
 use crate::Manage;
 
-/// The keys that an operation reads or writes.
+/// What an operation has to be ordered with.
 #[derive(Debug)]
 pub(crate) struct Footprint {
-    keys: Keys,
+    /// False for administrative calls, which never conflict.
+    is_on_store: bool,
     is_read: bool,
     shards: Shards,
 }
@@ -33,18 +31,19 @@ struct Shards {
 }
 
 impl Shards {
-    fn of(write: &Op, keys: &Keys, count: u16) -> Shards {
+    fn of(write: &Op, count: u16) -> Shards {
         let (mut bits, mut first, mut spans) = (0, None, false);
         for slot in write.hash_slots() {
             let shard = ShardId::of_slot(slot.number(), count);
             bits |= 1 << (shard.0 % 64);
             spans |= *first.get_or_insert(shard) != shard;
         }
-        match keys {
-            Keys::One(_) => Shards { single: bits, spanning: 0 },
-            Keys::Some(_) if spans || count == 0 => Shards { single: 0, spanning: bits },
-            Keys::Some(_) => Shards { single: bits, spanning: 0 },
-            Keys::All | Keys::None => Shards { single: 0, spanning: u64::MAX },
+        if write.key().is_none() && write.is_about_many() {
+            Shards { single: 0, spanning: u64::MAX }
+        } else if spans || count == 0 && write.keys().nth(1).is_some() {
+            Shards { single: 0, spanning: bits }
+        } else {
+            Shards { single: bits, spanning: 0 }
         }
     }
 
@@ -53,35 +52,12 @@ impl Shards {
     }
 }
 
-#[derive(Debug)]
-enum Keys {
-    One(Key),
-    Some(Vec<Key>),
-    /// The whole store.
-    All,
-    /// No keys, as for administrative calls.
-    None,
-}
-
 impl Footprint {
     /// `shards` is the number of shards in a divided store.
     pub(crate) fn of(op: &Op, shards: Option<u16>) -> Footprint {
-        let keys = match op.key() {
-            Some(key) => Keys::One(key.clone()),
-            None if op.is_about_many() => Keys::All,
-            None => {
-                let mut keys = op.keys().cloned();
-                match (keys.next(), keys.next()) {
-                    (Some(key), None) => Keys::One(key),
-                    (first, second) => {
-                        Keys::Some(first.into_iter().chain(second).chain(keys).collect())
-                    }
-                }
-            }
-        };
         let is_read = op.is_read();
-        let shards = shards.filter(|_| !is_read).map(|count| Shards::of(op, &keys, count));
-        Footprint { keys, is_read, shards: shards.unwrap_or_default() }
+        let shards = shards.filter(|_| !is_read).map(|count| Shards::of(op, count));
+        Footprint { is_on_store: true, is_read, shards: shards.unwrap_or_default() }
     }
 
     /// The footprint of a shardmaster call, which never conflicts.
@@ -100,49 +76,21 @@ impl Footprint {
     }
 
     fn without_keys(is_read: bool) -> Footprint {
-        Footprint { keys: Keys::None, is_read, shards: Shards::default() }
+        Footprint { is_on_store: false, is_read, shards: Shards::default() }
     }
 
     /// Whether the operation is read-only.
     pub(crate) fn is_read(&self) -> bool {
         self.is_read
     }
-
-    fn keys(&self) -> &[Key] {
-        match &self.keys {
-            Keys::One(key) => std::slice::from_ref(key),
-            Keys::Some(keys) => keys,
-            Keys::All | Keys::None => &[],
-        }
-    }
-}
-
-/// The number of reads and writes in flight.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Uses {
-    reads: u64,
-    writes: u64,
-}
-
-impl Uses {
-    /// The count for operations like this one.
-    fn of(&mut self, footprint: &Footprint) -> &mut u64 {
-        if footprint.is_read { &mut self.reads } else { &mut self.writes }
-    }
-
-    /// Whether there are writes that a read must wait for, or reads that a write must wait for.
-    fn conflicts(&self, footprint: &Footprint) -> bool {
-        (if footprint.is_read { self.writes } else { self.reads }) > 0
-    }
 }
 
 /// One connection's operations in flight.
 #[derive(Debug, Default)]
 pub(crate) struct UnderWay {
-    keys: BTreeMap<Key, Uses>,
-    /// All operations, and those of them on the whole store.
-    all: Uses,
-    store: Uses,
+    /// The reads that do not go through the log.
+    reads: usize,
+    writes: usize,
     /// The shards of single writes stay until no write is in flight.
     shards: Shards,
 }
@@ -150,40 +98,31 @@ pub(crate) struct UnderWay {
 impl UnderWay {
     /// Whether an operation must wait for one in flight.
     pub(crate) fn conflicts(&self, footprint: &Footprint) -> bool {
-        let mut keys = footprint.keys().iter().filter_map(|key| self.keys.get(key));
-        self.shards.conflicts(footprint.shards)
-            || match footprint.keys {
-                Keys::None => false,
-                Keys::All => self.all.conflicts(footprint),
-                _ => self.store.conflicts(footprint) || keys.any(|uses| uses.conflicts(footprint)),
-            }
+        let others = if footprint.is_read { self.writes } else { self.reads };
+        footprint.is_on_store && (others > 0 || self.shards.conflicts(footprint.shards))
+    }
+
+    /// The number of reads outside the log.
+    pub(crate) fn reads(&self) -> usize {
+        self.reads
     }
 
     pub(crate) fn begin(&mut self, footprint: &Footprint) {
-        *self.all.of(footprint) += u64::from(!matches!(footprint.keys, Keys::None));
-        *self.store.of(footprint) += u64::from(matches!(footprint.keys, Keys::All));
+        *self.count_of(footprint) += usize::from(footprint.is_on_store);
         self.shards.single |= footprint.shards.single;
         self.shards.spanning |= footprint.shards.spanning;
-        for key in footprint.keys() {
-            *self.keys.entry(key.clone()).or_default().of(footprint) += 1;
-        }
     }
 
     pub(crate) fn end(&mut self, footprint: &Footprint) {
-        *self.all.of(footprint) -= u64::from(!matches!(footprint.keys, Keys::None));
-        *self.store.of(footprint) -= u64::from(matches!(footprint.keys, Keys::All));
+        *self.count_of(footprint) -= usize::from(footprint.is_on_store);
         self.shards.spanning &= !footprint.shards.spanning;
-        if self.all.writes == 0 {
+        if self.writes == 0 {
             self.shards.single = 0;
         }
-        for key in footprint.keys() {
-            let uses =
-                self.keys.get_mut(key).expect("GATEWAY-2: a completed operation was in flight");
-            *uses.of(footprint) -= 1;
-            if *uses == Uses::default() {
-                self.keys.remove(key);
-            }
-        }
+    }
+
+    fn count_of(&mut self, footprint: &Footprint) -> &mut usize {
+        if footprint.is_read { &mut self.reads } else { &mut self.writes }
     }
 }
 
@@ -202,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn only_reads_and_writes_of_the_same_key_are_kept_apart() {
+    fn reads_and_writes_are_kept_apart_whatever_their_keys() {
         let get = |key: &'static str| Op::command(["get", key]);
         let add = |key: &'static str| Op::command(["incr", key]);
         let many = |keys: [&'static str; 2]| Op::command([["mget"].as_slice(), &keys].concat());
@@ -212,9 +151,9 @@ mod tests {
             (add("a"), add("a"), false),
             (add("a"), get("a"), true),
             (get("a"), add("a"), true),
-            (add("a"), get("b"), false),
+            (add("a"), get("b"), true),
             (del(["a", "b"]), many(["c", "b"]), true),
-            (many(["a", "b"]), del(["c", "d"]), false),
+            (many(["a", "b"]), del(["c", "d"]), true),
             (Op::command(["dbsize"]), add("a"), true),
             (add("a"), Op::command(["dbsize"]), true),
             (Op::command(["dbsize"]), get("a"), false),
@@ -266,7 +205,7 @@ mod tests {
             assert!(!busy.conflicts(&of(&Op::command(["dbsize"]))));
             assert!(!busy.conflicts(&of(&Op::command(["incr", "a"]))));
             busy.end(&call);
-            assert_eq!(busy.all, Uses::default());
+            assert_eq!((busy.reads, busy.writes), (0, 0));
         }
     }
 
@@ -276,7 +215,6 @@ mod tests {
             [Op::command(["del", "a", "a"]), Op::command(["incr", "a"]), Op::command(["dbsize"])];
         let mut under_way = under_way(&ops);
         ops.iter().for_each(|op| under_way.end(&of(op)));
-        assert!(under_way.keys.is_empty());
-        assert_eq!([under_way.all, under_way.store], [Uses::default(); 2]);
+        assert_eq!((under_way.reads, under_way.writes), (0, 0));
     }
 }

@@ -3,8 +3,10 @@
 use quorate_clerk::{Outcome, Refusal};
 use quorate_kvserver::{KvError, Op, RedisCall, Reply};
 
+use super::submission::Work;
 use crate::{
-    cmd::Shape, command_stats::Access, order::Footprint, resp::Protocol, slow_log::CommandStart,
+    NodeInfo, cmd::Shape, command_stats::Access, order::Footprint, resp::Protocol,
+    slow_log::CommandStart,
 };
 
 /// The source of a pending reply.
@@ -41,6 +43,24 @@ pub(super) struct Pending {
 }
 
 impl Pending {
+    /// Whether this is a read that may go through the log.
+    pub(super) fn may_order(&self, work: &Work, node: &NodeInfo) -> bool {
+        let (Work::Operate(op), Responder::Clerk(_)) = (work, &self.responder) else {
+            return false;
+        };
+        op.is_read() && node.orders(op)
+    }
+
+    /// Makes a read go through the log, as a transaction of one command.
+    pub(super) fn order(&mut self, work: &mut Work, node: &NodeInfo) {
+        if let (Work::Operate(op), Responder::Clerk(shape)) = (work, &self.responder) {
+            let empty = Op::Atomic { conditions: vec![], ops: vec![] };
+            *op = Op::Atomic { conditions: vec![], ops: vec![std::mem::replace(op, empty)] };
+            self.responder = Responder::Ordered(shape.clone());
+            self.footprint = Footprint::of(op, node.shards());
+        }
+    }
+
     pub(super) fn access(&self) -> Option<Access> {
         match &self.responder {
             Responder::Clerk(_) if !self.footprint.is_read() => Some(Access::Write),

@@ -1,18 +1,17 @@
 //! Keeps replies in request order (GATEWAY-1), and bounds what is in flight (GATEWAY-4).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
-use quorate_kvserver::Op;
 
 use super::{
     pending::{Pending, Responder},
-    submission::{Seq, Work},
+    submission::{Seq, Submission, Work},
 };
 use crate::{
-    NodeInfo, Tally,
+    NodeInfo, Publication, Tally,
     command_stats::Access,
-    order::{Footprint, UnderWay},
+    order::UnderWay,
     resp::{self, Protocol, Value},
     slow_log::CommandStart,
 };
@@ -37,10 +36,14 @@ pub const OUTPUT_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// stored with the session, and probably contains the data just written.
 const ORDERED_BYTES_MAX: usize = 1024 * 1024;
 
+/// At most this many consecutive reads go through the log. Every replica executes them and keeps
+/// their replies, so a longer run is better off waiting for the writes.
+const ORDERED_IN_A_ROW_MAX: usize = 32;
+
 /// The reply queue capacity that an idle connection keeps.
 const ANSWERS_KEPT: usize = 8;
 
-/// Maximum bytes of immediate replies queued behind pending operations (1 MiB).
+/// Maximum bytes of immediate replies and messages queued behind pending operations (1 MiB).
 const LOCAL_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Debug)]
@@ -59,6 +62,11 @@ enum Answer {
 #[derive(Debug)]
 pub(super) struct ReplyQueue {
     under_way: UnderWay,
+    /// The reads that went through the log since the last other request.
+    ordered_in_a_row: usize,
+    /// Published messages that wait for earlier requests, and their bytes.
+    messages: BTreeMap<Seq, Vec<Publication>>,
+    message_bytes: usize,
     /// Pending requests, and the replies queued behind them.
     answers: VecDeque<Answer>,
     /// The sequence number of the first entry in `answers`.
@@ -81,6 +89,9 @@ impl ReplyQueue {
     pub(super) fn new() -> ReplyQueue {
         ReplyQueue {
             under_way: UnderWay::default(),
+            ordered_in_a_row: 0,
+            messages: BTreeMap::new(),
+            message_bytes: 0,
             answers: VecDeque::new(),
             first: Seq(0),
             local_bytes: 0,
@@ -97,36 +108,74 @@ impl ReplyQueue {
         self.answers.len() < OUTSTANDING_MAX
             && self.operation_items < ITEMS_MAX
             && self.operation_bytes < UNDER_WAY_BYTES_MAX
-            && self.local_bytes < LOCAL_BYTES_MAX
+            && self.local_bytes + self.message_bytes < LOCAL_BYTES_MAX
             && self.output.len() < self.output_bytes_max
     }
 
-    /// Routes a read through the log, if possible, when it would otherwise wait for this
-    /// connection's writes.
-    pub(super) fn in_order(
-        &self,
-        work: Work,
-        pending: Pending,
+    /// Routes reads through the log, if that spares a wait (GATEWAY-2): a read that follows writes,
+    /// or the reads before a write. `unsent` holds the submissions that can still change.
+    pub(super) fn put_in_order(
+        &mut self,
+        (work, pending): (&mut Work, &mut Pending),
+        unsent: &mut [Submission],
         node: &NodeInfo,
-    ) -> (Work, Pending) {
-        match (work, &pending.responder) {
-            (Work::Operate(read), Responder::Clerk(shape))
-                if pending.footprint.is_read()
-                    && self.operation_bytes < ORDERED_BYTES_MAX
-                    && self.under_way.conflicts(&pending.footprint)
-                    && node.orders(&read) =>
-            {
-                let op = Op::Atomic { conditions: vec![], ops: vec![read] };
-                let (responder, footprint) =
-                    (Responder::Ordered(shape.clone()), Footprint::of(&op, node.shards()));
-                (Work::Operate(op), Pending { responder, footprint, ..pending })
+    ) {
+        if self.operation_bytes >= ORDERED_BYTES_MAX || !self.conflicts(pending) {
+            return;
+        }
+        if pending.footprint.is_read() {
+            if self.ordered_in_a_row < ORDERED_IN_A_ROW_MAX && pending.may_order(work, node) {
+                pending.order(work, node);
             }
-            (work, _) => (work, pending),
+            return;
+        }
+        let reads = self.under_way.reads();
+        let Some(first) = unsent.len().checked_sub(reads) else { return };
+        let may_order = |Submission { seq, work }: &Submission| {
+            self.pending(*seq).is_some_and(|read| read.may_order(work, node))
+        };
+        if reads > ORDERED_IN_A_ROW_MAX || !unsent[first..].iter().all(may_order) {
+            return;
+        }
+        for Submission { seq, work } in &mut unsent[first..] {
+            if let Answer::Pending(read) = &mut self.answers[(seq.0 - self.first.0) as usize] {
+                self.under_way.end(&read.footprint);
+                read.order(work, node);
+                self.under_way.begin(&read.footprint);
+            }
+        }
+    }
+
+    /// The sequence number of the next request.
+    pub(super) fn next_seq(&self) -> Seq {
+        Seq(self.first.0 + self.answers.len() as u64)
+    }
+
+    /// Keeps a request's messages until all earlier requests have their outcomes (GATEWAY-2).
+    pub(super) fn hold_messages(&mut self, seq: Seq, messages: Vec<Publication>) {
+        if !messages.is_empty() {
+            self.message_bytes += messages.iter().map(weight).sum::<usize>();
+            self.messages.entry(seq).or_default().extend(messages);
+        }
+    }
+
+    /// Moves the messages that wait no longer to `due`.
+    pub(super) fn release_messages(&mut self, due: &mut Vec<Publication>) {
+        if self.messages.is_empty() {
+            return;
+        }
+        let is_settled = |answer: &&Answer| !matches!(answer, Answer::Pending(_));
+        let open = Seq(self.first.0 + self.answers.iter().take_while(is_settled).count() as u64);
+        while let Some(first) = self.messages.first_entry().filter(|first| *first.key() <= open) {
+            self.message_bytes -= first.get().iter().map(weight).sum::<usize>();
+            due.extend(first.remove());
         }
     }
 
     pub(super) fn push_pending(&mut self, pending: Pending) -> Seq {
-        let seq = Seq(self.first.0 + self.answers.len() as u64);
+        let seq = self.next_seq();
+        let is_ordered = matches!(pending.responder, Responder::Ordered(_));
+        self.ordered_in_a_row = if is_ordered { self.ordered_in_a_row + 1 } else { 0 };
         self.under_way.begin(&pending.footprint);
         self.operation_bytes += pending.bytes;
         self.operation_items += pending.items;
@@ -280,4 +329,8 @@ impl ReplyQueue {
     ) -> impl Iterator<Item = (CommandStart, Option<Access>, bool)> {
         self.ended.drain(..)
     }
+}
+
+fn weight(publication: &Publication) -> usize {
+    publication.channel.len() + publication.message.len()
 }

@@ -74,39 +74,39 @@ fn the_protocol_of_an_answer_is_that_of_its_request() {
     );
 }
 
-/// GATEWAY-2: a pipeline sees its own effects.
+/// GATEWAY-2, below the feature level at which reads go through the log.
 #[test]
-fn a_read_waits_for_the_writes_of_its_key() {
+fn reads_and_writes_wait_for_each_other() {
     let mut c = connection();
     let submissions = send(&mut c, &["INCR a", "GET b", "GET a", "GET b", "INCR a"]);
-    assert_eq!(seqs(&submissions), [0, 1], "GET a must not overtake INCR a");
+    assert_eq!(seqs(&submissions), [0], "no read may overtake INCR a");
     assert!(!c.wants_input());
     c.complete(Seq(0), done(1));
     let submissions = c.advance(&node());
-    assert_eq!(seqs(&submissions), [2, 3], "INCR a must not overtake GET a");
-    assert_eq!(words(&submissions[0]), "GET a");
-    c.complete(Seq(2), Outcome::Done(Reply::Redis(Value::bulk("1"))));
+    assert_eq!(seqs(&submissions), [1, 2, 3], "INCR a must not overtake a read");
+    assert_eq!(words(&submissions[1]), "GET a");
+    (1..=3).for_each(|seq| c.complete(Seq(seq), Outcome::Done(Reply::Redis(Value::Null))));
     assert_eq!(seqs(&c.advance(&node())), [4]);
     assert!(c.wants_input());
 }
 
 /// At the required feature level, reads are not held back.
 #[test]
-fn a_read_goes_through_the_log_behind_the_writes_of_its_key() {
+fn a_read_goes_through_the_log_behind_writes() {
     let node = node_at(Op::ATOMIC);
     let mut c = connection();
-    for line in ["INCR a", "GET a", "INCR a", "GET b", "MGET a b", "GET a"] {
+    for line in ["INCR a", "GET a", "INCR a", "GET b", "DBSIZE", "GET a"] {
         c.feed(&request(&line.split(' ').collect::<Vec<_>>()));
     }
     let submissions = c.advance(&node);
-    assert_eq!(seqs(&submissions), [0, 1, 2, 3], "MGET is about several hash slots");
+    assert_eq!(seqs(&submissions), [0, 1, 2, 3], "DBSIZE names no key");
     assert_eq!(words(&submissions[1]), "(GET a)");
-    assert_eq!(words(&submissions[3]), "GET b");
+    assert_eq!(words(&submissions[3]), "(GET b)");
     let value = |text: &'static str| Reply::Redis(Value::bulk(text));
     c.complete(Seq(0), done(1));
     c.complete(Seq(1), Outcome::Done(Reply::Each(vec![value("1")])));
     c.complete(Seq(2), done(2));
-    c.complete(Seq(3), Outcome::Done(Reply::Redis(Value::Null)));
+    c.complete(Seq(3), Outcome::Done(Reply::Each(vec![Reply::Redis(Value::Null)])));
     assert_eq!(text(&mut c), ":1\\r\\n$1\\r\\n1\\r\\n:2\\r\\n$-1\\r\\n");
     assert_eq!(seqs(&c.advance(&node)), [4, 5]);
     // A read with an unknown outcome has no effects.
@@ -118,6 +118,27 @@ fn a_read_goes_through_the_log_behind_the_writes_of_its_key() {
     c.complete(Seq(0), done(1));
     c.complete(Seq(1), Outcome::Unknown);
     assert!(text(&mut c).contains("-CLUSTERDOWN"));
+}
+
+fn send_at_level(connection: &mut Connection, lines: &[&str]) -> Vec<String> {
+    lines.iter().for_each(|line| connection.feed(&request(&line.split(' ').collect::<Vec<_>>())));
+    connection.advance(&node_at(Op::ATOMIC)).iter().map(words).collect()
+}
+
+#[test]
+fn reads_go_through_the_log_only_beside_writes() {
+    assert_eq!(send_at_level(&mut connection(), &["GET a", "GET b"]), ["GET a", "GET b"]);
+    let sent = send_at_level(&mut connection(), &["GET a", "MGET a b", "INCR c", "GET d"]);
+    assert_eq!(sent, ["(GET a)", "(MGET a b)", "INCR c", "(GET d)"]);
+
+    let mut c = connection();
+    assert_eq!(send_at_level(&mut c, &["GET a"]), ["GET a"]);
+    assert_eq!(send_at_level(&mut c, &["GET b", "INCR c"]), ["GET b"], "GET a has left already");
+
+    let (mut c, lines) = (connection(), [&["INCR a"][..], &["GET b"; 100]].concat());
+    let sent = send_at_level(&mut c, &lines).len();
+    (0..sent as u64).for_each(|seq| c.complete(Seq(seq), done(0)));
+    assert_eq!((sent, send_at_level(&mut c, &[])), (33, vec!["GET b".to_string(); 68]));
 }
 
 #[test]
