@@ -25,6 +25,7 @@ mod inspect;
 mod kubernetes;
 mod large_values;
 mod libraries;
+mod limits;
 mod local;
 mod locks;
 mod manual;

@@ -46,7 +46,7 @@ pub struct ClerkCore<U, A> {
     routes: Routes,
     masters: Masters,
     operations: Operations<U>,
-    /// Operations that wait for the first configuration, oldest first.
+    /// Operations that wait for the first configuration or for room, oldest first.
     unplaced: Vec<Submission<U>>,
     calls: Calls<A>,
     waits: Waits<U>,
@@ -112,7 +112,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         if !refusals.is_empty() {
             out.send(Outbound::Outcomes(user, refusals));
         }
-        if !self.unplaced.is_empty() {
+        if self.lacks_configuration() {
             self.ask_master(out);
         }
         out.want_drained();
@@ -135,9 +135,24 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
 
     fn place(&mut self, submission: Submission<U>) {
         match self.routes.shards() {
-            Some(_) => self.operations.add(submission, &self.routes),
-            None => self.unplaced.push(submission),
+            Some(shards) if !self.operations.postpones(&submission.op, shards) => {
+                self.operations.add(submission, &self.routes)
+            }
+            _ => self.unplaced.push(submission),
         }
+    }
+
+    /// Places the operations that need not wait any longer.
+    fn place_waiting(&mut self) {
+        let Some(shards) = self.routes.shards() else { return };
+        if self.unplaced.first().is_some_and(|first| !self.operations.postpones(&first.op, shards))
+        {
+            std::mem::take(&mut self.unplaced).into_iter().for_each(|waiting| self.place(waiting));
+        }
+    }
+
+    fn lacks_configuration(&self) -> bool {
+        !self.unplaced.is_empty() && self.routes.shards().is_none()
     }
 
     fn on_wait(&mut self, token: u64, op: Op, user: U, out: &mut Out<Self>) {
@@ -170,6 +185,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
                 self.ask_master(out);
             }
             self.send(&next.redirects, out);
+            self.place_waiting();
             if self.operations.has_fresh() {
                 out.want_drained();
             }
@@ -194,9 +210,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
                 self.operations.on_split(configuration.shards(), out.now);
             }
             out.send(Outbound::Configuration(configuration));
-            for submission in std::mem::take(&mut self.unplaced) {
-                self.place(submission);
-            }
+            self.place_waiting();
             self.send(&self.operations.without_server(&self.routes), out);
         }
         self.follow_master(out);
@@ -217,9 +231,10 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
     fn on_patience(&mut self, out: &mut Out<Self>) {
         self.wakes_at = None;
         self.give_up(out.now, Refusal::NoQuorum, out);
+        self.place_waiting();
         let retries = self.operations.prepare_retries(&mut self.routes, out.now);
         self.send(&retries, out);
-        if !self.unplaced.is_empty() || self.operations.needs_configuration() {
+        if self.lacks_configuration() || self.operations.needs_configuration() {
             self.ask_next_master(out);
         }
         if !self.calls.is_empty() {

@@ -91,6 +91,8 @@ pub(crate) struct Operations<U> {
     pending: BTreeMap<u64, Box<Pending<U>>>,
     /// The sum of their costs.
     cost: usize,
+    /// How many of them are parts of operations on several shards.
+    parts: usize,
     /// The serials that were added in this turn. They are sent together.
     fresh: Vec<u64>,
     spanning: Spanning,
@@ -109,6 +111,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             messages_sent: 0,
             pending: BTreeMap::new(),
             cost: 0,
+            parts: 0,
             fresh: vec![],
             spanning: Spanning::default(),
             split: None,
@@ -122,6 +125,15 @@ impl<U: Clone + PartialEq> Operations<U> {
 
     pub(crate) fn len(&self) -> usize {
         self.pending.len()
+    }
+
+    /// Whether an operation is a read of many shards, and must wait until earlier ones have ended. Their parts would
+    /// otherwise leave no room for other operations.
+    pub(crate) fn postpones(&self, op: &Op, shards: u16) -> bool {
+        self.parts >= self.config.under_way_max / 2
+            && op.is_read()
+            && op.slots().next().is_some()
+            && spanning::only_shard(op, shards).1.is_none()
     }
 
     /// Adds an operation. The routes must know the number of shards.
@@ -209,6 +221,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             timeout: AdaptiveTimeout::default(),
         });
         self.cost += pending.cost();
+        self.parts += usize::from(first_part.is_some());
         pending.limit = self.limit();
         self.pending.insert(serial, pending);
         self.fresh.push(serial);
@@ -365,6 +378,7 @@ impl<U: Clone + PartialEq> Operations<U> {
     fn remove(&mut self, serial: u64) -> Option<Box<Pending<U>>> {
         let pending = self.pending.remove(&serial)?;
         self.cost -= pending.cost();
+        self.parts -= usize::from(pending.first_part.is_some());
         self.session.close(pending.scope, serial);
         Some(pending)
     }

@@ -514,7 +514,14 @@ impl Connection {
         };
         let protocol = self.session.protocol;
         let changes_users = matches!(&work, Work::Operate(op) if changes_users(op));
-        let items = if let Work::Operate(op) = &work { op.items() } else { 0 };
+        let items = match &work {
+            // A command on all keys runs once in each shard.
+            Work::Operate(op) if op.slots().any(|(first, last)| first < last) => {
+                op.items() + node.shards().map_or(0, usize::from)
+            }
+            Work::Operate(op) => op.items(),
+            _ => 0,
+        };
         let pending =
             Pending { responder, protocol, silent, footprint, changes_users, bytes, items, begun };
         self.held = Some((work, pending));

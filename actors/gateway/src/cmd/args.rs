@@ -1,14 +1,10 @@
 //! Access to a request's arguments, with validation.
 
 use bytes::Bytes;
-use quorate_kvserver::{KEY_BYTES_MAX, VALUE_BYTES_MAX, canonical_i64};
+use quorate_kvserver::{KEY_BYTES_MAX, OPERATION_BYTES_MAX, VALUE_BYTES_MAX, canonical_i64};
 
 use super::{Call, error};
 use crate::resp::Value;
-
-/// Maximum total size of one operation's keys and values. An operation is one command in the log,
-/// however many keys it has.
-pub(crate) const OP_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX;
 
 impl Call<'_> {
     /// The number of arguments, including the command name.
@@ -34,9 +30,9 @@ impl Call<'_> {
     /// Rejects an operation if a key, a value or their total is too long.
     pub(super) fn check_lengths(&self) -> Result<(), Value> {
         let total: usize = self.args.iter().skip(1).map(Bytes::len).sum();
-        if total > OP_BYTES_MAX {
+        if total > OPERATION_BYTES_MAX {
             return Err(Value::error(format!(
-                "ERR the keys and values of one command exceed {OP_BYTES_MAX} bytes together"
+                "ERR the keys and values of one command exceed {OPERATION_BYTES_MAX} bytes together"
             )));
         }
         if total <= KEY_BYTES_MAX {

@@ -180,6 +180,7 @@ impl ReplyQueue {
         self.operation_bytes += pending.bytes;
         self.operation_items += pending.items;
         self.answers.push_back(Answer::Pending(pending));
+        self.make_room();
         seq
     }
 
@@ -198,6 +199,7 @@ impl ReplyQueue {
         }
         self.local_bytes += bytes.len();
         self.answers.push_back(Answer::Encoded(bytes.freeze()));
+        self.make_room();
     }
 
     /// Returns the pending request with this sequence number.
@@ -225,9 +227,24 @@ impl ReplyQueue {
         };
     }
 
+    /// Lets a client that only writes go on.
+    fn make_room(&mut self) {
+        if self.output_bytes_max > OUTPUT_BYTES_MAX {
+            self.flush();
+        }
+    }
+
+    /// Whether a further reply may be encoded. Until then it shares its values with the store. So the
+    /// output exceeds its usual limit only to make room for further requests.
+    fn may_encode(&self) -> bool {
+        let is_full = self.answers.len() >= OUTSTANDING_MAX || self.local_bytes >= LOCAL_BYTES_MAX;
+        self.output.len() < self.output_bytes_max
+            && (self.output.len() < OUTPUT_BYTES_MAX || is_full)
+    }
+
     /// Moves completed replies from the front of the queue to the output, up to the output limit.
     pub(super) fn flush(&mut self) {
-        while self.output.len() < self.output_bytes_max {
+        while self.may_encode() {
             let is_answer = !matches!(self.answers.front(), Some(Answer::Pushed(_)));
             match self.answers.front() {
                 None | Some(Answer::Pending(_)) => break,

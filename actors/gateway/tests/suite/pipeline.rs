@@ -210,6 +210,18 @@ fn large_answers_are_encoded_only_as_they_are_read() {
 }
 
 #[test]
+fn a_client_that_only_writes_gets_no_more_encoded_than_its_requests_need() {
+    let mut c = connection();
+    c.allow_output(16 * OUTPUT_BYTES_MAX);
+    let value = bytes::Bytes::from(vec![b'v'; 1 << 20]);
+    for Submission { seq, .. } in send(&mut c, &["GET a"; 200]) {
+        c.complete(seq, Outcome::Done(Reply::Redis(Value::Bulk(value.clone()))));
+    }
+    assert!(c.output_bytes() <= OUTPUT_BYTES_MAX + (2 << 20) && c.wants_input());
+    assert_eq!(send(&mut c, &["GET a"; 900]).len(), 900, "it may go on writing");
+}
+
+#[test]
 fn an_end_waits_for_what_is_under_way() {
     let mut c = connection();
     send(&mut c, &["INCR a", "QUIT", "INCR b"]);

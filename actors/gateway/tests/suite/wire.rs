@@ -491,8 +491,10 @@ fn what_is_too_long_is_refused_by_name() {
     }
 
     let half = &longest[..VALUE_BYTES_MAX / 2 + KEY_BYTES_MAX];
-    let error = b"-ERR the keys and values of one command exceed 16842752 bytes together\r\n";
-    assert_eq!(server.send(&request(&[b"MSET", &b"a"[..], half, b"b", half])), error);
+    assert_eq!(server.send(&request(&[b"MSET", &b"a"[..], half, b"b", half])), b"+OK\r\n");
+    let most = &longest[KEY_BYTES_MAX..];
+    let error = b"-ERR the keys and values of one command exceed 66060288 bytes together\r\n";
+    assert_eq!(server.send(&request(&[b"SADD", &b"a"[..], most, most, most, most])), error);
     let error = b"-ERR the values exceed 67043328 bytes together: ask for fewer keys\r\n";
     assert_eq!(server.send(&request(&[b"MGET", &b"k"[..], b"k", b"k", b"k", b"k"])), error);
 }
