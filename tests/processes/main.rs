@@ -17,6 +17,7 @@ mod diskv;
 mod diskv_shards;
 mod doctor;
 mod encryption;
+mod events;
 mod groups;
 mod growth;
 mod healing;

@@ -83,6 +83,9 @@ pub struct RsmCore<M: StateMachine, A> {
     timers: BTreeSet<Timer>,
     counts: Counts,
     tracks_changes: bool,
+    /// The entries before this one were chosen before the replica began to follow its leader. Their
+    /// changes are old, so the listener gets none of them. The first read barrier tells the index.
+    live_from: Option<Index>,
     is_stopped: bool,
     /// Whether this node's journal is short of disk space.
     is_full: bool,
@@ -107,6 +110,7 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
             timers: BTreeSet::new(),
             counts: Counts::default(),
             tracks_changes: false,
+            live_from: None,
             is_stopped: false,
             is_full: false,
         }
@@ -336,6 +340,7 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
             Event::Offered { id, at: None } => self.give_up_offer(id, &Outcome::NotPlaced, out),
             Event::Dropped { id } => self.give_up_offer(id, &Outcome::Displaced, out),
             Event::Barrier { id, from } if id.life == self.own.in_flight().epoch() => {
+                self.live_from.get_or_insert(from);
                 self.reads.on_barrier(id.seq, from);
                 self.answer_reads(false, out);
             }
@@ -345,6 +350,9 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
             }
             Event::Role { leader } => {
                 self.leader = leader;
+                if leader.is_some() {
+                    self.find_live_entries(out);
+                }
                 self.time.on_leader();
                 self.keep_time(out);
                 out.send(Outbound::Outbox(Outbox {
@@ -366,7 +374,7 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
     }
 
     fn on_chosen(&mut self, entries: Vec<Chosen>, position: Position, out: &mut Out<Self>) {
-        let mut bytes = 0;
+        let (mut bytes, mut has_missed) = (0, false);
         for Chosen { index, proposal } in entries {
             // RSM-1. Later entries belong to the subscription before a restart. They will come again.
             if index != self.next() && !(index > self.next() && is_planted(Bug::GapApplied)) {
@@ -378,10 +386,16 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 Some(proposal) => self.apply(index, &proposal, out),
                 None => self.replica.pass(index),
             }
+            if self.tracks_changes && self.live_from.is_none_or(|from| index < from) {
+                has_missed |= self.replica.machine_mut().take_changes().is_some();
+            }
         }
         out.send(Outbound::LogBytes(bytes));
         if position.index.next() == self.next() {
             self.position = position;
+        }
+        if has_missed {
+            out.send(Outbound::Changes(Changed(None)));
         }
         if self.tracks_changes
             && let Some(changes) = self.replica.machine_mut().take_changes()
@@ -579,6 +593,18 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
         self.replica.machine_mut().note_changes(is_wanted);
         if !std::mem::replace(&mut self.tracks_changes, is_wanted) && is_wanted {
             out.send(Outbound::Changes(Changed(None)));
+        }
+        // The node repeats its request, so this also replaces a barrier that was lost.
+        if is_wanted {
+            self.find_live_entries(out);
+        }
+    }
+
+    /// Asks for a read barrier, unless one has come or is pending.
+    fn find_live_entries(&mut self, out: &mut Out<Self>) {
+        if self.live_from.is_none() && self.reads.last_pending_barrier().is_none() {
+            let id = self.own.in_flight().id(self.reads.unused_barrier());
+            out.send(Outbound::Engine(ToEngine::ReadBarrier { id }));
         }
     }
 

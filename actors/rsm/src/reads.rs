@@ -87,6 +87,12 @@ impl<M: StateMachine, A> WaitingReads<M, A> {
         Some(self.last_barrier)
     }
 
+    /// Numbers a barrier that no read waits for.
+    pub(crate) fn unused_barrier(&mut self) -> u64 {
+        self.last_barrier += 1;
+        self.last_barrier
+    }
+
     /// The latest pending barrier.
     pub(crate) fn last_pending_barrier(&self) -> Option<u64> {
         self.by_barrier.last_key_value().map(|(seq, _)| *seq)

@@ -58,7 +58,7 @@ pub enum Message<M: StateMachine> {
         reply: Sender<FeatureLevel>,
     },
     /// From the node: sets or removes the change listener. The node must resend it periodically,
-    /// because a replica loses it on restart.
+    /// because a replica loses it on restart. A replica reports no changes while it replays its log.
     Listen(Option<Sender<Changed>>),
     /// From the node: it is stopping, so answer all waiters.
     Stop,
