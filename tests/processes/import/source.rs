@@ -27,7 +27,9 @@ fn follow(replica: &Redis, master: &Redis) {
 }
 
 fn await_info(redis: &Redis, text: &str) {
-    wait_until(text, || call::<String>(&mut redis.connect(), "INFO").contains(text).then_some(()));
+    // A Sentinel closes all connections of the replica that it promotes.
+    let info = || command("INFO").query::<String>(&mut redis.connect()).ok();
+    wait_until(text, || info().filter(|info| info.contains(text)));
 }
 
 /// Starts a Sentinel with a password, and waits until it could promote the replica.
