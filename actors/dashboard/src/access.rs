@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use actix_web::{
     dev::ServiceRequest,
-    http::{StatusCode, header},
+    http::{StatusCode, Version, header},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 
@@ -12,6 +12,18 @@ use crate::answer::Refusal;
 
 /// The health check paths. They reveal only whether the node is serving.
 const HEALTH: [&str; 2] = ["/readyz", "/healthz"];
+
+/// A reverse proxy adds at least one of these headers.
+const FORWARDING: [&str; 6] =
+    ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"];
+
+/// Whether the caller is on this machine. A reverse proxy on this machine calls for others.
+fn is_local(request: &ServiceRequest) -> bool {
+    // Without settings, nginx adds no header, but it speaks HTTP/1.0.
+    let is_forwarded = request.version() < Version::HTTP_11
+        || FORWARDING.iter().any(|name| request.headers().contains_key(*name));
+    !is_forwarded && request.peer_addr().is_none_or(|peer| peer.ip().to_canonical().is_loopback())
+}
 
 /// Whether `host` is an accepted name of this node. Any site can point its own name at this address
 /// (DNS rebinding), and the browser then treats its pages as same-origin.
@@ -61,9 +73,8 @@ pub(crate) fn check(
             ),
         ));
     }
-    let is_here = request.peer_addr().is_none_or(|peer| peer.ip().to_canonical().is_loopback());
     match token {
-        Some(token) if !is_here && !is_health => {
+        Some(token) if !is_local(request) && !is_health => {
             let shown = text(header::AUTHORIZATION).unwrap_or_default();
             has_token(token, shown).then_some(()).ok_or_else(|| {
                 Refusal::new(
@@ -111,6 +122,20 @@ mod tests {
                     checked.map_or_else(|refusal| refusal.status_code(), |()| StatusCode::OK);
                 assert_eq!(found, status, "{from} asks for {path} and shows {shown:?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_request_through_a_local_proxy_needs_the_token() {
+        let local = || TestRequest::with_uri("/debug/backup").peer_addr(([127, 0, 0, 1], 1).into());
+        let passes =
+            |request: TestRequest| check(&request.to_srv_request(), &[], Some("secret")).is_ok();
+        assert!(passes(local()));
+        assert!(!passes(local().version(Version::HTTP_10)));
+        for name in ["X-Forwarded-For", "Forwarded", "X-Real-IP", "Via"] {
+            let forwarded = || local().insert_header((name, "127.0.0.1"));
+            assert!(!passes(forwarded()), "{name}");
+            assert!(passes(forwarded().insert_header((header::AUTHORIZATION, "Bearer secret"))));
         }
     }
 

@@ -47,7 +47,7 @@
 //! DASHBOARD-6. A request with a foreign host name reaches only the monitoring routes. So a web
 //!     page whose name resolves to this node reads nothing.
 //! DASHBOARD-7. If a token is set ([`Sources::token`]), a remote request without it learns only
-//!     whether the node is serving.
+//!     whether the node is serving. A request that shows the marks of a proxy counts as remote.
 //! DASHBOARD-8. Monitors contact each other only to answer a query, and do not keep asking an
 //!     unresponsive node. They never contact an older version that has no monitor. The same holds
 //!     for the queries of `/debug/v1`.

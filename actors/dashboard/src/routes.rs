@@ -519,13 +519,17 @@ pub(crate) fn own_page(request: &HttpRequest) -> Result<(), Refusal> {
     let origin = text(header::ORIGIN).map(|origin| {
         origin.strip_prefix("http://").or(origin.strip_prefix("https://")).unwrap_or(origin)
     });
-    match origin {
-        Some(origin) if text(header::HOST) != Some(origin) => Err(Refusal::new(
+    // A browser sends no origin for an image or a link, but it says where the request comes from.
+    let site = text(header::HeaderName::from_static("sec-fetch-site"));
+    if origin.is_some_and(|origin| text(header::HOST) != Some(origin))
+        || site.is_some_and(|site| !["same-origin", "none"].contains(&site))
+    {
+        return Err(Refusal::new(
             StatusCode::FORBIDDEN,
             "requests from another site are not allowed; use this node's own page, or curl",
-        )),
-        _ => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -37,6 +37,8 @@ pub(crate) fn headers() -> DefaultHeaders {
     DefaultHeaders::new()
         .add(("Cache-Control", "no-store"))
         .add(("Content-Security-Policy", "default-src 'self'; frame-ancestors 'none'"))
+        // Otherwise nginx holds back the trace, and copies a backup to its disk.
+        .add(("X-Accel-Buffering", "no"))
         .add(("X-Content-Type-Options", "nosniff"))
 }
 

@@ -548,6 +548,27 @@ fn a_backup_is_streamed_whole_and_says_what_it_is_of() {
 }
 
 #[test]
+fn an_image_on_another_site_starts_no_backup_and_no_trace() {
+    let scene = scene(false);
+    for path in ["/debug/backup?group=1", "/debug/v1/trace"] {
+        for (site, status) in
+            [("cross-site", 403), ("same-site", 403), ("same-origin", 200), ("none", 200)]
+        {
+            let answer = scene.ask("HEAD", path, &format!("Sec-Fetch-Site: {site}\r\n"), "");
+            assert_eq!(answer.status, status, "{path} from {site}");
+        }
+    }
+}
+
+#[test]
+fn proxies_are_told_not_to_buffer_the_trace() {
+    let scene = scene(false);
+    let request = b"HEAD /debug/v1/trace HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+    let head = String::from_utf8_lossy(&raw(scene.http.address(), request)).to_lowercase();
+    assert!(head.contains("x-accel-buffering: no"), "{head}");
+}
+
+#[test]
 fn only_so_many_backups_are_under_way_and_one_that_nobody_reads_ends_with_its_connection() {
     use std::io::Write;
     let scene = scene(false);
