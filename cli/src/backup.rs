@@ -12,6 +12,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use clap::Args as ClapArgs;
+use quorate_dashboard::GroupStatus;
 use quorate_kvserver::HashSlot;
 use quorate_kvserver::backup::plan::{NoPlan, Plan, plan};
 use quorate_kvserver::backup::{Block, Decoder, Encoder, End, Heading};
@@ -24,7 +25,7 @@ use crate::output::{say, thousands};
 use crate::progress::Progress;
 use rand::{TryRngCore, rngs::OsRng};
 
-use crate::{clock, discovery, http, status};
+use crate::{clock, discovery, http, overview, status};
 
 /// The delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -49,8 +50,7 @@ pub(crate) struct Args {
 /// The running store to read.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Nodes {
-    /// Debug URLs of the nodes; a sharded store needs all of them [default: the `quorate local`
-    /// cluster on port 7001]
+    /// Debug URLs of one or more nodes [default: the `quorate local` cluster on port 7001]
     #[arg(long, value_name = "URL", value_delimiter = ',', num_args = 1..)]
     debug: Vec<String>,
     /// Query all nodes of the `quorate local` cluster in this directory
@@ -181,39 +181,89 @@ enum AttemptError {
     Final(Failure),
 }
 
-fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
-    let mut replicas: BTreeMap<u32, Vec<&String>> = BTreeMap::new();
-    let mut silent = vec![];
-    for url in urls {
-        match status::ask(url) {
-            // The shardmaster's group has no keys.
-            Ok(status) => {
-                for group in status.groups.iter().filter(|group| group.group != 0) {
-                    replicas.entry(group.group).or_default().push(url);
+/// The way to a replica: a debug URL, and the replica's node if that URL only relays.
+type Route<'a> = (&'a String, Option<u32>);
+
+/// The replicas that can be reached.
+#[derive(Default)]
+struct Replicas<'a> {
+    /// Each group's routes, the direct ones first.
+    routes: BTreeMap<u32, Vec<Route<'a>>>,
+    /// A group that serves shards.
+    serving: Option<u32>,
+    /// The errors of the URLs that do not answer.
+    silent: Vec<String>,
+    /// The errors of the other nodes that do not answer.
+    absent: Vec<String>,
+}
+
+impl<'a> Replicas<'a> {
+    fn find(urls: &'a [String]) -> Replicas<'a> {
+        let (mut replicas, mut named, mut relay) = (Replicas::default(), vec![], None);
+        for url in urls {
+            match status::ask(url) {
+                Ok(status) => {
+                    replicas.add(&status.groups, (url, None));
+                    named.push(status.node);
+                    relay = relay.or(status.is_divided().then_some(url));
                 }
+                Err(error) => replicas.silent.push(error),
             }
-            Err(error) => silent.push(error),
+        }
+        let Some(url) = relay else { return replicas };
+        let nodes = overview::replicas(url).map_err(|error| replicas.absent.push(error));
+        for (node, groups) in nodes.into_iter().flatten().filter(|(node, _)| !named.contains(node))
+        {
+            match groups {
+                Ok(groups) => replicas.add(&groups, (url, Some(node))),
+                Err(error) => replicas.absent.push(error),
+            }
+        }
+        replicas
+    }
+
+    fn add(&mut self, groups: &[GroupStatus], route: Route<'a>) {
+        // The shardmaster's group has no keys.
+        for group in groups.iter().filter(|group| group.group != 0) {
+            self.routes.entry(group.group).or_default().push(route);
+            let serves = group.shards.as_ref().is_some_and(|shards| shards.serving > 0);
+            self.serving = self.serving.or(serves.then_some(group.group));
         }
     }
-    if replicas.is_empty() {
+}
+
+fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
+    let Replicas { mut routes, serving, mut silent, absent } = Replicas::find(urls);
+    if routes.is_empty() {
+        silent.extend(absent);
         let text = format!("{}; specify the nodes with --debug or --dir", silent.join("; "));
         return Err(AttemptError::Transient(Failure::new(Kind::Unreachable, text)));
     }
-    // All groups capture their state at one moment, the cut. Older versions ignore it. So open the
-    // streams concurrently, and fewer shards move between their captures.
+    // All groups capture their state at one moment, the cut.
     let cut = OsRng.try_next_u64().map_err(|error| {
         AttemptError::Final(Failure::new(Kind::Refused, format!("no random number: {error}")))
     })?;
-    let opened: Vec<(u32, Result<GroupStream, String>)> = std::thread::scope(|scope| {
-        let asked: Vec<_> = replicas
+    // One group makes the cut for all. If each tried, they would compete for the locks of all keys.
+    let mut opened = vec![];
+    if let Some((group, routes)) = serving.and_then(|group| routes.remove_entry(&group)) {
+        let first = open(group, cut, &routes).map_err(|error| {
+            let text = [&[format!("g{group}: {error}")], &absent[..]].concat().join("; ");
+            AttemptError::Transient(Failure::new(Kind::Refused, text))
+        })?;
+        opened.push((group, Ok(first)));
+    }
+    // Older versions ignore the cut. So open the others concurrently, and fewer shards move between
+    // their captures.
+    std::thread::scope(|scope| {
+        let asked: Vec<_> = routes
             .iter()
-            .map(|(group, urls)| (*group, scope.spawn(move || open(*group, cut, urls))))
+            .map(|(group, routes)| (*group, scope.spawn(move || open(*group, cut, routes))))
             .collect();
-        let joined = asked.into_iter().map(|(group, thread)| {
+        opened.extend(asked.into_iter().map(|(group, thread)| {
             (group, thread.join().unwrap_or_else(|_| Err("the request failed".into())))
-        });
-        joined.collect()
+        }));
     });
+    opened.sort_by_key(|(group, _)| *group);
     let (mut streams, mut failures) = (vec![], vec![]);
     for (group, opened) in opened {
         match opened {
@@ -225,6 +275,7 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
     match plan(&headings) {
         Ok(plan) => Ok((plan, streams)),
         Err(why) => {
+            failures.extend(absent);
             let is_passing = why.passes() || !failures.is_empty() || why == NoPlan::Nothing;
             failures.extend(silent);
             failures.push(why.to_string());
@@ -239,10 +290,11 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
 }
 
 /// Opens a group's stream on the first node that provides it.
-fn open(group: u32, cut: u64, urls: &[&String]) -> Result<GroupStream, String> {
+fn open(group: u32, cut: u64, routes: &[Route<'_>]) -> Result<GroupStream, String> {
     let mut failures = vec![];
-    for url in urls {
-        let opened = http::stream(url, &format!("/debug/backup?group={group}&cut={cut}"));
+    for (url, node) in routes {
+        let node = node.map(|node| format!("&node={node}")).unwrap_or_default();
+        let opened = http::stream(url, &format!("/debug/backup?group={group}&cut={cut}{node}"));
         let begun = opened.and_then(|stream| {
             Decoder::begin(stream).map_err(|error| format!("the stream from {url}: {error}"))
         });

@@ -9,6 +9,7 @@ mod directory;
 mod finding;
 mod machine;
 mod others;
+mod reports;
 mod running;
 mod settings;
 
@@ -21,6 +22,7 @@ use quorate_node::config::{NodeConfig, Peer};
 use self::finding::{Section, show, to_json};
 use self::running::NodeState;
 use crate::exit::{Done, Failure, Kind};
+use crate::local::ports::reached;
 use crate::{discovery, encryption, output};
 
 /// What the exit codes mean, for --help.
@@ -67,6 +69,7 @@ struct Targets {
 fn examine(named: Option<&Path>) -> Result<Vec<Section>, Failure> {
     let Targets { files, mut nodes } = find(named)?;
     let (mut sections, mut process, mut own) = (vec![], None, None);
+    let mut reports = vec![];
     for file in &files {
         let config = match NodeConfig::read(file) {
             Ok(config) => config,
@@ -83,13 +86,16 @@ fn examine(named: Option<&Path>) -> Result<Vec<Section>, Failure> {
         let node = running::gather(&config);
         process = process.or(node.process);
         sections.push(examine_node(file, &config, &node));
+        if node.is_up && reports.is_empty() {
+            reports = reports::gather(&format!("http://{}", reached(config.listen_debug)));
+        }
         if nodes.is_empty() {
             (own, nodes) = (Some(config.node), config.nodes);
         }
     }
     sections.push(Section::new("this machine", None, machine::examine(process)));
     if !nodes.is_empty() {
-        sections.push(Section::new("the cluster", None, others::examine(own, &nodes)));
+        sections.push(Section::new("the cluster", None, others::examine(own, &nodes, &reports)));
     }
     Ok(sections)
 }

@@ -31,6 +31,7 @@ mod members;
 mod new_file;
 mod node;
 mod output;
+mod overview;
 mod packaged;
 mod password;
 mod pipe;

@@ -296,8 +296,8 @@ pub(crate) fn is_member(client: &str, node: u32) -> bool {
     groups.is_some_and(|groups| !groups.is_empty() && groups.iter().all(votes))
 }
 
-/// Queries each member for its applied index.
-fn look(groups: &mut [Group]) {
+/// Queries each member for its applied index, and adds the groups that only others have.
+fn look(groups: &mut Vec<Group>) {
     let mut clients: Vec<String> = groups
         .iter()
         .flat_map(|group| &group.members)
@@ -316,6 +316,10 @@ fn look(groups: &mut [Group]) {
     let threads: Vec<_> = threads.collect();
     let reported = threads.into_iter().filter_map(|thread| thread.join().ok().flatten()).flatten();
     for reported in reported.collect::<Vec<Group>>() {
+        if groups.iter().all(|group| group.group != reported.group) {
+            groups.push(reported.clone());
+            groups.sort_by_key(|group| group.group);
+        }
         let known = groups.iter_mut().filter(|group| group.group == reported.group);
         for member in known.flat_map(|group| &mut group.members) {
             if member.number == reported.node {
@@ -325,7 +329,7 @@ fn look(groups: &mut [Group]) {
     }
 }
 
-/// Fetches the groups from a node, with each member's progress.
+/// Fetches all groups of the store through a node, with each member's progress.
 ///
 /// # Errors
 /// The request failed, or the reply is malformed.

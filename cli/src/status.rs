@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args as ClapArgs;
 use quorate_client::Value;
-use quorate_dashboard::GroupStatus;
+use quorate_dashboard::{GroupStatus, NodeStatus};
 use quorate_node::config::NodeConfig;
 use quorate_protocol::FeatureLevel;
 use serde::Deserialize;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use crate::exit::{Done, Failure, Kind};
 use crate::remote::Client;
-use crate::{clock, discovery, http, output};
+use crate::{clock, discovery, http, output, overview};
 
 /// How long a node may take to answer PING.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -24,7 +24,8 @@ const NOTICED: Duration = Duration::from_secs(1);
 /// `quorate status`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// Debug URLs of the nodes [default: the `quorate local` cluster on port 7001]
+    /// Debug URLs of the nodes; in a divided store, one answers for all [default: the `quorate local`
+    /// cluster on port 7001]
     #[arg(long, value_name = "URL", value_delimiter = ',', num_args = 1..)]
     debug: Vec<String>,
     /// Client addresses to ping
@@ -64,6 +65,30 @@ pub(crate) struct Status {
     pub(crate) groups: Vec<GroupStatus>,
 }
 
+impl Status {
+    /// Whether the store has a shardmaster, so that a node holds only a part of it.
+    pub(crate) fn is_divided(&self) -> bool {
+        self.groups.iter().any(|group| group.group == 0 || group.shards.is_some())
+    }
+
+    fn of(node: u32, groups: Vec<GroupStatus>) -> Status {
+        let NodeStatus { whole, groups } = NodeStatus::of(groups);
+        Status {
+            node,
+            cluster: None,
+            leader: whole.leader,
+            applied: whole.applied,
+            checkpointed: whole.checkpointed,
+            commands: whole.commands,
+            waiting: whole.waiting,
+            ready: whole.ready,
+            full: whole.full,
+            feature_level: whole.feature_level,
+            groups,
+        }
+    }
+}
+
 /// One node in the status table.
 struct Row {
     /// The queried address.
@@ -92,7 +117,8 @@ pub(crate) fn run(args: Args) -> Done {
         let answer = ping(&address).map(|()| None);
         Row { address, answer, serves: false }
     });
-    let mut rows: Vec<Row> = by_debug.chain(by_resp).collect();
+    let mut rows: Vec<Row> = by_debug.collect();
+    rows.extend(unnamed(&rows).into_iter().chain(by_resp));
     ask_whether_they_serve(&mut rows);
     let text = if json {
         let nodes: Vec<Json> = rows.iter().map(|row| row.to_json(&rows)).collect();
@@ -107,6 +133,27 @@ pub(crate) fn run(args: Args) -> Done {
         return Err(if json { failure.silent() } else { failure });
     }
     Ok(())
+}
+
+/// Returns the other nodes of a divided store, as a named one reaches them.
+fn unnamed(rows: &[Row]) -> Vec<Row> {
+    let named = || rows.iter().filter_map(|row| Some((row, row.answer.as_ref().ok()?.as_ref()?)));
+    let Some((via, _)) = named().find(|(_, status)| status.is_divided()) else { return vec![] };
+    let mut nodes = match overview::replicas(&via.address) {
+        Ok(nodes) if nodes.len() > rows.len() => nodes,
+        Ok(_) => return vec![],
+        Err(error) => {
+            let address = format!("the others via {}", via.address);
+            return vec![Row { address, answer: Err(error), serves: false }];
+        }
+    };
+    nodes.retain(|(node, _)| named().all(|(_, status)| status.node != *node));
+    let row = |(node, groups): overview::NodeReplicas| Row {
+        address: format!("n{node} via {}", via.address),
+        answer: groups.map(|groups| Some(Status::of(node, groups))),
+        serves: false,
+    };
+    nodes.into_iter().map(row).collect()
 }
 
 /// Asks the reachable nodes whether they are ready, since the others may be unreachable only from

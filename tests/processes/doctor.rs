@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 use crate::common::{Cluster, quorate, run, wait_until};
 
 /// Runs the doctor on a node. Returns its exit code and findings.
-fn examine(cluster: &Cluster, i: usize) -> (Option<i32>, Vec<Json>) {
+pub(crate) fn examine(cluster: &Cluster, i: usize) -> (Option<i32>, Vec<Json>) {
     let mut doctor = quorate();
     doctor.args(["doctor", "--json", "--config"]).arg(cluster.config_file(i));
     let (code, out, err) = run(&mut doctor);
@@ -18,7 +18,7 @@ fn examine(cluster: &Cluster, i: usize) -> (Option<i32>, Vec<Json>) {
 }
 
 /// Returns the failed checks, each as `about: text`.
-fn wrong(findings: &[Json]) -> Vec<String> {
+pub(crate) fn wrong(findings: &[Json]) -> Vec<String> {
     let wrong = findings.iter().filter(|finding| finding["state"] == "wrong");
     let shown = wrong.map(|finding| {
         assert!(finding["advice"].is_string(), "it says what to do: {finding}");

@@ -48,3 +48,4 @@ mod strangers;
 mod streams;
 mod users;
 mod waiting;
+mod whole_store;

@@ -22,7 +22,6 @@ use std::{
 };
 
 use actix_web::{
-    HttpResponse,
     body::{BodySize, MessageBody},
     http::StatusCode,
 };
@@ -39,7 +38,7 @@ pub const BACKUP_STALL: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent backups on a node. Each covers one group.
 pub const BACKUPS_MAX: usize = 32;
 /// Timeout for the read that starts a backup.
-const CAPTURE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const CAPTURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) const CONTENT_TYPE: &str = "application/octet-stream";
 
@@ -99,13 +98,13 @@ impl Backups {
     }
 
     /// Starts a backup of `group`.
-    pub(crate) async fn begin(
+    pub(crate) async fn open(
         &self,
         of: &BackupOf,
         (group, cut): (u32, Option<u64>),
         version: &str,
         me: Name,
-    ) -> Result<HttpResponse, Refusal> {
+    ) -> Result<Body, Refusal> {
         let unready = |text: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text);
         let full = || {
             unready(format!(
@@ -135,8 +134,7 @@ impl Backups {
             steps: AtomicU64::new(0),
         });
         actix_web::rt::spawn(watch(Arc::downgrade(&shared)));
-        let body = Body { shared, _permit: permit };
-        Ok(HttpResponse::Ok().content_type(CONTENT_TYPE).body(body))
+        Ok(Body { shared, _permit: permit })
     }
 }
 
@@ -193,14 +191,26 @@ async fn watch(of: std::sync::Weak<Shared>) {
 }
 
 /// The stream as a response body.
-struct Body {
+pub(crate) struct Body {
     shared: Arc<Shared>,
     _permit: Permit,
 }
 
+impl Body {
+    /// Encodes the next block; `None` after the last.
+    pub(crate) fn next_block(&self) -> Option<io::Result<Bytes>> {
+        let mut stream = self.shared.stream();
+        self.shared.steps.fetch_add(1, Ordering::Relaxed);
+        match stream.as_mut() {
+            Some(blocks) => blocks.next().map(Ok),
+            None => Some(Err(io::Error::other(StallError))),
+        }
+    }
+}
+
 /// The reader was too slow.
 #[derive(Debug)]
-struct StallError;
+pub(crate) struct StallError;
 
 impl fmt::Display for StallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -221,12 +231,7 @@ impl MessageBody for Body {
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Bytes, io::Error>>> {
-        let mut stream = self.shared.stream();
-        self.shared.steps.fetch_add(1, Ordering::Relaxed);
-        match stream.as_mut() {
-            Some(blocks) => Poll::Ready(blocks.next().map(Ok)),
-            None => Poll::Ready(Some(Err(io::Error::other(StallError)))),
-        }
+        Poll::Ready(self.next_block())
     }
 }
 

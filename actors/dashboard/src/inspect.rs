@@ -12,6 +12,7 @@ mod cache;
 mod exchange;
 mod faults;
 mod local;
+mod relay;
 mod routes;
 mod stream;
 mod trace_log;
@@ -20,7 +21,8 @@ mod views;
 pub use exchange::Exchange;
 pub use faults::Kill;
 pub use local::STUCK_AFTER;
-pub(crate) use routes::{ENDPOINTS, configure};
+pub(crate) use relay::relay;
+pub(crate) use routes::{ENDPOINTS, configure, member};
 pub use stream::{RATE_MAX, STREAMS_MAX};
 pub use views::{
     ActorMailbox, Answers, KindTimes, LinkState, LinkView, LogWindow, Mailboxes, NodeAnswer,
@@ -39,6 +41,7 @@ pub(crate) struct Inspector {
     cache: Cache,
     trace: Mutex<TraceLog>,
     streams: Arc<Semaphore>,
+    relayed: Mutex<relay::Sources>,
 }
 
 impl Inspector {
@@ -48,6 +51,7 @@ impl Inspector {
             cache: Cache::default(),
             trace: Mutex::new(trace),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            relayed: Mutex::default(),
         }
     }
 }

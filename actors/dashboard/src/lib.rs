@@ -13,7 +13,7 @@
 //!   GET  /debug/status                       replica status
 //!   GET  /debug/faults                       the faults set on this node's links
 //!   POST /debug/checkpoint                   take a checkpoint; GET: the index of the last one
-//!   GET  /debug/backup?group=&cut=           a point-in-time backup of a group
+//!   GET  /debug/backup?group=&cut=&node=     a point-in-time backup of a group, from any node
 //!   POST /debug/faults                       set link faults             (only with faults on)
 //!   GET  /debug/disk                         whether a full disk is simulated
 //!   POST /debug/disk?full=true               simulate it; false: stop    (only with faults on)
@@ -28,8 +28,8 @@
 //!
 //! # When a node is ready
 //! `/readyz` returns 200 when the rsm responds, has recovered its state, is connected to a majority
-//! of its group, and either knows a leader or has no pending request. Without the last clause a
-//! Paxos group would never be ready before its first command: an idle group holds no election.
+//! of every group that has keys, and either knows a leader or has no pending request. Without the last
+//! clause a Paxos group would never be ready before its first command: an idle group holds no election.
 //!
 //! # What always holds
 //! DASHBOARD-1. A GET has no side effects. It reads counters, asks for a status, or inspects
@@ -70,6 +70,7 @@ mod messages;
 mod metrics;
 mod monitor;
 mod page;
+mod readiness;
 mod replay;
 mod routes;
 mod server;

@@ -29,7 +29,7 @@ use crate::{
     inspect::{self, Inspector},
     messages::NodeView,
     metrics::{self, Scrape},
-    page,
+    page, readiness,
     sources::{
         BODY_BYTES_MAX, BODY_TIMEOUT, HEADERS_BYTES_MAX, LOOK_TIMEOUT, STATUS_TIMEOUT, Sources,
         TARGET_BYTES_MAX,
@@ -69,7 +69,7 @@ pub(crate) struct AppState {
     pub(crate) inspector: Inspector,
     looker: Asker<Vec<NodeView>>,
     placement: Asker<serde_json::Value>,
-    backups: Backups,
+    pub(crate) backups: Backups,
     /// A copy of the faults set last, because the cluster actor cannot be queried.
     faults: Mutex<Faults>,
 }
@@ -235,8 +235,15 @@ async fn backup(request: HttpRequest, state: SharedState) -> Answer {
     let group = group.map_err(|_| bad("the group must be a number; write ?group=1".into()))?;
     let cut = query.get("cut").map(|cut| cut.parse()).transpose();
     let cut = cut.map_err(|_| bad("the cut must be a number; write &cut=42".into()))?;
+    let source = query.get("node").map(|node| node.trim_start_matches('n').parse()).transpose();
+    let source = source.map_err(|_| bad("the node must be a number; write &node=4".into()))?;
     let me = Name::of_node(state.sources.node.id(), Role::Outside);
-    state.backups.begin(&state.sources.backup, (group, cut), &state.sources.version, me).await
+    if let Some(source) = source.map(NodeId).filter(|source| *source != me.node) {
+        return inspect::relay(&state, inspect::member(source, &state)?, group, cut).await;
+    }
+    let body =
+        state.backups.open(&state.sources.backup, (group, cut), &state.sources.version, me).await?;
+    Ok(HttpResponse::Ok().content_type(backup::CONTENT_TYPE).body(body))
 }
 
 async fn crash(request: HttpRequest, state: SharedState) -> Answer {
@@ -390,33 +397,17 @@ async fn healthz(state: SharedState) -> HttpResponse {
 }
 
 async fn readyz(state: SharedState) -> Answer {
-    let status = state.status().await?;
-    let unready = |text: &str| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text);
-    if status.groups.iter().flat_map(|group| &group.members).any(|members| !members.majority) {
-        return Err(unready(
-            "no majority of the members can be reached, so no commands are served: start the nodes that are down",
-        ));
-    }
-    let status = status.whole;
-    readiness(&status).map_err(unready)?;
-    Ok(json(json!({ "ready": true, "node": state.sources.node.id(), "leader": status.leader })))
-}
-
-/// See the crate's documentation: when a node is ready.
-fn readiness(status: &Status) -> Result<(), &'static str> {
-    if !status.ready {
-        return Err(
-            "the state has not been recovered yet; wait, and see /debug/actors for the actor that \
-                    works on it",
-        );
-    }
-    if status.leader.is_none() && status.waiting > 0 {
-        return Err(
-            "commands wait and no leader is known: a majority of the nodes must be up and \
-                    reach each other; ask them for /healthz, and see /debug/faults for cut links",
-        );
-    }
-    Ok(())
+    let (status, placement) = tokio::join!(state.status(), state.placement.ask());
+    let (status, me) = (status?, state.sources.node.id());
+    // An undivided store has no placement, and a node serves without its placement actor.
+    let placement = placement.ok().and_then(|json| serde_json::from_value(json).ok());
+    let links = state.sources.cluster.as_ref().map(ClusterHandle::counters);
+    let reaches = |node| {
+        node == me || links.as_ref().is_some_and(|links| links.of(node).protocol().is_some())
+    };
+    readiness::check(&status, &placement.unwrap_or_default(), reaches)
+        .map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why))?;
+    Ok(json(json!({ "ready": true, "node": me, "leader": status.whole.leader })))
 }
 
 pub(crate) fn wrong_method(request: &HttpRequest) -> Refusal {
@@ -530,24 +521,4 @@ pub(crate) fn own_page(request: &HttpRequest) -> Result<(), Refusal> {
         ));
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_is_ready_when_recovered_and_led_or_idle() {
-        for (ready, leader, waiting, expected) in [
-            (false, None, 0, false),
-            (false, Some(2), 0, false),
-            (true, None, 0, true),
-            (true, None, 1, false),
-            (true, Some(2), 0, true),
-            (true, Some(2), 9, true),
-        ] {
-            let status = Status { ready, leader, waiting, ..Status::default() };
-            assert_eq!(readiness(&status).is_ok(), expected, "{status:?}");
-        }
-    }
 }

@@ -16,7 +16,7 @@ const DATA: &str = "data";
 const DISK: &str = "disk";
 
 /// The free space below which a node refuses writes: eight journal segments.
-const ROOM_MIN: u64 = 32 << 20;
+pub(super) const ROOM_MIN: u64 = 32 << 20;
 /// The number and size of the test syncs.
 const SYNCS: usize = 9;
 const SYNC_BYTES: usize = 4096;

@@ -7,6 +7,7 @@ use quorate_client::Value;
 use quorate_node::config::Peer;
 
 use super::finding::Finding;
+use super::reports::{self, Report};
 use crate::members::{self, Group, content};
 use crate::remote::Client;
 use crate::tcp::connect;
@@ -18,6 +19,9 @@ const LAG: &str = "lag";
 const CONTENT: &str = "content";
 const VERSIONS: &str = "versions";
 const CLOCKS: &str = "clocks";
+const MAXMEMORY: &str = "maxmemory";
+
+const ON_ITS_MACHINE: &str = "run `quorate doctor` on its machine. If the node is running, a firewall may be blocking the port";
 
 /// How long a node may take to answer.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -33,6 +37,8 @@ pub(super) struct Answer {
     pub(super) process: Option<u32>,
     /// How far the node's clock is ahead of the local clock, in milliseconds.
     ahead_ms: i64,
+    /// The node's `maxmemory`, if its data has reached that and it evicts nothing.
+    reached_limit: Option<u64>,
 }
 
 /// A node as seen from this machine.
@@ -47,36 +53,54 @@ struct Machine {
     answer: Result<Answer, String>,
 }
 
-/// Examines the cluster of `nodes`. `own` is the node on this machine.
-pub(super) fn examine(own: Option<u32>, nodes: &[Peer]) -> Vec<Finding> {
-    let looks = nodes.iter().cloned().map(|Peer { node, peer, resp, .. }| {
-        std::thread::spawn(move || {
-            let reached = connect(&peer, LIMIT).map(drop).map_err(|error| error.to_string());
-            let answer = ask(&resp);
-            Machine { node, peer, is_own: own == Some(node), reached, answer }
-        })
-    });
-    let looks: Vec<_> = looks.collect();
-    let machines: Vec<Machine> = looks.into_iter().filter_map(|look| look.join().ok()).collect();
-    let answers = machines.iter().filter(|machine| machine.answer.is_ok());
-    let mut clients = answers.filter_map(|machine| {
-        nodes.iter().find(|peer| peer.node == machine.node).map(|peer| &peer.resp)
-    });
-    let groups = clients.find_map(|client| members::groups(client).ok()).unwrap_or_default();
-    judge(&machines, &groups)
+/// Examines the cluster of `nodes`, and the nodes that have joined it. `own` is the node on this machine.
+pub(super) fn examine(own: Option<u32>, nodes: &[Peer], reports: &[Report]) -> Vec<Finding> {
+    let mut machines = look_at(own, nodes);
+    let answers = nodes.iter().zip(&machines).filter(|(_, machine)| machine.answer.is_ok());
+    let groups = answers.into_iter().find_map(|(peer, _)| members::groups(&peer.resp).ok());
+    let groups = groups.unwrap_or_default();
+    let mut joined = peers(&groups);
+    joined.retain(|peer| nodes.iter().all(|known| known.node != peer.node));
+    machines.extend(look_at(own, &joined));
+    let mut findings = judge(&machines, &groups, reports);
+    findings.extend(reports::judge_disks(reports, own));
+    findings
+}
+
+fn look_at(own: Option<u32>, nodes: &[Peer]) -> Vec<Machine> {
+    let look = |Peer { node, peer, resp, .. }: &Peer| {
+        let reached = connect(peer, LIMIT).map(drop).map_err(|error| error.to_string());
+        let (node, peer) = (*node, peer.clone());
+        Machine { node, peer, is_own: own == Some(node), reached, answer: ask(resp) }
+    };
+    std::thread::scope(|scope| {
+        let looks: Vec<_> = nodes.iter().map(|node| scope.spawn(move || look(node))).collect();
+        looks.into_iter().filter_map(|look| look.join().ok()).collect()
+    })
 }
 
 /// The nodes of the cluster to which a node belongs.
 pub(super) fn members(client: &str) -> Option<Vec<Peer>> {
-    let groups = members::groups(client).ok()?;
+    members::groups(client).ok().map(|groups| peers(&groups))
+}
+
+/// The members of these groups, without those that are only expected.
+fn peers(groups: &[Group]) -> Vec<Peer> {
     let mut nodes: Vec<Peer> = vec![];
-    for member in groups.into_iter().flat_map(|group| group.members) {
-        let node = u32::try_from(member.number).ok()?;
-        if nodes.iter().all(|known| known.node != node) {
-            nodes.push(Peer { node, peer: member.peer, resp: member.client, joined: false });
+    for member in groups.iter().flat_map(|group| &group.members).filter(|it| it.role != "expected")
+    {
+        if let Ok(node) = u32::try_from(member.number)
+            && nodes.iter().all(|known| known.node != node)
+        {
+            nodes.push(Peer {
+                node,
+                peer: member.peer.clone(),
+                resp: member.client.clone(),
+                joined: false,
+            });
         }
     }
-    Some(nodes)
+    nodes
 }
 
 /// Asks a node for its version and its clock.
@@ -86,7 +110,7 @@ pub(super) fn ask(client: &str) -> Result<Answer, String> {
         Value::Error(text) => Err(text),
         answer => Ok(answer),
     };
-    let info = match ask(&[b"INFO", b"server"])? {
+    let info = match ask(&[b"INFO", b"default"])? {
         Value::Bytes(text) => String::from_utf8_lossy(&text).into_owned(),
         other => return Err(format!("{client} replied {other:?} to INFO")),
     };
@@ -99,7 +123,12 @@ pub(super) fn ask(client: &str) -> Result<Answer, String> {
     };
     let theirs = theirs.ok_or_else(|| format!("{client} replied {time:?} to TIME"))?;
     let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+    let bytes = |name: &str| field(name).and_then(|bytes| bytes.parse().ok()).unwrap_or(0_u64);
+    let counted = bytes("used_memory:").saturating_sub(bytes("mem_not_counted_for_evict:"));
+    let is_strict = field("maxmemory_policy:") == Some("noeviction");
     Ok(Answer {
+        reached_limit: Some(bytes("maxmemory:"))
+            .filter(|limit| is_strict && (1..=counted).contains(limit)),
         version: field("quorate_version:").unwrap_or("unknown").into(),
         process: field("process_id:").and_then(|id| id.parse().ok()),
         ahead_ms: ahead_ms(theirs * 1000, begun as i64, ended as i64),
@@ -123,9 +152,15 @@ fn ahead_ms(theirs: i64, begun: i64, ended: i64) -> i64 {
     }
 }
 
-fn judge(machines: &[Machine], groups: &[Group]) -> Vec<Finding> {
+fn judge(machines: &[Machine], groups: &[Group], reports: &[Report]) -> Vec<Finding> {
     let mut findings = judge_reached(machines, groups);
-    findings.push(judge_majority(machines, groups));
+    // Without the password, only the reports name the nodes that have joined.
+    let is_unknown = |report: &&Report| machines.iter().all(|it| it.node != report.node);
+    let silent = reports.iter().filter(is_unknown).filter(|report| !report.reachable);
+    findings.extend(silent.filter(|_| groups.is_empty()).map(|report| {
+        Finding::wrong(NODES, format!("n{} does not answer its peers", report.node), ON_ITS_MACHINE)
+    }));
+    findings.push(judge_majority(machines, groups, reports));
     findings.extend(judge_lag(groups));
     findings.extend(judge_content(groups));
     findings.extend(judge_answers(machines));
@@ -143,11 +178,7 @@ fn judge_reached(machines: &[Machine], groups: &[Group]) -> Vec<Finding> {
     let lost = |machine: &Machine| {
         let Machine { node, peer, reached, .. } = machine;
         let why = reached.as_ref().err().map_or("", String::as_str);
-        Finding::wrong(
-            NODES,
-            format!("n{node} does not answer at {peer}: {why}"),
-            "run `quorate doctor` on its machine. If the node is running, a firewall may be blocking the port",
-        )
+        Finding::wrong(NODES, format!("n{node} does not answer at {peer}: {why}"), ON_ITS_MACHINE)
     };
     let mut findings: Vec<Finding> = down.into_iter().map(lost).collect();
     if !up.is_empty() {
@@ -157,33 +188,33 @@ fn judge_reached(machines: &[Machine], groups: &[Group]) -> Vec<Finding> {
     findings
 }
 
-fn judge_majority(machines: &[Machine], groups: &[Group]) -> Finding {
+fn judge_majority(machines: &[Machine], groups: &[Group], reports: &[Report]) -> Finding {
+    let count = |up: &mut dyn Iterator<Item = bool>| {
+        up.fold((0, 0), |(up, all), is_up| (up + usize::from(is_up), all + 1))
+    };
     let voters = |group: &Group| {
-        let voters = group
-            .members
-            .iter()
-            .filter(|member| member.role != "learner" && member.role != "expected");
-        let (up, down): (Vec<_>, Vec<_>) = voters.partition(|member| member.reachable);
-        (up.len(), up.len() + down.len())
+        let voters =
+            group.members.iter().filter(|it| it.role != "learner" && it.role != "expected");
+        count(&mut voters.map(|member| member.reachable))
     };
-    let reached = machines.iter().filter(|machine| machine.reached.is_ok()).count();
-    // Fall back to this machine's view if no node reports its own.
-    let seen = [(reached, machines.len())];
-    let counts: Vec<(usize, usize)> = match groups.is_empty() {
-        true => seen.to_vec(),
-        false => groups.iter().map(voters).collect(),
+    // The first group has all nodes, unless the store began with shards and was never divided.
+    let (up, all) = match (groups.first(), reports) {
+        (Some(group), _) => voters(group),
+        (None, []) => count(&mut machines.iter().map(|machine| machine.reached.is_ok())),
+        (None, _) => count(&mut reports.iter().map(|report| report.reachable)),
     };
-    let (up, all) =
-        counts.into_iter().min_by_key(|(up, all)| 2 * *up as i64 - *all as i64).unwrap_or(seen[0]);
+    let stopped = groups.iter().filter(|group| matches!(voters(group), (up, all) if 2 * up <= all));
+    let mut stopped: BTreeSet<i64> = stopped.map(|group| group.group).collect();
+    stopped.extend(reports::without_majority(reports).map(i64::from));
+    let names: Vec<String> = stopped.iter().map(|group| format!("g{group}")).collect();
     let text = format!("{up} of {all} nodes are up");
-    match up * 2 > all {
-        true => Finding::well(MAJORITY, text),
-        false => Finding::wrong(
-            MAJORITY,
-            format!("{text}: reads and writes are not answered"),
-            "start the nodes that are down. If their data is lost for good, see `quorate recover --help`",
-        ),
-    }
+    let text = match up * 2 > all {
+        true if stopped.is_empty() => return Finding::well(MAJORITY, text),
+        true => format!("{text}, and too few of {}: their keys are not served", names.join(", ")),
+        false => format!("{text}: reads and writes are not answered"),
+    };
+    let advice = "start the nodes that are down. If their data is lost for good, see `quorate recover --help`";
+    Finding::wrong(MAJORITY, text, advice)
 }
 
 fn judge_content(groups: &[Group]) -> Vec<Finding> {
@@ -241,6 +272,14 @@ fn judge_answers(machines: &[Machine]) -> Vec<Finding> {
             "set QUORATE_PASSWORD, and QUORATE_USER if needed, to run more checks",
         ));
     }
+    findings.extend(answers().filter_map(|(node, answer)| {
+        let limit = output::thousands(answer.reached_limit?);
+        Some(Finding::wrong(
+            MAXMEMORY,
+            format!("n{node} has reached its limit of {limit} bytes: writes that need memory are refused"),
+            "delete keys, raise `maxmemory`, or set a `maxmemory-policy` that evicts",
+        ))
+    }));
     let versions: BTreeSet<&str> = answers().map(|(_, answer)| answer.version.as_str()).collect();
     let shown = versions.iter().copied().collect::<Vec<_>>().join(", ");
     match versions.len() {
@@ -275,7 +314,8 @@ mod tests {
     use crate::members::Member;
 
     fn machine(node: u32, is_up: bool) -> Machine {
-        let answer = Answer { version: "1".into(), process: None, ahead_ms: 0 };
+        let answer =
+            Answer { version: "1".into(), process: None, ahead_ms: 0, reached_limit: None };
         let refused = || "refused".to_string();
         Machine {
             node,
@@ -299,6 +339,10 @@ mod tests {
         };
         let members = up.iter().zip(1..).map(member).collect();
         Group { group: 1, leader: 1, node: 1, applied: 5, members }
+    }
+
+    fn judge(machines: &[Machine], groups: &[Group]) -> Vec<Finding> {
+        super::judge(machines, groups, &[])
     }
 
     fn of(findings: &[Finding], about: &str) -> Vec<State> {
@@ -331,7 +375,8 @@ mod tests {
         let mut behind = group(&[true, true]);
         behind.members[0].applied = Some(5 + LAG_MAX + 1);
         assert_eq!(of(&judge(&machines, &[behind]), LAG), [State::Look]);
-        machines[1].answer = Ok(Answer { version: "2".into(), process: None, ahead_ms: -5000 });
+        machines[1].answer =
+            Ok(Answer { version: "2".into(), process: None, ahead_ms: -5000, reached_limit: None });
         let findings = judge(&machines, &[]);
         assert_eq!(of(&findings, VERSIONS), [State::Look]);
         assert_eq!(of(&findings, CLOCKS), [State::Look]);

@@ -92,6 +92,13 @@ impl Exchange {
         let outgoing = Mutex::new(Outgoing { last_id, ..Outgoing::default() });
         Exchange { queries, receiver: Mutex::new(Some(receiver)), outgoing }
     }
+
+    /// Returns a number that no query or relayed backup of this node has had.
+    pub(super) fn next_id(&self) -> u64 {
+        let mut outgoing = lock(&self.outgoing);
+        outgoing.last_id += 1;
+        outgoing.last_id
+    }
 }
 
 impl Inbox for Exchange {
@@ -121,7 +128,7 @@ fn to_json(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).expect("the queries and views have only text keys").into()
 }
 
-/// Answers the queries of other nodes, and stops a trace that nobody reads.
+/// Answers the queries of other nodes, and stops a trace or a backup that nobody reads.
 pub(super) async fn serve(state: SharedState) {
     let Some(mut queries) = lock(&state.sources.exchange.receiver).take() else { return };
     let mut ticks = interval(Duration::from_secs(1));
@@ -130,6 +137,7 @@ pub(super) async fn serve(state: SharedState) {
             Some(query) = queries.recv() => query,
             _ = ticks.tick() => {
                 lock(&state.inspector.trace).stop_if_unread();
+                lock(&state.inspector.relayed).expire();
                 continue;
             }
         };
@@ -207,6 +215,15 @@ pub(super) async fn ask<T: DeserializeOwned>(
     state: &SharedState,
     queries: impl IntoIterator<Item = (NodeId, Query)>,
 ) -> BTreeMap<NodeId, Result<T, Failure>> {
+    ask_within(state, queries, REPLY_TIMEOUT).await
+}
+
+/// Like [`ask`], for queries that take longer.
+pub(super) async fn ask_within<T: DeserializeOwned>(
+    state: &SharedState,
+    queries: impl IntoIterator<Item = (NodeId, Query)>,
+    limit: Duration,
+) -> BTreeMap<NodeId, Result<T, Failure>> {
     let (asked, me) = (Instant::now(), state.sources.node.id());
     let (own, others): (Vec<_>, Vec<_>) = queries.into_iter().partition(|(node, _)| *node == me);
     let begun: Vec<_> =
@@ -216,10 +233,10 @@ pub(super) async fn ask<T: DeserializeOwned>(
     let mut answers = BTreeMap::new();
     for (node, begun) in begun {
         let answer = async {
-            let Ok(Ok(json)) = timeout_at(asked + REPLY_TIMEOUT, begun?).await else {
+            let Ok(Ok(json)) = timeout_at(asked + limit, begun?).await else {
                 let mut outgoing = lock(&state.sources.exchange.outgoing);
                 outgoing.silent.entry(node).or_insert(Silence { since: asked, asked });
-                return Err(Failure::Silent(REPLY_TIMEOUT));
+                return Err(Failure::Silent(limit));
             };
             serde_json::from_slice::<Result<T, String>>(&json)
                 .map_err(unreadable)?

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::{
     faults::{self, Fault},
-    lock,
+    lock, relay,
     trace_log::TraceQuery,
     views::*,
 };
@@ -36,6 +36,8 @@ pub(super) enum Query {
     Trace(TraceQuery),
     /// It shall suffer a fault.
     Fault(Fault),
+    /// A step of a backup that the asking node relays.
+    Backup(relay::Id, relay::Step),
 }
 
 /// Returns the answer as JSON, or the rest of a sentence that begins with the node.
@@ -49,6 +51,7 @@ pub(super) async fn answer(state: &SharedState, query: Query) -> Result<Box<RawV
         }
         Query::Replicas { group } => to_raw_value(&replicas(state, group).await?),
         Query::Trace(query) => to_raw_value(&lock(&state.inspector.trace).read(&query)),
+        Query::Backup(id, step) => to_raw_value(&relay::answer(state, id, step).await?),
         Query::Fault(fault) => to_raw_value(&faults::inject(state, fault)?),
     };
     json.map_err(|error| format!("cannot write its answer: {error}"))

@@ -104,7 +104,8 @@ impl Parameters {
     }
 }
 
-fn member(node: NodeId, state: &SharedState) -> Result<NodeId, Refusal> {
+/// Refuses a node that is not in the cluster.
+pub(crate) fn member(node: NodeId, state: &SharedState) -> Result<NodeId, Refusal> {
     let all = nodes(state);
     let unknown = || {
         Refusal::new(

@@ -1,0 +1,212 @@
+//! Fetches a backup from another node over the links, so that one debug address reaches all groups.
+//!
+//! The relay asks for one part at a time, which keeps the links free for consensus. The source
+//! keeps its last part, since the links may lose a message.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use actix_web::{
+    HttpResponse,
+    body::{BodySize, MessageBody},
+    http::StatusCode,
+};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use quorate_protocol::{Name, NodeId, Role};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{
+    exchange::{Failure, ask_within},
+    local::Query,
+    lock,
+};
+use crate::{
+    answer::Refusal,
+    backup::{self, BACKUP_STALL, CAPTURE_TIMEOUT},
+    routes::{Answer, SharedState},
+};
+
+/// The most bytes of a backup in one message.
+const PART_BYTES_MAX: usize = 256 << 10;
+/// The reply timeout for a part, after which the relay asks again.
+const PART_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the relay keeps asking for one part.
+const PART_PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Identifies a relayed backup: the relay's node, and a number that it uses once.
+pub(super) type Id = (NodeId, u64);
+
+/// What a relay asks of the source.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Step {
+    /// Capture a group.
+    Open { group: u32, cut: Option<u64> },
+    /// Return the [`Part`] with this number. The first has number 1.
+    Read(u64),
+    /// Free the capture.
+    Close,
+}
+
+/// The source's answer to a step.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Part {
+    /// The next bytes, in Base64.
+    Data(String),
+    /// The step is done, or the backup is complete.
+    Done,
+    /// The source no longer has the capture.
+    Gone,
+}
+
+/// A backup that another node reads.
+struct Source {
+    body: backup::Body,
+    /// The number and the bytes of the last part.
+    last: (u64, Bytes),
+    /// The unread rest of the current block.
+    rest: Bytes,
+    read_at: Instant,
+}
+
+/// The backups that other nodes read. Each holds a permit, which bounds their number.
+#[derive(Default)]
+pub(super) struct Sources(BTreeMap<Id, Source>);
+
+impl Sources {
+    /// Frees the backups whose relay has gone.
+    pub(super) fn expire(&mut self) {
+        self.0.retain(|_, source| source.read_at.elapsed() < BACKUP_STALL);
+    }
+
+    fn read(&mut self, id: Id, number: u64) -> Option<Bytes> {
+        let source = self.0.get_mut(&id)?;
+        if number == source.last.0 + 1 {
+            while source.rest.is_empty()
+                && let Some(block) = source.body.next_block()
+            {
+                source.rest = block.ok()?;
+            }
+            source.last = (number, source.rest.split_to(source.rest.len().min(PART_BYTES_MAX)));
+            source.read_at = Instant::now();
+        }
+        (number == source.last.0).then(|| source.last.1.clone())
+    }
+}
+
+/// Performs a step at the source.
+pub(super) async fn answer(state: &SharedState, id: Id, step: Step) -> Result<Part, String> {
+    let sources = &state.inspector.relayed;
+    match step {
+        Step::Open { group, cut } => {
+            let (of, me) = (&state.sources, Name::of_node(state.sources.node.id(), Role::Outside));
+            let body = state.backups.open(&of.backup, (group, cut), &of.version, me).await;
+            let body = body.map_err(|refusal| format!("refuses: {refusal}"))?;
+            let source = Source {
+                body,
+                last: (0, Bytes::new()),
+                rest: Bytes::new(),
+                read_at: Instant::now(),
+            };
+            lock(sources).0.entry(id).or_insert(source);
+        }
+        Step::Read(number) => match lock(sources).read(id, number) {
+            None => return Ok(Part::Gone),
+            Some(bytes) if bytes.is_empty() => {}
+            Some(bytes) => return Ok(Part::Data(BASE64_STANDARD.encode(bytes))),
+        },
+        Step::Close => _ = lock(sources).0.remove(&id),
+    }
+    Ok(Part::Done)
+}
+
+struct Relay {
+    state: SharedState,
+    source: NodeId,
+    id: Id,
+}
+
+/// Streams the backup of a group's replica on another node.
+pub(crate) async fn relay(
+    state: &SharedState,
+    source: NodeId,
+    group: u32,
+    cut: Option<u64>,
+) -> Answer {
+    let id = (state.sources.node.id(), state.sources.exchange.next_id());
+    let relay = Relay { state: state.clone(), source, id };
+    relay.ask(Step::Open { group, cut }, CAPTURE_TIMEOUT + PART_TIMEOUT).await.map_err(
+        |failure| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("{source} {failure}")),
+    )?;
+    let (parts, body) = mpsc::channel(1);
+    actix_web::rt::spawn(async move {
+        for number in 1.. {
+            let part = relay.read(number).await;
+            let goes_on = matches!(part, Ok(Some(_)));
+            if !matches!(timeout(BACKUP_STALL, parts.send(part)).await, Ok(Ok(()))) || !goes_on {
+                break;
+            }
+        }
+        // If this is lost, the source frees the capture after a while.
+        let _ = relay.ask(Step::Close, PART_TIMEOUT).await;
+    });
+    Ok(HttpResponse::Ok().content_type(backup::CONTENT_TYPE).body(Body(body)))
+}
+
+impl Relay {
+    async fn ask(&self, step: Step, limit: Duration) -> Result<Part, Failure> {
+        let query = [(self.source, Query::Backup(self.id, step))];
+        let answer = ask_within(&self.state, query, limit).await.remove(&self.source);
+        answer.unwrap_or(Err(Failure::Silent(limit)))
+    }
+
+    /// Returns `None` after the last part.
+    async fn read(&self, number: u64) -> io::Result<Option<Bytes>> {
+        let (start, source) = (Instant::now(), self.source);
+        loop {
+            match self.ask(Step::Read(number), PART_TIMEOUT).await {
+                Ok(Part::Data(text)) => {
+                    let bytes = BASE64_STANDARD.decode(text).map_err(io::Error::other)?;
+                    return Ok(Some(bytes.into()));
+                }
+                Ok(Part::Done) => return Ok(None),
+                Ok(Part::Gone) => {
+                    return Err(io::Error::other(format!("{source} no longer has the backup")));
+                }
+                Err(failure) if start.elapsed() >= PART_PATIENCE => {
+                    return Err(io::Error::other(format!("{source} {failure}")));
+                }
+                Err(_) => sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+}
+
+/// The parts as a response body. Only `Ok(None)` ends it regularly.
+struct Body(mpsc::Receiver<io::Result<Option<Bytes>>>);
+
+impl MessageBody for Body {
+    type Error = io::Error;
+
+    fn size(&self) -> BodySize {
+        BodySize::Stream
+    }
+
+    fn poll_next(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Bytes>>> {
+        let stalled = || Err(io::Error::other(backup::StallError));
+        self.0.poll_recv(cx).map(|part| part.unwrap_or_else(stalled).transpose())
+    }
+}

@@ -1,0 +1,91 @@
+//! Decides whether a node can serve every key. The crate's documentation gives the rule.
+
+use quorate_protocol::NodeId;
+use quorate_rsm::Status;
+use serde::Deserialize;
+
+use crate::status::NodeStatus;
+
+/// The part of the placement that says where the keys are.
+#[derive(Default, Deserialize)]
+pub(crate) struct Placement {
+    groups: Vec<Group>,
+}
+
+#[derive(Deserialize)]
+struct Group {
+    group: u32,
+    nodes: Vec<u32>,
+    shards: u32,
+}
+
+/// Returns why the node is not ready. `reaches` is true for this node and those that it is linked with.
+pub(crate) fn check(
+    status: &NodeStatus,
+    placement: &Placement,
+    reaches: impl Fn(NodeId) -> bool,
+) -> Result<(), String> {
+    if status.groups.iter().flat_map(|group| &group.members).any(|members| !members.majority) {
+        return Err(
+            "no majority of the members can be reached, so no commands are served: start the nodes that are down".into(),
+        );
+    }
+    for Group { group, nodes, .. } in placement.groups.iter().filter(|group| group.shards > 0) {
+        let down = nodes.iter().map(|node| NodeId(*node)).filter(|node| !reaches(*node));
+        let down: Vec<String> = down.map(|node| node.to_string()).collect();
+        if 2 * down.len() >= nodes.len() {
+            return Err(format!(
+                "no majority of g{group} can be reached, so its keys are not served: start {}",
+                down.join(" and ")
+            ));
+        }
+    }
+    Ok(readiness(&status.whole)?)
+}
+
+fn readiness(status: &Status) -> Result<(), &'static str> {
+    if !status.ready {
+        return Err(
+            "the state has not been recovered yet; wait, and see /debug/actors for the actor that \
+                    works on it",
+        );
+    }
+    if status.leader.is_none() && status.waiting > 0 {
+        return Err(
+            "commands wait and no leader is known: a majority of the nodes must be up and \
+                    reach each other; ask them for /healthz, and see /debug/faults for cut links",
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_ready_only_if_it_reaches_a_majority_of_each_group_with_keys() {
+        let whole = Status { ready: true, ..Status::default() };
+        let status = NodeStatus { whole, groups: vec![] };
+        let is_ready = |shards, up: u32| {
+            let groups = vec![Group { group: 2, nodes: vec![4, 5, 6], shards }];
+            check(&status, &Placement { groups }, |node| node.0 <= up).is_ok()
+        };
+        assert_eq!([is_ready(8, 5), is_ready(8, 4), is_ready(0, 4)], [true, false, true]);
+    }
+
+    #[test]
+    fn a_node_is_ready_when_recovered_and_led_or_idle() {
+        for (ready, leader, waiting, expected) in [
+            (false, None, 0, false),
+            (false, Some(2), 0, false),
+            (true, None, 0, true),
+            (true, None, 1, false),
+            (true, Some(2), 0, true),
+            (true, Some(2), 9, true),
+        ] {
+            let status = Status { ready, leader, waiting, ..Status::default() };
+            assert_eq!(readiness(&status).is_ok(), expected, "{status:?}");
+        }
+    }
+}
