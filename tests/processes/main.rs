@@ -55,3 +55,4 @@ mod streams;
 mod time_to_live;
 mod users;
 mod waiting;
+mod whole_store;
