@@ -564,7 +564,7 @@ fn an_image_on_another_site_starts_no_backup_and_no_trace() {
 fn proxies_are_told_not_to_buffer_the_trace() {
     let scene = scene(false);
     let request = b"HEAD /debug/v1/trace HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    let head = String::from_utf8_lossy(&raw(scene.http.address(), request)).to_lowercase();
+    let head = raw(scene.http.address(), request).to_lowercase();
     assert!(head.contains("x-accel-buffering: no"), "{head}");
 }
 

@@ -56,8 +56,8 @@ struct Machine {
 /// Examines the cluster of `nodes`, and the nodes that have joined it. `own` is the node on this machine.
 pub(super) fn examine(own: Option<u32>, nodes: &[Peer], reports: &[Report]) -> Vec<Finding> {
     let mut machines = look_at(own, nodes);
-    let answers = nodes.iter().zip(&machines).filter(|(_, machine)| machine.answer.is_ok());
-    let groups = answers.into_iter().find_map(|(peer, _)| members::groups(&peer.resp).ok());
+    let mut answers = nodes.iter().zip(&machines).filter(|(_, machine)| machine.answer.is_ok());
+    let groups = answers.find_map(|(peer, _)| members::groups(&peer.resp).ok());
     let groups = groups.unwrap_or_default();
     let mut joined = peers(&groups);
     joined.retain(|peer| nodes.iter().all(|known| known.node != peer.node));
