@@ -39,7 +39,7 @@ impl Job {
 pub(super) enum Span {
     #[default]
     None,
-    /// All keys in an inclusive range of hash slots, within the home's shard.
+    /// All keys in an inclusive range of hash slots, within the home's shards.
     Slots(u16, u16),
     /// All keys of the store.
     Store,

@@ -207,11 +207,22 @@ impl Loans {
         op.keys().all(is_free)
             && !self.changes_shared_state(op)
             && (is_blind || !locks.holds_any((SHARED_SLOT, SHARED_SLOT)))
-            && match Span::of(op, || table.is_in_one_shard(op)) {
+            && match self.span(op, table) {
                 Span::None => true,
                 Span::Slots(first, last) => is_blind || !locks.holds_any((first, last)),
                 Span::Store | Span::Listed => false,
             }
+    }
+
+    /// The span of an operation. After a split, a clerk's read of one shard covers several. It must not lock the store.
+    fn span(&self, op: &Op, table: &Table) -> Span {
+        let is_local_read = || {
+            let slots = || op.hash_slots().map(|slot| slot.number());
+            let shard = |slot: Option<u16>| ShardId::of_slot(slot.unwrap_or(0), table.shards()).0;
+            let mut shards = (shard(slots().min())..=shard(slots().max())).map(ShardId);
+            self.sharing.is_enabled && op.is_read() && shards.all(|one| table.serves(one).is_ok())
+        };
+        Span::of(op, || table.is_in_one_shard(op) || is_local_read())
     }
 
     /// Whether an operation can start now, and need not be deferred.
@@ -250,7 +261,7 @@ impl Loans {
         access: Option<&Access>,
         parts: Parts<'_>,
     ) -> Reply {
-        let mut claim = Claim::of(&op, Span::of(&op, || parts.table.is_in_one_shard(&op)));
+        let mut claim = Claim::of(&op, self.span(&op, parts.table));
         if self.changes_shared_state(&op) {
             claim.add_shared_state();
         }

@@ -152,7 +152,7 @@ impl Operation {
         Some(plan)
     }
 
-    /// Whether it locks a range of hash slots, which must lie in one shard.
+    /// Whether it locks a range of hash slots, which the home must serve.
     pub(super) fn locks_range(&self) -> bool {
         matches!(self.claim.span, Span::Slots(..))
     }

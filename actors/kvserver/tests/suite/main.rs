@@ -19,3 +19,4 @@ mod scripts;
 mod shards;
 mod shared_state;
 mod snapshot;
+mod splits;

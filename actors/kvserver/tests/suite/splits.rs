@@ -1,0 +1,28 @@
+//! Groups split their shards before the clerks hear of it.
+
+use std::sync::Arc;
+
+use quorate_kvserver::{Command, HashSlot, Op, Reply, Value};
+use quorate_shardmaster::Configuration;
+
+use crate::groups::{Groups, configuration};
+
+#[test]
+fn a_read_of_a_former_shard_borrows_no_keys() {
+    let mut groups = Groups::new(&[1, 2]);
+    let keys = (0..40).map(|number| format!("key{number}"));
+    let own: Vec<String> =
+        keys.filter(|key| HashSlot::of(key.as_bytes()).number() < 8192).collect();
+    for (serial, key) in (1..).zip(&own) {
+        groups.run(1, (1, serial, 0), Op::command(["set".into(), key.clone(), "1".into()]).into());
+    }
+    let split = Arc::new(Configuration::clone(&configuration(2, &[1, 2])).split(2));
+    for group in 1..=3 {
+        groups.run(group, (0, 0, 0), Command::Configure(split.clone()));
+    }
+    let count = groups.apply(1, (2, 1, 0), Op::count((0, 8191)).into());
+    assert_eq!(count, Reply::Redis(Value::count(own.len() as u64)));
+    assert!(groups.in_flight.is_empty());
+    let beyond = groups.apply(1, (2, 2, 0), Op::count((0, 8192)).into());
+    assert_eq!(beyond, Reply::Deferred, "the last slot is another group's");
+}
