@@ -1,6 +1,6 @@
 //! One node of a grown store answers an operator for all nodes and groups.
 
-use std::{fs, net::SocketAddr};
+use std::{fs, net::SocketAddr, process::Command};
 
 use quorate_kvserver::backup::Decoder;
 use serde_json::Value as Json;
@@ -79,6 +79,18 @@ fn one_node_backs_up_and_diagnoses_a_grown_store() {
         .find(|nodes| !nodes.contains(&1) && nodes.iter().any(|node| *node > 3))
         .unwrap();
     victims.sort();
+    let pid = |node: u64| match node as usize {
+        node @ ..=3 => cluster.pid(node - 1),
+        node => joiners[node - 4].child.as_ref().unwrap().id(),
+    };
+    let signal = |name: &str| {
+        let pids = victims[1..].iter().map(|node| pid(*node).to_string());
+        assert!(Command::new("kill").arg(name).args(pids).status().unwrap().success());
+    };
+    signal("-STOP");
+    diagnose(&cluster, 0, "majority: 4 of 6 nodes are up, and too few of g");
+    wait_until("n1 is not ready", || http_get(cluster.debug(0), "/readyz").is_none().then_some(()));
+    signal("-CONT");
     let mut kill = |cluster: &mut Cluster, node: u64| match node as usize {
         node @ ..=3 => cluster.kill(node - 1),
         node => joiners[node - 4].kill(),

@@ -10,6 +10,14 @@ use crate::status::NodeStatus;
 #[derive(Default, Deserialize)]
 pub(crate) struct Placement {
     groups: Vec<Group>,
+    nodes: Vec<Node>,
+}
+
+#[derive(Deserialize)]
+struct Node {
+    node: u32,
+    /// Whether it reports. A stopped process does not, although its links stay up.
+    live: bool,
 }
 
 #[derive(Deserialize)]
@@ -30,8 +38,13 @@ pub(crate) fn check(
             "no majority of the members can be reached, so no commands are served: start the nodes that are down".into(),
         );
     }
+    let is_silent =
+        |node: NodeId| placement.nodes.iter().any(|one| one.node == node.0 && !one.live);
     for Group { group, nodes, .. } in placement.groups.iter().filter(|group| group.shards > 0) {
-        let down = nodes.iter().map(|node| NodeId(*node)).filter(|node| !reaches(*node));
+        let down = nodes
+            .iter()
+            .map(|node| NodeId(*node))
+            .filter(|node| !reaches(*node) || is_silent(*node));
         let down: Vec<String> = down.map(|node| node.to_string()).collect();
         if 2 * down.len() >= nodes.len() {
             return Err(format!(
@@ -69,7 +82,7 @@ mod tests {
         let status = NodeStatus { whole, groups: vec![] };
         let is_ready = |shards, up: u32| {
             let groups = vec![Group { group: 2, nodes: vec![4, 5, 6], shards }];
-            check(&status, &Placement { groups }, |node| node.0 <= up).is_ok()
+            check(&status, &Placement { groups, nodes: vec![] }, |node| node.0 <= up).is_ok()
         };
         assert_eq!([is_ready(8, 5), is_ready(8, 4), is_ready(0, 4)], [true, false, true]);
     }

@@ -1,6 +1,7 @@
 //! Examines the cluster: reachability, majority and replication lag.
 
 use std::collections::BTreeSet;
+use std::io::{ErrorKind, Read, Write};
 use std::time::Duration;
 
 use quorate_client::Value;
@@ -10,6 +11,7 @@ use super::finding::Finding;
 use super::reports::{self, Report};
 use crate::members::{self, Group, content};
 use crate::remote::Client;
+use crate::shards::placement;
 use crate::tcp::connect;
 use crate::{clock, output};
 
@@ -50,6 +52,8 @@ struct Machine {
     is_own: bool,
     /// The result of connecting to the node's peer address.
     reached: Result<(), String>,
+    /// Whether its process is stopped. Its peers may still count it as reachable.
+    hangs: bool,
     answer: Result<Answer, String>,
 }
 
@@ -64,19 +68,33 @@ pub(super) fn examine(own: Option<u32>, nodes: &[Peer], reports: &[Report]) -> V
     machines.extend(look_at(own, &joined));
     let mut findings = judge(&machines, &groups, reports);
     findings.extend(reports::judge_disks(reports, own));
+    let mut answers = nodes.iter().zip(&machines).filter(|(_, machine)| machine.answer.is_ok());
+    let placement = answers.find_map(|(peer, _)| placement::progress(&peer.resp).ok()?);
+    let waiting = placement.iter().flat_map(|now| &now.moves).filter(|one| one.waits_for_memory());
+    findings.extend(waiting.map(|one| Finding::look(MAXMEMORY, one.what.clone(), one.why.clone())));
     findings
 }
 
 fn look_at(own: Option<u32>, nodes: &[Peer]) -> Vec<Machine> {
     let look = |Peer { node, peer, resp, .. }: &Peer| {
         let reached = connect(peer, LIMIT).map(drop).map_err(|error| error.to_string());
-        let (node, peer) = (*node, peer.clone());
-        Machine { node, peer, is_own: own == Some(node), reached, answer: ask(resp) }
+        let (node, peer, answer) = (*node, peer.clone(), ask(resp));
+        let hangs = reached.is_ok() && answer.is_err() && hangs(resp);
+        let reached = if hangs { Err("it accepts connections, but hangs".into()) } else { reached };
+        Machine { node, peer, is_own: own == Some(node), reached, hangs, answer }
     };
     std::thread::scope(|scope| {
         let looks: Vec<_> = nodes.iter().map(|node| scope.spawn(move || look(node))).collect();
         looks.into_iter().filter_map(|look| look.join().ok()).collect()
     })
+}
+
+/// Whether a node leaves a request unanswered. The system accepts the connections of a stopped process, and keeps its links.
+fn hangs(client: &str) -> bool {
+    let Ok(mut stream) = connect(client, LIMIT) else { return false };
+    let asked = stream.set_read_timeout(Some(LIMIT)).and_then(|()| stream.write_all(b"QUIT\r\n"));
+    let answer = asked.and_then(|()| stream.read(&mut [0]));
+    answer.is_err_and(|error| matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut))
 }
 
 /// The nodes of the cluster to which a node belongs.
@@ -195,7 +213,8 @@ fn judge_majority(machines: &[Machine], groups: &[Group], reports: &[Report]) ->
     let voters = |group: &Group| {
         let voters =
             group.members.iter().filter(|it| it.role != "learner" && it.role != "expected");
-        count(&mut voters.map(|member| member.reachable))
+        let hangs = |number| machines.iter().any(|it| it.hangs && i64::from(it.node) == number);
+        count(&mut voters.map(|member| member.reachable && !hangs(member.number)))
     };
     // The first group has all nodes, unless the store began with shards and was never divided.
     let (up, all) = match (groups.first(), reports) {
@@ -322,6 +341,7 @@ mod tests {
             peer: format!("h{node}:1"),
             is_own: node == 1,
             reached: is_up.then_some(()).ok_or_else(refused),
+            hangs: false,
             answer: is_up.then_some(answer).ok_or_else(refused),
         }
     }
