@@ -71,6 +71,8 @@ pub struct Placer {
     unused_since: BTreeMap<GroupId, Duration>,
     /// When this node last asked for another leader of each group.
     handovers: BTreeMap<GroupId, Duration>,
+    /// When this node last told each group about its neighbours.
+    shared_at: BTreeMap<GroupId, Duration>,
     is_settled: bool,
     /// The bytes that were left to move at the last survey.
     bytes_left: u64,
@@ -93,6 +95,7 @@ impl Placer {
             load: Load::default(),
             unused_since: BTreeMap::new(),
             handovers: BTreeMap::new(),
+            shared_at: BTreeMap::new(),
             is_settled: false,
             bytes_left: 0,
             moved: (0, Duration::ZERO),
@@ -268,7 +271,8 @@ impl Placer {
     }
 
     /// Tells the groups that this node leads how much memory their neighbours use.
-    fn share_memory(&self, memory: &Memory, out: &mut Out<Self>) {
+    fn share_memory(&mut self, memory: &Memory, out: &mut Out<Self>) {
+        self.shared_at.retain(|_, at| out.now - *at < IDLE);
         let number = self.survey.configuration.number;
         for (&group, own) in &self.survey.replicas {
             let shards = own.shards.as_ref().filter(|shards| shards.configuration == number);
@@ -276,8 +280,10 @@ impl Placer {
             if let Some(own) = shards.and_then(|shards| shards.memory.as_ref())
                 && is_able
                 && self.acts_for(group)
-                && let Some(neighbours) = memory.news_for(group, own)
+                && let Some(neighbours) =
+                    memory.news_for(group, own, !self.shared_at.contains_key(&group))
             {
+                self.shared_at.insert(group, out.now);
                 out.send(Outbound::Share { group, number, neighbours });
             }
         }

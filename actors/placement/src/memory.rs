@@ -91,7 +91,8 @@ impl Memory {
 
     fn has_room(&self, node: NodeId, bytes: u64) -> bool {
         let used = self.used.get(&node).copied().unwrap_or_default();
-        bytes == 0 || self.may_evict || used.saturating_add(bytes) <= self.limit
+        // The write that fills a node goes beyond the limit, so one key may exceed it.
+        bytes == 0 || used == 0 || self.may_evict || used.saturating_add(bytes) <= self.limit
     }
 
     /// Whether a shard fits on the nodes of a group.
@@ -119,8 +120,14 @@ impl Memory {
         }
     }
 
-    /// What a group should now be told about its neighbours, if anything. `own` is its present report.
-    pub(crate) fn news_for(&self, group: GroupId, own: &MemoryReport) -> Option<(u64, u64)> {
+    /// What a group should now be told about its neighbours, if anything. `own` is its present report. `may_repeat` says
+    /// that the neighbours have had time to evict their part.
+    pub(crate) fn news_for(
+        &self,
+        group: GroupId,
+        own: &MemoryReport,
+        may_repeat: bool,
+    ) -> Option<(u64, u64)> {
         let here: BTreeSet<usize> = own.shards.iter().map(|(shard, _)| shard.0.into()).collect();
         let others = self.shards.iter().enumerate().filter(|(number, _)| !here.contains(number));
         let on_fullest = |counts: fn(&Shard) -> bool| {
@@ -132,6 +139,8 @@ impl Memory {
         };
         let now = match own.limit {
             0 => (0, 0),
+            // The neighbours' reports may be older than the policy.
+            _ if own.is_cache => (on_fullest(|_| true), 0),
             _ => (on_fullest(|_| true), on_fullest(|shard| !shard.can_evict)),
         };
         let Some(known) = own.neighbours else { return Some(now) };
@@ -140,8 +149,9 @@ impl Memory {
         let change = now.0.abs_diff(known.0).max(now.1.abs_diff(known.1));
         let is_news = match room {
             Some(room) => change > room / ROOM_PARTS,
-            // Each report above the limit makes the group evict its part.
-            None => change > 0 || own.can_evict,
+            // Each report above the limit makes the group evict its part. After the same report, that would be the
+            // neighbours' part.
+            None => change > 0 || own.can_evict && may_repeat,
         };
         is_news.then_some(now)
     }

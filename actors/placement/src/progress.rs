@@ -56,6 +56,15 @@ pub struct Move {
     pub bytes_left: u64,
 }
 
+const WAITS_FOR_MEMORY: &str = "waits for memory";
+
+impl Move {
+    /// Whether it goes on only when an operator makes room.
+    pub fn waits_for_memory(&self) -> bool {
+        self.what.ends_with(WAITS_FOR_MEMORY)
+    }
+}
+
 /// What one node carries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeLoad {
@@ -196,8 +205,7 @@ pub(crate) fn moves(view: Overview<'_>, memory: &Memory) -> Vec<Move> {
         );
     }
     for node in &plan.leaving {
-        let why = if view.is_live(*node) { "it was removed" } else { "it was removed, or is lost" };
-        add(format!("{node} gives away its replicas"), why, 0);
+        add(format!("{node} gives away its replicas"), "it was removed, or was lost", 0);
     }
     let mut shards: BTreeMap<(GroupId, GroupId), (usize, u64)> = BTreeMap::new();
     for (&group, placement) in &plan.groups {
@@ -210,8 +218,9 @@ pub(crate) fn moves(view: Overview<'_>, memory: &Memory) -> Vec<Move> {
             Stage::Serving => {}
         }
         if waits_for_memory(view, memory, group, placement) {
-            let why = "the other nodes are full: raise maxmemory, delete keys or add a node";
-            add(format!("{group} waits for memory"), why, 0);
+            let why =
+                "no other node has room for its keys: raise maxmemory, delete keys or add a node";
+            add(format!("{group} {WAITS_FOR_MEMORY}"), why, 0);
         }
         if let Some(moving) = placement.moving {
             let here = view.replica(group, moving.to).map_or(0, |replica| replica.bytes);

@@ -320,10 +320,26 @@ fn a_node_leaves_if_its_keys_fit_and_otherwise_says_why_it_waits() {
         cluster.plan.leaving.insert(NodeId(node));
         cluster.settle();
         let moves = crate::Progress::of(cluster.view()).moves;
-        assert!(moves.iter().any(|one| one.what.ends_with("waits for memory")), "{moves:?}");
+        assert!(moves.iter().any(crate::Move::waits_for_memory), "{moves:?}");
         // Replicas move as a whole, so some room stays unused.
         cluster.limit = needed * 120 / 100;
         cluster.settle();
         assert_eq!(cluster.members.member_at(NodeId(node)), None, "n{node} of {count}");
     }
+}
+
+#[test]
+fn a_group_above_the_limit_evicts_again_only_after_its_neighbours_had_time_to() {
+    let mut cluster = Cluster::of(4, |_| 1000);
+    cluster.limit = cluster.fullest() * 9 / 10;
+    cluster.report();
+    let (group, memory) = (GroupId(1), Memory::of(cluster.view()));
+    let shards = cluster.view().furthest(group).and_then(|one| one.shards.clone());
+    let own = shards.and_then(|shards| shards.memory).expect("the cluster has it");
+    // The neighbours' reports still show the former policy, which evicts nothing.
+    let mut own = MemoryReport { can_evict: true, is_cache: true, ..own };
+    own.neighbours = memory.news_for(group, &own, false);
+    assert!(matches!(own.neighbours, Some((1.., 0))), "{:?}", own.neighbours);
+    assert_eq!(memory.news_for(group, &own, false), None);
+    assert_eq!(memory.news_for(group, &own, true), own.neighbours);
 }

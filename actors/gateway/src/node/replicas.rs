@@ -46,7 +46,10 @@ impl ReplicaSummary {
             self.keyspace.limited_bytes += keyspace.limited_bytes;
             self.keyspace.expired += keyspace.expired;
             self.keyspace.evicted += keyspace.evicted;
-            (self.keyspace.limit, self.keyspace.users) = (keyspace.limit, keyspace.users);
+        }
+        // A group without shards may have old settings.
+        if let Some(fullest) = groups.values().max_by_key(|group| group.held.limited_bytes) {
+            (self.keyspace.limit, self.keyspace.users) = (fullest.held.limit, fullest.held.users);
         }
         let mut persistence = Persistence::default();
         for Persistence { snapshots, entries, log_bytes, is_full } in

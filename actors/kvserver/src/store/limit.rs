@@ -210,7 +210,9 @@ impl Store {
         let over = own.saturating_add(neighbours.bytes).saturating_sub(self.limit.bytes);
         let evictable = own.saturating_add(neighbours.bytes.saturating_sub(neighbours.pinned));
         let owed = (u128::from(over) * u128::from(own)).div_ceil(evictable.max(1).into());
-        self.share = Share::Rest { neighbours, owed: owed as u64 };
+        // Under another policy, the neighbours may be able to evict their part.
+        let owed = if self.can_evict() { owed as u64 } else { 0 };
+        self.share = Share::Rest { neighbours, owed };
     }
 
     /// Returns a key's LFU counter on this replica.

@@ -12,6 +12,7 @@ mod limit;
 mod loans;
 mod loans_model;
 mod log;
+mod neighbours;
 mod once;
 mod parts;
 mod rounds;
