@@ -3,17 +3,21 @@
 use std::{
     io,
     net::{SocketAddr, TcpListener},
+    rc::Rc,
     sync::mpsc,
     thread::JoinHandle,
     time::Duration,
 };
 
+use actix_http::{HttpService, error::DispatchError};
+use actix_service::{ServiceFactoryExt, fn_service, map_config};
 use actix_web::{
-    App, HttpServer,
-    dev::{Server, ServerHandle},
+    App,
+    dev::{AppConfig, Server, ServerHandle},
     middleware::{DefaultHeaders, from_fn},
     web,
 };
+use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
     inspect,
@@ -25,8 +29,11 @@ use crate::{
 pub const CONNECTIONS_MAX: usize = 64;
 /// A connection without a request is closed after this time.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(5);
-/// Timeout for receiving a request head.
+/// Timeout for receiving a request head, from its first bytes on.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// A new connection may stay silent for this many times [`REQUEST_TIMEOUT`], or once if more than [`SILENT_MAX`] are.
+const SILENT_PERIODS_MAX: u32 = 5;
+const SILENT_MAX: usize = CONNECTIONS_MAX / 4;
 /// How long a client may take to close its connection before the server drops it.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long requests in flight may take during a graceful shutdown.
@@ -49,27 +56,49 @@ pub(crate) fn headers() -> DefaultHeaders {
 /// The socket cannot be used.
 pub fn serve(listener: TcpListener, sources: Sources) -> io::Result<(Server, ServerHandle)> {
     let state = web::Data::new(AppState::new(sources));
-    let app = move || {
+    let address = listener.local_addr()?;
+    let service = move || {
         inspect::start(&state);
-        App::new()
+        let app = App::new()
             .app_data(state.clone())
             .configure(routes::configure)
             .wrap(from_fn(routes::bounded))
-            .wrap(headers())
+            .wrap(headers());
+        let http = HttpService::build()
+            .keep_alive(KEEP_ALIVE)
+            .client_request_timeout(REQUEST_TIMEOUT)
+            .client_disconnect_timeout(DISCONNECT_TIMEOUT)
+            .local_addr(address)
+            .h1(map_config(app, |()| AppConfig::default()));
+        let silent = Rc::new(());
+        fn_service(move |stream| first_bytes(stream, silent.clone())).and_then(http.tcp())
     };
-    let server = HttpServer::new(app)
+    let server = Server::build()
         .workers(1)
         .worker_max_blocking_threads(1)
-        .max_connections(CONNECTIONS_MAX)
-        .keep_alive(KEEP_ALIVE)
-        .client_request_timeout(REQUEST_TIMEOUT)
-        .client_disconnect_timeout(DISCONNECT_TIMEOUT)
+        .max_concurrent_connections(CONNECTIONS_MAX)
         .shutdown_timeout(SHUTDOWN_SECONDS)
         .disable_signals()
-        .listen(listener)?
+        .listen("debug", listener, service)?
         .run();
     let handle = server.handle();
     Ok((server, handle))
+}
+
+/// Waits until a connection sends something. Each connection that waits holds a clone of `silent`.
+///
+/// Browsers connect ahead of time, and show a 408 as the answer to their next request. And actix looks at its timer before
+/// the socket, so after a pause of this thread it would refuse a request that has long arrived.
+async fn first_bytes(stream: TcpStream, silent: Rc<()>) -> Result<TcpStream, DispatchError> {
+    for _ in 0..SILENT_PERIODS_MAX {
+        if timeout(REQUEST_TIMEOUT, stream.readable()).await.is_ok() {
+            return Ok(stream);
+        }
+        if Rc::strong_count(&silent) > SILENT_MAX {
+            break;
+        }
+    }
+    Err(io::Error::from(io::ErrorKind::TimedOut).into())
 }
 
 /// A server that runs on its own threads. Dropping the handle stops it.

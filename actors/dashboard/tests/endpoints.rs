@@ -289,6 +289,23 @@ fn what_does_not_go_on_is_given_up() {
 }
 
 #[test]
+fn a_connection_that_was_opened_ahead_of_time_is_served() {
+    use std::io::{Read, Write};
+
+    let scene = scene(false);
+    let mut stream = std::net::TcpStream::connect(scene.http.address()).unwrap();
+    stream.set_read_timeout(Some(quorate_dashboard::REQUEST_TIMEOUT * 3 / 2)).unwrap();
+    assert!(stream.read(&mut [0]).is_err(), "nothing comes unasked");
+    stream.set_read_timeout(None).unwrap();
+    stream
+        .write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        .unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+}
+
+#[test]
 fn who_only_holds_connections_is_closed_and_others_get_through() {
     let scene = scene(false);
     let address = scene.http.address();
