@@ -67,22 +67,18 @@ fn users_functions_and_settings_change_once_in_1024_shards() {
 }
 
 #[test]
-fn every_leader_confirms_the_library_of_a_cluster_client() {
-    let mut cluster = Cluster::of(Engine::Raft, 3).divided(3, 12);
+fn every_node_confirms_the_library_of_a_cluster_client() {
+    // A client may take a node for a leader although that leads nothing.
+    let mut cluster = Cluster::of(Engine::Raft, 3).divided(2, 12);
     cluster.configs.iter_mut().for_each(|config| config.redirect = Redirect::Always);
     start(&mut cluster);
     await_common_level(&cluster);
-    let nodes: String = ask(&cluster, 0, &["CLUSTER", "NODES"]);
-    let is_leader = |node: &usize| {
-        let address = format!("{}@", cluster.resp(*node));
-        nodes.lines().any(|line| line.contains(&address) && line.split(' ').count() > 8)
-    };
-    let leaders: Vec<usize> = (0..3).filter(is_leader).collect();
-    assert!(!leaders.is_empty(), "{nodes}");
-    for leader in &leaders {
-        assert_eq!(ask::<String>(&cluster, *leader, &["FUNCTION", "LOAD", LIBRARY]), "l");
+    let load = |node| call::<String>(&mut cluster.connect(node), &["FUNCTION", "LOAD", LIBRARY]);
+    for node in 0..3 {
+        assert_eq!(load(node), Ok("l".into()), "node {}", node + 1);
     }
-    ask::<()>(&cluster, leaders[0], &["ACL", "SETUSER", "everywhere"]);
+    assert!(load(0).unwrap_err().to_string().contains("already exists"));
+    ask::<()>(&cluster, 0, &["ACL", "SETUSER", "everywhere"]);
     for node in 0..3 {
         assert_eq!(ask::<Vec<String>>(&cluster, node, &["ACL", "USERS"]).len(), 2);
     }

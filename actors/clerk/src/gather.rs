@@ -43,14 +43,15 @@ pub(crate) fn parts(op: &Op, shards: u16) -> Vec<Part> {
 fn by_slots(call: &RedisCall, shards: u16) -> Vec<Part> {
     // A cluster client sends its change to every leader, so each covers only its own slots.
     let is_broadcast = call.slots.len() > 1 && call.changes_shared_state();
-    let in_slots = call.slots.iter().skip(is_broadcast.into()).flat_map(|&(first, last)| {
-        let (from, to) = (ShardId::of_slot(first, shards), ShardId::of_slot(last, shards));
-        (from.0..=to.0).map(ShardId).map(move |shard| {
-            let slots = shard.slots(shards);
-            let slots = vec![(first.max(*slots.start()), last.min(*slots.end()))];
-            Part { shard, op: Op::Redis(RedisCall { slots, ..call.clone() }), places: vec![] }
-        })
-    });
+    let in_slots =
+        call.slots.iter().skip(if is_broadcast { 2 } else { 0 }).flat_map(|&(first, last)| {
+            let (from, to) = (ShardId::of_slot(first, shards), ShardId::of_slot(last, shards));
+            (from.0..=to.0).map(ShardId).map(move |shard| {
+                let slots = shard.slots(shards);
+                let slots = vec![(first.max(*slots.start()), last.min(*slots.end()))];
+                Part { shard, op: Op::Redis(RedisCall { slots, ..call.clone() }), places: vec![] }
+            })
+        });
     in_slots.collect()
 }
 

@@ -78,8 +78,9 @@ pub(super) fn forward(call: &mut Call<'_>) -> ParseResult {
     };
     // Users, functions and settings belong to the whole store, whichever slots this node leads.
     let is_shared = !is_read && command.is_some_and(|command| command.group != "generic");
-    if is_shared && slots.first().is_some_and(|first| *first != ALL_SLOTS) {
-        slots.insert(0, ALL_SLOTS);
+    if is_shared && !slots.is_empty() && call.node.redirects() {
+        let sender = (call.node.topology.own().node.0 % u32::from(HASH_SLOT_COUNT)) as u16;
+        slots.splice(..0, [ALL_SLOTS, (sender, sender)]);
     }
     if !slots.is_empty() && call.spec.name == "scan" {
         match scanned(call, &slots) {

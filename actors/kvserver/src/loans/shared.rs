@@ -43,7 +43,7 @@ struct Broadcast {
     digest: [u8; 32],
     /// The version that it has left.
     version: u64,
-    /// The leaders that have sent it, each by its first hash slot.
+    /// The nodes that have sent it.
     senders: BTreeSet<u16>,
     reply: Reply,
 }
