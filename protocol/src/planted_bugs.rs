@@ -300,6 +300,17 @@ bugs! {
     VoterLeavesFirst = "voter-leaves-first",
     /// The groups of a node get equal parts of its memory limit, whatever they hold.
     MemoryInEqualParts = "memory-in-equal-parts",
+
+    // The order of a connection's commands.
+
+    /// The gateway lets a connection's reads run beside its writes.
+    ReadsBesideWrites = "reads-beside-writes",
+    /// The gateway publishes a message before the earlier commands have taken effect.
+    PublishedEarly = "published-early",
+    /// The clerk orders only the operations of one shard.
+    ShardsOvertakeEachOther = "shards-overtake-each-other",
+    /// The clerk takes the answer to a read although an earlier read has none yet.
+    ReadsOvertakeEachOther = "reads-overtake-each-other",
 }
 
 impl fmt::Display for Bug {

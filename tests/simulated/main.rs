@@ -17,6 +17,7 @@ mod kvraft1;
 mod labs;
 mod levels;
 mod members_sim;
+mod order;
 mod paxos;
 mod planted;
 mod quiet;

@@ -75,8 +75,13 @@ fn groups(bug: Bug, turn: u64) -> (u32, bool) {
 
 /// Bugs that random simulation rarely or never triggers. Dedicated tests find them: persistence's
 /// `scrub.rs`, rsm's `own_batches.rs` and `liveness.rs`, the proposer's `forgetting.rs` and
-/// `alone.rs`, `migrator.rs`, `stalls.rs` and `full_store.rs` here, the exactly-once model, and the model of loans.
-const ELSEWHERE: [Bug; 18] = [
+/// `alone.rs`, the gateway's `order.rs`, `migrator.rs`, `order.rs`, `stalls.rs` and `full_store.rs` here,
+/// the exactly-once model, and the model of loans.
+const ELSEWHERE: [Bug; 22] = [
+    Bug::ReadsBesideWrites,
+    Bug::PublishedEarly,
+    Bug::ShardsOvertakeEachOther,
+    Bug::ReadsOvertakeEachOther,
     Bug::MemoryInEqualParts,
     Bug::LoansDeadlock,
     Bug::RenumberedBatchRefused,

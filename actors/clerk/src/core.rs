@@ -186,9 +186,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
             }
             self.send(&next.redirects, out);
             self.place_waiting();
-            if self.operations.has_fresh() {
-                out.want_drained();
-            }
+            self.want_fresh_sent(out);
             if let Some(pause) = next.pause {
                 self.wake_within(pause, out);
             }
@@ -252,7 +250,8 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
     fn give_up(&mut self, time: Duration, reason: Refusal, out: &mut Out<Self>) {
         let limit = self.operations.limit();
         let is_over = |since| since + limit <= time;
-        self.operations.give_up(time, reason, &mut out.sends);
+        self.operations.give_up(time, reason, &self.routes, &mut out.sends);
+        self.want_fresh_sent(out);
         for Submission { user, token, .. } in self.unplaced.extract_if(.., |op| is_over(op.since)) {
             out.send(Outbound::Outcomes(user, vec![(token, Outcome::Refused(reason))]));
         }
@@ -263,6 +262,13 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
 
     fn send(&mut self, serials: &[u64], out: &mut Out<Self>) {
         self.operations.send(serials, &mut self.routes, out.now, &mut out.sends);
+        self.want_fresh_sent(out);
+    }
+
+    fn want_fresh_sent(&self, out: &mut Out<Self>) {
+        if self.operations.has_fresh() {
+            out.want_drained();
+        }
     }
 
     fn send_calls(&self, out: &mut Out<Self>) {
@@ -364,7 +370,7 @@ impl<U: Clone + PartialEq, A: Clone> Core for ClerkCore<U, A> {
     }
 
     fn on_drained(&mut self, out: &mut Out<Self>) {
-        let fresh = self.operations.take_fresh();
+        let fresh = self.operations.take_fresh(out.now);
         self.send(&fresh, out);
         if std::mem::take(&mut self.waits_changed) {
             self.send_waits(out);

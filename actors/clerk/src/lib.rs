@@ -21,9 +21,10 @@
 //!     [`Outcome::Maybe`] only for a retried Put that met another version, never after a timeout.
 //! CLERK-6. The clerk retries nothing that servers may have forgotten. After half an hour an outcome is unknown, even if
 //!     the clerk's process was paused meanwhile.
-//! CLERK-7. A write names the preceding pending write of its stream and shard, and is applied after it. So these
-//!     writes take effect in the order of submission, despite retries.
+//! CLERK-7. A write names the preceding pending write of its stream and group, and is applied after it. So these
+//!     writes take effect in the order of submission, despite retries. Those of one shard do so even while it moves.
 //! CLERK-8. A read that waits ([`Inbound::Wait`]) changes neither the server, the time-outs nor the bounds of operations.
+//! CLERK-9. A read that is answered before an earlier one of its stream and group is asked again afterwards.
 //!
 //! # Finding the group
 //! In a divided store the clerk sends each operation to its shard's group, by the newest configuration that it knows.
@@ -56,6 +57,7 @@ mod gather;
 mod masters;
 mod messages;
 mod operations;
+mod order;
 mod retry_time;
 mod routes;
 mod session;

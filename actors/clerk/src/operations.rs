@@ -1,5 +1,7 @@
 //! Pending operations: their serials, retries, deadlines and outcomes.
 
+mod ordering;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -17,9 +19,11 @@ use quorate_protocol::{
 use quorate_rsm::{Answers, Outcome as Answer, Request, STALE_MS};
 use quorate_shardmaster::ShardId;
 
+use self::ordering::chain_of;
 use crate::{
     config::Config,
     messages::{Outbound, Outcome, Refusal, Stream},
+    order::{Order, Place, Predecessor},
     retry_time::RetryTime,
     routes::{Lane, Routes},
     session::{Attempts, BEFORE_SPLIT, Circumstances, Decision, FORMATION, Session, serial_of},
@@ -51,6 +55,7 @@ struct Pending<U> {
     scope: ShardId,
     token: u64,
     stream: Stream,
+    place: Place,
     user: U,
     /// For a part of an operation on several shards: the serial of the first part.
     first_part: Option<u64>,
@@ -70,6 +75,14 @@ impl<U> Pending<U> {
     }
 }
 
+/// An operation that is about to be sent.
+struct Attempt {
+    serial: u64,
+    /// The write that it follows, or 0.
+    after: u64,
+    weight: usize,
+}
+
 /// The work that remains after a server's answers.
 #[derive(Default)]
 pub(crate) struct FollowUp {
@@ -86,6 +99,7 @@ pub(crate) struct Operations<U> {
     config: Config,
     retry: RetryTime,
     session: Session,
+    order: Order,
     messages_sent: u64,
     /// Boxed, because the map moves its values whenever one is removed.
     pending: BTreeMap<u64, Box<Pending<U>>>,
@@ -108,6 +122,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             config,
             retry: RetryTime::new(config.retry, config.deadline),
             session: Session::new(client_id),
+            order: Order::default(),
             messages_sent: 0,
             pending: BTreeMap::new(),
             cost: 0,
@@ -152,10 +167,10 @@ impl<U: Clone + PartialEq> Operations<U> {
             shard
         };
         if let Some(shard) = only {
-            return self.add_part(submission, shard, None);
+            return self.add_part(submission, shard, None, routes);
         }
         let Submission { op, token, stream, user, since } = submission;
-        self.follow(self.spanning.begin(op, routes, shards), (token, stream), &user, since);
+        self.follow(self.spanning.begin(op, routes, shards), (token, stream), &user, since, routes);
     }
 
     pub(crate) fn load(&self) -> &[u32] {
@@ -179,6 +194,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         (token, stream): (u64, Stream),
         user: &U,
         since: Duration,
+        routes: &Routes,
     ) -> Option<Outcome> {
         let (round, parts) = match next {
             Next::Send(round, parts) => (round, parts),
@@ -193,24 +209,34 @@ impl<U: Clone + PartialEq> Operations<U> {
                 Submission { op, token, stream, user: user.clone(), since },
                 shard,
                 Some(first),
+                routes,
             );
         }
         None
     }
 
-    fn add_part(&mut self, submission: Submission<U>, shard: ShardId, first_part: Option<u64>) {
+    fn add_part(
+        &mut self,
+        submission: Submission<U>,
+        shard: ShardId,
+        first_part: Option<u64>,
+        routes: &Routes,
+    ) {
         let Submission { op, token, stream, user, since } = submission;
         // A later round of an old operation comes after newer ones, so it cannot count as older.
         let is_before_split =
             self.split.is_some_and(|(_, end)| since < end) && !self.session.has_shards();
         let scope = if is_before_split { BEFORE_SPLIT } else { shard };
         let serial = self.session.open_in(stream, scope, !op.is_read());
+        let group = chain_of(&op, shard, routes).filter(|_| op.is_read() || !is_before_split);
+        let place = self.order.open((stream, serial), group, op.is_read());
         let mut pending = Box::new(Pending {
             op,
             shard,
             scope,
             token,
             stream,
+            place,
             user,
             first_part,
             since,
@@ -227,16 +253,20 @@ impl<U: Clone + PartialEq> Operations<U> {
         self.fresh.push(serial);
     }
 
-    /// Whether an operation has not been sent yet.
+    /// Whether an operation has not been sent yet, or need not stay parked.
     pub(crate) fn has_fresh(&self) -> bool {
-        !self.fresh.is_empty()
+        !self.fresh.is_empty() || self.order.has_advances()
     }
 
-    /// Takes the serials that were never sent.
-    pub(crate) fn take_fresh(&mut self) -> Vec<u64> {
+    /// Takes the serials that are parked no longer, and those that were never sent.
+    pub(crate) fn take_fresh(&mut self, now: Duration) -> Vec<u64> {
         let mut fresh = std::mem::take(&mut self.fresh);
-        // A timer or a new configuration may have ended or sent some.
-        fresh.retain(|serial| self.pending.get(serial).is_some_and(|p| p.attempts.count() == 0));
+        // A timer or a new configuration may have ended, parked or sent some.
+        let is_unsent = |p: &Pending<U>| p.attempts.count() == 0 && p.retry_at < Duration::MAX;
+        fresh.retain(|serial| self.pending.get(serial).is_some_and(|p| is_unsent(p)));
+        if self.order.has_advances() {
+            fresh.splice(..0, self.release(now));
+        }
         fresh
     }
 
@@ -249,54 +279,69 @@ impl<U: Clone + PartialEq> Operations<U> {
         sends: &mut Vec<Outbound<U, A>>,
     ) {
         // Usually there is only one server.
-        let mut by_server: Vec<((GroupId, NodeId), Vec<u64>)> = vec![];
+        let mut by_server: Vec<((GroupId, NodeId), Vec<Attempt>)> = vec![];
         let (retry, cost) = (self.retry.get(), self.cost as u64);
-        for serial in serials {
-            let Some(pending) = self.pending.get_mut(serial) else { continue };
+        let mut rechained = None;
+        for &serial in serials {
+            let Some(&Pending { stream, shard, place, .. }) =
+                self.pending.get(&serial).map(Box::as_ref)
+            else {
+                continue;
+            };
+            let has_moved =
+                matches!(place, Place::Write(chain) if routes.group(shard) != Some(chain));
+            if has_moved && rechained.replace(stream) != Some(stream) {
+                self.rechain(stream, routes);
+            }
+            let predecessor = self.predecessor(serial);
+            if self.must_wait(stream, predecessor) {
+                self.park(serial);
+                continue;
+            }
+            self.order.unpark((stream, serial));
+            let Some(pending) = self.pending.get_mut(&serial) else { continue };
             pending.retry_at = now + pending.timeout.time(retry, cost);
-            pending.server = routes.find(Lane::Operations, pending.shard, now);
+            pending.server = routes.find(Lane::Operations, shard, now);
             let Some(server) = pending.server else { continue };
             if pending.attempts.is_last_in_doubt() {
                 pending.timeout.grow();
             }
             pending.attempts.on_send();
+            let after = match (place, predecessor) {
+                (Place::Write(_) | Place::Unchained, Predecessor::One(after)) => after,
+                _ => 0,
+            };
+            let attempt = Attempt { serial, after, weight: pending.op.weight() };
             match by_server.iter_mut().find(|(other, _)| *other == server) {
-                Some((_, serials)) => serials.push(*serial),
-                None => by_server.push((server, vec![*serial])),
+                Some((_, attempts)) => attempts.push(attempt),
+                None => by_server.push((server, vec![attempt])),
             }
         }
-        for ((group, node), serials) in by_server {
-            let weight = |serial: &u64| self.pending.get(serial).map_or(0, |p| p.op.weight());
-            for serials in in_messages(serials, weight) {
-                sends.extend(
-                    self.message(&serials).map(|message| Outbound::Server(group, node, message)),
-                );
+        for ((group, node), attempts) in by_server {
+            for attempts in in_messages(attempts, |attempt| attempt.weight) {
+                sends.push(Outbound::Server(group, node, self.message(&attempts)));
             }
         }
     }
 
-    fn message(&mut self, serials: &[u64]) -> Option<ToServer> {
-        let client_id = self.session.client_id();
+    fn message(&mut self, attempts: &[Attempt]) -> ToServer {
+        let attempts = attempts.iter().map(|attempt| {
+            let pending = &self.pending[&attempt.serial];
+            (pending.attempts.token(attempt.serial), attempt, pending)
+        });
         if !self.config.sessions {
-            let op = |serial: &u64| {
-                let pending = self.pending.get(serial)?;
-                Some((pending.attempts.token(*serial), pending.op.clone()))
-            };
-            let ops: Vec<(u64, Op)> = serials.iter().filter_map(op).collect();
-            return (!ops.is_empty()).then_some(ToServer::ServeSessionless { client_id, ops });
+            let ops = attempts.map(|(token, _, pending)| (token, pending.op.clone())).collect();
+            return ToServer::ServeSessionless { client_id: self.session.client_id(), ops };
         }
-        let requests = serials.iter().filter_map(|serial| {
-            let pending = self.pending.get(serial)?;
-            let request = self.session.request(pending.scope, *serial, pending.op.clone());
-            Some((pending.attempts.token(*serial), request))
+        let requests = attempts.map(|(token, &Attempt { serial, after, .. }, pending)| {
+            (token, self.session.request_after(pending.scope, serial, after, pending.op.clone()))
         });
         let mut requests: Vec<(u64, Request<Op>)> = requests.collect();
         if is_planted(Bug::PipelineReversed) {
             requests.reverse();
         }
         self.messages_sent += 1;
-        let number = self.messages_sent;
-        (!requests.is_empty()).then_some(ToServer::Serve { number, requests })
+        ToServer::Serve { number: self.messages_sent, requests }
     }
 
     /// Reports the outcomes that a server's answers prove, and schedules retries for the rest.
@@ -326,7 +371,21 @@ impl<U: Clone + PartialEq> Operations<U> {
                 Answer::Done(reply) => Answer::Done(translated(op, reply)),
                 other => other,
             };
-            let pause = match pending.attempts.on_answer(token, answer, case) {
+            let (is_early, is_read) =
+                (matches!(answer, Answer::Early), matches!(pending.place, Place::Read(..)));
+            let decision = pending.attempts.on_answer(token, answer, case);
+            let has_overtaken = match decision {
+                Decision::Retry(_) => is_early,
+                Decision::Finish(Outcome::Done(_)) => is_read,
+                _ => false,
+            };
+            if has_overtaken && self.predecessor(serial) != Predecessor::None {
+                self.pending.entry(serial).and_modify(|pending| pending.attempts.dismiss_last());
+                self.park(serial);
+                continue;
+            }
+            let Some(pending) = self.pending.get_mut(&serial) else { continue };
+            let pause = match decision {
                 Decision::Wait => continue,
                 Decision::Retry(pause) => pause,
                 Decision::Redirect { ask, number, pause } => {
@@ -338,7 +397,7 @@ impl<U: Clone + PartialEq> Operations<U> {
                     if let Outcome::Done(_) = outcome {
                         self.retry.on_answer(age, !pending.attempts.is_last(token));
                     }
-                    self.finish(serial, outcome, sends);
+                    self.finish(serial, outcome, routes, sends);
                     continue;
                 }
             };
@@ -353,8 +412,15 @@ impl<U: Clone + PartialEq> Operations<U> {
     }
 
     /// Reports an outcome. Consecutive outcomes for one user share a message.
-    fn finish<A>(&mut self, serial: u64, outcome: Outcome, sends: &mut Vec<Outbound<U, A>>) {
+    fn finish<A>(
+        &mut self,
+        serial: u64,
+        outcome: Outcome,
+        routes: &Routes,
+        sends: &mut Vec<Outbound<U, A>>,
+    ) {
         let Some(pending) = self.remove(serial) else { return };
+        self.order.on_ended(pending.stream, matches!(outcome, Outcome::Done(_)));
         let outcome = match pending.first_part {
             None => outcome,
             Some(first) => {
@@ -363,7 +429,9 @@ impl<U: Clone + PartialEq> Operations<U> {
                     return;
                 };
                 let Pending { token, stream, ref user, since, .. } = *pending;
-                let Some(outcome) = self.follow(next, (token, stream), user, since) else { return };
+                let Some(outcome) = self.follow(next, (token, stream), user, since, routes) else {
+                    return;
+                };
                 outcome
             }
         };
@@ -380,6 +448,8 @@ impl<U: Clone + PartialEq> Operations<U> {
         self.cost -= pending.cost();
         self.parts -= usize::from(pending.first_part.is_some());
         self.session.close(pending.scope, serial);
+        self.order.close((pending.stream, serial), pending.place);
+        self.order.unpark((pending.stream, serial));
         Some(pending)
     }
 
@@ -388,12 +458,13 @@ impl<U: Clone + PartialEq> Operations<U> {
         &mut self,
         time: Duration,
         reason: Refusal,
+        routes: &Routes,
         sends: &mut Vec<Outbound<U, A>>,
     ) {
         let limit = self.limit();
         for serial in self.serials(|pending| pending.since + pending.limit.max(limit) <= time) {
             let pending = &self.pending[&serial];
-            self.finish(serial, pending.attempts.give_up(&pending.op, reason), sends);
+            self.finish(serial, pending.attempts.give_up(&pending.op, reason), routes, sends);
         }
     }
 
@@ -403,8 +474,9 @@ impl<U: Clone + PartialEq> Operations<U> {
         if is_planted(Bug::RetryIsAnotherCommand) {
             for serial in &mut serials {
                 if self.pending[serial].first_part.is_none()
-                    && let Some(pending) = self.remove(*serial)
+                    && let Some(mut pending) = self.remove(*serial)
                 {
+                    pending.place = Place::Unchained;
                     *serial = self.session.open(pending.scope, !pending.op.is_read());
                     self.cost += pending.cost();
                     self.pending.insert(*serial, pending);

@@ -151,6 +151,11 @@ impl Routes {
         self.whole.or_else(|| self.configuration.as_ref()?.owner(shard))
     }
 
+    /// The group to ask for a shard.
+    pub(crate) fn group(&self, shard: ShardId) -> Option<GroupId> {
+        self.whole.or_else(|| self.hints.get(&shard).copied()).or_else(|| self.owner(shard))
+    }
+
     /// The group of a shard, and the node to ask there.
     pub(crate) fn find(
         &mut self,
@@ -158,8 +163,7 @@ impl Routes {
         shard: ShardId,
         now: Duration,
     ) -> Option<(GroupId, NodeId)> {
-        let group =
-            self.whole.or_else(|| self.hints.get(&shard).copied()).or_else(|| self.owner(shard))?;
+        let group = self.group(shard)?;
         let turn = &mut self.groups.get_mut(&group)?[lane as usize];
         for _ in 0..self.down.len() {
             if self.down.contains(&turn.node(now)?) {

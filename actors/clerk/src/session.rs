@@ -97,21 +97,38 @@ impl Session {
     /// The request for an open operation. It names the shard's oldest open serial (CLERK-4). A write also names the open
     /// write before it in its stream (CLERK-7).
     pub fn request<C>(&self, shard: ShardId, serial: u64, command: C) -> Request<C> {
-        let open = self.open.get(&shard);
-        let last = self.open.last_key_value();
-        let older = last.filter(|(shard, open)| **shard == BEFORE_SPLIT && !open.is_empty());
-        let oldest = (older.map(|(_, open)| open).or(open))
+        let after = self.predecessor(shard, serial).filter(|_| !is_planted(Bug::PipelineReversed));
+        self.request_after(shard, serial, after.unwrap_or(0), command)
+    }
+
+    /// Like [`Session::request`], with a given predecessor.
+    pub(crate) fn request_after<C>(
+        &self,
+        shard: ShardId,
+        serial: u64,
+        after: u64,
+        command: C,
+    ) -> Request<C> {
+        let oldest = (self.before_split().or_else(|| self.open.get(&shard)))
             .and_then(|open| open.keys().next())
             .filter(|_| !is_planted(Bug::AcknowledgedTooEarly));
         let acked_below = oldest.map_or(self.next_serial(), |serial| *serial);
-        let predecessor = open.filter(|_| !is_planted(Bug::PipelineReversed)).and_then(|open| {
-            let stream = (*open.get(&serial)?)?;
-            let last_in =
-                |shard| self.writes.range((stream, shard, 0)..(stream, shard, serial)).next_back();
-            last_in(shard).or_else(|| last_in(*older?.0))
-        });
-        let after = predecessor.map_or(0, |(.., serial)| *serial);
         Request { client_id: self.client_id, serial, acked_below, after, command }
+    }
+
+    /// The last open write before a write, in its stream and shard.
+    pub(crate) fn predecessor(&self, shard: ShardId, serial: u64) -> Option<u64> {
+        let stream = (*self.open.get(&shard)?.get(&serial)?)?;
+        let last_in =
+            |shard| self.writes.range((stream, shard, 0)..(stream, shard, serial)).next_back();
+        let older = || self.before_split().and_then(|_| last_in(BEFORE_SPLIT));
+        last_in(shard).or_else(older).map(|(.., serial)| *serial)
+    }
+
+    /// The open serials from before a split, if there are any.
+    fn before_split(&self) -> Option<&BTreeMap<u64, Option<Stream>>> {
+        let (shard, open) = self.open.last_key_value()?;
+        (*shard == BEFORE_SPLIT && !open.is_empty()).then_some(open)
     }
 }
 
@@ -172,6 +189,21 @@ impl Attempts {
     /// Whether the last attempt was sent, and not refused.
     pub(crate) fn is_last_in_doubt(&self) -> bool {
         self.is_last_in_doubt
+    }
+
+    /// Whether any attempt may take effect, or may have.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.is_last_in_doubt || self.is_earlier_in_doubt
+    }
+
+    /// Whether a group has answered that it lacks the shard.
+    pub(crate) fn has_detours(&self) -> bool {
+        self.detours > 0
+    }
+
+    /// Notes that the last attempt had no effect, and will have none.
+    pub(crate) fn dismiss_last(&mut self) {
+        self.is_last_in_doubt = false;
     }
 
     /// Whether the shard may be at another group than the clerk believes.
@@ -283,7 +315,7 @@ impl Attempts {
 
     /// The last attempt had no effect, and will have none.
     fn on_refusal(&mut self, pause: Duration) -> Decision {
-        self.is_last_in_doubt = false;
+        self.dismiss_last();
         Decision::Retry(pause)
     }
 
@@ -291,7 +323,7 @@ impl Attempts {
     pub fn give_up(&self, op: &Op, reason: Refusal) -> Outcome {
         if op.is_read() {
             Outcome::Refused(reason)
-        } else if self.is_last_in_doubt || self.is_earlier_in_doubt {
+        } else if self.is_in_doubt() {
             Outcome::Unknown
         } else {
             Outcome::Refused(if self.detours > 0 { Refusal::Moving } else { reason })

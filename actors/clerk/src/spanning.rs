@@ -61,7 +61,7 @@ pub(crate) struct Spanning {
 }
 
 /// The shard of each key and range that an operation names.
-fn shards_of(op: &Op, shards: u16) -> impl Iterator<Item = ShardId> {
+pub(crate) fn shards_of(op: &Op, shards: u16) -> impl Iterator<Item = ShardId> {
     op.hash_slots().map(move |slot: HashSlot| ShardId::of_slot(slot.number(), shards))
 }
 

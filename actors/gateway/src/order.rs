@@ -4,10 +4,11 @@
 //! write, or be overtaken. Other clients can see that, whatever the keys are. So reads and writes
 //! run one after the other, or the reads go through the log too.
 //!
-//! In a divided store, the clerk orders the writes whose first keys share a shard. So a write on
-//! several shards runs alone in them. All other writes run concurrently.
+//! In a divided store, the clerk orders the writes on one group, and those whose first keys share a
+//! shard. A write on several shards may span groups, so it runs alone in these shards.
 
 use quorate_kvserver::Op;
+use quorate_protocol::planted_bugs::{Bug, is_planted};
 use quorate_shardmaster::{Command, ShardId};
 
 use crate::Manage;
@@ -99,6 +100,7 @@ impl UnderWay {
     /// Whether an operation must wait for one in flight.
     pub(crate) fn conflicts(&self, footprint: &Footprint) -> bool {
         let others = if footprint.is_read { self.writes } else { self.reads };
+        let others = if is_planted(Bug::ReadsBesideWrites) { 0 } else { others };
         footprint.is_on_store && (others > 0 || self.shards.conflicts(footprint.shards))
     }
 

@@ -14,8 +14,8 @@ pub struct Request<C> {
     pub serial: u64,
     /// The client has no pending commands below this serial.
     pub acked_below: u64,
-    /// Apply only if this serial of the client was applied in the same scope. 0 means no
-    /// dependency.
+    /// Apply only if this serial of the client was applied: in the same scope, or from feature
+    /// level 4 on in any. 0 means no dependency.
     pub after: u64,
     /// The command.
     pub command: C,

@@ -16,7 +16,7 @@ use crate::{
     batch_sources::Origins,
     machine::{At, Caller, StateMachine},
     messages::{Outcome, Request},
-    sessions::{EXPIRY_MS, STALE_MS, Scopes, Verdict},
+    sessions::{EXPIRY_MS, RecentScopes, STALE_MS, Scopes, Verdict},
 };
 
 /// The replicated state: a function of the log below [`Replica::next`].
@@ -35,6 +35,8 @@ pub struct Replica<M: StateMachine> {
     holes: u64,
     /// The last entry with requests that this replica has applied. It is not replicated.
     last_requests: Index,
+    /// Speeds up the search for a predecessor. It is not replicated.
+    recent: RecentScopes,
 }
 
 /// A replica's complete state at one log position.
@@ -141,6 +143,7 @@ impl<M: StateMachine> Replica<M> {
             level_max,
             holes: 0,
             last_requests,
+            recent: RecentScopes::default(),
         }
     }
 
@@ -160,6 +163,7 @@ impl<M: StateMachine> Replica<M> {
             level_max,
             holes: 0,
             last_requests,
+            recent: RecentScopes::default(),
         }
     }
 
@@ -280,7 +284,7 @@ impl<M: StateMachine> Replica<M> {
         result: &mut BatchResult<M::Reply>,
     ) -> Outcome<M::Reply> {
         let Request { client_id, serial, acked_below, after, command } = request;
-        let Replica { machine, scopes, level, .. } = self;
+        let Replica { machine, scopes, level, recent, .. } = self;
         if M::is_read(&command) && !machine.must_defer(&command) {
             machine.before_logged_read(&command);
             let reply = machine.read(at, &command);
@@ -298,10 +302,10 @@ impl<M: StateMachine> Replica<M> {
             Some(session) if !is_planted(Bug::DuplicatesApplied) => session.check(serial),
             _ => Verdict::Apply,
         };
-        // A client that has not learned of a split names a predecessor in another scope.
+        // The predecessor may belong to another scope. It must be complete then.
         let is_done_elsewhere = || {
-            *level >= FeatureLevel::GROWTH
-                && scopes.replies_to(client_id, after).any(|reply| !M::is_deferred(reply))
+            let mut replies = scopes.replies_to(client_id, after, recent.guess(client_id, after));
+            *level >= FeatureLevel::GROWTH && replies.any(|reply| !M::is_deferred(reply))
         };
         let is_early = after > 0
             && self.holes == 0
@@ -325,6 +329,7 @@ impl<M: StateMachine> Replica<M> {
                     reply.clone(),
                     at.time_ms,
                 );
+                recent.note(client_id, serial, scope);
                 result.writes += 1;
                 Outcome::Done(reply)
             }

@@ -107,9 +107,15 @@ impl<R: Clone> Scopes<R> {
         }
     }
 
-    /// The kept replies to a command, in any scope.
-    pub(crate) fn replies_to(&self, client_id: u64, serial: u64) -> impl Iterator<Item = &R> {
-        self.0.values().filter_map(move |sessions| sessions.of(client_id)?.replies.get(&serial))
+    /// The kept replies to a command, in any scope. The search begins in the `likely` one.
+    pub(crate) fn replies_to(
+        &self,
+        client_id: u64,
+        serial: u64,
+        likely: u16,
+    ) -> impl Iterator<Item = &R> {
+        let scopes = self.0.get(&likely).into_iter().chain(self.0.values());
+        scopes.filter_map(move |sessions| sessions.of(client_id)?.replies.get(&serial))
     }
 
     /// Returns a scope's sessions, or `None` if nothing was applied in it.
@@ -146,6 +152,30 @@ impl<R: Clone> Scopes<R> {
         }
         let sessions = || self.0.values().flat_map(|sessions| sessions.clients.values());
         clients(self) < clients_max || sessions().filter(|one| !one.is_copy).count() < clients_max
+    }
+}
+
+/// The scopes of recent commands, as a hash table in which collisions overwrite. It is empty while all have scope 0.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RecentScopes(Vec<u16>);
+
+impl RecentScopes {
+    const SIZE: usize = 8192;
+
+    fn place(client_id: u64, serial: u64) -> usize {
+        client_id.wrapping_add(serial) as usize % Self::SIZE
+    }
+
+    pub(crate) fn note(&mut self, client_id: u64, serial: u64, scope: u16) {
+        if scope > 0 || !self.0.is_empty() {
+            self.0.resize(Self::SIZE, 0);
+            self.0[Self::place(client_id, serial)] = scope;
+        }
+    }
+
+    /// The likely scope of a command.
+    pub(crate) fn guess(&self, client_id: u64, serial: u64) -> u16 {
+        self.0.get(Self::place(client_id, serial)).copied().unwrap_or_default()
     }
 }
 

@@ -531,20 +531,34 @@ fn writes_of_a_shard_follow_each_other() {
         scene.answer(&sent[0], Answer::Done(stored(1))).await;
         scene.answer(&sent[4], Answer::Early).await;
         scene.after(10).await;
-        let again = scene.one();
-        assert_eq!((again.request.serial, again.request.after), (serial(4), serial(3)));
+        assert!(scene.sent().is_empty(), "it waits for the write before it");
         scene.answer(&sent[3], wrong_group(B, 1)).await;
         let again = scene.one();
         assert_eq!((again.group, again.request.serial), (B, serial(3)));
         assert_eq!(again.request.after, 0, "nobody waits for one before it");
-        scene.after(2 * RETRY_MS).await;
-        for sent_again in scene.sent() {
-            let request = sent_again.request;
-            if request.serial == serial(4) {
-                assert_eq!(request.after, serial(3), "still behind it, at whatever group");
+        scene.answer(&again, Answer::Done(stored(2))).await;
+        let last = scene.one();
+        assert_eq!((last.group, last.request.serial, last.request.after), (B, serial(4), 0));
+        assert_eq!(scene.reported().len(), 2, "each is told once");
+    });
+}
+
+#[test]
+fn a_write_that_waits_for_its_turn_gets_its_whole_time_afterwards() {
+    scene(async |scene| {
+        scene.submit((0..).zip([put(0, "a"), put(1, "b"), put(0, "c")]).collect()).await;
+        let sent = scene.sent();
+        assert_eq!([sent[1].request.after, sent[2].request.after], [1, 2]);
+        scene.answer(&sent[1], Answer::Early).await;
+        scene.answer(&sent[2], Answer::Early).await;
+        for serial in 1..=3 {
+            scene.after(DEADLINE.as_millis() as u64 * 2 / 3).await;
+            let last = scene.sent().into_iter().rfind(|sent| sent.request.serial == serial);
+            scene.answer(&last.unwrap(), Answer::Done(stored(serial))).await;
+            assert_eq!(scene.reported(), [(serial - 1, Outcome::Done(stored(serial)))]);
+            for later in scene.sent().iter().filter(|sent| sent.request.after > 0) {
+                scene.answer(later, Answer::Early).await;
             }
-            assert!(request.acked_below <= request.serial, "C4");
         }
-        assert_eq!(scene.reported().len(), 1, "each is told once");
     });
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
+use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use super::{
     pending::{Pending, Responder},
@@ -164,7 +165,9 @@ impl ReplyQueue {
         if self.messages.is_empty() {
             return;
         }
-        let is_settled = |answer: &&Answer| !matches!(answer, Answer::Pending(_));
+        let is_settled = |answer: &&Answer| {
+            !matches!(answer, Answer::Pending(_)) || is_planted(Bug::PublishedEarly)
+        };
         let open = Seq(self.first.0 + self.answers.iter().take_while(is_settled).count() as u64);
         while let Some(first) = self.messages.first_entry().filter(|first| *first.key() <= open) {
             self.message_bytes -= first.get().iter().map(weight).sum::<usize>();

@@ -12,6 +12,7 @@ mod events;
 mod functions;
 mod info;
 mod once;
+mod order;
 mod pipeline;
 mod places;
 mod random;

@@ -1,0 +1,112 @@
+//! Applies the rules of [`crate::order`] to the pending operations.
+
+use std::time::Duration;
+
+use quorate_kvserver::Op;
+use quorate_protocol::{
+    GroupId,
+    planted_bugs::{Bug, is_planted},
+};
+use quorate_shardmaster::ShardId;
+
+use super::{AGE_MAX, Operations};
+use crate::{
+    messages::Stream,
+    order::{Place, Predecessor},
+    routes::Routes,
+    spanning::shards_of,
+};
+
+/// So many parked operations are sent when their stream advances, and two more for each one that has ended. They may all
+/// be early again.
+const RELEASED_MIN: usize = 32;
+
+/// The group in whose chain an operation belongs: the one that has all its keys. `shard` has the first.
+pub(super) fn chain_of(op: &Op, shard: ShardId, routes: &Routes) -> Option<GroupId> {
+    let (group, shards) = (routes.group(shard)?, routes.shards()?);
+    if shards == 1 {
+        // The order of the shard covers all writes.
+        return op.is_read().then_some(group);
+    }
+    let is_within = || {
+        op.slots().next().is_none()
+            && shards_of(op, shards).all(|shard| routes.group(shard) == Some(group))
+    };
+    let is_chained = op.key().is_some() || is_within();
+    (is_chained && !is_planted(Bug::ShardsOvertakeEachOther)).then_some(group)
+}
+
+impl<U: Clone + PartialEq> Operations<U> {
+    /// The open operation that must take effect before this one.
+    pub(super) fn predecessor(&self, serial: u64) -> Predecessor {
+        let pending = &self.pending[&serial];
+        match pending.place {
+            // A read that was redirected concerns another group now.
+            Place::Read(_, before) => before
+                .filter(|before| {
+                    self.pending.get(before).is_some_and(|p| !p.attempts.has_detours())
+                })
+                .filter(|_| !is_planted(Bug::ReadsOvertakeEachOther))
+                .map_or(Predecessor::None, Predecessor::One),
+            _ if !self.config.sessions || is_planted(Bug::PipelineReversed) => Predecessor::None,
+            place => {
+                let in_shard = self.session.predecessor(pending.scope, serial);
+                self.order.before_write((pending.stream, serial), place, in_shard)
+            }
+        }
+    }
+
+    /// Whether it is useless or impossible to send an operation of this stream.
+    pub(super) fn must_wait(&self, stream: Stream, predecessor: Predecessor) -> bool {
+        match predecessor {
+            Predecessor::None => false,
+            Predecessor::One(serial) => self.order.is_parked((stream, serial)),
+            Predecessor::Two => true,
+        }
+    }
+
+    /// Stops sending an operation until its stream advances.
+    pub(super) fn park(&mut self, serial: u64) {
+        if let Some(pending) = self.pending.get_mut(&serial) {
+            pending.retry_at = Duration::MAX;
+            self.order.park((pending.stream, serial));
+        }
+    }
+
+    /// Returns the parked operations to send now. One that has waited for a served one starts its time limit anew.
+    pub(super) fn release(&mut self, now: Duration) -> Vec<u64> {
+        let (mut released, limit) = (vec![], self.limit());
+        for (stream, advance) in self.order.take_advances() {
+            let mut room = RELEASED_MIN + 2 * advance.ended;
+            for serial in self.order.parked(stream).collect::<Vec<u64>>() {
+                if let Some(pending) = self.pending.get_mut(&serial).filter(|_| advance.is_served) {
+                    pending.limit = (now - pending.since + limit).min(AGE_MAX);
+                }
+                let predecessor = self.predecessor(serial);
+                if predecessor == Predecessor::None
+                    || room > 0 && !self.must_wait(stream, predecessor)
+                {
+                    room = room.saturating_sub(1);
+                    self.order.unpark((stream, serial));
+                    released.push(serial);
+                }
+            }
+        }
+        released
+    }
+
+    /// Chains a stream's writes by the present groups of their shards, unless an attempt may rely on the former chains.
+    pub(super) fn rechain(&mut self, stream: Stream, routes: &Routes) {
+        if self.order.chained(stream).any(|serial| self.pending[&serial].attempts.is_in_doubt()) {
+            return;
+        }
+        for serial in self.order.chained(stream).collect::<Vec<u64>>() {
+            let Some(pending) = self.pending.get_mut(&serial) else { continue };
+            self.order.close((stream, serial), pending.place);
+            let group = chain_of(&pending.op, pending.shard, routes);
+            pending.place = self.order.open((stream, serial), group, false);
+        }
+        // A parked write may have lost its predecessor.
+        self.order.on_ended(stream, false);
+    }
+}

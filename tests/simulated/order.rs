@@ -1,0 +1,130 @@
+//! The operations of one pipeline keep their order within a group, whatever their shards.
+
+use std::{cell::Cell, rc::Rc};
+
+use quorate_clerk::Outcome;
+use quorate_kvserver::{Op, Reply, Value};
+use quorate_node::config::Engine;
+use quorate_protocol::{
+    FeatureLevel, GroupId,
+    planted_bugs::{Bug, plant},
+};
+use quorate_shardmaster::Command;
+use quorate_sim::{Client, ENGINES, Options, Sharding, for_each_seed, run};
+
+use crate::shards::{SHARDS, key, row};
+
+fn command(words: &[&str]) -> Op {
+    Op::command(words.iter().map(|word| word.to_string()))
+}
+
+fn number(outcome: &Outcome) -> i64 {
+    match outcome {
+        Outcome::Done(Reply::Redis(Value::Integer(number))) => *number,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// One client lengthens some keys in turn, and another one measures them in the reverse order. So no length may be below
+/// the one before it. Meanwhile another group keeps borrowing one of the keys. Returns the lengths that break the rule.
+fn disorder(engine: Engine, seed: u64) -> Option<Vec<i64>> {
+    run(seed, Options { engine, ..Options::sharded(Sharding::LABS) }, async |world| {
+        world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
+        world.start_all(false);
+        let [writer, reader, borrower] = [(); 3].map(|()| Client::new(&world, vec![]));
+        writer.administer(Command::Form { shards: SHARDS }).await;
+        let groups = [100, 101].map(GroupId).map(|group| (group, world.members(group)));
+        writer.administer(Command::Join { groups: groups.into() }).await;
+        let quorate_shardmaster::Reply::Configuration(configuration) =
+            writer.administer(Command::Query { number: None }).await
+        else {
+            panic!("a query returns a configuration");
+        };
+        let keys_of = |group| -> Vec<String> {
+            configuration.shards_of(GroupId(group)).map(|shard| key(shard.0, "")).collect()
+        };
+        let (keys, foreign) = (keys_of(101), keys_of(100));
+        let borrowing = command(&["msetnx", &foreign[0], "x", &keys[2], "x"]);
+        writer.run(command(&["set", &foreign[0], "x"])).await;
+        while !matches!(writer.run(borrowing.clone()).await, Outcome::Done(Reply::Redis(_))) {
+            assert!(world.elapsed().as_secs() < 30, "the groups never lend keys");
+            world.sleep_ms(50).await;
+        }
+
+        let is_over = Rc::new(Cell::new(false));
+        let keep = async |client: &Client, ops: Vec<Op>| {
+            while !is_over.get() {
+                client.pipeline(ops.clone()).await;
+                world.sleep_ms(world.below(3)).await;
+            }
+        };
+        let appends = keys.iter().cycle().take(20).map(|key| command(&["append", key, "x"]));
+        let measure = async {
+            let lengths: Vec<Op> = keys.iter().rev().map(|key| command(&["strlen", key])).collect();
+            let mut found = None;
+            for _ in 0..100 {
+                let outcomes = reader.pipeline(lengths.clone()).await.expect("no clerk crashes");
+                let lengths: Vec<i64> = outcomes.iter().map(number).collect();
+                found = found.or((!lengths.is_sorted()).then_some(lengths));
+            }
+            is_over.set(true);
+            found
+        };
+        tokio::join!(biased; keep(&writer, appends.collect()), keep(&borrower, vec![borrowing]), measure).2
+    })
+}
+
+#[test]
+fn a_pipeline_keeps_its_order_while_one_of_its_keys_is_lent() {
+    for_each_seed("order", 2, |seed| {
+        for engine in ENGINES {
+            assert_eq!(disorder(engine, seed), None, "{engine}");
+        }
+    });
+    for bug in [Bug::ShardsOvertakeEachOther, Bug::ReadsOvertakeEachOther] {
+        plant(Some(bug));
+        let is_found = (1..=10).any(|seed| disorder(Engine::Raft, seed).is_some());
+        plant(None);
+        assert!(is_found, "{bug} was not found");
+    }
+}
+
+#[test]
+fn a_long_pipeline_keeps_the_order_of_each_key_while_shards_move_and_messages_are_lost() {
+    row("moving pipeline", 64 * 1024, async |lab| {
+        for node in lab.world.servers() {
+            lab.world.install(node, FeatureLevel::NEWEST);
+        }
+        lab.world.restart_all().await;
+        lab.join(&[100]).await;
+        let (writer, is_over) = (Client::new(&lab.world, vec![]), Cell::new(false));
+        let write = async {
+            let mut lengths = [0; SHARDS as usize];
+            while !is_over.get() {
+                let shards: Vec<u16> =
+                    (0..200).map(|_| lab.world.below(SHARDS.into()) as u16).collect();
+                let ops = shards.iter().map(|shard| command(&["incr", &key(*shard, "")]));
+                let outcomes = writer.pipeline(ops.collect()).await.expect("no clerk crashes");
+                for (shard, outcome) in shards.into_iter().zip(&outcomes) {
+                    lengths[usize::from(shard)] += 1;
+                    assert_eq!(number(outcome), lengths[usize::from(shard)], "shard {shard}");
+                }
+                lab.world.sleep_ms(lab.world.below(20)).await;
+            }
+        };
+        let change = async {
+            for permille in [0, 30] {
+                lab.world.net.set_loss(permille);
+                lab.join(&[101, 102]).await;
+                lab.settle().await;
+                lab.leave(&[100, 101]).await;
+                lab.settle().await;
+                lab.join(&[100]).await;
+                lab.leave(&[102]).await;
+            }
+            lab.settle().await;
+            is_over.set(true);
+        };
+        tokio::join!(biased; write, change);
+    });
+}
