@@ -21,7 +21,7 @@ use quorate_kvserver::{Key, Op, RedisCall, Reply, Version, Watched, commands};
 use quorate_shardmaster::Reply as ShardmasterReply;
 
 use self::{
-    pending::{Pending, Responder, changes_users, lost, of_read},
+    pending::{Pending, Responder, changes_users, lost, of_reads},
     reply_queue::ReplyQueue,
 };
 pub use self::{
@@ -178,6 +178,10 @@ impl Connection {
                 Err(error) => self.on_error(error),
             }
         }
+        // In a divided store, an operation keeps its order only in the shard of its first key while shards move.
+        if !node.is_divided() {
+            self.replies.join_reads(&mut submissions);
+        }
         self.replies.flush();
         submissions
     }
@@ -212,12 +216,20 @@ impl Connection {
 
     /// Handles the outcome of an operation. Ignores it if the request is not pending.
     pub fn complete(&mut self, seq: Seq, outcome: Outcome) {
+        match self.replies.pending(seq).map(|pending| &pending.responder) {
+            Some(&Responder::Ordered(_, count)) => (seq.0..)
+                .zip(of_reads(outcome, count))
+                .for_each(|(seq, outcome)| self.complete_one(Seq(seq), outcome)),
+            _ => self.complete_one(seq, outcome),
+        }
+    }
+
+    fn complete_one(&mut self, seq: Seq, outcome: Outcome) {
         let Some(pending) = self.replies.pending(seq) else { return };
         let command = pending.begun.command;
         let mut answer = match pending.responder.clone() {
             Responder::Clerk(shape @ Shape::Each(_)) => self.executed(seq, shape, outcome),
-            Responder::Clerk(shape) => shape.answer(outcome),
-            Responder::Ordered(shape) => shape.answer(of_read(outcome)),
+            Responder::Clerk(shape) | Responder::Ordered(shape, _) => shape.answer(outcome),
             Responder::Versions(call) => self.watch(*call, outcome),
             _ => return,
         };
@@ -360,7 +372,7 @@ impl Connection {
                     self.executed(seq, shape, lost(is_read))
                 }
                 Responder::Clerk(shape) => shape.answer(lost(is_read)),
-                Responder::Ordered(shape) => shape.answer(lost(true)),
+                Responder::Ordered(shape, _) => shape.answer(lost(true)),
                 Responder::Versions(call) => self.watch(*call, lost(true)),
                 Responder::Master => cmd::administered(lost(is_read)),
                 // These requests do not go through the clerk.

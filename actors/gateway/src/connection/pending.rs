@@ -14,8 +14,8 @@ use crate::{
 pub(super) enum Responder {
     /// The clerk. Its outcome is converted with this shape.
     Clerk(Shape),
-    /// The clerk, for a read that goes through the log.
-    Ordered(Shape),
+    /// The clerk, for a read that goes through the log. Its operation holds this many reads, the next ones included.
+    Ordered(Shape, usize),
     /// The clerk, which returns the versions of these keys.
     Versions(Box<RedisCall>),
     /// The shardmaster.
@@ -56,7 +56,7 @@ impl Pending {
         if let (Work::Operate(op), Responder::Clerk(shape)) = (work, &self.responder) {
             let empty = Op::Atomic { conditions: vec![], ops: vec![] };
             *op = Op::Atomic { conditions: vec![], ops: vec![std::mem::replace(op, empty)] };
-            self.responder = Responder::Ordered(shape.clone());
+            self.responder = Responder::Ordered(shape.clone(), 1);
             self.footprint = Footprint::of(op, node.shards());
         }
     }
@@ -64,7 +64,7 @@ impl Pending {
     pub(super) fn access(&self) -> Option<Access> {
         match &self.responder {
             Responder::Clerk(_) if !self.footprint.is_read() => Some(Access::Write),
-            Responder::Clerk(_) | Responder::Ordered(_) | Responder::Versions(_) => {
+            Responder::Clerk(_) | Responder::Ordered(..) | Responder::Versions(_) => {
                 Some(Access::Read)
             }
             Responder::Master | Responder::Membership | Responder::Gateway => None,
@@ -80,12 +80,12 @@ pub(super) fn changes_users(op: &Op) -> bool {
     }
 }
 
-/// Converts the outcome of a read that went through the log. A read has no effects, so an unknown
-/// outcome becomes a refusal.
-pub(super) fn of_read(outcome: Outcome) -> Outcome {
-    match outcome {
-        Outcome::Done(Reply::Each(mut replies)) if replies.len() == 1 => {
-            replies.pop().map_or(Outcome::Refused(Refusal::Busy), Outcome::Done)
+/// Divides the outcome of `count` reads that went through the log together. A read has no effects, so
+/// an unknown outcome becomes a refusal.
+pub(super) fn of_reads(outcome: Outcome, count: usize) -> Vec<Outcome> {
+    let each = match outcome {
+        Outcome::Done(Reply::Each(replies)) if replies.len() == count => {
+            return replies.into_iter().map(Outcome::Done).collect();
         }
         // The shard has moved to a group with a lower feature level.
         Outcome::Done(Reply::Error(KvError::FeatureLevel { .. })) => {
@@ -93,7 +93,8 @@ pub(super) fn of_read(outcome: Outcome) -> Outcome {
         }
         Outcome::Unknown | Outcome::Maybe => Outcome::Refused(Refusal::NoQuorum),
         other => other,
-    }
+    };
+    vec![each; count]
 }
 
 /// The outcome of a request that was in flight when the clerk restarted.

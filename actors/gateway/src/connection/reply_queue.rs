@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
+use quorate_kvserver::Op;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use super::{
@@ -147,6 +148,33 @@ impl ReplyQueue {
         }
     }
 
+    /// Joins consecutive reads that go through the log. An operation costs far more than a further read in it.
+    pub(super) fn join_reads(&mut self, submissions: &mut Vec<Submission>) {
+        submissions.dedup_by(|next, first| {
+            let (
+                Work::Operate(Op::Atomic { ops: more, .. }),
+                Work::Operate(Op::Atomic { ops, .. }),
+            ) = (&mut next.work, &mut first.work)
+            else {
+                return false;
+            };
+            let is_read = |next: &Pending| matches!(next.responder, Responder::Ordered(..));
+            if next.seq.0 != first.seq.0 + ops.len() as u64
+                || !self.pending(next.seq).is_some_and(is_read)
+            {
+                return false;
+            }
+            let Some(Answer::Pending(Pending { responder: Responder::Ordered(_, count), .. })) =
+                self.answers.get_mut((first.seq.0 - self.first.0) as usize)
+            else {
+                return false;
+            };
+            *count += 1;
+            ops.append(more);
+            true
+        });
+    }
+
     /// The sequence number of the next request.
     pub(super) fn next_seq(&self) -> Seq {
         Seq(self.first.0 + self.answers.len() as u64)
@@ -177,7 +205,7 @@ impl ReplyQueue {
 
     pub(super) fn push_pending(&mut self, pending: Pending) -> Seq {
         let seq = self.next_seq();
-        let is_ordered = matches!(pending.responder, Responder::Ordered(_));
+        let is_ordered = matches!(pending.responder, Responder::Ordered(..));
         self.ordered_in_a_row = if is_ordered { self.ordered_in_a_row + 1 } else { 0 };
         self.under_way.begin(&pending.footprint);
         self.operation_bytes += pending.bytes;

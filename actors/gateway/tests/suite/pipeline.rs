@@ -129,16 +129,21 @@ fn send_at_level(connection: &mut Connection, lines: &[&str]) -> Vec<String> {
 fn reads_go_through_the_log_only_beside_writes() {
     assert_eq!(send_at_level(&mut connection(), &["GET a", "GET b"]), ["GET a", "GET b"]);
     let sent = send_at_level(&mut connection(), &["GET a", "MGET a b", "INCR c", "GET d"]);
-    assert_eq!(sent, ["(GET a)", "(MGET a b)", "INCR c", "(GET d)"]);
+    assert_eq!(sent, ["(GET a; MGET a b)", "INCR c", "(GET d)"]);
 
     let mut c = connection();
     assert_eq!(send_at_level(&mut c, &["GET a"]), ["GET a"]);
     assert_eq!(send_at_level(&mut c, &["GET b", "INCR c"]), ["GET b"], "GET a has left already");
 
     let (mut c, lines) = (connection(), [&["INCR a"][..], &["GET b"; 100]].concat());
-    let sent = send_at_level(&mut c, &lines).len();
-    (0..sent as u64).for_each(|seq| c.complete(Seq(seq), done(0)));
-    assert_eq!((sent, send_at_level(&mut c, &[])), (33, vec!["GET b".to_string(); 68]));
+    assert_eq!(
+        send_at_level(&mut c, &lines),
+        ["INCR a".into(), format!("({})", ["GET b"; 32].join("; "))]
+    );
+    c.complete(Seq(0), done(0));
+    c.complete(Seq(1), Outcome::Unknown);
+    assert_eq!(text(&mut c).matches("-CLUSTERDOWN").count(), 32);
+    assert_eq!(send_at_level(&mut c, &[]), ["GET b"; 68]);
 }
 
 #[test]
