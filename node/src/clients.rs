@@ -142,8 +142,16 @@ pub(crate) fn look(
                 let feature_level = group.status.feature_level;
                 let held = held(&group.status.figures);
                 let persistence = persistence(&group.status);
-                let summary =
-                    GroupSummary { leader, bytes, ready, feature_level, held, persistence };
+                let is_ahead = group.status.figures.contains_key("ahead_of_other_groups");
+                let summary = GroupSummary {
+                    leader,
+                    bytes,
+                    ready,
+                    feature_level,
+                    is_ahead,
+                    held,
+                    persistence,
+                };
                 (GroupId(group.group), summary)
             };
             // The shardmaster's group has no keys.

@@ -17,7 +17,7 @@ mod submission;
 
 use bytes::{Bytes, BytesMut};
 use quorate_clerk::Outcome;
-use quorate_kvserver::{Key, Op, RedisCall, Reply, Version, Watched, commands};
+use quorate_kvserver::{Key, Need, Op, RedisCall, Reply, Version, Watched, commands};
 use quorate_shardmaster::Reply as ShardmasterReply;
 
 use self::{
@@ -288,6 +288,10 @@ impl Connection {
     /// Handles the outcome of WATCH's query for key versions.
     fn watch(&mut self, call: RedisCall, outcome: Outcome) -> Value {
         self.awaits = false;
+        if let Outcome::Done(Reply::Copies(copies)) = &outcome {
+            self.session.watched.add(Some(copies.conditions()));
+            return Value::OK;
+        }
         let keys = call.args.into_iter().skip(1);
         let versions = match &outcome {
             Outcome::Done(Reply::Redis(Value::Array(versions))) => Some(versions),
@@ -494,7 +498,10 @@ impl Connection {
             }
             Action::Watch(call) => {
                 self.awaits = true;
-                let op = Op::Redis(call.clone());
+                let op = match node.replicas.may_lack_one_store() {
+                    true => Op::Redis(call.clone()),
+                    false => Op::Fetch { call: call.clone(), need: Need::Version },
+                };
                 let (footprint, bytes) = (Footprint::of(&op, node.shards()), op.weight());
                 (Work::Operate(op), Responder::Versions(Box::new(call)), footprint, bytes)
             }

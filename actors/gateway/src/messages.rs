@@ -121,6 +121,8 @@ pub struct GroupSummary {
     pub ready: bool,
     /// The feature level of the group, as the replica knows it.
     pub feature_level: FeatureLevel,
+    /// Whether the group has [`FeatureLevel::ONE_STORE`], and does not know yet that all others have.
+    pub is_ahead: bool,
     /// Its keyspace statistics.
     pub held: KeyspaceStats,
     /// Its log and snapshot statistics.

@@ -14,10 +14,23 @@ pub type Key = Bytes;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Version(pub u64);
 
+/// No key has a version with this bit, because replies hold versions as signed numbers.
+const ABSENT_SINCE: u64 = 1 << 63;
+
 impl Version {
     /// The version after this one.
     pub fn next(self) -> Version {
         Version(self.0.saturating_add(1))
+    }
+
+    /// The condition that a key is absent, and has been so since the highest deleted version of its hash slot was `lost`.
+    pub(crate) fn absent_since(lost: Version) -> Version {
+        Version(ABSENT_SINCE | lost.0)
+    }
+
+    /// The inverse of [`Version::absent_since`].
+    pub(crate) fn as_absent_since(self) -> Option<Version> {
+        self.0.checked_sub(ABSENT_SINCE).map(Version)
     }
 }
 
@@ -60,7 +73,8 @@ pub struct Watched {
     pub database: Database,
     /// The key.
     pub key: Key,
-    /// The expected version; 0 means absent.
+    /// The expected version; 0 means absent. For an absent key, [`Copies::conditions`](crate::Copies::conditions) gives a
+    /// stricter value, which also fails if the key has existed in between.
     pub version: Version,
 }
 

@@ -97,7 +97,8 @@ pub use shards::{
 };
 pub use snapshot::{CHUNK_BYTES_MAX, Chunks, DecodeError, FORMAT, Restore, Snapshot};
 pub use store::{
-    ANSWER_BYTES_MAX, Changes, CollectionPart, Copies, Deadline, EvictionPolicy, Function,
-    FunctionLibraries, KeyEvent, Kind, LIBRARIES_BYTES_MAX, MemoryLimit, Need, Neighbours, Store,
+    ANSWER_BYTES_MAX, Changes, CollectionPart, Copies, Deadline, Deletions, EvictionPolicy,
+    Function, FunctionLibraries, KeyEvent, Kind, LIBRARIES_BYTES_MAX, MemoryLimit, Need,
+    Neighbours, Store,
 };
 pub use value::{Publication, Value};

@@ -85,7 +85,15 @@ impl Op {
             Op::Redis(call) => call.enter_log(level),
             Op::Fetch { .. } => {}
             Op::Once { op, .. } => op.enter_log(level),
-            Op::Atomic { ops, .. } => ops.iter_mut().for_each(|op| op.enter_log(level)),
+            Op::Atomic { conditions, ops } => {
+                for Watched { version, .. } in conditions {
+                    // Older versions can only check that a key is absent now.
+                    if level < FeatureLevel::ONE_STORE && version.as_absent_since().is_some() {
+                        *version = Version(0);
+                    }
+                }
+                ops.iter_mut().for_each(|op| op.enter_log(level))
+            }
         }
     }
 

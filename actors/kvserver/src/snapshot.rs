@@ -4,15 +4,17 @@
 //!
 //! ```text
 //! header   "quorate-kv" (10 bytes)   format u16   number of keys u64
-//! lost     number u32   that many times: hash slot u16   version u64        in format 2 only
+//! lost     number u32   that many times: hash slot u16   version u64        from format 2
+//! deleted  number u32   that many times: hash slot u16   database u8   CRC-32 of the key u32   version u64   in format 3
 //! key 1    key length u32   value length u32   version u64   [flags u8   [deadline u64]]   key   value
-//! ...      ordered by hash slot; then by key in format 1, by CRC-32 of the key, database and key in format 2
+//! ...      ordered by hash slot; then by key in format 1, by CRC-32 of the key, database and key from format 2
 //! ```
 //! Format 1 dates from 01e41cb, and is used whenever it can represent the data. Format 2 adds each
 //! hash slot's highest deleted version (`lost`) and per-key flags: the database (bits 0 to 3),
 //! whether there is a deadline (bit 4), and the type (bits 5 to 7; 0 is a string). For a
 //! collection, the value length is the item count, and the value is `form u8` followed by `length
-//! u32   item` for each item; see `store::collection`.
+//! u32   item` for each item; see `store::collection`. Format 3 is used if hash slots remember deleted keys
+//! (`store::deletions`). Its `lost` then covers only the deletions that are not listed.
 //!
 //! Equal states give equal bytes. Chunks have no checksums; the code that stores or sends them adds
 //! those. The decoder still validates everything that the machine relies on.
@@ -26,17 +28,19 @@ use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use crate::{
     Database, Deadline, HashSlot, KEY_BYTES_MAX, Store, VALUE_BYTES_MAX, Version,
-    snapshot_layout::{HEADER_BYTES, LENGTHS_BYTES, LOST_BYTES, MAGIC, encoded_len, is_plain},
-    store::{Address, Collection, Content, Entry, Slot, Slots, Text, Totals, hash},
+    snapshot_layout::{
+        DELETION_BYTES, HEADER_BYTES, LENGTHS_BYTES, LOST_BYTES, MAGIC, encoded_len, is_plain,
+    },
+    store::{Address, Collection, Content, Deletion, Entry, Slot, Slots, Text, Totals, hash},
 };
 
 /// The newest snapshot format. Increment it whenever the encoding changes.
-pub const FORMAT: u16 = 2;
+pub const FORMAT: u16 = 3;
 
 /// Longest chunk that is produced (256 KiB).
 pub const CHUNK_BYTES_MAX: usize = 256 * 1024;
 
-/// Flags of an entry in format 2.
+/// Flags of an entry, from format 2.
 const DATABASE: u8 = 0x0f;
 const HAS_DEADLINE: u8 = 0x10;
 const TYPE_SHIFT: u32 = 5;
@@ -74,16 +78,30 @@ impl Snapshot {
         let is_plain = is_plain(&self.totals);
         let mut header = BytesMut::with_capacity(HEADER_BYTES);
         header.put_slice(MAGIC);
-        header.put_u16_le(if is_plain { 1 } else { FORMAT });
+        header.put_u16_le(match self.totals.deletions {
+            _ if is_plain => 1,
+            0 => 2,
+            _ => FORMAT,
+        });
         header.put_u64_le(self.totals.keys);
+        let slots = self.slots.iter().zip(self.first..);
+        let slots = slots.filter_map(|(slot, at)| Some((at as u16, slot.as_deref()?)));
         if !is_plain {
             header.put_u32_le(self.totals.lost as u32);
-            let lost =
-                |(slot, at): (&Option<Arc<Slot>>, usize)| Some((at as u16, slot.as_ref()?.lost));
-            let lost = self.slots.iter().zip(self.first..).filter_map(lost);
-            for (slot, version) in lost.filter(|(_, version)| *version > Version(0)) {
-                header.put_u16_le(slot);
-                header.put_u64_le(version.0);
+            for (at, slot) in slots.clone().filter(|(_, slot)| slot.lost > Version(0)) {
+                header.put_u16_le(at);
+                header.put_u64_le(slot.deleted.forgotten.0);
+            }
+        }
+        if self.totals.deletions > 0 {
+            header.put_u32_le(self.totals.deletions as u32);
+            for (at, slot) in slots {
+                for Deletion { database, hash, version } in &slot.deleted.recent {
+                    header.put_u16_le(at);
+                    header.put_u8(database.0);
+                    header.put_u32_le(*hash);
+                    header.put_u64_le(version.0);
+                }
             }
         }
         let (head, value) = (header.freeze(), Bytes::new());
@@ -289,9 +307,13 @@ enum Section {
     #[default]
     Header,
     /// The number of deleted-version records. `keys` entries follow the records.
-    LostCount { keys: u64 },
+    LostCount { keys: u64, format: u16 },
     /// `left` deleted-version records, followed by `keys` entries.
-    Lost { left: u32, keys: u64 },
+    Lost { left: u32, keys: u64, format: u16 },
+    /// The number of deletions. `keys` entries follow the deletions.
+    DeletedCount { keys: u64 },
+    /// `left` deletions, followed by `keys` entries.
+    Deleted { left: u32, keys: u64 },
     /// `left` entries in `format`.
     Entries { left: u64, format: u16 },
 }
@@ -362,7 +384,9 @@ impl Restore {
             _ if self.open.is_some() => Err(DecodeError::Truncated { missing: 1 }),
             Section::Entries { left: 0, .. } => Ok(()),
             Section::Entries { left: missing, .. }
-            | Section::LostCount { keys: missing }
+            | Section::LostCount { keys: missing, .. }
+            | Section::DeletedCount { keys: missing }
+            | Section::Deleted { keys: missing, .. }
             | Section::Lost { keys: missing, .. } => Err(DecodeError::Truncated { missing }),
             Section::Header => Err(DecodeError::Truncated { missing: 0 }),
         }
@@ -399,7 +423,8 @@ impl Restore {
         }
         let format = match self.section {
             Section::Header => return Ok(HEADER_BYTES),
-            Section::LostCount { .. } => return Ok(4),
+            Section::LostCount { .. } | Section::DeletedCount { .. } => return Ok(4),
+            Section::Deleted { .. } => return Ok(DELETION_BYTES),
             Section::Lost { .. } => return Ok(LOST_BYTES),
             Section::Entries { left: 0, .. } => return Err(DecodeError::TrailingBytes),
             Section::Entries { format, .. } => format,
@@ -453,16 +478,30 @@ impl Restore {
                 fields.advance(MAGIC.len());
                 match (fields.get_u16_le(), fields.get_u64_le()) {
                     (1, left) => Section::Entries { left, format: 1 },
-                    (FORMAT, keys) => Section::LostCount { keys },
+                    (format @ 2..=FORMAT, keys) => Section::LostCount { keys, format },
                     (found, _) => return Err(DecodeError::Format { found }),
                 }
             }
-            Section::LostCount { keys } => Section::Lost { left: fields.get_u32_le(), keys },
-            Section::Lost { left, keys } => {
+            Section::LostCount { keys, format } => {
+                Section::Lost { left: fields.get_u32_le(), keys, format }
+            }
+            Section::Lost { left, keys, format } => {
                 let (slot, version) = (fields.get_u16_le(), Version(fields.get_u64_le()));
                 self.check_slot(HashSlot::numbered(slot))?;
                 self.store.raise_lost(HashSlot::numbered(slot), version);
-                Section::Lost { left: left - 1, keys }
+                Section::Lost { left: left - 1, keys, format }
+            }
+            Section::DeletedCount { keys } => Section::Deleted { left: fields.get_u32_le(), keys },
+            Section::Deleted { left, keys } => {
+                let (slot, database) =
+                    (HashSlot::numbered(fields.get_u16_le()), Database(fields.get_u8()));
+                let (hash, version) = (fields.get_u32_le(), Version(fields.get_u64_le()));
+                self.check_slot(slot)?;
+                if version == Version(0) {
+                    return Err(DecodeError::ZeroVersion);
+                }
+                self.store.restore_deletion(slot, Deletion { database, hash, version });
+                Section::Deleted { left: left - 1, keys }
             }
             Section::Entries { left, format } => {
                 let (key_len, length) = (fields.get_u32_le() as usize, fields.get_u32_le());
@@ -495,9 +534,14 @@ impl Restore {
                 Section::Entries { left: left - 1, format }
             }
         };
-        if let Section::Lost { left: 0, keys } = self.section {
-            self.section = Section::Entries { left: keys, format: FORMAT };
-        }
+        self.section = match self.section {
+            Section::Lost { left: 0, keys, format: 2 } => {
+                Section::Entries { left: keys, format: 2 }
+            }
+            Section::Lost { left: 0, keys, .. } => Section::DeletedCount { keys },
+            Section::Deleted { left: 0, keys } => Section::Entries { left: keys, format: FORMAT },
+            section => section,
+        };
         Ok(wanted)
     }
 

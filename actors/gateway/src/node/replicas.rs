@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_kvserver::Op;
 use quorate_protocol::{FeatureLevel, GroupId};
 
 use crate::{ClusterStatus, KeyspaceStats, Persistence};
@@ -13,6 +14,8 @@ pub struct ReplicaSummary {
     loading: bool,
     /// The feature levels of the groups with a local replica.
     levels: BTreeMap<GroupId, FeatureLevel>,
+    /// Whether a group is known to lack [`FeatureLevel::ONE_STORE`], or waits for others to reach it.
+    may_lack_one_store: bool,
     /// Bytes of the keys and values in this node's replicas.
     bytes: u64,
     /// The replicas' keyspace statistics.
@@ -66,6 +69,10 @@ impl ReplicaSummary {
         }
         self.persistence = persistence;
         self.loading = groups.values().any(|group| !group.ready);
+        // A new group goes from the first level to the newest. It has no transactions before.
+        let older = Op::ATOMIC..FeatureLevel::ONE_STORE;
+        self.may_lack_one_store =
+            groups.values().any(|group| group.is_ahead || older.contains(&group.feature_level));
         self.levels = groups.iter().map(|(id, group)| (*id, group.feature_level)).collect();
     }
 
@@ -81,6 +88,11 @@ impl ReplicaSummary {
     /// Whether there are local replicas, and all have this feature level.
     pub(crate) fn have_level(&self, level: FeatureLevel) -> bool {
         self.levels.values().min().is_some_and(|lowest| *lowest >= level)
+    }
+
+    /// Whether a transaction may reach a node of an older version.
+    pub(crate) fn may_lack_one_store(&self) -> bool {
+        self.may_lack_one_store
     }
 
     /// The keyspace statistics.

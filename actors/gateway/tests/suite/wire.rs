@@ -709,6 +709,19 @@ fn a_transaction_fails_when_a_watched_key_was_changed() {
     assert_eq!(server.send(&all), b"+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n$2\r\n10\r\n");
 }
 
+#[test]
+fn a_transaction_fails_when_a_watched_key_was_created_and_deleted() {
+    for (other, answer) in [("{q}x", "*-1\n"), ("{q}y", "*0\n")] {
+        Server::new().transcript(&[
+            ("WATCH {q}x", "+OK\n"),
+            (&format!("SET {other} 1"), "+OK\n"),
+            (&format!("DEL {other}"), ":1\n"),
+            ("MULTI", "+OK\n"),
+            ("EXEC", answer),
+        ]);
+    }
+}
+
 /// Valkey 9: the release of a lock.
 #[test]
 fn a_key_is_deleted_only_if_it_holds_a_value() {

@@ -234,6 +234,9 @@ fn grant(claim: &Claim, since: u64, turn: &Turn<'_>) -> Grant {
         let need = |key: &[u8]| claim.keys.get(key).copied().unwrap_or(Need::Version);
         slots().for_each(|slots| copier.add_all(slots, need));
     }
+    if turn.sharing.is_enabled {
+        copier.add_deletions(claim.keys.keys().filter(|key| table.serves_key(key)));
+    }
     let copies = copier.finish().filter(|_| fits).map(Arc::new);
     let neighbours = if is_for_all { table.partners() } else { vec![] };
     Grant {

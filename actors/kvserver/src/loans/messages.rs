@@ -181,16 +181,23 @@ impl LoanMessage {
 
     /// The feature level that its receiver must have.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
-        let has_shared_state = match &self.0 {
+        let is_new = match &self.0 {
             Step::Hello { level, .. } => return Op::LOANS.max(*level),
             Step::Lend { claim, .. } => claim.has_shared_state,
-            Step::Executed { result, .. } => {
-                matches!(**result, Execution::Done { shared: Some(_), .. })
+            Step::Lent { grant, .. } => grant.copies.iter().any(|copies| copies.has_deletions()),
+            Step::Execute { order, .. } => order.copies.iter().any(|copies| copies.has_deletions()),
+            Step::Executed { result, .. } => match &**result {
+                Execution::Done { changes, shared, .. } => {
+                    shared.is_some() || changes.has_deletions()
+                }
+                _ => false,
+            },
+            Step::Return { effect, .. } => {
+                effect.shared.is_some() || effect.changes.has_deletions()
             }
-            Step::Return { effect, .. } => effect.shared.is_some(),
             _ => false,
         };
-        if has_shared_state { FeatureLevel::ONE_STORE } else { Op::LOANS }
+        if is_new { FeatureLevel::ONE_STORE } else { Op::LOANS }
     }
 
     /// Whether the message gives up an operation that has waited too long.

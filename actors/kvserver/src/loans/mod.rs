@@ -111,6 +111,11 @@ impl Loans {
         self.is_enabled
     }
 
+    /// Whether all groups have had the feature level [`FeatureLevel::ONE_STORE`].
+    pub(crate) fn is_one_store(&self) -> bool {
+        self.sharing.is_enabled
+    }
+
     /// Whether an operation borrows the whole store, in order to change its users, functions or settings.
     pub(crate) fn changes_shared_state(&self, op: &Op) -> bool {
         self.is_enabled && self.sharing.is_enabled && op.changes_shared_state()

@@ -95,7 +95,7 @@ impl Machine {
         (arrival.way.number, &arrival.cursor) == (piece.number, &piece.after)
             // A replica of an older version cannot read such a piece.
             && (!piece.extras.has_calendar || level >= CORRECTIONS)
-            && (piece.extras.shared_version == 0 || level >= FeatureLevel::ONE_STORE)
+            && (piece.extras.shared_version == 0 && piece.extras.deleted.is_empty() || level >= FeatureLevel::ONE_STORE)
             && piece.extras.lost.iter().all(|(slot, _)| slots.contains(slot))
             && !piece.pairs.iter().any(is_foreign)
             && fits()
@@ -117,10 +117,10 @@ impl Machine {
         for (client_id, image) in piece.sessions {
             arrival.sessions.adopt(client_id, image, at.time_ms);
         }
-        let PieceExtras { lost, limit, functions, users, shared_version: version, .. } =
+        let PieceExtras { lost, limit, functions, users, shared_version: version, deleted, .. } =
             piece.extras;
         for (slot, version) in lost {
-            self.store.raise_lost(HashSlot::numbered(slot), version);
+            self.store.merge_deletions(HashSlot::numbered(slot), version, deleted.get(&slot));
         }
         let serves =
             |state: &ShardState| matches!(state, ShardState::Serving | ShardState::Leaving(_));
@@ -171,10 +171,12 @@ impl Machine {
             match hash {
                 Some(hash) => self.store.remove_copied((slot, hash)),
                 None if self.store.load(slot..=slot).0 > 0 => {
-                    // An earlier piece of the round may have brought the deleted version.
+                    // An earlier piece of the round may have brought the deletions.
                     let lost = self.store.lost(slot..=slot).next().unwrap_or_default().1;
+                    let deleted =
+                        self.store.deletions(slot..=slot).next().map(|(_, own)| own.clone());
                     self.discard_slots(slot..=slot);
-                    self.store.raise_lost(HashSlot::numbered(slot), lost);
+                    self.store.merge_deletions(HashSlot::numbered(slot), lost, deleted.as_ref());
                 }
                 None => {}
             }

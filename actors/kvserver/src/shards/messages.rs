@@ -1,6 +1,6 @@
 //! Commands and replies for shard migration.
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use bytes::Bytes;
 use quorate_protocol::{FeatureLevel, GroupId, NodeId};
@@ -9,7 +9,7 @@ use quorate_shardmaster::{Configuration, ShardId};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{
-    CollectionPart, Deadline, FunctionLibraries, LoanMessage, MemoryLimit, Peer,
+    CollectionPart, Deadline, Deletions, FunctionLibraries, LoanMessage, MemoryLimit, Peer,
     keyspace::{Database, Key, Version, Watched},
     messages::{Op, Reply},
     users::Users,
@@ -273,13 +273,21 @@ pub struct PieceExtras {
     /// The version of the limit, the functions and the users. One above 0 requires feature level 5.
     #[serde(default)]
     pub shared_version: u64,
+    /// The recently deleted keys, by hash slot. Requires feature level 5.
+    #[serde(default)]
+    pub deleted: BTreeMap<u16, Deletions>,
 }
 
 /// Fields are encoded by position, so only the last ones can be left out.
 impl Serialize for PieceExtras {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let PieceExtras { lost, limit, functions, users, has_calendar, shared_version } = self;
+        let PieceExtras { lost, limit, functions, users, has_calendar, shared_version, deleted } =
+            self;
         match (has_calendar, shared_version) {
+            _ if !deleted.is_empty() => {
+                (lost, limit, functions, users, has_calendar, shared_version, deleted)
+                    .serialize(serializer)
+            }
             (false, 0) => (lost, limit, functions, users).serialize(serializer),
             (true, 0) => (lost, limit, functions, users, has_calendar).serialize(serializer),
             _ => {

@@ -229,6 +229,7 @@ impl StateMachine for Machine {
     fn on_time(&mut self, at: At) {
         self.store.at(at.index, at.time_ms);
         self.store.remove_expired(EXPIRED_KEYS_MAX);
+        self.store.forget_old_deletions();
         self.loans.cuts.expire(at.time_ms);
     }
 
@@ -417,7 +418,11 @@ impl StateMachine for Machine {
 
     fn figures(&self) -> Vec<(&'static str, u64)> {
         let loans = self.loans.is_enabled().then(|| self.loans.figures());
-        self.store.figures().into_iter().chain(loans.into_iter().flatten()).collect()
+        let is_ahead = self.table.is_some()
+            && self.store.level() >= FeatureLevel::ONE_STORE
+            && !self.loans.is_one_store();
+        let figures = self.store.figures().into_iter().chain(loans.into_iter().flatten());
+        figures.chain(is_ahead.then_some(("ahead_of_other_groups", 1))).collect()
     }
 
     fn snapshot(&self) -> Writer {

@@ -99,7 +99,9 @@ impl Machine {
     fn extras(&self, shard: ShardId) -> PieceExtras {
         let SharedState { version, limit, functions, users } =
             self.loans.sharing.state(&self.store);
+        let deleted = self.store.deletions(self.slots(shard)).filter(|_| self.loans.is_one_store());
         PieceExtras {
+            deleted: deleted.map(|(slot, deletions)| (slot, deletions.clone())).collect(),
             lost: self.store.lost(self.slots(shard)).collect(),
             limit,
             functions: FunctionLibraries::clone(&functions),

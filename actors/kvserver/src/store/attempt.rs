@@ -84,8 +84,7 @@ impl Store {
         self.access = Some(access);
         let reply = self.apply(op);
         let access = self.access.take().unwrap_or_default();
-        let attempt =
-            Attempt { reply, access, changes: self.changes(&swapped, borrowed.bytes_max) };
+        let attempt = Attempt { reply, access, changes: self.changes(&swapped, borrowed) };
         let is_kept = keeps(&attempt);
         self.end_undo(!is_kept);
         if !is_kept {
@@ -149,7 +148,11 @@ impl Store {
         let (mut access, mut slots) = (Access::default(), BTreeMap::<usize, Slot>::new());
         for copies in borrowed.copies {
             for (slot, lost) in &copies.lost {
-                slots.entry(HashSlot::numbered(*slot).index()).or_default().lost = *lost;
+                slots.entry(HashSlot::numbered(*slot).index()).or_default().raise_lost(*lost);
+            }
+            for (slot, deletions) in &copies.deleted {
+                let slot = slots.entry(HashSlot::numbered(*slot).index()).or_default();
+                slot.deleted.clone_from(deletions);
             }
             for copy in &copies.entries {
                 let slot = slots.entry(HashSlot::of(&copy.key).index()).or_default();
@@ -179,7 +182,7 @@ impl Store {
     }
 
     /// Compares the borrowed hash slots with their copies.
-    fn changes(&self, swapped: &[Swapped], bytes_max: u64) -> Option<Copies> {
+    fn changes(&self, swapped: &[Swapped], borrowed: &Borrowed<'_>) -> Option<Copies> {
         let (mut changes, mut bytes, empty) = (Copies::default(), 0, Slot::default());
         for Swapped { at, before, .. } in swapped {
             let before = before.as_deref().unwrap_or(&empty);
@@ -188,7 +191,12 @@ impl Store {
                 continue;
             }
             if after.lost > before.lost {
-                changes.lost.insert(*at as u16, after.lost);
+                let slot = *at as u16;
+                changes.lost.insert(slot, after.lost);
+                // Only a lender that has sent deletions is known to read them.
+                if borrowed.copies.iter().any(|copies| copies.deleted.contains_key(&slot)) {
+                    changes.deleted.insert(slot, after.deleted.without(&before.deleted));
+                }
             }
             let removed = before.iter().filter(|entry| after.get(entry.address()).is_none());
             changes.entries.extend(removed.map(|entry| EntryCopy::absent(entry.address())));
@@ -196,7 +204,7 @@ impl Store {
                 // `before` shares the entries, so a command has replaced each one that it changed.
                 if !before.get(entry.address()).is_some_and(|former| former.is(entry)) {
                     bytes += entry.weight();
-                    if bytes > bytes_max {
+                    if bytes > borrowed.bytes_max {
                         return None;
                     }
                     changes.entries.push(EntryCopy::of(entry, true, self.time_ms));

@@ -1,12 +1,17 @@
 //! Copies of entries, which travel between groups while their keys are lent.
 
-use std::{collections::BTreeMap, ops::RangeInclusive};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Address, Collection, CollectionPart, Content, Deadline, Entry, Store};
-use crate::{Database, HashSlot, Key, OPERATION_BYTES_MAX, Version};
+use super::{
+    Address, Collection, CollectionPart, Content, Deadline, Deletion, Deletions, Entry, Store, hash,
+};
+use crate::{Database, HashSlot, Key, OPERATION_BYTES_MAX, Version, Watched};
 
 /// The largest value that is copied before a command has asked for it.
 pub(crate) const SMALL_BYTES_MAX: u64 = 16 * 1024;
@@ -32,6 +37,9 @@ pub struct Copies {
     pub(super) entries: Vec<EntryCopy>,
     /// The highest deleted version in the hash slots of the entries.
     pub(super) lost: BTreeMap<u16, Version>,
+    /// The recent deletions of lent keys, by hash slot. Requires feature level 5.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) deleted: BTreeMap<u16, Deletions>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,7 +138,24 @@ fn joined(parts: &[(CollectionPart, Bytes)], since: i64) -> Option<Collection> {
 impl Copies {
     /// The approximate size in a message.
     pub fn weight(&self) -> usize {
-        self.entries.iter().map(EntryCopy::weight).sum::<usize>() + 12 * self.lost.len()
+        let deleted: usize = self.deleted.values().map(Deletions::weight).sum();
+        self.entries.iter().map(EntryCopy::weight).sum::<usize>() + 12 * self.lost.len() + deleted
+    }
+
+    /// The conditions under which none of the keys has changed since the copy, as WATCH needs them.
+    pub fn conditions(&self) -> Vec<Watched> {
+        let condition = |EntryCopy { database, key, version, .. }: &EntryCopy| {
+            let lost = || self.lost.get(&HashSlot::of(key).number()).copied().unwrap_or_default();
+            let version =
+                if *version > Version(0) { *version } else { Version::absent_since(lost()) };
+            Watched { database: *database, key: key.clone(), version }
+        };
+        self.entries.iter().map(condition).collect()
+    }
+
+    /// Whether a group needs feature level 5 to read them.
+    pub(crate) fn has_deletions(&self) -> bool {
+        !self.deleted.is_empty()
     }
 
     /// Whether no key has changed between two copies of the same keys. Versions are never reused.
@@ -162,6 +187,9 @@ impl Copies {
         }
         for (slot, lost) in &self.lost {
             parts.entry(owner(*slot)).or_default().lost.insert(*slot, *lost);
+        }
+        for (slot, deletions) in &self.deleted {
+            parts.entry(owner(*slot)).or_default().deleted.insert(*slot, deletions.clone());
         }
         parts
     }
@@ -202,6 +230,24 @@ impl<'a> Copier<'a> {
         self.store.lost(slots.clone()).for_each(|(slot, lost)| self.raise_lost(slot, lost));
         for (slot, entry) in self.store.entries_from(slots, (0, 0)) {
             self.add_entry(slot, entry, need(entry.key()));
+        }
+    }
+
+    /// Copies the recent deletions of these keys, in all databases.
+    pub(crate) fn add_deletions<'k>(&mut self, keys: impl Iterator<Item = &'k Key>) {
+        let mut hashes: BTreeMap<u16, BTreeSet<u32>> = BTreeMap::new();
+        for key in keys {
+            hashes.entry(HashSlot::of(key).number()).or_default().insert(hash(key));
+        }
+        let store = self.store;
+        for (number, hashes) in hashes {
+            let slot = store.slots[usize::from(number)].as_ref();
+            let mut deletions =
+                slot.map(|slot| slot.deleted.of_hashes(&hashes)).unwrap_or_default();
+            let entries = hashes.iter().flat_map(|hash| store.entries_at((number, *hash)));
+            let expired = entries.filter(|entry| entry.has_expired(store.now()));
+            deletions.recent.extend(expired.map(Deletion::of));
+            self.copies.deleted.insert(number, deletions);
         }
     }
 
@@ -252,8 +298,9 @@ impl Store {
     pub(crate) fn take_back(&mut self, changes: &Copies, since: u64, serves: impl Fn(u16) -> bool) {
         // The executing group has reported the named events. These only invalidate client caches.
         self.name_changes("", "");
+        // A key that was created and deleted has raised `lost`. The others are removed below.
         for (slot, lost) in changes.lost.iter().filter(|(slot, _)| serves(**slot)) {
-            self.raise_lost(HashSlot::numbered(*slot), *lost);
+            self.merge_deletions(HashSlot::numbered(*slot), *lost, changes.deleted.get(slot));
         }
         for copy in &changes.entries {
             let slot = HashSlot::of(&copy.key);

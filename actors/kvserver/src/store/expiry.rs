@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Address, CORRECTIONS, Earliest, Entry, Hash, Now, Store, Typed};
+use super::{Address, CORRECTIONS, Earliest, Hash, Now, Store, Typed};
 use crate::{Database, HashSlot, Key, RedisCall, Version};
 
 impl Store {
@@ -87,11 +87,10 @@ impl Store {
             && let Some((_, at)) = self.due.first(self.unix)
             && most > 0
         {
-            let now = self.now();
+            let (now, level) = (self.now(), self.level);
             let removed = self.change(at, |slot| {
                 let removed = slot.take_expired(now, most);
-                let versions = removed.iter().map(Entry::version);
-                slot.lost = versions.max().unwrap_or_default().max(slot.lost);
+                removed.iter().for_each(|entry| slot.note_deleted(entry, level));
                 removed
             });
             for entry in &removed {

@@ -10,6 +10,7 @@ mod changes;
 mod collection;
 mod copies;
 mod deadline;
+mod deletions;
 mod dirty;
 mod due;
 mod entry;
@@ -46,6 +47,7 @@ pub(crate) use self::{
     collection::{Collection, List, Set, Typed},
     copies::Copier,
     deadline::{Earliest, Now},
+    deletions::Deletion,
     dirty::{Dirty, DirtySlot},
     entry::{Address, Content, Entry, Text},
     fields::{Fields, Order},
@@ -64,6 +66,7 @@ pub use self::{
     collection::Kind,
     copies::{Copies, Need},
     deadline::Deadline,
+    deletions::Deletions,
     part::CollectionPart,
 };
 pub use self::{
@@ -522,14 +525,14 @@ impl Store {
         let at = HashSlot::of(address.key).index();
         self.slots[at].as_ref()?.get(address)?;
         let lasts = self.level >= LASTING_VERSIONS && !is_planted(Bug::LostVersionForgotten);
-        let now = self.now();
+        let (now, level) = (self.now(), self.level);
         if !is_planted(Bug::DeletionNotHandedOver) {
             self.mark_key(at, address.key);
         }
         let removed = self.change(at, |slot| {
             let removed = slot.remove(address)?;
             if lasts {
-                slot.lost = slot.lost.max(removed.version());
+                slot.note_deleted(&removed, level);
             }
             Some(removed)
         });
@@ -557,7 +560,7 @@ impl Store {
 
     /// Makes new keys in this hash slot start above version `lost`.
     pub(crate) fn raise_lost(&mut self, slot: HashSlot, lost: Version) {
-        self.change(slot.index(), |slot| slot.lost = slot.lost.max(lost));
+        self.change(slot.index(), |slot| slot.raise_lost(lost));
     }
 
     /// Returns the highest deleted version of each of these hash slots that has one.
@@ -618,7 +621,8 @@ impl Store {
             if let Some(slot) = self.slots[at].clone().filter(|slot| slot.totals().keys > 0) {
                 self.note_many();
                 self.mark_slot(at);
-                self.change(at, |here| *here = slot.flushed());
+                let flushed = slot.flushed(self.level);
+                self.change(at, |here| *here = flushed);
                 self.garbage.push(slot);
             }
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use super::{Address, Copier, Need, Store};
-use crate::{Form, KvError, Op, RedisCall, Reply, Value, Version, Watched, commands, legacy};
+use crate::{Form, KvError, Op, RedisCall, Reply, Value, Version, commands, legacy};
 
 impl Store {
     /// Applies an operation and returns its reply.
@@ -22,11 +22,7 @@ impl Store {
             // The machine handles deduplication.
             Op::Once { op, .. } => self.apply(op),
             Op::Atomic { conditions, ops } => {
-                let holds = |watched: &Watched| {
-                    let Watched { database, key, version } = watched;
-                    self.version(Address { database: *database, key }) == *version
-                };
-                match conditions.iter().all(holds) {
+                match conditions.iter().all(|watched| self.is_unchanged(watched)) {
                     true if is_planted(Bug::TransactionCutShort) => {
                         let ops = &ops[..ops.len().saturating_sub(1)];
                         Reply::Each(ops.iter().map(|op| self.apply(op)).collect())

@@ -9,8 +9,10 @@
 
 use std::{cmp::Ordering, hint::black_box, iter, sync::Arc};
 
+use quorate_protocol::FeatureLevel;
+
 use super::{
-    Deadline, Earliest, LINE_BYTES, Now,
+    Deadline, Deletions, Earliest, LINE_BYTES, Now,
     collection::{Collection, Kind},
     entry::{Address, Content, Entry},
     key_hash::hash,
@@ -19,6 +21,8 @@ use super::{
 use crate::{Database, Version};
 
 const LEAF_MAX: usize = 64;
+/// A flush remembers the deleted keys of a slot with at most this many. Reading all keys would be slow.
+const FLUSHED_KEYS_MAX: u64 = 16;
 
 const NEVER: Earliest = Earliest::NEVER;
 
@@ -193,6 +197,8 @@ pub(crate) struct Slot {
     held: Totals,
     /// The highest version that a key of this slot had when it was removed: new keys begin above it.
     pub(crate) lost: Version,
+    /// The removed keys. The highest version in it is `lost`.
+    pub(crate) deleted: Deletions,
     /// The highest version of any current or past key.
     highest: Version,
 }
@@ -239,6 +245,8 @@ pub(crate) struct Totals {
     pub(crate) kinds: [u64; Kind::ALL.len()],
     /// Number of slots that record a deleted version.
     pub(crate) lost: u64,
+    /// Number of remembered deletions.
+    pub(crate) deletions: u64,
 }
 
 impl Totals {
@@ -253,7 +261,7 @@ impl Totals {
             Arc::new(databases)
         });
         let bytes = entry.weight();
-        Totals { keys: 1, bytes, deadlines, elsewhere, others, kinds, lost: 0 }
+        Totals { keys: 1, bytes, deadlines, elsewhere, others, kinds, lost: 0, deletions: 0 }
     }
 
     /// Returns the counts per database.
@@ -283,7 +291,8 @@ impl Totals {
 
     /// Replaces the contribution `before` with `after`. Most writes change only the byte count.
     pub(crate) fn replace(&mut self, before: &Totals, after: &Totals) {
-        let counts = |totals: &Totals| (totals.deadlines, totals.lost, totals.elsewhere);
+        let counts =
+            |totals: &Totals| (totals.deadlines, totals.lost, totals.deletions, totals.elsewhere);
         if before.elsewhere == 0 && counts(before) == counts(after) && before.kinds == after.kinds {
             self.bytes = self.bytes - before.bytes + after.bytes;
         } else {
@@ -300,6 +309,7 @@ impl Totals {
         self.change_others(other, |count, more| *count += more);
         self.kinds.iter_mut().zip(other.kinds).for_each(|(kind, more)| *kind += more);
         self.lost += other.lost;
+        self.deletions += other.deletions;
     }
 
     pub(crate) fn subtract(&mut self, other: &Totals) {
@@ -310,6 +320,7 @@ impl Totals {
         self.change_others(other, |count, less| *count -= less);
         self.kinds.iter_mut().zip(other.kinds).for_each(|(kind, less)| *kind -= less);
         self.lost -= other.lost;
+        self.deletions -= other.deletions;
     }
 }
 
@@ -500,8 +511,14 @@ impl Slot {
     }
 
     /// Returns an empty slot that records all versions of this one as deleted.
-    pub(crate) fn flushed(&self) -> Slot {
-        Slot { lost: self.lost.max(self.highest), highest: self.highest, ..Slot::default() }
+    pub(crate) fn flushed(&self, level: FeatureLevel) -> Slot {
+        let (lost, deleted, highest) = (self.lost, self.deleted.clone(), self.highest);
+        let mut empty = Slot { lost, deleted, highest, ..Slot::default() };
+        match level >= FeatureLevel::ONE_STORE && self.held.keys <= FLUSHED_KEYS_MAX {
+            true => self.iter().for_each(|entry| empty.note_deleted(entry, level)),
+            false => empty.raise_lost(highest),
+        }
+        empty
     }
 
     /// The earliest deadline of its entries.
@@ -535,7 +552,9 @@ impl Slot {
     }
 
     pub(crate) fn totals(&self) -> Totals {
-        Totals { lost: u64::from(self.lost > Version(0)), ..self.held.clone() }
+        let (lost, deletions) =
+            (u64::from(self.lost > Version(0)), self.deleted.recent.len() as u64);
+        Totals { lost, deletions, ..self.held.clone() }
     }
 
     /// Whether the slot has no state left and can be dropped.
@@ -587,7 +606,8 @@ impl Slot {
 /// Compares the contents, ignoring leaf boundaries.
 impl PartialEq for Slot {
     fn eq(&self, other: &Slot) -> bool {
-        (&self.held, self.lost) == (&other.held, other.lost) && self.iter().eq(other.iter())
+        (&self.held, self.lost, &self.deleted) == (&other.held, other.lost, &other.deleted)
+            && self.iter().eq(other.iter())
     }
 }
 

@@ -21,3 +21,4 @@ mod shards;
 mod shared_state;
 mod snapshot;
 mod splits;
+mod watch;

@@ -1,0 +1,167 @@
+//! WATCH on an absent key: it notices a key that has existed in between, and ignores the other keys of the hash slot.
+
+use quorate_kvserver::{Command, Machine, Need, Op, Reply, Value, Watched};
+use quorate_protocol::FeatureLevel;
+use quorate_rsm::StateMachine;
+use quorate_shardmaster::ShardId;
+
+use crate::{
+    groups::configuration,
+    loans::{Store, atomic, checkpoint, key, op},
+    log::Log,
+};
+
+fn fetch(keys: &str) -> Op {
+    let call = op(&format!("version {keys}")).call().expect("a command").clone();
+    Op::Fetch { call, need: Need::Version }
+}
+
+fn conditions(reply: Reply) -> Vec<Watched> {
+    match reply {
+        Reply::Copies(copies) => copies.conditions(),
+        reply => panic!("{reply:?}"),
+    }
+}
+
+fn watch(store: &mut Store, keys: &str) -> Vec<Watched> {
+    conditions(store.run(fetch(keys)))
+}
+
+fn exec(conditions: &[Watched]) -> Op {
+    Op::Atomic { conditions: conditions.to_vec(), ops: vec![] }
+}
+
+fn holds(store: &mut Store, conditions: &[Watched]) -> bool {
+    match store.run(exec(conditions)) {
+        Reply::Each(_) => true,
+        Reply::NotStored { .. } => false,
+        reply => panic!("{reply:?}"),
+    }
+}
+
+fn create_and_delete(store: &mut Store, key: &str) {
+    store.ask(&format!("set {key} 1"));
+    assert_eq!(store.ask(&format!("del {key}")), Value::Integer(1));
+}
+
+fn restored(machine: &Machine) -> Machine {
+    let mut restore = Machine::restore();
+    checkpoint(machine).chunks(7).for_each(|bytes| restore.feed(bytes).unwrap());
+    let mut copy = restore.finish().unwrap();
+    copy.on_feature_level(FeatureLevel::NEWEST);
+    assert!(copy.store() == machine.store(), "the snapshot differs");
+    copy
+}
+
+#[test]
+fn watch_notices_every_way_in_which_a_key_comes_and_goes() {
+    let ways: [&[&str]; 8] = [
+        &["set b:x 1", "del b:x"],
+        &["rpush b:x 1", "lpop b:x"],
+        &["set b:x 1", "rename b:x b:y"],
+        &["set b:x 1", "rename b:x a:y"],
+        &["set b:x 1", "flushall"],
+        &["set b:x 1 px 5"],
+        &["set b:x 1", "del a:y b:x"],
+        &["eval redis.call('set',KEYS[2],1)~redis.call('del',KEYS[2]) 2 a:y b:x"],
+    ];
+    // With two keys, the first group executes the transaction on a copy.
+    for (way, keys) in ways.iter().flat_map(|way| [(way, "b:x"), (way, "a:x b:x")]) {
+        let mut store = Store::new();
+        create_and_delete(&mut store, "b:x");
+        let (watched, other) = (watch(&mut store, keys), watch(&mut store, "a:z b:z"));
+        assert!(holds(&mut store, &watched), "an earlier deletion does not count");
+        way.iter().for_each(|line| _ = store.ask(line));
+        store.groups.groups.iter_mut().for_each(|group| group.at.time_ms += 10);
+        assert_eq!(store.ask("exists b:x"), Value::Integer(0));
+        assert!(!holds(&mut store, &watched), "{way:?} on {keys}");
+        assert!(holds(&mut store, &other), "{way:?} concerns other keys");
+        let again = watch(&mut store, keys);
+        assert!(holds(&mut store, &again), "{way:?} came before WATCH");
+    }
+}
+
+#[test]
+fn watch_ignores_a_thousand_other_deletions_and_then_fails_safely() {
+    let mut store = Store::new();
+    let (changed, unchanged) = (watch(&mut store, "b:x"), watch(&mut store, "b:y"));
+    create_and_delete(&mut store, "b:x");
+    store.run(atomic(&["set b:y2 1", "move b:y2 1"]));
+    (0..1000).for_each(|job| create_and_delete(&mut store, &format!("b:job{job}")));
+    let group = store.groups.group(2);
+    group.machine = restored(&group.machine);
+    assert!(holds(&mut store, &unchanged));
+    assert!(!holds(&mut store, &changed));
+    (0..100).for_each(|job| create_and_delete(&mut store, &format!("b:job{job}")));
+    let group = store.groups.group(2);
+    group.machine = restored(&group.machine);
+    assert!(!holds(&mut store, &changed), "the slot has forgotten the key");
+    let again = watch(&mut store, "b:x");
+    create_and_delete(&mut store, "b:job");
+    assert!(holds(&mut store, &again));
+}
+
+#[test]
+fn deletions_move_with_their_shard() {
+    for has_rounds in [false, true] {
+        let mut store = Store::new();
+        let (changed, unchanged) = (watch(&mut store, "b:x"), watch(&mut store, "b:y"));
+        store.ask("set b:stays 1");
+        let (shard, number, next) = (ShardId(1), 2, configuration(2, &[1, 3, 3]));
+        (1..=3)
+            .for_each(|id| _ = store.groups.run(id, (0, 0, 0), Command::Configure(next.clone())));
+        if has_rounds {
+            store.groups.run(
+                2,
+                (0, 0, 0),
+                Command::Round { shard, number, round: 1, bytes_max: 0 },
+            );
+        }
+        create_and_delete(&mut store, "b:x");
+        store.groups.run(2, (0, 0, 0), Command::GiveUp { shard, number });
+        let mut after = Some(Default::default());
+        while let Some(cursor) = after {
+            let piece = Command::Piece { shard, number, after: cursor, bytes_max: 1 };
+            let Reply::Piece(Some(piece)) = store.groups.group(2).machine.query(&piece) else {
+                panic!("no piece")
+            };
+            after = quorate_kvserver::Piece::decode(&piece).unwrap().next;
+            let receive = Command::Receive { shard, number, piece };
+            assert_eq!(store.groups.run(3, (0, 0, 0), receive), Reply::Count(1));
+        }
+        let mut at_new_group =
+            |serial, watched| store.groups.run(3, (2, serial, 0), exec(watched).into());
+        assert_eq!(at_new_group(1, &changed), Reply::NotStored { old: None });
+        assert_eq!(at_new_group(2, &unchanged), Reply::Each(vec![]));
+    }
+}
+
+#[test]
+fn a_group_remembers_a_bounded_number_of_deletions() {
+    let mut log = Log::new();
+    log.machine.on_feature_level(FeatureLevel::NEWEST);
+    let watched = conditions(log.machine.query(&fetch("0").into()));
+    for first in (0..150_000).step_by(1000) {
+        let keys: Vec<String> = (first..first + 1000).map(|key| key.to_string()).collect();
+        log.entry(0, &format!("mset {} v", keys.join(" v ")));
+        log.entry(0, &format!("del {}", keys.join(" ")));
+    }
+    let bytes = checkpoint(&restored(&log.machine)).len();
+    assert!(bytes < 1_200_000, "an empty store takes {bytes} bytes");
+    assert_eq!(log.machine.apply(log.at, exec(&watched).into()), Reply::NotStored { old: None });
+}
+
+#[test]
+fn a_lower_feature_level_records_no_deletions_and_checks_only_absence() {
+    let mut log = Log::new();
+    log.machine.on_feature_level(FeatureLevel::GROWTH);
+    let name = key(0, "x");
+    let watched = conditions(log.machine.query(&fetch(&name).into()));
+    log.entry(0, &format!("set {name} 1"));
+    log.entry(0, &format!("del {name}"));
+    let bytes: Vec<u8> = log.machine.store().snapshot().encode_chunks().flatten().collect();
+    assert!(bytes.starts_with(b"quorate-kv\x02\0"));
+    let mut command = exec(&watched).into();
+    Machine::enter_log(&mut command, FeatureLevel::GROWTH);
+    assert_eq!(log.machine.apply(log.at, command), Reply::Each(vec![]));
+}
