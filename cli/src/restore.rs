@@ -1,15 +1,18 @@
-//! `quorate restore`: loads a backup into a new cluster, preserving each key's version.
+//! `quorate restore`: loads a backup into a new cluster.
 //!
 //! The whole file is verified first. Function libraries are loaded before the keys. A pair is
 //! stored if its key is absent, and ignored if the same pair exists. Retries are therefore safe.
+//!
+//! The lost store may have given out versions after the backup. So all versions of the new one start above a floor: the
+//! time of the restore in microseconds. A version rises by one with each write, which is slower than that clock.
 
-use std::io::Seek;
+use std::io::{Seek, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args as ClapArgs;
 use quorate_client::{ErrorCode, Value, encode};
-use quorate_kvserver::{Database, Pair};
+use quorate_kvserver::{Database, HASH_SLOT_COUNT, HashSlot, Pair};
 use serde_json::json;
 
 use crate::backup::{decode, described, groups_of};
@@ -28,6 +31,11 @@ const LIMIT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The maximum number of conflicting keys listed in the error.
 const NAMED: usize = 5;
+/// A floor is a multiple of this, and the restored versions lie below the next multiple. So `--continue` finds the floor
+/// again after keys have been deleted.
+const FLOOR_STEP: u64 = 10_000;
+/// How older versions refuse a floor.
+const NO_FLOORS: [&str; 2] = ["ERR syntax error", "ERR wrong number of arguments"];
 
 /// `quorate restore`.
 #[derive(Debug, ClapArgs)]
@@ -66,8 +74,15 @@ fn restore(args: Args) -> Done {
     let (mut decoder, _) = decode(&input, &file)?;
     let (taken_ms, has_calendar) = (heading.taken_ms, decoder.has_calendar());
     let node_asked = node.clone();
-    let mut sender =
-        Sender { node: node_asked, client: None, patience, taken_ms, has_calendar, restored: 0 };
+    let mut sender = Sender {
+        node: node_asked,
+        client: None,
+        patience,
+        taken_ms,
+        has_calendar,
+        floor: None,
+        restored: 0,
+    };
     let there = sender.count()?;
     if there > 0 && !go_on {
         let text = format!(
@@ -76,6 +91,15 @@ fn restore(args: Args) -> Done {
             thousands(there)
         );
         return Err(Failure::new(Kind::Refused, text));
+    }
+    sender.floor = sender.set_floor(there > 0)?;
+    if sender.floor.is_none() {
+        // The restore goes on without this line.
+        let _ = writeln!(
+            std::io::stderr(),
+            "warning: the cluster is below feature level 5, so it may give out versions and fencing tokens of the lost \
+             store again"
+        );
     }
     for library in &heading.libraries {
         sender.load(library)?;
@@ -159,6 +183,8 @@ struct Sender {
     taken_ms: u64,
     /// Whether the backup may contain wall-clock deadlines.
     has_calendar: bool,
+    /// All versions start above this. `None` if the store is too old for that.
+    floor: Option<u64>,
     restored: u64,
 }
 
@@ -169,6 +195,25 @@ enum PairResult {
     Again(String),
     Conflict,
     Never(String),
+}
+
+/// Returns a key of each hash slot.
+fn key_of_each_slot() -> Vec<String> {
+    let (mut keys, mut missing) = (vec![String::new(); HASH_SLOT_COUNT.into()], HASH_SLOT_COUNT);
+    for key in (0_u32..).map(|number| number.to_string()) {
+        let slot = usize::from(HashSlot::of(key.as_bytes()).number());
+        missing -= u16::from(std::mem::replace(&mut keys[slot], key).is_empty());
+        if missing == 0 {
+            break;
+        }
+    }
+    keys
+}
+
+/// The version at which a key is restored. The keys keep their order, since a deleted version makes VRESTORE raise the
+/// lower ones of its hash slot.
+fn restored_version(saved: u64, floor: Option<u64>) -> u64 {
+    floor.map_or(saved, |floor| saved.max(floor + (saved % FLOOR_STEP).max(1)))
 }
 
 fn classify(answer: &Value) -> PairResult {
@@ -207,6 +252,44 @@ impl Sender {
             Value::Error(text) => Err(Failure::new(Kind::Refused, text)),
             answer => Err(Failure::new(Kind::Refused, format!("{answer:?} is not a key count"))),
         }
+    }
+
+    /// Makes all versions start above those of the lost store, and returns the floor. A restore that `resumes` keeps the
+    /// floor of its first attempt.
+    fn set_floor(&mut self, resumes: bool) -> Result<Option<u64>, Failure> {
+        let (keys, taken_us) = (key_of_each_slot(), self.taken_ms.saturating_mul(1000));
+        let former = if resumes { self.raise_floor(&keys, 1)? } else { None };
+        let floor = match former.filter(|former| *former >= taken_us.max(FLOOR_STEP)) {
+            Some(former) => former - former % FLOOR_STEP,
+            None => taken_us
+                .max(clock::wall_ms() * 1000)
+                .div_ceil(FLOOR_STEP)
+                .saturating_mul(FLOOR_STEP),
+        };
+        Ok(self.raise_floor(&keys, floor)?.map(|_| floor))
+    }
+
+    /// Raises the floor of each shard. Returns the lowest one before, or `None` if the store has no floors.
+    fn raise_floor(&mut self, keys: &[String], floor: u64) -> Result<Option<u64>, Failure> {
+        let (mut slot, mut lowest, floor) = (0, u64::MAX, floor.to_string());
+        while let Some(key) = keys.get(slot) {
+            let answer =
+                self.ask(&[b"VRESTORE", key.as_bytes(), b"", floor.as_bytes(), b"FLOOR"])?;
+            let both = match answer {
+                Value::Array(both) => both,
+                Value::Error(text) if NO_FLOORS.iter().any(|old| text.starts_with(old)) => {
+                    return Ok(None);
+                }
+                Value::Error(text) => return Err(Failure::new(Kind::Refused, text)),
+                answer => vec![answer],
+            };
+            let [Value::Integer(last), Value::Integer(before)] = both[..] else {
+                return Err(Failure::new(Kind::Refused, format!("{both:?} is not a floor")));
+            };
+            slot = slot.max(last.unsigned_abs() as usize) + 1;
+            lowest = lowest.min(before.unsigned_abs());
+        }
+        Ok(Some(lowest))
     }
 
     /// Loads a function library, unless one with the same name exists.
@@ -315,7 +398,7 @@ impl Sender {
 
     /// Appends the VRESTORE command for a pair.
     fn encode_pair(&self, pair: &Pair, out: &mut Vec<u8>) {
-        let version = pair.version.0.to_string();
+        let version = restored_version(pair.version.0, self.floor).to_string();
         let deadline = pair.extras.deadline;
         let end = deadline.map(|at| at.shifted(self.taken_ms as i64).ms().to_string());
         let mut command: Vec<&[u8]> = vec![b"VRESTORE", &pair.key, &pair.value, version.as_bytes()];

@@ -53,6 +53,16 @@ fn pairs_of<'a>(cluster: &Cluster, via: usize, keys: impl Iterator<Item = &'a Ve
     stored.collect()
 }
 
+/// Asserts that the cluster has the saved values at higher versions, and returns its pairs.
+#[track_caller]
+fn restored_pairs(cluster: &Cluster, via: usize, saved: &Pairs) -> Pairs {
+    let found = pairs_of(cluster, via, saved.keys());
+    for ((key, (value, version)), (restored, renewed)) in saved.iter().zip(found.values()) {
+        assert!(restored == value && renewed > version, "{} differs", key.escape_ascii());
+    }
+    found
+}
+
 fn debug_urls(cluster: &Cluster) -> String {
     let urls = (0..cluster.configs.len()).map(|i| format!("http://{}", cluster.debug(i)));
     urls.collect::<Vec<_>>().join(",")
@@ -102,7 +112,7 @@ fn fill(cluster: &Cluster) {
     ask_many::<()>(&mut cluster.connect(0), commands).expect("they are stored");
 }
 
-fn a_round_trip_keeps_every_pair_and_version(engine: Engine) {
+fn a_round_trip_keeps_every_pair(engine: Engine) {
     let old = Cluster::started_on(engine, 3);
     fill(&old);
     let path = backup(&old, "all.backup");
@@ -123,7 +133,7 @@ fn a_round_trip_keeps_every_pair_and_version(engine: Engine) {
     let mut new = Cluster::started_on(engine, 3);
     let (code, report) = restore(&new, &path, &[]);
     assert_eq!((code, report["restored"].as_u64()), (0, Some(2004)), "{report}");
-    assert_eq!(pairs_of(&new, 0, saved.keys()), saved);
+    let mut changed = restored_pairs(&new, 0, &saved);
     // A second restore fails, or is a no-op with `--continue`. It keeps later changes.
     assert_eq!(restore(&new, &path, &[]).0, 1);
     assert_eq!(restore(&new, &path, &["--continue"]).0, 0);
@@ -133,8 +143,7 @@ fn a_round_trip_keeps_every_pair_and_version(engine: Engine) {
     let (code, report) = restore(&new, &path, &["--continue"]);
     assert_eq!(code, 1, "{report}");
     assert!(report["error"].as_str().unwrap().contains("(\"empty\")"), "{report}");
-    let mut changed = saved.clone();
-    changed.insert(b"empty".to_vec(), (b"now".to_vec(), 2));
+    changed.entry(b"empty".to_vec()).and_modify(|pair| *pair = (b"now".to_vec(), pair.1 + 1));
     // A deleted version is never reused.
     changed.entry(vec![]).and_modify(|(_, version)| *version += 1);
     assert_eq!(pairs_of(&new, 0, saved.keys()), changed);
@@ -145,13 +154,56 @@ fn a_round_trip_keeps_every_pair_and_version(engine: Engine) {
 }
 
 #[test]
-fn a_round_trip_keeps_every_pair_and_version_on_paxos() {
-    a_round_trip_keeps_every_pair_and_version(Engine::Paxos);
+fn a_round_trip_keeps_every_pair_on_paxos() {
+    a_round_trip_keeps_every_pair(Engine::Paxos);
 }
 
 #[test]
-fn a_round_trip_keeps_every_pair_and_version_on_raft() {
-    a_round_trip_keeps_every_pair_and_version(Engine::Raft);
+fn a_round_trip_keeps_every_pair_on_raft() {
+    a_round_trip_keeps_every_pair(Engine::Raft);
+}
+
+/// Writes keys of many hash slots, and returns their versions.
+fn write_versions(cluster: &Cluster, name: &str) -> Vec<u64> {
+    let keys: Vec<String> = (0..200).map(|number| format!("{name}{number}")).collect();
+    let set = |key| redis::cmd("SET").arg(key).arg(1).take();
+    let mut connection = cluster.connect(0);
+    ask_many::<()>(&mut connection, keys.iter().map(set)).unwrap();
+    let versions = keys.iter().map(|key| redis::cmd("VERSION").arg(key).take());
+    let versions: Vec<(u64,)> = ask_many(&mut connection, versions).unwrap();
+    versions.into_iter().map(|(version,)| version).collect()
+}
+
+#[test]
+fn a_restored_store_repeats_no_version_of_the_lost_one() {
+    let mut lost = Cluster::started(1);
+    ask::<()>(&lost, 0, &["SET", "saved", "old"]);
+    let path = backup(&lost, "backup");
+    let mut given = ["later", "later", "saved"].map(|name| write_versions(&lost, name)).concat();
+    lost.kill(0);
+    // The second restore has the same backup, and follows the loss of the first.
+    for is_divided in [true, false] {
+        let mut new = if is_divided { Cluster::new(1).divided(2, 8) } else { Cluster::new(1) };
+        new.start_all();
+        let node = new.resp(0).to_string();
+        let (code, report) = quorate_json(&["restore", text(&path), "--node", &node]);
+        assert_eq!(code, 0, "{report}");
+        let (value, version): (String, u64) = ask(&new, 0, &["VGET", "saved"]);
+        assert_eq!(value, "old");
+        let stale = redis::cmd("VPUT").arg("saved").arg("stale").arg(1).exec(&mut new.connect(0));
+        assert_eq!(stale.unwrap_err().code(), Some("VERSION"));
+        let script = "return redis.call('VPUT', KEYS[1], 'new', redis.call('VERSION', KEYS[1])[1])";
+        assert_eq!(ask::<u64>(&new, 0, &["EVAL", script, "1", "saved"]), version + 1);
+        let mut versions = write_versions(&new, "later");
+        if is_divided {
+            ask::<()>(&new, 0, &["SHARDS", "LEAVE", "g1"]);
+            crate::groups::settled(&new);
+        }
+        versions.extend(write_versions(&new, "moved").into_iter().chain([version]));
+        assert!(versions.iter().min() > given.iter().max(), "{versions:?}");
+        assert!(versions.iter().all(|version| *version < 1 << 53), "{versions:?}");
+        given.extend(versions);
+    }
 }
 
 #[test]
@@ -363,7 +415,7 @@ fn a_divided_store_is_saved_once_while_its_shards_move(engine: Engine) {
     for new in [divided, whole] {
         let (code, report) = restore(&new, &path, &[]);
         assert_eq!((code, report["restored"].as_u64()), (0, Some(saved.len() as u64)), "{report}");
-        assert_eq!(pairs_of(&new, 0, saved.keys()), saved);
+        restored_pairs(&new, 0, &saved);
     }
 }
 
@@ -523,7 +575,7 @@ fn what_one_survivor_has_serves_again(engine: Engine, divided: bool) {
     let new = Cluster::started_on(engine, 3);
     let (code, report) = restore(&new, &path, &[]);
     assert_eq!(code, 0, "{report}");
-    assert_eq!(pairs_of(&new, 2, saved.keys()), saved);
+    restored_pairs(&new, 2, &saved);
     let mut connection = new.connect(0);
     let next: u64 = redis::cmd("INCR").arg("c.0").query(&mut connection).unwrap();
     assert_eq!(next, rounds + 1, "it serves");
@@ -645,7 +697,7 @@ fn a_restore_ends_whole_whatever_dies_meanwhile(engine: Engine) {
     let report = String::from_utf8_lossy(&done.stdout).into_owned();
     assert_eq!(done.status.code(), Some(0), "{report} {}", new.describe());
     assert!(report.contains("\"restored\":20000"), "{report}");
-    assert!(pairs_of(&new, 1, saved.keys()) == saved, "something else was restored");
+    restored_pairs(&new, 1, &saved);
 }
 
 #[test]

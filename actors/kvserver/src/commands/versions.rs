@@ -1,7 +1,10 @@
 //! Versions, which Redis does not have: the versioned Get and Put of Lab 2 (6.5840, 2026).
 
 use bytes::Bytes;
-use quorate_protocol::planted_bugs::{Bug, is_planted};
+use quorate_protocol::{
+    FeatureLevel,
+    planted_bugs::{Bug, is_planted},
+};
 
 use super::{
     arguments::{integer, is},
@@ -11,9 +14,12 @@ use super::{
     expiry::ExpiryTime,
 };
 use crate::{
-    CollectionPart, Value, Version,
+    CollectionPart, HashSlot, Value, Version,
     store::{Entry, Text},
 };
+
+/// Lua and JavaScript hold the integers below this exactly.
+const EXACT_BELOW: Version = Version(1 << 53);
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
     StoreCommand::new("version", -2, "string", Run::Read(versions))
@@ -37,7 +43,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("write denyoom fast")
         .since("0.1.0")
         .says(
-            "key value version [CALENDAR 0|1] [PXAT unix-time-milliseconds] [DB db] [PART form from last]",
+            "key value version [CALENDAR 0|1] [PXAT unix-time-milliseconds] [DB db] [PART form from last] [FLOOR]",
             "Restores a value or collection part at this version, if the key is absent or already holds it",
         ),
 ];
@@ -75,6 +81,9 @@ fn vrestore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         Ok(version @ 1..) => Version(version),
         _ => return Err(Value::error("ERR a version is a number from 1")),
     };
+    if args.len() == 5 && is(&args[4], "FLOOR") && writer.store.level() >= FeatureLevel::ONE_STORE {
+        return raise_floor(writer, &args[1], version);
+    }
     let (mut deadline, mut database, mut part, mut at) = (None, writer.database(), None, 4);
     let mut since = writer.time_ms() as i64;
     let mut is_relative = true;
@@ -103,4 +112,23 @@ fn vrestore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         at += 2;
     }
     writer.among(database).put_back(&args[1], (&args[2], part), version, (deadline, since))
+}
+
+/// Makes new keys start above `floor`, in the key's hash slot and the rest of its shard. Returns the last slot that it has
+/// covered, and their lowest floor before.
+fn raise_floor(writer: &mut Writer<'_>, key: &[u8], floor: Version) -> Answer {
+    if floor >= EXACT_BELOW {
+        return Err(Value::error("ERR a floor is a number below 2^53"));
+    }
+    let (first, served) = (HashSlot::of(key).number(), writer.store.served());
+    let last = if served.contains(&first) { *served.end() } else { first };
+    let mut lowest = Version(u64::MAX);
+    for slot in first..=last {
+        let lost = writer.store.lost(slot..=slot).next().unwrap_or_default().1;
+        lowest = lowest.min(lost);
+        if lost < floor {
+            writer.store.raise_lost(HashSlot::numbered(slot), floor);
+        }
+    }
+    Ok(Value::Array(vec![Value::count(u64::from(last)), Value::count(lowest.0)]))
 }
