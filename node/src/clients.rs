@@ -128,11 +128,18 @@ pub(crate) fn look(
     (me, shared): (Name, &Shared),
 ) -> Sender<()> {
     let (ask, gateway, newest) = (replicas.ask(me), gateway.clone(), newest.clone());
-    let shared = shared.clone();
+    let (shared, replicas) = (shared.clone(), replicas.clone());
     Sender::from_fn(move |from, ()| {
         shared.tell_gateway(from);
         if let Some(configuration) = newest.get() {
             gateway.send(from, ToGateway::Configured(configuration));
+        }
+        let counts = replicas.key_counts();
+        if !counts.is_empty() {
+            let keys = |[count, expires]: [u64; 2]| Keys { count, expires };
+            let counts =
+                counts.into_iter().map(|(group, all)| (group, all.into_iter().map(keys).collect()));
+            gateway.send(from, ToGateway::Counted(counts.collect()));
         }
         let gateway = gateway.clone();
         let reply = Sender::from_fn(move |from, groups: Vec<GroupStatus>| {

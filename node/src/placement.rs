@@ -136,6 +136,7 @@ impl Effects<Placer> for Wiring {
                     membership.send(me.on(from), ToMembership::Members { configuration });
                 }
             }
+            Outbound::Counted(keys) => self.replicas.set_key_counts(keys),
             Outbound::Located { nodes, serving } => {
                 directories.servers.locate(nodes.clone());
                 directories.migrators.locate(nodes.clone());
@@ -311,6 +312,7 @@ fn shards(answers: Answers<OfStore>) -> Option<ShardsReport> {
         partners: holdings.partners.clone(),
         may_borrow: holdings.may_borrow,
         memory: Some(memory(&holdings.memory)),
+        keys: holdings.keys.clone(),
         large_keys: view
             .moving
             .iter()

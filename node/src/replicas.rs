@@ -38,6 +38,8 @@ struct ReplicaSet {
     memberships: BTreeMap<GroupId, Membership>,
     /// The groups whose clients the replicas serve, once there is a plan. The others are arriving or leaving.
     serving: Option<BTreeSet<GroupId>>,
+    /// The placement's latest key counts of all groups, by database.
+    key_counts: BTreeMap<GroupId, Vec<[u64; 2]>>,
     division: Option<Division>,
     /// Whether the store began with shards.
     is_sharded: bool,
@@ -208,6 +210,15 @@ impl Replicas {
             // Clients may have cached keys whose changes this node no longer sees.
             all.listener.iter().for_each(|listener| listener.send(me, Changed(None)));
         }
+    }
+
+    pub(crate) fn set_key_counts(&self, counts: BTreeMap<GroupId, Vec<[u64; 2]>>) {
+        self.all().key_counts = counts;
+    }
+
+    /// For each group and database, the keys, and how many of them expire. Empty until the store is divided.
+    pub(crate) fn key_counts(&self) -> BTreeMap<GroupId, Vec<[u64; 2]>> {
+        self.all().key_counts.clone()
     }
 
     /// Stops all actors of a group. None of them takes another step.

@@ -54,6 +54,14 @@ fn one_node_backs_up_and_diagnoses_a_grown_store() {
     ask_many::<()>(&mut cluster.connect(0), (0..200).map(set)).unwrap();
     let url = format!("http://{}", cluster.debug(0));
 
+    ask::<()>(&cluster, 0, &["EXPIRE", "7", "10000"]);
+    for node in 0..3 {
+        wait_until("INFO counts the keys of all groups", || {
+            let keyspace: String = ask(&cluster, node, &["INFO", "keyspace"]);
+            keyspace.contains("db0:keys=200,expires=1\r").then_some(())
+        });
+    }
+
     let status = wait_until("all nodes answer", || {
         let status = json(&["status", "--debug", &url]);
         status["nodes"].as_array()?.iter().all(|node| node["up"] == true).then_some(status)

@@ -771,6 +771,7 @@ impl Actor for Gateway {
             Message::Administered(id, outcomes) => self.on_administered(id, outcomes, ctx),
             Message::Peer(node, is_up) => self.on_peer(node, is_up, ctx),
             Message::Status(status) => self.on_status(&status, ctx),
+            Message::Counted(keys) => self.info.replicas.on_counted(keys),
             Message::Changed(changes) => self.on_changes(from.group, changes, ctx),
             Message::Listening(node) => self.on_listening(node, ctx),
             Message::Relayed { publications, keys, has_more } => {

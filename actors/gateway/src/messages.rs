@@ -101,6 +101,9 @@ pub enum Message {
         /// Whether any other key may have changed too.
         has_more: bool,
     },
+    /// From the node of a divided store: the keys that each group serves, by database.
+    #[serde(skip)]
+    Counted(BTreeMap<GroupId, Vec<Keys>>),
 }
 
 /// The status of this node's replicas.
@@ -190,7 +193,8 @@ quorate_runtime::kinds!(Message {
     UsersChanged,
     UsersKnown,
     Listening,
-    Relayed
+    Relayed,
+    Counted
 });
 
 impl quorate_runtime::WireMessage for Message {
@@ -222,6 +226,7 @@ impl fmt::Display for Message {
             Message::Administered(id, outcomes) => {
                 write!(f, "Administered c{} {}", id.0, outcomes.len())
             }
+            Message::Counted(groups) => write!(f, "Counted {} groups", groups.len()),
             Message::ClerkStarted => f.write_str("ClerkStarted"),
             Message::Peer(node, up) => write!(f, "Peer {node} up={up}"),
             Message::Status(status) => {

@@ -212,6 +212,7 @@ impl Placer {
         let is_current =
             self.nodes.values().all(|heard| heard.report.plan <= self.survey.plan.number);
         self.follow_plan(is_current, out);
+        out.send(Outbound::Counted(self.view().keys()));
         self.note_unused(out.now);
         let memory = Memory::of(self.view());
         self.share_memory(&memory, out);
@@ -263,7 +264,9 @@ impl Placer {
         for (group, own) in &mut self.survey.replicas {
             if self.level < FeatureLevel::ONE_STORE {
                 // An older node could not read the report.
-                own.shards.iter_mut().for_each(|shards| shards.memory = None);
+                own.shards
+                    .iter_mut()
+                    .for_each(|shards| (shards.memory, shards.keys) = (None, vec![]));
             } else if own.is_ready && own.level < self.level {
                 out.send(Outbound::Raise(*group, self.level));
             }

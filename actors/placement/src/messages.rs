@@ -125,6 +125,9 @@ pub struct ShardsReport {
     /// Its memory. Reports omit it until all nodes support [`FeatureLevel::ONE_STORE`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryReport>,
+    /// For each database, the keys that it serves, and how many of them expire. Reports omit it together with `memory`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<[u64; 2]>,
 }
 
 /// The memory of one replica.
@@ -191,6 +194,8 @@ pub enum Outbound {
     },
     /// To the local shardmaster, with a sentence for the log.
     Revise(Command, String),
+    /// To the node: the latest [`ShardsReport::keys`] of each group.
+    Counted(BTreeMap<GroupId, Vec<[u64; 2]>>),
     /// To the node: where the groups are.
     Located {
         /// The nodes with a replica of each group.

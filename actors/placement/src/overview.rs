@@ -229,6 +229,15 @@ impl<'a> Overview<'a> {
         sizes
     }
 
+    /// The key counts of each group, as far as they are reported.
+    pub(crate) fn keys(self) -> BTreeMap<GroupId, Vec<[u64; 2]>> {
+        let of = |group: &GroupId| {
+            let keys = &self.furthest(*group)?.shards.as_ref()?.keys;
+            (!keys.is_empty()).then(|| (*group, keys.clone()))
+        };
+        self.plan.groups.keys().filter_map(of).collect()
+    }
+
     /// The operations per second on each shard.
     pub(crate) fn load(self) -> Vec<Size> {
         let mut sums = vec![Size::default(); self.configuration.owners.len()];

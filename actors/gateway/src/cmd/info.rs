@@ -212,9 +212,13 @@ const DATABASES: [&str; Database::COUNT as usize] = [
     "db13", "db14", "db15",
 ];
 
-/// The databases that have keys.
+/// The databases that have keys. Cluster clients add up the leaders, so each counts what its DBSIZE counts.
 fn keyspace(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
-    let databases = DATABASES.into_iter().zip(node.replicas.keyspace().databases);
+    let topology = &node.topology;
+    let leads = |group| node.redirects() && topology.leader(group) == Some(topology.own().node);
+    let leads_any = topology.configuration().owners.iter().any(|group| leads(*group));
+    let keys = node.replicas.keys_of(|group| !leads_any || leads(group));
+    let databases = DATABASES.into_iter().zip(keys);
     let line = |Keys { count, expires }| format!("keys={count},expires={expires}");
     databases.filter(|(_, keys)| keys.count > 0).map(|(name, keys)| (name, line(keys))).collect()
 }

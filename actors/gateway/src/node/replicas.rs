@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_kvserver::Op;
+use quorate_kvserver::{Database, Op};
 use quorate_protocol::{FeatureLevel, GroupId};
 
-use crate::{ClusterStatus, KeyspaceStats, Persistence};
+use crate::{ClusterStatus, Keys, KeyspaceStats, Persistence};
 
 /// The latest report of the local replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,6 +20,10 @@ pub struct ReplicaSummary {
     bytes: u64,
     /// The replicas' keyspace statistics.
     keyspace: KeyspaceStats,
+    /// The keys of each local replica, by database.
+    local_keys: BTreeMap<GroupId, Vec<Keys>>,
+    /// The keys that each group of a divided store has reported, by database.
+    reported_keys: BTreeMap<GroupId, Vec<Keys>>,
     /// The replicas' log and snapshot statistics.
     persistence: Persistence,
     /// The time of the last snapshot, in microseconds since 1970. Initially the node's start time.
@@ -50,6 +54,8 @@ impl ReplicaSummary {
             self.keyspace.expired += keyspace.expired;
             self.keyspace.evicted += keyspace.evicted;
         }
+        self.local_keys =
+            groups.iter().map(|(id, group)| (*id, group.held.databases.to_vec())).collect();
         // A group without shards may have old settings.
         if let Some(fullest) = groups.values().max_by_key(|group| group.held.limited_bytes) {
             (self.keyspace.limit, self.keyspace.users) = (fullest.held.limit, fullest.held.users);
@@ -74,6 +80,30 @@ impl ReplicaSummary {
         self.may_lack_one_store =
             groups.values().any(|group| group.is_ahead || older.contains(&group.feature_level));
         self.levels = groups.iter().map(|(id, group)| (*id, group.feature_level)).collect();
+    }
+
+    /// Records the keys that each group of a divided store serves, by database.
+    pub fn on_counted(&mut self, keys: BTreeMap<GroupId, Vec<Keys>>) {
+        self.reported_keys = keys;
+    }
+
+    /// The keys of some groups, by database. A report goes first, because a replica also counts the copy of a moving shard.
+    pub(crate) fn keys_of(
+        &self,
+        is_counted: impl Fn(GroupId) -> bool,
+    ) -> [Keys; Database::COUNT as usize] {
+        let unreported =
+            self.local_keys.iter().filter(|(group, _)| !self.reported_keys.contains_key(group));
+        let mut sums = [Keys::default(); Database::COUNT as usize];
+        for (_, databases) in
+            unreported.chain(&self.reported_keys).filter(|(group, _)| is_counted(**group))
+        {
+            for (sum, keys) in sums.iter_mut().zip(databases) {
+                sum.count = sum.count.saturating_add(keys.count);
+                sum.expires = sum.expires.saturating_add(keys.expires);
+            }
+        }
+        sums
     }
 
     pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> {

@@ -57,6 +57,22 @@ fn every_database_that_has_keys_has_its_line() {
 }
 
 #[test]
+fn keyspace_covers_all_groups_unless_cluster_clients_add_up_the_leaders() {
+    // This node has a replica of g1, which owns all shards, and none of g2.
+    for (redirect, leader, count) in
+        [(Redirect::Never, 1, 35), (Redirect::Always, 1, 5), (Redirect::Always, 2, 35)]
+    {
+        let mut server = Server::divided(4);
+        server.node.redirect = redirect;
+        server.node.on_status(&status(&[(1, leader)]));
+        let keys = |(group, count)| (GroupId(group), vec![Keys { count, expires: 0 }]);
+        server.node.replicas.on_counted([(1, 5), (2, 30)].map(keys).into());
+        let answer = server.command("INFO keyspace");
+        assert!(answer.contains(&format!("db0:keys={count},")), "{redirect:?}: {answer}");
+    }
+}
+
+#[test]
 fn snapshots_and_the_log_are_told_in_the_words_of_redis() {
     let mut server = Server::new();
     server.node.replicas.on_started(5_000_000);

@@ -26,6 +26,8 @@ pub struct Holdings {
     pub may_borrow: bool,
     /// The memory that it uses.
     pub memory: MemoryUse,
+    /// For each database, the keys of the served shards, and how many of them expire.
+    pub keys: Vec<[u64; 2]>,
 }
 
 impl Machine {
@@ -76,7 +78,8 @@ impl Machine {
         };
         let shards = table.served().map(size).collect();
         let (partners, may_borrow) = (self.loans.partners(table.group), self.loans.is_enabled());
-        Holdings { shards, partners, may_borrow, memory: self.memory_use(table) }
+        let keys = self.store.databases(table.served().map(|shard| shard.slots(table.shards())));
+        Holdings { shards, partners, may_borrow, memory: self.memory_use(table), keys }
     }
 }
 

@@ -575,6 +575,18 @@ impl Store {
         (totals.keys, totals.bytes)
     }
 
+    /// For each database, the keys in these hash slots, and how many of them have a deadline.
+    pub(crate) fn databases(
+        &self,
+        ranges: impl Iterator<Item = RangeInclusive<u16>>,
+    ) -> Vec<[u64; 2]> {
+        let mut totals = Totals::default();
+        for slots in ranges {
+            totals.add(&self.totals(usize::from(*slots.start())..usize::from(*slots.end()) + 1));
+        }
+        totals.databases().to_vec()
+    }
+
     /// Iterates over these hash slots from a position, ordered by slot and hash. Entries with the
     /// same hash are adjacent.
     pub(crate) fn entries_from(
