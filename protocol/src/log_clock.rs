@@ -8,8 +8,12 @@
 //!
 //! No key expires early. Its deadline is based on a timestamp assigned after its command was sent.
 //! That leader's later timestamps advance only by elapsed time. The next leader starts from a
-//! timestamp already in the log. So no leader adds more time than has passed. The time between the
-//! last timestamp and the next leader is not counted, and keys expire that much later.
+//! timestamp already in the log. So no leader adds more time than has passed.
+//!
+//! A Raft leader has all earlier entries when it is elected, so it also counts the time since it
+//! received the last timestamp. A Paxos leader learns of entries that it has never seen, and their
+//! age is unknown. If writes wait for it, the time without a leader is not counted, and keys expire
+//! that much later.
 //!
 //! Below feature level 1, each replica timestamps its own batches.
 

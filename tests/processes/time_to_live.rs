@@ -1,11 +1,15 @@
 //! Backups, exports, moves and outages neither shorten nor lengthen a time to live.
 
-use std::time::{Duration, Instant};
+use std::{
+    io::Write,
+    net::TcpStream,
+    time::{Duration, Instant},
+};
 
 use quorate_node::config::Engine;
 
 use crate::{
-    common::{Cluster, ask, now, on_each_engine, pause, quorate, run, wait_until},
+    common::{Cluster, ask, http_post_json, now, on_each_engine, pause, quorate, run, wait_until},
     groups::settled,
     growth::await_level,
 };
@@ -81,6 +85,32 @@ fn a_time_to_live_runs_on_while_no_majority_answers() {
         ask::<()>(&cluster, survivor, &["SET", "other", "v"]);
         written.check(&cluster, survivor);
     });
+}
+
+#[test]
+fn a_time_to_live_runs_on_while_writes_wait_for_a_raft_leader() {
+    let cluster = Cluster::started_on(Engine::Raft, 3);
+    await_level(cluster.debug(0));
+    let written = Written::at(&cluster);
+    let drop_everywhere = |permille: u32| {
+        let faults = format!(r#"{{"everywhere": {{"drop_permille": {permille}}}}}"#);
+        for node in 0..3 {
+            let answer = http_post_json(cluster.debug(node), "/debug/faults", &faults).unwrap();
+            assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        }
+    };
+    (0..3).for_each(|node| ask::<()>(&cluster, node, &["GET", "k"]));
+    drop_everywhere(1000);
+    let write = |node| {
+        let mut client = TcpStream::connect(cluster.resp(node)).unwrap();
+        client.write_all(b"INCR waiting\r\n").unwrap();
+        client
+    };
+    let _clients = [0, 1, 2].map(write);
+    pause(IDLE_MS);
+    drop_everywhere(0);
+    ask::<()>(&cluster, 0, &["SET", "other", "v"]);
+    written.check(&cluster, 0);
 }
 
 #[test]

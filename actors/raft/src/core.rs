@@ -156,6 +156,7 @@ impl Peer {
             durable_term: term,
             last_leader_term: term,
             log,
+            clock: Default::default(),
             commit,
             next: None,
             forwarding,
@@ -389,7 +390,8 @@ impl Peer {
             self.follow(Term(saved.term), None, out);
         }
         let shared = &mut self.shared;
-        shared.log = Log::new(saved.clone());
+        // The snapshot may cover commands that another clock has stamped.
+        (shared.log, shared.clock) = (Log::new(saved.clone()), Default::default());
         shared.commit = log_index;
         shared.next = shared.next.map(|next| next.max(saved.index.next()));
         out.persist(Record::Installed { base: saved });

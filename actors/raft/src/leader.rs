@@ -62,7 +62,7 @@ impl Leader {
             inbox: vec![],
             forwarders: VecDeque::new(),
             reads: ReadBarriers::default(),
-            clock: LeaderClock::default(),
+            clock: shared.clock.1,
             linger_is_set: false,
             transfer: None,
             target: None,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_protocol::{
-    Configuration, Fenced, NodeId, Out,
+    Configuration, Fenced, LeaderClock, NodeId, Out,
     log::{Chosen, Event, Index, ProposalId},
     planted_bugs::{Bug, is_planted},
 };
@@ -30,6 +30,9 @@ pub(crate) struct Shared {
     /// The latest term with a known leader, or the term at startup.
     pub(crate) last_leader_term: Term,
     pub(crate) log: Log,
+    /// The clock that has stamped the last command in the log, and its term. It never runs ahead of the original, so a new
+    /// leader can continue it (RSM-9).
+    pub(crate) clock: (Term, LeaderClock),
     pub(crate) commit: LogIndex,
     /// The next index to deliver. `None` until the rsm subscribes.
     pub(crate) next: Option<Index>,
@@ -115,6 +118,15 @@ impl Shared {
         let from = self.log.last().next();
         for entry in &entries {
             self.log.append(entry.clone());
+            if let Payload::Command(proposal) = &entry.payload {
+                if entry.term != self.clock.0 {
+                    // This leader's clock may lag the former one, and its keys must not expire early.
+                    self.clock = (entry.term, LeaderClock::default());
+                }
+                if proposal.time_ms > 0 {
+                    self.clock.1.keep_time(proposal.time_ms, out.now);
+                }
+            }
         }
         out.persist(Record::Appended { from, entries });
     }
