@@ -128,11 +128,18 @@ pub(crate) fn look(
     (me, shared): (Name, &Shared),
 ) -> Sender<()> {
     let (ask, gateway, newest) = (replicas.ask(me), gateway.clone(), newest.clone());
-    let shared = shared.clone();
+    let (shared, replicas) = (shared.clone(), replicas.clone());
     Sender::from_fn(move |from, ()| {
         shared.tell_gateway(from);
         if let Some(configuration) = newest.get() {
             gateway.send(from, ToGateway::Configured(configuration));
+        }
+        let counts = replicas.key_counts();
+        if !counts.is_empty() {
+            let keys = |[count, expires]: [u64; 2]| Keys { count, expires };
+            let counts =
+                counts.into_iter().map(|(group, all)| (group, all.into_iter().map(keys).collect()));
+            gateway.send(from, ToGateway::Counted(counts.collect()));
         }
         let gateway = gateway.clone();
         let reply = Sender::from_fn(move |from, groups: Vec<GroupStatus>| {
@@ -142,8 +149,16 @@ pub(crate) fn look(
                 let feature_level = group.status.feature_level;
                 let held = held(&group.status.figures);
                 let persistence = persistence(&group.status);
-                let summary =
-                    GroupSummary { leader, bytes, ready, feature_level, held, persistence };
+                let is_ahead = group.status.figures.contains_key("ahead_of_other_groups");
+                let summary = GroupSummary {
+                    leader,
+                    bytes,
+                    ready,
+                    feature_level,
+                    is_ahead,
+                    held,
+                    persistence,
+                };
                 (GroupId(group.group), summary)
             };
             // The shardmaster's group has no keys.

@@ -101,6 +101,9 @@ pub enum Message {
         /// Whether any other key may have changed too.
         has_more: bool,
     },
+    /// From the node of a divided store: the keys that each group serves, by database.
+    #[serde(skip)]
+    Counted(BTreeMap<GroupId, Vec<Keys>>),
 }
 
 /// The status of this node's replicas.
@@ -121,6 +124,8 @@ pub struct GroupSummary {
     pub ready: bool,
     /// The feature level of the group, as the replica knows it.
     pub feature_level: FeatureLevel,
+    /// Whether the group has [`FeatureLevel::ONE_STORE`], and does not know yet that all others have.
+    pub is_ahead: bool,
     /// Its keyspace statistics.
     pub held: KeyspaceStats,
     /// Its log and snapshot statistics.
@@ -188,7 +193,8 @@ quorate_runtime::kinds!(Message {
     UsersChanged,
     UsersKnown,
     Listening,
-    Relayed
+    Relayed,
+    Counted
 });
 
 impl quorate_runtime::WireMessage for Message {
@@ -220,6 +226,7 @@ impl fmt::Display for Message {
             Message::Administered(id, outcomes) => {
                 write!(f, "Administered c{} {}", id.0, outcomes.len())
             }
+            Message::Counted(groups) => write!(f, "Counted {} groups", groups.len()),
             Message::ClerkStarted => f.write_str("ClerkStarted"),
             Message::Peer(node, up) => write!(f, "Peer {node} up={up}"),
             Message::Status(status) => {
