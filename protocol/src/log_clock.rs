@@ -10,10 +10,10 @@
 //! That leader's later timestamps advance only by elapsed time. The next leader starts from a
 //! timestamp already in the log. So no leader adds more time than has passed.
 //!
-//! A Raft leader has all earlier entries when it is elected, so it also counts the time since it
-//! received the last timestamp. A Paxos leader learns of entries that it has never seen, and their
-//! age is unknown. If writes wait for it, the time without a leader is not counted, and keys expire
-//! that much later.
+//! A new leader also counts the time without one. On Raft it has all earlier entries, so it counts
+//! from the last timestamp that it received. On Paxos each acceptor counts from its last vote, and
+//! the leader takes the lowest count of its majority. A restart loses the count, and keys then
+//! expire that much later.
 //!
 //! Below feature level 1, each replica timestamps its own batches.
 

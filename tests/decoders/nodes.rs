@@ -196,6 +196,7 @@ pub(super) fn proposers() -> Target {
         ToProposer::Answer(Answer::Accepted { ballot: ballot(), round: Round(1) }),
         ToProposer::Answer(Answer::Nack { refused: Ballot::NONE, promised: ballot() }),
         ToProposer::Answer(Answer::Confirmed { ballot: ballot(), id: 1 }),
+        ToProposer::Answer(Answer::Counted { ballot: ballot(), time_ms: 1 }),
         ToProposer::Notice(Notice::Known { ballot: ballot(), progress: progress() }),
         ToProposer::Forward {
             proposals: vec![PendingProposal { slot: None, proposal: proposal(1) }],

@@ -88,8 +88,12 @@ fn a_time_to_live_runs_on_while_no_majority_answers() {
 }
 
 #[test]
-fn a_time_to_live_runs_on_while_writes_wait_for_a_raft_leader() {
-    let cluster = Cluster::started_on(Engine::Raft, 3);
+fn a_time_to_live_runs_on_while_writes_wait_for_a_leader() {
+    on_each_engine(outage_with_writes);
+}
+
+fn outage_with_writes(engine: Engine) {
+    let cluster = Cluster::started_on(engine, 3);
     await_level(cluster.debug(0));
     let written = Written::at(&cluster);
     let drop_everywhere = |permille: u32| {

@@ -191,12 +191,14 @@ fn a_lease_is_held_for_its_time_and_never_comes_back() {
     });
 }
 
-/// Partitions of every kind, in which nobody writes, add next to nothing to a time to live.
+/// Partitions of every kind add next to nothing to a time to live, whether or not writes wait.
 #[test]
 fn a_time_to_live_runs_on_through_partitions() {
     const TTL: Duration = Duration::from_secs(600);
     for_each_seed("partitions", 4, |seed| {
-        for engine in ENGINES {
+        for (engine, writes) in
+            ENGINES.into_iter().flat_map(|engine| [(engine, false), (engine, true)])
+        {
             run(seed, Options { engine, ..Options::servers(3) }, async |world| {
                 world
                     .servers()
@@ -212,6 +214,10 @@ fn a_time_to_live_runs_on_through_partitions() {
                 for alone in [1, 3, 2, 3] {
                     world.sleep_ms(19_000).await;
                     world.shuffled()[..alone].iter().for_each(|node| world.net.disconnect(*node));
+                    for server in world.servers().into_iter().filter(|_| writes) {
+                        let waiting = Client::new(&world, vec![server]);
+                        world.spawn(async move { waiting.put("waiting", "v").await });
+                    }
                     world.sleep_ms(19_000).await;
                     world.net.heal();
                     world.servers().into_iter().for_each(|node| world.net.connect(node));
@@ -223,7 +229,10 @@ fn a_time_to_live_runs_on_through_partitions() {
                     panic!("{left:?}")
                 };
                 let late = left - (TTL - sent.elapsed()).as_millis() as i64;
-                assert!((0..1000).contains(&late), "seed {seed}, {engine}: {late} ms late");
+                assert!(
+                    (0..1000).contains(&late),
+                    "seed {seed}, {engine}, writes {writes}: {late} ms late"
+                );
             });
         }
     });

@@ -8,6 +8,7 @@ use quorate_protocol::{
 };
 
 use crate::{
+    last_vote::LastVote,
     membership::is_former,
     messages::{
         Answer, Ballot, Entry, Message, Progress, Record, Report, Round, Slot, Value, Vote,
@@ -41,6 +42,8 @@ pub struct Acceptor {
     fenced: Fenced,
     /// The members, if some have left. Not persisted.
     members: Option<Box<Configuration>>,
+    /// Not persisted.
+    last_vote: Option<LastVote>,
 }
 
 /// The acceptor's outgoing messages, by receiver.
@@ -185,6 +188,9 @@ impl Acceptor {
                 out.persist(Record::Promised(ballot));
             }
         }
+        if let Some(time_ms) = self.last_vote.map(|last| last.now_ms(out.now)) {
+            out.send(Outbound::Answer(from, Answer::Counted { ballot, time_ms }));
+        }
         let forgotten = self.forgotten;
         let (mut first, mut votes, mut bytes) = (slot, vec![], 0);
         let shown = if is_planted(Bug::FirstVoteNotShown) { slot.next() } else { slot };
@@ -243,6 +249,7 @@ impl Acceptor {
             for (slot, value) in &entries {
                 self.vote(*slot, Vote { ballot, round, value: value.clone() });
             }
+            self.last_vote = LastVote::after(self.last_vote, ballot, &entries, out.now);
             let entries = entries.clone();
             out.persist(Record::Voted { ballot, round, entries, through });
         } else if rises {

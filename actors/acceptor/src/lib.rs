@@ -54,6 +54,7 @@
 #[cfg(feature = "actor")]
 mod actor;
 mod core;
+mod last_vote;
 mod membership;
 mod messages;
 

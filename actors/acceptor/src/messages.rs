@@ -230,6 +230,13 @@ pub enum Answer {
         #[serde(default)]
         fenced: Fenced,
     },
+    /// Before a promise, if the acceptor has counted log time since its last vote. Requires protocol 15.
+    Counted {
+        /// The promised ballot.
+        ballot: Ballot,
+        /// The log time now. It shortens no time to live in the acceptor's votes.
+        time_ms: u64,
+    },
     /// To the local proposer, after Testify.
     #[serde(skip)]
     Testified {
@@ -431,6 +438,7 @@ impl fmt::Display for Answer {
             Answer::Nack { refused, promised } => write!(f, "Nack {refused} promised={promised}"),
             Answer::Confirmed { ballot, id } => write!(f, "Confirmed {ballot} #{id}"),
             Answer::Promised { promised, .. } => write!(f, "Promised {promised}"),
+            Answer::Counted { ballot, time_ms } => write!(f, "Counted {ballot} ms={time_ms}"),
             Answer::Testified { lost, known } => {
                 write!(f, "Testified lost={lost} promised={}", known.promised)
             }

@@ -1,10 +1,13 @@
 //! Phase 1: gathering promises, and the votes that come with them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use quorate_acceptor::{Ballot, Message as ToAcceptor, Slot, Vote};
 use quorate_protocol::{
-    Configuration, NodeId,
+    Configuration, LeaderClock, NodeId,
     log::{Position, ProposalId},
     planted_bugs::{Bug, is_planted},
 };
@@ -28,6 +31,8 @@ pub(crate) struct Campaign {
     votes: BTreeMap<Slot, Vote>,
     /// Below this slot some acceptor has forgotten its votes.
     forgotten: Slot,
+    /// The log time that each acceptor has counted.
+    clocks: BTreeMap<NodeId, LeaderClock>,
     tries: u32,
     /// Requests that other nodes forwarded during the campaign.
     forwarded: Vec<(NodeId, Vec<PendingProposal>, Option<ProposalId>)>,
@@ -52,6 +57,7 @@ impl Campaign {
             promised: BTreeSet::new(),
             votes: BTreeMap::new(),
             forgotten: Slot(0),
+            clocks: BTreeMap::new(),
             tries: 0,
             forwarded: vec![],
         }
@@ -80,6 +86,18 @@ impl Campaign {
 
     pub(crate) fn on_forgotten(&mut self, below: Slot) {
         self.forgotten = self.forgotten.max(below);
+    }
+
+    pub(crate) fn on_counted(&mut self, from: NodeId, time_ms: u64, now: Duration) {
+        self.clocks.entry(from).or_default().keep_time(time_ms, now);
+    }
+
+    /// The slowest clock of those who have promised, unless one has none. Each entry that the log gets from former leaders
+    /// has the vote of one of them, so this clock shortens no time to live (RSM-9).
+    pub(crate) fn clock(&self, now: Duration) -> LeaderClock {
+        let clocks =
+            self.promised.iter().map(|node| self.clocks.get(node).copied().unwrap_or_default());
+        clocks.min_by_key(|clock| clock.timestamp_ms(now)).unwrap_or_default()
     }
 
     pub(crate) fn prepare(&self) -> ToAcceptor {

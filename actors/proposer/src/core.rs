@@ -362,6 +362,13 @@ impl Proposer {
             Answer::Promise { ballot, from: first, below, votes, forgotten } => {
                 self.on_promise(from, ballot, (first, below), (votes, forgotten), out);
             }
+            Answer::Counted { ballot, time_ms } => {
+                if let Phase::Campaigning(campaign) = &mut self.phase
+                    && ballot == campaign.ballot()
+                {
+                    campaign.on_counted(from, time_ms, out.now);
+                }
+            }
             Answer::Accepted { ballot, round } => {
                 if let Phase::Leading(lead) = &mut self.phase
                     && (ballot == lead.ballot() || is_planted(Bug::FormerVoteCounted))

@@ -5,7 +5,7 @@ use std::fmt;
 use quorate_acceptor::{Answer, Ballot, Progress, Slot};
 use quorate_learner::Notice;
 use quorate_protocol::{
-    Change, NodeId,
+    Change, NodeId, Protocol,
     log::{Proposal, ProposalId, Request},
     pending::Sendable,
 };
@@ -98,6 +98,13 @@ impl quorate_protocol::WireMessage for Message {
         match self {
             Message::Forward { .. } => quorate_protocol::Class::Request,
             _ => quorate_protocol::Class::Answer,
+        }
+    }
+
+    fn protocol(&self) -> Protocol {
+        match self {
+            Message::Answer(Answer::Counted { .. }) => Protocol::ONE_STORE,
+            _ => Protocol::OLDEST,
         }
     }
 

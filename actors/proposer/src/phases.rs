@@ -3,7 +3,7 @@
 use quorate_acceptor::{Ballot, Slot, Vote};
 use quorate_learner::{Message as ToLearner, Mode};
 use quorate_protocol::{
-    NodeId, Out,
+    LeaderClock, NodeId, Out,
     planted_bugs::{Bug, is_planted},
 };
 
@@ -99,7 +99,10 @@ impl Proposer {
             self.forget(forgotten);
         }
         let first = self.slots.begin_leading(campaign.first(), forgotten);
+        // A sole survivor has no majority.
+        let clock = if alone { LeaderClock::default() } else { campaign.clock(out.now) };
         let mut lead = Leader::new(&self.config, *campaign, (first, alone), &self.down);
+        lead.clock = clock;
         let reported = self.positions.reported_below().unwrap_or(Slot(0));
         if self.config.mode == Mode::Log && first > self.slots.below().min(reported) {
             // Report the chosen prefix to the local learner, even if there is nothing to propose.
