@@ -31,6 +31,7 @@ use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_rsm::Stages;
 use quorate_runtime::{Mailbox, Peers, PendingActor, Sender, Transport};
 use quorate_shardmaster::Configuration;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     admin_service::{self, AdminService},
@@ -56,6 +57,11 @@ use crate::{
 
 /// The grace period for sending final replies at shutdown.
 const GOODBYE: Duration = Duration::from_millis(50);
+
+/// How long a node that stops waits for its clients' last commands. It exceeds their default deadline.
+const DRAIN: Duration = Duration::from_millis(2500);
+/// The interval at which a node looks whether it has recovered, or has closed all connections.
+const LOOK: Duration = Duration::from_millis(2);
 
 /// Starts a node. `removed` gets the reason if a group no longer has it as a member.
 pub(crate) fn start<'a>(
@@ -111,6 +117,7 @@ struct Frontend<'a> {
 /// A node that clients, other nodes and the debug endpoints reach.
 pub(crate) struct LiveNode<'a> {
     groups: Groups<'a>,
+    counts: Rc<Counts>,
     http: quorate_dashboard::Handle,
 }
 
@@ -347,7 +354,8 @@ impl<'a> Frontend<'a> {
         links::start(resources, host, links, inboxes, peers, peer_events)?;
         // The members may have changed while there were no links.
         shared.tell(wiring.name);
-        Ok(LiveNode { http: self.start_dashboard(exchange)?, groups: self.groups })
+        let http = self.start_dashboard(exchange)?;
+        Ok(LiveNode { http, groups: self.groups, counts: self.counts })
     }
 
     fn start_dashboard(
@@ -425,19 +433,27 @@ impl LiveNode<'_> {
         };
         let are_ready = |groups: Vec<GroupStatus>| groups.iter().all(is_ready);
         while !ask(|reply| status.send(name, reply)).await.is_some_and(are_ready) {
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            sleep(LOOK).await;
         }
         if let Some(sharding) = &wiring.resources.config.sharding {
             actix_rt::spawn(form(wiring.clerk.clone(), sharding.clone(), name));
         }
     }
 
+    /// Serves the clients' last commands, and then stops the actors.
     pub(crate) async fn stop(self) {
         let Wiring { name, gateway, clerk, .. } = &self.groups.wiring;
         gateway.send(*name, ToGateway::Stop);
+        let drained = async {
+            while self.counts.totals().counters().clients > 0 {
+                sleep(LOOK).await;
+            }
+        };
+        // The commands that remain get an error.
+        let _ = timeout(DRAIN, drained).await;
         clerk.send(*name, ToClerk::Stop);
         self.groups.replicas.stop(*name);
-        tokio::time::sleep(GOODBYE).await;
+        sleep(GOODBYE).await;
         self.http.stop();
     }
 }

@@ -25,6 +25,7 @@ mod import;
 mod inspect;
 mod kubernetes;
 mod large_values;
+mod leaving;
 mod libraries;
 mod limits;
 mod local;

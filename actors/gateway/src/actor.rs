@@ -44,7 +44,7 @@ use self::{
     remote_listeners::RemoteListeners,
     reports::Reports,
     requests::Requests,
-    timer::{LOOK_EVERY, LOOK_SOON},
+    timer::{LAST_REQUESTS, LOOK_EVERY, LOOK_SOON},
     user_sync::{UserEffect, UserSync},
 };
 pub use self::{
@@ -74,6 +74,8 @@ pub struct Gateway {
     masters: Masters,
     /// The node's start time, in microseconds since 1970.
     began_us: u64,
+    /// Set when the node stops: the time from which no further request is read.
+    closes_at: Option<Instant>,
 }
 
 impl Gateway {
@@ -104,6 +106,7 @@ impl Gateway {
             remote_listeners: RemoteListeners::default(),
             masters: Masters::default(),
             began_us: 0,
+            closes_at: None,
             config,
         }
     }
@@ -132,6 +135,11 @@ impl Gateway {
     fn advance(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
         self.sweep();
         self.users.judge(&mut self.info);
+        if self.closes_at.is_some()
+            && let Some(client) = self.clients.get_mut(&id)
+        {
+            client.connection.give_up_waiting();
+        }
         let Some(has_side_effects) = self.read_requests(id, ctx) else { return };
         if has_side_effects {
             self.await_users(id, ctx);
@@ -145,6 +153,12 @@ impl Gateway {
             self.invalidate(invalidations, ctx);
         }
         let Some(client) = self.clients.get_mut(&id) else { return };
+        // A client cannot tell which part of an interrupted pipeline was executed, so an idle moment is better.
+        if let Some(at) = self.closes_at
+            && (client.connection.is_idle() || ctx.now() >= at && client.connection.wants_input())
+        {
+            client.connection.end();
+        }
         let begins_to_wait = client.connection.begins_to_wait();
         let needs_login = client.connection.session().needs_login(&self.info);
         self.clients.note_login(id, needs_login, ctx.now());
@@ -752,7 +766,7 @@ impl Actor for Gateway {
         );
         match message {
             // Without a reply, the client tries another node.
-            Message::Opened(_, socket) if self.requests.is_stopped() => socket.refuse(b""),
+            Message::Opened(_, socket) if self.closes_at.is_some() => socket.refuse(b""),
             Message::Opened(id, socket) => self.clients.open(id, socket, &mut self.info, ctx),
             Message::Input(id, bytes) => self.on_input(id, bytes, ctx),
             Message::Closed(id) => self.on_closed(id, ctx),
@@ -800,7 +814,10 @@ impl Actor for Gateway {
                 self.sync_users(effects, ctx);
             }
             Message::Configured(configuration) => self.on_configured(configuration, ctx),
-            Message::Stop => self.requests.stop(),
+            Message::Stop => {
+                self.closes_at = Some(ctx.now() + LAST_REQUESTS);
+                self.advance_all(ctx);
+            }
         }
         if may_change_master {
             for push in self.masters.announce(&self.info, &self.clients) {
@@ -830,6 +847,9 @@ impl Actor for Gateway {
                 self.sync_users(effects, ctx);
             }
             Timer::Look => {
+                if self.closes_at.is_some() {
+                    self.advance_all(ctx);
+                }
                 self.ask_for_blocked(ctx);
                 self.clients.look(&mut self.info, ctx.now());
                 self.sweep();

@@ -412,6 +412,13 @@ impl Connection {
         self.held = None;
     }
 
+    /// Whether every request that has arrived has its reply, and no transaction is open.
+    pub(crate) fn is_idle(&self) -> bool {
+        let is_held = self.held.is_some() || self.again.is_some();
+        let is_open = self.decoder.buffered() > 0 || self.session.transaction.is_some();
+        !is_held && !is_open && self.outstanding() == 0
+    }
+
     /// Whether everything is answered and drained, and nothing more will be read.
     pub fn is_finished(&self) -> bool {
         self.ending && self.held.is_none() && self.replies.is_empty()

@@ -66,8 +66,8 @@ pub enum Message {
     /// may have changed.
     #[serde(skip)]
     Changed(Option<Changes>),
-    /// From the node: it is stopping. New clients are refused, and requests in flight still get
-    /// their replies.
+    /// From the node: it is stopping. New clients are refused. Each connection closes once its
+    /// requests have their replies.
     #[serde(skip)]
     Stop,
     /// From another gateway: a message for local subscribers.

@@ -347,9 +347,9 @@ impl Drop for Cluster {
     }
 }
 
-/// The binary under test.
+/// The binary under test. `QUORATE_BINARY` names another one.
 pub fn quorate() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_quorate"))
+    Command::new(std::env::var_os("QUORATE_BINARY").unwrap_or(env!("CARGO_BIN_EXE_quorate").into()))
 }
 
 /// Opens a connection with connect, read and write timeouts.

@@ -13,9 +13,7 @@ use super::{
     client::{Client, outcomes_to},
     config::Config,
 };
-use crate::{
-    ConnectionId, GatewayCall, MembershipOutcome, Message, NodeInfo, Seq, Submission, Work,
-};
+use crate::{ConnectionId, GatewayCall, Message, NodeInfo, Seq, Submission, Work};
 
 /// The id under which the clerk answers the clients' operations. No client has it.
 const OWN: ConnectionId = ConnectionId(u64::MAX - 2);
@@ -28,21 +26,11 @@ pub(super) struct Requests {
     origins: BTreeMap<u64, (ConnectionId, Seq)>,
     /// One address for all batches, since the clerk joins the outcomes for one address.
     reply: Option<Sender<Outcomes>>,
-    is_stopped: bool,
 }
 
 impl Requests {
     pub(super) fn new(config: Rc<Config>) -> Requests {
-        Requests { config, batch: vec![], origins: BTreeMap::new(), reply: None, is_stopped: false }
-    }
-
-    /// Refuses all further requests.
-    pub(super) fn stop(&mut self) {
-        self.is_stopped = true;
-    }
-
-    pub(super) fn is_stopped(&self) -> bool {
-        self.is_stopped
+        Requests { config, batch: vec![], origins: BTreeMap::new(), reply: None }
     }
 
     /// Passes on a client's new requests. Returns those for the gateway itself, and whether any was
@@ -57,13 +45,15 @@ impl Requests {
         let (mut own_calls, mut calls, mut has_refused) = (vec![], vec![], false);
         for Submission { seq, work } in client.connection.advance(node) {
             match work {
-                Work::Operate(op)
-                    if !self.is_stopped && !node.lacks_memory_for(&op) && node.reaches(&op) =>
-                {
-                    self.push(id, seq, op, ctx);
-                }
-                Work::Administer(call) if !self.is_stopped => calls.push((seq.0, call)),
-                Work::Manage(call) if !self.is_stopped => {
+                Work::Operate(op) => match refusal(&op, node) {
+                    None => self.push(id, seq, op, ctx),
+                    Some(outcome) => {
+                        has_refused = true;
+                        client.connection.complete(seq, outcome);
+                    }
+                },
+                Work::Administer(call) => calls.push((seq.0, call)),
+                Work::Manage(call) => {
                     let mailbox = ctx.mailbox().clone();
                     let reply = Sender::from_fn(move |from, managed| {
                         mailbox.send(from, Message::Managed(id, seq.0, managed));
@@ -71,10 +61,6 @@ impl Requests {
                     self.config.members.send(ctx.name(), (call, reply));
                 }
                 Work::Gateway(call) => own_calls.push((seq, call)),
-                refused => {
-                    has_refused = true;
-                    self.refuse(client, seq, &refused, node);
-                }
             }
         }
         if !calls.is_empty() {
@@ -84,22 +70,6 @@ impl Requests {
             self.config.clerk.send(ctx.name(), administer);
         }
         (own_calls, has_refused)
-    }
-
-    /// The request was never submitted, so it was certainly not executed.
-    fn refuse(&self, client: &mut Client, seq: Seq, work: &Work, node: &NodeInfo) {
-        let why = if self.is_stopped { Refusal::NotReady } else { Refusal::NoQuorum };
-        let connection = &mut client.connection;
-        match work {
-            Work::Operate(op) if node.lacks_memory_for(op) => {
-                connection.complete(seq, Outcome::Done(Reply::Error(KvError::OutOfMemory)));
-            }
-            Work::Administer(_) => connection.administered(seq, Outcome::Refused(why)),
-            Work::Manage(_) => {
-                connection.managed(seq, MembershipOutcome::Refused("the node stops".into()));
-            }
-            _ => connection.complete(seq, Outcome::Refused(why)),
-        }
     }
 
     /// Adds an operation to this turn's batch.
@@ -135,4 +105,12 @@ impl Requests {
         self.batch.clear();
         self.origins.clear();
     }
+}
+
+/// Returns the outcome of an operation that is not submitted, and so is certainly not executed.
+fn refusal(op: &Op, node: &NodeInfo) -> Option<Outcome> {
+    if node.lacks_memory_for(op) {
+        return Some(Outcome::Done(Reply::Error(KvError::OutOfMemory)));
+    }
+    (!node.reaches(op)).then_some(Outcome::Refused(Refusal::NoQuorum))
 }

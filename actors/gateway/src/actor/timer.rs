@@ -9,6 +9,9 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// down.
 pub(super) const LOOK_SOON: Duration = Duration::from_millis(50);
 
+/// How long a connection that is never idle may send further requests to a node that stops.
+pub(super) const LAST_REQUESTS: Duration = Duration::from_millis(500);
+
 /// The gateway's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {

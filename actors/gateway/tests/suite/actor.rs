@@ -257,9 +257,7 @@ fn administration_and_redirections_over_a_socket() {
         let info = scene.command("INFO errorstats").await;
         assert!(info.contains("errorstat_MOVED:count=1\r\n"), "{info}");
         scene.tell(Message::Stop);
-        let refused = "-LOADING the node is not ready; the command was not executed\r\n";
-        assert_eq!(scene.command("GET a").await, refused);
-        assert_eq!(scene.command("SHARDS QUERY").await, refused);
+        assert_eq!(scene.heard().await, "", "an idle connection closes");
     });
 }
 

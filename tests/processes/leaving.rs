@@ -1,0 +1,81 @@
+//! A node that stops answers its clients first, and its directory remembers a removal.
+
+use std::{
+    io::{BufRead, BufReader, Write},
+    net::TcpStream,
+    process::Command,
+    thread,
+};
+
+use crate::{
+    common::{Cluster, PATIENCE, ask, joiner::REMOVED, on_each_engine, wait_until},
+    growth::operate,
+};
+
+const CLIENTS: usize = 8;
+const PIPELINE: u64 = 3;
+
+/// Sends pipelines of `INCR` until the node closes the connection. Returns the number of replies.
+fn count_up(mut stream: &TcpStream, key: &str) -> u64 {
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let pipeline = format!("INCR {key}\r\n").repeat(PIPELINE as usize);
+    let (mut replies, mut count) = (BufReader::new(stream).lines(), 0);
+    loop {
+        if count % PIPELINE == 0 && stream.write_all(pipeline.as_bytes()).is_err() {
+            return count;
+        }
+        let Some(Ok(reply)) = replies.next() else { return count };
+        count += 1;
+        assert_eq!(reply, format!(":{count}"));
+    }
+}
+
+/// Calls `stop` while the last node has busy clients, and one that is blocked.
+fn check_clients_of_stopping_node(cluster: &Cluster, stop: impl FnOnce()) {
+    let node = cluster.configs.len() - 1;
+    let keys: Vec<String> = (0..CLIENTS).map(|client| format!("counter:{client}")).collect();
+    let mut blocked = cluster.connect(node);
+    blocked.set_read_timeout(Some(PATIENCE)).unwrap();
+    let pop = redis::cmd("BLPOP").arg("queue").arg(0).get_packed_command();
+    blocked.send_packed_command(&pop).unwrap();
+    let counts: Vec<u64> = thread::scope(|scope| {
+        let start = |key| {
+            let stream = TcpStream::connect(cluster.resp(node)).unwrap();
+            scope.spawn(move || count_up(&stream, key))
+        };
+        let clients: Vec<_> = keys.iter().map(|key| start(key)).collect();
+        for key in &keys {
+            wait_until("the client counts", || ask::<Option<u64>>(cluster, 0, &["GET", key]));
+        }
+        stop();
+        clients.into_iter().map(|client| client.join().unwrap()).collect()
+    });
+    assert_eq!(blocked.recv_response().unwrap(), redis::Value::Nil);
+    for (key, count) in keys.iter().zip(counts) {
+        assert_eq!(
+            ask::<u64>(cluster, 0, &["GET", key]),
+            count,
+            "an executed command has no reply"
+        );
+        assert_eq!(count % PIPELINE, 0, "a pipeline was interrupted");
+    }
+}
+
+#[test]
+fn a_removed_node_answers_its_clients_before_it_closes_their_connections() {
+    on_each_engine(|engine| {
+        let mut cluster = Cluster::started_on(engine, 3);
+        let remove = || _ = operate(cluster.resp(0), &["members", "remove", "3"]);
+        check_clients_of_stopping_node(&cluster, remove);
+        assert_eq!(cluster.running[2].take().unwrap().wait(), Some(REMOVED));
+    });
+}
+
+#[test]
+fn a_terminated_node_answers_its_clients_before_it_closes_their_connections() {
+    let mut cluster = Cluster::started(3);
+    let pid = cluster.pid(2).to_string();
+    let terminate = || assert!(Command::new("kill").arg(&pid).status().unwrap().success());
+    check_clients_of_stopping_node(&cluster, terminate);
+    assert_eq!(cluster.running[2].take().unwrap().wait(), Some(0));
+}
