@@ -258,6 +258,9 @@ impl Actor for KvServer {
             Message::Loans { from, messages } => self.on_loans(&from, messages, ctx.name()),
             Message::Outbox { envelopes, is_leader } => {
                 self.relay(ctx, |relay, now| relay.on_outbox(envelopes, is_leader, now));
+                if self.relaying.as_ref().is_some_and(|own| own.relay.has_taken_over()) {
+                    self.poll(ctx);
+                }
             }
             Message::Relayed(answers) => {
                 self.relay(ctx, |relay, now| relay.on_answers(answers, now))

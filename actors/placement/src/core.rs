@@ -332,7 +332,8 @@ impl Placer {
             }
         }
         let serving = own.filter(|(_, at)| at.stage != Stage::Forming && at.nodes.contains(&me));
-        let nodes = plan.groups.iter().map(|(group, at)| (*group, at.hosts().collect()));
+        // A node that still copies the state could not answer.
+        let nodes = plan.groups.iter().map(|(group, at)| (*group, at.nodes.clone()));
         let masters = self.cluster.voters.iter().map(|node| node.home()).collect();
         out.send(Outbound::Located {
             nodes: nodes.chain([(MASTERS, masters)]).collect(),

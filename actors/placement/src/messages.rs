@@ -193,7 +193,7 @@ pub enum Outbound {
     Revise(Command, String),
     /// To the node: where the groups are.
     Located {
-        /// The nodes with a replica of each group.
+        /// The nodes that serve each group.
         nodes: BTreeMap<GroupId, Vec<NodeId>>,
         /// The groups whose clients this node's replicas serve.
         serving: BTreeSet<GroupId>,

@@ -269,9 +269,10 @@ impl<M: WireMessage> Directory<M> {
     pub fn send(&self, from: Name, group: GroupId, node: NodeId, message: M) {
         let mut entries = self.entries();
         let Entries { here, nodes, diverted } = &mut *entries;
-        let is_here = node == self.node && here.contains_key(&group);
+        // A replica that is about to be dropped still talks to itself, but would lose the messages of others.
+        let is_own = node == self.node && from.group == group && here.contains_key(&group);
         let node = match nodes.get(&group) {
-            Some(nodes) if !is_here && !nodes.is_empty() && !nodes.contains(&node) => {
+            Some(nodes) if !is_own && !nodes.is_empty() && !nodes.contains(&node) => {
                 *diverted += 1;
                 nodes[*diverted % nodes.len()]
             }

@@ -53,6 +53,8 @@ pub(crate) type Deliveries = BTreeMap<(GroupId, NodeId), Vec<LoanMessage>>;
 pub(crate) struct Relay {
     config: RelayConfig,
     is_leader: bool,
+    /// Whether the replica has become the leader since the last poll.
+    has_taken_over: bool,
     /// Whether the last poll has found no message, and no entry has made one since.
     is_idle: bool,
     unanswered: BTreeMap<(GroupId, StepId), Unanswered>,
@@ -74,6 +76,7 @@ impl Relay {
         Relay {
             config,
             is_leader: false,
+            has_taken_over: false,
             is_idle: false,
             unanswered: BTreeMap::new(),
             turns: BTreeMap::new(),
@@ -94,6 +97,11 @@ impl Relay {
         self.config.retry / 3
     }
 
+    /// Whether the replica has just become the leader, and should poll at once.
+    pub(crate) fn has_taken_over(&self) -> bool {
+        self.has_taken_over
+    }
+
     pub(crate) fn has_delayed(&self) -> bool {
         !self.delayed.is_empty()
     }
@@ -105,6 +113,7 @@ impl Relay {
         is_leader: bool,
         now: Duration,
     ) -> Deliveries {
+        self.has_taken_over = is_leader && (self.has_taken_over || !self.is_leader);
         (self.is_leader, self.is_idle) = (is_leader, false);
         if !is_leader {
             return Deliveries::new();
@@ -139,6 +148,7 @@ impl Relay {
         let RelayConfig { retry, patience, .. } = self.config;
         let follower = if self.is_leader { Duration::ZERO } else { retry * FOLLOWER_RETRIES };
         let (former, mut due) = (std::mem::take(&mut self.unanswered), vec![]);
+        let has_taken_over = std::mem::take(&mut self.has_taken_over);
         for envelope in envelopes {
             let id = (envelope.to.group, envelope.message.0.id());
             let mut state =
@@ -151,6 +161,10 @@ impl Relay {
             if now >= state.since + wait + transfer + follower {
                 state = Unanswered { since: now, repeats: state.repeats.saturating_add(1) };
                 due.push(Envelope { is_repeated: true, ..envelope });
+            } else if has_taken_over && !envelope.message.is_abort() {
+                // Nobody has sent the messages of entries that were applied between two leaders.
+                state.since = now;
+                due.push(envelope);
             }
             self.unanswered.insert(id, state);
         }
@@ -200,5 +214,32 @@ impl Relay {
             }
         }
         deliveries
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_leader_sends_the_unanswered_messages_at_once_and_aborts_nothing() {
+        let (me, second) = (NodeId(1), Duration::from_secs(1));
+        let [own, lender] = [1, 2].map(|group| Peer { group: GroupId(group), nodes: vec![me] });
+        let unanswered = vec![
+            Envelope::new(&own, Step::Abort { operation: 1 }),
+            Envelope::new(
+                &lender,
+                Step::Return { loan: 2, settled_below: 2, effect: Default::default() },
+            ),
+        ];
+        let mut relay = Relay::new(RelayConfig { me, own, retry: second, patience: second }, 7);
+        let mut receivers = |is_leader| {
+            relay.on_outbox(vec![], is_leader, Duration::ZERO);
+            relay.on_unsettled(unanswered.clone(), Duration::ZERO).into_keys().collect::<Vec<_>>()
+        };
+        assert_eq!(
+            [false, true, true].map(&mut receivers),
+            [vec![], vec![(lender.group, me)], vec![]]
+        );
     }
 }
