@@ -180,6 +180,8 @@ fn change(args: Args) -> Done {
 /// Prints the placement, at once or when it has come to rest.
 fn status(args: &Args, waits: bool) -> Done {
     if waits {
+        // The node catches up on the members for this. If it fails, the next request says why.
+        let _ = ask(&args.node, &["MEMBERS".into(), "LIST".into()]);
         placement::follow(|| Ok(placement::progress(&args.node)?.filter(|now| !now.settled)))?;
     }
     let text = match placement::progress(&args.node)? {

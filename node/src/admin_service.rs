@@ -41,6 +41,8 @@ const LOOK: Duration = Duration::from_millis(20);
 /// The timeout of a membership change, after which its outcome is unknown. A change may have to
 /// wait for a checkpoint.
 const CHANGE: Duration = Duration::from_secs(10);
+/// How long a call waits for a step that the cluster takes by itself. It ends before the timeout of a change.
+const PREPARATION: Duration = Duration::from_secs(8);
 /// How long a call waits for a checksum. If it takes longer, a later call gets the result.
 const CHECKSUM: Duration = Duration::from_secs(5);
 /// The maximum number of membership calls in flight.
@@ -97,11 +99,18 @@ impl AdminService {
         }
         if call == Manage::List {
             // Without a majority the local view is used, since it shows the operator what is wrong.
-            let _ = self.catch_up().await;
+            let was_divided = self.is_divided();
+            if self.catch_up().await && self.is_divided() {
+                // `quorate shards status --wait` relies on the plan, which follows a division within moments.
+                let _ = timeout(PREPARATION, self.planned()).await;
+                if !was_divided {
+                    self.catch_up().await;
+                }
+            }
             return Managed::Members(self.list().await);
         }
         if call == Manage::Placement {
-            return self.progress().await.map_or(Managed::NoPlacement, |progress| {
+            return self.placement().await.map_or(Managed::NoPlacement, |progress| {
                 Managed::Placement(serde_json::to_string(&progress).unwrap_or_default())
             });
         }
@@ -130,9 +139,7 @@ impl AdminService {
         } else if !was_divided {
             self.divide().await?;
         }
-        while self.progress().await.is_none() {
-            sleep(LOOK).await;
-        }
+        self.planned().await;
         if *call == Manage::Divide {
             let members = self.shared.peer_directory().newest().to_string();
             return Ok(if was_divided {
@@ -281,6 +288,23 @@ impl AdminService {
         match nodes.iter().any(|one| one.leaving && *call == Manage::Remove(NodeId(one.node))) {
             true => Managed::Leaving(self.shared.peer_directory().newest().to_string()),
             false => Managed::Unknown,
+        }
+    }
+
+    /// The placement for an operator. It is settled only if it covers all members that this node knows.
+    async fn placement(&self) -> Option<Progress> {
+        let members = self.shared.peer_directory().newest().clone();
+        let read = move |placer: &Placer| {
+            let now = placer.progress()?;
+            Some(Progress { settled: now.settled && placer.has_seen(&members), ..now })
+        };
+        ask(|reply| self.placement.inspect(read, reply)).await?
+    }
+
+    /// Waits until this node has a plan.
+    async fn planned(&self) {
+        while self.progress().await.is_none() {
+            sleep(LOOK).await;
         }
     }
 

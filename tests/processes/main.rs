@@ -23,6 +23,7 @@ mod growth;
 mod healing;
 mod import;
 mod inspect;
+mod joining;
 mod kubernetes;
 mod large_values;
 mod leaving;

@@ -126,6 +126,11 @@ impl Placer {
         Some(Progress { settled, seconds_left: pace.map(seconds), ..now })
     }
 
+    /// Whether the last survey has seen these members of the cluster, or later ones.
+    pub fn has_seen(&self, members: &Members) -> bool {
+        self.cluster.changes() >= members.changes()
+    }
+
     fn view(&self) -> Overview<'_> {
         let Survey { plan, configuration, .. } = &self.survey;
         Overview {
@@ -222,7 +227,11 @@ impl Placer {
             elapsed,
         );
         let view = self.view();
-        let has_members = self.cluster.learners.is_empty() && !self.cluster.is_joint();
+        // A node that has got its number and stays away does not count for long.
+        let is_joining = |node: &NodeId| self.cluster.is_expected(*node) && !view.is_absent(*node);
+        let has_members = self.cluster.learners.is_empty()
+            && !self.cluster.is_joint()
+            && !self.cluster.lives.keys().any(is_joining);
         self.is_settled = is_current
             && step.is_none()
             && moves.is_empty()
