@@ -160,17 +160,19 @@ impl AdminService {
 
     /// Whether a call has to divide the store first.
     async fn divides(&self, call: &Manage) -> Result<bool, Managed> {
-        let status = self.replicas.ask(self.me);
-        let groups: Vec<GroupStatus> =
-            ask(|reply| status.send(self.me, reply)).await.unwrap_or_default();
-        let has_level =
-            groups.iter().all(|group| group.status.feature_level >= FeatureLevel::GROWTH);
+        let has_level = self.may_divide().await;
         let machines = self.shared.peer_directory().machines();
         if self.config.sharding.is_none() && *call != Manage::Divide {
             let Manage::Join(ticket, _) = call else { return Ok(false) };
             let is_new = self.shared.peer_directory().newest().joined(*ticket).is_none();
             // An even number of replicas tolerates no more failures than the odd one below, so it grows first.
-            return Ok(has_level && is_new && machines.len() >= 3 && machines.len() % 2 == 1);
+            let is_beyond = is_new && machines.len() >= 3 && machines.len() % 2 == 1;
+            let is_pinned =
+                self.config.feature_level_max.is_some_and(|most| most < FeatureLevel::GROWTH);
+            if !is_beyond || is_pinned && !has_level {
+                return Ok(false);
+            }
+            return self.await_level().await.map(|()| true);
         }
         // Some nodes of a sharded store may share no group with this one.
         let is_new = |node: &NodeId| {
@@ -184,6 +186,30 @@ impl AdminService {
                 FeatureLevel::GROWTH
             ))),
         }
+    }
+
+    /// Whether the groups of this node have the feature level that a division needs.
+    async fn may_divide(&self) -> bool {
+        let status = self.replicas.ask(self.me);
+        let groups: Vec<GroupStatus> =
+            ask(|reply| status.send(self.me, reply)).await.unwrap_or_default();
+        groups.iter().all(|group| group.status.feature_level >= FeatureLevel::GROWTH)
+    }
+
+    /// Waits for that level. A node that joined below it would remain a further replica of all keys.
+    async fn await_level(&self) -> Result<(), Managed> {
+        let risen = async {
+            while !self.is_divided() && !self.may_divide().await {
+                sleep(LOOK).await;
+            }
+        };
+        timeout(PREPARATION, risen).await.map_err(|_| {
+            Managed::Refused(format!(
+                "a further node needs feature level {}: upgrade and start all nodes, and see `quorate status`. \
+                 `quorate members add` adds a node with all keys instead",
+                FeatureLevel::GROWTH
+            ))
+        })
     }
 
     /// Hands the cluster's nodes to the shardmaster's group.
