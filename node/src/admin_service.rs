@@ -375,8 +375,15 @@ impl AdminService {
             Manage::Replace(node, address) => (Some(*node), address.as_ref()),
             _ => (None, None),
         };
+        // Of two nodes that swap addresses, the first takes an address that is still registered.
+        let has_left = |other: NodeId, peer: &str| {
+            let Manage::Replace(node, _) = call else { return false };
+            let is_up = other == self.me.node || self.reachable.all().contains(&other);
+            !is_up || self.config.nodes.iter().any(|one| one.node == node.0 && one.peer == peer)
+        };
         if let Some(Address { peer, .. }) = wanted
             && let Some(other) = peer_directory.at(peer).filter(|other| Some(*other) != own)
+            && !has_left(other, peer)
         {
             return refused(format!(
                 "{other} is at {peer} already: give each node an address of its own"

@@ -1,9 +1,11 @@
 //! Nodes join a store at awkward moments, and change their addresses.
 
+use std::net::SocketAddr;
+
 use quorate_protocol::FeatureLevel;
 
 use crate::{
-    common::{Cluster, ask, free_address, joiner::Joiner, wait_until},
+    common::{Cluster, ask, free_address, joiner::Joiner, quorate, run, wait_until},
     growth::{await_level, operate, progress},
 };
 
@@ -45,4 +47,35 @@ fn a_node_that_joins_during_an_upgrade_becomes_no_fourth_replica() {
         progress(home)
     });
     assert_eq!(plan.replicas, 3);
+}
+
+#[test]
+fn two_nodes_swap_their_addresses() {
+    let mut cluster = Cluster::started(5);
+    let home = cluster.resp(0).to_string();
+    let [fourth, fifth] = [3, 4].map(|node| cluster.configs[node].listen_peer);
+    let replace = |node: &str, peer: SocketAddr| {
+        let (code, _, said) =
+            run(quorate().args(["members", "replace", node, &peer.to_string(), "--node", &home]));
+        if code == Some(0) { Ok(()) } else { Err(said) }
+    };
+    let register = |nodes: [&str; 2]| {
+        for (node, peer) in nodes.into_iter().zip([fourth, fifth]) {
+            wait_until("the address is registered", || replace(node, peer).ok());
+        }
+    };
+    let refusal = replace("4", cluster.configs[0].listen_peer).unwrap_err();
+    assert!(refusal.contains("n1 is at"), "{refusal}");
+    // First the two are down, and the others learn the addresses from the log.
+    (3..5).for_each(|node| cluster.kill(node));
+    register(["5", "4"]);
+    (cluster.configs[3].listen_peer, cluster.configs[4].listen_peer) = (fifth, fourth);
+    (3..5).for_each(|node| cluster.start(node));
+    cluster.wait_ready();
+    // Then they swap back and run, and the others find them by their settings.
+    (3..5).for_each(|node| cluster.kill(node));
+    (cluster.configs[3].listen_peer, cluster.configs[4].listen_peer) = (fourth, fifth);
+    (3..5).for_each(|node| cluster.start(node));
+    cluster.wait_ready();
+    register(["4", "5"]);
 }
