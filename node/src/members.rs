@@ -22,6 +22,7 @@ use quorate_runtime::{Mailbox, Sender};
 use crate::{
     groups::{GROUP, MASTERS},
     peer_directory::{self, PeerDirectory},
+    replicas::Replicas,
 };
 
 /// Describes a node to clients, by its addresses.
@@ -89,21 +90,26 @@ impl Shared {
         }
     }
 
+    /// Whether the cluster has ended the membership of this node's directory. Its vote may still be needed.
+    pub(crate) fn is_removed(&self, replicas: &Replicas) -> bool {
+        let name = self.directory().and_then(|group| replicas.members().get(&group)?.0);
+        name.is_some_and(|name| self.peer_directory().newest().last_life(name) > name.life())
+    }
+
     fn learn(&self, configuration: &Configuration, me: Name) {
-        let mut peer_directory = self.peer_directory();
-        if !peer_directory.learn(configuration) {
-            return;
-        }
-        let file = peer_directory
-            .is_worth_a_file()
-            .then(|| peer_directory::encode(peer_directory.newest()));
-        drop(peer_directory);
-        self.tell(me);
-        if let Some(bytes) = file {
-            let Subscribers { files, file, .. } = &self.0.1;
-            let (path, writer) = (file.clone(), Writer::of(bytes));
+        if self.peer_directory().learn(configuration) {
+            self.tell(me);
             // The save is best effort: without the file, the node finds its peers a little later.
-            let reply = Sender::from_fn(|_, _: FileEvent| {});
+            self.save(me, Sender::from_fn(|_, _| {}));
+        }
+    }
+
+    /// Saves the members file. Drops `reply` if the settings say as much.
+    pub(crate) fn save(&self, me: Name, reply: Sender<FileEvent>) {
+        let known = self.peer_directory();
+        if known.is_worth_a_file() {
+            let Subscribers { files, file, .. } = &self.0.1;
+            let (path, writer) = (file.clone(), Writer::of(peer_directory::encode(known.newest())));
             files.send(me, FilesMessage::Save { path, id: 0, writer, reply });
         }
     }

@@ -126,7 +126,7 @@ async fn serve(
         exit(EXIT_FATAL);
     };
     let host = Host::start(&resources, on_fatal)?;
-    let (report, removals) = unbounded_channel();
+    let (report, mut removals) = unbounded_channel();
     let on_removal = Sender::from_fn(move |_, (group, why): (GroupId, String)| {
         tracing::error!(%group, "{why}");
         // The receiver is gone only if the node is stopping.
@@ -141,6 +141,11 @@ async fn serve(
             tracing::info!("the node stops before it was ready: {signal}");
             return Ok(());
         }
+        Some(why) = removals.recv() => {
+            node.record_removal().await;
+            node.stop().await;
+            return Err(ExitReason::Removed(why));
+        }
         () = node.recover() => {}
     }
     on_ready(Ready {
@@ -152,6 +157,9 @@ async fn serve(
         awaited: node.awaited(),
     });
     let removed = wait_for_end(signals, stop, removals).await?;
+    if removed.is_some() {
+        node.record_removal().await;
+    }
     node.stop().await;
     removed.map_or(Ok(()), |why| Err(ExitReason::Removed(why)))
 }

@@ -363,14 +363,14 @@ impl<'a> Frontend<'a> {
         exchange: Arc<Exchange>,
     ) -> Result<quorate_dashboard::Handle, String> {
         let Groups { wiring, replicas, stages, .. } = &self.groups;
-        let Wiring { resources, ports, host, links, monitor, .. } = wiring;
+        let Wiring { resources, ports, host, links, monitor, shared, .. } = wiring;
         let measured = Measured {
             gateway: self.counts.totals(),
             stages: stages.clone(),
             host: host_usage(resources),
         };
         let (name, faults_allowed) = (wiring.name, resources.config.allow_fault_injection);
-        let ask = replicas.ask(name);
+        let (ask, shared, own) = (replicas.ask(name), shared.clone(), replicas.clone());
         let sources = Sources {
             node: host.node.clone(),
             cluster: links.get().cloned(),
@@ -382,8 +382,11 @@ impl<'a> Frontend<'a> {
             journal: host.subscribers.clone(),
             measured,
             ask_status: Sender::from_fn(move |from, reply: Sender<NodeStatus>| {
+                let is_member = !shared.is_removed(&own);
                 let reply = Sender::from_fn(move |from, groups| {
-                    reply.send(from, NodeStatus::of(groups));
+                    let mut status = NodeStatus::of(groups);
+                    status.whole.ready &= is_member;
+                    reply.send(from, status);
                 });
                 ask.send(from, reply);
             }),
@@ -424,7 +427,7 @@ impl LiveNode<'_> {
     }
 
     /// Waits until all admitted replicas have recovered their state. A sharded store then starts to
-    /// form its groups.
+    /// form its groups. A removed node waits until the others let it stop.
     pub(crate) async fn recover(&self) {
         let Groups { wiring, replicas, .. } = &self.groups;
         let (name, status) = (wiring.name, replicas.ask(wiring.name));
@@ -432,12 +435,24 @@ impl LiveNode<'_> {
             group.status.ready || replicas.awaited().contains(&GroupId(group.group))
         };
         let are_ready = |groups: Vec<GroupStatus>| groups.iter().all(is_ready);
-        while !ask(|reply| status.send(name, reply)).await.is_some_and(are_ready) {
+        if wiring.shared.is_removed(replicas) {
+            tracing::warn!("the node was removed, and stops when the other nodes confirm that");
+        }
+        while !ask(|reply| status.send(name, reply)).await.is_some_and(are_ready)
+            || wiring.shared.is_removed(replicas)
+        {
             sleep(LOOK).await;
         }
         if let Some(sharding) = &wiring.resources.config.sharding {
             actix_rt::spawn(form(wiring.clerk.clone(), sharding.clone(), name));
         }
+    }
+
+    /// Saves the members, so that a later start knows of the node's removal.
+    pub(crate) async fn record_removal(&self) {
+        let Wiring { name, shared, .. } = &self.groups.wiring;
+        // Without the file, the other nodes tell it again.
+        let _ = timeout(DRAIN, ask(|reply| shared.save(*name, reply))).await;
     }
 
     /// Serves the clients' last commands, and then stops the actors.

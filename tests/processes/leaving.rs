@@ -8,7 +8,11 @@ use std::{
 };
 
 use crate::{
-    common::{Cluster, PATIENCE, ask, joiner::REMOVED, on_each_engine, wait_until},
+    common::{
+        Cluster, PATIENCE, ask,
+        joiner::{REMOVED, status},
+        on_each_engine, wait_until,
+    },
     growth::operate,
 };
 
@@ -78,4 +82,23 @@ fn a_terminated_node_answers_its_clients_before_it_closes_their_connections() {
     let terminate = || assert!(Command::new("kill").arg(&pid).status().unwrap().success());
     check_clients_of_stopping_node(&cluster, terminate);
     assert_eq!(cluster.running[2].take().unwrap().wait(), Some(0));
+}
+
+#[test]
+fn the_directory_of_a_removed_node_never_reports_ready() {
+    let mut cluster = Cluster::started(3);
+    operate(cluster.resp(0), &["members", "remove", "3"]);
+    assert_eq!(cluster.running[2].take().unwrap().wait(), Some(REMOVED));
+    let before = cluster.log(2).len();
+    // Nobody confirms the removal, so the node stays for as long as the test looks.
+    (0..2).for_each(|node| cluster.kill(node));
+    cluster.start(2);
+    let status = wait_until("the replica recovers", || {
+        status(cluster.debug(2)).filter(|status| status["groups"][0]["ready"] == true)
+    });
+    assert_eq!(status["ready"], false);
+    (0..2).for_each(|node| cluster.start(node));
+    assert_eq!(cluster.running[2].take().unwrap().wait(), Some(REMOVED));
+    let said = cluster.log(2).split_off(before);
+    assert!(!said.contains("is ready") && said.contains("it was removed"), "{said}");
 }

@@ -59,8 +59,8 @@ pub(crate) fn check(
 fn readiness(status: &Status) -> Result<(), &'static str> {
     if !status.ready {
         return Err(
-            "the state has not been recovered yet; wait, and see /debug/actors for the actor that \
-                    works on it",
+            "the state has not been recovered yet, or the node was removed; see its log, and \
+                    /debug/actors for the actor that recovers",
         );
     }
     if status.leader.is_none() && status.waiting > 0 {
