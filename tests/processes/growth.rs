@@ -28,6 +28,17 @@ const CLIENTS: u64 = 32;
 /// The keys that the clients use. They fall into most shards.
 const BUSY_KEYS: u64 = 256;
 
+/// The product's `request_deadline_ms`.
+const DEFAULT_DEADLINE_MS: u64 = 1800;
+
+/// Starts three nodes with the product's deadline, which a change of nodes must not exceed.
+pub(crate) fn started(engine: Engine) -> Cluster {
+    let mut cluster = Cluster::of(engine, 3);
+    cluster.configs.iter_mut().for_each(|config| config.request_deadline_ms = DEFAULT_DEADLINE_MS);
+    cluster.start_all();
+    cluster
+}
+
 pub(crate) fn progress(via: SocketAddr) -> Option<Progress> {
     let json: String = redis::cmd("SHARDS").arg("STATUS").query(&mut connect(via).ok()?).ok()?;
     serde_json::from_str(&json).ok()

@@ -46,6 +46,7 @@ mod programs;
 mod redis_cluster;
 mod released;
 mod replacing;
+mod resizing;
 mod sentinels;
 mod service;
 mod shared_journal;
