@@ -53,6 +53,7 @@ mod shared_journal;
 mod shared_state;
 mod silence;
 mod speed;
+mod steering;
 mod strangers;
 mod streams;
 mod time_to_live;

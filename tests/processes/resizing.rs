@@ -19,11 +19,11 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use crate::{
     common::{
-        ask, connect,
+        Cluster, ask, connect,
         joiner::{Joiner, REMOVED},
         now, pause,
     },
-    growth::{await_level, check_stock, fill, operate, settled, started},
+    growth::{await_level, check_stock, fill, operate, settled, with_default_deadline},
 };
 
 const LIMIT: &str = "5000000";
@@ -143,7 +143,7 @@ impl Clients {
 }
 
 fn story(engine: Engine) {
-    let (mut cluster, begun) = (started(engine), now());
+    let (mut cluster, begun) = (with_default_deadline(Cluster::of(engine, 3)), now());
     let home = cluster.resp(2);
     await_level(cluster.debug(2));
     let limit = ["CONFIG", "SET", "maxmemory", LIMIT, "maxmemory-policy", "allkeys-lru"];

@@ -159,7 +159,7 @@ fn snippets(name: &str) -> Vec<(String, bool)> {
 const OTHERWISE: &[(&str, &str, &str)] = &[
     ("README.md", "cargo test", "this test is a part of it"),
     ("docs/copies.md", "quorate fork", "tests/processes/copies.rs"),
-    ("docs/growing.md", "quorate ", "tests/processes/growth.rs"),
+    ("docs/growing.md", "quorate ", "tests/growth.rs and tests/processes/steering.rs"),
     ("docs/import.md", "quorate ", "tests/processes/import.rs"),
     ("docs/inspecting.md", "", "tests/processes/inspect.rs and page.rs"),
     ("docs/kubernetes.md", "quorate certs", "tests/processes/kubernetes.rs"),

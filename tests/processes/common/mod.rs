@@ -6,6 +6,7 @@ pub mod clients;
 pub mod joiner;
 pub mod load;
 pub mod redis_server;
+pub mod released;
 pub mod tellers;
 
 use std::{
