@@ -58,8 +58,10 @@ use crate::{
 /// The grace period for sending final replies at shutdown.
 const GOODBYE: Duration = Duration::from_millis(50);
 
-/// How long a node that stops waits for its clients' last commands. It exceeds their default deadline.
-const DRAIN: Duration = Duration::from_millis(2500);
+/// A node that stops waits for its clients' last commands until this long after their deadline. They may begin late.
+const DRAIN_MARGIN: Duration = Duration::from_millis(700);
+/// How long a removed node waits for its members file.
+const LAST_SAVE: Duration = Duration::from_secs(10);
 /// The interval at which a node looks whether it has recovered, or has closed all connections.
 const LOOK: Duration = Duration::from_millis(2);
 
@@ -452,20 +454,21 @@ impl LiveNode<'_> {
     pub(crate) async fn record_removal(&self) {
         let Wiring { name, shared, .. } = &self.groups.wiring;
         // Without the file, the other nodes tell it again.
-        let _ = timeout(DRAIN, ask(|reply| shared.save(*name, reply))).await;
+        let _ = timeout(LAST_SAVE, ask(|reply| shared.save(*name, reply))).await;
     }
 
     /// Serves the clients' last commands, and then stops the actors.
     pub(crate) async fn stop(self) {
-        let Wiring { name, gateway, clerk, .. } = &self.groups.wiring;
+        let Wiring { resources, name, gateway, clerk, .. } = &self.groups.wiring;
         gateway.send(*name, ToGateway::Stop);
         let drained = async {
             while self.counts.totals().counters().clients > 0 {
                 sleep(LOOK).await;
             }
         };
+        let deadline = Duration::from_millis(resources.config.request_deadline_ms);
         // The commands that remain get an error.
-        let _ = timeout(DRAIN, drained).await;
+        let _ = timeout(deadline + DRAIN_MARGIN, drained).await;
         clerk.send(*name, ToClerk::Stop);
         self.groups.replicas.stop(*name);
         sleep(GOODBYE).await;
