@@ -41,6 +41,8 @@ const LOOK: Duration = Duration::from_millis(20);
 /// The timeout of a membership change, after which its outcome is unknown. A change may have to
 /// wait for a checkpoint.
 const CHANGE: Duration = Duration::from_secs(10);
+/// How long a call waits for a step that the cluster takes by itself. It ends before the timeout of a change.
+const PREPARATION: Duration = Duration::from_secs(8);
 /// How long a call waits for a checksum. If it takes longer, a later call gets the result.
 const CHECKSUM: Duration = Duration::from_secs(5);
 /// The maximum number of membership calls in flight.
@@ -97,11 +99,18 @@ impl AdminService {
         }
         if call == Manage::List {
             // Without a majority the local view is used, since it shows the operator what is wrong.
-            let _ = self.catch_up().await;
+            let was_divided = self.is_divided();
+            if self.catch_up().await && self.is_divided() {
+                // `quorate shards status --wait` relies on the plan, which follows a division within moments.
+                let _ = timeout(PREPARATION, self.planned()).await;
+                if !was_divided {
+                    self.catch_up().await;
+                }
+            }
             return Managed::Members(self.list().await);
         }
         if call == Manage::Placement {
-            return self.progress().await.map_or(Managed::NoPlacement, |progress| {
+            return self.placement().await.map_or(Managed::NoPlacement, |progress| {
                 Managed::Placement(serde_json::to_string(&progress).unwrap_or_default())
             });
         }
@@ -130,9 +139,7 @@ impl AdminService {
         } else if !was_divided {
             self.divide().await?;
         }
-        while self.progress().await.is_none() {
-            sleep(LOOK).await;
-        }
+        self.planned().await;
         if *call == Manage::Divide {
             let members = self.shared.peer_directory().newest().to_string();
             return Ok(if was_divided {
@@ -153,17 +160,19 @@ impl AdminService {
 
     /// Whether a call has to divide the store first.
     async fn divides(&self, call: &Manage) -> Result<bool, Managed> {
-        let status = self.replicas.ask(self.me);
-        let groups: Vec<GroupStatus> =
-            ask(|reply| status.send(self.me, reply)).await.unwrap_or_default();
-        let has_level =
-            groups.iter().all(|group| group.status.feature_level >= FeatureLevel::GROWTH);
+        let has_level = self.may_divide().await;
         let machines = self.shared.peer_directory().machines();
         if self.config.sharding.is_none() && *call != Manage::Divide {
             let Manage::Join(ticket, _) = call else { return Ok(false) };
             let is_new = self.shared.peer_directory().newest().joined(*ticket).is_none();
             // An even number of replicas tolerates no more failures than the odd one below, so it grows first.
-            return Ok(has_level && is_new && machines.len() >= 3 && machines.len() % 2 == 1);
+            let is_beyond = is_new && machines.len() >= 3 && machines.len() % 2 == 1;
+            let is_pinned =
+                self.config.feature_level_max.is_some_and(|most| most < FeatureLevel::GROWTH);
+            if !is_beyond || is_pinned && !has_level {
+                return Ok(false);
+            }
+            return self.await_level().await.map(|()| true);
         }
         // Some nodes of a sharded store may share no group with this one.
         let is_new = |node: &NodeId| {
@@ -177,6 +186,30 @@ impl AdminService {
                 FeatureLevel::GROWTH
             ))),
         }
+    }
+
+    /// Whether the groups of this node have the feature level that a division needs.
+    async fn may_divide(&self) -> bool {
+        let status = self.replicas.ask(self.me);
+        let groups: Vec<GroupStatus> =
+            ask(|reply| status.send(self.me, reply)).await.unwrap_or_default();
+        groups.iter().all(|group| group.status.feature_level >= FeatureLevel::GROWTH)
+    }
+
+    /// Waits for that level. A node that joined below it would remain a further replica of all keys.
+    async fn await_level(&self) -> Result<(), Managed> {
+        let risen = async {
+            while !self.is_divided() && !self.may_divide().await {
+                sleep(LOOK).await;
+            }
+        };
+        timeout(PREPARATION, risen).await.map_err(|_| {
+            Managed::Refused(format!(
+                "a further node needs feature level {}: upgrade and start all nodes, and see `quorate status`. \
+                 `quorate members add` adds a node with all keys instead",
+                FeatureLevel::GROWTH
+            ))
+        })
     }
 
     /// Hands the cluster's nodes to the shardmaster's group.
@@ -284,6 +317,23 @@ impl AdminService {
         }
     }
 
+    /// The placement for an operator. It is settled only if it covers all members that this node knows.
+    async fn placement(&self) -> Option<Progress> {
+        let members = self.shared.peer_directory().newest().clone();
+        let read = move |placer: &Placer| {
+            let now = placer.progress()?;
+            Some(Progress { settled: now.settled && placer.has_seen(&members), ..now })
+        };
+        ask(|reply| self.placement.inspect(read, reply)).await?
+    }
+
+    /// Waits until this node has a plan.
+    async fn planned(&self) {
+        while self.progress().await.is_none() {
+            sleep(LOOK).await;
+        }
+    }
+
     async fn progress(&self) -> Option<Progress> {
         ask(|reply| self.placement.inspect(Placer::progress, reply)).await?
     }
@@ -325,8 +375,15 @@ impl AdminService {
             Manage::Replace(node, address) => (Some(*node), address.as_ref()),
             _ => (None, None),
         };
+        // Of two nodes that swap addresses, the first takes an address that is still registered.
+        let has_left = |other: NodeId, peer: &str| {
+            let Manage::Replace(node, _) = call else { return false };
+            let is_up = other == self.me.node || self.reachable.all().contains(&other);
+            !is_up || self.config.nodes.iter().any(|one| one.node == node.0 && one.peer == peer)
+        };
         if let Some(Address { peer, .. }) = wanted
             && let Some(other) = peer_directory.at(peer).filter(|other| Some(*other) != own)
+            && !has_left(other, peer)
         {
             return refused(format!(
                 "{other} is at {peer} already: give each node an address of its own"

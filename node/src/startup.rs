@@ -31,6 +31,7 @@ use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_rsm::Stages;
 use quorate_runtime::{Mailbox, Peers, PendingActor, Sender, Transport};
 use quorate_shardmaster::Configuration;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     admin_service::{self, AdminService},
@@ -56,6 +57,13 @@ use crate::{
 
 /// The grace period for sending final replies at shutdown.
 const GOODBYE: Duration = Duration::from_millis(50);
+
+/// A node that stops waits for its clients' last commands until this long after their deadline. They may begin late.
+const DRAIN_MARGIN: Duration = Duration::from_millis(700);
+/// How long a removed node waits for its members file.
+const LAST_SAVE: Duration = Duration::from_secs(10);
+/// The interval at which a node looks whether it has recovered, or has closed all connections.
+const LOOK: Duration = Duration::from_millis(2);
 
 /// Starts a node. `removed` gets the reason if a group no longer has it as a member.
 pub(crate) fn start<'a>(
@@ -111,6 +119,7 @@ struct Frontend<'a> {
 /// A node that clients, other nodes and the debug endpoints reach.
 pub(crate) struct LiveNode<'a> {
     groups: Groups<'a>,
+    counts: Rc<Counts>,
     http: quorate_dashboard::Handle,
 }
 
@@ -347,7 +356,8 @@ impl<'a> Frontend<'a> {
         links::start(resources, host, links, inboxes, peers, peer_events)?;
         // The members may have changed while there were no links.
         shared.tell(wiring.name);
-        Ok(LiveNode { http: self.start_dashboard(exchange)?, groups: self.groups })
+        let http = self.start_dashboard(exchange)?;
+        Ok(LiveNode { http, groups: self.groups, counts: self.counts })
     }
 
     fn start_dashboard(
@@ -355,14 +365,14 @@ impl<'a> Frontend<'a> {
         exchange: Arc<Exchange>,
     ) -> Result<quorate_dashboard::Handle, String> {
         let Groups { wiring, replicas, stages, .. } = &self.groups;
-        let Wiring { resources, ports, host, links, monitor, .. } = wiring;
+        let Wiring { resources, ports, host, links, monitor, shared, .. } = wiring;
         let measured = Measured {
             gateway: self.counts.totals(),
             stages: stages.clone(),
             host: host_usage(resources),
         };
         let (name, faults_allowed) = (wiring.name, resources.config.allow_fault_injection);
-        let ask = replicas.ask(name);
+        let (ask, shared, own) = (replicas.ask(name), shared.clone(), replicas.clone());
         let sources = Sources {
             node: host.node.clone(),
             cluster: links.get().cloned(),
@@ -374,8 +384,11 @@ impl<'a> Frontend<'a> {
             journal: host.subscribers.clone(),
             measured,
             ask_status: Sender::from_fn(move |from, reply: Sender<NodeStatus>| {
+                let is_member = !shared.is_removed(&own);
                 let reply = Sender::from_fn(move |from, groups| {
-                    reply.send(from, NodeStatus::of(groups));
+                    let mut status = NodeStatus::of(groups);
+                    status.whole.ready &= is_member;
+                    reply.send(from, status);
                 });
                 ask.send(from, reply);
             }),
@@ -416,7 +429,7 @@ impl LiveNode<'_> {
     }
 
     /// Waits until all admitted replicas have recovered their state. A sharded store then starts to
-    /// form its groups.
+    /// form its groups. A removed node waits until the others let it stop.
     pub(crate) async fn recover(&self) {
         let Groups { wiring, replicas, .. } = &self.groups;
         let (name, status) = (wiring.name, replicas.ask(wiring.name));
@@ -424,20 +437,41 @@ impl LiveNode<'_> {
             group.status.ready || replicas.awaited().contains(&GroupId(group.group))
         };
         let are_ready = |groups: Vec<GroupStatus>| groups.iter().all(is_ready);
-        while !ask(|reply| status.send(name, reply)).await.is_some_and(are_ready) {
-            tokio::time::sleep(Duration::from_millis(2)).await;
+        if wiring.shared.is_removed(replicas) {
+            tracing::warn!("the node was removed, and stops when the other nodes confirm that");
+        }
+        while !ask(|reply| status.send(name, reply)).await.is_some_and(are_ready)
+            || wiring.shared.is_removed(replicas)
+        {
+            sleep(LOOK).await;
         }
         if let Some(sharding) = &wiring.resources.config.sharding {
             actix_rt::spawn(form(wiring.clerk.clone(), sharding.clone(), name));
         }
     }
 
+    /// Saves the members, so that a later start knows of the node's removal.
+    pub(crate) async fn record_removal(&self) {
+        let Wiring { name, shared, .. } = &self.groups.wiring;
+        // Without the file, the other nodes tell it again.
+        let _ = timeout(LAST_SAVE, ask(|reply| shared.save(*name, reply))).await;
+    }
+
+    /// Serves the clients' last commands, and then stops the actors.
     pub(crate) async fn stop(self) {
-        let Wiring { name, gateway, clerk, .. } = &self.groups.wiring;
+        let Wiring { resources, name, gateway, clerk, .. } = &self.groups.wiring;
         gateway.send(*name, ToGateway::Stop);
+        let drained = async {
+            while self.counts.totals().counters().clients > 0 {
+                sleep(LOOK).await;
+            }
+        };
+        let deadline = Duration::from_millis(resources.config.request_deadline_ms);
+        // The commands that remain get an error.
+        let _ = timeout(deadline + DRAIN_MARGIN, drained).await;
         clerk.send(*name, ToClerk::Stop);
         self.groups.replicas.stop(*name);
-        tokio::time::sleep(GOODBYE).await;
+        sleep(GOODBYE).await;
         self.http.stop();
     }
 }

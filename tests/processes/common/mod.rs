@@ -6,6 +6,7 @@ pub mod clients;
 pub mod joiner;
 pub mod load;
 pub mod redis_server;
+pub mod released;
 pub mod tellers;
 
 use std::{
@@ -347,9 +348,9 @@ impl Drop for Cluster {
     }
 }
 
-/// The binary under test.
+/// The binary under test. `QUORATE_BINARY` names another one.
 pub fn quorate() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_quorate"))
+    Command::new(std::env::var_os("QUORATE_BINARY").unwrap_or(env!("CARGO_BIN_EXE_quorate").into()))
 }
 
 /// Opens a connection with connect, read and write timeouts.

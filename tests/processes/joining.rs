@@ -1,0 +1,81 @@
+//! Nodes join a store at awkward moments, and change their addresses.
+
+use std::net::SocketAddr;
+
+use quorate_protocol::FeatureLevel;
+
+use crate::{
+    common::{Cluster, ask, free_address, joiner::Joiner, quorate, run, wait_until},
+    growth::{await_level, operate, progress},
+};
+
+#[test]
+fn the_placement_is_not_settled_while_a_node_joins() {
+    let cluster = Cluster::started(3);
+    await_level(cluster.debug(0));
+    operate(cluster.resp(0), &["shards", "divide"]);
+    let [peer, client] = [free_address(), free_address()].map(|address| address.to_string());
+    ask::<()>(&cluster, 0, &["MEMBERS", "JOIN", "00000000000000a1", &peer, &client]);
+    assert!(!progress(cluster.resp(0)).unwrap().settled);
+    operate(cluster.resp(0), &["members", "remove", "4"]);
+    let said = operate(cluster.resp(1), &["shards", "status", "--wait"]);
+    assert!(said.contains("nothing moves"), "{said}");
+}
+
+#[test]
+fn a_node_that_joins_during_an_upgrade_becomes_no_fourth_replica() {
+    let mut cluster = Cluster::new(3);
+    // It stands for a node of the former version.
+    cluster.configs[2].feature_level_max = Some(FeatureLevel(3));
+    cluster.start_all();
+    let home = cluster.resp(0);
+    let mut four = Joiner::new(&cluster, "four");
+    four.start(home);
+    wait_until("the node asks", || {
+        let has_asked =
+            ["joining.json", "node.toml"].iter().any(|file| four.dir.join(file).exists());
+        has_asked.then_some(())
+    });
+    cluster.kill(2);
+    cluster.configs[2].feature_level_max = None;
+    cluster.start(2);
+    let plan = wait_until("the store is divided", || {
+        // On a slow machine the join is refused before the level rises.
+        if four.child.as_mut()?.try_wait().unwrap().is_some() {
+            four.start(home);
+        }
+        progress(home)
+    });
+    assert_eq!(plan.replicas, 3);
+}
+
+#[test]
+fn two_nodes_swap_their_addresses() {
+    let mut cluster = Cluster::started(5);
+    let home = cluster.resp(0).to_string();
+    let [fourth, fifth] = [3, 4].map(|node| cluster.configs[node].listen_peer);
+    let replace = |node: &str, peer: SocketAddr| {
+        let (code, _, said) =
+            run(quorate().args(["members", "replace", node, &peer.to_string(), "--node", &home]));
+        if code == Some(0) { Ok(()) } else { Err(said) }
+    };
+    let register = |nodes: [&str; 2]| {
+        for (node, peer) in nodes.into_iter().zip([fourth, fifth]) {
+            wait_until("the address is registered", || replace(node, peer).ok());
+        }
+    };
+    let refusal = replace("4", cluster.configs[0].listen_peer).unwrap_err();
+    assert!(refusal.contains("n1 is at"), "{refusal}");
+    // First the two are down, and the others learn the addresses from the log.
+    (3..5).for_each(|node| cluster.kill(node));
+    register(["5", "4"]);
+    (cluster.configs[3].listen_peer, cluster.configs[4].listen_peer) = (fifth, fourth);
+    (3..5).for_each(|node| cluster.start(node));
+    cluster.wait_ready();
+    // Then they swap back and run, and the others find them by their settings.
+    (3..5).for_each(|node| cluster.kill(node));
+    (cluster.configs[3].listen_peer, cluster.configs[4].listen_peer) = (fourth, fifth);
+    (3..5).for_each(|node| cluster.start(node));
+    cluster.wait_ready();
+    register(["4", "5"]);
+}
