@@ -11,7 +11,7 @@ use crate::common::{Cluster, ask, now, on_each_engine, tellers::is_at_rest, wait
 
 /// Three shards, and three groups that each have one node to themselves.
 fn apart(engine: Engine) -> Cluster {
-    let mut cluster = Cluster::of(engine, 3);
+    let mut cluster = Cluster::of(engine, 3).fixed("configured groups");
     let groups = (1..=3).map(|group| GroupSpec { group, nodes: vec![group] }).collect();
     let sharding = Sharding { shards: 3, shardmaster: vec![1], groups };
     cluster.configs.iter_mut().for_each(|config| config.sharding = Some(sharding.clone()));

@@ -107,7 +107,7 @@ fn a_round_trip_keeps_every_pair_and_version(engine: Engine) {
     fill(&old);
     let path = backup(&old, "all.backup");
     let (heading, saved) = pairs_in(&path);
-    assert_eq!((heading.shards, heading.groups.len()), (0, 1));
+    assert_eq!((heading.shards, heading.groups.len()) == (0, 1), old.growth.is_none());
     assert_eq!((heading.cluster_id.as_str(), heading.engine), ("test", engine.to_string()));
     assert_eq!(saved.len(), 2004);
     assert_eq!(pairs_of(&old, 2, saved.keys()), saved);
@@ -403,7 +403,7 @@ fn a_backup_holds_no_half_of_a_transfer_between_groups() {
 
 #[test]
 fn a_group_without_a_majority_makes_no_backup_and_says_so() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).at_rest("a move would wait for the lost majority").ready();
     fill(&cluster);
     cluster.kill(0);
     // A majority is up, and the backup skips the dead node.
@@ -467,7 +467,7 @@ fn checkpointed(cluster: &Cluster, i: usize) {
 
 /// End-to-end recovery from a lost majority.
 fn what_one_survivor_has_serves_again(engine: Engine, divided: bool) {
-    let mut old = Cluster::of(engine, 3);
+    let mut old = Cluster::of(engine, 3).fixed("the survivors' directories");
     if divided {
         old = old.divided(2, 8);
     }
@@ -549,7 +549,7 @@ fn what_one_survivor_has_of_a_divided_store_serves_again() {
 /// An isolated leader keeps appending, so its log is at least as long as the others'. Recovery must
 /// prefer the entries that the majority committed at the same indexes.
 fn survivors_are_put_together(engine: Engine) {
-    let mut cluster = Cluster::started_on(engine, 5);
+    let mut cluster = Cluster::of(engine, 5).fixed("the survivors' directories").ready();
     ask::<()>(&cluster, 0, &["SET", "before", "1"]);
     settled(&cluster);
     let leader = wait_until("a leader", || {
@@ -660,7 +660,7 @@ fn a_restore_ends_whole_whatever_dies_meanwhile_on_raft() {
 
 #[test]
 fn damage_in_a_directory_is_named_by_file_and_offset() {
-    let mut cluster = Cluster::of(Engine::Raft, 1);
+    let mut cluster = Cluster::of(Engine::Raft, 1).fixed("one log's files");
     cluster.configs[0].log_bytes_max = 64 * 1024;
     cluster.start_all();
     fill(&cluster);

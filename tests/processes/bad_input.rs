@@ -136,8 +136,8 @@ fn assert_says(text: &str, words: &[&str]) {
 
 #[test]
 fn a_directory_that_is_in_use_or_of_somebody_else_is_refused() {
-    let mut cluster = Cluster::started(1);
-    let mut second = Cluster::new(1);
+    let mut cluster = Cluster::new(1).fixed("one node's directory").ready();
+    let mut second = Cluster::new(1).fixed("one node's directory");
     second.configs[0].dir = cluster.configs[0].dir.clone();
     assert_says(&refused(&second, 0), &["in use"]);
     serves(&cluster);

@@ -24,7 +24,7 @@ fn stop(cluster: &mut Cluster) {
 
 /// Copies a stopped cluster to new addresses.
 fn copy_of(original: &Cluster) -> Cluster {
-    let copy = Cluster::of(original.configs[0].engine, 3);
+    let copy = Cluster::of(original.configs[0].engine, 3).fixed("copied directories");
     (0..3).for_each(|i| copy_dir(&original.configs[i].dir, &copy.configs[i].dir));
     copy
 }
@@ -62,7 +62,7 @@ fn content(cluster: &Cluster) -> Vec<String> {
 
 /// A stopped cluster whose log has the address of n3.
 fn with_address_in_log(engine: Engine) -> Cluster {
-    let mut cluster = Cluster::started_on(engine, 3);
+    let mut cluster = Cluster::of(engine, 3).fixed("copied directories").ready();
     let n3 = cluster.configs[0].nodes[2].clone();
     ask::<redis::Value>(&cluster, 0, &["MEMBERS", "REPLACE", "3", &n3.peer, &n3.resp]);
     write(&cluster, 0, "common");
@@ -120,7 +120,7 @@ fn a_copy_that_runs_elsewhere_never_mixes_with_its_original() {
 fn an_older_copy_makes_no_majority_and_returns_like_a_lost_disk() {
     on_each_engine(|engine| {
         for seed in seeds(1) {
-            let mut cluster = Cluster::started_on(engine, 3);
+            let mut cluster = Cluster::of(engine, 3).fixed("copied directories").ready();
             write(&cluster, 0, "last night");
             let (image, dir) = (cluster.dir.path().join("image"), cluster.configs[1].dir.clone());
             // Take a disk image of a running or a stopped node.
@@ -195,7 +195,7 @@ fn a_copy_that_is_set_apart_sends_nobody_to_its_original() {
 #[test]
 fn replicas_that_differ_are_named() {
     on_each_engine(|engine| {
-        let mut cluster = Cluster::started_on(engine, 3);
+        let mut cluster = Cluster::of(engine, 3).fixed("copied directories").ready();
         ask::<()>(&cluster, 0, &["SET", "key", "the right value"]);
         assert_eq!(content(&cluster), ["same"; 3]);
         crate::common::http_post(cluster.debug(2), "/debug/checkpoint").unwrap();

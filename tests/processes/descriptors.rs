@@ -30,7 +30,7 @@ fn connect(cluster: &Cluster, clients: usize) -> (Vec<TcpStream>, usize) {
 
 #[test]
 fn clients_beyond_the_descriptors_are_refused_and_the_node_serves_on() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::new(1).fixed("one node's descriptors");
     cluster.configs[0].clients_max = 10_000;
     cluster.start_with_files(0, 512, 512);
     cluster.wait_ready();
@@ -56,7 +56,7 @@ fn clients_beyond_the_descriptors_are_refused_and_the_node_serves_on() {
 
 #[test]
 fn the_soft_limit_is_no_limit() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::new(1).fixed("one node's descriptors");
     cluster.start_with_files(0, 300, 4096);
     cluster.wait_ready();
     let (served, refused) = connect(&cluster, 700);

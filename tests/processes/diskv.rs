@@ -37,12 +37,16 @@ impl Disks {
     }
 
     fn with_log(engine: Engine, nodes: u32, log_bytes_max: u64) -> Disks {
-        Disks::started(Cluster::of(engine, nodes), |config| config.log_bytes_max = log_bytes_max)
+        Disks::started(Cluster::of(engine, nodes).fixed("one group's disks"), |config| {
+            config.log_bytes_max = log_bytes_max
+        })
     }
 
     /// Three nodes on a network that loses messages.
     fn unreliable(engine: Engine) -> Disks {
-        let disks = Disks::started(Cluster::of(engine, 3), |config| config.lossy_network = true);
+        let disks = Disks::started(Cluster::of(engine, 3).fixed("one group's disks"), |config| {
+            config.lossy_network = true
+        });
         set_unreliable(&disks.cluster, 0..);
         disks
     }

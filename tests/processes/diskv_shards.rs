@@ -23,7 +23,8 @@ struct Lab {
 
 impl Lab {
     fn new(engine: Engine, lossy: bool) -> Lab {
-        let mut cluster = Cluster::of(engine, MASTERS as u32 + GROUPS * GROUP as u32);
+        let mut cluster =
+            Cluster::of(engine, MASTERS as u32 + GROUPS * GROUP as u32).fixed("configured groups");
         let nodes = |group: u32| Lab::nodes(group).map(|i| i as u32 + 1).collect();
         let groups = (1..=GROUPS).map(|group| GroupSpec { group, nodes: nodes(group) }).collect();
         let sharding = Sharding { shards: SHARDS, shardmaster: vec![1, 2, 3], groups };

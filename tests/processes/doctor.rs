@@ -37,7 +37,7 @@ fn lines(path: &std::path::Path) -> Vec<Json> {
 
 #[test]
 fn the_doctor_finds_what_is_wrong_and_nothing_else() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).fixed("the findings about three nodes").ready();
     // Ignore resource shortages of the test machine.
     let of_machine = ["memory", "open files", "disk"];
     let of_quorate = |findings: &[Json]| -> Vec<String> {
@@ -86,7 +86,7 @@ fn a_configuration_that_cannot_be_used_is_said_to_be_wrong() {
 
 #[test]
 fn a_log_file_is_opened_anew_and_has_json_that_programs_understand() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::new(1).fixed("one node's log file");
     let (log, renamed) = (cluster.dir.path().join("node.log"), cluster.dir.path().join("old.log"));
     cluster.configs[0].log_file = Some(log.clone());
     cluster.configs[0].log_format = Some(LogFormat::Json);
@@ -114,7 +114,7 @@ fn a_log_file_is_opened_anew_and_has_json_that_programs_understand() {
 
 #[test]
 fn a_log_file_that_cannot_be_written_harms_nobody() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::new(1).fixed("one node's log file");
     cluster.configs[0].log_file = Some(cluster.dir.path().join("none/node.log"));
     cluster.start(0);
     cluster.wait_ready();

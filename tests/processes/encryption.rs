@@ -42,7 +42,7 @@ fn get(cluster: &Cluster, i: usize, ca: Option<&PathBuf>) -> (Option<i32>, Strin
 
 /// Starts a node that requires TLS and holds a value. Also returns the certificate directory.
 pub(crate) fn encrypted_node() -> (Cluster, PathBuf) {
-    let mut cluster = Cluster::of(Engine::Paxos, 1);
+    let mut cluster = Cluster::of(Engine::Paxos, 1).fixed("the certificates of named nodes");
     let dir = cluster.dir.path().join("certs");
     certify(&cluster, &dir);
     cluster.configs[0].tls = tls(&dir, 1, TlsMode::Require, TlsMode::Require);
@@ -58,7 +58,7 @@ pub(crate) fn encrypted_node() -> (Cluster, PathBuf) {
 /// Enables TLS one node at a time under load. The history must be linearizable.
 #[test]
 fn encryption_is_switched_on_while_the_cluster_serves() {
-    let mut cluster = Cluster::started_on(Engine::Raft, 3);
+    let mut cluster = Cluster::of(Engine::Raft, 3).fixed("the certificates of named nodes").ready();
     let dir = cluster.dir.path().join("certs");
     certify(&cluster, &dir);
     let nodes: Vec<_> = (0..3).map(|i| cluster.resp(i)).collect();

@@ -228,7 +228,7 @@ fn story(mut cluster: Cluster, name: &str) {
 
 #[test]
 fn a_store_grows_from_three_nodes_to_six_and_back_on_paxos() {
-    story(Cluster::started_on(Engine::Paxos, 3), "paxos");
+    story(Cluster::of(Engine::Paxos, 3).fixed("growth").ready(), "paxos");
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn a_sharded_store_of_a_release_takes_a_node_and_loses_one() {
 #[test]
 fn an_operator_steers_the_placement() {
     on_each_engine(|engine| {
-        let mut cluster = Cluster::started_on(engine, 3);
+        let mut cluster = Cluster::of(engine, 3).fixed("growth").ready();
         let (home, debug) = (cluster.resp(0), cluster.debug(0));
         await_level(debug);
         fill(home, 2000);

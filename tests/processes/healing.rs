@@ -39,7 +39,7 @@ fn put_many(cluster: &Cluster, round: usize) {
 }
 
 fn a_damaged_node_heals(engine: Engine, kind: &str) {
-    let mut cluster = Cluster::started_on(engine, 3);
+    let mut cluster = Cluster::of(engine, 3).fixed("one log's files").ready();
     put_many(&cluster, 1);
     if kind == "checkpoint" {
         for i in 0..3 {
@@ -83,7 +83,7 @@ fn heals(mut cluster: Cluster, file: &Path) {
 fn a_segment_that_somebody_has_removed_is_missed_and_healed() {
     for engine in Engine::ALL {
         for (which, gone) in [("the first", 0..1), ("the last", 2..3), ("all", 0..3)] {
-            let mut cluster = Cluster::started_on(engine, 3);
+            let mut cluster = Cluster::of(engine, 3).fixed("one log's files").ready();
             // Each start of a node begins a new segment.
             for life in 1..=3 {
                 put_many(&cluster, life);
@@ -122,7 +122,7 @@ fn a_flipped_bit_in_a_checkpoint_is_said_and_healed() {
 /// `members` is the exception, because other nodes have the same information.
 #[test]
 fn a_flipped_bit_in_a_small_file_is_said_and_healed_at_once() {
-    let mut cluster = Cluster::started_on(Engine::Raft, 3);
+    let mut cluster = Cluster::of(Engine::Raft, 3).fixed("one log's files").ready();
     put_many(&cluster, 1);
     let names = [("identity", 1), ("groups/g1/member", 2), ("peers", 3), ("members", 3)];
     for (name, life) in names {

@@ -71,7 +71,7 @@ impl Stream {
 #[test]
 fn any_node_shows_the_logs_and_mailboxes_of_all() {
     on_each_engine(|engine| {
-        let cluster = Cluster::started_on(engine, 3);
+        let cluster = Cluster::of(engine, 3).fixed("one group's log").ready();
         let (leader, via) = (cluster.leader(), cluster.debug(0));
         let behind = (leader + 1) % 3;
         wait_until("all replicas have the same log", || {
@@ -270,7 +270,7 @@ fn the_debug_endpoints_give_way_but_a_node_that_they_restart_does_not() {
 
 #[test]
 fn bad_requests_are_refused_with_advice() {
-    let mut cluster = Cluster::new(2);
+    let mut cluster = Cluster::new(2).fixed("two nodes' settings");
     cluster.configs[1].allow_fault_injection = false;
     cluster.start_all();
     let via = cluster.debug(0);

@@ -23,7 +23,8 @@ fn the_pods_start_together_and_become_ready() {
     assert_eq!(names["publishNotReadyAddresses"].as_bool(), Some(true));
 
     let container = &set["template"]["spec"]["containers"][0];
-    let mut cluster = Cluster::new(set["replicas"].as_i64().unwrap() as u32);
+    let mut cluster =
+        Cluster::new(set["replicas"].as_i64().unwrap() as u32).fixed("the pods of a manifest");
     let home = cluster.dir.path().display().to_string();
     let made =
         run(quorate().args(["certs", "1=quorate", "2=quorate", "3=quorate"]).current_dir(&home));

@@ -20,7 +20,7 @@ fn layout(kind: &str) -> (Redirect, u32) {
 
 /// Starts a store and waits until it has every feature that the libraries use.
 pub(crate) fn started(engine: Engine, kind: (Redirect, u32)) -> Cluster {
-    let cluster = redis_cluster::started(engine, kind);
+    let cluster = redis_cluster::launch(Cluster::of(engine, 3), kind);
     // The libraries need the newest feature level.
     wait_until("keys can expire", || {
         let all = (0..50).map(|number| {

@@ -77,7 +77,7 @@ fn ended(cluster: &mut Cluster, node: usize) -> String {
 /// use all nodes meanwhile. The history must be linearizable, and all data must survive a full
 /// restart.
 fn a_group_grows_from_three_to_five_and_back_under_load(engine: Engine) {
-    let mut cluster = Cluster::of(engine, 3);
+    let mut cluster = Cluster::of(engine, 3).fixed("one group's members");
     // Small enough that new nodes must fetch a checkpoint.
     cluster.configs.iter_mut().for_each(|config| config.log_bytes_max = 32 * 1024);
     cluster.start_all();
@@ -157,7 +157,7 @@ fn a_group_grows_from_three_to_five_and_back_under_load(engine: Engine) {
 /// Membership changes while a node is down. It finds the new members on restart, even if all peers
 /// that it knew are gone.
 fn a_node_that_was_down_finds_those_who_came_meanwhile(engine: Engine) {
-    let mut cluster = Cluster::started_on(engine, 3);
+    let mut cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     set(cluster.resp(0), "k", "a");
     cluster.kill(2);
     let mut four = Joiner::new(&cluster, "four");
@@ -188,7 +188,7 @@ fn a_node_that_was_down_finds_those_who_came_meanwhile(engine: Engine) {
 /// A joining node is killed at various points and restarted with the same command. It gets one
 /// number, becomes a member, and never blocks the group.
 fn a_node_that_is_killed_while_it_joins_goes_on(engine: Engine) {
-    let cluster = Cluster::started_on(engine, 3);
+    let cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     set(cluster.resp(0), "k", "a");
     let mut four = Joiner::new(&cluster, "four");
     for ms in [5, 15, 30, 45, 60, 90, 130, 200] {
@@ -217,7 +217,7 @@ fn a_node_that_is_killed_while_it_joins_goes_on(engine: Engine) {
 /// The leader is killed during a removal. The caller gets a definite or an unknown outcome, and a
 /// retry succeeds.
 fn the_leader_is_killed_in_the_middle_of_a_change(engine: Engine) {
-    let mut cluster = Cluster::started_on(engine, 5);
+    let mut cluster = Cluster::of(engine, 5).fixed("one group's members").ready();
     set(cluster.resp(0), "k", "a");
     for (round, ms) in [(0, 0), (1, 3)] {
         let leader = cluster.leader();
@@ -249,7 +249,7 @@ fn the_leader_is_killed_in_the_middle_of_a_change(engine: Engine) {
 
 /// An invalid change is refused with a reason and advice.
 fn what_cannot_be_done_is_said(engine: Engine) {
-    let mut cluster = Cluster::started_on(engine, 3);
+    let mut cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     let via = cluster.resp(0);
     let refused = |(code, said): (Option<i32>, String), expected: i32, part: &str| {
         assert!(code == Some(expected) && said.contains(part), "{code:?} {said}");
@@ -309,7 +309,7 @@ fn what_cannot_be_done_is_said(engine: Engine) {
 /// A node that cannot bind its address is not registered. It can retry with another address and
 /// keeps its identity, whether or not it already has a number.
 fn an_address_that_is_taken_costs_no_number(engine: Engine) {
-    let cluster = Cluster::started_on(engine, 3);
+    let cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     let via = cluster.resp(0);
     let foreign = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = foreign.local_addr().unwrap();
@@ -340,7 +340,7 @@ fn an_address_that_is_taken_costs_no_number(engine: Engine) {
 /// Concurrent joiners get distinct numbers. Two nodes cannot join with the same directory or
 /// address.
 fn two_that_join_at_once_are_two(engine: Engine) {
-    let cluster = Cluster::started_on(engine, 3);
+    let cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     let mut joiners: Vec<Joiner> =
         (0..3).map(|i| Joiner::new(&cluster, &format!("joiner{i}"))).collect();
     for (joiner, via) in joiners.iter_mut().zip([0, 1, 1]) {
@@ -365,7 +365,7 @@ fn two_that_join_at_once_are_two(engine: Engine) {
 
 /// Adds a manually configured node, and replaces a lost machine with one at another address.
 fn members_are_added_and_replaced_by_hand(engine: Engine) {
-    let mut cluster = Cluster::started_on(engine, 3);
+    let mut cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     set(cluster.resp(0), "k", "a");
     let mut config = cluster.configs[0].clone();
     let (peer, resp) = (free_address(), free_address());
@@ -411,7 +411,7 @@ fn members_are_added_and_replaced_by_hand(engine: Engine) {
 /// The log has the old addresses, and changing them needs a majority. Nodes must therefore also try
 /// the addresses in `node.toml`.
 fn nodes_that_have_all_moved_find_each_other(engine: Engine) {
-    let mut cluster = Cluster::started_on(engine, 3);
+    let mut cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     set(cluster.resp(0), "k", "a");
     for config in cluster.configs.clone() {
         let (node, peer) = (config.node.to_string(), config.listen_peer.to_string());
@@ -431,7 +431,7 @@ fn nodes_that_have_all_moved_find_each_other(engine: Engine) {
 /// Operators wait for this log line before they replace the next disk, so it must imply full
 /// redundancy.
 fn a_node_says_that_it_is_a_member_when_it_has_its_vote(engine: Engine) {
-    let mut cluster = Cluster::started_on(engine, 3);
+    let mut cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     for key in 0..30 {
         set(cluster.resp(0), &key.to_string(), &"v".repeat(1_000_000));
     }
@@ -444,7 +444,7 @@ fn a_node_says_that_it_is_a_member_when_it_has_its_vote(engine: Engine) {
 /// Behind a container or a router, a node's public address differs from its listen address.
 #[test]
 fn a_node_is_known_by_the_name_that_it_advertises() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).fixed("one group's members").ready();
     let mut joiner = Joiner::new(&cluster, "four");
     let SocketAddr::V4(own) = joiner.resp else { panic!("{}", joiner.resp) };
     // The resolver accepts an IP address written as one integer. That form can only come from the
@@ -484,7 +484,7 @@ fn a_sharded_store_below_the_level_keeps_its_members_and_shows_them() {
 
 /// The others may remove a node faster than it looks at its own request. A stall makes that certain.
 fn a_node_that_is_asked_for_its_own_removal_reports_it(engine: Engine) {
-    let mut cluster = Cluster::started_on(engine, 3);
+    let mut cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     let mut four = Joiner::new(&cluster, "four");
     four.start(cluster.resp(0));
     four.wait_member(cluster.debug(0));

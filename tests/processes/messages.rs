@@ -146,6 +146,7 @@ fn clients_hear_what_changes_wherever_it_is_changed() {
         cache.read_until("$1\r\n3\r\n");
         cluster.kill(1);
         cluster.kill(2);
+        cluster.kill_joiners();
         cache.read_until("invalidate\r\n_\r\n");
     });
 }

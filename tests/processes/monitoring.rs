@@ -180,7 +180,7 @@ fn check_panel(exported: &Scrape, panel: &Value) {
 
 #[test]
 fn alerts_and_board_name_only_what_nodes_tell() {
-    let mut cluster = Cluster::of(Engine::Paxos, 2);
+    let mut cluster = Cluster::of(Engine::Paxos, 2).fixed("the certificates of named nodes");
     let certificates = cluster.dir.path().join("certs");
     certify(&cluster, &certificates);
     for config in &mut cluster.configs {
@@ -242,7 +242,7 @@ fn what_is_not_there_is_noticed() {
 #[test]
 fn each_stage_of_a_write_is_measured() {
     const PUTS: u32 = 100;
-    let cluster = Cluster::started(3);
+    let cluster = Cluster::new(3).fixed("one group's metrics").ready();
     let mut connection = cluster.connect(0);
     for i in 0..PUTS {
         redis::cmd("SET").arg("k").arg(i).exec(&mut connection).unwrap();
@@ -281,7 +281,7 @@ fn each_stage_of_a_write_is_measured() {
 
 #[test]
 fn a_lost_majority_shows() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).fixed("one group's metrics").ready();
     let links_and_majority = |cluster: &Cluster| {
         let text = scrape(cluster, 0);
         let value = |name: &str| metric(&text, name, "");

@@ -14,7 +14,7 @@ const LIMIT: u64 = 2_000_000;
 const KEYS: u64 = 9_400;
 
 fn limited(engine: Engine, policy: &str) -> Cluster {
-    let cluster = Cluster::started_on(engine, 3);
+    let cluster = Cluster::of(engine, 3).fixed("growth").ready();
     await_level(cluster.debug(2));
     let limit = LIMIT.to_string();
     ask::<()>(&cluster, 2, &["CONFIG", "SET", "maxmemory", &limit, "maxmemory-policy", policy]);

@@ -25,7 +25,7 @@ fn info(connection: &mut redis::Connection, field: &str) -> u64 {
 
 #[test]
 fn a_store_holds_no_more_than_it_may_at_any_node_and_after_a_restart() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).fixed("one group's eviction").ready();
     wait_until("the group takes new commands", || {
         ask::<()>(&mut cluster.connect(0), "CONFIG SET maxmemory 2mb maxmemory-policy allkeys-lru")
             .ok()
@@ -61,7 +61,7 @@ fn a_store_holds_no_more_than_it_may_at_any_node_and_after_a_restart() {
 
 #[test]
 fn slow_commands_are_told() {
-    let cluster = Cluster::started(1);
+    let cluster = Cluster::new(1).fixed("every command that one node gets").ready();
     let mut connection = cluster.connect(0);
     for line in [
         "CLIENT SETNAME me",

@@ -34,7 +34,7 @@ fn a_subscriber_finds_what_was_written_before_the_message() {
 #[test]
 fn one_of_two_clients_that_write_and_then_read_sees_the_other() {
     on_each_engine(|engine| {
-        let cluster = Cluster::started_on(engine, 3);
+        let cluster = Cluster::of(engine, 3).fixed("the order within one group").ready();
         await_level(cluster.debug(0));
         let barrier = Barrier::new(2);
         let rounds = |mut connection: Connection, own: &str, other: &str| -> Vec<Option<bool>> {

@@ -74,7 +74,7 @@ fn the_page_says_how_the_service_is() {
 #[test]
 fn the_page_shows_what_moves_and_resumes_it() {
     let Some(mut script) = script("placement.mjs") else { return };
-    let cluster = Cluster::started(3);
+    let cluster = Cluster::new(3).fixed("a division").ready();
     let home = cluster.resp(0);
     growth::await_level(cluster.debug(0));
     let _four = growth::join(&cluster, home, &["four"]);

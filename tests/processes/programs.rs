@@ -31,7 +31,7 @@ use crate::{
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/libraries");
 const NODES: usize = 3;
 const GROUPS: u32 = 3;
-/// As many as `redis_cluster::started` makes.
+/// As many as `redis_cluster::launch` makes.
 const SHARDS: u16 = 64;
 const MOVE_EVERY: Duration = Duration::from_millis(200);
 /// The time from a node's recovery to the next kill.
@@ -224,7 +224,7 @@ fn programs_run_while_the_store_grows_and_shrinks() {
     // The short run takes the first batches only.
     let batches = if engines.len() > 1 { usize::MAX } else { 1 };
     for engine in engines {
-        let cluster = Cluster::started_on(engine, 3);
+        let cluster = Cluster::of(engine, 3).fixed("growth").ready();
         growth::await_level(cluster.debug(0));
         thread::scope(|scope| {
             let (keep_growing, stop) = mpsc::channel::<()>();

@@ -31,8 +31,7 @@ const KINDS: [(Redirect, u32); 4] =
 const MOVED: ErrorKind = ErrorKind::Server(ServerErrorKind::Moved);
 
 /// Starts a cluster and waits until its nodes agree on the leaders.
-pub(crate) fn started(engine: Engine, (redirect, groups): (Redirect, u32)) -> Cluster {
-    let mut cluster = Cluster::of(engine, 3);
+pub(crate) fn launch(mut cluster: Cluster, (redirect, groups): (Redirect, u32)) -> Cluster {
     if groups > 0 {
         cluster = cluster.divided(groups, 64);
     }
@@ -55,6 +54,16 @@ pub(crate) fn started(engine: Engine, (redirect, groups): (Redirect, u32)) -> Cl
         wait_until("commands may span hash slots", || two().ok());
     }
     cluster
+}
+
+/// Like `launch`, with leaders that stay.
+pub(crate) fn started(engine: Engine, kind: (Redirect, u32)) -> Cluster {
+    launch(Cluster::of(engine, 3).at_rest("redirections are counted against one slot map"), kind)
+}
+
+/// Like `launch`, with every replica and every leader on the test's three nodes.
+fn three_nodes(engine: Engine, kind: (Redirect, u32)) -> Cluster {
+    launch(Cluster::of(engine, 3).fixed("the leaders among three nodes"), kind)
 }
 
 /// Ranges of hash slots, each with the addresses of its leader and of the other nodes that answer reads.
@@ -98,16 +107,23 @@ fn nodes_of<'a>(map: &'a Map, key: &str) -> (SocketAddr, &'a [SocketAddr]) {
     (nodes[0], &nodes[1..])
 }
 
+/// The addresses of all running nodes, with those that have joined a grown store.
+fn all_nodes(cluster: &Cluster) -> BTreeSet<SocketAddr> {
+    let running = (0..cluster.configs.len()).filter(|i| cluster.running[*i].is_some());
+    let ranges = cluster.growth.iter().flat_map(|_| agreed(cluster));
+    running.map(|i| cluster.resp(i)).chain(ranges.flat_map(|(_, _, nodes)| nodes)).collect()
+}
+
 /// Counts the error replies that begin with `word`, over all nodes.
 fn errors(cluster: &Cluster, word: &str) -> u64 {
-    let of = |i: usize| -> u64 {
-        let mut connection = cluster.connect(i);
+    let of = |node: SocketAddr| -> u64 {
+        let mut connection = wait_until("a connection", || crate::common::connect(node).ok());
         let info: String = redis::cmd("INFO").arg("errorstats").query(&mut connection).unwrap();
         let field = format!("errorstat_{word}:count=");
         let counted = info.lines().find_map(|line| line.strip_prefix(&field)?.trim().parse().ok());
         counted.unwrap_or(0)
     };
-    (0..cluster.configs.len()).filter(|i| cluster.running[*i].is_some()).map(of).sum()
+    all_nodes(cluster).into_iter().map(of).sum()
 }
 
 /// Counts error replies with a prefix, relative to a baseline.
@@ -134,7 +150,7 @@ fn cluster_client(cluster: &Cluster) -> redis::cluster::ClusterClientBuilder {
 fn redirections_on_the_wire() {
     for engine in Engine::ALL {
         for kind in KINDS {
-            redirections(&started(engine, kind), kind.0);
+            redirections(&three_nodes(engine, kind), kind.0);
         }
     }
 }
@@ -194,7 +210,7 @@ fn moved_to(leader: SocketAddr, here: bool, key: &str, answer: redis::RedisResul
 #[test]
 fn clients_are_not_sent_to_a_frozen_leader_for_long() {
     for engine in Engine::ALL {
-        let cluster = started(engine, (Redirect::Always, 0));
+        let cluster = three_nodes(engine, (Redirect::Always, 0));
         let (leader, _) = nodes_of(&agreed(&cluster), "k");
         let frozen = (0..3).find(|i| cluster.resp(*i) == leader).expect("it is one of ours");
         let process = cluster.running[frozen].as_ref().expect("it runs").child.id();
@@ -262,7 +278,8 @@ fn wrong_nodes(cluster: &Cluster, redirect: Redirect, client: &mut ClusterConnec
             let get = redis::cmd("GET").arg(&key).clone();
             let value = client.route_command(&get, here()).unwrap();
             assert_eq!(value, Value::BulkString(number.to_string().into_bytes()));
-            elsewhere += u64::from(nodes_of(&map, &key).0 != address);
+            // Only a replica knows the leader. Any other node serves the key.
+            elsewhere += u64::from(nodes_of(&map, &key).1.contains(&address));
         }
         let two = redis::cmd("MGET").arg("crate:0").arg("crate:1").clone();
         assert_eq!(items(&client.route_command(&two, here()).unwrap()).unwrap().len(), 2);
@@ -277,7 +294,7 @@ fn wrong_nodes(cluster: &Cluster, redirect: Redirect, client: &mut ClusterConnec
 /// a request and no known leader could become leader again.
 #[test]
 fn the_redis_crate_follows_the_leader() {
-    let mut cluster = started(Engine::Raft, (Redirect::Always, 0));
+    let mut cluster = three_nodes(Engine::Raft, (Redirect::Always, 0));
     let mut client = cluster_client(&cluster).build().unwrap().get_connection().unwrap();
     client.set::<_, _, ()>("follow", "before").unwrap();
     let (former, _) = nodes_of(&agreed(&cluster), "follow");
@@ -310,7 +327,7 @@ fn redis_py() {
         let word = if redirect == Redirect::Always { "always" } else { "never" };
         let script =
             concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/redis_cluster/cluster_client.py");
-        let nodes = cluster.configs.iter().map(|config| config.listen_resp.to_string());
+        let nodes = all_nodes(&cluster).into_iter().map(|node| node.to_string());
         let moved = Count::from_now(&cluster, "MOVED");
         let told = output_of(Command::new(&python).arg(script).arg(word).args(nodes));
         let counts: BTreeMap<String, u64> = serde_json::from_str(told.trim()).unwrap();
@@ -340,14 +357,14 @@ fn redis_cli() {
             };
             for number in 0..5 {
                 let key = format!("cli:{number}");
-                let (leader, _) = nodes_of(&map, &key);
+                let (leader, followers) = nodes_of(&map, &key);
                 let value = format!("{i}");
                 assert!(cli(&["-c", "SET", &key, &value]).ends_with("OK"));
                 let got = cli(&["-c", "GET", &key]);
                 assert!(got.ends_with(&value), "{got}");
                 let slot = HashSlot::of(key.as_bytes()).number();
                 let plain = cli(&["GET", &key]);
-                if always && leader != address {
+                if always && followers.contains(&address) {
                     assert_eq!(plain, format!("MOVED {slot} {leader}"));
                     elsewhere += 3;
                 } else {

@@ -53,10 +53,7 @@ fn store(release: &Path, name: &str) -> Cluster {
             (config.nodes[at].peer, config.nodes[at].resp) = (peer.to_string(), resp.to_string());
         }
     }
-    let running = configs.iter().map(|_| None).collect();
-    let mut cluster = Cluster { dir, configs, running };
-    cluster.start_all();
-    cluster
+    Cluster::configured(dir, configs).fixed("the store of a release").ready()
 }
 
 /// Returns the value that `stores.sh` left under a key.
@@ -134,7 +131,7 @@ fn every_release_opens_grown() {
 /// A cluster that is held at the first feature level has only strings, and `TYPE` says so.
 #[test]
 fn types_are_told_at_the_first_feature_level() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::new(3).fixed("the first feature level");
     for config in &mut cluster.configs {
         config.feature_level_max = Some(FeatureLevel::FIRST);
     }

@@ -21,7 +21,7 @@ fn sees_replacement(debug: SocketAddr) -> bool {
 }
 
 fn loses_a_disk_during_a_replacement(engine: Engine) {
-    let mut cluster = Cluster::started_on(engine, 3);
+    let mut cluster = Cluster::of(engine, 3).fixed("removals").ready();
     let home = cluster.resp(0);
     await_level(cluster.debug(0));
     fill(home, KEYS);
@@ -48,7 +48,7 @@ fn a_group_survives_a_lost_disk_while_it_replaces_a_lost_node() {
 
 #[test]
 fn the_last_node_cannot_leave_and_removals_can_be_cancelled() {
-    let cluster = Cluster::started(3);
+    let cluster = Cluster::new(3).fixed("removals").ready();
     let home = cluster.resp(0);
     await_level(cluster.debug(0));
     operate(home, &["shards", "divide"]);

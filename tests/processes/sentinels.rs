@@ -20,7 +20,7 @@ const NAME: &str = "cache";
 
 /// Starts three nodes that agree on a master. Also returns the master's index.
 fn started(engine: Engine) -> (Cluster, usize) {
-    let mut cluster = Cluster::of(engine, 3);
+    let mut cluster = Cluster::of(engine, 3).fixed("a master among three nodes");
     for config in &mut cluster.configs {
         config.listen_sentinel = Some(free_address());
     }

@@ -39,7 +39,7 @@ fn settle(cluster: &Cluster) {
 
 #[test]
 fn an_idle_group_sends_nothing_and_writes_nothing() {
-    let cluster = Cluster::started(3);
+    let cluster = Cluster::new(3).fixed("one group's messages").ready();
     let mut connection = cluster.connect(0);
     for i in 0..100 {
         redis::cmd("SET").arg(i).arg("v").exec(&mut connection).unwrap();
@@ -56,7 +56,7 @@ fn an_idle_group_sends_nothing_and_writes_nothing() {
 /// An idle Raft leader only sends ten heartbeats a second.
 #[test]
 fn an_idle_group_of_raft_sends_heartbeats_and_writes_nothing() {
-    let cluster = Cluster::started_on(Engine::Raft, 3);
+    let cluster = Cluster::of(Engine::Raft, 3).fixed("one group's messages").ready();
     let mut connection = cluster.connect(0);
     for i in 0..100 {
         redis::cmd("SET").arg(i).arg("v").exec(&mut connection).unwrap();
@@ -81,7 +81,7 @@ fn an_idle_group_of_raft_sends_heartbeats_and_writes_nothing() {
 #[test]
 fn a_put_costs_one_message_each_way_and_one_sync_per_replica() {
     const PUTS: u32 = 500;
-    let cluster = Cluster::started(3);
+    let cluster = Cluster::new(3).fixed("one group's messages").ready();
     let mut connection = cluster.connect(0);
     redis::cmd("SET").arg("k").arg("v").exec(&mut connection).unwrap();
     let leader = cluster.leader();

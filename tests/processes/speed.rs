@@ -14,7 +14,7 @@ const PUTS: u64 = 1000;
 
 /// Returns the mean and maximum put latency. Every put must succeed.
 fn puts(engine: Engine, log_bytes_max: u64) -> (Duration, Duration) {
-    let mut cluster = Cluster::of(engine, 3);
+    let mut cluster = Cluster::of(engine, 3).fixed("one group's speed");
     for config in &mut cluster.configs {
         config.log_bytes_max = log_bytes_max;
     }

@@ -64,7 +64,7 @@ fn a_backup_of_an_idle_store_keeps_times_to_live() {
 #[test]
 fn a_time_to_live_runs_on_while_no_majority_answers() {
     on_each_engine(|engine| {
-        let mut cluster = Cluster::started_on(engine, 3);
+        let mut cluster = Cluster::of(engine, 3).at_rest("a move is a write that waits").ready();
         await_level(cluster.debug(0));
         let written = Written::at(&cluster);
         let survivor = (cluster.leader() + 1) % 3;

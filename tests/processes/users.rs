@@ -256,7 +256,7 @@ fn a_change_of_users_holds_everywhere_when_it_is_acknowledged() {
 #[test]
 fn a_node_that_has_not_heard_of_a_change_serves_nobody() {
     on_each_engine(|engine| {
-        let cluster = Cluster::started_on(engine, 3);
+        let cluster = Cluster::of(engine, 3).fixed("the links between three nodes").ready();
         let (mut admin, late) = (Client::new(cluster.resp(0)), cluster.resp(2));
         let faults = |body: &str| {
             for node in 0..3 {

@@ -37,7 +37,7 @@ fn diagnose(cluster: &Cluster, i: usize, text: &str) -> Vec<String> {
 
 #[test]
 fn one_node_backs_up_and_diagnoses_a_grown_store() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).fixed("growth").ready();
     let mut joiners = ["four", "five", "six"].map(|name| Joiner::new(&cluster, name));
     for joiner in &mut joiners {
         joiner.start(cluster.resp(0));

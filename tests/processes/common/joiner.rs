@@ -3,7 +3,7 @@
 use std::{
     fs,
     net::SocketAddr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 
@@ -32,8 +32,13 @@ impl Drop for Joiner {
 
 impl Joiner {
     pub fn new(cluster: &Cluster, name: &str) -> Joiner {
+        Joiner::in_dir(cluster.dir.path(), name)
+    }
+
+    /// Like `new`, below the given directory.
+    pub fn in_dir(parent: &Path, name: &str) -> Joiner {
         let (resp, peer, debug) = (free_address(), free_address(), free_address());
-        let dir = cluster.dir.path().join(name);
+        let dir = parent.join(name);
         Joiner { dir, resp, peer, debug, advertise: None, child: None }
     }
 

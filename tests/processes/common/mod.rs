@@ -6,6 +6,7 @@ pub mod clients;
 pub mod joiner;
 pub mod load;
 pub mod redis_server;
+pub mod shape;
 pub mod tellers;
 
 use std::{
@@ -21,6 +22,8 @@ use std::{
 
 use quorate_node::config::{Engine, GroupSpec, NodeConfig, Peer, Reads, Redirect, Sharding};
 use tempfile::TempDir;
+
+use self::shape::{Growth, SWITCH, Shape};
 
 /// Both engines, for tests that hold for either.
 pub const ENGINES: &[Engine] = &Engine::ALL;
@@ -107,6 +110,10 @@ impl Drop for NodeProcess {
 
 /// A cluster of node processes, some of which may be down.
 pub struct Cluster {
+    /// The further nodes of a grown or growing store. They must end before the directory does.
+    pub growth: Option<Growth>,
+    /// The shape that the first `start_all` gives the store.
+    pub shape: Shape,
     pub dir: TempDir,
     pub configs: Vec<NodeConfig>,
     pub running: Vec<Option<NodeProcess>>,
@@ -158,9 +165,38 @@ impl Cluster {
             nodes: peers.clone(),
             sharding: None,
         });
-        let configs: Vec<NodeConfig> = configs.collect();
+        let configs = configs.collect();
+        Cluster::configured(dir, configs)
+    }
+
+    /// Like `new`, with the given configurations.
+    pub fn configured(dir: TempDir, configs: Vec<NodeConfig>) -> Cluster {
         let running = configs.iter().map(|_| None).collect();
-        Cluster { dir, configs, running }
+        Cluster { growth: None, shape: Shape::selected(), dir, configs, running }
+    }
+
+    /// Keeps the configured nodes and groups whatever `QUORATE_STORE` says, because the test is
+    /// about `subject`. Reports that, bypassing the test runner's output capture.
+    pub fn fixed(mut self, subject: &str) -> Cluster {
+        if std::mem::replace(&mut self.shape, Shape::Fixed) != Shape::Fixed {
+            let _ = writeln!(std::io::stderr(), "keeps its shape: a test of {subject}");
+        }
+        self
+    }
+
+    /// Takes a grown store in place of a growing one, and reports the reason.
+    pub fn at_rest(mut self, reason: &str) -> Cluster {
+        if self.shape == Shape::Growing {
+            let _ = writeln!(std::io::stderr(), "grown, not growing: {reason}");
+            self.shape = Shape::Grown;
+        }
+        self
+    }
+
+    /// Starts the cluster and waits until it is ready.
+    pub fn ready(mut self) -> Cluster {
+        self.start_all();
+        self
     }
 
     /// Shards the store. Every group, including the shardmaster, has a replica on every node.
@@ -176,7 +212,7 @@ impl Cluster {
         for config in &mut self.configs {
             config.sharding = Some(sharding.clone());
         }
-        self
+        self.fixed("configured groups")
     }
 
     /// Starts a cluster and waits until it is ready.
@@ -186,17 +222,18 @@ impl Cluster {
 
     /// Like `started`, with the given engine.
     pub fn started_on(engine: Engine, nodes: u32) -> Cluster {
-        let mut cluster = Cluster::of(engine, nodes);
-        cluster.start_all();
-        cluster
+        Cluster::of(engine, nodes).ready()
     }
 
-    /// Starts every node, and waits until all answer.
+    /// Starts every node, and waits until all answer. The first call gives the store its shape.
     pub fn start_all(&mut self) {
         for i in 0..self.configs.len() {
-            self.start(i);
+            self.spawn(i, quorate());
         }
         self.wait_ready();
+        if self.shape != Shape::Fixed && self.growth.is_none() {
+            self.growth = Some(Growth::start(self, self.shape));
+        }
     }
 
     pub fn config_file(&self, i: usize) -> PathBuf {
@@ -238,7 +275,13 @@ impl Cluster {
         assert!(status.expect("kill is there").success());
     }
 
-    fn start_by(&mut self, i: usize, mut program: Command) {
+    fn start_by(&mut self, i: usize, program: Command) {
+        let has_shape = self.shape == Shape::Fixed || self.growth.is_some();
+        assert!(has_shape, "{SWITCH} has no effect: call `start_all` first, or `fixed`");
+        self.spawn(i, program);
+    }
+
+    fn spawn(&mut self, i: usize, mut program: Command) {
         let log = fs::File::options()
             .create(true)
             .append(true)
@@ -258,6 +301,11 @@ impl Cluster {
     /// `kill -9`, and waits until the process is gone.
     pub fn kill(&mut self, i: usize) {
         self.running[i] = None;
+    }
+
+    /// Kills the further nodes of a grown or growing store for good.
+    pub fn kill_joiners(&mut self) {
+        (self.growth, self.shape) = (None, Shape::Fixed);
     }
 
     /// Kills a node, deletes its directory and disables `bootstrap` for later starts.
@@ -317,14 +365,21 @@ impl Cluster {
         text
     }
 
-    /// Returns the leader according to the debug endpoints.
+    /// Returns the leader according to the debug endpoints. In a store that has further nodes, it
+    /// returns one of the test's nodes that leads a group.
     pub fn leader(&self) -> usize {
         wait_until("a leader", || {
             (0..self.configs.len()).filter(|i| self.running[*i].is_some()).find_map(|i| {
                 let status = http_get(self.debug(i), "/debug/status")?;
                 let status: serde_json::Value = serde_json::from_str(&status).ok()?;
-                let leader = status["leader"].as_u64()? as usize - 1;
-                self.running.get(leader)?.as_ref().map(|_| leader)
+                let running = |of: &serde_json::Value| {
+                    let leader = of["leader"].as_u64()? as usize - 1;
+                    self.running.get(leader)?.as_ref().map(|_| leader)
+                };
+                match self.growth {
+                    None => running(&status),
+                    Some(_) => status["groups"].as_array()?.iter().rev().find_map(running),
+                }
             })
         })
     }
