@@ -13,6 +13,7 @@ mod common;
 mod connections;
 mod copies;
 mod descriptors;
+mod differential;
 mod diskv;
 mod diskv_shards;
 mod doctor;

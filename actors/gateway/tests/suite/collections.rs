@@ -12,55 +12,15 @@ use crate::{
         redis::{Ours, Redis, is_old},
         request,
     },
-    redis::{COLLECTIONS, Words, shown, words},
+    differential::{
+        replies::{UNORDERED, sort},
+        words::{COLLECTIONS, Words, collection_keys, collection_word, words},
+    },
+    redis::shown,
 };
 
 /// Commands with random results. [`any_members_are_some_of_those_that_are_there`] tests them.
 const CHOSEN: [&str; 4] = ["hrandfield", "spop", "srandmember", "zrandmember"];
-/// Commands whose reply order is unspecified.
-pub(crate) const UNORDERED: [&str; 10] = [
-    "hgetall", "hkeys", "hscan", "hvals", "sdiff", "sinter", "smembers", "sscan", "sunion", "zscan",
-];
-
-/// The keys of a group, which is one of [`COLLECTIONS`].
-fn keys(group: &str) -> [String; 3] {
-    [1, 2, 3].map(|number| format!("{{t}}{group}{number}"))
-}
-
-/// `has_one_score` gives all sorted set members the same score, which lexicographic order requires.
-pub(crate) fn word(group: &str, name: &str, has_one_score: bool, rng: &mut ChaCha8Rng) -> Vec<u8> {
-    if name.chars().all(|letter| !letter.is_lowercase()) {
-        return name.into();
-    }
-    let long = "x".repeat(65);
-    let choices: &[&str] = match name {
-        "key" | "source" | "destination" | "dst" | "src" => {
-            let other = COLLECTIONS.choose(rng).expect("there are some");
-            let is_other = !has_one_score && rng.random_range(0..20) == 0;
-            let group = if is_other { other } else { group };
-            return keys(group).choose(rng).expect("there are three").as_bytes().to_vec();
-        }
-        "field" | "member" | "element" | "pivot" => {
-            &["a", "b", "c", "d", "ab", "1", "2", "-7", "10", "", &long]
-        }
-        "value" => &["1", "-5", "2.5", "text", "", "1234567", &long],
-        "score" | "increment" if has_one_score => &["0"],
-        "score" | "weight" | "increment" => {
-            &["1", "2", "3", "-1", "0", "2.5", "-0.25", "1e3", "inf", "-inf", "x", "nan", " 1"]
-        }
-        "min" | "max" => &[
-            "-inf", "+inf", "(1", "1", "3", "(2.5", "-", "+", "[a", "(b", "[c", "[", "0", "-1",
-            "2", "x",
-        ],
-        "timeout" => &["0", "0.5", "3", "x", "-1", "nan"],
-        "cursor" => &["0", "0", "0", "x"],
-        "pattern" => &["*", "a*", "[ab1]", "?", ""],
-        "numkeys" => &["1", "1", "2", "2", "3", "0", "x"],
-        // START, STOP, COUNT and whatever else is a number.
-        _ => &["0", "1", "2", "3", "5", "-1", "-2", "-3", "-100", "x"],
-    };
-    choices.choose(rng).expect("there are some").as_bytes().to_vec()
-}
 
 /// Decodes replies, and sorts the unordered ones.
 fn answers(requests: &[Words], bytes: &[u8]) -> Vec<Value> {
@@ -83,23 +43,6 @@ fn answers(requests: &[Words], bytes: &[u8]) -> Vec<Value> {
         answer
     };
     requests.iter().map(answer).collect()
-}
-
-pub(crate) fn sort(answer: &mut Value, in_pairs: bool) {
-    let key = |value: &Value| format!("{value:?}");
-    match answer {
-        Value::Map(pairs) => pairs.sort_by_key(|(field, _)| key(field)),
-        Value::Array(items) if matches!(items[..], [_, Value::Array(_)]) => {
-            sort(&mut items[1], in_pairs)
-        }
-        Value::Array(items) | Value::Set(items) => {
-            let step = if in_pairs { 2 } else { 1 };
-            let mut parts: Vec<Vec<Value>> = items.chunks(step).map(<[Value]>::to_vec).collect();
-            parts.sort_by_key(|part| key(&part[0]));
-            *items = parts.concat();
-        }
-        _ => {}
-    }
 }
 
 #[test]
@@ -127,7 +70,8 @@ fn random_commands_on_collections_get_the_answers_of_redis() {
             let mut asking = vec![command.name.as_bytes().to_vec()];
             // WITHSCORE requires Redis 7.2.
             let syntax = command.syntax.replace(" [WITHSCORE]", "");
-            let word = |name: &str, rng: &mut _| word(command.group, name, has_one_score, rng);
+            let word =
+                |name: &str, rng: &mut _| collection_word(command.group, name, has_one_score, rng);
             words(&syntax, &word, &mut rng, &mut asking);
             if asking.contains(&b"BYLEX".to_vec()) && !has_one_score {
                 continue;
@@ -142,7 +86,7 @@ fn random_commands_on_collections_get_the_answers_of_redis() {
                 requests.insert(0, vec![b"multi".to_vec()]);
                 requests.push(vec![b"exec".to_vec()]);
             }
-            requests.extend(keys(command.group).map(|key| -> Words {
+            requests.extend(collection_keys(command.group).map(|key| -> Words {
                 let words: &[&str] = match command.group {
                     "hash" => &["hgetall", &key],
                     "list" => &["lrange", &key, "0", "-1"],

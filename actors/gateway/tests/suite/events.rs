@@ -7,14 +7,14 @@ use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
-    collections,
     common::{
         redis::{Ours, Redis, is_old},
         request,
     },
-    places,
-    redis::{self, COLLECTIONS, Words, parts, shown, words},
-    streams,
+    differential::words::{
+        COLLECTIONS, PLACES, Words, collection_word, parts, place_word, stream_word, words,
+    },
+    redis::{self, shown},
 };
 
 /// Event and key.
@@ -49,12 +49,12 @@ fn asking(command: &StoreCommand, rng: &mut ChaCha8Rng) -> Words {
     let mut asking: Words = command.name.split('|').map(|word| word.as_bytes().to_vec()).collect();
     let group = command.group;
     if COLLECTIONS.contains(&group) {
-        let word = |name: &str, rng: &mut _| collections::word(group, name, false, rng);
+        let word = |name: &str, rng: &mut _| collection_word(group, name, false, rng);
         words(&command.syntax.replace(" [WITHSCORE]", ""), &word, rng, &mut asking);
-    } else if places::GROUPS.contains(&group) {
-        words(command.syntax, &|name, rng| places::word(group, name, rng), rng, &mut asking);
+    } else if PLACES.contains(&group) {
+        words(command.syntax, &|name, rng| place_word(group, name, rng), rng, &mut asking);
     } else if group == "stream" {
-        words(command.syntax, &streams::word, rng, &mut asking);
+        words(command.syntax, &stream_word, rng, &mut asking);
     } else {
         return redis::command(command.name, command.syntax, rng);
     }

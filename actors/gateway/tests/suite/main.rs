@@ -8,6 +8,7 @@ mod channels;
 mod cluster;
 mod collections;
 mod common;
+mod differential;
 mod events;
 mod functions;
 mod info;

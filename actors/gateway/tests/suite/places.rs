@@ -12,50 +12,9 @@ use crate::{
         redis::{Ours, Redis},
         request,
     },
-    redis::{Words, shown, words},
+    differential::words::{PLACES, Words, place_word, words},
+    redis::shown,
 };
-
-/// The command groups under test.
-pub(crate) const GROUPS: [&str; 2] = ["geo", "hyperloglog"];
-
-/// Avoids the extreme longitudes and latitudes, where Redis misses nearby points.
-pub(crate) fn word(group: &str, name: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {
-    if name.chars().all(|letter| !letter.is_lowercase()) {
-        return name.into();
-    }
-    let choices: &[&str] = match name {
-        _ if name.ends_with("key") || ["source", "destination"].contains(&name) => {
-            let other = ["{t}text", "{t}geo1", "{t}hyperloglog1"];
-            let keys = [1, 2, 3].map(|number| format!("{{t}}{group}{number}"));
-            let is_other = rng.random_range(0..20) == 0;
-            let found = if is_other { other.choose(rng).map(|key| key.to_string()) } else { None };
-            return found.unwrap_or_else(|| keys.choose(rng).expect("three").clone()).into();
-        }
-        "longitude" | "latitude" => {
-            let near = |middle: f64, rng: &mut ChaCha8Rng| {
-                format!("{:.6}", middle + rng.random_range(-1.0..1.0))
-            };
-            return match rng.random_range(0..12) {
-                0 => ["x", "181", "-180", "-86", "0", "inf", "nan"]
-                    .choose(rng)
-                    .expect("some")
-                    .to_string(),
-                1..4 => near(if name == "longitude" { 179.5 } else { 84.0 }, rng),
-                4..7 => format!("{:.5}", rng.random_range(-85.0..85.0)),
-                _ => near(if name == "longitude" { 13.0 } else { 38.0 }, rng),
-            }
-            .into();
-        }
-        "member" | "member1" | "member2" => &["a", "b", "c", "d", "e", "f", "g", "h"],
-        "element" => return rng.random_range(0..100_000).to_string().into(),
-        "radius" | "width" | "height" => {
-            &["0", "10", "200", "1000", "5000.5", "20000", "-1", "x", "1e9"]
-        }
-        "count" => &["1", "2", "3", "10", "0", "-1", "x"],
-        _ => panic!("{name}"),
-    };
-    choices.choose(rng).expect("there are some").as_bytes().to_vec()
-}
 
 /// Decodes replies. The order of points is unspecified unless the request sorts them.
 fn answers(requests: &[Words], bytes: &[u8]) -> Vec<Value> {
@@ -76,7 +35,7 @@ fn answers(requests: &[Words], bytes: &[u8]) -> Vec<Value> {
 #[test]
 fn random_commands_on_places_and_sketches_get_the_answers_of_redis() {
     let Some(mut redis) = Redis::start() else { return };
-    let table: Vec<_> = commands::all().filter(|one| GROUPS.contains(&one.group)).collect();
+    let table: Vec<_> = commands::all().filter(|one| PLACES.contains(&one.group)).collect();
     let (mut asked, mut differences) = (BTreeMap::<&str, (u32, u32)>::new(), vec![]);
     for seed in 0..20 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -89,7 +48,7 @@ fn random_commands_on_places_and_sketches_get_the_answers_of_redis() {
         for _ in 0..2000 {
             let command = table.choose(&mut rng).expect("a table");
             let mut asking = vec![command.name.as_bytes().to_vec()];
-            let word = |name: &str, rng: &mut _| word(command.group, name, rng);
+            let word = |name: &str, rng: &mut _| place_word(command.group, name, rng);
             words(command.syntax, &word, &mut rng, &mut asking);
             if rng.random_range(0..40) == 0 && asking.len() > 1 {
                 asking.pop();

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_gateway::resp::client::AnswerDecoder;
 use quorate_kvserver::{
     Value,
-    commands::{self, StoreCommand, dump},
+    commands::{self, StoreCommand},
 };
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
@@ -18,7 +18,7 @@ use crate::{
         redis::{Ours, Redis},
         request,
     },
-    places,
+    differential::words::{COLLECTIONS, PLACES, STRING_KEYS, Words, parts, word, words},
 };
 
 /// Not in Redis 7.0.
@@ -35,135 +35,6 @@ pub(crate) const SCRIPTS: &[&str] = &["eval", "eval_ro", "fcall", "fcall_ro"];
 /// These affect other commands' replies. [`parameters_and_a_full_store_are_answered_as_by_redis`]
 /// tests them.
 const PARAMETERS: &[&str] = &["config|get", "config|set"];
-
-/// The groups of the commands on collections.
-pub(crate) const COLLECTIONS: [&str; 4] = ["hash", "list", "set", "sorted-set"];
-
-/// The keys that are used.
-const KEYS: [&[u8]; 6] = [b"a", b"b", b"c", b"{t}1", b"{t}2", b""];
-
-pub(crate) type Words = Vec<Vec<u8>>;
-
-/// Generates an argument for a placeholder in the syntax.
-pub(crate) fn word(name: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {
-    let choose = |from: &[&str], rng: &mut ChaCha8Rng| {
-        from.choose(rng).expect("there is a choice").as_bytes().to_vec()
-    };
-    if name.chars().all(|letter| !letter.is_lowercase()) {
-        let lower = rng.random_range(0..4) == 0;
-        return if lower { name.to_lowercase().into() } else { name.into() };
-    }
-    match name {
-        _ if name.contains("key") || ["source", "destination"].contains(&name) => {
-            KEYS.choose(rng).expect("there are keys").to_vec()
-        }
-        "value" | "message" => match rng.random_range(0..4) {
-            0 => rng.random_range(-20..200).to_string().into(),
-            1 => choose(
-                &["", "1.5", "-0.25", "3e3", "ohmytext", "mynewtext", " 1", "9223372036854775807"],
-                rng,
-            ),
-            2 => (0..rng.random_range(0..60)).map(|_| rng.random()).collect(),
-            _ => vec![b'x'; rng.random_range(0..70)],
-        },
-        // Avoid expiries so near that the two sides could disagree.
-        "seconds" | "milliseconds" | "unix-time-seconds" | "unix-time-milliseconds" => {
-            let near =
-                choose(&["-1", "0", "x", "9223372036854775807", "-9223372036854775808"], rng);
-            let far =
-                [500_000_i64, 900_000, 4_000_000_000, 4_000_000_000_000][rng.random_range(0..4)];
-            // Equal relative times give later expiries when sent later. Add jitter so that this
-            // never decides a result.
-            let far = far + rng.random_range(0..100_000);
-            if rng.random_range(0..4) == 0 { near } else { far.to_string().into() }
-        }
-        "offset" if rng.random_range(0..3) == 0 => {
-            choose(&["#0", "#1", "-1", "x", "99999999999"], rng)
-        }
-        "encoding" => choose(&["u8", "i8", "u1", "i5", "u63", "i64", "u64", "i0", "x", "i16"], rng),
-        "bit" => choose(&["0", "1", "2", "x"], rng),
-        "ttl" => choose(&["0", "0", "4000000000000", "-1", "x"], rng),
-        "serialized-value" => {
-            let mut dumped = dump::encode(&word("value", rng)).to_vec();
-            if rng.random_range(0..8) == 0 {
-                let at = rng.random_range(0..dumped.len());
-                dumped[at] ^= 1;
-            }
-            dumped
-        }
-        "db" | "destination-db" | "index" | "index1" | "index2" => {
-            choose(&["0", "1", "2", "15", "16", "-1", "x"], rng)
-        }
-        "type" => choose(&["string", "list", "x"], rng),
-        "increment" | "decrement" if rng.random_range(0..3) == 0 => choose(
-            &["0.1", "-1.25", "1e2", "inf", "x", "", "9223372036854775807", "-9223372036854775808"],
-            rng,
-        ),
-        _ if rng.random_range(0..12) == 0 => choose(&["x", "", "9223372036854775808"], rng),
-        _ => rng.random_range(-9..40).to_string().into(),
-    }
-}
-
-/// Generates arguments that match a syntax. `word` fills the placeholders.
-pub(crate) fn words(
-    syntax: &str,
-    word: &dyn Fn(&str, &mut ChaCha8Rng) -> Vec<u8>,
-    rng: &mut ChaCha8Rng,
-    out: &mut Words,
-) {
-    let mut rest = syntax.trim();
-    while !rest.is_empty() {
-        // One argument: a word, or all that is in one pair of brackets.
-        let (mut depth, mut end) = (0, rest.len());
-        for (at, letter) in rest.char_indices() {
-            match letter {
-                '[' | '<' => depth += 1,
-                ']' | '>' => depth -= 1,
-                ' ' if depth == 0 => {
-                    end = at;
-                    break;
-                }
-                _ => {}
-            }
-        }
-        let argument = &rest[..end];
-        rest = rest[end..].trim_start();
-        let (inner, is_optional) = match argument.strip_prefix('[') {
-            Some(inner) => (inner.strip_suffix(']').unwrap_or(inner), true),
-            None => {
-                let inner = argument.strip_prefix('<').and_then(|inner| inner.strip_suffix('>'));
-                (inner.unwrap_or(argument), false)
-            }
-        };
-        if is_optional && rng.random_range(0..5) < 3 {
-            continue;
-        }
-        let (inner, times) = match inner.strip_suffix("...") {
-            Some(inner) => (inner, rng.random_range(1..4)),
-            None => (inner, 1),
-        };
-        for _ in 0..times {
-            let (mut depth, mut choices, mut from) = (0, vec![], 0);
-            for (at, letter) in inner.char_indices() {
-                match letter {
-                    '[' | '<' => depth += 1,
-                    ']' | '>' => depth -= 1,
-                    '|' if depth == 0 => {
-                        choices.push(&inner[from..at]);
-                        from = at + 1;
-                    }
-                    _ => {}
-                }
-            }
-            choices.push(&inner[from..]);
-            let choice = choices.choose(rng).expect("there is one");
-            match choice.contains([' ', '[', '<']) {
-                true => words(choice, word, rng, out),
-                false => out.push(word(choice, rng)),
-            }
-        }
-    }
-}
 
 /// Generates a command, occasionally a malformed one.
 pub(crate) fn command(name: &str, syntax: &str, rng: &mut ChaCha8Rng) -> Words {
@@ -192,7 +63,7 @@ pub(crate) fn command(name: &str, syntax: &str, rng: &mut ChaCha8Rng) -> Words {
 fn table() -> Vec<(&'static str, &'static str)> {
     // Tested in `collections.rs`, `places.rs` and `streams.rs`.
     let of_one = |command: &&StoreCommand| {
-        let elsewhere = [&COLLECTIONS[..], &places::GROUPS, &["stream"]].concat();
+        let elsewhere = [&COLLECTIONS[..], &PLACES, &["stream"]].concat();
         !elsewhere.contains(&command.group)
     };
     let data = commands::all()
@@ -205,14 +76,6 @@ fn table() -> Vec<(&'static str, &'static str)> {
     let data = data.filter(|(name, _)| !elsewhere.contains(name) && !is_elsewhere(name));
     let own = [("ping", "[message]"), ("echo", "message"), ("select", "index")];
     data.chain(own).collect()
-}
-
-/// The subcommands of a command, or the command itself.
-pub(crate) fn parts(command: &'static StoreCommand) -> &'static [StoreCommand] {
-    match command.subcommands {
-        [] => std::slice::from_ref(command),
-        parts => parts,
-    }
 }
 
 pub(crate) fn shown(words: &[Words]) -> String {
@@ -278,7 +141,7 @@ fn random_commands_get_the_answers_of_redis() {
                 all.push(vec![end.into()]);
             }
             // Read the keys back after each step.
-            all.push([b"mget".to_vec()].into_iter().chain(KEYS.map(Vec::from)).collect());
+            all.push([b"mget".to_vec()].into_iter().chain(STRING_KEYS.map(Vec::from)).collect());
             let requests: Vec<u8> = all.iter().flat_map(|words| request(words)).collect();
             let theirs = redis.send(&requests, all.len());
             let answer = ours.send(&requests);

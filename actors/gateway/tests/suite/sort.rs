@@ -9,7 +9,8 @@ use crate::{
         redis::{Ours, Redis},
         request,
     },
-    redis::{Words, shown, words},
+    differential::words::{Words, words},
+    redis::shown,
 };
 
 fn word(name: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {

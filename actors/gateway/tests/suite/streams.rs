@@ -12,84 +12,18 @@ use crate::{
         redis::{Ours, Redis},
         request,
     },
-    redis::{Words, parts, shown, words},
+    differential::{
+        replies::settled_stream,
+        words::{STREAM_KEYS, Words, parts, stream_word, words},
+    },
+    redis::shown,
 };
-
-const KEYS: [&str; 2] = ["{t}one", "{t}two"];
-
-pub(crate) fn word(name: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {
-    let choices: &[&str] = match name {
-        // Avoid approximate trimming, which Redis does by whole nodes. Avoid time-based ids, which
-        // differ between servers.
-        "~" => &["="],
-        "*" => &["20-*"],
-        _ if name.chars().all(|letter| !letter.is_lowercase()) => return name.into(),
-        "key" if rng.random_range(0..30) == 0 => &["{t}string", "{t}none"],
-        "key" => &KEYS,
-        "group" => &["g", "g", "h", "none"],
-        "consumer" => &["a", "a", "b", "c"],
-        "id" | "lastid" | "last-id" | "max-deleted-id" => &[
-            "1-1", "1-2", "2-1", "2", "3-*", "3-1", "4-1", "5-0", "0", "0-0", ">", ">", ">", "$",
-            "x", "-", "9-9-9",
-        ],
-        "start" | "end" => {
-            &["-", "+", "-", "+", "-", "+", "1", "2", "3-0", "(2", "(1-1", "(", "x", "(-"]
-        }
-        "min-idle-time" => &["0", "0", "0", "100000000", "-1", "x"],
-        "ms" | "unix-time-milliseconds" => &["0", "1000000", "x", "-5"],
-        "milliseconds" => &["0", "5", "x", "-1"],
-        "field" | "value" => {
-            &["f", "", "12", "long enough to be packed in another way, it has more than 64 bytes"]
-        }
-        "threshold" => &["3", "5", "1", "2-1", "0", "x", "-1"],
-        _ => &["0", "1", "2", "3", "5", "-1", "x"],
-    };
-    choices.choose(rng).expect("there are some").as_bytes().to_vec()
-}
-
-/// Strips the parts that depend on time, memory or the Redis version.
-pub(crate) fn settled(value: Value) -> Value {
-    let items = match value {
-        Value::Array(items) => items,
-        // The same in RESP3.
-        Value::Map(pairs) => pairs.into_iter().flat_map(|(name, value)| [name, value]).collect(),
-        value => return value,
-    };
-    if let [
-        id @ Value::Bulk(_),
-        name @ Value::Bulk(_),
-        Value::Integer(_),
-        times @ Value::Integer(_),
-    ] = &items[..]
-    {
-        return Value::Array(vec![id.clone(), name.clone(), Value::Null, times.clone()]);
-    }
-    if let [id @ Value::Bulk(_), Value::Integer(_), times @ Value::Integer(_)] = &items[..] {
-        return Value::Array(vec![id.clone(), Value::Null, times.clone()]);
-    }
-    let (mut kept, mut items) = (vec![], items.into_iter());
-    while let Some(item) = items.next() {
-        let is = |names: &[&str]| names.iter().any(|name| item == Value::bulk(name.to_string()));
-        if is(&[
-            "idle",
-            "seen-time",
-            "radix-tree-keys",
-            "radix-tree-nodes",
-            "inactive",
-            "active-time",
-        ]) {
-            items.next();
-            continue;
-        }
-        kept.push(settled(item));
-    }
-    Value::Array(kept)
-}
 
 fn answers(bytes: &[u8], count: usize) -> Vec<Value> {
     let mut decoder = AnswerDecoder::new();
     decoder.buffer().extend_from_slice(bytes);
-    let mut answer = || settled(decoder.decode().expect("answers").expect("one for each request"));
+    let mut answer =
+        || settled_stream(decoder.decode().expect("answers").expect("one for each request"));
     (0..count).map(|_| answer()).collect()
 }
 
@@ -114,7 +48,7 @@ fn random_commands_on_streams_get_the_answers_of_redis() {
                 _ => table.choose(&mut rng).expect("a table"),
             };
             let mut asking: Words = split(&command.name.replace('|', " "));
-            words(command.syntax, &word, &mut rng, &mut asking);
+            words(command.syntax, &stream_word, &mut rng, &mut asking);
             if rng.random_range(0..40) == 0 && asking.len() > 2 {
                 asking.pop();
             }
@@ -125,7 +59,8 @@ fn random_commands_on_streams_get_the_answers_of_redis() {
                 requests.push(split("exec"));
             }
             let shown_from = requests.len();
-            requests.extend(KEYS.map(|key| split(&format!("xinfo stream {key} full count 0"))));
+            requests
+                .extend(STREAM_KEYS.map(|key| split(&format!("xinfo stream {key} full count 0"))));
             let bytes: Vec<u8> = requests.iter().flat_map(|words| request(words)).collect();
             let (answer, theirs) = (ours.send(&bytes), redis.send(&bytes, requests.len()));
             let (tried, done) = asked.entry(command.name).or_default();
@@ -150,7 +85,7 @@ fn random_commands_on_streams_get_the_answers_of_redis() {
             }
         }
         // Each side restores the other's dumps.
-        for key in KEYS {
+        for key in STREAM_KEYS {
             let dumped = |bytes: &[u8]| match &answers(bytes, 1)[0] {
                 Value::Bulk(dumped) => Some(dumped.clone()),
                 _ => None,

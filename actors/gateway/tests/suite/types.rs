@@ -14,50 +14,17 @@ use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
-    common::{
-        redis::{Ours, Redis, is_old},
-        request,
+    common::redis::{Ours, Redis, is_old},
+    differential::{
+        replies::{OWN_ANSWERS, is_alike, is_near},
+        words::{COUNT, KEYS, Words, bytes, count, parts, split, words},
     },
-    redis::{NEWER, SCRIPTS, Words, parts, shown, words},
+    redis::{NEWER, SCRIPTS, shown},
 };
-
-/// A key of each type, and the command that makes it.
-pub(crate) const KEYS: [(&str, &str); 11] = [
-    ("{t}text", "SET {t}text some"),
-    ("{t}number", "SET {t}number 12"),
-    ("{t}list", "RPUSH {t}list a 2 c"),
-    ("{t}set", "SADD {t}set a 2 c"),
-    ("{t}hash", "HSET {t}hash a 1 b text"),
-    ("{t}board", "ZADD {t}board 0 a 0 b 0 c"),
-    ("{t}stream", "XADD {t}stream 5-1 a 1"),
-    ("{t}group", "XGROUP CREATE {t}group g 0 MKSTREAM"),
-    ("{t}sketch", "PFADD {t}sketch a b"),
-    ("{t}places", "GEOADD {t}places 13.361389 38.115556 a 15.087269 37.502669 b"),
-    ("{t}none", "DEL {t}none"),
-];
 
 /// The expiry of all keys, in 2096.
 const DEADLINE: &str = "4000000000000";
 
-/// Commands whose replies are random or depend on Redis internals. The keys must still match.
-pub(crate) const OWN_ANSWERS: [&str; 15] = [
-    "dump",
-    "hrandfield",
-    "keys",
-    "memory|usage",
-    "object|encoding",
-    "object|idletime",
-    "object|refcount",
-    "randomkey",
-    "scan",
-    // Without sorting, these return a set in any order.
-    "sort",
-    "sort_ro",
-    "spop",
-    "srandmember",
-    "sscan",
-    "zrandmember",
-];
 /// Commands after which the keys differ: SPOP removes random members, and Redis caches PFCOUNT's
 /// result.
 const OWN_KEYS: [&str; 2] = ["pfcount", "spop"];
@@ -72,9 +39,6 @@ enum Way {
     Script,
     Transaction,
 }
-
-/// A placeholder for the number of items that follow.
-pub(crate) const COUNT: &[u8] = b"\0count";
 
 /// Generates an argument for a placeholder in the syntax.
 fn word(name: &str, key: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {
@@ -121,31 +85,6 @@ pub(crate) fn asking(command: &StoreCommand, key: &str, rng: &mut ChaCha8Rng) ->
     asking
 }
 
-/// Fills in the key and field counts, and one id per stream.
-pub(crate) fn count(asking: &mut Words) {
-    let is_key = |word: &Vec<u8>| word.starts_with(b"{t}");
-    for at in 0..asking.len() {
-        if asking[at] == COUNT {
-            let behind = &asking[at + 1..];
-            let keys = behind.iter().take_while(|word| is_key(word)).count();
-            asking[at] = if keys > 0 { keys } else { behind.len() }.to_string().into();
-        }
-    }
-    if let Some(at) = asking.iter().position(|word| word == b"STREAMS") {
-        // One id per stream.
-        let keys = asking[at + 1..].iter().filter(|word| is_key(word)).count();
-        asking.resize(at + 1 + 2 * keys, b"0".into());
-    }
-}
-
-pub(crate) fn split(line: &str) -> Words {
-    line.split(' ').map(|word| word.into()).collect()
-}
-
-pub(crate) fn bytes(requests: &[Words]) -> Vec<u8> {
-    requests.iter().flat_map(|words| request(words)).collect()
-}
-
 pub(crate) fn answers(bytes: &[u8]) -> Vec<Value> {
     let mut decoder = AnswerDecoder::new();
     decoder.buffer().extend_from_slice(bytes);
@@ -168,30 +107,6 @@ fn looks(kinds: &[Value]) -> Vec<Words> {
         [split(&look), split(&format!("PEXPIRETIME {key}"))]
     };
     KEYS.iter().zip(kinds).flat_map(look).collect()
-}
-
-/// Whether two replies are equal, allowing for the time between the two requests.
-fn is_near(ours: &Value, theirs: &Value) -> bool {
-    match (ours, theirs) {
-        (Value::Integer(ours), Value::Integer(theirs)) => ours.abs_diff(*theirs) < 60_000,
-        _ => ours == theirs,
-    }
-}
-
-/// Whether two replies match, ignoring order.
-pub(crate) fn is_alike(ours: &Value, theirs: &Value) -> bool {
-    match (ours, theirs) {
-        (Value::Array(ours), Value::Array(theirs)) | (Value::Set(ours), Value::Set(theirs)) => {
-            let sorted = |items: &[Value]| {
-                let mut items = items.to_vec();
-                items.sort_by_key(|item| format!("{item:?}"));
-                items
-            };
-            let (ours, theirs) = (sorted(ours), sorted(theirs));
-            ours.len() == theirs.len() && ours.iter().zip(&theirs).all(|(a, b)| is_alike(a, b))
-        }
-        _ => is_near(ours, theirs),
-    }
 }
 
 #[test]

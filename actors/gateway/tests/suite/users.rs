@@ -13,7 +13,8 @@ use crate::{
         redis::{Ours, Redis, is_old},
         request,
     },
-    redis::{NEWER, parts, shown},
+    differential::words::parts,
+    redis::{NEWER, shown},
     types::{answers, asking},
 };
 

@@ -9,14 +9,14 @@ use quorate_kvserver::{
 use rand::{Rng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
-use super::{Step, Way, load, may_wait, meant::AVOIDED, script_texts};
-use crate::{
-    collections,
-    common::redis::Redis,
-    places,
-    redis::{self, COLLECTIONS, Words, parts, words},
-    streams,
-    types::{COUNT, KEYS, answers, bytes, count, split},
+use super::{
+    Server, Step, Way, load, may_wait,
+    meant::AVOIDED,
+    script_texts,
+    words::{
+        COLLECTIONS, COUNT, KEYS, PLACES, Words, bytes, collection_word, count, parts, place_word,
+        split, stream_word, word, words,
+    },
 };
 
 /// Boundary values and malformed numbers.
@@ -45,11 +45,10 @@ const LIMITS: [&str; 19] = [
 /// Like C, Redis sometimes accepts these and hexadecimal strings as numbers. Quorate rejects them.
 const LENIENT: [&str; 4] = ["", "+1", "01", " 1"];
 
-/// Parses the reply to COMMAND LIST.
-pub(super) fn names(answer: &[u8]) -> BTreeSet<String> {
-    let Value::Array(names) = answers(answer).remove(0) else {
-        panic!("{}", answer.escape_ascii())
-    };
+/// The commands that a server knows.
+pub(crate) fn names(server: &mut dyn Server) -> BTreeSet<String> {
+    let list = server.ask(0, &bytes(&[split("COMMAND LIST")]), 1).remove(0);
+    let Value::Array(names) = list else { panic!("{list:?}") };
     let name = |name| match name {
         Value::Bulk(name) => String::from_utf8_lossy(&name).into_owned(),
         other => panic!("{other:?}"),
@@ -64,19 +63,19 @@ pub(super) struct Generator {
     /// A Redis dump of each type.
     dumped: Vec<Vec<u8>>,
     /// Pairs of a script command and its script.
-    scripts: Vec<(&'static str, String)>,
+    pub(super) scripts: Vec<(&'static str, String)>,
 }
 
 impl Generator {
-    pub(super) fn new(redis: &mut Redis) -> Generator {
-        let known = names(&redis.send(&bytes(&[split("COMMAND LIST")]), 1));
+    pub(super) fn new(redis: &mut dyn Server) -> Generator {
+        let known = names(redis);
         let is_tried =
             |command: &&StoreCommand| known.contains(command.name) && !is_elsewhere(command.name);
         let table = commands::all().flat_map(parts).filter(is_tried);
         let table = table.map(|command| [command.name, command.group, command.syntax]);
         let mut requests: Vec<Words> = KEYS.iter().map(|(_, make)| split(make)).collect();
         requests.extend(KEYS.map(|(key, _)| split(&format!("DUMP {key}"))));
-        let dumped = answers(&redis.send(&bytes(&requests), requests.len()));
+        let dumped = redis.ask(0, &bytes(&requests), requests.len());
         let dumped = dumped.into_iter().filter_map(|value| match value {
             Value::Bulk(dumped) => Some(dumped.to_vec()),
             _ => None,
@@ -85,7 +84,7 @@ impl Generator {
             ["call", "pcall", "reads"].map(|name| ("FCALL", name.to_string())).to_vec();
         scripts.push(("FCALL_RO", "reads".into()));
         for script in script_texts() {
-            let loaded = answers(&redis.send(&bytes(&[load(&script)]), 1)).remove(0);
+            let loaded = redis.ask(0, &bytes(&[load(&script)]), 1).remove(0);
             let Value::Bulk(sum) = loaded else { panic!("{loaded:?}") };
             let sum = String::from_utf8_lossy(&sum).into_owned();
             let ways =
@@ -119,7 +118,7 @@ impl Generator {
             "cursor" => any(&["0", "0", "x"], rng),
             "db" | "destination-db" | "index1" | "index2" => any(&["0", "1", "1", "-1", "x"], rng),
             "unix-time-seconds" | "seconds" | "milliseconds" | "unix-time-milliseconds" => {
-                redis::word(name, rng)
+                word(name, rng)
             }
             _ if !is_time && rng.random_range(0..15) == 0 => {
                 let limit = any(&LIMITS, rng);
@@ -130,14 +129,14 @@ impl Generator {
                     limit
                 }
             }
-            _ if COLLECTIONS.contains(&group) => collections::word(group, name, false, rng),
-            _ if places::GROUPS.contains(&group) => places::word(group, name, rng),
-            _ if group == "stream" => streams::word(name, rng),
-            _ => redis::word(name, rng),
+            _ if COLLECTIONS.contains(&group) => collection_word(group, name, false, rng),
+            _ if PLACES.contains(&group) => place_word(group, name, rng),
+            _ if group == "stream" => stream_word(name, rng),
+            _ => word(name, rng),
         }
     }
 
-    fn command(&self, rng: &mut ChaCha8Rng) -> Words {
+    pub(super) fn command(&self, rng: &mut ChaCha8Rng) -> Words {
         let [name, group, syntax] = *self.table.choose(rng).expect("a table");
         let mut asking: Words = name.split('|').map(|word| word.into()).collect();
         let word = |name: &str, rng: &mut _| self.word(group, name, rng);
@@ -155,8 +154,7 @@ impl Generator {
             protocol: rng.random_range(2..=3),
             database: u8::from(rng.random_range(0..3) == 0),
             is_limited: rng.random_range(0..10) == 0,
-            way: Way::Pipeline,
-            commands: vec![],
+            ..Step::default()
         };
         if rng.random_range(0..6) == 0 {
             // Recreate a key, so that every type stays present.
@@ -191,7 +189,7 @@ impl Generator {
 }
 
 /// Picks a key. Two times out of three, its type suits this command group.
-fn key(group: &str, rng: &mut ChaCha8Rng) -> &'static str {
+pub(super) fn key(group: &str, rng: &mut ChaCha8Rng) -> &'static str {
     let own: &[&str] = match group {
         "string" | "bitmap" => &["{t}text", "{t}number"],
         "list" => &["{t}list"],
@@ -210,7 +208,7 @@ fn key(group: &str, rng: &mut ChaCha8Rng) -> &'static str {
 }
 
 /// Whether it is this command or one of its subcommands.
-pub(super) fn is_of(command: &str, name: &str) -> bool {
+pub(crate) fn is_of(command: &str, name: &str) -> bool {
     command.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
 }
 
@@ -222,7 +220,7 @@ const OWN: [[&str; 3]; 4] = [
     ["unwatch", "transactions", ""],
 ];
 
-/// Commands that are never generated, with the reason.
+/// Commands that are not drawn from the table, with the reason.
 const ELSEWHERE: [(&str, &[&str]); 4] = [
     (
         "They are about connections and nodes",
@@ -259,6 +257,6 @@ const ELSEWHERE: [(&str, &[&str]); 4] = [
     ("functions.rs", &["function"]),
 ];
 
-pub(super) fn is_elsewhere(command: &str) -> bool {
+pub(crate) fn is_elsewhere(command: &str) -> bool {
     ELSEWHERE.iter().any(|(_, names)| names.iter().any(|name| is_of(command, name)))
 }

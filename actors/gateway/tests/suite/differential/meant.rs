@@ -2,8 +2,7 @@
 
 use quorate_kvserver::{Value, commands};
 
-use super::{Step, Way, has_error, is_one_number};
-use crate::redis::Words;
+use super::{Step, Way, has_error, is_one_number, words::Words};
 
 /// Whether Quorate's reply (first) and Redis' reply (second) differ in this way.
 type Differ = fn(&Value, &Value) -> bool;
@@ -39,7 +38,7 @@ pub(super) const PARTING: [(&str, Part); 2] = [
 ];
 
 /// Steps are rewritten to avoid these differences.
-pub(super) const AVOIDED: [(&str, Avoid); 8] = [
+pub(super) const AVOIDED: [(&str, Avoid); 9] = [
     ("SPOP takes any members, so it takes all", |step| {
         for words in named(step, "spop").filter(|words| words.len() > 1) {
             words.truncate(2);
@@ -80,6 +79,7 @@ pub(super) const AVOIDED: [(&str, Avoid); 8] = [
         if matches!(step.way, Way::Watched(_)) && first.is_some_and(is_none) {
             step.way = Way::Pipeline;
         }
+        step.meanwhile.retain(|other| !other.commands.iter().any(is_none));
     }),
     ("We ask for rights to the keys of a SORT BY and of a PFMERGE of one key sooner", |step| {
         let has = |step: &mut Step, name| named(step, name).next().is_some();
@@ -90,6 +90,9 @@ pub(super) const AVOIDED: [(&str, Avoid); 8] = [
             commands::find(&words[0]).is_some_and(|command| command.keys.is_movable())
         };
         step.is_limited &= step.way == Way::Pipeline || !step.commands.iter().any(is_counted);
+    }),
+    ("A full Redis refuses to queue any command, and we refuse the EXEC of a write", |step| {
+        step.is_full &= matches!(step.way, Way::Pipeline | Way::Script(..));
     }),
 ];
 

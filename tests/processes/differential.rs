@@ -1,0 +1,104 @@
+//! The differential test on real nodes, with two clients at different nodes.
+//!
+//! `QUORATE_RANDOM=100000` sets the number of commands, and `QUORATE_SEED=n` the first seed.
+
+#[path = "../../actors/gateway/tests/suite/differential/mod.rs"]
+mod shared;
+
+use std::{
+    collections::BTreeMap,
+    io::{Read, Write},
+    net::{SocketAddr, TcpStream},
+};
+
+use quorate_gateway::resp::client::AnswerDecoder;
+use quorate_kvserver::Value;
+use quorate_node::config::Engine;
+
+use self::shared::{Options, Server, compare, setting};
+use crate::{
+    common::{Cluster, PATIENCE, redis_server::Redis, shape::Shape},
+    growth::await_level,
+};
+
+/// What every run must see, or its generator has lost its point.
+const EVENTS: [&str; 9] = [
+    "aborted by the other",
+    "committed beside the other",
+    "served by the other",
+    "heard from the other",
+    "acl|setuser",
+    "NOPERM",
+    "function|load",
+    "fcall",
+    "OOM",
+];
+
+/// Connections to two nodes, opened on first use.
+struct Sockets {
+    nodes: [SocketAddr; 2],
+    open: BTreeMap<usize, (TcpStream, AnswerDecoder)>,
+}
+
+impl Server for Sockets {
+    fn reset(&mut self) {
+        self.open.clear();
+    }
+
+    fn ask(&mut self, connection: usize, requests: &[u8], replies: usize) -> Vec<Value> {
+        let node = self.nodes[connection % 2];
+        let (socket, decoder) = self.open.entry(connection).or_insert_with(|| {
+            let socket = TcpStream::connect(node).expect("it listens");
+            socket.set_nodelay(true).expect("a socket");
+            socket.set_read_timeout(Some(PATIENCE)).expect("a socket");
+            (socket, AnswerDecoder::new())
+        });
+        socket.write_all(requests).expect("it is sent");
+        let (mut all, mut part) = (vec![], [0; 16 * 1024]);
+        while all.len() < replies {
+            match decoder.decode().expect("a reply") {
+                Some(reply) => all.push(reply),
+                None => match socket.read(&mut part) {
+                    Ok(read @ 1..) => decoder.buffer().extend_from_slice(&part[..read]),
+                    end => panic!("connection {connection} to {node} gets {all:?}, then {end:?}"),
+                },
+            }
+        }
+        all
+    }
+}
+
+fn matches_redis(engine: Engine, first_seed: u64) {
+    let Some(redis) = Redis::start() else { return };
+    let cluster = Cluster::started_on(engine, 3);
+    (0..2).for_each(|node| await_level(cluster.debug(node)));
+    let [mut theirs, mut ours] = [[redis.address; 2], [cluster.resp(0), cluster.resp(1)]]
+        .map(|nodes| Sockets { nodes, open: BTreeMap::new() });
+    let wanted = setting("QUORATE_RANDOM").unwrap_or(500);
+    let first_seed = setting("QUORATE_SEED").unwrap_or(first_seed);
+    let (mut unused, mut used, mut again) = (first_seed.., vec![], 0);
+    let next_seed = |tried| {
+        if tried < wanted {
+            used.extend(unused.next());
+            return used.last().copied();
+        }
+        // The same seeds run again until a growing store has both grown and shrunk.
+        let growth = cluster.growth.as_ref().filter(|_| cluster.shape == Shape::Growing)?;
+        again += 1;
+        (growth.changes() < 2).then(|| used[again % used.len()])
+    };
+    let options = Options { spreads_keys: true, has_two_clients: true, shrink_steps_max: 300 };
+    let done = compare(&mut theirs, &mut ours, options, next_seed);
+    let unseen = EVENTS.iter().filter(|event| done.get(**event).is_none_or(|count| *count == 0));
+    assert_eq!(unseen.collect::<Vec<_>>(), [""; 0].each_ref(), "{done:?}");
+}
+
+#[test]
+fn two_clients_get_the_replies_of_redis_on_paxos() {
+    matches_redis(Engine::Paxos, 0);
+}
+
+#[test]
+fn two_clients_get_the_replies_of_redis_on_raft() {
+    matches_redis(Engine::Raft, 1000);
+}
