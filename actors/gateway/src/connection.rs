@@ -213,7 +213,7 @@ impl Connection {
     /// Handles the outcome of an operation. Ignores it if the request is not pending.
     pub fn complete(&mut self, seq: Seq, outcome: Outcome) {
         let Some(pending) = self.replies.pending(seq) else { return };
-        let command = pending.begun.command;
+        let (command, may_block) = (pending.begun.command, pending.may_block);
         let mut answer = match pending.responder.clone() {
             Responder::Clerk(shape @ Shape::Each(_)) => self.executed(seq, shape, outcome),
             Responder::Clerk(shape) => shape.answer(outcome),
@@ -225,7 +225,8 @@ impl Connection {
         if matches!(answer, Value::Telling(..)) {
             self.replies.hold_messages(seq, answer.take_published());
         }
-        if let Some(mut waiting) = self.may_wait.take() {
+        // Earlier commands of the pipeline may complete while the blocking one is in flight.
+        if let Some(mut waiting) = self.may_wait.take_if(|_| may_block) {
             if !self.ending && commands::goes_on_waiting(&mut waiting.call, &answer) {
                 return self.waiting = Some((seq, waiting));
             }
@@ -352,7 +353,7 @@ impl Connection {
             {
                 continue;
             }
-            let is_read = pending.footprint.is_read();
+            let (is_read, may_block) = (pending.footprint.is_read(), pending.may_block);
             // The gateway asks for the users again.
             self.wants_users |= pending.changes_users;
             let value = match pending.responder.clone() {
@@ -367,7 +368,7 @@ impl Connection {
                 Responder::Membership | Responder::Gateway => continue,
             };
             self.replies.answer(seq, value);
-            self.awaits &= self.may_wait.take().is_none();
+            self.awaits &= self.may_wait.take_if(|_| may_block).is_none();
         }
         self.replies.flush();
     }
@@ -522,8 +523,17 @@ impl Connection {
             Work::Operate(op) => op.items(),
             _ => 0,
         };
-        let pending =
-            Pending { responder, protocol, silent, footprint, changes_users, bytes, items, begun };
+        let pending = Pending {
+            responder,
+            protocol,
+            silent,
+            footprint,
+            changes_users,
+            may_block: self.may_wait.is_some(),
+            bytes,
+            items,
+            begun,
+        };
         self.held = Some((work, pending));
     }
 

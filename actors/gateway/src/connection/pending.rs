@@ -35,6 +35,8 @@ pub(super) struct Pending {
     pub(super) footprint: Footprint,
     /// It changes the users.
     pub(super) changes_users: bool,
+    /// It blocks if it finds no data.
+    pub(super) may_block: bool,
     /// The size of its keys and values.
     pub(super) bytes: usize,
     /// The number of its items.
@@ -48,7 +50,8 @@ impl Pending {
         let (Work::Operate(op), Responder::Clerk(_)) = (work, &self.responder) else {
             return false;
         };
-        op.is_read() && node.orders(op)
+        // In a transaction, XREAD would not tell which entries `$` stands for.
+        op.is_read() && !self.may_block && node.orders(op)
     }
 
     /// Makes a read go through the log, as a transaction of one command.

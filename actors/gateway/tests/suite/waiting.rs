@@ -8,6 +8,7 @@ use tokio::{
 use crate::{
     actor::{Scene, scene},
     common::request,
+    differential::words::{bytes, split},
 };
 
 async fn connected(scene: &Scene) -> Scene {
@@ -69,6 +70,28 @@ fn who_waits_goes_on_when_a_key_becomes_something_else() {
             }
             assert_eq!(waiting.complete_call().await, told, "{waits}");
         });
+    }
+}
+
+#[test]
+fn blocking_command_blocks_behind_other_commands_of_its_pipeline() {
+    let popped = "*2\r\n$1\r\nq\r\n$1\r\ne\r\n";
+    let read = "*1\r\n*2\r\n$1\r\nq\r\n*1\r\n*2\r\n$3\r\n1-1\r\n*2\r\n$1\r\na\r\n$1\r\nb\r\n";
+    for (first, reply) in [("SET k v", "+OK\r\n"), ("GET k", "$-1\r\n"), ("LPOP k", "$-1\r\n")] {
+        for (blocking, serving, served) in [
+            ("BLPOP q 0", "RPUSH q e", popped),
+            ("XREAD BLOCK 0 STREAMS q $", "XADD q 1-1 a b", read),
+        ] {
+            scene(&[(1, 1)], async |mut scene| {
+                let mut waiting = connected(&scene).await;
+                let pipeline = bytes(&[first, blocking].map(split));
+                waiting.stream.write_all(&pipeline).await.unwrap();
+                assert_eq!(waiting.complete_call().await, reply, "{first}, {blocking}");
+                wait_for(&mut scene, 1).await;
+                scene.command(serving).await;
+                assert_eq!(waiting.complete_call().await, served, "{first}, {blocking}");
+            });
+        }
     }
 }
 
