@@ -239,6 +239,7 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
         let text = format!("{}; specify the nodes with --debug or --dir", silent.join("; "));
         return Err(AttemptError::Transient(Failure::new(Kind::Unreachable, text)));
     }
+    let known: Vec<u32> = routes.keys().copied().collect();
     // All groups capture their state at one moment, the cut.
     let cut = OsRng.try_next_u64().map_err(|error| {
         AttemptError::Final(Failure::new(Kind::Refused, format!("no random number: {error}")))
@@ -276,7 +277,10 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
         Ok(plan) => Ok((plan, streams)),
         Err(why) => {
             failures.extend(absent);
-            let is_passing = why.passes() || !failures.is_empty() || why == NoPlan::Nothing;
+            // A growing store may have made a group since the replicas were listed.
+            let has_grown = || Replicas::find(urls).routes.keys().any(|new| !known.contains(new));
+            let is_passing =
+                why.passes() || !failures.is_empty() || why == NoPlan::Nothing || has_grown();
             failures.extend(silent);
             failures.push(why.to_string());
             let failure = Failure::new(Kind::Refused, failures.join("; "));
