@@ -56,7 +56,7 @@ on_each_engine!(
 /// No acknowledged write is lost, none is applied twice, and every address keeps working.
 fn each_actor_kind_crashed_200_times_under_load(engine: Engine) {
     const CRASHES: usize = 200;
-    let cluster = Cluster::started_on(engine, 3);
+    let cluster = Cluster::of(engine, 3).fixed("one group's actors").ready();
     let load = Load::new();
     let threads = clients(&load, 8, &addresses(&cluster), 7, 64);
     let modes = ["now", "before", "after"];

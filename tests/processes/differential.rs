@@ -89,8 +89,9 @@ fn matches_redis(engine: Engine, first_seed: u64) {
     };
     let options = Options { spreads_keys: true, has_two_clients: true, shrink_steps_max: 300 };
     let done = compare(&mut theirs, &mut ours, options, next_seed);
-    let unseen = EVENTS.iter().filter(|event| done.get(**event).is_none_or(|count| *count == 0));
-    assert_eq!(unseen.collect::<Vec<_>>(), [""; 0].each_ref(), "{done:?}");
+    for event in EVENTS {
+        assert!(done.get(event).is_some_and(|count| *count > 0), "no {event:?} in {done:?}");
+    }
 }
 
 #[test]

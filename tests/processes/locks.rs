@@ -86,7 +86,7 @@ fn has_one_holder(is_sharded: bool) {
     let seconds = std::env::var("QUORATE_LOCK_SECONDS").ok().and_then(|text| text.parse().ok());
     let seconds: u64 = seconds.unwrap_or(SECONDS);
     for engine in Engine::ALL {
-        let mut cluster = Cluster::of(engine, 3);
+        let mut cluster = Cluster::of(engine, 3).fixed("three nodes with wrong clocks");
         if is_sharded {
             cluster = cluster.divided(3, groups::SHARDS);
         }

@@ -39,7 +39,7 @@ fn address(cluster: &Cluster) -> String {
 #[test]
 fn the_page_says_how_the_service_is() {
     let Some(mut script) = script("page.mjs") else { return };
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::new(3).fixed("the page of three nodes").ready();
     let load = Load::new();
     load.pace_ms.store(PACE_MS, SeqCst);
     let nodes = [cluster.resp(0), cluster.resp(1)];
@@ -92,7 +92,7 @@ fn the_page_shows_what_moves_and_resumes_it() {
 #[test]
 fn the_page_follows_a_write_and_injects_faults() {
     let Some(mut script) = script("inside.mjs") else { return };
-    let cluster = Cluster::started(3);
+    let cluster = Cluster::new(3).fixed("the page of three nodes").ready();
     let load = Load::new();
     // So few commands that the trace has all their steps.
     load.pace_ms.store(5 * PACE_MS, SeqCst);
@@ -130,7 +130,7 @@ impl Drop for Viewer {
 #[test]
 fn the_page_replays_a_regression_and_a_saved_trace() {
     let Some(mut script) = script("replay.mjs") else { return };
-    let cluster = Cluster::started(3);
+    let cluster = Cluster::new(3).fixed("the page of three nodes").ready();
     let (load, file) = (Load::new(), cluster.dir.path().join("trace.jsonl"));
     load.pace_ms.store(PACE_MS, SeqCst);
     let at_work = clients(&load, 1, &[cluster.resp(0)], 1, 10);

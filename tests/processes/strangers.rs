@@ -200,7 +200,7 @@ fn state(cluster: &Cluster, client: &mut redis::Connection) -> Vec<String> {
 
 #[test]
 fn strangers_get_a_refusal_and_nothing_else_on_every_port() {
-    let mut cluster = Cluster::of(Engine::Paxos, 3);
+    let mut cluster = Cluster::of(Engine::Paxos, 3).fixed("the certificates of named nodes");
     let certs = cluster.dir.path().join("certs");
     certify(&cluster, &certs);
     for config in &mut cluster.configs {
@@ -290,7 +290,7 @@ fn worked(process: u32, name: &str) -> u64 {
 /// Handshakes run on a separate thread, so they cannot starve the client thread.
 #[test]
 fn handshakes_do_not_burden_the_thread_that_serves_clients() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::new(1).fixed("the certificates of named nodes");
     let certs = cluster.dir.path().join("certs");
     certify(&cluster, &certs);
     cluster.configs[0].tls = tls(&certs, 1, TlsMode::Prefer, TlsMode::Require);

@@ -141,8 +141,11 @@ impl Operator {
                 }
             }
             self.settle(NODES, NODES)?;
-            while shape == Shape::Grown {
-                self.poll("the next look", |_| Some(()))?;
+            if shape == Shape::Grown {
+                // A node that has joined must not end while the test runs.
+                loop {
+                    self.poll("the next look", |_| Some(()))?;
+                }
             }
             for _ in 0..LEAVERS {
                 self.remove_last()?;
