@@ -1,6 +1,9 @@
 //! A key with an absolute deadline expires even while all nodes are down.
 
-use crate::common::{Cluster, ask, on_each_engine, quorate, run, wait_until};
+use crate::{
+    common::{Cluster, ask, ask_many, on_each_engine, quorate, run, wait_until},
+    growth::{await_level, join, settled},
+};
 
 #[expect(clippy::disallowed_methods, reason = "the nodes read the same clock")]
 fn unix_ms() -> u128 {
@@ -39,4 +42,25 @@ fn a_time_of_day_passes_while_all_nodes_are_off_also_after_a_restore() {
             assert_eq!(ask::<u128>(cluster, via, &["PEXPIRETIME", "later"]), 2 * end);
         }
     });
+}
+
+#[test]
+fn new_group_tells_deadlines_in_unix_time_before_its_first_write() {
+    const TTL_MS: u128 = 3_600_000;
+    let cluster = Cluster::new(3).fixed("growth").ready();
+    await_level(cluster.debug(0));
+    let (mut connection, begun) = (cluster.connect(0), unix_ms());
+    let set = |key| redis::cmd("SET").arg(key).arg("v").arg("PX").arg(TTL_MS).take();
+    ask_many::<()>(&mut connection, (0..64).map(set)).unwrap();
+    let _four = join(&cluster, cluster.resp(0), &["four"]);
+    settled(cluster.resp(0), 4);
+    for key in 0..64 {
+        let deadline = redis::cmd("PEXPIRETIME").arg(key).take();
+        let alone: u128 = deadline.query(&mut connection).unwrap();
+        let (atomic,): (u128,) =
+            redis::pipe().atomic().add_command(deadline).query(&mut connection).unwrap();
+        for told in [alone, atomic] {
+            assert!(told.abs_diff(begun + TTL_MS) < TTL_MS / 2, "key {key} ends at {told}");
+        }
+    }
 }

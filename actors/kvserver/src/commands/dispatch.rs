@@ -58,7 +58,7 @@ pub(crate) fn query(store: &Store, call: &RedisCall, time_ms: u64) -> Value {
 
 fn read(store: &Store, call: &RedisCall, time_ms: u64, is_alone: bool) -> Value {
     let (database, unix_us) = (call.database, call.unix_us);
-    let now = store.now_of(call, time_ms);
+    let now = store.now_for_reply(call, time_ms, !is_alone);
     let reader = Reader { store, database, now, unix_us, slots: slots_of(call), is_alone };
     match command_of(call).map(|command| command.run) {
         Ok(Run::Read(run)) => run(&reader, &call.args).unwrap_or_else(|error| error),

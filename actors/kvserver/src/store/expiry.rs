@@ -20,6 +20,16 @@ impl Store {
         }
     }
 
+    /// Like [`Store::now_of`], for the times in a reply. A new group has keys before any write has
+    /// set its calendar, so the request's clock stands in. Older replicas do not do that in the log.
+    pub(crate) fn now_for_reply(&self, read: &RedisCall, time_ms: u64, is_logged: bool) -> Now {
+        let may_stand_in = !is_logged || self.level >= quorate_protocol::FeatureLevel::ONE_STORE;
+        match self.unix == super::Unix::default() && may_stand_in {
+            true => Now { time_ms, unix: self.unix.advanced(read.unix_us / 1000, time_ms) },
+            false => self.now_of(read, time_ms),
+        }
+    }
+
     /// Updates the calendar from the clock of the node that accepted a write.
     pub(crate) fn set_clock(&mut self, write: &RedisCall) {
         if write.unix_us == 0 && self.level >= CORRECTIONS {
