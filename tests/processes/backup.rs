@@ -403,7 +403,7 @@ fn a_backup_holds_no_half_of_a_transfer_between_groups() {
 
 #[test]
 fn a_group_without_a_majority_makes_no_backup_and_says_so() {
-    let mut cluster = Cluster::new(3).at_rest("a move would wait for the lost majority").ready();
+    let mut cluster = Cluster::new(3).fixed("one group's majority").ready();
     fill(&cluster);
     cluster.kill(0);
     // A majority is up, and the backup skips the dead node.

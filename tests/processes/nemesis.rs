@@ -190,7 +190,7 @@ fn everything_befalls(engine: Engine) {
 #[test]
 fn full_disks_refuse_writes_by_name_and_reads_go_on() {
     for engine in Engine::ALL {
-        let cluster = Cluster::started_on(engine, 3);
+        let cluster = Cluster::of(engine, 3).fixed("one group's disks").ready();
         let set = |i: usize, value: u32| {
             redis::cmd("SET").arg("k").arg(value).query::<()>(&mut cluster.connect(i))
         };

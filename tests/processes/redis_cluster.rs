@@ -278,8 +278,7 @@ fn wrong_nodes(cluster: &Cluster, redirect: Redirect, client: &mut ClusterConnec
             let get = redis::cmd("GET").arg(&key).clone();
             let value = client.route_command(&get, here()).unwrap();
             assert_eq!(value, Value::BulkString(number.to_string().into_bytes()));
-            // Only a replica knows the leader. Any other node serves the key.
-            elsewhere += u64::from(nodes_of(&map, &key).1.contains(&address));
+            elsewhere += u64::from(nodes_of(&map, &key).0 != address);
         }
         let two = redis::cmd("MGET").arg("crate:0").arg("crate:1").clone();
         assert_eq!(items(&client.route_command(&two, here()).unwrap()).unwrap().len(), 2);
@@ -357,14 +356,14 @@ fn redis_cli() {
             };
             for number in 0..5 {
                 let key = format!("cli:{number}");
-                let (leader, followers) = nodes_of(&map, &key);
+                let (leader, _) = nodes_of(&map, &key);
                 let value = format!("{i}");
                 assert!(cli(&["-c", "SET", &key, &value]).ends_with("OK"));
                 let got = cli(&["-c", "GET", &key]);
                 assert!(got.ends_with(&value), "{got}");
                 let slot = HashSlot::of(key.as_bytes()).number();
                 let plain = cli(&["GET", &key]);
-                if always && followers.contains(&address) {
+                if always && leader != address {
                     assert_eq!(plain, format!("MOVED {slot} {leader}"));
                     elsewhere += 3;
                 } else {
