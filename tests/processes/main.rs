@@ -47,6 +47,7 @@ mod released;
 mod replacing;
 mod sentinels;
 mod service;
+mod shapes;
 mod shared_journal;
 mod shared_state;
 mod silence;

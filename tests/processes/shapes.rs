@@ -1,0 +1,63 @@
+//! A share of the suites runs on a grown and on a growing store in every test run.
+
+use std::{env, process::Command, time::Duration};
+
+use crate::{
+    common::{
+        Cluster, run_within,
+        shape::{SWITCH, Shape},
+        wait_until,
+    },
+    growth::progress,
+};
+
+/// Runs tests of this program in a process of its own, because the switch holds for a whole process.
+fn run_on(shape: &str, tests: &[&str]) {
+    let mut program = Command::new(env::current_exe().unwrap());
+    program.env(SWITCH, shape).args(["--test-threads", "1", "--exact"]).args(tests);
+    let (code, out, err) = run_within(Duration::from_secs(1800), &mut program);
+    assert_eq!(code, Some(0), "{SWITCH}={shape}\n{out}{err}");
+    assert!(out.contains(&format!("ok. {} passed", tests.len())), "a name is wrong:\n{out}");
+    assert!(!err.contains("keeps its shape") && !err.contains("not growing"), "{err}");
+}
+
+#[test]
+fn store_has_the_selected_shape() {
+    let cluster = Cluster::started(3);
+    let size = || progress(cluster.resp(0)).map(|now| (now.nodes.len(), now.groups.len()));
+    match Shape::selected() {
+        Shape::Fixed => assert_eq!(size(), None),
+        Shape::Grown => assert_eq!(size(), Some((5, 5))),
+        Shape::Growing => {
+            for nodes in [5, 3, 5] {
+                wait_until("the nodes change", || size().filter(|now| now.0 == nodes));
+            }
+        }
+    }
+}
+
+#[test]
+fn share_of_the_tests_passes_on_a_grown_store() {
+    run_on(
+        "grown",
+        &[
+            "shapes::store_has_the_selected_shape",
+            "differential::two_clients_get_the_replies_of_redis_on_paxos",
+            "client::every_command_of_the_library_does_what_it_says",
+            "messages::a_script_is_known_wherever_its_client_goes_on",
+            "backup::a_backup_keeps_databases_times_to_live_and_functions",
+        ],
+    );
+}
+
+#[test]
+fn share_of_the_tests_passes_on_a_growing_store() {
+    run_on(
+        "growing",
+        &[
+            "differential::two_clients_get_the_replies_of_redis_on_raft",
+            "client::what_is_sent_again_because_its_answer_was_lost_counts_once",
+            "order::a_subscriber_finds_what_was_written_before_the_message",
+        ],
+    );
+}
