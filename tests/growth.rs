@@ -153,7 +153,7 @@ fn story(cluster: Cluster, name: &str) {
 
 #[test]
 fn a_store_grows_from_three_nodes_to_six_and_back_on_paxos() {
-    story(Cluster::of(Engine::Paxos, 3), "paxos");
+    story(Cluster::of(Engine::Paxos, 3).fixed("growth"), "paxos");
 }
 
 #[test]

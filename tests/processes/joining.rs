@@ -11,7 +11,7 @@ use crate::{
 
 #[test]
 fn the_placement_is_not_settled_while_a_node_joins() {
-    let cluster = Cluster::started(3);
+    let cluster = Cluster::new(3).fixed("joining").ready();
     await_level(cluster.debug(0));
     operate(cluster.resp(0), &["shards", "divide"]);
     let [peer, client] = [free_address(), free_address()].map(|address| address.to_string());
@@ -24,7 +24,7 @@ fn the_placement_is_not_settled_while_a_node_joins() {
 
 #[test]
 fn a_node_that_joins_during_an_upgrade_becomes_no_fourth_replica() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::new(3).fixed("joining");
     // It stands for a node of the former version.
     cluster.configs[2].feature_level_max = Some(FeatureLevel(3));
     cluster.start_all();
@@ -51,7 +51,7 @@ fn a_node_that_joins_during_an_upgrade_becomes_no_fourth_replica() {
 
 #[test]
 fn two_nodes_swap_their_addresses() {
-    let mut cluster = Cluster::started(5);
+    let mut cluster = Cluster::new(5).fixed("joining").ready();
     let home = cluster.resp(0).to_string();
     let [fourth, fifth] = [3, 4].map(|node| cluster.configs[node].listen_peer);
     let replace = |node: &str, peer: SocketAddr| {

@@ -90,7 +90,7 @@ fn every_release_opens_grown() {
 /// A cluster that is held at the first feature level has only strings, and `TYPE` says so.
 #[test]
 fn types_are_told_at_the_first_feature_level() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::new(3).fixed("the first feature level");
     for config in &mut cluster.configs {
         config.feature_level_max = Some(FeatureLevel::FIRST);
     }

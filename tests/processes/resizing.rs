@@ -143,7 +143,8 @@ impl Clients {
 }
 
 fn story(engine: Engine) {
-    let (mut cluster, begun) = (with_default_deadline(Cluster::of(engine, 3)), now());
+    let (mut cluster, begun) =
+        (with_default_deadline(Cluster::of(engine, 3).fixed("growth")), now());
     let home = cluster.resp(2);
     await_level(cluster.debug(2));
     let limit = ["CONFIG", "SET", "maxmemory", LIMIT, "maxmemory-policy", "allkeys-lru"];

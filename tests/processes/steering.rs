@@ -42,7 +42,7 @@ fn a_sharded_store_of_a_release_takes_a_node_and_loses_one() {
 #[test]
 fn an_operator_steers_the_placement() {
     on_each_engine(|engine| {
-        let mut cluster = Cluster::started_on(engine, 3);
+        let mut cluster = Cluster::of(engine, 3).fixed("growth").ready();
         let (home, debug) = (cluster.resp(0), cluster.debug(0));
         await_level(debug);
         fill(home, 2000);

@@ -44,6 +44,5 @@ pub fn store(release: &Path, name: &str) -> Cluster {
             (config.nodes[at].peer, config.nodes[at].resp) = (peer.to_string(), resp.to_string());
         }
     }
-    let running = configs.iter().map(|_| None).collect();
-    Cluster { dir, configs, running }
+    Cluster::configured(dir, configs).fixed("the store of a release")
 }
