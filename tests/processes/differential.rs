@@ -18,7 +18,7 @@ use quorate_node::config::Engine;
 use self::shared::{Options, Server, compare, setting};
 use crate::{
     common::{Cluster, PATIENCE, redis_server::Redis, shape::Shape},
-    growth::await_level,
+    growth::{await_level, operate},
 };
 
 /// What every run must see, or its generator has lost its point.
@@ -72,6 +72,10 @@ fn matches_redis(engine: Engine, first_seed: u64) {
     let Some(redis) = Redis::start() else { return };
     let cluster = Cluster::started_on(engine, 3);
     (0..2).for_each(|node| await_level(cluster.debug(node)));
+    if cluster.shape == Shape::Grown {
+        // The load could move shards. That is the subject of a growing store, and no seed replays it.
+        operate(cluster.resp(0), &["shards", "pause"]);
+    }
     let [mut theirs, mut ours] = [[redis.address; 2], [cluster.resp(0), cluster.resp(1)]]
         .map(|nodes| Sockets { nodes, open: BTreeMap::new() });
     let wanted = setting("QUORATE_RANDOM").unwrap_or(500);

@@ -386,9 +386,10 @@ impl Both<'_> {
             let (mut ours, mut theirs) = self.ask(&[&select[..], &types].concat());
             ours.remove(0);
             theirs.remove(0);
-            let looks: Vec<Words> =
-                KEYS.iter().zip(&ours).flat_map(|((key, _), kind)| looks(key, kind)).collect();
+            let mut looks = types.to_vec();
             if ours == theirs {
+                let kinds = KEYS.iter().zip(&ours);
+                looks = kinds.flat_map(|((key, _), kind)| self::looks(key, kind)).collect();
                 (ours, theirs) = self.ask(&looks);
             }
             let differ =
