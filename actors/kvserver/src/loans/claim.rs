@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use super::shared::SHARED_SLOT;
-use crate::{HASH_SLOT_COUNT, Key, Need, Op};
+use crate::{HASH_SLOT_COUNT, Key, Need, Op, RedisCall};
 
 /// The work that needs the keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +26,13 @@ impl Job {
 
     pub(super) fn weight(&self) -> usize {
         self.op().map_or(0, Op::weight)
+    }
+
+    /// Restricts a command on all keys to these ordered hash slots. `None` if nothing is left to do.
+    pub(super) fn within(&self, slots: Vec<(u16, u16)>) -> Option<Job> {
+        let Some(call) = self.op().and_then(Op::call) else { return Some(self.clone()) };
+        let call = RedisCall { slots, ..call.clone() };
+        (!call.slots.is_empty()).then(|| Job::Op(Arc::new(Op::Redis(call))))
     }
 
     /// Whether each group does the job on its own keys, so that none has to copy any.

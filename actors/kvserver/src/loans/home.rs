@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use quorate_protocol::{
-    GroupId,
+    FeatureLevel, GroupId,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_rsm::{Caller, Scopes};
@@ -404,7 +404,12 @@ impl Home {
         let job = Some(&operation.job).filter(|job| job.runs_everywhere());
         for (group, loan) in std::mem::take(&mut operation.loans) {
             let changes = changes.remove(&Some(group)).unwrap_or_default();
-            let job = job.filter(|_| group != operation.executor).cloned();
+            let job = job.filter(|_| group != operation.executor).and_then(|job| {
+                match turn.store.level() >= FeatureLevel::ONE_STORE {
+                    true => job.within(operation.slots_at(group, turn.table)),
+                    false => Some(job.clone()),
+                }
+            });
             let shared = shared.clone().filter(|_| group != operation.executor);
             let moves_deadlines = *moves_deadlines;
             self.give_back(&loan, Effect { changes, moves_deadlines, job, shared }, turn);

@@ -6,7 +6,7 @@ use std::{
 };
 
 use quorate_protocol::{
-    GroupId,
+    FeatureLevel, GroupId,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_shardmaster::ShardId;
@@ -345,7 +345,14 @@ fn run_on_own_keys(job: &Job, turn: &mut Turn<'_>) -> Reply {
         }
     };
     let slots = turn.table.served().map(|shard| shard.slots(turn.table.shards()).into_inner());
-    let slots: Vec<(u16, u16)> = slots.collect();
+    // A shard may have arrived since the loan, from a group that has run the command already.
+    let is_lent = |(slot, _): &(u16, u16)| {
+        turn.store.level() < FeatureLevel::ONE_STORE
+            || call.is_some_and(|call| {
+                call.slots.iter().any(|(first, last)| (first..=last).contains(&slot))
+            })
+    };
+    let slots: Vec<(u16, u16)> = slots.filter(is_lent).collect();
     // A command that names no hash slots would cover all.
     match call.filter(|_| !slots.is_empty()) {
         Some(call) => turn.store.apply(&Op::Redis(crate::RedisCall { slots, ..call.clone() })),

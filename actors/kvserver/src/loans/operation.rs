@@ -195,6 +195,12 @@ impl Operation {
         self.routes.len() == usize::from(table.shards())
     }
 
+    /// The hash slots that a group has lent, after [`Operation::has_all_shards`].
+    pub(super) fn slots_at(&self, group: GroupId, table: &Table) -> Vec<(u16, u16)> {
+        let shards = self.routes.iter().filter(|(_, peer)| peer.group == group);
+        shards.map(|(shard, _)| shard.slots(table.shards()).into_inner()).collect()
+    }
+
     /// The order for the executor. `None` if it exceeds one message.
     pub(super) fn order(&self, home: GroupId) -> Option<Order> {
         let lent = self

@@ -188,3 +188,25 @@ fn no_group_gets_a_state_until_all_have_the_level() {
     assert_eq!(store.run(op("acl setuser s")), OK);
     assert!(common_copy(&mut store).contains("user s"));
 }
+
+#[test]
+fn a_command_on_all_keys_runs_once_on_a_shard_that_overtakes_it() {
+    for line in ["flushall", "swapdb 0 1"] {
+        let mut store = Store { groups: Groups::new(&[1, 2, 2]), serial: 0 };
+        store.ask("set a:key old");
+        store.begin(2, op(line));
+        while !store.groups.completed.contains_key(&(2, 1)) {
+            assert!(store.groups.deliver());
+        }
+        // The other group has not heard of the outcome, and still holds its locks.
+        let late = std::mem::take(&mut store.groups.in_flight);
+        assert_eq!(store.ask("set a:key new"), Value::OK);
+        configure(&mut store, &configuration(2, &[2, 2, 2]));
+        let receive = give_up(&mut store, 1, (ShardId(0), 2));
+        assert_eq!(store.groups.run(2, (0, 0, 0), receive), Reply::Count(1));
+        store.groups.in_flight = late;
+        store.groups.deliver_all();
+        let found = store.groups.group(2).machine.store().query(&op("get a:key"));
+        assert_eq!(found, Reply::Redis(Value::bulk("new")), "{line}");
+    }
+}
