@@ -269,7 +269,7 @@ impl Gateway {
 
     fn on_status(&mut self, status: &ClusterStatus, ctx: &mut Context<Self>) {
         self.info.on_status(status);
-        let invalidations = self.caches.on_status(self.info.is_cut_off(), &self.clients);
+        let invalidations = self.caches.on_status(self.info.cut_off().collect(), &self.clients);
         self.invalidate(invalidations, ctx);
     }
 

@@ -8,7 +8,7 @@ mod topology;
 use std::{collections::BTreeSet, sync::Arc};
 
 use quorate_kvserver::{HashSlot, Op};
-use quorate_protocol::{FeatureLevel, NodeId};
+use quorate_protocol::{FeatureLevel, GroupId, NodeId};
 use quorate_shardmaster::Configuration;
 
 pub use self::{
@@ -115,9 +115,9 @@ impl NodeInfo {
         self.topology.reaches(op)
     }
 
-    /// Whether a local group has no known leader.
-    pub(crate) fn is_cut_off(&self) -> bool {
-        self.replicas.groups().any(|group| self.topology.leader(group).is_none())
+    /// The local groups that have no known leader.
+    pub(crate) fn cut_off(&self) -> impl Iterator<Item = GroupId> {
+        self.replicas.groups().filter(|group| self.topology.leader(*group).is_none())
     }
 
     /// Whether clients are redirected to the leader, as in Redis Cluster.

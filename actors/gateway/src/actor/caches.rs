@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_kvserver::{HashSlot, KeyEvent};
+use quorate_protocol::GroupId;
 
 use super::client::Clients;
 use crate::{
@@ -35,8 +36,8 @@ pub(super) struct Caches {
     later: BTreeMap<ConnectionId, Vec<(Seq, Option<Bytes>)>>,
     /// Change reports from the replicas are enabled.
     is_listening: bool,
-    /// A local group has no known leader, so changes may be missed.
-    is_cut_off: bool,
+    /// The local groups without a known leader. Their changes may be missed.
+    cut_off: BTreeSet<GroupId>,
 }
 
 impl Caches {
@@ -171,9 +172,13 @@ impl Caches {
 
     /// Invalidates all keys when a local group loses its leader, since other nodes may still change
     /// its data.
-    pub(super) fn on_status(&mut self, is_cut_off: bool, clients: &Clients) -> Vec<Invalidation> {
-        let was_cut_off = std::mem::replace(&mut self.is_cut_off, is_cut_off);
-        match is_cut_off && !was_cut_off && !self.clients.is_empty() {
+    pub(super) fn on_status(
+        &mut self,
+        cut_off: BTreeSet<GroupId>,
+        clients: &Clients,
+    ) -> Vec<Invalidation> {
+        let before = std::mem::replace(&mut self.cut_off, cut_off);
+        match !self.cut_off.is_subset(&before) && !self.clients.is_empty() {
             true => self.invalidate_all(clients),
             false => vec![],
         }

@@ -9,7 +9,7 @@ use tokio::{
 
 use crate::{
     actor::{Scene, scene},
-    common::request,
+    common::{request, status},
 };
 
 /// Runs a test in which this node has the only replica of all keys.
@@ -191,5 +191,19 @@ fn a_monitor_is_shown_what_others_ask() {
         assert_eq!(monitor.command("RESET").await, "+RESET\r\n");
         scene.command("GET a").await;
         assert_eq!(monitor.command("PING").await, "+PONG\r\n");
+    });
+}
+
+/// A replica that is being formed has no leader for a while. That must not hide the loss of another group.
+#[test]
+fn each_group_that_loses_its_leader_invalidates_all_keys() {
+    with_replica(async |mut scene| {
+        scene.command("HELLO 3").await;
+        scene.command("CLIENT TRACKING ON").await;
+        for leaders in [[(1, 1), (2, 0)], [(1, 1), (2, 0)], [(1, 0), (2, 0)]] {
+            scene.tell(Message::Status(status(&leaders)));
+        }
+        scene.stream.write_all(b"PING\r\n").await.unwrap();
+        reads(&mut scene, &(">2\r\n$10\r\ninvalidate\r\n_\r\n".repeat(2) + "+PONG\r\n")).await;
     });
 }
