@@ -55,6 +55,7 @@ fn share_of_the_tests_passes_on_a_growing_store() {
     run_on(
         "growing",
         &[
+            "differential::two_clients_get_the_replies_of_redis_on_raft",
             "client::what_is_sent_again_because_its_answer_was_lost_counts_once",
             "order::a_subscriber_finds_what_was_written_before_the_message",
         ],

@@ -17,9 +17,6 @@ use super::{
     words::{KEYS, Words, bytes, split},
 };
 
-/// Whether several commands may run between WATCH and MULTI. They can create a key and delete it.
-const WATCH_SEES_TRANSIENT_KEYS: bool = false;
-
 /// The last message that a subscriber gets in a step.
 const END: &str = "end";
 const CHANNELS: [&str; 3] = ["news", "notes", "other"];
@@ -178,9 +175,7 @@ fn pipeline(generator: &Generator, rng: &mut ChaCha8Rng) -> Step {
 /// Draws a transaction on a watched key. The other client runs a step just before its EXEC.
 fn watching(generator: &Generator, rng: &mut ChaCha8Rng) -> Step {
     let mut other = alone(generator, rng);
-    if !WATCH_SEES_TRANSIENT_KEYS {
-        other.commands.drain(..other.commands.len() - 1);
-    } else if rng.random_range(0..8) == 0 {
+    if rng.random_range(0..8) == 0 {
         other.commands = vec![split("SET {t}none 1"), split("DEL {t}none")];
     }
     let used = other.commands.iter().flatten().filter(|word| word.starts_with(b"{t}"));
