@@ -11,7 +11,7 @@
 //! timestamp already in the log. So no leader adds more time than has passed.
 //!
 //! A new leader also counts the time without one. On Raft it has all earlier entries, so it counts
-//! from the last timestamp that it received. On Paxos each acceptor counts from its last vote, and
+//! from the last timestamp that it received. On Paxos each acceptor does the same, and
 //! the leader takes the lowest count of its majority. A restart loses the count, and keys then
 //! expire that much later.
 //!

@@ -177,6 +177,7 @@ pub(super) fn acceptors() -> Target {
             progress: progress(),
         },
         ToAcceptor::Confirm { ballot: ballot(), id: 300 },
+        ToAcceptor::KeepTime { ballot: ballot(), time_ms: 1 },
     ])
 }
 

@@ -204,6 +204,10 @@ fn a_time_to_live_runs_on_through_partitions() {
                     .servers()
                     .into_iter()
                     .for_each(|node| world.install(node, FeatureLevel::NEWEST));
+                if writes {
+                    // As on TCP, an acceptor's count arrives before its promise.
+                    world.net.set_delay(Duration::from_millis(1), Duration::from_millis(1));
+                }
                 world.start_all(false);
                 let client = Client::new(&world, world.shuffled());
                 while !put(&world, &client, 0, TTL, 1).await {

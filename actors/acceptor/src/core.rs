@@ -8,7 +8,7 @@ use quorate_protocol::{
 };
 
 use crate::{
-    last_vote::LastVote,
+    ballot_clock::BallotClock,
     membership::is_former,
     messages::{
         Answer, Ballot, Entry, Message, Progress, Record, Report, Round, Slot, Value, Vote,
@@ -43,7 +43,7 @@ pub struct Acceptor {
     /// The members, if some have left. Not persisted.
     members: Option<Box<Configuration>>,
     /// Not persisted.
-    last_vote: Option<LastVote>,
+    clock: BallotClock,
 }
 
 /// The acceptor's outgoing messages, by receiver.
@@ -188,7 +188,7 @@ impl Acceptor {
                 out.persist(Record::Promised(ballot));
             }
         }
-        if let Some(time_ms) = self.last_vote.map(|last| last.now_ms(out.now)) {
+        if let Some(time_ms) = self.clock.now_ms(out.now) {
             out.send(Outbound::Answer(from, Answer::Counted { ballot, time_ms }));
         }
         let forgotten = self.forgotten;
@@ -249,7 +249,8 @@ impl Acceptor {
             for (slot, value) in &entries {
                 self.vote(*slot, Vote { ballot, round, value: value.clone() });
             }
-            self.last_vote = LastVote::after(self.last_vote, ballot, &entries, out.now);
+            let stamps = entries.iter().filter_map(|(_, value)| Some(value.as_ref()?.time_ms));
+            self.clock.follow(ballot, stamps.max().unwrap_or(0), out.now);
             let entries = entries.clone();
             out.persist(Record::Voted { ballot, round, entries, through });
         } else if rises {
@@ -344,6 +345,10 @@ impl Core for Acceptor {
             Message::Accept { ballot, round, entries, progress } => {
                 self.on_accept(from.node, (ballot, round), entries, progress, out);
             }
+            Message::KeepTime { ballot, time_ms } if ballot >= self.promised => {
+                self.clock.follow(ballot, time_ms, out.now);
+            }
+            Message::KeepTime { .. } => {}
             Message::Confirm { ballot, id } => self.on_confirm(from.node, ballot, id, out),
             Message::AskPromised => {
                 let (promised, fenced) = (self.promised, self.fenced.clone());

@@ -53,8 +53,8 @@
 
 #[cfg(feature = "actor")]
 mod actor;
+mod ballot_clock;
 mod core;
-mod last_vote;
 mod membership;
 mod messages;
 

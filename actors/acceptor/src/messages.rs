@@ -3,7 +3,7 @@
 use std::fmt;
 
 use quorate_protocol::{
-    Durability, Fenced, Member, NodeId,
+    Durability, Fenced, Member, NodeId, Protocol,
     log::{Proposal, Testimony},
 };
 use serde::{Deserialize, Serialize};
@@ -139,6 +139,14 @@ pub enum Message {
         /// The request id, echoed in the reply.
         id: u64,
     },
+    /// From a new leader that continues the former one's clock. The values that it recovers have old timestamps. Requires
+    /// protocol 15.
+    KeepTime {
+        /// The leader's ballot.
+        ballot: Ballot,
+        /// Its log time.
+        time_ms: u64,
+    },
     /// From the local proposer at startup: requests the highest promised ballot.
     #[serde(skip)]
     AskPromised,
@@ -230,7 +238,7 @@ pub enum Answer {
         #[serde(default)]
         fenced: Fenced,
     },
-    /// Before a promise, if the acceptor has counted log time since its last vote. Requires protocol 15.
+    /// Before a promise, if the acceptor follows the log clock of a leader. Requires protocol 15.
     Counted {
         /// The promised ballot.
         ballot: Ballot,
@@ -344,6 +352,7 @@ quorate_protocol::kinds!(Message {
     Prepare,
     Accept,
     Confirm,
+    KeepTime,
     AskPromised,
     Recall,
     Forget,
@@ -362,6 +371,13 @@ impl From<Durability> for Message {
 impl quorate_protocol::WireMessage for Message {
     fn class(&self) -> quorate_protocol::Class {
         quorate_protocol::Class::Request
+    }
+
+    fn protocol(&self) -> Protocol {
+        match self {
+            Message::KeepTime { .. } => Protocol::ONE_STORE,
+            _ => Protocol::OLDEST,
+        }
     }
 
     fn is_urgent(&self) -> bool {
@@ -406,6 +422,7 @@ impl fmt::Display for Message {
                 write!(f, "Accept {ballot} r{round} slots={} chosen=r{through}", Slots(entries))
             }
             Message::Confirm { ballot, id } => write!(f, "Confirm {ballot} #{id}"),
+            Message::KeepTime { ballot, time_ms } => write!(f, "KeepTime {ballot} ms={time_ms}"),
             Message::AskPromised => f.write_str("AskPromised"),
             Message::Recall => f.write_str("Recall"),
             Message::Forget { below } => write!(f, "Forget below={below}"),

@@ -64,6 +64,8 @@ pub(crate) struct Leader {
     pub(crate) queue: ProposalQueue,
     /// Timestamps new entries, once log time is enabled.
     pub(crate) clock: LeaderClock,
+    /// The highest timestamp among the recovered values.
+    recovered_ms: u64,
     /// The labs' library only: instances with a queued, in-flight or chosen value in this ballot.
     /// They stay until forgotten. A second value would violate PROPOSER-2, and an acceptor that
     /// missed the first would vote for it.
@@ -123,6 +125,7 @@ impl Leader {
                 recovered_values.values().flatten().map(|p| p.id).collect(),
             ),
             clock: LeaderClock::default(),
+            recovered_ms: recovered_values.values().flatten().map(|p| p.time_ms).max().unwrap_or(0),
             assigned_slots: recovered_values.keys().copied().collect(),
             recovered_values: RecoveredValues::new(recovered_values, first..end),
             inform_again: BTreeSet::new(),
@@ -259,6 +262,19 @@ impl Leader {
             out.send(Outbound::Acceptors(self.members(), message));
         }
         self.arm_resend(config, out);
+    }
+
+    /// Continues the former leader's clock, and tells the acceptors.
+    pub(crate) fn continue_clock(&mut self, former: LeaderClock, out: &mut Out<Proposer>) {
+        let (ballot, time_ms) = (self.ballot, former.timestamp_ms(out.now));
+        if time_ms > 0 {
+            out.send(Outbound::Acceptors(self.members(), ToAcceptor::KeepTime { ballot, time_ms }));
+        }
+        // The acceptors follow the recovered timestamps too, and must not run ahead of this clock.
+        let time_ms = time_ms.max(self.recovered_ms);
+        if time_ms > 0 {
+            self.clock.keep_time(time_ms, out.now);
+        }
     }
 
     fn next_batch(&mut self, config: &Config, now: Duration) -> (Vec<Entry>, BTreeSet<NodeId>) {

@@ -102,7 +102,7 @@ impl Proposer {
         // A sole survivor has no majority.
         let clock = if alone { LeaderClock::default() } else { campaign.clock(out.now) };
         let mut lead = Leader::new(&self.config, *campaign, (first, alone), &self.down);
-        lead.clock = clock;
+        lead.continue_clock(clock, out);
         let reported = self.positions.reported_below().unwrap_or(Slot(0));
         if self.config.mode == Mode::Log && first > self.slots.below().min(reported) {
             // Report the chosen prefix to the local learner, even if there is nothing to propose.
