@@ -22,6 +22,7 @@ enum Support {
 }
 
 /// How the parts of an operation make its outcome.
+#[expect(clippy::large_enum_variant, reason = "its round is boxed")]
 enum Method {
     /// The only part is the whole operation. The group of its first key borrows the others.
     Whole,
