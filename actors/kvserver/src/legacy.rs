@@ -444,6 +444,11 @@ fn answer(call: &RedisCall, reply: Reply) -> Reply {
         Reply::Error(KvError::NoKey) => Value::error(errors::NO_KEY),
         Reply::Error(KvError::Version { stored }) => errors::other_version(stored),
         Reply::Error(KvError::NotAnInteger) => Value::error(errors::NOT_AN_INTEGER),
+        // The legacy operation gets the whole value, but an invalid index is the first error.
+        Reply::Error(KvError::WrongType) if matches!(name(), "getrange" | "substr") => {
+            let value = || Err(Value::error(errors::WRONG_TYPE));
+            commands::part_of(value, &call.args).unwrap_or_else(|error| error)
+        }
         Reply::Error(KvError::WrongType) => Value::error(errors::WRONG_TYPE),
         Reply::Error(KvError::Overflow) => Value::error(errors::OVERFLOW),
         Reply::Error(KvError::TooLong) if name() == "mget" => Value::error(format!(
