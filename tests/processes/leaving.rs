@@ -54,7 +54,7 @@ fn check_clients_of_stopping_node(cluster: &Cluster, stop: impl FnOnce()) {
         stop();
         clients.into_iter().map(|client| client.join().unwrap()).collect()
     });
-    assert_eq!(blocked.recv_response().unwrap(), redis::Value::Nil);
+    assert!(blocked.recv_response().unwrap_err().is_connection_dropped());
     for (key, count) in keys.iter().zip(counts) {
         assert_eq!(
             ask::<u64>(cluster, 0, &["GET", key]),

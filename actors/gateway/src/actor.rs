@@ -138,7 +138,7 @@ impl Gateway {
         if self.closes_at.is_some()
             && let Some(client) = self.clients.get_mut(&id)
         {
-            client.connection.give_up_waiting();
+            client.connection.end_if_waiting();
         }
         let Some(has_side_effects) = self.read_requests(id, ctx) else { return };
         if has_side_effects {

@@ -48,8 +48,8 @@ pub(super) enum Effect {
 #[derive(Default)]
 pub(super) struct BlockedClients {
     queues: BTreeMap<QueueKey, Queue>,
-    /// The queue of each blocked or retrying client.
-    clients: BTreeMap<ConnectionId, QueueKey>,
+    /// The command of each blocked or retrying client, and its queue.
+    clients: BTreeMap<ConnectionId, (Seq, QueueKey)>,
     /// The readiness queries in flight, by id.
     questions: BTreeMap<u64, QueueKey>,
     last_question: u64,
@@ -85,21 +85,18 @@ impl BlockedClients {
 
     /// Updates the queues when a client has blocked or unblocked.
     pub(super) fn update(&mut self, id: ConnectionId, clients: &mut Clients) -> Vec<Effect> {
-        let client = clients.get_mut(&id);
-        let (waits, is_blocked) = client.map_or((None, false), |client| {
-            (client.connection.take_waiting(), client.connection.is_blocked())
-        });
-        let is_known = self.has(id);
-        if waits.is_none() && (is_blocked || !is_known) {
-            return vec![];
-        }
-        let former = self.clients.remove(&id);
-        let Some((seq, waiting)) = waits else {
-            // The client got data or disconnected. The next one may find more.
-            return former.and_then(|queue_key| self.try_next(queue_key, id)).into_iter().collect();
+        let connection = clients.get_mut(&id).map(|client| &mut client.connection);
+        let is_open = |seq| connection.as_ref().is_some_and(|connection| connection.is_open(seq));
+        // The command has ended, and the next client may find more data. This client's next command may block already.
+        let has_ended = self.clients.get(&id).is_some_and(|(seq, _)| !is_open(*seq));
+        let ended = if has_ended { self.clients.remove(&id) } else { None };
+        let next = ended.and_then(|(_, queue_key)| self.try_next(queue_key, id));
+        let Some((seq, waiting)) = connection.and_then(|connection| connection.take_waiting())
+        else {
+            return next.into_iter().collect();
         };
-        let queue_key = former.unwrap_or_else(|| queue_key(&waiting.call));
-        self.clients.insert(id, queue_key.clone());
+        let (_, queue_key) =
+            self.clients.entry(id).or_insert_with(|| (seq, queue_key(&waiting.call))).clone();
         let queue = self.queues.entry(queue_key.clone()).or_default();
         let is_first = queue.trying.take_if(|trying| *trying == id).is_some();
         let until_us = waiting.until_us;
@@ -110,7 +107,7 @@ impl BlockedClients {
         let earlier =
             until_us.filter(|until_us| self.until_us.is_none_or(|wakes| *until_us < wakes));
         self.until_us = earlier.or(self.until_us);
-        earlier.map(Effect::Wake).into_iter().chain(self.ask_for(&queue_key)).collect()
+        [next, earlier.map(Effect::Wake), self.ask_for(&queue_key)].into_iter().flatten().collect()
     }
 
     /// Handles the reply to a readiness query.

@@ -23,21 +23,31 @@ impl Connection {
         waiting
     }
 
-    /// Whether a command is blocked, or is in flight and may block.
-    pub(crate) fn is_blocked(&self) -> bool {
-        self.is_waiting.is_some() || self.may_wait.is_some()
+    /// Whether a request has no reply yet.
+    pub(crate) fn is_open(&self, seq: Seq) -> bool {
+        self.replies.pending(seq).is_some()
     }
 
     /// Prepares to retry a blocked command. Returns `false` if it is no longer blocked.
     pub(crate) fn try_again(&mut self, seq: Seq, waiting: BlockingCall) -> bool {
         let waits = self.is_waiting.take_if(|is| *is == seq).is_some();
-        self.may_wait = Some(waiting).filter(|_| waits);
+        if waits {
+            self.may_wait = Some(waiting);
+        }
         waits
     }
 
     /// Ends the blocked command with the timeout reply.
     pub(crate) fn give_up_waiting(&mut self) {
         self.end_waiting(commands::NOTHING);
+    }
+
+    /// Ends the connection if a command is blocked, and gives that no reply. A nil would claim that its timeout has passed.
+    pub(crate) fn end_if_waiting(&mut self) {
+        if let Some(seq) = self.is_waiting.or(self.waiting.as_ref().map(|(seq, _)| *seq)) {
+            self.replies.silence(seq);
+            self.end();
+        }
     }
 
     /// Unblocks the client with this reply. Returns `false` if it is not blocked.

@@ -242,6 +242,15 @@ impl ReplyQueue {
         }
     }
 
+    /// Suppresses the reply to a pending request.
+    pub(super) fn silence(&mut self, seq: Seq) {
+        if let Some(Answer::Pending(pending)) =
+            self.answers.get_mut((seq.0 - self.first.0) as usize)
+        {
+            pending.silent = true;
+        }
+    }
+
     pub(super) fn answer(&mut self, seq: Seq, value: Value) {
         let place = (seq.0 - self.first.0) as usize;
         let Some(answer) = self.answers.get_mut(place) else { return };

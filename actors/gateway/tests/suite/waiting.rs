@@ -121,3 +121,29 @@ fn who_listens_is_told_so_whatever_client_reply_says() {
         assert_eq!(scene.command("SUBSCRIBE c").await, told);
     });
 }
+
+#[test]
+fn blocking_commands_of_one_pipeline_each_wait_for_their_own_keys() {
+    let popped = |value| format!("*2\r\n$1\r\nk\r\n$1\r\n{value}\r\n");
+    let nothing = || "*-1\r\n".to_string();
+    let push = || ":2\r\n".to_string();
+    for (lines, replies) in [
+        (
+            ["BLPOP k 0.1", "RPUSH k 1 2", "BLPOP k 0.1", "BLPOP k 0.1"],
+            [nothing(), push(), popped(1), popped(2)],
+        ),
+        (
+            ["BLPOP k 0.1", "RPUSH k 1 2", "BLPOP other 0.1", "BLPOP k 0"],
+            [nothing(), push(), nothing(), popped(1)],
+        ),
+    ] {
+        scene(&[(1, 1)], async |mut scene| {
+            scene.stream.write_all(&bytes(&lines.map(split))).await.unwrap();
+            let (mut found, expected) = (String::new(), replies.concat());
+            while found.len() < expected.len() {
+                found += &scene.heard().await;
+            }
+            assert_eq!(found, expected, "{lines:?}");
+        });
+    }
+}
