@@ -101,8 +101,7 @@ impl GroupConfig {
             poll: times.migrator_poll,
             nodes: nodes.clone(),
             transfers: 32,
-            // A small shard is unserved for its whole transfer, which takes as long as all that run beside it.
-            transfer_bytes: PIECE_BYTES.into(),
+            transfer_bytes: 1 << 20,
             pieces: 4,
             piece_bytes: PIECE_BYTES,
         };
