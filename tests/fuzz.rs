@@ -4,7 +4,7 @@
 //! result. Accepted input must survive an encoding round trip.
 //!
 //! `QUORATE_FUZZ=1000000` sets the number of inputs per target, and `QUORATE_FUZZ_SEED=n` replays a
-//! failure. `fuzz/` runs the same targets under libFuzzer.
+//! failure. `testing/fuzz/` runs the same targets under libFuzzer.
 
 mod damage;
 mod decoders;
@@ -20,7 +20,7 @@ use toml::{Table, Value};
 
 /// Returns a path in the `fuzz` crate.
 fn of_libfuzzer(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz").join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("testing/fuzz").join(path)
 }
 
 macro_rules! each_decoder {
@@ -67,7 +67,7 @@ fn a_decoder_that_believes_a_length_is_found() {
     assert!(found.starts_with("QUORATE_FUZZ_SEED=") && found.contains("out of range"), "{found}");
 }
 
-/// `fuzz/Cargo.toml` has a binary for each decoder, and every corpus belongs to a decoder.
+/// `testing/fuzz/Cargo.toml` has a binary for each decoder, and every corpus belongs to a decoder.
 #[test]
 fn libfuzzer_has_every_decoder() {
     let _alone = alone();
@@ -80,7 +80,7 @@ fn libfuzzer_has_every_decoder() {
     let corpora = fs::read_dir(of_libfuzzer("corpus")).expect("some have a corpus");
     for corpus in corpora {
         let name = corpus.expect("it can be listed").file_name().to_string_lossy().into_owned();
-        assert!(bins.contains(&name), "fuzz/corpus/{name} is of no decoder");
+        assert!(bins.contains(&name), "testing/fuzz/corpus/{name} is of no decoder");
     }
 }
 

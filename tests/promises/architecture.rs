@@ -337,7 +337,7 @@ fn only_persistence_touches_files() {
         // Configurations of a local cluster, values from files.
         "cli/src/",
         // The optional trace of a failed run.
-        "sim/src/world.rs",
+        "testing/sim/src/world.rs",
     ];
     let offences = uses(&sources(), &["fs", "OpenOptions", "tempfile"], &excused);
     none(

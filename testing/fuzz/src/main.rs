@@ -2,9 +2,9 @@
 
 #![no_main]
 
-#[path = "../../tests/damage/mod.rs"]
+#[path = "../../../tests/damage/mod.rs"]
 mod damage;
-#[path = "../../tests/decoders/mod.rs"]
+#[path = "../../../tests/decoders/mod.rs"]
 mod decoders;
 
 use std::cell::OnceCell;
