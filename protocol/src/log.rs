@@ -247,3 +247,15 @@ pub enum Event {
     /// The engine lost its pending requests. The rsm must send them again.
     ProposeAgain,
 }
+
+/// A part of a machine's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Part {
+    /// The part's id. A number always denotes the same part, even when the state is split
+    /// differently.
+    pub number: u32,
+    /// The last entry that changed the part. Together with the number, it identifies the content.
+    pub changed: Index,
+    /// Bytes of its image.
+    pub bytes: u64,
+}

@@ -178,6 +178,26 @@ fn services_know_the_rsm_and_never_an_engine() {
 }
 
 #[test]
+fn redis_crates_depend_on_no_actor() {
+    let crates = workspace();
+    let is_redis = |c: &&Crate| c.dir.starts_with("redis/");
+    let is_allowed = |name: &&str| {
+        *name == "protocol" || crates.iter().filter(is_redis).any(|c| c.name == *name)
+    };
+    let mut offences = vec![];
+    for c in crates.iter().filter(is_redis) {
+        let own = c.workspace_dependencies().into_iter().filter(|name| !is_allowed(name));
+        let runtimes =
+            c.dependencies().into_iter().filter(|name| ["actix", "tokio"].contains(name));
+        offences.extend(own.chain(runtimes).map(|name| format!("{} depends on {name}", c.dir)));
+    }
+    none(
+        offences,
+        "What a Redis is needs no actor. Replication and sharding belong in actors/kvserver.",
+    );
+}
+
+#[test]
 fn no_dependency_is_idle() {
     let mut offences = vec![];
     for c in workspace() {
@@ -273,7 +293,7 @@ fn only_the_gateway_knows_resp() {
                 code[..at].chars().next_back().is_none_or(|c| !c.is_alphanumeric() && c != '_');
             let through =
                 code[..at].ends_with("quorate_gateway::") || code[..at].ends_with("crate::");
-            let own = path.starts_with("actors/gateway/");
+            let own = ["actors/gateway/", "redis/store/"].iter().any(|dir| path.starts_with(dir));
             if whole && !own && !(client && through) {
                 offences.push(format!("{path}:{}", code[..at].matches('\n').count() + 1));
             }
@@ -281,7 +301,7 @@ fn only_the_gateway_knows_resp() {
     }
     none(
         offences,
-        "Only actors/gateway encodes and decodes the Redis protocol. Clients of a node (the binary, its\nbench, tests) use quorate_gateway::resp; everybody else speaks in operations, to the clerk.",
+        "Only actors/gateway speaks the Redis protocol, which redis/store encodes. Clients of a node (the binary, its\nbench, tests) use quorate_gateway::resp; everybody else speaks in operations, to the clerk.",
     );
 }
 
@@ -357,7 +377,7 @@ fn rules_and_messages_are_plain_code() {
     let others = [
         "protocol/src/",
         "actors/gateway/src/cmd/",
-        "actors/gateway/src/resp/",
+        "redis/store/src/resp/",
         "actors/gateway/src/connection.rs",
         "actors/gateway/src/connection/",
         "actors/gateway/src/counters.rs",

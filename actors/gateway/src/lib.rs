@@ -57,7 +57,6 @@ mod load;
 mod messages;
 mod node;
 mod order;
-pub mod resp;
 mod scripts;
 mod session;
 mod settings;
@@ -88,6 +87,7 @@ pub use node::{
     Usage, UsersCopy,
 };
 pub use quorate_kvserver::Publication;
+pub use quorate_redis::resp;
 pub use scripts::Scripts;
 pub use session::{Replies, Session};
 pub use settings::Settings;

@@ -1,4 +1,4 @@
-//! The key/value state machine: the stored data and the operations on it.
+//! The key/value state machine: a Redis store (`redis/store`) that is replicated and sharded.
 //!
 //! Every replica applies the same operations in the same order and must reach the same state. The
 //! machine is therefore deterministic: no clock, no randomness, and only ordered iteration.
@@ -37,68 +37,45 @@
 //!
 //! # Invariants
 //! KV-1. The same operations in the same order give the same replies and the same snapshot bytes.
-//! KV-2. No stored key is longer than [`KEY_BYTES_MAX`], no value longer than [`VALUE_BYTES_MAX`].
+//! KV-2. A part's content is a function of its number and of the last entry that changed it.
 //! KV-3. An operation that returns an error has changed nothing.
-//! KV-4. A snapshot never changes, whatever is applied after it was taken.
-//! KV-5. Stored data never keeps the buffer that it arrived in alive.
+//! KV-4. An operation in a client's session executes once, whichever node receives it, until the
+//!     session expires an hour after its last operation.
+//! KV-5. A key or session that changes during a round of its shard's copy travels in the next one.
 //! KV-6. A serial of the server's session permanently identifies one transmission of one clerk,
 //!     and its reply goes only to that clerk.
 //! KV-7. A group executes operations on a shard only between two entries: the one that completes
 //!     the shard with its sessions, and the one that gives it up.
 //! KV-8. An operation that returns ErrWrongGroup changes neither the store nor a session.
-//! KV-9. A part's content is a function of its number and of the last entry that changed it.
-//! KV-10. An operation in a client's session executes once, whichever node receives it, until the
-//!     session expires an hour after its last operation.
-//! KV-11. Collection items are accessed only at valid indexes.
-//! KV-12. A collection is modified only as its own type, and an empty collection is removed.
-//! KV-13. A key or session that changes during a round of its shard's copy travels in the next one.
 
 mod actor;
 pub mod backup;
-mod call;
-pub mod commands;
-mod hash_slot;
-mod keyspace;
-mod legacy;
-mod limits;
+mod encoding;
 mod loans;
 mod messages;
-mod number;
-mod object;
-mod offline;
 mod once;
 mod replay_window;
 mod request;
 mod sessionless;
 mod shards;
-mod snapshot;
-mod snapshot_layout;
-mod snapshot_parts;
 mod store;
-pub mod users;
-mod value;
+
 pub use actor::KvServer;
-pub use call::{Form, RedisCall, Row};
-pub use commands::dump::Flavor;
-pub use hash_slot::{HASH_SLOT_COUNT, HashSlot};
-pub use keyspace::{Database, Key, Version, Versioned, Watched};
-pub use legacy::translated;
-pub use limits::*;
+pub use encoding::translated;
 pub use loans::{Envelope, LISTED_KEYS_MAX, LoanMessage, Peer, RelayConfig};
 pub use messages::*;
-pub use number::canonical_i64;
-pub use object::Object;
-pub use offline::{KeyRecord, OfflineStore};
 pub use once::{KEPT_ANSWER_BYTES_MAX, client_id};
+pub use quorate_redis::{
+    ANSWER_BYTES_MAX, CHUNK_BYTES_MAX, Changes, Chunks, CollectionPart, Copies, Database, Deadline,
+    DecodeError, Deletions, EvictionPolicy, FORMAT, Flavor, Form, Function, FunctionLibraries,
+    HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, Key, KeyEvent, KeyRecord, Kind, LIBRARIES_BYTES_MAX,
+    MemoryLimit, Need, Neighbours, OPERATION_BYTES_MAX, Object, OfflineStore, Pair, PairExtras,
+    Publication, RedisCall, Row, Snapshot, VALUE_BYTES_MAX, Value, Version, Versioned, Watched,
+    canonical_i64, commands, users,
+};
 pub use request::{Message, Served};
 pub use shards::{
     Command, Cursor, Holdings, KEY_COST, LARGE_KEY_BYTES, LargeKey, Load, Machine, MemoryUse,
-    Moving, Pair, PairExtras, Phase, Piece, PieceExtras, PieceRound, ROUNDS_MAX, View,
+    Moving, Phase, Piece, PieceExtras, PieceRound, ROUNDS_MAX, View,
 };
-pub use snapshot::{CHUNK_BYTES_MAX, Chunks, DecodeError, FORMAT, Restore, Snapshot};
-pub use store::{
-    ANSWER_BYTES_MAX, Changes, CollectionPart, Copies, Deadline, Deletions, EvictionPolicy,
-    Function, FunctionLibraries, KeyEvent, Kind, LIBRARIES_BYTES_MAX, MemoryLimit, Need,
-    Neighbours, Store,
-};
-pub use value::{Publication, Value};
+pub use store::{Restore, Store};

@@ -8,8 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Copies, Envelope, Form, HASH_SLOT_COUNT, HashSlot, Key, Need, OPERATION_BYTES_MAX, RedisCall,
-    VALUE_BYTES_MAX, Value, Version, Versioned, View, Watched, backup::Capture, commands,
-    legacy::Written,
+    VALUE_BYTES_MAX, Value, Version, Versioned, View, Watched,
+    backup::Capture,
+    commands,
+    encoding::{self, Written},
 };
 
 /// One operation on the store. Each is atomic, whatever the number of its keys.
@@ -70,7 +72,7 @@ impl Op {
     /// The feature level that a group must have for this.
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
-            Op::Redis(call) => call.feature_level(),
+            Op::Redis(call) => encoding::feature_level(call),
             Op::Fetch { .. } => Op::LOANS,
             Op::Once { op, .. } => Op::ONCE.max(op.feature_level()),
             Op::Atomic { ops, .. } => {
@@ -82,7 +84,7 @@ impl Op {
     /// Selects the log encoding for a group at `level`.
     pub(crate) fn enter_log(&mut self, level: FeatureLevel) {
         match self {
-            Op::Redis(call) => call.enter_log(level),
+            Op::Redis(call) => encoding::enter_log(call, level),
             Op::Fetch { .. } => {}
             Op::Once { op, .. } => op.enter_log(level),
             Op::Atomic { conditions, ops } => {

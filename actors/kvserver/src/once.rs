@@ -5,10 +5,11 @@
 //! operation in flight at a time, so one reply is cached per client.
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
+use quorate_redis::CORRECTIONS;
 use quorate_rsm::{Scopes, Verdict};
 use sha2::{Digest, Sha256};
 
-use crate::{KvError, Reply, Store, Value, store::CORRECTIONS};
+use crate::{KvError, Reply, Store, Value};
 
 /// Longer answers are not kept. A retry then learns only that the operation was settled.
 pub const KEPT_ANSWER_BYTES_MAX: usize = 4096;
@@ -24,7 +25,7 @@ pub fn client_id(user: &[u8], session: &[u8]) -> u64 {
     sum.iter().take(8).fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }
 
-/// KV-10. Returns the reply to a client's command if that must not be executed.
+/// KV-4. Returns the reply to a client's command if that must not be executed.
 pub(crate) fn check(
     scopes: &mut Scopes<Reply>,
     scope: u16,

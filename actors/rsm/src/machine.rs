@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_persistence::Writer;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+pub use quorate_protocol::log::Part;
 use quorate_protocol::{FeatureLevel, log::Index};
 
 use crate::sessions::Scopes;
@@ -259,18 +260,6 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
     /// Returns a decoder that rebuilds the machine on another thread, from its snapshot or from its
     /// head and images. Equal states must encode to equal bytes.
     fn restore() -> Restore<Self>;
-}
-
-/// A part of a machine's state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Part {
-    /// The part's id. A number always denotes the same part, even when the state is split
-    /// differently.
-    pub number: u32,
-    /// The last entry that changed the part. Together with the number, it identifies the content.
-    pub changed: Index,
-    /// Bytes of its image.
-    pub bytes: u64,
 }
 
 /// Data that a machine has discarded.

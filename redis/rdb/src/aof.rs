@@ -3,7 +3,7 @@
 use std::io::{BufRead, Read};
 
 use bytes::Bytes;
-use quorate_kvserver::{Database, OfflineStore, Value, canonical_i64};
+use quorate_redis::{Database, OfflineStore, Value, canonical_i64};
 
 use crate::{
     item::{Error, Item, Problem, Unsupported},

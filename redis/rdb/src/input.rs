@@ -3,7 +3,7 @@
 use std::io::BufRead;
 
 use crc::{Digest, Table};
-use quorate_kvserver::{VALUE_BYTES_MAX, commands::rdb::take_text};
+use quorate_redis::{VALUE_BYTES_MAX, commands::rdb::take_text};
 
 use crate::{
     format::{CHECKSUM, VALKEY_9, kind},
@@ -113,7 +113,7 @@ impl<R: BufRead> Input<R> {
         (0..count).try_for_each(|_| self.number().map(drop))
     }
 
-    /// Notes a length or count that the kvserver would refuse.
+    /// Notes a length or count that the store would refuse.
     fn limited(&mut self, length: u64) -> u64 {
         if length > VALUE_BYTES_MAX as u64 {
             self.size = u64::MAX;

@@ -3,7 +3,7 @@
 use std::{fmt, io};
 
 use bytes::Bytes;
-use quorate_kvserver::KeyRecord;
+use quorate_redis::KeyRecord;
 
 /// One part of a file's content.
 pub enum Item {

@@ -6,7 +6,7 @@
 //! AOF     an optional RDB, then commands as a client sends them
 //! ```
 //! The reader takes RDB versions 1 to 12 (up to Redis 7.4) and 80 (Valkey 9). It holds one value at
-//! a time, allocates only for bytes that it has read, and does not recurse. The kvserver decodes the
+//! a time, allocates only for bytes that it has read, and does not recurse. The store decodes the
 //! values, as it does for RESTORE.
 
 pub mod aof;

@@ -8,13 +8,13 @@
 use std::borrow::Cow;
 
 use bytes::{Buf, BufMut};
-use quorate_kvserver::commands::rdb::{put_length, put_text, take_number, take_text};
+use quorate_redis::commands::rdb::{put_length, put_text, take_number, take_text};
 
 use crate::format::kind;
 
 const END: u8 = 0xff;
 
-/// Takes a type byte and its value. Returns them in an encoding that the kvserver reads.
+/// Takes a type byte and its value. Returns them in an encoding that the store reads.
 pub(crate) fn modernize(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
     let (&old_kind, mut rest) = bytes.split_first()?;
     let new_kind = match old_kind {

@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, Read};
 
 use bytes::Bytes;
-use quorate_kvserver::{Database, KEY_BYTES_MAX, KeyRecord, Object};
+use quorate_redis::{Database, KEY_BYTES_MAX, KeyRecord, Object};
 
 use crate::{
     format::{REDIS_2_6, REDIS_7_4, VALKEY_9, kind, opcode},

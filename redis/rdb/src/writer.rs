@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use bytes::{BufMut, Bytes};
 use crc::{Digest, Table};
-use quorate_kvserver::{
+use quorate_redis::{
     Database, Flavor, KeyRecord, Kind, Object,
     commands::rdb::{put_length, put_text},
 };

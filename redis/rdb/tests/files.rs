@@ -1,8 +1,8 @@
 //! Old encodings, round trips, and damage at every byte.
 
 use bytes::Bytes;
-use quorate_kvserver::{Database, KeyRecord, OfflineStore};
 use quorate_rdb::{Error, Item, Reader, Unsupported, Writer, aof};
+use quorate_redis::{Database, KeyRecord, OfflineStore};
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 

@@ -4,16 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_protocol::log::Index;
+use quorate_redis::{Entries, Entry, Snapshot, is_plain};
 use quorate_shardmaster::ShardId;
 
 use super::{Encoder, Heading, Held, Point, format::PAIRS_BYTES};
-use crate::{
-    FunctionLibraries, HASH_SLOT_COUNT, PairExtras, Store,
-    shards::Table,
-    snapshot::{Entries, Snapshot},
-    snapshot_layout::is_plain,
-    store::Entry,
-};
+use crate::{FunctionLibraries, HASH_SLOT_COUNT, PairExtras, Store, shards::Table};
 
 /// A group's state at one log index. Later writes copy the data first, so a capture never changes.
 /// It can use as much memory as the store until it is dropped.
@@ -66,7 +61,7 @@ impl Capture {
         let mut slots = self.snapshot.slots.iter().flatten();
         let mut encoder = Encoder::of_format(match is_plain(&self.snapshot.totals) {
             true => 1,
-            false if slots.any(|slot| slot.due().has_calendar()) => 3,
+            false if slots.any(|slot| slot.has_calendar()) => 3,
             false => 2,
         });
         let (shards, owners) = (self.owners.len() as u16, self.owners.clone());
@@ -134,13 +129,12 @@ impl Iterator for Stream {
             let deadline = entry.deadline().map(|at| at.since(self.time_ms));
             let database = entry.address().database;
             let mut extras = PairExtras { database, deadline, part: None };
-            let Some(collection) = entry.collection() else {
+            let room = PAIRS_BYTES - block.len();
+            let Some((part, items, written)) = entry.part(written, room, self.time_ms) else {
                 let text = entry.string().unwrap_or_default();
                 block.push_full(entry.key(), text, entry.version(), extras);
                 continue;
             };
-            let room = PAIRS_BYTES - block.len();
-            let (part, items, written) = collection.part(written, room, self.time_ms);
             extras.part = Some(part);
             block.push_full(entry.key(), &items, entry.version(), extras);
             if !part.is_last {

@@ -183,7 +183,10 @@ impl PairsBlock<'_> {
             let has_deadline = if extras.deadline.is_some() { HAS_DEADLINE } else { 0 };
             let is_part = if extras.part.is_some() { IS_PART } else { 0 };
             self.bytes.put_u8(extras.database.number() | has_deadline | is_part);
-            extras.deadline.into_iter().for_each(|deadline| self.bytes.put_u64_le(deadline.0));
+            extras
+                .deadline
+                .into_iter()
+                .for_each(|deadline| self.bytes.put_u64_le(deadline.to_bits()));
             if let Some(CollectionPart { form, from, is_last }) = extras.part {
                 self.bytes.put_u8(form);
                 self.bytes.put_u64_le(from);
@@ -441,8 +444,11 @@ fn pairs(mut payload: Bytes, is_full: bool) -> Option<Block> {
         let version = Version(payload.try_get_u64_le().ok()?);
         let flags = if is_full { payload.try_get_u8().ok()? } else { 0 };
         let has_deadline = flags & HAS_DEADLINE != 0;
-        let deadline =
-            if has_deadline { Some(Deadline(payload.try_get_u64_le().ok()?)) } else { None };
+        let deadline = if has_deadline {
+            Some(Deadline::from_bits(payload.try_get_u64_le().ok()?))
+        } else {
+            None
+        };
         let part = match flags & IS_PART {
             0 => None,
             _ => Some(CollectionPart {

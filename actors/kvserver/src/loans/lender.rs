@@ -9,6 +9,7 @@ use quorate_protocol::{
     FeatureLevel, GroupId,
     planted_bugs::{Bug, is_planted},
 };
+use quorate_redis::{Borrowed, Copier};
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
 
@@ -19,10 +20,7 @@ use super::{
     shared::SharedState,
     turn::Turn,
 };
-use crate::{
-    Copies, KvError, Need, OPERATION_BYTES_MAX, Op, Reply,
-    store::{Attempt, Borrowed, Copier},
-};
+use crate::{Copies, KvError, Need, OPERATION_BYTES_MAX, Op, Reply, store::Attempt};
 
 /// The most keys that a group lists for a command on all keys within a transaction or script.
 pub const LISTED_KEYS_MAX: u64 = 100_000;

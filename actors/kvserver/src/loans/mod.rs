@@ -47,6 +47,7 @@ use quorate_protocol::{
     FeatureLevel, GroupId,
     planted_bugs::{Bug, is_planted},
 };
+use quorate_redis::{Access, Borrowed};
 use quorate_rsm::{Caller, Scopes};
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
@@ -71,11 +72,7 @@ pub(crate) use self::{
     shared::SharedState,
     turn::Outputs,
 };
-use crate::{
-    Key, Op, Reply, Store,
-    shards::Table,
-    store::{Access, Attempt, Borrowed},
-};
+use crate::{Key, Op, Reply, Store, shards::Table, store::Attempt};
 
 /// The levels whose features wait until all groups have them.
 const COMMON_LEVELS: [FeatureLevel; 2] = [Op::LOANS, FeatureLevel::ONE_STORE];

@@ -6,18 +6,15 @@ use quorate_protocol::{
     FeatureLevel,
     planted_bugs::{Bug, is_planted},
 };
+use quorate_redis::{Address, CORRECTIONS, Entry};
 use quorate_rsm::{At, Scopes};
 use quorate_shardmaster::ShardId;
 
 use super::{
-    Cursor, Load, Machine, Pair, Piece, PieceExtras, PieceRound,
+    Cursor, Load, Machine, Piece, PieceExtras, PieceRound,
     table::{Arrival, ClockLead, ShardState},
 };
-use crate::{
-    HashSlot, Reply,
-    loans::SharedState,
-    store::{Address, CORRECTIONS, Content, Entry},
-};
+use crate::{HashSlot, Pair, Reply, loans::SharedState};
 
 /// A copy starts over if this group's log time has fallen this far behind the sender's. The copied
 /// keys would otherwise outlive their deadlines by as much.
@@ -193,7 +190,7 @@ impl Machine {
             }
             None if self.store.has(address) => false,
             None => {
-                self.store.restore(Entry::new(address, Content::String(value), *version, deadline));
+                self.store.restore(Entry::of_string(address, value, *version, deadline));
                 true
             }
         }

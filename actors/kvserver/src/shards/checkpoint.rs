@@ -20,6 +20,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use quorate_protocol::log::Index;
+use quorate_redis::{
+    Dirty, Restore as StoreRestore, Totals,
+    snapshot_parts::{self, UNITS, Unit},
+};
 use quorate_rsm::{Restoring, Writer};
 use quorate_shardmaster::ShardId;
 
@@ -29,11 +33,8 @@ use super::{
     table::{ShardState, Table},
 };
 use crate::{
-    FunctionLibraries, MemoryLimit, Snapshot,
+    FunctionLibraries, MemoryLimit, Snapshot, Store,
     loans::{Loans, Outputs},
-    snapshot::Restore as StoreRestore,
-    snapshot_parts::{self, UNITS, Unit},
-    store::{Dirty, Totals},
     users::Users,
 };
 
@@ -50,7 +51,7 @@ type Rounds = (BTreeMap<ShardId, Arc<Round>>, Dirty);
 
 impl Machine {
     pub(super) fn written_with(&self, store: Snapshot) -> Writer {
-        let (table, unix) = (self.table.clone(), self.store.unix().of_log(0));
+        let (table, unix) = (self.table.clone(), self.store.unix_origin_ms());
         let (limit, functions) = (self.store.limit(), self.store.functions().clone());
         let (users, loans) = (self.store.users().clone(), self.loans.clone());
         let dirty = self.copied_slots().into_iter().flat_map(|slots| self.store.dirty(slots));
@@ -228,7 +229,7 @@ impl Restoring<Machine> for MachineRestore {
     fn finish(self: Box<Self>) -> Result<Machine, String> {
         let MachineRestore { table, unix, limit, store, otherwise, marks, .. } = *self;
         let table = table.ok_or("it is cut short")?;
-        let mut store = store.finish().map_err(|error| error.to_string())?;
+        let mut store = store.finish().map(Store).map_err(|error| error.to_string())?;
         let is_empty = |unit: &Unit| unit.totals == Totals::default();
         let changed = |unit: Unit| if is_empty(&unit) { Index(0) } else { otherwise };
         let mut changed: Vec<Index> = store.units().into_iter().map(changed).collect();

@@ -1,13 +1,14 @@
 //! A group reports the memory of its shards to the placement, and learns how much the other groups use.
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
+use quorate_redis::ENTRY_BYTES;
 use quorate_shardmaster::ShardId;
 
 use super::{
     Machine,
     table::{ShardState, Table},
 };
-use crate::{EvictionPolicy, MemoryLimit, Neighbours, Reply, store::ENTRY_BYTES};
+use crate::{EvictionPolicy, MemoryLimit, Neighbours, Reply};
 
 /// The memory that a group uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use quorate_shardmaster::{Configuration, ShardId};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{
-    CollectionPart, Deadline, Deletions, FunctionLibraries, LoanMessage, MemoryLimit, Peer,
-    keyspace::{Database, Key, Version, Watched},
+    Database, Deletions, FunctionLibraries, Key, LoanMessage, MemoryLimit, Pair, Peer, Version,
+    Watched,
     messages::{Op, Reply},
     users::Users,
 };
@@ -176,39 +176,6 @@ pub struct Load {
     pub keys: u64,
     /// Bytes of keys and values.
     pub bytes: u64,
-}
-
-/// A key/value pair in a shard transfer or backup.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pair {
-    /// Its key.
-    pub key: Key,
-    /// Its value.
-    pub value: Bytes,
-    /// Its version.
-    pub version: Version,
-    /// Optional attributes. Requires feature level 1.
-    #[serde(default, skip_serializing_if = "PairExtras::is_none")]
-    pub extras: PairExtras,
-}
-
-/// The optional attributes of a pair.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PairExtras {
-    /// The database that the key is in.
-    pub database: Database,
-    /// The expiry time. Log time is relative to when the pair was read, because each log has its
-    /// own clock. In a round it is the sender's: see [`PieceRound::time_ms`].
-    pub deadline: Option<Deadline>,
-    /// For a collection, the part that the value holds.
-    #[serde(default)]
-    pub part: Option<CollectionPart>,
-}
-
-impl PairExtras {
-    fn is_none(&self) -> bool {
-        *self == PairExtras::default()
-    }
 }
 
 /// A part of a shard. It carries its start and end cursors, so any replica can supply it and the

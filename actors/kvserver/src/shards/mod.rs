@@ -24,14 +24,14 @@ use quorate_protocol::{
     log::Index,
     planted_bugs::{Bug, is_planted},
 };
+use quorate_redis::{CORRECTIONS, Slots, snapshot_parts};
 use quorate_rsm::{At, Caller, Garbage, Part, Restore, Scopes, StateMachine, Writer};
 use quorate_shardmaster::{Configuration, ShardId};
 
 pub use self::divide::Holdings;
 pub use self::memory::MemoryUse;
 pub use self::messages::{
-    Command, Cursor, LargeKey, Load, Moving, Pair, PairExtras, Phase, Piece, PieceExtras,
-    PieceRound, View,
+    Command, Cursor, LargeKey, Load, Moving, Phase, Piece, PieceExtras, PieceRound, View,
 };
 pub use self::piece_builder::KEY_COST;
 pub use self::rounds::{LARGE_KEY_BYTES, ROUNDS_MAX};
@@ -41,8 +41,6 @@ use crate::{
     Key, KvError, Op, RedisCall, Reply, Store, Value,
     backup::Capture,
     loans::{Loans, Outputs, Parts},
-    snapshot_parts,
-    store::{CORRECTIONS, Slots},
 };
 
 /// The session scope for commands that belong to no shard.
@@ -254,9 +252,9 @@ impl StateMachine for Machine {
             && self.store.level() >= CORRECTIONS
             && self.refusal(command).is_none()
         {
-            let unix = self.store.unix();
+            let unix = self.store.unix_origin_ms();
             self.store.expire_for(call);
-            if self.store.unix() != unix {
+            if self.store.unix_origin_ms() != unix {
                 self.store.remove_expired(EXPIRED_KEYS_MAX);
             }
         }

@@ -1,11 +1,12 @@
 //! Decides whether a group refuses a client's operation, executes it at once, or defers it.
 
 use quorate_protocol::GroupId;
+use quorate_redis::Access;
 use quorate_rsm::{Caller, Scopes};
 use quorate_shardmaster::ShardId;
 
 use super::{Machine, Table};
-use crate::{KvError, Op, RedisCall, Reply, once, store::Access};
+use crate::{KvError, Op, RedisCall, Reply, once};
 
 impl Machine {
     /// The shard of an operation's first key. It keeps the operation's session.

@@ -2,19 +2,17 @@
 
 use std::{cmp::Ordering, collections::BTreeSet, ops::RangeInclusive};
 
+use quorate_redis::{Address, Dirty, DirtySlot, Entry, Text, hash};
 use quorate_rsm::{SessionImage, Sessions};
 use quorate_shardmaster::ShardId;
 
 use super::{
     Machine,
-    messages::{Cursor, Load, Pair, PairExtras, Piece, PieceExtras, PieceRound},
+    messages::{Cursor, Load, Piece, PieceExtras, PieceRound},
     table::ShardState,
 };
 use crate::{
-    FunctionLibraries, Key, Reply, Store,
-    loans::SharedState,
-    store::{Address, Dirty, DirtySlot, Entry, Text, hash},
-    users::Users,
+    FunctionLibraries, Key, Pair, PairExtras, Reply, Store, loans::SharedState, users::Users,
 };
 
 /// The encoded size of a pair without its key and value.
@@ -113,7 +111,7 @@ impl Machine {
 
     fn has_collections(&self, shard: ShardId) -> bool {
         let mut entries = self.store.entries_from(self.slots(shard), (0, 0));
-        entries.any(|(_, entry)| entry.collection().is_some())
+        entries.any(|(_, entry)| entry.string().is_none())
     }
 }
 
@@ -244,9 +242,8 @@ impl<'a> PieceBuilder<'a> {
             _ => 0,
         };
         let mut pair = self.pair(entry);
-        if let Some(collection) = entry.collection() {
-            let room = self.bytes_max.saturating_sub(self.bytes);
-            let (part, items, to) = collection.part(first, room, self.since);
+        let room = self.bytes_max.saturating_sub(self.bytes);
+        if let Some((part, items, to)) = entry.part(first, room, self.since) {
             (pair.value, pair.extras.part) = (items, Some(part));
             if !part.is_last {
                 self.piece.next = at_item(to);

@@ -11,6 +11,7 @@
 use std::{cmp::Reverse, collections::BTreeSet, ops::RangeInclusive, sync::Arc};
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
+use quorate_redis::{Dirty, DirtySlot, Entry};
 use quorate_rsm::{Scopes, Sessions, StateMachine};
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
@@ -20,10 +21,7 @@ use super::{
     piece_builder::{KEY_COST, session_bytes},
     table::ShardState,
 };
-use crate::{
-    Key, Reply, Store,
-    store::{Dirty, DirtySlot, Entry},
-};
+use crate::{Key, Reply, Store};
 
 /// This round is the last one, however much is left. So a move ends under any load.
 pub const ROUNDS_MAX: u32 = 12;
@@ -96,7 +94,8 @@ impl Machine {
             return self.give_up(shard, number, scopes);
         }
         self.enter(shard, next);
-        self.store.record_dirty(self.slots(shard));
+        let slots = self.slots(shard);
+        self.store.record_dirty(slots);
         self.table.iter_mut().for_each(|table| table.changes += 1);
         Reply::Count(1)
     }
@@ -105,7 +104,8 @@ impl Machine {
     pub(super) fn begin_last_round(&mut self, shard: ShardId, sessions: Sessions<Reply>) {
         if self.rounds.contains_key(&shard) {
             self.enter(shard, self.next_round(shard, sessions));
-            self.store.forget_dirty(self.slots(shard));
+            let slots = self.slots(shard);
+            self.store.forget_dirty(slots);
         }
     }
 

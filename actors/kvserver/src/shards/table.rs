@@ -16,6 +16,7 @@ use quorate_protocol::{
     GroupId, NodeId,
     planted_bugs::{Bug, is_planted},
 };
+use quorate_redis::Share;
 use quorate_rsm::Sessions;
 use quorate_shardmaster::{Configuration, SHARDS_MAX, ShardId};
 use serde::{Deserialize, Serialize};
@@ -25,7 +26,6 @@ use crate::{
     HashSlot, Key, Neighbours, Op, Peer,
     backup::{Held, HeldAs},
     messages::Reply,
-    store::Share,
 };
 
 /// The other side of a move.

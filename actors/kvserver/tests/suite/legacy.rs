@@ -447,7 +447,7 @@ fn the_machine_agrees_with_the_model() {
                 model.0.iter().map(|(key, (value, _))| key.len() + value.len()).sum();
             assert_eq!(store.bytes(), bytes as u64, "seed {seed} step {step} {op:?}");
             if rng.random_bool(0.02) {
-                // KV-4: encoding the snapshot later must give the same bytes.
+                // STORE-2: encoding the snapshot later must give the same bytes.
                 kept.push((store.snapshot(), store.snapshot().encode_chunks().collect::<Vec<_>>()));
             }
         }

@@ -1,4 +1,4 @@
-//! An image's name determines its content (KV-9), whether the replica applied the whole log or
+//! An image's name determines its content (KV-2), whether the replica applied the whole log or
 //! restored a checkpoint.
 
 use std::{collections::BTreeMap, sync::Arc};

@@ -1,4 +1,4 @@
-//! A shard is copied in rounds while it is served. It must arrive as it was given up (KV-13).
+//! A shard is copied in rounds while it is served. It must arrive as it was given up (KV-5).
 
 use bytes::Bytes;
 use quorate_kvserver::{

@@ -488,7 +488,7 @@ fn what_was_answered_goes_with_the_shard() {
     assert_eq!(b.value(&k), Some("xx".into()));
 }
 
-/// Client sessions (KV-10) migrate with the shard.
+/// Client sessions (KV-4) migrate with the shard.
 #[test]
 fn what_a_client_sends_again_to_the_new_group_counts_once() {
     let (mut a, mut b) = pair();

@@ -1,0 +1,283 @@
+//! The operation and reply encodings of feature level 0.
+//!
+//! Early logs held operations on strings in database 0 instead of commands. Such logs must always
+//! stay readable. Links, and logs below feature level 2, still use this encoding, because older
+//! nodes may read them. Decoding converts each operation to a command. The reply uses the legacy
+//! encoding, and the clerk translates it.
+
+use bytes::Bytes;
+use quorate_protocol::FeatureLevel;
+use serde::{Deserialize, Serialize};
+
+use super::{Numbered, Written};
+use crate::{
+    ANSWER_BYTES_MAX, Database, Form, HASH_SLOT_COUNT, Key, KvError, Op, RedisCall, Reply, Value,
+    Version, Versioned, canonical_i64,
+    commands::{self, errors},
+};
+
+/// When a Put takes effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Condition {
+    Always,
+    IfAbsent,
+    IfPresent,
+    IfVersion(Version),
+}
+
+/// Parses SET options. Returns `None` if a legacy Put cannot express them.
+fn conditions(options: &[Bytes]) -> Option<(Condition, bool)> {
+    let (mut condition, mut want_old) = (Condition::Always, false);
+    for option in options {
+        match (option.to_ascii_uppercase().as_slice(), condition) {
+            (b"NX", Condition::Always | Condition::IfAbsent) => condition = Condition::IfAbsent,
+            (b"XX", Condition::Always | Condition::IfPresent) => condition = Condition::IfPresent,
+            (b"GET", _) => want_old = true,
+            _ => return None,
+        }
+    }
+    Some((condition, want_old))
+}
+
+/// Returns the feature level of a command's legacy form, if it has one.
+pub(super) fn level(call: &RedisCall) -> Option<FeatureLevel> {
+    old(call).map(|written| match written {
+        Written::DeleteIf { .. } => FeatureLevel(1),
+        _ => FeatureLevel::FIRST,
+    })
+}
+
+/// The old form of a command, if it has one.
+pub(super) fn old(call: &RedisCall) -> Option<Written> {
+    if call.database != Database::FIRST || call.form == Form::Named {
+        return None;
+    }
+    let number = |arg: &Bytes| canonical_i64(arg);
+    let unsigned = |arg: &Bytes| {
+        let number = std::str::from_utf8(arg).ok()?.parse::<u64>().ok()?;
+        (text(number) == arg).then_some(number)
+    };
+    let put = |key: &Key, value: &Bytes, condition, want_old| Written::Put {
+        key: key.clone(),
+        value: value.clone(),
+        condition,
+        want_old,
+    };
+    Some(match (call.command()?.name, call.args.get(1..)?) {
+        ("get" | "strlen" | "vget", [key]) | ("getrange" | "substr", [key, _, _]) => {
+            Written::Get { key: key.clone() }
+        }
+        ("mget", keys) => Written::GetMany { keys: keys.into() },
+        ("exists", keys) => Written::Exists { keys: keys.into() },
+        ("dbsize", []) => match call.slots[..] {
+            [] => Written::Count { first: 0, last: HASH_SLOT_COUNT - 1 },
+            [(first, last)] => Written::Count { first, last },
+            _ => return None,
+        },
+        ("set", [key, value, options @ ..]) => {
+            let (condition, want_old) = conditions(options)?;
+            put(key, value, condition, want_old)
+        }
+        ("setnx", [key, value]) => put(key, value, Condition::IfAbsent, false),
+        ("getset", [key, value]) => put(key, value, Condition::Always, true),
+        ("vput", [key, value, version]) => {
+            put(key, value, Condition::IfVersion(Version(unsigned(version)?)), false)
+        }
+        ("mset", pairs) if pairs.len().is_multiple_of(2) => {
+            let pairs = pairs.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone()));
+            Written::PutMany { pairs: pairs.collect() }
+        }
+        ("append", [key, value]) => Written::Append { key: key.clone(), value: value.clone() },
+        ("del" | "unlink", keys) => Written::Delete { keys: keys.into() },
+        ("getdel", [key]) => Written::Take { key: key.clone() },
+        ("incr", [key]) => Written::Add { key: key.clone(), delta: 1 },
+        ("decr", [key]) => Written::Add { key: key.clone(), delta: -1 },
+        ("incrby", [key, delta]) => Written::Add { key: key.clone(), delta: number(delta)? },
+        ("decrby", [key, delta]) => {
+            Written::Add { key: key.clone(), delta: number(delta)?.checked_neg()? }
+        }
+        ("setrange", [key, offset, value]) => {
+            let (key, value) = (key.clone(), value.clone());
+            Written::Overwrite { key, offset: unsigned(offset)?, value }
+        }
+        ("vrestore", [key, value, version]) => {
+            let is_right = |version: &u64| *version > 0 || call.form == Form::Old;
+            let version = Version(unsigned(version).filter(is_right)?);
+            Written::Restore { key: key.clone(), value: value.clone(), version }
+        }
+        ("delifeq", [key, value]) => Written::DeleteIf { key: key.clone(), value: value.clone() },
+        _ => return None,
+    })
+}
+
+/// Builds the command for a legacy operation.
+fn command(name: &'static str, args: impl IntoIterator<Item = Bytes>) -> Op {
+    let args = std::iter::once(Bytes::from_static(name.as_bytes())).chain(args).collect();
+    Op::Redis(RedisCall { form: Form::Old, ..RedisCall::new(args) })
+}
+
+fn text(number: impl ToString) -> Bytes {
+    number.to_string().into()
+}
+
+impl From<Written> for Op {
+    fn from(written: Written) -> Op {
+        match written {
+            Written::Get { key } => command("vget", [key]),
+            Written::GetMany { keys } => command("mget", keys),
+            Written::Exists { keys } => command("exists", keys),
+            Written::Count { first, last } => match command("dbsize", []) {
+                Op::Redis(call) => Op::Redis(RedisCall { slots: vec![(first, last)], ..call }),
+                op => op,
+            },
+            Written::Put { key, value, condition: Condition::IfVersion(version), .. } => {
+                command("vput", [key, value, text(version.0)])
+            }
+            Written::Put { key, value, condition, want_old } => {
+                let condition = match condition {
+                    Condition::IfAbsent => Some("NX"),
+                    Condition::IfPresent => Some("XX"),
+                    _ => None,
+                };
+                let options = condition.into_iter().chain(want_old.then_some("GET"));
+                command("set", [key, value].into_iter().chain(options.map(Bytes::from)))
+            }
+            Written::PutMany { pairs } => {
+                command("mset", pairs.into_iter().flat_map(|(key, value)| [key, value]))
+            }
+            Written::Append { key, value } => command("append", [key, value]),
+            Written::Delete { keys } => command("del", keys),
+            Written::Take { key } => command("getdel", [key]),
+            Written::Add { key, delta } => command("incrby", [key, text(delta)]),
+            Written::Overwrite { key, offset, value } => {
+                command("setrange", [key, text(offset), value])
+            }
+            Written::Restore { key, value, version } => {
+                command("vrestore", [key, value, text(version.0)])
+            }
+            Written::DeleteIf { key, value } => command("delifeq", [key, value]),
+            Written::Atomic { conditions, ops } => Op::Atomic { conditions, ops },
+            Written::Redis(named) => Op::Redis(named.into()),
+            Written::Fetch(named, need) => Op::Fetch { call: named.into(), need },
+            Written::Once { client_id, serial, op } => Op::Once { client_id, serial, op },
+            Written::Do(Numbered(call)) => Op::Redis(call),
+            Written::At(unix_us, written) => {
+                let mut op = Op::from(*written);
+                op.stamp(unix_us);
+                op
+            }
+        }
+    }
+}
+
+/// Converts a reply to its legacy form. `before` and `now` are versions of the command's last key.
+pub(crate) fn reply(call: &RedisCall, answer: Value, (before, now): (Version, Version)) -> Reply {
+    let name = call.command().map_or("", |command| command.name);
+    let bytes = |value| match value {
+        Value::Bulk(bytes) => Some(bytes),
+        _ => None,
+    };
+    match (name, answer) {
+        (_, Value::Error(error)) => Reply::Error(match &error[..] {
+            _ if error == errors::WRONG_TYPE => KvError::WrongType,
+            _ if error == errors::NOT_AN_INTEGER => KvError::NotAnInteger,
+            _ if error == errors::OVERFLOW => KvError::Overflow,
+            _ if error == errors::NO_KEY => KvError::NoKey,
+            text if text.starts_with(errors::OTHER_VERSION) => KvError::Version { stored: now },
+            _ => KvError::TooLong,
+        }),
+        ("vget", Value::Array(mut found)) => {
+            let version = match found.pop() {
+                Some(Value::Integer(version)) => Version(version.unsigned_abs()),
+                _ => now,
+            };
+            let value = found.pop().and_then(bytes);
+            Reply::Value(value.map(|value| Versioned { value, version }))
+        }
+        ("vget", _) => Reply::Value(None),
+        ("getdel", value) => {
+            Reply::Value(bytes(value).map(|value| Versioned { value, version: before }))
+        }
+        ("mget", Value::Array(values)) => Reply::Values(values.into_iter().map(bytes).collect()),
+        ("append" | "setrange", Value::Integer(length)) => Reply::Length(length.unsigned_abs()),
+        ("incrby", Value::Integer(sum)) => Reply::Integer(sum),
+        ("set", old) => {
+            let (condition, _) = conditions(&call.args[3..]).unwrap_or((Condition::Always, false));
+            let holds = match condition {
+                Condition::IfAbsent => before == Version(0),
+                Condition::IfPresent => before > Version(0),
+                _ => true,
+            };
+            match holds {
+                true => Reply::Stored { version: now, old: bytes(old) },
+                false => Reply::NotStored { old: bytes(old) },
+            }
+        }
+        ("mset" | "vput" | "vrestore", _) => Reply::Stored { version: now, old: None },
+        (_, Value::Integer(count)) => Reply::Count(count.unsigned_abs()),
+        (_, other) => Reply::Redis(other),
+    }
+}
+
+/// Converts a reply in any encoding to the current form.
+pub fn translated(op: &Op, reply: Reply) -> Reply {
+    match (op, reply) {
+        (Op::Redis(call), reply) => answer(call, reply),
+        (Op::Once { op, .. }, reply) => translated(op, reply),
+        (Op::Atomic { ops, .. }, Reply::Each(replies)) => {
+            let each = ops.iter().zip(replies).map(|(op, reply)| translated(op, reply));
+            Reply::Each(each.collect())
+        }
+        (_, reply) => reply,
+    }
+}
+
+fn answer(call: &RedisCall, reply: Reply) -> Reply {
+    let or_null = |value: Option<Bytes>| value.map_or(Value::Null, Value::Bulk);
+    let name = || call.command().map_or("", |command| command.name);
+    Reply::Redis(match reply {
+        Reply::Value(found) => match (name(), found) {
+            ("vget", None) => Value::NullArray,
+            ("vget", Some(Versioned { value, version })) => {
+                Value::Array(vec![Value::Bulk(value), Value::count(version.0)])
+            }
+            ("strlen", found) => Value::count(found.map_or(0, |found| found.value.len() as u64)),
+            ("getrange" | "substr", found) => {
+                let value = || Ok(found.map(|found| found.value));
+                commands::part_of(value, &call.args).unwrap_or_else(|error| error)
+            }
+            (_, found) => or_null(found.map(|found| found.value)),
+        },
+        Reply::Values(values) => Value::Array(values.into_iter().map(or_null).collect()),
+        Reply::Stored { version, old } => match name() {
+            "vput" | "vrestore" => Value::count(version.0),
+            "setnx" => Value::Integer(1),
+            "getset" => or_null(old),
+            "set" if conditions(&call.args[3..]).is_some_and(|(_, want_old)| want_old) => {
+                or_null(old)
+            }
+            _ => Value::OK,
+        },
+        Reply::NotStored { old } => match name() {
+            "setnx" => Value::Integer(0),
+            _ => or_null(old),
+        },
+        Reply::Length(number) | Reply::Count(number) => Value::count(number),
+        Reply::Integer(number) => Value::Integer(number),
+        Reply::Error(KvError::NoKey) => Value::error(errors::NO_KEY),
+        Reply::Error(KvError::Version { stored }) => errors::other_version(stored),
+        Reply::Error(KvError::NotAnInteger) => Value::error(errors::NOT_AN_INTEGER),
+        // The legacy operation gets the whole value, but an invalid index is the first error.
+        Reply::Error(KvError::WrongType) if matches!(name(), "getrange" | "substr") => {
+            let value = || Err(Value::error(errors::WRONG_TYPE));
+            commands::part_of(value, &call.args).unwrap_or_else(|error| error)
+        }
+        Reply::Error(KvError::WrongType) => Value::error(errors::WRONG_TYPE),
+        Reply::Error(KvError::Overflow) => Value::error(errors::OVERFLOW),
+        Reply::Error(KvError::TooLong) if name() == "mget" => Value::error(format!(
+            "ERR the values exceed {ANSWER_BYTES_MAX} bytes together: ask for fewer keys"
+        )),
+        Reply::Error(KvError::TooLong) => Value::error(errors::STRING_TOO_LONG),
+        other => return other,
+    })
+}

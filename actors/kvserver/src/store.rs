@@ -1,0 +1,213 @@
+//! A Redis store that executes the log's operations.
+
+use std::{
+    ops::{Deref, DerefMut},
+    sync::Arc,
+};
+
+use quorate_protocol::{
+    FeatureLevel,
+    planted_bugs::{Bug, is_planted},
+};
+use quorate_redis::{Address, Borrowed, Copier, Store as Redis};
+
+use crate::{
+    Copies, DecodeError, Form, KvError, Need, Op, RedisCall, Reply, Snapshot, Value, Version,
+    Versioned, commands, encoding,
+};
+
+/// The result of an operation that ran on trial.
+pub(crate) type Attempt = quorate_redis::Attempt<Reply>;
+
+/// A [`quorate_redis::Store`] that executes [`Op`]s: commands in any encoding, transactions and fetches.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Store(pub(crate) Redis);
+
+impl Deref for Store {
+    type Target = Redis;
+
+    fn deref(&self) -> &Redis {
+        &self.0
+    }
+}
+
+impl DerefMut for Store {
+    fn deref_mut(&mut self) -> &mut Redis {
+        &mut self.0
+    }
+}
+
+impl Store {
+    /// An empty store.
+    pub fn new() -> Store {
+        Store::default()
+    }
+
+    /// Decodes a store from chunks; see [`Restore`].
+    pub fn decode<C: AsRef<[u8]>>(
+        chunks: impl IntoIterator<Item = C>,
+    ) -> Result<Store, DecodeError> {
+        Redis::decode(chunks).map(Store)
+    }
+
+    /// Applies an operation and returns its reply.
+    pub fn apply(&mut self, op: &Op) -> Reply {
+        apply(self, op)
+    }
+
+    /// Executes a read.
+    pub fn query(&self, op: &Op) -> Reply {
+        self.query_at(op, self.time_ms())
+    }
+
+    /// Executes a read at log time `time_ms`. Its keys must not expire between the last entry and
+    /// that time.
+    pub(crate) fn query_at(&self, op: &Op, time_ms: u64) -> Reply {
+        if let Op::Fetch { call, need } = op {
+            return fetch(self, call, *need, time_ms);
+        }
+        let Some(call) = op.call() else {
+            return Reply::Redis(Value::error("ERR only a command can be a read"));
+        };
+        let answer = commands::query(self, call, time_ms);
+        match call.form {
+            Form::Old => encoding::reply(call, answer, (Version(0), Version(0))),
+            _ => Reply::Redis(answer),
+        }
+    }
+
+    /// Executes an operation, and undoes it unless `keeps` accepts the result.
+    pub(crate) fn attempt(
+        &mut self,
+        op: &Op,
+        borrowed: &Borrowed<'_>,
+        keeps: impl FnOnce(&Attempt) -> bool,
+    ) -> (Attempt, bool) {
+        self.0.attempt(|store| apply(store, op), borrowed, keeps)
+    }
+
+    /// Executes a read on copies of all its keys, and leaves the store as it was. Returns `None` if
+    /// the read needs a value that was omitted.
+    pub fn evaluate(&mut self, read: &Op, copies: &[Arc<Copies>]) -> Option<Reply> {
+        self.set_level(FeatureLevel::NEWEST);
+        self.serve_nothing();
+        let (attempt, _) =
+            self.attempt(read, &Borrowed { copies, ..Borrowed::default() }, |_| false);
+        let is_enough =
+            !attempt.access.lacks_values() && attempt.access.not_borrowed().count() == 0;
+        is_enough.then_some(attempt.reply)
+    }
+}
+
+/// A path such as `Store::len` does not follow [`Deref`], and released programs may have one.
+impl Store {
+    /// See [`quorate_redis::Store::set_level`].
+    pub fn set_level(&mut self, level: FeatureLevel) {
+        self.0.set_level(level);
+    }
+
+    /// See [`quorate_redis::Store::snapshot`].
+    pub fn snapshot(&self) -> Snapshot {
+        self.0.snapshot()
+    }
+
+    /// See [`quorate_redis::Store::get`].
+    pub fn get(&self, key: &[u8]) -> Option<Versioned> {
+        self.0.get(key)
+    }
+
+    /// See [`quorate_redis::Store::len`].
+    pub fn len(&self) -> u64 {
+        self.0.len()
+    }
+
+    /// See [`quorate_redis::Store::is_empty`].
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// See [`quorate_redis::Store::bytes`].
+    pub fn bytes(&self) -> u64 {
+        self.0.bytes()
+    }
+}
+
+fn apply(store: &mut Redis, op: &Op) -> Reply {
+    match op {
+        Op::Redis(call) => apply_call(store, call, commands::apply),
+        Op::Fetch { call, need } => {
+            // After a split its keys may lie in several groups, and a loan may omit values.
+            let borrowed = if *need == Need::Version { Need::Version } else { Need::Whole };
+            call.keys().for_each(|key| store.record(key, borrowed));
+            store.expire_for(call);
+            fetch(store, call, *need, store.time_ms())
+        }
+        // The machine handles deduplication.
+        Op::Once { op, .. } => apply(store, op),
+        Op::Atomic { conditions, ops } => {
+            match conditions.iter().all(|watched| store.is_unchanged(watched)) {
+                true if is_planted(Bug::TransactionCutShort) => {
+                    let ops = &ops[..ops.len().saturating_sub(1)];
+                    Reply::Each(ops.iter().map(|op| apply(store, op)).collect())
+                }
+                true => Reply::Each(ops.iter().map(|op| apply_at_once(store, op)).collect()),
+                false => Reply::NotStored { old: None },
+            }
+        }
+    }
+}
+
+/// Applies an operation of a transaction, which never blocks.
+fn apply_at_once(store: &mut Redis, op: &Op) -> Reply {
+    match op {
+        Op::Redis(call) => apply_call(store, call, commands::apply_at_once),
+        op => apply(store, op),
+    }
+}
+
+fn apply_call(
+    store: &mut Redis,
+    call: &RedisCall,
+    apply: impl FnOnce(&mut Redis, &RedisCall) -> Value,
+) -> Reply {
+    if call.form != Form::Old {
+        return Reply::Redis(apply(store, call));
+    }
+    let version = |store: &Redis| {
+        let key = call.keys().last();
+        key.map_or(Version(0), |key| store.version(Address { database: call.database, key }))
+    };
+    // Only conditional writes and GETDEL need the previous version.
+    let before = if call.args.len() == 3 { Version(0) } else { version(store) };
+    let answer = apply(store, call);
+    encoding::reply(call, answer, (before, version(store)))
+}
+
+fn fetch(store: &Redis, call: &RedisCall, need: Need, time_ms: u64) -> Reply {
+    let mut copier = Copier::new(store, time_ms);
+    call.keys().for_each(|key| copier.add(key, Some(call.database), need));
+    copier
+        .finish()
+        .map_or(Reply::Error(KvError::TooMuchToBorrow), |copies| Reply::Copies(Arc::new(copies)))
+}
+
+/// A [`quorate_redis::Restore`] that returns a [`Store`].
+#[derive(Debug, Default)]
+pub struct Restore(quorate_redis::Restore);
+
+impl Restore {
+    /// Starts an empty restore.
+    pub fn new() -> Restore {
+        Restore::default()
+    }
+
+    /// Decodes the next chunk. After an error, the caller must abandon the restore.
+    pub fn feed(&mut self, chunk: &[u8]) -> Result<(), DecodeError> {
+        self.0.feed(chunk)
+    }
+
+    /// Ends the input, and returns the store.
+    pub fn finish(self) -> Result<Store, DecodeError> {
+        self.0.finish().map(Store)
+    }
+}

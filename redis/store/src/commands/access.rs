@@ -1,0 +1,97 @@
+//! Which keys a command accesses, and whether it needs their values.
+
+use super::{context::ALL_SLOTS, key_positions::Keys, sort, sort_options};
+use crate::{
+    HashSlot, Key, RedisCall, Store,
+    store::{Address, Need},
+};
+
+/// These need only to know whether a key exists, or its version.
+const WITHOUT_VALUES: [&str; 5] = ["del", "exists", "touch", "unlink", "version"];
+/// These take from the first key that exists, and ignore those after it.
+const POPS: [&str; 8] =
+    ["blmpop", "blpop", "brpop", "bzmpop", "bzpopmax", "bzpopmin", "lmpop", "zmpop"];
+
+impl RedisCall {
+    /// Whether this runs a script or a function.
+    pub(crate) fn is_script(&self) -> bool {
+        self.whole().is_some_and(|row| row.keys.last == Keys::COUNTED && row.group == "scripting")
+    }
+
+    /// Whether the command may access keys that it does not name.
+    pub fn may_stray(&self) -> bool {
+        self.is_script()
+            || self.whole().is_some_and(|row| sort_options::reads_others(row.name, &self.args))
+    }
+
+    /// Whether the command reads or changes all keys of some hash slots.
+    pub fn is_about_keyspace(&self) -> bool {
+        self.command().is_some_and(|command| command.keys.first == 0 && command.group == "generic")
+    }
+
+    /// Whether the command is on the keyspace, or changes what all groups keep alike.
+    pub fn concerns_all_groups(&self) -> bool {
+        let has_no_keys = self.command().is_some_and(|command| command.keys.first == 0);
+        has_no_keys && !self.is_read || self.is_about_keyspace()
+    }
+
+    /// Whether the command changes the functions, users or settings of the groups whose hash slots it names.
+    pub fn changes_shared_state_by_slots(&self) -> bool {
+        !self.is_read && !self.slots.is_empty() && !self.is_about_keyspace()
+    }
+
+    /// Whether the command changes the functions, users or settings of the whole store.
+    pub fn changes_shared_state(&self) -> bool {
+        (self.slots.is_empty() || self.slots.starts_with(ALL_SLOTS))
+            && self.concerns_all_groups()
+            && !self.is_about_keyspace()
+    }
+
+    /// Each named key, and whether the command may need its value.
+    pub fn key_uses(&self) -> Vec<(&Key, bool)> {
+        let Some(command) = self.command() else { return vec![] };
+        let reads = !WITHOUT_VALUES.contains(&command.name);
+        let uses = command.keys.uses_in(&self.args).into_iter();
+        uses.map(|one| (one.key, reads && !one.uses.starts_with("OW"))).collect()
+    }
+}
+
+/// Records the keys that a command of an attempt is about to access. Returns false if the command must be skipped.
+pub(super) fn record(store: &mut Store, call: &RedisCall) -> bool {
+    let name = call.command().map_or("", |command| command.name);
+    let served = store.served();
+    if let Some(access) = store.access_mut() {
+        access.moves_deadlines |= matches!(name, "copy" | "rename" | "renamenx");
+        // Only a script's commands name no hash slots.
+        access.is_about_all |= call.slots.is_empty() && call.is_about_keyspace();
+    }
+    if name == "swapdb" {
+        store.record_all_values();
+    } else if POPS.contains(&name) {
+        return record_until_found(store, call);
+    } else if !call.is_script()
+        && !call.keys().all(|key| served.contains(&HashSlot::of(key).number()))
+    {
+        for (key, needs_value) in call.key_uses() {
+            store.record(key, if needs_value { Need::Whole } else { Need::Version });
+        }
+    }
+    if sort_options::reads_others(name, &call.args) {
+        sort::keys_read(store, call).iter().for_each(|key| store.record(key, Need::Whole));
+    }
+    true
+}
+
+/// Returns false if the key that is found lacks its value. The command would then go on to keys that it does not need.
+fn record_until_found(store: &mut Store, call: &RedisCall) -> bool {
+    for key in call.keys() {
+        let exists =
+            |store: &Store| store.entry(Address { database: call.database, key }).is_some();
+        if exists(store) {
+            store.record(key, Need::Whole);
+            return exists(store);
+        }
+        store.record(key, Need::Version);
+    }
+    true
+}

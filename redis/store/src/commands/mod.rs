@@ -1,0 +1,59 @@
+//! The Redis commands: one table, and one function per command.
+//!
+//! The functions run when a log entry is applied, or after a read barrier. Every replica must give
+//! the same reply, so they use no randomness and no clock except log time.
+
+mod access;
+mod answers;
+mod arguments;
+mod bits;
+mod blocking;
+mod by_name;
+mod combined_sets;
+mod command;
+pub mod config;
+mod context;
+mod decimal;
+mod dispatch;
+pub mod dump;
+pub mod errors;
+mod events;
+mod expiry;
+mod field_expiry;
+mod floats;
+mod geo;
+mod geohash;
+pub mod glob;
+mod hashes;
+mod hyperloglog;
+mod key_positions;
+mod keys;
+mod lcs;
+mod lists;
+mod numbers;
+mod packed;
+mod packed_hashes;
+mod packed_streams;
+pub mod rdb;
+pub mod scripts;
+mod sets;
+mod sort;
+pub(crate) mod sort_options;
+mod sorted_sets;
+mod stream_groups;
+mod streams;
+mod strings;
+mod table;
+mod users;
+mod versions;
+
+pub use self::{
+    blocking::{NOTHING, awaited, awaited_keys, goes_on_waiting, narrowed, waits_us},
+    by_name::ByName,
+    command::StoreCommand,
+    dispatch::{apply, apply_at_once, query},
+    floats::digits,
+    key_positions::Keys,
+    strings::part_of,
+    table::{all, find, numbered},
+};

@@ -1,0 +1,426 @@
+//! Strings: GET, SET and everything that changes a part of a value.
+
+use bytes::Bytes;
+
+use super::{
+    arguments::{integer, is},
+    command::{Run, StoreCommand},
+    context::{Answer, Reader, Writer},
+    decimal, errors,
+    expiry::{ExpiryTime, Time, live_until},
+};
+use crate::{
+    ANSWER_BYTES_MAX, VALUE_BYTES_MAX, Value, canonical_i64,
+    store::{Content, Text},
+};
+
+pub(super) const COMMANDS: &[StoreCommand] = &[
+    write("append", 3, append).uses(&["RW insert"])
+        .flags("write denyoom fast")
+        .since("2.0.0")
+        .says("key value", "Appends to a value, creating it if absent"),
+    write("decr", 2, |w, args| add(w, args, -1)).uses(&["RW access update"])
+        .flags("write denyoom fast")
+        .says("key", "Subtracts 1 from an integer"),
+    write("decrby", 3, decrby).uses(&["RW access update"])
+        .flags("write denyoom fast")
+        .says("key decrement", "Subtracts from an integer"),
+    write("delifeq", 3, delifeq).uses(&["RM access delete"])
+        .flags("write fast")
+        .since("9.0.0")
+        .says("key value", "Removes a key if it holds this value"),
+    read("get", 2, get).flags("readonly fast").says("key", "Returns the value of a key"),
+    write("getdel", 2, getdel).uses(&["RW access delete"])
+        .flags("write fast")
+        .since("6.2.0")
+        .says("key", "Removes a key and returns its value"),
+    write("getex", -2, getex).uses(&["RW access update"]).flags("write fast").since("6.2.0").says(
+        "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]",
+        "Returns a key's value and changes its expiry",
+    ),
+    read("getrange", 4, getrange)
+        .flags("readonly")
+        .since("2.4.0")
+        .says("key start end", "Returns a part of a value"),
+    write("getset", 3, getset).uses(&["RW access update"])
+        .flags("write denyoom fast")
+        .says("key value", "Stores a value and returns the previous one"),
+    write("incr", 2, |w, args| add(w, args, 1)).uses(&["RW access update"])
+        .flags("write denyoom fast")
+        .says("key", "Adds 1 to an integer"),
+    write("incrby", 3, |w, args| add(w, args, integer(args, 2)?)).uses(&["RW access update"])
+        .flags("write denyoom fast")
+        .says("key increment", "Adds to an integer"),
+    write("incrbyfloat", 3, incrbyfloat).uses(&["RW access update"])
+        .flags("write denyoom fast")
+        .since("2.6.0")
+        .says("key increment", "Adds to a decimal number"),
+    read("lcs", -3, super::lcs::lcs).keys(1, 2, 1).flags("readonly").since("7.0.0").says(
+        "key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]",
+        "Finds the longest common subsequence of two values",
+    ),
+    read("mget", -2, mget)
+        .keys(1, -1, 1).by_key()
+        .flags("readonly fast")
+        .says("key...", "Returns the values of several keys"),
+    write("mset", -3, |w, args| put_many(w, args, "mset").map(|()| Value::OK)).uses(&["OW update"])
+        .keys(1, -1, 2).by_key()
+        .flags("write denyoom")
+        .since("1.0.1")
+        .says("key value [key value...]", "Stores several values"),
+    write("msetnx", -3, msetnx).uses(&["OW insert"])
+        .keys(1, -1, 2)
+        .flags("write denyoom")
+        .since("1.0.1")
+        .says("key value [key value...]", "Stores several values if all keys are absent"),
+    write("psetex", 4, |w, args| put_for(w, args, Time::new("psetex", true, 1))).uses(&["OW update"])
+        .flags("write denyoom")
+        .since("2.6.0")
+        .says("key milliseconds value", "Stores a value with a time to live in milliseconds"),
+    write("set", -3, set).varies(set_use).flags("write denyoom").says(
+        "key value [NX|XX] [GET] \
+         [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
+        "Stores a value",
+    ),
+    write("setex", 4, |w, args| put_for(w, args, Time::new("setex", true, 1000))).uses(&["OW update"])
+        .flags("write denyoom")
+        .since("2.0.0")
+        .says("key seconds value", "Stores a value with a time to live in seconds"),
+    write("setnx", 3, setnx).uses(&["OW insert"])
+        .flags("write denyoom fast")
+        .says("key value", "Stores a value when the key is absent"),
+    write("setrange", 4, setrange)
+        .flags("write denyoom")
+        .since("2.2.0")
+        .says("key offset value", "Overwrites part of a value"),
+    read("strlen", 2, strlen).uses(&["RO"])
+        .flags("readonly fast")
+        .since("2.2.0")
+        .says("key", "Returns the length of a value"),
+    read("substr", 4, getrange)
+        .flags("readonly")
+        .says("key start end", "Returns a part of a value (an older name of GETRANGE)"),
+];
+
+const fn write(
+    name: &'static str,
+    arity: i32,
+    run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
+) -> StoreCommand {
+    StoreCommand::new(name, arity, "string", Run::Write(run))
+}
+
+const fn read(
+    name: &'static str,
+    arity: i32,
+    run: fn(&Reader<'_>, &[Bytes]) -> Answer,
+) -> StoreCommand {
+    StoreCommand::new(name, arity, "string", Run::Read(run))
+}
+
+fn value_or_null(text: Option<Text>) -> Value {
+    text.map_or(Value::Null, |text| Value::Bulk(text.into_bytes()))
+}
+
+fn get(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
+    Ok(value_or_null(reader.string(&args[1])?))
+}
+
+fn mget(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
+    let mut bytes = 0;
+    let mut value = |key: &Bytes| {
+        let text = reader.string(key).ok().flatten();
+        bytes += 8 + text.as_ref().map_or(0, |text| text.value().len());
+        (bytes <= ANSWER_BYTES_MAX).then(|| value_or_null(text))
+    };
+    let values: Option<Vec<Value>> = args[1..].iter().map(&mut value).collect();
+    values.map(Value::Array).ok_or_else(|| {
+        Value::error(format!(
+            "ERR the values exceed {ANSWER_BYTES_MAX} bytes together: ask for fewer keys"
+        ))
+    })
+}
+
+fn strlen(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
+    Ok(Value::count(reader.string(&args[1])?.map_or(0, |entry| entry.value().len() as u64)))
+}
+
+fn getrange(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
+    part_of(|| Ok(reader.string(&args[1])?.map(Text::into_bytes)), args)
+}
+
+/// The part of a value that GETRANGE has asked for.
+pub fn part_of(value: impl FnOnce() -> Result<Option<Bytes>, Value>, args: &[Bytes]) -> Answer {
+    let (start, end) = (integer(args, 2)?, integer(args, 3)?);
+    Ok(Value::Bulk(range(&value()?.unwrap_or_default(), start, end)))
+}
+
+/// Returns the bytes from `start` through `end`. Negative indexes count from the end, and
+/// out-of-range indexes are clamped.
+fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
+    let len = value.len() as i64;
+    if start < 0 && end < 0 && start > end {
+        return Bytes::new();
+    }
+    let place = |at: i64| if at < 0 { at.saturating_add(len).max(0) } else { at };
+    let (start, end) = (place(start), place(end).min(len - 1));
+    if start > end {
+        return Bytes::new();
+    }
+    // Both lie within the value now.
+    value.slice(start as usize..=end as usize)
+}
+
+fn append(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    let stored = writer.string(&args[1])?;
+    let head = stored.as_ref().map_or(&[][..], Text::value);
+    let len = head.len() + args[2].len();
+    writer.put_parts(&args[1], &[head, &args[2]], stored.as_ref().and_then(Text::deadline))?;
+    Ok(Value::count(len as u64))
+}
+
+fn add(writer: &mut Writer<'_>, args: &[Bytes], delta: i64) -> Answer {
+    let (number, deadline) = match writer.string(&args[1])? {
+        None => (0, None),
+        Some(entry) => {
+            let number = canonical_i64(entry.value());
+            (number.ok_or_else(|| Value::error(errors::NOT_AN_INTEGER))?, entry.deadline())
+        }
+    };
+    let sum = number.checked_add(delta);
+    let sum = sum.ok_or_else(|| Value::error(errors::OVERFLOW))?;
+    writer.put(&args[1], sum.to_string().as_bytes(), deadline)?;
+    Ok(Value::Integer(sum))
+}
+
+fn decrby(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    let delta = integer(args, 2)?.checked_neg();
+    add(writer, args, delta.ok_or_else(|| Value::error("ERR decrement would overflow"))?)
+}
+
+fn incrbyfloat(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    let stored = writer.string(&args[1])?;
+    let number = stored.as_ref().map_or(&b"0"[..], Text::value);
+    let sum = decimal::add(number, &args[2])?;
+    writer.put(&args[1], sum.as_bytes(), stored.as_ref().and_then(Text::deadline))?;
+    Ok(Value::bulk(sum))
+}
+
+fn delifeq(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    let holds = writer.string(&args[1])?.is_some_and(|entry| entry.value() == args[2]);
+    Ok(Value::Integer((holds && writer.remove(&args[1]).is_some()).into()))
+}
+
+fn getdel(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    writer.string(&args[1])?;
+    Ok(value_or_null(writer.remove(&args[1]).and_then(|entry| entry.text())))
+}
+
+fn getset(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    let former = value_or_null(writer.string(&args[1])?);
+    writer.put(&args[1], &args[2], None)?;
+    Ok(former)
+}
+
+fn setnx(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    if writer.entry(&args[1]).is_some() {
+        return Ok(Value::Integer(0));
+    }
+    writer.put(&args[1], &args[2], None)?;
+    Ok(Value::Integer(1))
+}
+
+fn setrange(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    let start = usize::try_from(integer(args, 2)?);
+    let start = start.map_err(|_| Value::error("ERR offset is out of range"))?;
+    let (stored, part) = (writer.string_to_change(&args[1])?, &args[3]);
+    let value = stored.as_ref().map_or(&[][..], Text::value);
+    if part.is_empty() {
+        return Ok(Value::count(value.len() as u64));
+    }
+    let end = start.saturating_add(part.len());
+    if end > VALUE_BYTES_MAX {
+        return Err(Value::error(errors::STRING_TOO_LONG));
+    }
+    let (before, after) = (&value[..start.min(value.len())], value.get(end..).unwrap_or(&[]));
+    let padding = vec![0; start - before.len()];
+    let deadline = stored.as_ref().and_then(Text::deadline);
+    writer.put_parts(&args[1], &[before, &padding, part, after], deadline)?;
+    Ok(Value::count(end.max(value.len()) as u64))
+}
+
+fn put_many(writer: &mut Writer<'_>, args: &[Bytes], command: &str) -> Result<(), Value> {
+    if args.len().is_multiple_of(2) {
+        return Err(errors::wrong_arity(command));
+    }
+    if args[1..].chunks(2).any(|pair| pair[1].len() > VALUE_BYTES_MAX) {
+        return Err(Value::error(errors::STRING_TOO_LONG));
+    }
+    args[1..].chunks(2).try_for_each(|pair| writer.put(&pair[0], &pair[1], None).map(drop))
+}
+
+fn msetnx(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    let is_whole = !args.len().is_multiple_of(2);
+    if is_whole && args[1..].iter().step_by(2).any(|key| writer.entry(key).is_some()) {
+        return Ok(Value::Integer(0));
+    }
+    put_many(writer, args, "msetnx").map(|()| Value::Integer(1))
+}
+
+fn put_for(writer: &mut Writer<'_>, args: &[Bytes], time: Time) -> Answer {
+    let at = time.until_of(writer, &args[2])?;
+    let stored = live_until(writer, &args[1], Content::String(&args[3]), at)?;
+    note_deadline(writer, &args[1]);
+    Ok(stored)
+}
+
+/// Emits an `expire` event in addition to the event for the value.
+fn note_deadline(writer: &mut Writer<'_>, key: &[u8]) {
+    if writer.notes_changes() && writer.entry(key).is_some() {
+        writer.note(key, "expire");
+    }
+}
+
+/// The expiry option of a command.
+#[derive(Clone, Copy, Default)]
+enum ExpiryOption {
+    /// No option: the command's default applies.
+    #[default]
+    Unspecified,
+    /// KEEPTTL, PERSIST.
+    Keyword,
+    /// A new deadline: the index of its argument, and the option name.
+    ExpiryTime(usize, &'static str),
+}
+
+impl ExpiryOption {
+    /// Parses the option at `at`, and also returns the index of the next argument. `keyword` is the
+    /// option that takes no time.
+    fn read(
+        self,
+        args: &[Bytes],
+        at: usize,
+        keyword: &str,
+    ) -> Result<(ExpiryOption, usize), Value> {
+        let time = ["EX", "PX", "EXAT", "PXAT"].into_iter().find(|word| is(&args[at], word));
+        match (self, time) {
+            (ExpiryOption::Unspecified | ExpiryOption::Keyword, None) if is(&args[at], keyword) => {
+                Ok((ExpiryOption::Keyword, at + 1))
+            }
+            (ExpiryOption::Keyword, _) | (_, None) => Err(Value::error(errors::SYNTAX)),
+            (ExpiryOption::ExpiryTime(_, former), Some(word)) if word != former => {
+                Err(Value::error(errors::SYNTAX))
+            }
+            (_, Some(_)) if at + 1 == args.len() => Err(Value::error(errors::SYNTAX)),
+            (_, Some(word)) => Ok((ExpiryOption::ExpiryTime(at + 1, word), at + 2)),
+        }
+    }
+
+    /// Returns the requested expiry time, if any.
+    fn until(
+        self,
+        writer: &Writer<'_>,
+        args: &[Bytes],
+        command: &'static str,
+    ) -> Result<Option<ExpiryTime>, Value> {
+        let ExpiryOption::ExpiryTime(at, word) = self else { return Ok(None) };
+        let unit_ms = if word.starts_with('E') { 1000 } else { 1 };
+        let time = Time::new(command, !word.ends_with("AT"), unit_ms);
+        time.until_of(writer, &args[at]).map(Some)
+    }
+}
+
+fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    if let [_, key, value] = args {
+        return writer.put(key, value, None);
+    }
+    let (mut if_absent, mut if_present, mut wants_old) = (false, false, false);
+    let (mut expiry_option, mut at) = (ExpiryOption::Unspecified, 3);
+    while at < args.len() {
+        let next = at + 1;
+        if is(&args[at], "NX") && !if_present {
+            (if_absent, at) = (true, next);
+        } else if is(&args[at], "XX") && !if_absent {
+            (if_present, at) = (true, next);
+        } else if is(&args[at], "GET") {
+            (wants_old, at) = (true, next);
+        } else {
+            (expiry_option, at) = expiry_option.read(args, at, "KEEPTTL")?;
+        }
+    }
+    let until = expiry_option.until(writer, args, "set")?;
+    let (key, value) = (&args[1], &args[2]);
+    let is_plain =
+        !if_absent && !if_present && !wants_old && !matches!(expiry_option, ExpiryOption::Keyword);
+    let stored = if is_plain { None } else { writer.entry(key).cloned() };
+    let old = match wants_old {
+        true => value_or_null(super::context::string(stored.as_ref())?),
+        false => Value::Null,
+    };
+    if if_absent && stored.is_some() || if_present && stored.is_none() {
+        return Ok(if wants_old { old } else { Value::Null });
+    }
+    let kept = stored
+        .filter(|_| matches!(expiry_option, ExpiryOption::Keyword))
+        .and_then(|entry| entry.deadline());
+    let stored = match until {
+        Some(at) => {
+            let stored = live_until(writer, key, Content::String(value), at)?;
+            note_deadline(writer, key);
+            stored
+        }
+        None => writer.put(key, value, kept)?,
+    };
+    Ok(if wants_old { old } else { stored })
+}
+
+fn getex(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    let (mut expiry_option, mut at) = (ExpiryOption::Unspecified, 2);
+    while at < args.len() {
+        (expiry_option, at) = expiry_option.read(args, at, "PERSIST")?;
+    }
+    let Some(text) = writer.string(&args[1])? else { return Ok(Value::Null) };
+    if let Some(at) = expiry_option.until(writer, args, "getex")? {
+        live_until(writer, &args[1], Content::String(text.value()), at)?;
+    } else if matches!(expiry_option, ExpiryOption::Keyword) && text.deadline().is_some() {
+        writer.name_changes("persist", "del");
+        writer.put(&args[1], text.value(), None)?;
+    }
+    Ok(Value::Bulk(text.into_bytes()))
+}
+
+/// The GET option returns the old value, so it needs read access.
+fn set_use(args: &[Bytes]) -> &'static str {
+    match args.iter().skip(3).any(|arg| is(arg, "GET")) {
+        true => "RW access update",
+        false => "OW update",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_are_cut_as_redis_cuts_them() {
+        let value = Bytes::from_static(b"xyzabc");
+        for (start, end, expected) in [
+            (0, -1, "xyzabc"),
+            (1, 3, "yza"),
+            (-3, -1, "abc"),
+            (-100, 100, "xyzabc"),
+            (5, 1, ""),
+            (-1, -5, ""),
+            (6, 10, ""),
+            (0, -7, "x"),
+            (-1, -1, "c"),
+            (-9, -7, "x"),
+            (0, i64::MAX, "xyzabc"),
+            (i64::MIN, i64::MAX, "xyzabc"),
+            (i64::MAX, i64::MIN, ""),
+        ] {
+            assert_eq!(range(&value, start, end), expected, "{start} {end}");
+            assert_eq!(range(&Bytes::new(), start, end), "", "{start} {end}");
+        }
+    }
+}

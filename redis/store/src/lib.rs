@@ -1,0 +1,47 @@
+//! What a Redis is: its values, commands, users, scripts and protocol. This crate has no actor and does no IO.
+//!
+//! A [`Store`] holds the keys. [`commands`] executes a [`RedisCall`] on it, and returns a [`Value`], which [`resp`] encodes.
+//! The same calls in the same order give the same state: there is no clock, no randomness, and only ordered iteration.
+//!
+//! # Invariants
+//! STORE-1. No stored key is longer than [`KEY_BYTES_MAX`], no value longer than [`VALUE_BYTES_MAX`].
+//! STORE-2. A snapshot never changes, whatever is applied after it was taken.
+//! STORE-3. Stored data never keeps the buffer that it arrived in alive.
+//! STORE-4. Collection items are accessed only at valid indexes.
+//! STORE-5. A collection is modified only as its own type, and an empty collection is removed.
+
+mod call;
+pub mod commands;
+mod hash_slot;
+mod keyspace;
+mod limits;
+mod number;
+mod object;
+mod offline;
+mod pair;
+pub mod resp;
+mod snapshot;
+mod snapshot_layout;
+pub mod snapshot_parts;
+mod store;
+pub mod users;
+mod value;
+
+pub use call::{Form, RedisCall, Row};
+pub use commands::dump::Flavor;
+pub use hash_slot::{HASH_SLOT_COUNT, HashSlot};
+pub use keyspace::{Database, Key, Version, Versioned, Watched};
+pub use limits::*;
+pub use number::canonical_i64;
+pub use object::Object;
+pub use offline::{KeyRecord, OfflineStore};
+pub use pair::{Pair, PairExtras};
+pub use snapshot::{CHUNK_BYTES_MAX, Chunks, DecodeError, Entries, FORMAT, Restore, Snapshot};
+pub use snapshot_layout::is_plain;
+pub use store::{
+    ANSWER_BYTES_MAX, Access, Address, Attempt, Borrowed, CORRECTIONS, Changes, CollectionPart,
+    Copier, Copies, Deadline, Deletions, Dirty, DirtySlot, ENTRY_BYTES, Entry, EvictionPolicy,
+    Function, FunctionLibraries, KeyEvent, Kind, LIBRARIES_BYTES_MAX, MemoryLimit, Need,
+    Neighbours, Share, Slot, Slots, Store, Text, Totals, hash,
+};
+pub use value::{Publication, Value};

@@ -1,0 +1,39 @@
+//! Size calculations for snapshots.
+
+use crate::store::Totals;
+
+pub(crate) const MAGIC: &[u8; 10] = b"quorate-kv";
+
+pub(crate) const HEADER_BYTES: usize = MAGIC.len() + 2 + 8;
+
+/// Size of an entry's two lengths and version.
+pub(crate) const LENGTHS_BYTES: usize = 4 + 4 + 8;
+
+/// Size of a hash slot number and its highest deleted version.
+pub(crate) const LOST_BYTES: usize = 2 + 8;
+
+/// Size of a deletion: hash slot, database, hash of the key, and version.
+pub(crate) const DELETION_BYTES: usize = 2 + 1 + 4 + 8;
+
+/// Whether format 1 can represent the data.
+pub fn is_plain(totals: &Totals) -> bool {
+    totals.deadlines == 0 && totals.elsewhere == 0 && totals.collections() == 0 && totals.lost == 0
+}
+
+/// Returns the snapshot size for `totals`. It is approximate if there are collections.
+pub(crate) fn encoded_len(totals: &Totals) -> u64 {
+    let plain = HEADER_BYTES as u64 + totals.keys * LENGTHS_BYTES as u64 + totals.bytes;
+    let deletions =
+        if totals.deletions > 0 { 4 + totals.deletions * DELETION_BYTES as u64 } else { 0 };
+    match is_plain(totals) {
+        true => plain,
+        false => {
+            plain
+                + 4
+                + totals.lost * LOST_BYTES as u64
+                + deletions
+                + totals.keys
+                + 8 * totals.deadlines
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Executes an operation on trial, on the group's own keys and on copies of borrowed ones.
+//!
+//! The copies take the place of their hash slots while the operation runs. The store records each
+//! key that a command accesses. If one was out of reach, the caller undoes the attempt, borrows that
+//! key, and tries again. The operation runs on regardless, so one attempt finds many such keys.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+    sync::Arc,
+};
+
+use super::{Address, Copies, Need, Slot, Store, copies::EntryCopy};
+use crate::{Database, HashSlot, Key};
+
+/// The keys that an attempt has accessed.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    /// Each has [`Need::Version`] or [`Need::Whole`]. Keys in [`Store::served`] are left out.
+    pub keys: BTreeMap<Key, Need>,
+    /// A script has used a command on all keys.
+    pub is_about_all: bool,
+    /// A command may have moved a deadline to another key.
+    pub moves_deadlines: bool,
+    /// The keys that have copies, and those of them whose values were omitted.
+    borrowed: BTreeSet<Key>,
+    omitted: BTreeSet<Key>,
+    borrowed_slots: BTreeSet<usize>,
+}
+
+impl Access {
+    /// The accessed keys that have no copy.
+    pub fn not_borrowed(&self) -> impl Iterator<Item = &Key> {
+        self.keys.keys().filter(|key| !self.borrowed.contains(*key))
+    }
+
+    /// Whether a command has needed a value that was omitted.
+    pub fn lacks_values(&self) -> bool {
+        self.omitted.iter().any(|key| self.keys.get(key) == Some(&Need::Whole))
+    }
+}
+
+/// The result of an attempt.
+pub struct Attempt<R> {
+    /// What the operation has returned.
+    pub reply: R,
+    /// The keys that it has accessed.
+    pub access: Access,
+    /// The changes to borrowed keys, or `None` if they exceed `bytes_max`.
+    pub changes: Option<Copies>,
+}
+
+/// A hash slot that holds copies for now.
+struct Swapped {
+    at: usize,
+    /// The copies before the attempt.
+    before: Option<Arc<Slot>>,
+    /// The group's own content: the remains or the beginnings of a moving shard.
+    own: Option<Arc<Slot>>,
+    was_suspended: bool,
+}
+
+/// What an attempt borrows.
+#[derive(Default)]
+pub struct Borrowed<'a> {
+    /// The copies that take the place of their hash slots.
+    pub copies: &'a [Arc<Copies>],
+    /// Hash slots whose keys are all among the copies.
+    pub listed: Vec<RangeInclusive<u16>>,
+    /// The maximum size of the changes.
+    pub bytes_max: u64,
+}
+
+impl Store {
+    /// Executes an operation, and undoes it unless `keeps` accepts the result.
+    pub fn attempt<R>(
+        &mut self,
+        operation: impl FnOnce(&mut Store) -> R,
+        borrowed: &Borrowed<'_>,
+        keeps: impl FnOnce(&Attempt<R>) -> bool,
+    ) -> (Attempt<R>, bool) {
+        let (access, swapped) = self.swap_in(borrowed);
+        let unix = self.unix;
+        self.keep_undo();
+        self.access = Some(access);
+        let reply = operation(self);
+        let access = self.access.take().unwrap_or_default();
+        let attempt = Attempt { reply, access, changes: self.changes(&swapped, borrowed) };
+        let is_kept = keeps(&attempt);
+        self.end_undo(!is_kept);
+        if !is_kept {
+            self.unix = unix;
+        }
+        for Swapped { at, own, was_suspended, .. } in swapped {
+            self.swap(at, own);
+            self.suspended[at] = was_suspended;
+        }
+        (attempt, is_kept)
+    }
+
+    /// The record of the running attempt, if there is one.
+    pub(crate) fn access_mut(&mut self) -> Option<&mut Access> {
+        self.access.as_mut()
+    }
+
+    /// Whether an attempt is running, so that a command may access any key.
+    pub(crate) fn records_access(&self) -> bool {
+        self.access.is_some()
+    }
+
+    /// Records that a command is about to access a key.
+    pub fn record(&mut self, key: &[u8], need: Need) {
+        let slot = HashSlot::of(key);
+        let Some(access) = self.access.as_mut().filter(|_| !self.served.contains(&slot.number()))
+        else {
+            return;
+        };
+        if access.keys.get(key).is_some_and(|recorded| *recorded >= need) {
+            return;
+        }
+        access.keys.insert(Key::copy_from_slice(key), need);
+        let is_moving =
+            self.suspended[slot.index()] && !access.borrowed_slots.contains(&slot.index());
+        if need == Need::Whole && (is_moving || access.omitted.contains(key)) {
+            // STORE-4. No command may see an incomplete collection. The attempt will be undone.
+            Database::all().for_each(|database| drop(self.remove(Address { database, key })));
+        }
+    }
+
+    /// Records that a command needs the values of all borrowed keys.
+    pub(crate) fn record_all_values(&mut self) {
+        let omitted = self.access.as_ref().map(|access| access.omitted.clone());
+        omitted.iter().flatten().for_each(|key| self.record(key, Need::Whole));
+    }
+
+    fn swap_in(&mut self, borrowed: &Borrowed<'_>) -> (Access, Vec<Swapped>) {
+        let (mut access, mut slots) = (Access::default(), BTreeMap::<usize, Slot>::new());
+        for copies in borrowed.copies {
+            for (slot, lost) in &copies.lost {
+                slots.entry(HashSlot::numbered(*slot).index()).or_default().raise_lost(*lost);
+            }
+            for (slot, deletions) in &copies.deleted {
+                let slot = slots.entry(HashSlot::numbered(*slot).index()).or_default();
+                slot.deleted.clone_from(deletions);
+            }
+            for copy in &copies.entries {
+                let slot = slots.entry(HashSlot::of(&copy.key).index()).or_default();
+                copy.entry(self.time_ms).into_iter().for_each(|entry| _ = slot.insert(entry));
+                access.borrowed.insert(copy.key.clone());
+                access.omitted.extend(copy.is_omitted().then(|| copy.key.clone()));
+            }
+        }
+        let listed = borrowed.listed.iter().cloned().flatten().map(usize::from);
+        access.borrowed_slots = slots.keys().copied().chain(listed).collect();
+        let swap = |at: &usize| {
+            let before = slots.remove(at).map(Arc::new);
+            let own = self.swap(*at, before.clone());
+            // The lender removes its expired keys itself.
+            let was_suspended = std::mem::replace(&mut self.suspended[*at], true);
+            Swapped { at: *at, before, own, was_suspended }
+        };
+        let swapped = access.borrowed_slots.iter().map(swap).collect();
+        (access, swapped)
+    }
+
+    fn swap(&mut self, at: usize, slot: Option<Arc<Slot>>) -> Option<Arc<Slot>> {
+        slot.iter().for_each(|slot| self.totals.add(&slot.totals()));
+        let former = std::mem::replace(&mut self.slots[at], slot);
+        former.iter().for_each(|slot| self.totals.subtract(&slot.totals()));
+        former
+    }
+
+    /// Compares the borrowed hash slots with their copies.
+    fn changes(&self, swapped: &[Swapped], borrowed: &Borrowed<'_>) -> Option<Copies> {
+        let (mut changes, mut bytes, empty) = (Copies::default(), 0, Slot::default());
+        for Swapped { at, before, .. } in swapped {
+            let before = before.as_deref().unwrap_or(&empty);
+            let after = self.slots[*at].as_deref().unwrap_or(&empty);
+            if std::ptr::eq(before, after) {
+                continue;
+            }
+            if after.lost > before.lost {
+                let slot = *at as u16;
+                changes.lost.insert(slot, after.lost);
+                // Only a lender that has sent deletions is known to read them.
+                if borrowed.copies.iter().any(|copies| copies.deleted.contains_key(&slot)) {
+                    changes.deleted.insert(slot, after.deleted.without(&before.deleted));
+                }
+            }
+            let removed = before.iter().filter(|entry| after.get(entry.address()).is_none());
+            changes.entries.extend(removed.map(|entry| EntryCopy::absent(entry.address())));
+            for entry in after.iter() {
+                // `before` shares the entries, so a command has replaced each one that it changed.
+                if !before.get(entry.address()).is_some_and(|former| former.is(entry)) {
+                    bytes += entry.weight();
+                    if bytes > borrowed.bytes_max {
+                        return None;
+                    }
+                    changes.entries.push(EntryCopy::of(entry, true, self.time_ms));
+                }
+            }
+        }
+        Some(changes)
+    }
+}

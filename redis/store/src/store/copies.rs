@@ -1,0 +1,319 @@
+//! Copies of entries, which travel between groups while their keys are lent.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Address, Collection, CollectionPart, Content, Deadline, Deletion, Deletions, Entry, Store, hash,
+};
+use crate::{Database, HashSlot, Key, OPERATION_BYTES_MAX, Version, Watched};
+
+/// The largest value that is copied before a command has asked for it.
+pub(crate) const SMALL_BYTES_MAX: u64 = 16 * 1024;
+/// The encoded size of an entry without its key and value.
+const HEADER_BYTES: usize = 40;
+
+/// How much of a key's entry is wanted. Each variant includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Need {
+    /// Its type, version and deadline.
+    Version,
+    /// Also its value, if that is small.
+    Small,
+    /// Also its value, if that is a string.
+    String,
+    /// Also its value, whatever the size.
+    Whole,
+}
+
+/// Some entries of a store, with deadlines relative to the time of the copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Copies {
+    pub(super) entries: Vec<EntryCopy>,
+    /// The highest deleted version in the hash slots of the entries.
+    pub(super) lost: BTreeMap<u16, Version>,
+    /// The recent deletions of lent keys, by hash slot. Requires feature level 5.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) deleted: BTreeMap<u16, Deletions>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct EntryCopy {
+    database: Database,
+    pub(super) key: Key,
+    version: Version,
+    deadline: Option<Deadline>,
+    value: ValueCopy,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum ValueCopy {
+    Absent,
+    /// The value has stayed with its group. The form is that of a collection, or 0 for a string.
+    Omitted {
+        form: u8,
+        bytes: u64,
+    },
+    String(Bytes),
+    Collection(Vec<(CollectionPart, Bytes)>),
+}
+
+impl EntryCopy {
+    pub(super) fn absent(Address { database, key }: Address<'_>) -> EntryCopy {
+        let (key, value) = (Key::copy_from_slice(key), ValueCopy::Absent);
+        EntryCopy { database, key, version: Version(0), deadline: None, value }
+    }
+
+    /// Copies an entry at log time `since`.
+    pub(super) fn of(entry: &Entry, with_value: bool, since: u64) -> EntryCopy {
+        let value = match (entry.collection(), entry.text()) {
+            (Some(collection), _) if with_value => ValueCopy::Collection(parts(collection, since)),
+            (_, Some(text)) if with_value => ValueCopy::String(text.into_bytes()),
+            (collection, _) => {
+                let form = collection.map_or(0, |collection| collection.form());
+                ValueCopy::Omitted { form, bytes: entry.weight() }
+            }
+        };
+        let (version, deadline) = (entry.version(), entry.deadline().map(|at| at.since(since)));
+        EntryCopy { version, deadline, value, ..EntryCopy::absent(entry.address()) }
+    }
+
+    pub(super) fn address(&self) -> Address<'_> {
+        Address { database: self.database, key: &self.key }
+    }
+
+    pub(super) fn is_omitted(&self) -> bool {
+        matches!(self.value, ValueCopy::Omitted { .. })
+    }
+
+    /// Builds the entry at log time `since`. An omitted value becomes an empty one of its type.
+    pub(super) fn entry(&self, since: u64) -> Option<Entry> {
+        let since = since as i64;
+        let (text, collection) = match &self.value {
+            ValueCopy::Absent => return None,
+            ValueCopy::Omitted { form, .. } => (&[][..], Collection::of_form(*form)),
+            ValueCopy::String(text) => (&text[..], None),
+            ValueCopy::Collection(parts) => (&[][..], Some(joined(parts, since)?)),
+        };
+        let collection = collection.map(triomphe::Arc::new);
+        let content = collection.as_ref().map_or(Content::String(text), Content::Collection);
+        let deadline = self.deadline.map(|at| at.shifted(since));
+        Some(Entry::new(self.address(), content, self.version, deadline))
+    }
+
+    fn value_bytes(&self) -> usize {
+        match &self.value {
+            ValueCopy::Absent | ValueCopy::Omitted { .. } => 0,
+            ValueCopy::String(text) => text.len(),
+            ValueCopy::Collection(parts) => parts.iter().map(|(_, items)| items.len()).sum(),
+        }
+    }
+
+    fn weight(&self) -> usize {
+        HEADER_BYTES + self.key.len() + self.value_bytes()
+    }
+}
+
+fn parts(collection: &Collection, since: u64) -> Vec<(CollectionPart, Bytes)> {
+    let (mut parts, mut from) = (vec![], 0);
+    while from < collection.carried_len() {
+        let (part, items, to) = collection.part(from, usize::MAX, since);
+        parts.push((part, items));
+        from = to;
+    }
+    parts
+}
+
+fn joined(parts: &[(CollectionPart, Bytes)], since: i64) -> Option<Collection> {
+    let ((part, items), rest) = parts.split_first()?;
+    let mut collection = Collection::begin(*part, items, since)?;
+    rest.iter().all(|(part, items)| collection.extend(*part, items, since)).then_some(collection)
+}
+
+impl Copies {
+    /// The approximate size in a message.
+    pub fn weight(&self) -> usize {
+        let deleted: usize = self.deleted.values().map(Deletions::weight).sum();
+        self.entries.iter().map(EntryCopy::weight).sum::<usize>() + 12 * self.lost.len() + deleted
+    }
+
+    /// The conditions under which none of the keys has changed since the copy, as WATCH needs them.
+    pub fn conditions(&self) -> Vec<Watched> {
+        let condition = |EntryCopy { database, key, version, .. }: &EntryCopy| {
+            let lost = || self.lost.get(&HashSlot::of(key).number()).copied().unwrap_or_default();
+            let version =
+                if *version > Version(0) { *version } else { Version::absent_since(lost()) };
+            Watched { database: *database, key: key.clone(), version }
+        };
+        self.entries.iter().map(condition).collect()
+    }
+
+    /// Whether a group needs feature level 5 to read them.
+    pub fn has_deletions(&self) -> bool {
+        !self.deleted.is_empty()
+    }
+
+    /// Whether no key has changed between two copies of the same keys. Versions are never reused.
+    /// A key that was created and deleted in between has raised the deleted version of its slot.
+    pub fn has_versions_of(&self, other: &Copies) -> bool {
+        let is_same = |(one, another): (&EntryCopy, &EntryCopy)| {
+            let slot = || HashSlot::of(&one.key).number();
+            one.version == another.version
+                && (one.version > Version(0) || self.lost.get(&slot()) == other.lost.get(&slot()))
+        };
+        self.entries.len() == other.entries.len()
+            && self.entries.iter().zip(&other.entries).all(is_same)
+    }
+
+    /// Each key with the size of its value, and whether that was omitted.
+    pub fn sizes(&self) -> impl Iterator<Item = (&Key, u64, bool)> {
+        self.entries.iter().map(|copy| match copy.value {
+            ValueCopy::Omitted { bytes, .. } => (&copy.key, bytes, true),
+            _ => (&copy.key, copy.value_bytes() as u64, false),
+        })
+    }
+
+    /// Divides the copies by what `owner` returns for their hash slots.
+    pub fn split<K: Ord>(&self, owner: impl Fn(u16) -> K) -> BTreeMap<K, Copies> {
+        let mut parts: BTreeMap<K, Copies> = BTreeMap::new();
+        for copy in &self.entries {
+            let part = parts.entry(owner(HashSlot::of(&copy.key).number())).or_default();
+            part.entries.push(copy.clone());
+        }
+        for (slot, lost) in &self.lost {
+            parts.entry(owner(*slot)).or_default().lost.insert(*slot, *lost);
+        }
+        for (slot, deletions) in &self.deleted {
+            parts.entry(owner(*slot)).or_default().deleted.insert(*slot, deletions.clone());
+        }
+        parts
+    }
+}
+
+/// Collects copies of a store's entries, up to the size of one message.
+pub struct Copier<'a> {
+    store: &'a Store,
+    /// The log time that deadlines are relative to.
+    since: u64,
+    copies: Copies,
+    bytes: usize,
+}
+
+impl<'a> Copier<'a> {
+    /// Starts without copies. Deadlines in log time count from `since`.
+    pub fn new(store: &'a Store, since: u64) -> Self {
+        Copier { store, since, copies: Copies::default(), bytes: 0 }
+    }
+
+    /// Copies a key in one database, or in all. Omits a value that does not fit.
+    pub fn add(&mut self, key: &[u8], only: Option<Database>, need: Need) {
+        let (number, before) = (HashSlot::of(key).number(), self.copies.entries.len());
+        if let Some(slot) = &self.store.slots[usize::from(number)] {
+            let only = only.or((slot.totals().elsewhere == 0).then_some(Database::FIRST));
+            let databases = Database::all().filter(|one| only.is_none_or(|only| only == *one));
+            self.raise_lost(number, slot.lost);
+            for entry in databases.filter_map(|database| slot.get(Address { database, key })) {
+                self.add_entry(number, entry, need);
+            }
+        }
+        if self.copies.entries.len() == before {
+            self.push(EntryCopy::absent(Address { database: only.unwrap_or_default(), key }));
+        }
+    }
+
+    /// Copies all keys of these hash slots.
+    pub fn add_all(&mut self, slots: RangeInclusive<u16>, need: impl Fn(&[u8]) -> Need) {
+        self.store.lost(slots.clone()).for_each(|(slot, lost)| self.raise_lost(slot, lost));
+        for (slot, entry) in self.store.entries_from(slots, (0, 0)) {
+            self.add_entry(slot, entry, need(entry.key()));
+        }
+    }
+
+    /// Copies the recent deletions of these keys, in all databases.
+    pub fn add_deletions<'k>(&mut self, keys: impl Iterator<Item = &'k Key>) {
+        let mut hashes: BTreeMap<u16, BTreeSet<u32>> = BTreeMap::new();
+        for key in keys {
+            hashes.entry(HashSlot::of(key).number()).or_default().insert(hash(key));
+        }
+        let store = self.store;
+        for (number, hashes) in hashes {
+            let slot = store.slots[usize::from(number)].as_ref();
+            let mut deletions =
+                slot.map(|slot| slot.deleted.of_hashes(&hashes)).unwrap_or_default();
+            let entries = hashes.iter().flat_map(|hash| store.entries_at((number, *hash)));
+            let expired = entries.filter(|entry| entry.has_expired(store.now()));
+            deletions.recent.extend(expired.map(Deletion::of));
+            self.copies.deleted.insert(number, deletions);
+        }
+    }
+
+    /// Returns the copies, unless they exceed one message even without the omitted values.
+    pub fn finish(self) -> Option<Copies> {
+        (self.copies.weight() <= OPERATION_BYTES_MAX).then_some(self.copies)
+    }
+
+    fn add_entry(&mut self, slot: u16, entry: &Entry, need: Need) {
+        if entry.has_expired(self.store.now()) {
+            return self.raise_lost(slot, entry.version());
+        }
+        let is_wanted = match need {
+            Need::Version => false,
+            Need::String if entry.collection().is_none() => true,
+            Need::Small | Need::String => entry.weight() <= self.store.small_bytes_max,
+            Need::Whole => true,
+        };
+        let fits = self.bytes as u64 + entry.weight() <= OPERATION_BYTES_MAX as u64;
+        if is_wanted && self.store.counts_uses() {
+            // Record the access.
+            let _ = self.store.entry(entry.address());
+        }
+        self.push(EntryCopy::of(entry, is_wanted && fits, self.since));
+    }
+
+    fn push(&mut self, copy: EntryCopy) {
+        self.bytes += copy.weight();
+        self.copies.entries.push(copy);
+    }
+
+    fn raise_lost(&mut self, slot: u16, version: Version) {
+        if version > Version(0) {
+            let lost = self.copies.lost.entry(slot).or_default();
+            *lost = version.max(*lost);
+        }
+    }
+}
+
+impl Store {
+    /// Sets the size up to which a value counts as [`Need::Small`].
+    pub fn set_small_bytes_max(&mut self, bytes: u64) {
+        self.small_bytes_max = bytes;
+    }
+
+    /// Stores the changes that another group has made to lent keys. Their deadlines are relative to
+    /// log time `since`.
+    pub fn take_back(&mut self, changes: &Copies, since: u64, serves: impl Fn(u16) -> bool) {
+        // The executing group has reported the named events. These only invalidate client caches.
+        self.name_changes("", "");
+        // A key that was created and deleted has raised `lost`. The others are removed below.
+        for (slot, lost) in changes.lost.iter().filter(|(slot, _)| serves(**slot)) {
+            self.merge_deletions(HashSlot::numbered(*slot), *lost, changes.deleted.get(slot));
+        }
+        for copy in &changes.entries {
+            let slot = HashSlot::of(&copy.key);
+            match copy.entry(since) {
+                _ if copy.is_omitted() || !serves(slot.number()) => {}
+                Some(entry) => {
+                    self.filled += u64::from(entry.collection().is_some());
+                    self.change_key(slot.index(), &copy.key, |slot| slot.insert(entry));
+                    self.note_stored(copy.address());
+                }
+                None => drop(self.remove(copy.address())),
+            }
+        }
+    }
+}

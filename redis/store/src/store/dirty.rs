@@ -1,0 +1,115 @@
+//! Records which keys change while their shard is copied to another group.
+//!
+//! A key is recorded by its place: its hash slot and its hash. The record is replicated state. It
+//! may name keys that have not changed, such as those of an attempt that was undone.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+    sync::Arc,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Earliest, Entry, Store, hash};
+use crate::{HASH_SLOT_COUNT, HashSlot};
+
+/// A hash slot records at most this many hashes more than it has keys. Then all of it is dirty.
+const SURPLUS_HASHES_MAX: u64 = 1024;
+
+/// The changed keys of one hash slot.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum DirtySlot {
+    /// The keys with these hashes, in any database. Checkpoints share the set.
+    Hashes(Arc<BTreeSet<u32>>),
+    /// Any key.
+    All,
+}
+
+/// The hash slots that have changed keys.
+pub type Dirty = BTreeMap<u16, DirtySlot>;
+
+impl Store {
+    /// Starts an empty record for these hash slots.
+    pub fn record_dirty(&mut self, slots: RangeInclusive<u16>) {
+        self.dirty.resize(usize::from(HASH_SLOT_COUNT), None);
+        let clean = DirtySlot::Hashes(Arc::default());
+        slots.for_each(|slot| self.dirty[usize::from(slot)] = Some(clean.clone()));
+    }
+
+    /// Ends the record for these hash slots.
+    pub fn forget_dirty(&mut self, slots: RangeInclusive<u16>) {
+        let slots = usize::from(*slots.start())..=usize::from(*slots.end());
+        self.dirty.get_mut(slots).into_iter().for_each(|slots| slots.fill(None));
+        if self.dirty.iter().all(Option::is_none) {
+            self.dirty = vec![];
+        }
+    }
+
+    /// Returns the record of these hash slots. Copies one pointer for each.
+    pub fn dirty(&self, slots: RangeInclusive<u16>) -> Dirty {
+        let of = |slot: u16| match self.dirty.get(usize::from(slot))?.as_ref()? {
+            DirtySlot::Hashes(hashes) if hashes.is_empty() => None,
+            dirty => Some((slot, dirty.clone())),
+        };
+        slots.filter_map(of).collect()
+    }
+
+    /// Continues the record of a checkpoint, in the hash slots that have one.
+    pub fn restore_dirty(&mut self, dirty: Dirty) {
+        for (slot, dirty) in dirty {
+            if let Some(Some(record)) = self.dirty.get_mut(usize::from(slot)) {
+                *record = dirty;
+            }
+        }
+    }
+
+    /// Whether the keys of a place may have changed since the record began.
+    pub fn is_dirty(&self, (slot, hash): (u16, u32)) -> bool {
+        match self.dirty.get(usize::from(slot)) {
+            Some(Some(DirtySlot::All)) => true,
+            Some(Some(DirtySlot::Hashes(hashes))) => hashes.contains(&hash),
+            _ => false,
+        }
+    }
+
+    /// Records that a key of hash slot `at` changes.
+    #[inline]
+    pub(super) fn mark_key(&mut self, at: usize, key: &[u8]) {
+        if let Some(Some(DirtySlot::Hashes(hashes))) = self.dirty.get_mut(at) {
+            Arc::make_mut(hashes).insert(hash(key));
+            let keys = self.slots[at].as_ref().map_or(0, |slot| slot.totals().keys);
+            if hashes.len() as u64 > keys + SURPLUS_HASHES_MAX {
+                self.mark_slot(at);
+            }
+        }
+    }
+
+    /// Records that any key of hash slot `at` changes.
+    pub(super) fn mark_slot(&mut self, at: usize) {
+        if let Some(Some(dirty)) = self.dirty.get_mut(at) {
+            *dirty = DirtySlot::All;
+        }
+    }
+
+    /// The entries of one place.
+    pub fn entries_at(&self, place: (u16, u32)) -> impl Iterator<Item = &Entry> {
+        let entries = self.entries_from(place.0..=place.0, place).map(|(_, entry)| entry);
+        entries.take_while(move |entry| hash(entry.key()) == place.1)
+    }
+
+    /// Removes the entries of one place from the copy of a shard. No client has seen them here, so
+    /// there is no event.
+    pub fn remove_copied(&mut self, place: (u16, u32)) {
+        let entries: Vec<Entry> = self.entries_at(place).cloned().collect();
+        for entry in entries {
+            self.change(HashSlot::numbered(place.0).index(), |slot| slot.remove(entry.address()));
+        }
+    }
+
+    /// Whether a key or field in these hash slots has a deadline.
+    pub fn has_deadlines(&self, slots: RangeInclusive<u16>) -> bool {
+        let mut slots = slots.filter_map(|slot| self.slots[usize::from(slot)].as_ref());
+        slots.any(|slot| slot.due() != Earliest::NEVER)
+    }
+}

@@ -1,0 +1,360 @@
+//! A key and its value in a single allocation.
+//!
+//! ```text
+//! flags u8 | version u64 | [deadline u64] | key length u24 | key | value
+//! ```
+//! A lookup touches only that allocation. The overhead is 36 bytes, including the reference count.
+//! A [`Collection`] has a separate allocation.
+
+use std::{fmt, hint::black_box, iter::repeat_n};
+
+use bytes::Bytes;
+use triomphe::{Arc, ThinArc};
+
+use super::{
+    CollectionPart, Deadline, Earliest, LINE_BYTES, Now,
+    collection::{Collection, Kind},
+};
+use crate::{Database, Version};
+
+/// Flags: the database, and whether there is a deadline.
+const DATABASE: u8 = 0x0f;
+const HAS_DEADLINE: u8 = 0x10;
+
+/// Replies copy values up to this size, and share the entry for longer ones.
+const COPIED_BYTES_MAX: usize = 512;
+
+/// A key of one of the databases. They are ordered by database, then by key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Address<'a> {
+    /// The database.
+    pub database: Database,
+    /// The key.
+    pub key: &'a [u8],
+}
+
+/// A stored key and value. It is a one-word pointer, shared with snapshots.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Entry(ThinArc<Option<Arc<Collection>>, u8>);
+
+/// A value to store.
+#[derive(Clone, Copy)]
+pub(crate) enum Content<'a> {
+    String(&'a [u8]),
+    /// A string, given in parts.
+    Parts(&'a [&'a [u8]]),
+    /// A shared, copy-on-write collection.
+    Collection(&'a Arc<Collection>),
+}
+
+impl Content<'_> {
+    /// Calls `take` with the parts of a string. A collection has no parts.
+    fn with_parts<T>(self, take: impl FnOnce(&[&[u8]]) -> T) -> T {
+        match self {
+            Content::String(value) => take(&[value]),
+            Content::Parts(parts) => take(parts),
+            Content::Collection(_) => take(&[]),
+        }
+    }
+
+    /// Bytes of a string.
+    pub(crate) fn len(self) -> usize {
+        self.with_parts(|parts| parts.iter().map(|part| part.len()).sum())
+    }
+}
+
+/// Concatenates `parts` into `block`.
+fn fill<'a>(mut block: &mut [u8], parts: impl IntoIterator<Item = &'a &'a [u8]>) {
+    for part in parts {
+        let (here, later) = block.split_at_mut(part.len());
+        here.copy_from_slice(part);
+        block = later;
+    }
+}
+
+impl Entry {
+    /// An entry that holds a string.
+    pub fn of_string(
+        address: Address<'_>,
+        value: &[u8],
+        version: Version,
+        deadline: Option<Deadline>,
+    ) -> Entry {
+        Entry::new(address, Content::String(value), version, deadline)
+    }
+
+    pub(crate) fn new(
+        address: Address<'_>,
+        content: Content<'_>,
+        version: Version,
+        deadline: Option<Deadline>,
+    ) -> Entry {
+        let collection = match content {
+            Content::Collection(collection) => Some(collection.clone()),
+            _ => None,
+        };
+        content.with_parts(|value| Entry::of_parts(address, value, collection, version, deadline))
+    }
+
+    fn of_parts(
+        Address { database, key }: Address<'_>,
+        value: &[&[u8]],
+        collection: Option<Arc<Collection>>,
+        version: Version,
+        deadline: Option<Deadline>,
+    ) -> Entry {
+        let mut head = [0; 20];
+        head[0] = database.0 | if deadline.is_some() { HAS_DEADLINE } else { 0 };
+        head[1..9].copy_from_slice(&version.0.to_le_bytes());
+        head[9..17].copy_from_slice(&deadline.map_or(0, |at| at.0).to_le_bytes());
+        let at = if deadline.is_some() { 17 } else { 9 };
+        head[at..at + 3].copy_from_slice(&(key.len() as u32).to_le_bytes()[..3]);
+        let head = &head[..at + 3];
+        let length = head.len() + key.len() + value.iter().map(|part| part.len()).sum::<usize>();
+        let mut block = ThinArc::from_header_and_iter(collection, repeat_n(0, length));
+        block.with_arc_mut(|block| {
+            let block = Arc::get_mut(block).expect("a new entry is not shared").slice_mut();
+            fill(block, [head, key].iter().chain(value));
+        });
+        Entry(block)
+    }
+
+    fn bytes(&self) -> &[u8] {
+        &self.0.slice
+    }
+
+    /// Whether both are the same allocation.
+    pub(super) fn is(&self, other: &Entry) -> bool {
+        std::ptr::eq(self.bytes(), other.bytes())
+    }
+
+    /// Loads the first bytes into the processor's cache.
+    pub(super) fn touch(&self, bytes: usize) {
+        let lines = self.bytes().iter().take(bytes).step_by(LINE_BYTES);
+        black_box(lines.fold(0, |all, byte| all ^ byte));
+    }
+
+    /// Overwrites the string in place, without allocating, and returns whether that succeeded. The
+    /// entry must be unshared, the lengths must match, and both or neither must have a deadline.
+    pub(crate) fn renew(
+        &mut self,
+        content: Content<'_>,
+        version: Version,
+        deadline: Option<Deadline>,
+    ) -> bool {
+        let (_, from) = self.key_range();
+        let is_string = self.kind() == Kind::String && !matches!(content, Content::Collection(_));
+        let is_alike = self.has_deadline() == deadline.is_some();
+        if !is_string || !is_alike || self.bytes().len() - from != content.len() {
+            return false;
+        }
+        self.0.with_arc_mut(|block| {
+            let Some(block) = Arc::get_mut(block) else { return false };
+            let block = block.slice_mut();
+            block[1..9].copy_from_slice(&version.0.to_le_bytes());
+            if let Some(deadline) = deadline {
+                block[9..17].copy_from_slice(&deadline.0.to_le_bytes());
+            }
+            content.with_parts(|value| fill(&mut block[from..], value));
+            true
+        })
+    }
+
+    /// Encodes a collection's items from index `from` until they reach `bytes_max`, and also returns the next index. Field
+    /// deadlines are relative to log time `since`. Returns `None` for a string.
+    pub fn part(
+        &self,
+        from: usize,
+        bytes_max: usize,
+        since: u64,
+    ) -> Option<(CollectionPart, Bytes, usize)> {
+        Some(self.collection()?.part(from, bytes_max, since))
+    }
+
+    /// Returns the collection, or `None` for a string.
+    pub(crate) fn collection(&self) -> Option<&Arc<Collection>> {
+        self.0.header.header.as_ref()
+    }
+
+    pub(crate) fn kind(&self) -> Kind {
+        self.collection().map_or(Kind::String, |collection| collection.kind())
+    }
+
+    /// Whether the value equals `content`.
+    pub(crate) fn holds(&self, content: Content<'_>) -> bool {
+        match content {
+            Content::Collection(other) => self.collection() == Some(other),
+            string => {
+                let is_same = |parts: &[&[u8]]| self.value() == parts.concat();
+                self.kind() == Kind::String && string.with_parts(is_same)
+            }
+        }
+    }
+
+    pub(crate) fn content(&self) -> Content<'_> {
+        self.collection().map_or(Content::String(self.value()), Content::Collection)
+    }
+
+    /// Modifies the collection and sets the version. Copies shared data first.
+    pub(crate) fn change<T>(
+        &mut self,
+        version: Version,
+        change: impl FnOnce(&mut Collection) -> T,
+    ) -> T {
+        if ThinArc::strong_count(&self.0) > 1 {
+            *self = Entry::new(self.address(), self.content(), version, self.deadline());
+        }
+        self.0.with_arc_mut(|block| {
+            let block = Arc::get_mut(block).expect("the entry is not shared");
+            block.slice_mut()[1..9].copy_from_slice(&version.0.to_le_bytes());
+            let collection = block.header_mut().as_mut().expect("STORE-5: it is a string");
+            change(Arc::make_mut(collection))
+        })
+    }
+
+    fn number(&self, at: usize) -> u64 {
+        let bytes = self.bytes()[at..at + 8].try_into().expect("eight bytes");
+        u64::from_le_bytes(bytes)
+    }
+
+    fn has_deadline(&self) -> bool {
+        self.bytes()[0] & HAS_DEADLINE != 0
+    }
+
+    /// Where the key begins, and where it ends.
+    #[inline]
+    fn key_range(&self) -> (usize, usize) {
+        let at = if self.has_deadline() { 17 } else { 9 };
+        let length = [self.bytes()[at], self.bytes()[at + 1], self.bytes()[at + 2], 0];
+        (at + 3, at + 3 + u32::from_le_bytes(length) as usize)
+    }
+
+    #[inline]
+    /// Its database and key.
+    pub fn address(&self) -> Address<'_> {
+        let (from, to) = self.key_range();
+        Address { database: self.database(), key: &self.bytes()[from..to] }
+    }
+
+    /// The database that it is in.
+    pub fn database(&self) -> Database {
+        Database(self.bytes()[0] & DATABASE)
+    }
+
+    /// Its key.
+    pub fn key(&self) -> &[u8] {
+        self.address().key
+    }
+
+    /// Its version.
+    pub fn version(&self) -> Version {
+        Version(self.number(1))
+    }
+
+    /// When it expires.
+    pub fn deadline(&self) -> Option<Deadline> {
+        self.has_deadline().then(|| Deadline(self.number(9)))
+    }
+
+    /// Returns the earliest deadline of the key and its hash fields.
+    pub(crate) fn due(&self) -> Earliest {
+        let field = self.collection().map_or(Earliest::NEVER, |collection| collection.due());
+        Earliest::of(self.deadline()).min(field)
+    }
+
+    /// Whether the deadline has passed. An expired entry counts as absent even before it is
+    /// removed.
+    pub(crate) fn has_expired(&self, now: Now) -> bool {
+        self.deadline().is_some_and(|deadline| deadline.has_passed(now))
+    }
+
+    fn value(&self) -> &[u8] {
+        &self.bytes()[self.key_range().1..]
+    }
+
+    /// Returns the string, or `None` for other types.
+    pub fn string(&self) -> Option<&[u8]> {
+        (self.kind() == Kind::String).then(|| self.value())
+    }
+
+    /// Like `string`, but returns an owned handle.
+    pub fn text(&self) -> Option<Text> {
+        (self.kind() == Kind::String).then(|| self.taken_for_text())
+    }
+
+    /// Like `text`, but treats other types as an empty string, as some commands do below
+    /// [`CORRECTIONS`](super::CORRECTIONS).
+    pub(crate) fn taken_for_text(&self) -> Text {
+        Text(self.clone())
+    }
+
+    /// Bytes of key and value.
+    pub fn weight(&self) -> u64 {
+        let bytes = (self.bytes().len() - if self.has_deadline() { 20 } else { 12 }) as u64;
+        bytes + self.collection().map_or(0, |collection| collection.bytes())
+    }
+}
+
+impl fmt::Debug for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (key, value) = (self.key().escape_ascii(), self.value().len());
+        write!(f, "{key}={value} bytes {}", self.version())?;
+        self.deadline().map_or(Ok(()), |deadline| write!(f, " until {deadline:?}"))
+    }
+}
+
+/// An entry that holds a string. Only this type gives access to the bytes, so no command can skip the type check.
+#[derive(Clone)]
+pub struct Text(Entry);
+
+impl Text {
+    pub(crate) fn value(&self) -> &[u8] {
+        self.0.value()
+    }
+
+    /// The value, for an answer.
+    pub fn into_bytes(self) -> Bytes {
+        match self.value() {
+            short if short.len() <= COPIED_BYTES_MAX => Bytes::copy_from_slice(short),
+            _ => Bytes::from_owner(self),
+        }
+    }
+
+    pub(crate) fn version(&self) -> Version {
+        self.0.version()
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Deadline> {
+        self.0.deadline()
+    }
+}
+
+impl AsRef<[u8]> for Text {
+    fn as_ref(&self) -> &[u8] {
+        self.value()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn everything_comes_back_out_of_an_entry() {
+        let long = vec![7; 70_000];
+        for (database, key, value, version, deadline) in [
+            (0, &b""[..], &b""[..], 1, None),
+            (15, b"k", b"value", u64::MAX, Some(Deadline::in_log(0))),
+            (3, &long[..65_536], &long, 5, Some(Deadline::by_calendar(u64::MAX))),
+        ] {
+            let address = Address { database: Database(database), key };
+            let (first, second) = value.split_at(value.len() / 2);
+            let content = Content::Parts(&[first, second]);
+            let entry = Entry::new(address, content, Version(version), deadline);
+            assert_eq!((entry.address(), entry.value()), (address, value));
+            assert_eq!((entry.version(), entry.deadline()), (Version(version), deadline));
+            assert_eq!(entry.text().map(Text::into_bytes).as_deref(), Some(value));
+            assert_eq!(entry.weight(), (key.len() + value.len()) as u64);
+        }
+    }
+}

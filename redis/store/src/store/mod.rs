@@ -1,0 +1,678 @@
+//! The key/value store: 16384 hash slots and the operations on them.
+//!
+//! Each key is one [`Entry`]. Each hash slot is an ordered set of entries ([`Slot`]) behind an
+//! `Arc`. A snapshot copies only the slot pointers. The next write to a slot copies only references
+//! to its entries (copy-on-write). Entries own their memory, because an incoming value is a slice
+//! that would keep its whole batch alive.
+
+mod attempt;
+mod changes;
+mod collection;
+mod copies;
+mod deadline;
+mod deletions;
+mod dirty;
+mod due;
+mod entry;
+mod expiry;
+mod fields;
+mod functions;
+mod hash;
+mod items;
+mod key_hash;
+mod limit;
+mod part;
+mod put_back;
+mod slot;
+mod sorted_set;
+mod stream;
+mod undo;
+mod unix;
+
+use std::{
+    ops::{Range, RangeInclusive},
+    sync::{Arc, LazyLock},
+};
+
+use quorate_protocol::{
+    FeatureLevel,
+    log::Index,
+    planted_bugs::{Bug, is_planted},
+};
+
+pub use self::{
+    attempt::{Access, Attempt, Borrowed},
+    changes::{Changes, KeyEvent},
+    collection::Kind,
+    copies::{Copier, Copies, Need},
+    deadline::Deadline,
+    deletions::Deletions,
+    dirty::{Dirty, DirtySlot},
+    entry::{Address, Entry, Text},
+    functions::{Function, FunctionLibraries, LIBRARIES_BYTES_MAX},
+    key_hash::hash,
+    limit::{ENTRY_BYTES, EvictionPolicy, MemoryLimit, Neighbours, Share},
+    part::CollectionPart,
+    slot::{Slot, Totals},
+};
+use self::{changes::ChangeTracker, due::DeadlineTree, limit::AccessClock, undo::Undo};
+pub(crate) use self::{
+    collection::{Collection, List, Set, Typed},
+    deadline::{Earliest, Now},
+    deletions::Deletion,
+    entry::Content,
+    fields::{Fields, Order},
+    functions::Collision,
+    hash::Hash,
+    items::Items,
+    put_back::PutBackError,
+    sorted_set::SortedSet,
+    stream::{Consumer, Group, Head, Id, Pending, Stream, fields},
+    unix::Unix,
+};
+use crate::{
+    Database, HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, Key, Snapshot, VALUE_BYTES_MAX, Version,
+    Versioned,
+    snapshot_parts::{UNITS, Unit, slots_of, unit_of},
+    users::Users,
+};
+
+/// Maximum total size of a reply's values, counting 8 extra bytes for each. It is just under 64
+/// MiB, to fit one message. This rejects a short request that names a large key many times.
+pub const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024 - 64 * 1024;
+
+/// How much of an entry is prefetched. The processor follows a longer read by itself.
+const PREFETCH_BYTES: usize = 512;
+/// The size of a line in the processor's cache.
+const LINE_BYTES: usize = 64;
+
+/// The first feature level at which versions are never reused and keys may have deadlines.
+pub(crate) const LASTING_VERSIONS: FeatureLevel = FeatureLevel(1);
+
+/// The feature level that fixes the command bugs of commit `008dd5c`. Lower levels keep the bugs,
+/// because nodes of that version may be in the group and all replicas must behave identically.
+pub const CORRECTIONS: FeatureLevel = FeatureLevel(2);
+
+/// The names in [`Store::figures`] for each database's key count and expiring key count.
+static DATABASES: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let names = |number| [format!("db{number}_keys"), format!("db{number}_expires")];
+    (0..Database::COUNT).flat_map(names).collect()
+});
+
+/// One element per hash slot; `None` for a slot without state.
+pub type Slots = Vec<Option<Arc<Slot>>>;
+
+/// The deterministic key/value store.
+#[derive(Clone, Debug)]
+pub struct Store {
+    slots: Slots,
+    /// Totals over all slots.
+    totals: Totals,
+    /// The earliest deadline of each slot that has one.
+    due: DeadlineTree,
+    /// The slots whose deadlines are left out of it, because they hold a moving shard or borrowed keys.
+    suspended: Vec<bool>,
+    /// The keys that have changed in the hash slots that are being copied. Empty if none is.
+    dirty: Vec<Option<DirtySlot>>,
+    /// The log index being applied. `changed` holds the index of each unit's last change.
+    index: Index,
+    changed: Vec<Index>,
+    /// Log time, in milliseconds, as of the last entry.
+    time_ms: u64,
+    unix: Unix,
+    garbage: Vec<Arc<Slot>>,
+    /// The feature level of the group.
+    level: FeatureLevel,
+    /// The hash slots that the current operation may access.
+    served: RangeInclusive<u16>,
+    /// What the running attempt has accessed beyond them.
+    access: Option<Access>,
+    undo: Vec<Undo>,
+    /// The largest value that a lender copies before a command has asked for it.
+    small_bytes_max: u64,
+    /// The memory limit and eviction policy.
+    limit: MemoryLimit,
+    /// Shared between clones.
+    functions: Arc<FunctionLibraries>,
+    users: Arc<Users>,
+    /// This group's part of the memory limit.
+    share: Share,
+    uses: AccessClock,
+    /// Numbers of keys expired and evicted since this replica started.
+    expired: u64,
+    evicted: u64,
+    /// Counts changes that may unblock a client, such as a new collection.
+    filled: u64,
+    /// Recorded changes; `None` if no client listens.
+    notes: Option<ChangeTracker>,
+}
+
+/// Compares the data, ignoring which log entries wrote it.
+impl PartialEq for Store {
+    fn eq(&self, other: &Store) -> bool {
+        self.totals == other.totals && self.slots == other.slots
+    }
+}
+
+impl Eq for Store {}
+
+impl Default for Store {
+    fn default() -> Store {
+        Store::new()
+    }
+}
+
+impl Store {
+    /// An empty store.
+    pub fn new() -> Store {
+        Store {
+            slots: vec![None; usize::from(HASH_SLOT_COUNT)],
+            totals: Totals::default(),
+            due: DeadlineTree::default(),
+            suspended: vec![false; usize::from(HASH_SLOT_COUNT)],
+            dirty: vec![],
+            index: Index(0),
+            changed: vec![Index(0); UNITS],
+            time_ms: 0,
+            unix: Unix::default(),
+            garbage: vec![],
+            level: FeatureLevel::FIRST,
+            served: 0..=HASH_SLOT_COUNT - 1,
+            access: None,
+            undo: vec![],
+            small_bytes_max: copies::SMALL_BYTES_MAX,
+            limit: MemoryLimit::default(),
+            functions: Arc::default(),
+            users: Arc::default(),
+            share: Share::OneOf(1),
+            uses: AccessClock::default(),
+            expired: 0,
+            evicted: 0,
+            filled: 0,
+            notes: None,
+        }
+    }
+
+    /// Sets the index and log time of the entry being applied.
+    pub fn at(&mut self, index: Index, time_ms: u64) {
+        (self.index, self.time_ms) = (index, time_ms);
+    }
+
+    /// The index of the last entry.
+    pub fn index(&self) -> Index {
+        self.index
+    }
+
+    /// Log time as of the last entry, in milliseconds.
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
+    pub(crate) fn unix(&self) -> Unix {
+        self.unix
+    }
+
+    /// The Unix time of log time 0, in milliseconds.
+    pub fn unix_origin_ms(&self) -> i64 {
+        self.unix.0
+    }
+
+    /// Sets the Unix time of log time 0 after a restore.
+    pub fn set_unix(&mut self, began: i64) {
+        self.unix = Unix(began);
+    }
+
+    /// Sets the hash slots that the next operation may access.
+    pub fn serve(&mut self, slots: RangeInclusive<u16>) {
+        self.served = slots;
+    }
+
+    /// Lets the next operation access no hash slot, whatever the one before it has served.
+    #[expect(clippy::reversed_empty_ranges, reason = "it is empty")]
+    pub fn serve_nothing(&mut self) {
+        self.serve(1..=0);
+    }
+
+    /// The hash slots that the next operation may access.
+    pub fn served(&self) -> RangeInclusive<u16> {
+        self.served.clone()
+    }
+
+    /// The feature level of the group.
+    pub fn level(&self) -> FeatureLevel {
+        self.level
+    }
+
+    /// Sets the group's feature level.
+    pub fn set_level(&mut self, level: FeatureLevel) {
+        self.level = level;
+    }
+
+    /// The function libraries.
+    pub fn functions(&self) -> &Arc<FunctionLibraries> {
+        &self.functions
+    }
+
+    /// The function libraries, copied first if a snapshot shares them.
+    pub fn functions_mut(&mut self) -> &mut FunctionLibraries {
+        Arc::make_mut(&mut self.functions)
+    }
+
+    /// The users.
+    pub fn users(&self) -> &Arc<Users> {
+        &self.users
+    }
+
+    /// The users, copied first if a snapshot shares them.
+    pub fn users_mut(&mut self) -> &mut Users {
+        Arc::make_mut(&mut self.users)
+    }
+
+    /// Replaces the function libraries and the users.
+    pub fn set_functions_and_users(
+        &mut self,
+        functions: Arc<FunctionLibraries>,
+        users: Arc<Users>,
+    ) {
+        (self.functions, self.users) = (functions, users);
+    }
+
+    /// The memory limit and the eviction policy.
+    pub fn limit(&self) -> MemoryLimit {
+        self.limit
+    }
+
+    /// The memory limit and the eviction policy, for a change.
+    pub fn limit_mut(&mut self) -> &mut MemoryLimit {
+        &mut self.limit
+    }
+
+    /// Statistics, under Redis' names where it has them.
+    pub fn figures(&self) -> Vec<(&'static str, u64)> {
+        let kinds = Kind::ALL.iter().map(|kind| (kind.plural(), self.totals.kinds[*kind as usize]));
+        let others = [
+            ("expires", self.totals.deadlines),
+            ("expired_keys", self.expired),
+            ("evicted_keys", self.evicted),
+            ("maxmemory", self.limit.bytes),
+            ("maxmemory_used", self.limited_bytes()),
+            ("users", self.users.fingerprint()),
+            ("maxmemory_policy", self.limit.policy.place() as u64),
+        ];
+        let databases = self.totals.databases();
+        let databases = DATABASES.iter().zip(databases.as_flattened());
+        let databases = databases.map(|(name, count)| (name.as_str(), *count));
+        kinds.chain(others).chain(databases.filter(|(_, count)| *count > 0)).collect()
+    }
+
+    /// Returns the number of changes that may have unblocked a client.
+    pub fn filled(&self) -> u64 {
+        self.filled
+    }
+
+    /// Notes that blocked clients may find more in a key.
+    pub(crate) fn note_data_ready(&mut self) {
+        self.filled += 1;
+    }
+
+    /// Returns the log index of each unit's last change.
+    pub fn changed(&self) -> &[Index] {
+        &self.changed
+    }
+
+    /// Sets each unit's last-change index after a restore.
+    pub fn set_changed(&mut self, changed: Vec<Index>) {
+        self.changed = changed;
+    }
+
+    fn totals(&self, slots: Range<usize>) -> Totals {
+        let mut totals = Totals::default();
+        self.slots[slots].iter().flatten().for_each(|slot| totals.add(&slot.totals()));
+        totals
+    }
+
+    /// Returns the totals and last change of each unit.
+    pub fn units(&self) -> Vec<Unit> {
+        let unit = |(unit, changed): (usize, &Index)| Unit {
+            totals: self.totals(slots_of(unit..unit + 1)),
+            changed: *changed,
+        };
+        self.changed.iter().enumerate().map(unit).collect()
+    }
+
+    /// Takes a snapshot of some units. Copies one pointer per hash slot.
+    pub fn part(&self, units: Range<usize>) -> Snapshot {
+        let slots = slots_of(units);
+        let totals = self.totals(slots.clone());
+        Snapshot { first: slots.start, slots: self.slots[slots].to_vec(), totals }
+    }
+
+    /// Takes a snapshot. Copies one pointer per hash slot.
+    pub fn snapshot(&self) -> Snapshot {
+        self.part(0..UNITS)
+    }
+
+    /// The string that is stored under a key of database 0.
+    pub fn get(&self, key: &[u8]) -> Option<Versioned> {
+        let entry = self.entry(Address { database: Database::FIRST, key });
+        let text = entry.and_then(Entry::text)?;
+        Some(Versioned { version: text.version(), value: text.into_bytes() })
+    }
+
+    /// Loads the entries of these keys into the processor's cache. A lookup misses the cache three
+    /// times in a row. Here each step runs for all keys before the next, so their misses overlap.
+    pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
+        let slot_of =
+            |key: &Key| Some((self.slots[HashSlot::of(key).index()].as_ref()?, hash(key)));
+        let slots: Vec<(&Arc<Slot>, u32)> = keys.filter_map(slot_of).collect();
+        slots.iter().for_each(|(slot, _)| Slot::touch(slot));
+        slots.iter().for_each(|(slot, hash)| slot.touch_rows(*hash));
+        let entries: Vec<&Entry> =
+            slots.iter().filter_map(|(slot, hash)| slot.guess(*hash)).collect();
+        entries.iter().for_each(|entry| entry.touch(1));
+        entries.iter().for_each(|entry| entry.touch(PREFETCH_BYTES));
+    }
+
+    /// Returns a key's entry unless it has expired.
+    pub(crate) fn entry(&self, address: Address<'_>) -> Option<&Entry> {
+        let slot = self.slots[HashSlot::of(address.key).index()].as_ref()?;
+        let (entry, used) = slot.find(address)?;
+        if self.counts_uses() {
+            self.uses.note(used, self.totals.keys);
+        }
+        (!entry.has_expired(self.now())).then_some(entry)
+    }
+
+    /// A key's version; 0 if it is absent.
+    pub fn version(&self, address: Address<'_>) -> Version {
+        self.entry(address).map_or(Version(0), Entry::version)
+    }
+
+    /// How many keys database 0 has in these hash slots.
+    pub(crate) fn count(&self, first: u16, last: u16) -> u64 {
+        let totals = match (first, last) {
+            (0, last) if last >= HASH_SLOT_COUNT - 1 => self.totals.clone(),
+            (first, last) if first > last => Totals::default(),
+            (first, last) => {
+                self.totals(usize::from(first)..usize::from(last.min(HASH_SLOT_COUNT - 1)) + 1)
+            }
+        };
+        totals.keys - totals.elsewhere
+    }
+
+    /// How many keys are present.
+    pub fn len(&self) -> u64 {
+        self.totals.keys
+    }
+
+    /// Whether there is no key.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the total size of keys and values, excluding overhead.
+    pub fn bytes(&self) -> u64 {
+        self.totals.bytes
+    }
+
+    /// Stores a value. Returns `false` if the key or value is too long.
+    pub(crate) fn put_checked(
+        &mut self,
+        address: Address<'_>,
+        content: Content<'_>,
+        deadline: Option<Deadline>,
+    ) -> bool {
+        let fits = fits(address.key, content.len());
+        if fits {
+            self.store(address, content, deadline);
+        }
+        fits
+    }
+
+    /// Modifies a key's collection, creating it if needed and removing it if it becomes empty.
+    /// `next` computes the new version. Returns `None` and changes nothing if the key has another
+    /// type.
+    pub(crate) fn change_collection<C: Typed, T>(
+        &mut self,
+        address: Address<'_>,
+        next: fn(Version) -> Version,
+        change: impl FnOnce(&mut C) -> T,
+    ) -> Option<T> {
+        if self.counts_uses() {
+            // Record the access.
+            let _ = self.entry(address);
+        }
+        let at = HashSlot::of(address.key).index();
+        let found = self.slots[at].as_ref().and_then(|slot| {
+            let place = slot.place(address);
+            let entry = slot.entry_at(place)?;
+            let is_there = !entry.has_expired(self.now());
+            is_there.then(|| (place, entry.collection().and_then(|held| C::of(held)).is_some()))
+        });
+        let Some((place, is_of_type)) = found else {
+            let mut collection = C::default();
+            let answer = change(&mut collection);
+            let collection = collection.into_collection();
+            if !collection.is_empty() {
+                self.store(address, Content::Collection(&triomphe::Arc::new(collection)), None);
+            }
+            return Some(answer);
+        };
+        if !is_of_type {
+            return None;
+        }
+        let (answer, is_empty) = self.change_key(at, address.key, |slot| {
+            slot.change_collection(place, next, |collection| {
+                let answer = C::of_mut(collection).map(change);
+                (answer, collection.is_empty())
+            })
+        })?;
+        self.note_stored(address);
+        if is_empty {
+            self.remove(address);
+        }
+        answer
+    }
+
+    /// Modifies one key of hash slot `at`.
+    fn change_key<T>(&mut self, at: usize, key: &[u8], change: impl FnOnce(&mut Slot) -> T) -> T {
+        self.mark_key(at, key);
+        self.change(at, change)
+    }
+
+    /// Modifies a hash slot and updates the store-wide bookkeeping. The caller marks the keys that
+    /// it changes as dirty (KV-5).
+    fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Slot) -> T) -> T {
+        self.changed[unit_of(at)] = self.index;
+        if let Some(undo) = self.undo.last_mut() {
+            undo.slots.entry(at).or_insert_with(|| self.slots[at].clone());
+        }
+        let slot = Arc::make_mut(self.slots[at].get_or_insert_default());
+        let (totals, due) = (slot.totals(), slot.due());
+        let answer = change(slot);
+        self.totals.replace(&totals, &slot.totals());
+        let next = slot.due();
+        if next != due && !self.suspended[at] {
+            self.due.set(at, next);
+        }
+        if slot.is_forgotten() {
+            self.slots[at] = None;
+        }
+        answer
+    }
+
+    /// Stores a value and returns the key's new version.
+    fn store(
+        &mut self,
+        address: Address<'_>,
+        content: Content<'_>,
+        deadline: Option<Deadline>,
+    ) -> Version {
+        let now = self.now();
+        self.filled += u64::from(matches!(content, Content::Collection(_)));
+        let at = HashSlot::of(address.key).index();
+        if !is_planted(Bug::WriteNotHandedOver) {
+            self.mark_key(at, address.key);
+        }
+        let version = self.change(at, |slot| {
+            let lost = slot.lost;
+            slot.put(address, content, deadline, |former| match former {
+                Some(former) if !former.has_expired(now) => former.version().next(),
+                // An expired entry counts as deleted even before it is removed.
+                Some(former) => former.version().max(lost).next(),
+                None => lost.next(),
+            })
+        });
+        self.note_stored(address);
+        if self.counts_uses() {
+            // New keys count as used.
+            let _ = self.entry(address);
+        }
+        version
+    }
+
+    /// Removes and returns a key's entry. Does not copy the slot if the key is absent.
+    pub(crate) fn remove(&mut self, address: Address<'_>) -> Option<Entry> {
+        let at = HashSlot::of(address.key).index();
+        self.slots[at].as_ref()?.get(address)?;
+        let lasts = self.level >= LASTING_VERSIONS && !is_planted(Bug::LostVersionForgotten);
+        let (now, level) = (self.now(), self.level);
+        if !is_planted(Bug::DeletionNotHandedOver) {
+            self.mark_key(at, address.key);
+        }
+        let removed = self.change(at, |slot| {
+            let removed = slot.remove(address)?;
+            if lasts {
+                slot.note_deleted(&removed, level);
+            }
+            Some(removed)
+        });
+        let removed = removed.filter(|entry| !entry.has_expired(now));
+        match &removed {
+            Some(_) => self.note_removed(address),
+            None => self.note(address, "expired"),
+        }
+        removed
+    }
+
+    /// Whether an entry exists, even an expired one.
+    pub fn has(&self, address: Address<'_>) -> bool {
+        let slot = self.slots[HashSlot::of(address.key).index()].as_ref();
+        slot.is_some_and(|slot| slot.get(address).is_some())
+    }
+
+    /// Inserts an entry from a snapshot or another group. The key must be absent.
+    pub fn restore(&mut self, entry: Entry) {
+        let at = HashSlot::of(entry.key()).index();
+        self.mark_key(at, entry.key());
+        let former = self.change(at, |slot| slot.insert(entry));
+        assert!(former.is_none(), "a snapshot names each key once");
+    }
+
+    /// Makes new keys in this hash slot start above version `lost`.
+    pub(crate) fn raise_lost(&mut self, slot: HashSlot, lost: Version) {
+        self.change(slot.index(), |slot| slot.raise_lost(lost));
+    }
+
+    /// Returns the highest deleted version of each of these hash slots that has one.
+    pub fn lost(&self, slots: RangeInclusive<u16>) -> impl Iterator<Item = (u16, Version)> {
+        let of = |number: u16| Some((number, self.slots[usize::from(number)].as_ref()?.lost));
+        slots.filter_map(of).filter(|(_, lost)| *lost > Version(0))
+    }
+
+    /// Returns the key count and byte size of these hash slots.
+    pub fn load(&self, slots: RangeInclusive<u16>) -> (u64, u64) {
+        let totals = self.totals(usize::from(*slots.start())..usize::from(*slots.end()) + 1);
+        (totals.keys, totals.bytes)
+    }
+
+    /// For each database, the keys in these hash slots, and how many of them have a deadline.
+    pub fn databases(&self, ranges: impl Iterator<Item = RangeInclusive<u16>>) -> Vec<[u64; 2]> {
+        let mut totals = Totals::default();
+        for slots in ranges {
+            totals.add(&self.totals(usize::from(*slots.start())..usize::from(*slots.end()) + 1));
+        }
+        totals.databases().to_vec()
+    }
+
+    /// Iterates over these hash slots from a position, ordered by slot and hash. Entries with the
+    /// same hash are adjacent.
+    pub fn entries_from(
+        &self,
+        slots: RangeInclusive<u16>,
+        (slot, hash): (u16, u32),
+    ) -> impl Iterator<Item = (u16, &Entry)> {
+        let from = move |number| if number == slot { hash } else { 0 };
+        let held = |number: u16| Some((number, self.slots[usize::from(number)].as_ref()?));
+        let slots = (slot.max(*slots.start())..=*slots.end()).filter_map(held);
+        slots.flat_map(move |(number, slot)| {
+            slot.since_hash(from(number)).map(move |entry| (number, entry))
+        })
+    }
+
+    /// Iterates over the entries after `last`, ordered by slot and key. Sorts each slot first.
+    pub fn entries_by_key<'a>(
+        &'a self,
+        slots: RangeInclusive<u16>,
+        last: Option<&'a Key>,
+    ) -> impl Iterator<Item = Entry> + use<'a> {
+        let first = last.map_or(*slots.start(), |last| HashSlot::of(last).number());
+        let slots = (first.max(*slots.start())..=*slots.end()).map(usize::from);
+        let entries = slots.filter_map(|slot| self.slots[slot].as_ref()).flat_map(|s| s.by_key());
+        let is_before = move |entry: &Entry| last.is_some_and(|last| entry.key() <= &last[..]);
+        let is_first = move |entry: &Entry| HashSlot::of(entry.key()).number() == first;
+        entries.skip_while(move |entry| is_before(entry) && is_first(entry))
+    }
+
+    /// Removes the keys of one or all databases in these hash slots. Data that is slow to free is
+    /// kept for `take_garbage`.
+    pub(crate) fn flush(&mut self, database: Option<Database>, slots: RangeInclusive<u16>) {
+        let slots = usize::from(*slots.start())..=usize::from(*slots.end());
+        let is_only = database == Some(Database::FIRST) && self.totals.elsewhere == 0;
+        if database.is_some() && !is_only {
+            let slots = self.slots[slots].iter().flatten().flat_map(|slot| slot.iter());
+            let held = slots.filter(|entry| Some(entry.address().database) == database);
+            let held: Vec<Entry> = held.cloned().collect();
+            self.name_changes("", "");
+            held.iter().for_each(|entry| drop(self.remove(entry.address())));
+            return;
+        }
+        for at in slots {
+            if let Some(slot) = self.slots[at].clone().filter(|slot| slot.totals().keys > 0) {
+                self.note_many();
+                self.mark_slot(at);
+                let flushed = slot.flushed(self.level);
+                self.change(at, |here| *here = flushed);
+                self.garbage.push(slot);
+            }
+        }
+    }
+
+    /// Takes the removed data that is slow to free.
+    pub fn take_garbage(&mut self) -> Vec<Arc<Slot>> {
+        std::mem::take(&mut self.garbage)
+    }
+
+    /// How many keys a database has.
+    pub(crate) fn len_of(&self, database: Database) -> u64 {
+        self.totals.databases()[usize::from(database.number())][0]
+    }
+
+    /// Removes these hash slots and returns them, because freeing them may be slow.
+    pub fn cut(&mut self, slots: RangeInclusive<u16>) -> Slots {
+        let cut = |at: usize| {
+            self.suspended[at] = false;
+            let slot = self.slots[at].take()?;
+            self.changed[unit_of(at)] = self.index;
+            self.totals.subtract(&slot.totals());
+            self.due.set(at, Earliest::NEVER);
+            Some(slot)
+        };
+        slots.map(usize::from).map(cut).collect()
+    }
+}
+
+/// STORE-1: whether a key and the length of its value are within the bounds.
+fn fits(key: &[u8], value_len: usize) -> bool {
+    key.len() <= KEY_BYTES_MAX && value_len <= VALUE_BYTES_MAX
+}

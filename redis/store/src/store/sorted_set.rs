@@ -1,0 +1,271 @@
+//! Sorted sets: members ordered by score.
+//!
+//! ```text
+//! item     score u64 | member        (big-endian; the numbers are in the order of the scores)
+//! ```
+//! Members with equal scores are thus ordered by their bytes, as in Redis. Large sets also have an
+//! index by member.
+
+use std::ops::Bound;
+
+use quorate_protocol::planted_bugs::{Bug, is_planted};
+
+use super::{
+    fields::{FEW, Fields, SHORT_BYTES},
+    items::{Items, Key},
+};
+
+const SCORE_BYTES: usize = 8;
+const SIGN: u64 = 1 << 63;
+
+/// Members with their scores, of which none is NaN.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SortedSet {
+    items: Items,
+    /// Index from member to score. Absent while the members are few and short.
+    scores: Option<Fields>,
+}
+
+fn item(member: &[u8], score: f64) -> Vec<u8> {
+    [&key(score), member].concat()
+}
+
+/// Encodes a score so that byte order matches numeric order.
+fn key(score: f64) -> [u8; SCORE_BYTES] {
+    // Normalize -0 to 0.
+    let bits = (score + 0.0).to_bits();
+    let key = if bits & SIGN == 0 { bits | SIGN } else { !bits };
+    key.to_be_bytes()
+}
+
+fn score_of(key: [u8; SCORE_BYTES]) -> f64 {
+    let key = u64::from_be_bytes(key);
+    f64::from_bits(if key & SIGN == 0 { !key } else { key & !SIGN })
+}
+
+/// Splits an item into member and score. Returns `None` if it is malformed.
+fn split(item: &[u8]) -> Option<(&[u8], f64)> {
+    let (key, member) = item.split_first_chunk()?;
+    Some((member, score_of(*key)))
+}
+
+fn parts(item: &[u8]) -> (&[u8], f64) {
+    split(item).expect("stored items are well-formed")
+}
+
+impl SortedSet {
+    pub(crate) const fn new() -> SortedSet {
+        SortedSet { items: Items::new(), scores: None }
+    }
+
+    pub(crate) fn items(&self) -> &Items {
+        &self.items
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    /// Returns the approximate size. It depends only on the members.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.items.bytes() * if self.len() > FEW { 2 } else { 1 }
+    }
+
+    /// Whether the members are few and short.
+    pub(crate) fn is_small(&self) -> bool {
+        self.scores.is_none()
+    }
+
+    pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
+        match &self.scores {
+            None => self.iter().find(|(other, _)| *other == member).map(|(_, score)| score),
+            Some(scores) => scores.get(member)?.first_chunk().map(|key| score_of(*key)),
+        }
+    }
+
+    /// Returns a member's rank and score.
+    pub(crate) fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
+        let score = self.score(member)?;
+        Some((self.place(score, member), score))
+    }
+
+    fn place(&self, score: f64, member: &[u8]) -> usize {
+        self.items.search(&item(member, score))
+    }
+
+    /// Sets a member's score.
+    pub(crate) fn put(&mut self, member: &[u8], score: f64) {
+        self.change(member, self.score(member), score);
+    }
+
+    /// Sets a member's score, given its current score `former`.
+    pub(crate) fn change(&mut self, member: &[u8], former: Option<f64>, score: f64) {
+        if former == Some(score) {
+            return;
+        }
+        if let Some(former) = former.filter(|_| !is_planted(Bug::FormerScoreKept)) {
+            self.items.take(Key::Whole(&item(member, former)));
+        }
+        let item = item(member, score);
+        self.items.put(Key::Whole(&item), &[&item]);
+        match &mut self.scores {
+            Some(scores) => _ = scores.put(member, &key(score)),
+            None if self.items.len() > FEW || member.len() > SHORT_BYTES => self.index(),
+            None => {}
+        }
+    }
+
+    fn index(&mut self) {
+        let scores = self.items.iter().map(|item| (&item[SCORE_BYTES..], &item[..SCORE_BYTES]));
+        self.scores = Some(Fields::hashed(scores));
+    }
+
+    /// Removes a member. Returns whether it existed.
+    pub(crate) fn remove(&mut self, member: &[u8]) -> bool {
+        let place = self.rank(member);
+        place.map(|(place, _)| self.remove_at(place)).is_some()
+    }
+
+    /// Removes and returns the member and score at a rank.
+    pub(crate) fn remove_at(&mut self, place: usize) -> (Vec<u8>, f64) {
+        let item = self.items.remove(place);
+        let (member, score) = parts(&item);
+        if let Some(scores) = &mut self.scores {
+            scores.remove(member);
+        }
+        (member.to_vec(), score)
+    }
+
+    /// Returns the number of members below a lower score bound.
+    pub(crate) fn below(&self, from: Bound<f64>) -> usize {
+        match from {
+            Bound::Unbounded => 0,
+            Bound::Included(score) => self.items.search(&key(score)),
+            Bound::Excluded(score) => match u64::from_be_bytes(key(score)).checked_add(1) {
+                Some(next) => self.items.search(&next.to_be_bytes()),
+                None => self.len(),
+            },
+        }
+    }
+
+    /// Returns the number of members before a lexicographic lower bound. All scores must be equal.
+    pub(crate) fn before(&self, from: Bound<&[u8]>) -> usize {
+        let Some((_, score)) = self.items.get(0).map(parts) else { return 0 };
+        match from {
+            Bound::Unbounded => 0,
+            Bound::Included(member) => self.place(score, member),
+            // Appending a zero byte gives the member's immediate successor.
+            Bound::Excluded(member) => self.place(score, &[member, &[0]].concat()),
+        }
+    }
+
+    /// Returns the member and score at a rank.
+    pub(crate) fn at(&self, place: usize) -> (&[u8], f64) {
+        parts(self.items.get(place).expect("STORE-4: there is no such member"))
+    }
+
+    /// Members with their scores, the lowest first.
+    pub(crate) fn iter(
+        &self,
+    ) -> impl ExactSizeIterator<Item = (&[u8], f64)> + DoubleEndedIterator + Clone {
+        self.items.iter().map(parts)
+    }
+
+    /// Iterates over a range of ranks.
+    pub(crate) fn range(
+        &self,
+        places: std::ops::Range<usize>,
+    ) -> impl ExactSizeIterator<Item = (&[u8], f64)> + DoubleEndedIterator + Clone {
+        self.items.range(places).map(parts)
+    }
+
+    /// Scans the members from a cursor; see [`Fields::scan`].
+    pub(crate) fn scan(&self, cursor: u64, count: usize) -> (u64, Vec<(&[u8], f64)>) {
+        let Some(scores) = &self.scores else { return (0, self.iter().collect()) };
+        let (next, found) = scores.scan(cursor, count);
+        let score = |key: &[u8]| key.first_chunk().map_or(0.0, |key| score_of(*key));
+        (next, found.into_iter().map(|(member, key)| (member, score(key))).collect())
+    }
+
+    /// Appends an item from another set's [`SortedSet::items`]. Returns `false` if it is invalid or
+    /// out of order. [`SortedSet::complete`] checks that the members are unique.
+    pub(crate) fn push_item(&mut self, item: &[u8]) -> bool {
+        let is_one =
+            split(item).is_some_and(|(_, score)| !score.is_nan() && key(score) == item[..8]);
+        let is_last = is_one && self.items.search(item) == self.len();
+        if is_last {
+            self.items.push(&[item]);
+            if let Some(scores) = &mut self.scores {
+                scores.put(&item[SCORE_BYTES..], &item[..SCORE_BYTES]);
+            }
+        }
+        is_last
+    }
+
+    /// Finishes a restore. Returns `false` if a member is duplicated.
+    pub(crate) fn complete(&mut self) -> bool {
+        let is_short = |(member, _): (&[u8], f64)| member.len() <= SHORT_BYTES;
+        if self.len() > FEW || !self.iter().all(is_short) {
+            self.index();
+        }
+        let is_once = |scores: &Fields| {
+            let next = scores.iter().skip(1);
+            scores.len() == self.len() && scores.iter().zip(next).all(|(one, two)| one.0 != two.0)
+        };
+        self.scores.as_ref().is_none_or(is_once)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use rand::{Rng, SeedableRng};
+    use rand_chacha::ChaCha8Rng;
+
+    use super::*;
+
+    #[test]
+    fn scores_are_ordered_as_their_keys_are() {
+        let scores =
+            [f64::NEG_INFINITY, -1e300, -1.5, -f64::MIN_POSITIVE, 0.0, 5e-324, 1.0, f64::INFINITY];
+        assert!(scores.map(key).is_sorted_by(|one, two| one < two));
+        assert_eq!(scores.map(|score| score_of(key(score))), scores);
+        assert_eq!(key(-0.0), key(0.0));
+    }
+
+    #[test]
+    fn members_are_ordered_whatever_comes_and_goes() {
+        for seed in 0..16 {
+            let mut rng = ChaCha8Rng::seed_from_u64(seed);
+            let (mut set, mut model) = (SortedSet::new(), BTreeMap::<Vec<u8>, f64>::new());
+            let most = [50, 2000][seed as usize % 2];
+            for _ in 0..4000 {
+                let member = rng.random_range(0..most).to_string().into_bytes();
+                if rng.random_ratio(3, 4) {
+                    let score = f64::from(rng.random_range(-20..20)) / 2.0;
+                    set.put(&member, score);
+                    model.insert(member, score);
+                } else {
+                    assert_eq!(set.remove(&member), model.remove(&member).is_some());
+                }
+            }
+            let mut sorted: Vec<(f64, &[u8])> = model.iter().map(|(m, s)| (*s, &m[..])).collect();
+            sorted.sort_by(|one, two| one.partial_cmp(two).unwrap());
+            assert!(set.iter().eq(sorted.iter().map(|(score, member)| (*member, *score))));
+            for (place, (score, member)) in sorted.iter().enumerate() {
+                assert_eq!(set.rank(member), Some((place, *score)));
+            }
+            for score in (-42..42).map(|half| f64::from(half) / 2.0) {
+                let below = |is_below: &dyn Fn(f64) -> bool| {
+                    sorted.iter().filter(|(s, _)| is_below(*s)).count()
+                };
+                assert_eq!(set.below(Bound::Included(score)), below(&|other| other < score));
+                assert_eq!(set.below(Bound::Excluded(score)), below(&|other| other <= score));
+            }
+            let mut copy = SortedSet::new();
+            assert!(set.items().iter().all(|item| copy.push_item(item)) && copy.complete());
+            assert!(copy.iter().eq(set.iter()));
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Reply values of Redis commands.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// A message for the subscribers of its channel.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Publication {
+    /// The channel.
+    pub channel: Bytes,
+    /// The message.
+    pub message: Bytes,
+    /// Whether this is a shard channel (SPUBLISH).
+    pub is_of_shard: bool,
+}
+
+/// A reply. The variants follow RESP3, and map to RESP2 as in Redis.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Value {
+    /// A status, such as `OK`: one line.
+    Simple(Bytes),
+    /// A one-line error whose first word is the error code.
+    Error(Bytes),
+    /// An integer.
+    Integer(i64),
+    /// A byte string.
+    Bulk(Bytes),
+    /// Human-readable text, such as INFO. In RESP2 a byte string.
+    Verbatim(Bytes),
+    /// Null. In RESP2 a null byte string.
+    Null,
+    /// A null array in RESP2. In RESP3 the same as [`Value::Null`].
+    NullArray,
+    /// Values in order.
+    Array(Vec<Value>),
+    /// A map. In RESP2 an array of alternating keys and values.
+    Map(Vec<(Value, Value)>),
+    /// Ordered pairs. In RESP2 a flat array.
+    Pairs(Vec<(Value, Value)>),
+    /// Unordered values. In RESP2 an array.
+    Set(Vec<Value>),
+    /// A floating-point number. In RESP2 a byte string.
+    Double(f64),
+    /// A preformatted floating-point number.
+    Decimal(Bytes),
+    /// True or false. In RESP2 1 or 0.
+    Boolean(bool),
+    /// Name/value pairs. In RESP2 an array of two-element arrays.
+    Named(Vec<(Value, Value)>),
+    /// An out-of-band message. In RESP2 an array.
+    Push(Vec<Value>),
+    /// A script's reply and its published messages, which the gateway sends.
+    Telling(Box<Value>, Vec<Publication>),
+}
+
+/// No command returns NaN.
+impl Eq for Value {}
+
+impl Value {
+    /// The status `OK`.
+    pub const OK: Value = Value::Simple(Bytes::from_static(b"OK"));
+
+    /// Overhead per value; see [`Value::weight`].
+    pub const HEAD_BYTES: usize = 8;
+
+    /// Takes the published messages from this value and its nested values.
+    pub fn take_published(&mut self) -> Vec<Publication> {
+        match self {
+            Value::Telling(answer, published) => {
+                let published = std::mem::take(published);
+                *self = std::mem::replace(answer, Value::Null);
+                published
+            }
+            Value::Array(parts) => parts.iter_mut().flat_map(Value::take_own).collect(),
+            _ => vec![],
+        }
+    }
+
+    fn take_own(&mut self) -> Vec<Publication> {
+        match self {
+            Value::Telling(..) => self.take_published(),
+            _ => vec![],
+        }
+    }
+
+    /// Returns the size of the contents, plus a fixed overhead per value.
+    pub fn weight(&self) -> usize {
+        let items = |items: &[Value]| items.iter().map(Value::weight).sum::<usize>();
+        Value::HEAD_BYTES
+            + match self {
+                Value::Simple(bytes)
+                | Value::Error(bytes)
+                | Value::Bulk(bytes)
+                | Value::Decimal(bytes)
+                | Value::Verbatim(bytes) => bytes.len(),
+                Value::Array(values) | Value::Set(values) | Value::Push(values) => items(values),
+                Value::Map(pairs) | Value::Pairs(pairs) | Value::Named(pairs) => {
+                    pairs.iter().map(|(key, value)| key.weight() + value.weight()).sum()
+                }
+                Value::Telling(answer, publications) => {
+                    let of = |one: &Publication| 8 + one.channel.len() + one.message.len();
+                    answer.weight() + publications.iter().map(of).sum::<usize>()
+                }
+                _ => 0,
+            }
+    }
+
+    /// A status.
+    pub const fn simple(text: &'static str) -> Value {
+        Value::Simple(Bytes::from_static(text.as_bytes()))
+    }
+
+    /// Creates a byte string.
+    pub fn bulk(text: impl Into<Bytes>) -> Value {
+        Value::Bulk(text.into())
+    }
+
+    /// Creates an error. Its first word should be the error code.
+    pub fn error(text: impl Into<Bytes>) -> Value {
+        Value::Error(text.into())
+    }
+
+    /// Creates an integer from a count.
+    pub fn count(count: u64) -> Value {
+        Value::Integer(i64::try_from(count).unwrap_or(i64::MAX))
+    }
+}
