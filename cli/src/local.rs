@@ -13,7 +13,7 @@
 mod child;
 mod home;
 mod look;
-pub(crate) mod ports;
+mod ports;
 mod screen;
 
 use std::path::{Path, PathBuf};

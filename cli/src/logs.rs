@@ -10,18 +10,16 @@ use std::path::{Path, PathBuf};
 
 use clap::Args as ClapArgs;
 use quorate_node::config::{LogFormat, NodeConfig};
+use quorate_tools::log_filter::{USUAL, parse};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, reload};
 
 use self::file::LogFile;
 use crate::exit::Failure;
-
-/// The default filter: info for Quorate's crates, warnings for dependencies.
-const USUAL: &str = "warn,quorate=info";
 
 /// Overrides `log` in the configuration.
 const VARIABLE: &str = "RUST_LOG";
@@ -82,24 +80,6 @@ fn wanted(config: &NodeConfig) -> Result<(Targets, String), Failure> {
     Ok((parse(text).map_err(Failure::usage)?, text.into()))
 }
 
-/// Parses a filter from `node.toml`. It rejects bare targets, since a misspelt level would
-/// otherwise parse as one.
-///
-/// # Errors
-/// The filter is invalid. The message shows the valid forms.
-pub(crate) fn parse(text: &str) -> Result<Targets, String> {
-    let parts: String = text.split_whitespace().collect();
-    let is_plain =
-        |part: &str| part.contains('=') || !part.is_empty() && part.parse::<LevelFilter>().is_ok();
-    let parsed = parts.parse().ok().filter(|_| parts.split(',').all(is_plain));
-    parsed.ok_or_else(|| {
-        format!(
-            "`log` = {text:?} is not a valid filter: write a level (error, warn, info, debug or trace), or levels for parts of \
-             the program, such as \"info,quorate_cluster=debug\""
-        )
-    })
-}
-
 impl Logs {
     /// Spawns a thread that handles SIGHUP. `config` is the file to reload.
     pub(crate) fn obey(self, config: PathBuf) {
@@ -143,29 +123,6 @@ impl Logs {
                 tracing::info!("SIGHUP: {place}, and has {text}");
             }
             Err(why) => tracing::warn!("SIGHUP: {place}; `log` stays as it was: {why}"),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tracing::Level;
-
-    use super::*;
-
-    #[test]
-    fn a_filter_is_a_level_or_several() {
-        let usual = parse(USUAL).unwrap();
-        assert!(usual.would_enable("quorate_cluster::link", &Level::INFO));
-        assert!(!usual.would_enable("quorate_cluster::link", &Level::DEBUG));
-        assert!(!usual.would_enable("actix_server", &Level::INFO));
-        let several = parse("info, quorate_raft=trace").unwrap();
-        assert!(several.would_enable("quorate_raft::leader", &Level::TRACE));
-        for wrong in ["inof", "", "info,loud", "quorate=loud"] {
-            assert!(
-                parse(wrong).is_err_and(|why| why.contains("is not a valid filter")),
-                "{wrong}"
-            );
         }
     }
 }

@@ -1,48 +1,38 @@
 //! The `quorate` binary: a node, a local cluster, a client, a benchmark and a linearizability
 //! checker.
 //!
-//! Each subcommand has its own file. Output is text by default, or JSON with `--json`.
+//! Each subcommand has its own file. Output is text by default, or JSON with `--json`. The import,
+//! the doctor and the benchmark are in `quorate_tools`, with the modules that all subcommands share.
 
 mod backup;
 mod bench;
 mod certs;
 mod check;
-mod clock;
 mod collection;
 mod crash;
 mod demo;
 mod discovery;
 mod doctor;
-mod encryption;
-mod exit;
 mod export;
 mod fork;
-mod formed_marker;
-mod http;
 mod import;
 mod inspect;
 mod join;
 mod killed;
 mod kv;
 mod local;
-mod login;
 mod logs;
 mod members;
 mod new_file;
 mod node;
-mod output;
 mod overview;
 mod packaged;
 mod password;
-mod pipe;
-mod progress;
 mod recover;
-mod remote;
 mod restore;
 mod shards;
 mod sim;
 mod status;
-mod tcp;
 mod top;
 mod trace;
 mod verify;
@@ -52,6 +42,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use quorate_tools::{
+    clock, encryption, exit, formed_marker, http, output, pipe, progress, remote, tcp,
+};
 use tikv_jemallocator::Jemalloc;
 
 /// Nodes allocate many small messages and free most of them on another thread.

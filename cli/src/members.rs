@@ -1,23 +1,17 @@
 //! `quorate members`: lists and changes the members of the cluster.
 
-pub(crate) mod content;
-
-use std::time::Duration;
-
 use clap::{Args as ClapArgs, Subcommand};
-use quorate_client::{ErrorCode, Value};
+use quorate_client::Value;
+use quorate_tools::members::{
+    Group, LIMIT, Member, ask, content, judge, lag, name, parse_and_query, send, strange,
+};
 use serde_json::{Value as Json, json};
 
 use crate::discovery;
 use crate::exit::{Done, Failure, Kind};
 use crate::output;
-use crate::remote::{Client, RequestError};
+use crate::remote::RequestError;
 use crate::shards::placement;
-
-/// The reply timeout. The node's own deadline expires first.
-const LIMIT: Duration = Duration::from_secs(12);
-/// The timeout for querying each member's progress.
-const LOOK: Duration = Duration::from_secs(2);
 
 /// `quorate members`.
 #[derive(Debug, ClapArgs)]
@@ -201,166 +195,6 @@ fn await_removal(clients: &[String], node: &str) -> Result<String, Failure> {
     [asked].into_iter().chain(clients).find_map(confirmed).ok_or(Failure::new(Kind::Unknown, text))
 }
 
-fn strange(answer: &Value) -> Failure {
-    Failure::new(Kind::Refused, format!("unexpected reply: {answer:?}"))
-}
-
-fn ask(node: &str, limit: Duration, words: &[String]) -> Result<Value, Failure> {
-    judge(send(node, limit, words))
-}
-
-fn send(node: &str, limit: Duration, words: &[String]) -> Result<Value, RequestError> {
-    let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-    Client::connect(node, limit).and_then(|mut client| client.ask(&words))
-}
-
-/// Turns an error reply, or the lack of a reply, into a failure.
-fn judge(answer: Result<Value, RequestError>) -> Result<Value, Failure> {
-    match answer {
-        Ok(Value::Error(text)) => {
-            let kind = match ErrorCode::of(&text) {
-                ErrorCode::Indeterminate => Kind::Unknown,
-                _ => Kind::Refused,
-            };
-            Err(Failure::new(kind, text))
-        }
-        Ok(answer) => Ok(answer),
-        Err(RequestError::Unreachable(text)) => Err(Failure::new(Kind::Unreachable, text)),
-        Err(RequestError::Refused(text)) => Err(Failure::new(Kind::Refused, text)),
-        Err(RequestError::NoAnswer(text)) => Err(Failure::new(
-            Kind::Unknown,
-            format!("{text}; `quorate members list` shows the current state"),
-        )),
-    }
-}
-
-/// A group member as reported by MEMBERS LIST.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Member {
-    pub(crate) number: i64,
-    pub(crate) generation: i64,
-    pub(crate) role: String,
-    pub(crate) peer: String,
-    pub(crate) client: String,
-    pub(crate) reachable: bool,
-    /// The member's applied index, if it reported one.
-    pub(crate) applied: Option<i64>,
-    /// The checksum of the member's data, taken at the same index on all members.
-    pub(crate) checksum: Option<i64>,
-}
-
-/// A group as reported by one node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Group {
-    pub(crate) group: i64,
-    pub(crate) leader: i64,
-    pub(crate) node: i64,
-    pub(crate) applied: i64,
-    pub(crate) members: Vec<Member>,
-}
-
-fn read(answer: &Value) -> Option<Vec<Group>> {
-    let items = |value: &Value| match value {
-        Value::Array(items) => Some(items.clone()),
-        _ => None,
-    };
-    let integer = |value: &Value| match value {
-        Value::Integer(number) => Some(*number),
-        _ => None,
-    };
-    let text = |value: &Value| match value {
-        Value::Bytes(text) => String::from_utf8(text.to_vec()).ok(),
-        _ => None,
-    };
-    let member = |value: &Value| {
-        let [number, generation, role, peer, client, reachable] = &items(value)?[..] else {
-            return None;
-        };
-        Some(Member {
-            number: integer(number)?,
-            generation: integer(generation)?,
-            role: text(role)?,
-            peer: text(peer)?,
-            client: text(client)?,
-            reachable: integer(reachable)? == 1,
-            applied: None,
-            checksum: None,
-        })
-    };
-    let group = |value: &Value| {
-        let [group, leader, node, applied, members] = &items(value)?[..] else { return None };
-        Some(Group {
-            group: integer(group)?,
-            leader: integer(leader)?,
-            node: integer(node)?,
-            applied: integer(applied)?,
-            members: items(members)?.iter().map(member).collect::<Option<_>>()?,
-        })
-    };
-    items(answer)?.iter().map(group).collect()
-}
-
-/// Whether a node reports itself as a voter in every group that it knows.
-pub(crate) fn is_member(client: &str, node: u32) -> bool {
-    let words = ["MEMBERS".to_string(), "LIST".to_string()];
-    let groups = ask(client, LOOK, &words).ok().and_then(|answer| read(&answer));
-    let votes = |group: &Group| {
-        // Skip the old member whose directory was lost. It is still listed, but unreachable.
-        let is_own = |member: &Member| member.number == i64::from(node) && member.reachable;
-        group.members.iter().any(|member| is_own(member) && member.role == "voter")
-            && group.members.iter().all(|member| member.role != "leaving")
-    };
-    groups.is_some_and(|groups| !groups.is_empty() && groups.iter().all(votes))
-}
-
-/// Queries each member for its applied index, and adds the groups that only others have.
-fn look(groups: &mut Vec<Group>) {
-    let mut clients: Vec<String> = groups
-        .iter()
-        .flat_map(|group| &group.members)
-        .map(|member| member.client.clone())
-        .filter(|client| !client.is_empty())
-        .collect();
-    clients.sort();
-    clients.dedup();
-    let words = ["MEMBERS".to_string(), "LIST".to_string()];
-    let threads = clients.into_iter().map(|client| {
-        std::thread::spawn({
-            let words = words.clone();
-            move || ask(&client, LOOK, &words).ok().and_then(|answer| read(&answer))
-        })
-    });
-    let threads: Vec<_> = threads.collect();
-    let reported = threads.into_iter().filter_map(|thread| thread.join().ok().flatten()).flatten();
-    for reported in reported.collect::<Vec<Group>>() {
-        if groups.iter().all(|group| group.group != reported.group) {
-            groups.push(reported.clone());
-            groups.sort_by_key(|group| group.group);
-        }
-        let known = groups.iter_mut().filter(|group| group.group == reported.group);
-        for member in known.flat_map(|group| &mut group.members) {
-            if member.number == reported.node {
-                member.applied = Some(reported.applied);
-            }
-        }
-    }
-}
-
-/// Fetches all groups of the store through a node, with each member's progress.
-///
-/// # Errors
-/// The request failed, or the reply is malformed.
-pub(crate) fn groups(node: &str) -> Result<Vec<Group>, Failure> {
-    parse_and_query(&ask(node, LIMIT, &["MEMBERS".to_string(), "LIST".to_string()])?)
-}
-
-fn parse_and_query(answer: &Value) -> Result<Vec<Group>, Failure> {
-    let mut groups = read(answer).ok_or_else(|| strange(answer))?;
-    look(&mut groups);
-    groups.iter_mut().for_each(content::compare);
-    Ok(groups)
-}
-
 fn list(args: &Args, answer: &Value) -> Done {
     let groups = parse_and_query(answer)?;
     let text = match args.json {
@@ -369,19 +203,6 @@ fn list(args: &Args, answer: &Value) -> Done {
     };
     let _ = output::say(text.trim_end());
     Ok(())
-}
-
-/// Returns how far a member lags behind the most advanced one.
-pub(crate) fn lag(group: &Group, member: &Member) -> Option<i64> {
-    let most = group.members.iter().filter_map(|member| member.applied).max()?;
-    member.applied.map(|applied| most - applied)
-}
-
-pub(crate) fn name(member: &Member) -> String {
-    match member.generation {
-        0 => format!("n{}", member.number),
-        generation => format!("n{}.{generation}", member.number),
-    }
 }
 
 fn to_json(group: &Group) -> Json {
@@ -438,6 +259,8 @@ fn show(groups: &[Group]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_tools::members::read;
+
     use super::*;
 
     #[test]

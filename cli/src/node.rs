@@ -9,13 +9,14 @@ use std::time::Duration;
 use clap::Args as ClapArgs;
 use quorate_node::config::NodeConfig;
 use quorate_node::process::{self, ExitReason, Ready};
+use quorate_tools::members;
 use serde_json::json;
 use tokio::sync::oneshot;
 
 use crate::clock;
 use crate::exit::{Done, Failure, Kind};
 use crate::output::say;
-use crate::{encryption, formed_marker, join, killed, logs, members};
+use crate::{encryption, formed_marker, join, killed, logs};
 
 /// How long a graceful stop may take before the process exits.
 const STOP: Duration = Duration::from_secs(3);

@@ -11,17 +11,15 @@ use std::time::Duration;
 
 use clap::{Args as ClapArgs, Subcommand, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_client::{ErrorCode, Value};
+use quorate_client::Value;
 use quorate_dashboard::GroupStatus;
+use quorate_tools::placement::ask;
 use serde_json::json;
 
 use crate::discovery::{self, Endpoint};
 use crate::exit::{Done, Failure, Kind};
-use crate::remote::{Client, RequestError};
 use crate::{clock, output, status};
 
-/// The reply timeout. The node's own deadline expires first.
-const LIMIT: Duration = Duration::from_secs(12);
 /// The poll interval for migration progress.
 const LOOK: Duration = Duration::from_millis(100);
 /// The interval between progress lines without a terminal.
@@ -200,27 +198,6 @@ fn done(json: bool, line: &str) -> Done {
         let _ = output::say(line);
     }
     Ok(())
-}
-
-fn ask(node: &str, words: &[String]) -> Result<Value, Failure> {
-    let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-    let answer = Client::connect(node, LIMIT).and_then(|mut client| client.ask(&words));
-    match answer {
-        Ok(Value::Error(text)) => {
-            let kind = match ErrorCode::of(&text) {
-                ErrorCode::Indeterminate => Kind::Unknown,
-                _ => Kind::Refused,
-            };
-            Err(Failure::new(kind, text))
-        }
-        Ok(answer) => Ok(answer),
-        Err(RequestError::Unreachable(text)) => Err(Failure::new(Kind::Unreachable, text)),
-        Err(RequestError::Refused(text)) => Err(Failure::new(Kind::Refused, text)),
-        Err(RequestError::NoAnswer(text)) => Err(Failure::new(
-            Kind::Unknown,
-            format!("{text}; `quorate shards query` shows the current state"),
-        )),
-    }
 }
 
 /// Migration progress, aggregated over all nodes.

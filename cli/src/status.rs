@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args as ClapArgs;
 use quorate_client::Value;
-use quorate_dashboard::{GroupStatus, NodeStatus};
+use quorate_dashboard::GroupStatus;
 use quorate_node::config::NodeConfig;
 use quorate_protocol::FeatureLevel;
-use serde::Deserialize;
+pub(crate) use quorate_tools::status::{Status, ask};
 use serde_json::{Value as Json, json};
 use std::time::Duration;
 
@@ -37,56 +37,6 @@ pub(crate) struct Args {
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
-}
-
-/// The response to GET /debug/status. Unknown fields are ignored.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
-pub(crate) struct Status {
-    pub(crate) node: u32,
-    /// The cluster id. Older versions omit it.
-    #[serde(default)]
-    pub(crate) cluster: Option<String>,
-    leader: Option<u32>,
-    #[serde(default)]
-    applied: u64,
-    #[serde(default)]
-    checkpointed: u64,
-    #[serde(default)]
-    commands: u64,
-    #[serde(default)]
-    waiting: u64,
-    #[serde(default)]
-    pub(crate) ready: bool,
-    #[serde(default)]
-    pub(crate) full: bool,
-    #[serde(default)]
-    feature_level: FeatureLevel,
-    #[serde(default)]
-    pub(crate) groups: Vec<GroupStatus>,
-}
-
-impl Status {
-    /// Whether the store has a shardmaster, so that a node holds only a part of it.
-    pub(crate) fn is_divided(&self) -> bool {
-        self.groups.iter().any(|group| group.group == 0 || group.shards.is_some())
-    }
-
-    fn of(node: u32, groups: Vec<GroupStatus>) -> Status {
-        let NodeStatus { whole, groups } = NodeStatus::of(groups);
-        Status {
-            node,
-            cluster: None,
-            leader: whole.leader,
-            applied: whole.applied,
-            checkpointed: whole.checkpointed,
-            commands: whole.commands,
-            waiting: whole.waiting,
-            ready: whole.ready,
-            full: whole.full,
-            feature_level: whole.feature_level,
-            groups,
-        }
-    }
 }
 
 /// One node in the status table.
@@ -186,15 +136,6 @@ pub(crate) fn debug_urls(dir: &Path) -> Result<Vec<String>, String> {
         return Err(format!("{} is not the directory of a `quorate local`", dir.display()));
     }
     Ok(urls)
-}
-
-pub(crate) fn ask(url: &str) -> Result<Status, String> {
-    let answer = http::request("GET", url, "/debug/status")?;
-    match answer.status {
-        200 => serde_json::from_str(&answer.body)
-            .map_err(|error| format!("{url} sent an unexpected response: {error}")),
-        status => Err(format!("{url} answered {status}")),
-    }
 }
 
 fn ping(address: &str) -> Result<(), String> {

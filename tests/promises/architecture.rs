@@ -287,7 +287,8 @@ fn only_the_gateway_knows_resp() {
         all.extend(more.iter().map(|path| (short(path), code(path))));
     }
     for (path, code) in all {
-        let client = ["cli/", "tests/", "benches/"].iter().any(|dir| path.starts_with(dir));
+        let client =
+            ["cli/", "tools/", "tests/", "benches/"].iter().any(|dir| path.starts_with(dir));
         for (at, _) in code.match_indices("resp::") {
             let whole =
                 code[..at].chars().next_back().is_none_or(|c| !c.is_alphanumeric() && c != '_');
@@ -330,11 +331,12 @@ fn only_the_cluster_connects_nodes() {
         // External clients.
         "cli/src/",
         "client/src/",
+        "tools/src/",
     ];
     let mut offences = uses(&sources(), &sockets, &excused);
     for (path, code) in sources() {
         let connects = code.contains("TcpStream::connect") || code.contains("TcpSocket");
-        let may = ["cluster/src/", "cli/src/", "client/src/"];
+        let may = ["cluster/src/", "client/src/", "tools/src/"];
         if connects && !may.iter().any(|dir| path.starts_with(dir)) {
             offences.push(format!("{path} opens a connection"));
         }
@@ -356,6 +358,8 @@ fn only_persistence_touches_files() {
         "node/src/usage.rs",
         // Configurations of a local cluster, values from files.
         "cli/src/",
+        // Files to import, histories, and what the doctor examines.
+        "tools/src/",
         // The optional trace of a failed run.
         "testing/sim/src/world.rs",
     ];

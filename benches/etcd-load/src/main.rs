@@ -1,20 +1,20 @@
 //! `etcd-load` runs the workload of `quorate bench` against etcd. It has the same options, keys,
 //! histogram and JSON, because it shares the pace, plan, report and progress modules.
 
-#[path = "../../../cli/src/clock.rs"]
+#[path = "../../../tools/src/clock.rs"]
 #[allow(dead_code)]
 mod clock;
 mod etcd;
-#[path = "../../../cli/src/output.rs"]
+#[path = "../../../tools/src/output.rs"]
 #[allow(dead_code)]
 mod output;
-#[path = "../../../cli/src/bench/pace.rs"]
+#[path = "../../../tools/src/bench/pace.rs"]
 mod pace;
-#[path = "../../../cli/src/bench/plan.rs"]
+#[path = "../../../tools/src/bench/plan.rs"]
 mod plan;
-#[path = "../../../cli/src/bench/progress.rs"]
+#[path = "../../../tools/src/bench/progress.rs"]
 mod progress;
-#[path = "../../../cli/src/bench/report.rs"]
+#[path = "../../../tools/src/bench/report.rs"]
 mod report;
 
 use std::cell::RefCell;

@@ -1,7 +1,9 @@
 //! Which ports the nodes of a local cluster use.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+
+pub(crate) use quorate_tools::tcp::reached;
 
 /// The default base port. Node `i` serves clients on `BASE + i`.
 pub(crate) const BASE: u16 = 7000;
@@ -54,15 +56,6 @@ pub(crate) struct PreviousState {
 /// The address of a port on loopback.
 pub(crate) fn on_loopback(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
-}
-
-/// Returns the local address at which to connect to `listen`.
-pub(crate) fn reached(listen: SocketAddr) -> SocketAddr {
-    match listen.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => on_loopback(listen.port()),
-        IpAddr::V6(ip) if ip.is_unspecified() => (Ipv6Addr::LOCALHOST, listen.port()).into(),
-        _ => listen,
-    }
 }
 
 /// Whether the address can be bound now.

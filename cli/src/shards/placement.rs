@@ -6,24 +6,15 @@ use std::{
 };
 
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_client::Value;
 use quorate_placement::{GroupLoad, NodeLoad, Progress};
+pub(crate) use quorate_tools::placement::progress;
 
-use super::{LINE, LOOK, ask};
+use super::{LINE, LOOK};
 use crate::{
     clock,
-    exit::{Failure, Kind},
+    exit::Failure,
     output::{table, thousands},
 };
-
-/// Asks a node for the placement; `None` if the store does not place its groups.
-pub(crate) fn progress(node: &str) -> Result<Option<Progress>, Failure> {
-    match ask(node, &["SHARDS".into(), "STATUS".into()])? {
-        Value::Bytes(json) => serde_json::from_slice(&json)
-            .map_err(|error| Failure::new(Kind::Refused, format!("unexpected reply: {error}"))),
-        _ => Ok(None),
-    }
-}
 
 /// Shows the progress that `look` returns on standard error, until it returns `None`.
 pub(crate) fn follow(

@@ -10,8 +10,8 @@ use quorate_node::config::Peer;
 use super::finding::Finding;
 use super::reports::{self, Report};
 use crate::members::{self, Group, content};
+use crate::placement;
 use crate::remote::Client;
-use crate::shards::placement;
 use crate::tcp::connect;
 use crate::{clock, output};
 

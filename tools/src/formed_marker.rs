@@ -79,7 +79,7 @@ pub(crate) fn is_on_its_disk(config_file: &Path, config: &NodeConfig) -> Option<
 ///
 /// # Errors
 /// The node must not start. The message explains the fix.
-pub(crate) fn check(config_file: &Path, config: &NodeConfig) -> Result<(), Failure> {
+pub fn check(config_file: &Path, config: &NodeConfig) -> Result<(), Failure> {
     let is_elsewhere = is_on_its_disk(config_file, config) == Some(false);
     if !config.bootstrap || !is_elsewhere || !is_empty(&config.dir) {
         return Ok(());
@@ -97,7 +97,7 @@ pub(crate) fn check(config_file: &Path, config: &NodeConfig) -> Result<(), Failu
 
 /// Records where a founder's data is. Returns advice for the operator if the marker cannot be
 /// written.
-pub(crate) fn remember(config_file: &Path, config: &NodeConfig) -> Option<String> {
+pub fn remember(config_file: &Path, config: &NodeConfig) -> Option<String> {
     let written = || -> io::Result<()> {
         let formed = Formed::now(&config.dir)?;
         let (file, text) = (path(config_file), serde_json::to_vec(&formed)?);

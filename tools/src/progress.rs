@@ -14,7 +14,7 @@ const LINE: Duration = Duration::from_secs(5);
 const REDRAW: Duration = Duration::from_millis(50);
 
 /// Shows how many keys are done.
-pub(crate) struct Progress {
+pub struct Progress {
     doing: &'static str,
     bar: Option<ProgressBar>,
     is_quiet: bool,
@@ -26,7 +26,7 @@ pub(crate) struct Progress {
 impl Progress {
     /// Starts a display for `total` keys, where 0 means unknown. With `json`, it prints only to a
     /// terminal.
-    pub(crate) fn new(doing: &'static str, total: u64, json: bool) -> Progress {
+    pub fn new(doing: &'static str, total: u64, json: bool) -> Progress {
         let is_terminal = io::stderr().is_terminal();
         let bar = is_terminal.then(|| {
             let bar = ProgressBar::new(total.max(1));
@@ -47,7 +47,7 @@ impl Progress {
     }
 
     /// Sets the number of keys processed.
-    pub(crate) fn at(&mut self, keys: u64) {
+    pub fn at(&mut self, keys: u64) {
         let text = |doing: &str, total: u64| match total {
             0 => format!("{doing} {} keys", thousands(keys)),
             total => {

@@ -23,7 +23,7 @@ const MOVE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Why a request got no reply.
 #[derive(Debug)]
-pub(crate) enum RequestError {
+pub enum RequestError {
     /// Connecting failed, so the request was not sent.
     Unreachable(String),
     /// The node rejected the password, so the request was not sent.
@@ -43,7 +43,7 @@ impl fmt::Display for RequestError {
 }
 
 /// A connection to a node. It owns a runtime, so async code must not use it.
-pub(crate) struct Client {
+pub struct Client {
     node: String,
     connection: DirectConnection,
     runtime: Runtime,
@@ -55,7 +55,7 @@ impl Client {
     ///
     /// # Errors
     /// [`RequestError::Unreachable`] or [`RequestError::Refused`].
-    pub(crate) fn connect(node: &str, timeout: Duration) -> Result<Client, RequestError> {
+    pub fn connect(node: &str, timeout: Duration) -> Result<Client, RequestError> {
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| unreachable(node, &error))?;
         let connection = runtime.block_on(open(node, timeout))?;
@@ -94,7 +94,7 @@ impl Client {
     ///
     /// # Errors
     /// [`RequestError::NoAnswer`]: the request may have been executed.
-    pub(crate) fn ask(&mut self, args: &[&[u8]]) -> Result<Value, RequestError> {
+    pub fn ask(&mut self, args: &[&[u8]]) -> Result<Value, RequestError> {
         for moves in 0..MOVES_MAX {
             let answer = self.ask_here(args)?;
             let Some(ErrorCode::Moved(Some(node))) = answer.error_code() else { return Ok(answer) };
@@ -104,7 +104,7 @@ impl Client {
         self.ask_here(args)
     }
 
-    pub(crate) fn ask_here(&mut self, args: &[&[u8]]) -> Result<Value, RequestError> {
+    fn ask_here(&mut self, args: &[&[u8]]) -> Result<Value, RequestError> {
         let mut request = vec![];
         encode(args, &mut request);
         match self.send(&request).and_then(|()| self.receive()) {
@@ -121,11 +121,7 @@ impl Client {
     ///
     /// # Errors
     /// [`RequestError::NoAnswer`]: any of the requests may have been executed.
-    pub(crate) fn ask_all(
-        &mut self,
-        requests: &[u8],
-        count: usize,
-    ) -> Result<Vec<Value>, RequestError> {
+    pub fn ask_all(&mut self, requests: &[u8], count: usize) -> Result<Vec<Value>, RequestError> {
         let answers =
             self.send(requests).and_then(|()| (0..count).map(|_| self.receive()).collect());
         answers.map_err(|error| {

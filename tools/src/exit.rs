@@ -10,12 +10,12 @@ use serde_json::json;
 use crate::output::say;
 
 /// What the exit codes mean, for --help.
-pub(crate) const HELP: &str = "Exit codes: 0 done; 1 an error answer, definitely not done; \
+pub const HELP: &str = "Exit codes: 0 done; 1 an error answer, definitely not done; \
     2 usage or configuration; 3 outcome unknown: it may have happened, or may still; \
     4 could not reach the node";
 
 /// The exit codes of `quorate node`, for --help.
-pub(crate) const NODE_HELP: &str = "Exit codes: 0 stopped when asked to; 1 could not start; \
+pub const NODE_HELP: &str = "Exit codes: 0 stopped when asked to; 1 could not start; \
     2 usage or configuration; 3 (with --join) it is not known whether the cluster expects the node: \
     run the same command again; 4 (with --join) no node was reached; \
     70 fatal error (the last lines on standard error say why); \
@@ -23,7 +23,7 @@ pub(crate) const NODE_HELP: &str = "Exit codes: 0 stopped when asked to; 1 could
 
 /// The kind of a failure. The discriminants are the exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// An error reply: the request was definitely not executed.
     Refused = 1,
     /// A usage or configuration error: nothing was tried.
@@ -51,10 +51,11 @@ impl Kind {
 
 /// The error of a subcommand.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
-    pub(crate) kind: Kind,
+pub struct Failure {
+    /// The exit code.
+    pub kind: Kind,
     /// What happened, and what to do next.
-    pub(crate) text: String,
+    pub text: String,
     how: OutputMode,
 }
 
@@ -70,26 +71,26 @@ enum OutputMode {
 }
 
 /// The result of a subcommand.
-pub(crate) type Done = Result<(), Failure>;
+pub type Done = Result<(), Failure>;
 
 impl Failure {
     /// Creates a failure that prints as text.
-    pub(crate) fn new(kind: Kind, text: impl Into<String>) -> Failure {
+    pub fn new(kind: Kind, text: impl Into<String>) -> Failure {
         Failure { kind, text: text.into(), how: OutputMode::Text }
     }
 
     /// A usage or configuration error.
-    pub(crate) fn usage(text: impl Into<String>) -> Failure {
+    pub fn usage(text: impl Into<String>) -> Failure {
         Failure::new(Kind::Usage, text)
     }
 
     /// A file cannot be read or written.
-    pub(crate) fn of_file(path: &Path, why: impl fmt::Display) -> Failure {
+    pub fn of_file(path: &Path, why: impl fmt::Display) -> Failure {
         Failure::new(Kind::Refused, format!("{}: {why}", path.display()))
     }
 
     /// Selects JSON output if `json` is set, unless the failure is silent.
-    pub(crate) fn in_json(mut self, json: bool) -> Failure {
+    pub fn in_json(mut self, json: bool) -> Failure {
         if json && self.how == OutputMode::Text {
             self.how = OutputMode::Json;
         }
@@ -97,13 +98,13 @@ impl Failure {
     }
 
     /// Suppresses the message and keeps the exit code.
-    pub(crate) fn silent(mut self) -> Failure {
+    pub fn silent(mut self) -> Failure {
         self.how = OutputMode::Silent;
         self
     }
 
     /// Prints the failure, and returns the exit code even if the output is closed.
-    pub(crate) fn report(&self) -> ExitCode {
+    pub fn report(&self) -> ExitCode {
         match self.how {
             OutputMode::Text => {
                 let _ = writeln!(std::io::stderr(), "quorate: {self}");

@@ -60,7 +60,7 @@ impl Finding {
 
 /// Findings that belong together.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Section {
+pub struct Section {
     title: String,
     /// The node that the findings concern, if any.
     node: Option<u32>,
@@ -72,7 +72,8 @@ impl Section {
         Section { title: title.to_string(), node, findings }
     }
 
-    pub(super) fn is_wrong(&self) -> bool {
+    /// Whether a finding is an error.
+    pub fn is_wrong(&self) -> bool {
         self.count(State::Wrong) > 0
     }
 
@@ -82,7 +83,7 @@ impl Section {
 }
 
 /// Formats the findings as text.
-pub(super) fn show(sections: &[Section], colours: bool) -> String {
+pub fn show(sections: &[Section], colours: bool) -> String {
     let mut text = String::new();
     for section in sections {
         text += &format!("{}\n", section.title);
@@ -105,7 +106,7 @@ pub(super) fn show(sections: &[Section], colours: bool) -> String {
 }
 
 /// Formats the findings as JSON.
-pub(super) fn to_json(sections: &[Section]) -> Json {
+pub fn to_json(sections: &[Section]) -> Json {
     let findings = sections.iter().flat_map(|section| {
         section.findings.iter().map(|Finding { about, state, text, advice }| {
             let state = state.shown().1;

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// This key exists in the first database while an import is unfinished.
-pub(crate) const MARKER: &[u8] = b"quorate:import";
+pub const MARKER: &[u8] = b"quorate:import";
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(100);

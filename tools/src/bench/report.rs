@@ -116,7 +116,7 @@ impl Tally {
 
 /// The results of a benchmark.
 #[derive(Debug)]
-pub(crate) struct Report {
+pub struct Report {
     target: String,
     load: Load,
     pipeline: u16,
@@ -148,14 +148,14 @@ impl Report {
     }
 
     /// Returns a summary of the errors if no operation completed.
-    pub(crate) fn nothing_done(&self) -> Option<String> {
+    pub fn nothing_done(&self) -> Option<String> {
         let errors: Vec<String> =
             self.errors.iter().map(|(what, count)| format!("{what} ({count} times)")).collect();
         (self.ops() == 0).then(|| format!("no operation completed: {}", errors.join(", ")))
     }
 
     /// Formats the report as JSON. Latencies are in microseconds.
-    pub(crate) fn to_json(&self) -> Json {
+    pub fn to_json(&self) -> Json {
         let load = &self.load;
         let mut report = json!({
             "target": self.target,
@@ -187,7 +187,7 @@ impl Report {
     }
 
     /// Formats the report as one screen of text.
-    pub(crate) fn to_text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let load = &self.load;
         let mut text = format!(
             "{}: {} clients, pipeline {}, values of {} bytes, {} keys, {} s\n\n",

@@ -18,7 +18,7 @@ static CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
 ///
 /// # Errors
 /// The file is unreadable or invalid.
-pub(crate) fn trust(ca: Option<PathBuf>) -> Result<(), Failure> {
+pub fn trust(ca: Option<PathBuf>) -> Result<(), Failure> {
     let variable = || std::env::var_os(CA).filter(|path| !path.is_empty()).map(PathBuf::from);
     let Some(path) = ca.or_else(variable) else { return Ok(()) };
     let usage = |error: String| Failure::usage(format!("--ca {}: {error}", path.display()));

@@ -5,7 +5,7 @@ use quorate_client::Value;
 use super::{Group, LIMIT, Member, ask, name};
 
 /// What to do when replicas differ.
-pub(crate) const REMEDY: &str = "keep copies of all data directories, and find out which replica has the right data. \
+pub const REMEDY: &str = "keep copies of all data directories, and find out which replica has the right data. \
     Then start each node that has wrong data with an empty directory, one at a time";
 
 /// Returns a log index and the member's checksum at that index.
@@ -49,12 +49,12 @@ pub(crate) fn is_same(group: &Group, member: &Member) -> Option<bool> {
 }
 
 /// Returns the result of the comparison as a label.
-pub(super) fn word(group: &Group, member: &Member) -> Option<&'static str> {
+pub fn word(group: &Group, member: &Member) -> Option<&'static str> {
     is_same(group, member).map(|is_same| if is_same { "same" } else { "differs" })
 }
 
 /// Says which replicas of a group differ, if any do.
-pub(crate) fn difference(group: &Group) -> Option<String> {
+pub fn difference(group: &Group) -> Option<String> {
     let differing = group.members.iter().filter(|member| is_same(group, member) == Some(false));
     let names = differing.map(name).collect::<Vec<_>>().join(", ");
     (!names.is_empty()).then(|| {

@@ -28,7 +28,7 @@ pub(crate) enum Kind {
 
 /// The load options. Each client waits for its replies before it sends again.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Load {
+pub struct Load {
     /// The operations to send
     #[arg(long, value_enum, default_value = "put")]
     pub(crate) workload: Workload,
@@ -63,7 +63,7 @@ pub(crate) struct Load {
     pub(crate) warmup: f64,
     /// Print the result as one JSON object
     #[arg(long)]
-    pub(crate) json: bool,
+    pub json: bool,
 }
 
 fn seconds_or_none(text: &str) -> Result<f64, String> {

@@ -8,7 +8,7 @@ use quorate_node::config::{ConfigError, NodeConfig};
 use quorate_node::exposure;
 
 use super::finding::Finding;
-use crate::{formed_marker, logs};
+use crate::{formed_marker, log_filter};
 
 const CONFIGURATION: &str = "configuration";
 const PORTS: &str = "ports";
@@ -53,7 +53,7 @@ pub(super) fn unreadable(error: &ConfigError) -> Finding {
 fn judge(config: &NodeConfig, is_forgotten: bool) -> Vec<Finding> {
     let look = |text: String, advice: &str| Finding::look(CONFIGURATION, text, advice);
     let mut findings = vec![];
-    if let Some(Err(why)) = config.log.as_deref().map(logs::parse) {
+    if let Some(Err(why)) = config.log.as_deref().map(log_filter::parse) {
         findings.push(Finding::wrong(CONFIGURATION, why, "correct it: the node does not start"));
     }
     if config.bootstrap && is_forgotten {

@@ -8,8 +8,8 @@ use quorate_node::config::NodeConfig;
 use quorate_persistence::{LayoutError, RealDisk, peek};
 
 use super::finding::Finding;
-use crate::local::ports::reached;
 use crate::status::{self, Status};
+use crate::tcp::reached;
 
 const ABOUT: &str = "node";
 

@@ -9,12 +9,12 @@ use std::path::Path;
 use crate::output;
 
 /// Whether a path is `-`. A file of that name is `./-`.
-pub(crate) fn is_standard(path: &Path) -> bool {
+pub fn is_standard(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
 /// Opens a file or a pipe that is read once.
-pub(crate) fn open(path: &Path) -> io::Result<File> {
+pub fn open(path: &Path) -> io::Result<File> {
     let file = if is_standard(path) { duplicate(io::stdin())? } else { File::open(path)? };
     match file.is_terminal() {
         true => Err(io::Error::other("this is a terminal; name a file, or use a pipe")),
@@ -23,7 +23,7 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
 }
 
 /// Opens an input that is read several times. The content of a pipe goes into a temporary file.
-pub(crate) fn open_seekable(path: &Path) -> io::Result<File> {
+pub fn open_seekable(path: &Path) -> io::Result<File> {
     let mut input = open(path)?;
     let metadata = input.metadata()?;
     if metadata.is_dir() {
@@ -51,7 +51,7 @@ pub(crate) fn open_seekable(path: &Path) -> io::Result<File> {
 /// Opens standard output or a named pipe. Returns `None` for any other path.
 ///
 /// Once standard output carries data, all messages go to standard error.
-pub(crate) fn writer(path: &Path) -> io::Result<Option<File>> {
+pub fn writer(path: &Path) -> io::Result<Option<File>> {
     let stdout = duplicate(io::stdout())?;
     let identity = |metadata: Metadata| (metadata.dev(), metadata.ino());
     // /dev/stdout is a link to whatever the shell has opened.

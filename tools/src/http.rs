@@ -18,11 +18,11 @@ const ANSWER_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub struct Answer {
     /// The status, such as 200.
-    pub(crate) status: u16,
+    pub status: u16,
     /// The body.
-    pub(crate) body: String,
+    pub body: String,
 }
 
 /// Returns the Authorization header if QUORATE_TOKEN is set.
@@ -35,7 +35,7 @@ fn authorization() -> String {
 ///
 /// # Errors
 /// No valid response arrived.
-pub(crate) fn request(method: &str, base: &str, path: &str) -> Result<Answer, String> {
+pub fn request(method: &str, base: &str, path: &str) -> Result<Answer, String> {
     let host = host(base)?;
     let fail = |error: std::io::Error| format!("{host} cannot be reached: {error}");
     let mut stream = connect(host, LIMIT).map_err(fail)?;
@@ -56,7 +56,7 @@ pub(crate) fn request(method: &str, base: &str, path: &str) -> Result<Answer, St
 ///
 /// # Errors
 /// The request failed, or the node returned an error.
-pub(crate) fn stream(base: &str, path: &str) -> Result<Stream, String> {
+pub fn stream(base: &str, path: &str) -> Result<Stream, String> {
     let host = host(base)?;
     let fail = |error: io::Error| format!("{host} cannot be reached: {error}");
     let mut stream = connect(host, LIMIT).map_err(fail)?;
@@ -94,7 +94,7 @@ pub(crate) fn stream(base: &str, path: &str) -> Result<Stream, String> {
 
 /// A chunked response body. A truncated body is an error.
 #[derive(Debug)]
-pub(crate) struct Stream {
+pub struct Stream {
     input: BufReader<TcpStream>,
     /// The bytes left in the current chunk.
     left: u64,

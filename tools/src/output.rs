@@ -14,7 +14,7 @@ pub(crate) fn reserve_stdout() {
 }
 
 /// Writes one whole line to standard output, unless that is reserved, and flushes it.
-pub(crate) fn say(line: &str) -> io::Result<()> {
+pub fn say(line: &str) -> io::Result<()> {
     let write = |out: &mut dyn Write| writeln!(out, "{line}").and_then(|()| out.flush());
     match IS_RESERVED.load(Relaxed) {
         true => write(&mut io::stderr().lock()),
@@ -23,7 +23,7 @@ pub(crate) fn say(line: &str) -> io::Result<()> {
 }
 
 /// Bytes in JSON, as in histories: text when they are UTF-8, otherwise `{"hex": "00ff"}`.
-pub(crate) fn bytes(bytes: &[u8]) -> Value {
+pub fn bytes(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => json!(text),
         Err(_) => {
@@ -34,12 +34,12 @@ pub(crate) fn bytes(bytes: &[u8]) -> Value {
 }
 
 /// Whether standard output is a terminal that shows colours.
-pub(crate) fn colours() -> bool {
+pub fn colours() -> bool {
     io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none()
 }
 
 /// Formats a table with a header. Columns fit their content, and numbers are right-aligned.
-pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
+pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
         cells.chain([head[column].chars().count()]).max().unwrap_or(0)
@@ -63,7 +63,7 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
 }
 
 /// Formats a number with thousands separators: 1234567 as 1,234,567.
-pub(crate) fn thousands(number: u64) -> String {
+pub fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
     for (place, digit) in digits.chars().enumerate() {

@@ -1,0 +1,104 @@
+//! Diagnoses a machine and its node, and suggests fixes. It changes nothing, and
+//! works while the node is down.
+//!
+//! Each module first gathers facts, then evaluates them without I/O. This makes the evaluation
+//! testable.
+
+mod certificates;
+mod directory;
+mod finding;
+mod machine;
+mod others;
+mod reports;
+mod running;
+mod settings;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use quorate_node::config::{NodeConfig, Peer};
+
+pub use self::finding::{Section, show, to_json};
+use self::running::NodeState;
+use crate::encryption;
+use crate::exit::Failure;
+use crate::tcp::reached;
+
+/// Where packages put the configuration.
+const INSTALLED: &str = "/etc/quorate/node.toml";
+
+/// The nodes to examine.
+struct Targets {
+    /// The configurations of nodes on this machine.
+    files: Vec<PathBuf>,
+    /// The nodes of their cluster, if other nodes have reported them.
+    nodes: Vec<Peer>,
+}
+
+/// Examines the node with the `named` configuration. Without one, it examines the installed node,
+/// or else the cluster that answers at one of the `local` client addresses.
+pub fn examine(named: Option<&Path>, local: &[String]) -> Result<Vec<Section>, Failure> {
+    let Targets { files, mut nodes } = find(named, local)?;
+    let (mut sections, mut process, mut own) = (vec![], None, None);
+    let mut reports = vec![];
+    for file in &files {
+        let config = match NodeConfig::read(file) {
+            Ok(config) => config,
+            Err(error) => {
+                let findings = vec![settings::unreadable(&error)];
+                sections.push(Section::new(file.display(), None, findings));
+                continue;
+            }
+        };
+        if let Some(tls) = &config.tls {
+            // The certificate check reports an unusable file.
+            let _ = encryption::trust(Some(tls.ca.clone()));
+        }
+        let node = running::gather(&config);
+        process = process.or(node.process);
+        sections.push(examine_node(file, &config, &node));
+        if node.is_up && reports.is_empty() {
+            reports = reports::gather(&format!("http://{}", reached(config.listen_debug)));
+        }
+        if nodes.is_empty() {
+            (own, nodes) = (Some(config.node), config.nodes);
+        }
+    }
+    sections.push(Section::new("this machine", None, machine::examine(process)));
+    if !nodes.is_empty() {
+        sections.push(Section::new("the cluster", None, others::examine(own, &nodes, &reports)));
+    }
+    Ok(sections)
+}
+
+/// Examines one node on this machine.
+fn examine_node(file: &Path, config: &NodeConfig, node: &NodeState) -> Section {
+    let mut findings = vec![running::judge(node)];
+    findings.extend(settings::examine(file, config, node.is_up));
+    findings.extend(directory::examine(file, config));
+    findings.extend(machine::open_files(config, node.process));
+    findings.extend(config.tls.iter().flat_map(|tls| certificates::examine(config, tls)));
+    let title = format!("node {} of {} ({})", config.node, config.cluster_id, file.display());
+    Section::new(title, Some(config.node), findings)
+}
+
+/// Finds the configuration: the given file, else the package's, else the files of a `quorate local`
+/// cluster.
+fn find(named: Option<&Path>, local: &[String]) -> Result<Targets, Failure> {
+    let installed = Path::new(INSTALLED);
+    // A file that this user cannot access counts as installed.
+    let is_installed =
+        || !installed.metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+    if let Some(file) = named.or_else(|| is_installed().then_some(installed)) {
+        return Ok(Targets { files: vec![file.into()], nodes: vec![] });
+    }
+    let nodes = local.iter().find_map(|client| others::members(client));
+    let nodes = nodes.ok_or_else(|| {
+        Failure::usage(format!(
+            "there is nothing to examine: no {INSTALLED}, and no `quorate local` at port 7001. --config names the \
+             configuration of a node"
+        ))
+    })?;
+    let processes = nodes.iter().filter_map(|node| others::ask(&node.resp).ok()?.process);
+    Ok(Targets { files: processes.filter_map(running::configuration).collect(), nodes })
+}

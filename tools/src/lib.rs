@@ -1,0 +1,23 @@
+//! The tools of the `quorate` command: [`import`], [`doctor`] and [`bench`](mod@bench).
+//!
+//! The other modules are what the tools share with the other subcommands: requests to nodes, the
+//! clock, pipes and the terminal. The tools are clients of a node, and run no actor.
+
+pub mod bench;
+pub mod clock;
+pub mod doctor;
+pub mod encryption;
+pub mod exit;
+pub mod formed_marker;
+pub mod http;
+pub mod import;
+pub mod log_filter;
+mod login;
+pub mod members;
+pub mod output;
+pub mod pipe;
+pub mod placement;
+pub mod progress;
+pub mod remote;
+pub mod status;
+pub mod tcp;

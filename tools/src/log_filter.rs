@@ -1,0 +1,47 @@
+//! The filter that `log` in `node.toml` holds.
+
+use tracing_subscriber::filter::{LevelFilter, Targets};
+
+/// The default filter: info for Quorate's crates, warnings for dependencies.
+pub const USUAL: &str = "warn,quorate=info";
+
+/// Parses a filter from `node.toml`. It rejects bare targets, since a misspelt level would
+/// otherwise parse as one.
+///
+/// # Errors
+/// The filter is invalid. The message shows the valid forms.
+pub fn parse(text: &str) -> Result<Targets, String> {
+    let parts: String = text.split_whitespace().collect();
+    let is_plain =
+        |part: &str| part.contains('=') || !part.is_empty() && part.parse::<LevelFilter>().is_ok();
+    let parsed = parts.parse().ok().filter(|_| parts.split(',').all(is_plain));
+    parsed.ok_or_else(|| {
+        format!(
+            "`log` = {text:?} is not a valid filter: write a level (error, warn, info, debug or trace), or levels for parts of \
+             the program, such as \"info,quorate_cluster=debug\""
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+
+    use super::*;
+
+    #[test]
+    fn a_filter_is_a_level_or_several() {
+        let usual = parse(USUAL).unwrap();
+        assert!(usual.would_enable("quorate_cluster::link", &Level::INFO));
+        assert!(!usual.would_enable("quorate_cluster::link", &Level::DEBUG));
+        assert!(!usual.would_enable("actix_server", &Level::INFO));
+        let several = parse("info, quorate_raft=trace").unwrap();
+        assert!(several.would_enable("quorate_raft::leader", &Level::TRACE));
+        for wrong in ["inof", "", "info,loud", "quorate=loud"] {
+            assert!(
+                parse(wrong).is_err_and(|why| why.contains("is not a valid filter")),
+                "{wrong}"
+            );
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! The members of each group, as the nodes report them.
+
+pub mod content;
+
+use std::time::Duration;
+
+use quorate_client::{ErrorCode, Value};
+
+use crate::exit::{Failure, Kind};
+use crate::remote::{Client, RequestError};
+
+/// The reply timeout. The node's own deadline expires first.
+pub const LIMIT: Duration = Duration::from_secs(12);
+/// The timeout for querying each member's progress.
+const LOOK: Duration = Duration::from_secs(2);
+
+/// The failure for a reply of the wrong form.
+pub fn strange(answer: &Value) -> Failure {
+    Failure::new(Kind::Refused, format!("unexpected reply: {answer:?}"))
+}
+
+/// Sends a command. An error reply is a failure.
+pub fn ask(node: &str, limit: Duration, words: &[String]) -> Result<Value, Failure> {
+    judge(send(node, limit, words))
+}
+
+/// Sends a command on a new connection.
+pub fn send(node: &str, limit: Duration, words: &[String]) -> Result<Value, RequestError> {
+    let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+    Client::connect(node, limit).and_then(|mut client| client.ask(&words))
+}
+
+/// Turns an error reply, or the lack of a reply, into a failure.
+pub fn judge(answer: Result<Value, RequestError>) -> Result<Value, Failure> {
+    match answer {
+        Ok(Value::Error(text)) => {
+            let kind = match ErrorCode::of(&text) {
+                ErrorCode::Indeterminate => Kind::Unknown,
+                _ => Kind::Refused,
+            };
+            Err(Failure::new(kind, text))
+        }
+        Ok(answer) => Ok(answer),
+        Err(RequestError::Unreachable(text)) => Err(Failure::new(Kind::Unreachable, text)),
+        Err(RequestError::Refused(text)) => Err(Failure::new(Kind::Refused, text)),
+        Err(RequestError::NoAnswer(text)) => Err(Failure::new(
+            Kind::Unknown,
+            format!("{text}; `quorate members list` shows the current state"),
+        )),
+    }
+}
+
+/// A group member as reported by MEMBERS LIST.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Member {
+    /// The node's number.
+    pub number: i64,
+    /// It rises when the node returns with an empty directory.
+    pub generation: i64,
+    /// Such as `voter`, `learner`, `leaving` or `expected`.
+    pub role: String,
+    /// The address for other nodes.
+    pub peer: String,
+    /// The address for clients; empty if it is unknown.
+    pub client: String,
+    /// Whether the reporting node reaches it.
+    pub reachable: bool,
+    /// The member's applied index, if it reported one.
+    pub applied: Option<i64>,
+    /// The checksum of the member's data, taken at the same index on all members.
+    pub checksum: Option<i64>,
+}
+
+/// A group as reported by one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Group {
+    /// The group's number.
+    pub group: i64,
+    /// The node that leads, or 0.
+    pub leader: i64,
+    /// The reporting node.
+    pub node: i64,
+    /// That node's applied index.
+    pub applied: i64,
+    /// The members, including those that are only expected.
+    pub members: Vec<Member>,
+}
+
+/// Parses a reply to MEMBERS LIST.
+pub fn read(answer: &Value) -> Option<Vec<Group>> {
+    let items = |value: &Value| match value {
+        Value::Array(items) => Some(items.clone()),
+        _ => None,
+    };
+    let integer = |value: &Value| match value {
+        Value::Integer(number) => Some(*number),
+        _ => None,
+    };
+    let text = |value: &Value| match value {
+        Value::Bytes(text) => String::from_utf8(text.to_vec()).ok(),
+        _ => None,
+    };
+    let member = |value: &Value| {
+        let [number, generation, role, peer, client, reachable] = &items(value)?[..] else {
+            return None;
+        };
+        Some(Member {
+            number: integer(number)?,
+            generation: integer(generation)?,
+            role: text(role)?,
+            peer: text(peer)?,
+            client: text(client)?,
+            reachable: integer(reachable)? == 1,
+            applied: None,
+            checksum: None,
+        })
+    };
+    let group = |value: &Value| {
+        let [group, leader, node, applied, members] = &items(value)?[..] else { return None };
+        Some(Group {
+            group: integer(group)?,
+            leader: integer(leader)?,
+            node: integer(node)?,
+            applied: integer(applied)?,
+            members: items(members)?.iter().map(member).collect::<Option<_>>()?,
+        })
+    };
+    items(answer)?.iter().map(group).collect()
+}
+
+/// Whether a node reports itself as a voter in every group that it knows.
+pub fn is_member(client: &str, node: u32) -> bool {
+    let words = ["MEMBERS".to_string(), "LIST".to_string()];
+    let groups = ask(client, LOOK, &words).ok().and_then(|answer| read(&answer));
+    let votes = |group: &Group| {
+        // Skip the old member whose directory was lost. It is still listed, but unreachable.
+        let is_own = |member: &Member| member.number == i64::from(node) && member.reachable;
+        group.members.iter().any(|member| is_own(member) && member.role == "voter")
+            && group.members.iter().all(|member| member.role != "leaving")
+    };
+    groups.is_some_and(|groups| !groups.is_empty() && groups.iter().all(votes))
+}
+
+/// Queries each member for its applied index, and adds the groups that only others have.
+fn look(groups: &mut Vec<Group>) {
+    let mut clients: Vec<String> = groups
+        .iter()
+        .flat_map(|group| &group.members)
+        .map(|member| member.client.clone())
+        .filter(|client| !client.is_empty())
+        .collect();
+    clients.sort();
+    clients.dedup();
+    let words = ["MEMBERS".to_string(), "LIST".to_string()];
+    let threads = clients.into_iter().map(|client| {
+        std::thread::spawn({
+            let words = words.clone();
+            move || ask(&client, LOOK, &words).ok().and_then(|answer| read(&answer))
+        })
+    });
+    let threads: Vec<_> = threads.collect();
+    let reported = threads.into_iter().filter_map(|thread| thread.join().ok().flatten()).flatten();
+    for reported in reported.collect::<Vec<Group>>() {
+        if groups.iter().all(|group| group.group != reported.group) {
+            groups.push(reported.clone());
+            groups.sort_by_key(|group| group.group);
+        }
+        let known = groups.iter_mut().filter(|group| group.group == reported.group);
+        for member in known.flat_map(|group| &mut group.members) {
+            if member.number == reported.node {
+                member.applied = Some(reported.applied);
+            }
+        }
+    }
+}
+
+/// Fetches all groups of the store through a node, with each member's progress.
+///
+/// # Errors
+/// The request failed, or the reply is malformed.
+pub(crate) fn groups(node: &str) -> Result<Vec<Group>, Failure> {
+    parse_and_query(&ask(node, LIMIT, &["MEMBERS".to_string(), "LIST".to_string()])?)
+}
+
+/// Parses a reply to MEMBERS LIST, and asks each member for its progress and its checksum.
+pub fn parse_and_query(answer: &Value) -> Result<Vec<Group>, Failure> {
+    let mut groups = read(answer).ok_or_else(|| strange(answer))?;
+    look(&mut groups);
+    groups.iter_mut().for_each(content::compare);
+    Ok(groups)
+}
+
+/// Returns how far a member lags behind the most advanced one.
+pub fn lag(group: &Group, member: &Member) -> Option<i64> {
+    let most = group.members.iter().filter_map(|member| member.applied).max()?;
+    member.applied.map(|applied| most - applied)
+}
+
+/// Returns a member's name, such as `n3` or `n3.1`.
+pub fn name(member: &Member) -> String {
+    match member.generation {
+        0 => format!("n{}", member.number),
+        generation => format!("n{}.{generation}", member.number),
+    }
+}

@@ -1,0 +1,79 @@
+//! A node's status, read from its debug endpoints.
+
+use quorate_dashboard::{GroupStatus, NodeStatus};
+use quorate_protocol::FeatureLevel;
+use serde::Deserialize;
+
+use crate::http;
+
+/// The response to GET /debug/status. Unknown fields are ignored.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[non_exhaustive]
+pub struct Status {
+    /// The node's number.
+    pub node: u32,
+    /// The cluster id. Older versions omit it.
+    #[serde(default)]
+    pub cluster: Option<String>,
+    /// The node that leads, if one is known.
+    pub leader: Option<u32>,
+    /// The applied log index.
+    #[serde(default)]
+    pub applied: u64,
+    /// The log index of the last snapshot.
+    #[serde(default)]
+    pub checkpointed: u64,
+    /// The number of applied commands.
+    #[serde(default)]
+    pub commands: u64,
+    /// The number of requests that await a result.
+    #[serde(default)]
+    pub waiting: u64,
+    /// Whether the node has recovered, and serves.
+    #[serde(default)]
+    pub ready: bool,
+    /// Whether full disks make it refuse writes.
+    #[serde(default)]
+    pub full: bool,
+    /// The feature level in force.
+    #[serde(default)]
+    pub feature_level: FeatureLevel,
+    /// The node's replicas.
+    #[serde(default)]
+    pub groups: Vec<GroupStatus>,
+}
+
+impl Status {
+    /// Whether the store has a shardmaster, so that a node holds only a part of it.
+    pub fn is_divided(&self) -> bool {
+        self.groups.iter().any(|group| group.group == 0 || group.shards.is_some())
+    }
+
+    /// Sums up the replicas of a node.
+    pub fn of(node: u32, groups: Vec<GroupStatus>) -> Status {
+        let NodeStatus { whole, groups } = NodeStatus::of(groups);
+        Status {
+            node,
+            cluster: None,
+            leader: whole.leader,
+            applied: whole.applied,
+            checkpointed: whole.checkpointed,
+            commands: whole.commands,
+            waiting: whole.waiting,
+            ready: whole.ready,
+            full: whole.full,
+            feature_level: whole.feature_level,
+            groups,
+        }
+    }
+}
+
+/// Fetches the status of the node with this debug URL.
+pub fn ask(url: &str) -> Result<Status, String> {
+    let answer = http::request("GET", url, "/debug/status")?;
+    match answer.status {
+        200 => serde_json::from_str(&answer.body)
+            .map_err(|error| format!("{url} sent an unexpected response: {error}")),
+        status => Err(format!("{url} answered {status}")),
+    }
+}
