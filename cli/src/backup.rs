@@ -18,7 +18,7 @@ use quorate_kvserver::backup::plan::{NoPlan, Plan, plan};
 use quorate_kvserver::backup::{Block, Decoder, Encoder, End, Heading};
 use serde_json::{Value as Json, json};
 
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure};
 use crate::http::Stream;
 use crate::new_file::NewFile;
 use crate::output::{say, thousands};
@@ -66,7 +66,7 @@ impl Nodes {
     pub(crate) fn save(self, file: &mut impl Write, json: bool) -> Result<(Heading, End), Failure> {
         let Nodes { mut debug, dir, wait_ms } = self;
         if let Some(dir) = dir {
-            debug.extend(status::debug_urls(&dir).map_err(Failure::usage)?);
+            debug.extend(status::debug_urls(&dir)?);
         }
         if debug.is_empty() {
             debug = discovery::local_endpoints().into_iter().map(|endpoint| endpoint.url).collect();
@@ -110,7 +110,7 @@ fn make(args: Args) -> Done {
         ),
     };
     say(&text).map_err(|error| {
-        Failure::new(Kind::Refused, format!("done, but the result cannot be printed: {error}"))
+        Failure::refused(format!("done, but the result cannot be printed: {error}"))
     })
 }
 
@@ -207,16 +207,16 @@ impl<'a> Replicas<'a> {
                     named.push(status.node);
                     relay = relay.or(status.is_divided().then_some(url));
                 }
-                Err(error) => replicas.silent.push(error),
+                Err(error) => replicas.silent.push(error.to_string()),
             }
         }
         let Some(url) = relay else { return replicas };
-        let nodes = overview::replicas(url).map_err(|error| replicas.absent.push(error));
+        let nodes = overview::replicas(url).map_err(|error| replicas.absent.push(error.text));
         for (node, groups) in nodes.into_iter().flatten().filter(|(node, _)| !named.contains(node))
         {
             match groups {
                 Ok(groups) => replicas.add(&groups, (url, Some(node))),
-                Err(error) => replicas.absent.push(error),
+                Err(error) => replicas.absent.push(error.text),
             }
         }
         replicas
@@ -237,19 +237,19 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
     if routes.is_empty() {
         silent.extend(absent);
         let text = format!("{}; specify the nodes with --debug or --dir", silent.join("; "));
-        return Err(AttemptError::Transient(Failure::new(Kind::Unreachable, text)));
+        return Err(AttemptError::Transient(Failure::unreachable(text)));
     }
     let known: Vec<u32> = routes.keys().copied().collect();
     // All groups capture their state at one moment, the cut.
     let cut = OsRng.try_next_u64().map_err(|error| {
-        AttemptError::Final(Failure::new(Kind::Refused, format!("no random number: {error}")))
+        AttemptError::Final(Failure::refused(format!("no random number: {error}")))
     })?;
     // One group makes the cut for all. If each tried, they would compete for the locks of all keys.
     let mut opened = vec![];
     if let Some((group, routes)) = serving.and_then(|group| routes.remove_entry(&group)) {
         let first = open(group, cut, &routes).map_err(|error| {
             let text = [&[format!("g{group}: {error}")], &absent[..]].concat().join("; ");
-            AttemptError::Transient(Failure::new(Kind::Refused, text))
+            AttemptError::Transient(Failure::refused(text))
         })?;
         opened.push((group, Ok(first)));
     }
@@ -261,7 +261,7 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
             .map(|(group, routes)| (*group, scope.spawn(move || open(*group, cut, routes))))
             .collect();
         opened.extend(asked.into_iter().map(|(group, thread)| {
-            (group, thread.join().unwrap_or_else(|_| Err("the request failed".into())))
+            (group, thread.join().unwrap_or_else(|_| Err(Failure::refused("the request failed"))))
         }));
     });
     opened.sort_by_key(|(group, _)| *group);
@@ -283,7 +283,7 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
                 why.passes() || !failures.is_empty() || why == NoPlan::Nothing || has_grown();
             failures.extend(silent);
             failures.push(why.to_string());
-            let failure = Failure::new(Kind::Refused, failures.join("; "));
+            let failure = Failure::refused(failures.join("; "));
             Err(if is_passing {
                 AttemptError::Transient(failure)
             } else {
@@ -294,22 +294,23 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
 }
 
 /// Opens a group's stream on the first node that provides it.
-fn open(group: u32, cut: u64, routes: &[Route<'_>]) -> Result<GroupStream, String> {
+fn open(group: u32, cut: u64, routes: &[Route<'_>]) -> Result<GroupStream, Failure> {
     let mut failures = vec![];
     for (url, node) in routes {
         let node = node.map(|node| format!("&node={node}")).unwrap_or_default();
         let opened = http::stream(url, &format!("/debug/backup?group={group}&cut={cut}{node}"));
-        let begun = opened.and_then(|stream| {
-            Decoder::begin(stream).map_err(|error| format!("the stream from {url}: {error}"))
+        let begun = opened.map_err(Failure::unreachable).and_then(|stream| {
+            Decoder::begin(stream)
+                .map_err(|error| Failure::refused(format!("the stream from {url}: {error}")))
         });
         match begun {
             Ok((decoder, heading)) => {
                 return Ok(GroupStream { url: (*url).clone(), heading, decoder });
             }
-            Err(error) => failures.push(error),
+            Err(failure) => failures.push(failure.text),
         }
     }
-    Err(failures.join("; "))
+    Err(Failure::refused(failures.join("; ")))
 }
 
 /// Reads all streams concurrently and writes the data that the plan selects.
@@ -320,9 +321,8 @@ fn join(
     file: &mut impl Write,
     progress: &mut Progress,
 ) -> Result<End, Failure> {
-    let unwritten = |error: io::Error| {
-        Failure::new(Kind::Refused, format!("the backup cannot be written: {error}"))
-    };
+    let unwritten =
+        |error: io::Error| Failure::refused(format!("the backup cannot be written: {error}"));
     let mut encoder = Encoder::joining(streams.iter().map(|open| &open.decoder));
     file.write_all(&encoder.begin(heading)).map_err(unwritten)?;
     let (send, blocks) = sync_channel(BLOCKS_WAITING);
@@ -334,7 +334,7 @@ fn join(
         drop(send);
         // An early return drops the receiver, which stops the readers.
         for block in blocks {
-            let block: Block = block.map_err(|text| Failure::new(Kind::Refused, text))?;
+            let block: Block = block?;
             write(plan, &block, &mut encoder, file).map_err(unwritten)?;
             progress.at(encoder.written().keys);
         }
@@ -364,15 +364,15 @@ pub(crate) fn write(
     }
 }
 
-fn read(open: GroupStream, send: &SyncSender<Result<Block, String>>) {
+fn read(open: GroupStream, send: &SyncSender<Result<Block, Failure>>) {
     let GroupStream { url, mut decoder, .. } = open;
     loop {
         let next = match decoder.next_block() {
             Ok(Some(block)) => Ok(block),
             Ok(None) => return,
-            Err(error) => Err(format!(
+            Err(error) => Err(Failure::refused(format!(
                 "the stream from {url} was interrupted: {error}; check that the node is running, then run the backup again"
-            )),
+            ))),
         };
         let ends = next.is_err();
         if send.send(next).is_err() || ends {

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args as ClapArgs;
-use quorate_tools::bench::{Load, measure};
+use quorate_tools::bench::{Error, Load, measure};
 
-use crate::exit::{Done, Failure, Kind as Exit};
+use crate::exit::{Done, Failure, Kind};
 use crate::output;
 
 /// `quorate bench`.
@@ -29,12 +29,19 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args) -> Done {
     let Args { node, pipeline, history, load } = args;
     let json = load.json;
-    let report = measure(node, load, pipeline, history).map_err(|failure| failure.in_json(json))?;
+    let report = measure(node, load, pipeline, history).map_err(|error| {
+        let kind = match error {
+            Error::FillWithHistory | Error::HistoryFile(..) | Error::Random(_) => Kind::Usage,
+            Error::Fill(_) | Error::FillRefused(..) => Kind::Unreachable,
+            _ => Kind::Refused,
+        };
+        Failure::new(kind, error).in_json(json)
+    })?;
     let text = if json { report.to_json().to_string() } else { report.to_text() };
     let _ = output::say(text.trim_end());
     match report.nothing_done() {
-        Some(_) if json => Err(Failure::new(Exit::Unreachable, "").silent()),
-        Some(text) => Err(Failure::new(Exit::Unreachable, text)),
+        Some(_) if json => Err(Failure::unreachable("").silent()),
+        Some(text) => Err(Failure::unreachable(text)),
         None => Ok(()),
     }
 }

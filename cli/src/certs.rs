@@ -12,7 +12,7 @@ use quorate_tls::{Authority, KeyPair};
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure};
 use crate::output::say;
 
 /// The default validity of certificates.
@@ -47,12 +47,13 @@ struct Node {
 }
 
 impl FromStr for Node {
-    type Err = String;
+    type Err = Failure;
 
-    fn from_str(text: &str) -> Result<Node, String> {
+    fn from_str(text: &str) -> Result<Node, Failure> {
         let (number, hosts) = text.split_once('=').unwrap_or((text, ""));
         let number = number.parse().ok().filter(|number| (1..=NodeId::NUMBER_MAX).contains(number));
-        let number = number.ok_or("a node's number comes first, as in 2=10.0.0.2")?;
+        let number =
+            number.ok_or(Failure::usage("a node's number comes first, as in 2=10.0.0.2"))?;
         let hosts = hosts.split(',').map(|host| host.trim_matches(['[', ']']).to_string());
         Ok(Node { number, hosts: hosts.filter(|host| !host.is_empty()).collect() })
     }
@@ -134,7 +135,7 @@ fn instructions(dir: &Path, nodes: &[Node], days: u32) -> String {
 }
 
 fn unusable(path: &Path, error: &io::Error) -> Failure {
-    Failure::new(Kind::Refused, format!("{} cannot be used: {error}", path.display()))
+    Failure::refused(format!("{} cannot be used: {error}", path.display()))
 }
 
 /// Loads the certificate authority in `dir`, or creates one.
@@ -145,8 +146,7 @@ fn authority(dir: &Path) -> Result<Authority, Failure> {
             Failure::usage(format!("{} is not a valid key: {error}", key.display()))
         }),
         (false, Err(error)) if error.kind() == io::ErrorKind::NotFound => {
-            let (authority, kept) =
-                Authority::new().map_err(|error| Failure::new(Kind::Refused, error))?;
+            let (authority, kept) = Authority::new().map_err(Failure::refused)?;
             write(&dir.join("ca"), &kept)?;
             Ok(authority)
         }
@@ -187,7 +187,7 @@ mod tests {
         assert_eq!(node("2=10.0.0.2,[::1]"), Ok(Node { number: 2, hosts }));
         assert_eq!(node("7"), Ok(Node { number: 7, hosts: vec![] }));
         for wrong in ["10.0.0.2", "0=x", "=x", ""] {
-            assert!(node(wrong).unwrap_err().contains("2=10.0.0.2"), "{wrong}");
+            assert!(node(wrong).unwrap_err().text.contains("2=10.0.0.2"), "{wrong}");
         }
     }
 }

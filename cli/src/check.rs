@@ -96,16 +96,17 @@ fn judge(args: &Args) -> Done {
     };
     let report_text = if args.json { answer.to_string() } else { text };
     let _ = say(report_text.trim_end());
-    if let Err(text) = drawn {
+    if let Err(failure) = drawn {
         // The verdict is already printed and determines the exit code.
-        let _ = writeln!(io::stderr(), "quorate: {text}");
+        let _ = writeln!(io::stderr(), "quorate: {failure}");
     }
     kind.map_or(Ok(()), |kind| Err(Failure::new(kind, "").silent()))
 }
 
-fn draw(window: &Window, path: &Path) -> Result<(), String> {
-    std::fs::write(path, window.svg())
-        .map_err(|error| format!("the picture {} cannot be written: {error}", path.display()))
+fn draw(window: &Window, path: &Path) -> Done {
+    std::fs::write(path, window.svg()).map_err(|error| {
+        Failure::refused(format!("the picture {} cannot be written: {error}", path.display()))
+    })
 }
 
 /// Suggests how to get a verdict.

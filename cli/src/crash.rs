@@ -3,7 +3,7 @@
 use clap::Args as ClapArgs;
 use serde_json::json;
 
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure};
 use crate::{http, output};
 
 /// `quorate crash`.
@@ -21,10 +21,9 @@ pub(crate) struct Args {
 /// Runs `quorate crash`.
 pub(crate) fn run(args: Args) -> Done {
     let Args { debug_url, actor, json } = args;
-    let fail = |kind, text: String| Failure::new(kind, text).in_json(json);
     let path = format!("/debug/actors/{}/crash", escape(&actor));
-    let answer =
-        http::request("POST", &debug_url, &path).map_err(|text| fail(Kind::Unreachable, text))?;
+    let answer = http::request("POST", &debug_url, &path)
+        .map_err(|error| Failure::unreachable(error).in_json(json))?;
     match answer.status {
         200..300 => {
             let line = json!({ "actor": actor, "crashed": true }).to_string();
@@ -34,7 +33,7 @@ pub(crate) fn run(args: Args) -> Done {
         }
         status => {
             let body = answer.body.trim();
-            Err(fail(Kind::Refused, format!("the node has refused: {status} {body}")))
+            Err(Failure::refused(format!("the node has refused: {status} {body}")).in_json(json))
         }
     }
 }

@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 use self::cluster::{Cluster, Node};
 use self::witnesses::Witnesses;
 use crate::clock;
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure};
 use crate::inspect::{self, time};
 use crate::output::{say, thousands};
 
@@ -37,11 +37,11 @@ pub(crate) struct Args {
     json: bool,
 }
 
-type Outcome<T = ()> = Result<T, String>;
+type Outcome<T = ()> = Result<T, Failure>;
 
 /// Runs `quorate demo`.
 pub(crate) fn run(args: &Args) -> Done {
-    play(args).map_err(|why| Failure::new(Kind::Refused, why).in_json(args.json))
+    play(args).map_err(|why| Failure::refused(why).in_json(args.json))
 }
 
 fn play(args: &Args) -> Outcome {
@@ -64,7 +64,7 @@ fn play(args: &Args) -> Outcome {
         Verdict::Linearizable => demo.say(&format!(
             "The {count} reads and writes of the three clients are linearizable: one order explains all their answers."
         )),
-        verdict => return Err(format!("the history of {count} operations has not passed: {verdict}")),
+        verdict => return Err(Failure::refused(format!("the history of {count} operations has not passed: {verdict}"))),
     }
     demo.say("The cluster stops now. `quorate local` starts one that stays.");
     Ok(())
@@ -113,7 +113,7 @@ impl Demo {
     }
 
     fn call<T>(&self, call: impl Future<Output = quorate_client::Result<T>>) -> Outcome<T> {
-        self.runtime.block_on(call).map_err(|error| error.to_string())
+        self.runtime.block_on(call).map_err(Failure::refused)
     }
 
     fn connect(&self, node: &Node) -> Outcome<Client> {
@@ -130,11 +130,11 @@ impl Demo {
     fn expect(&self, node: &Node, colour: &str) -> Outcome {
         let found = self.call(self.connect(node)?.get("colour"))?.unwrap_or_default();
         if found != colour.as_bytes() {
-            return Err(format!(
+            return Err(Failure::refused(format!(
                 "node {} has answered `{}`, not `{colour}`",
                 node.node,
                 found.escape_ascii()
-            ));
+            )));
         }
         self.say(&format!("GET colour at node {} answers {colour}.", node.node));
         Ok(())
@@ -194,7 +194,7 @@ impl Demo {
             lock.token()
         ));
         if self.call(other.try_lock("printer", lease))?.is_some() {
-            return Err("two clients hold the lock".into());
+            return Err(Failure::refused("two clients hold the lock"));
         }
         self.say("A client of node 2 tries too, and is refused.");
         self.call(lock.release())?;

@@ -29,16 +29,13 @@ impl Endpoint {
         Endpoint { url, id: None }
     }
 
-    /// Fetches the node's status.
-    pub(crate) fn ask(&self) -> Result<Status, String> {
-        let status = status::ask(&self.url)?;
+    /// Fetches the node's status; `None` if no node answers, or another one.
+    pub(crate) fn ask(&self) -> Option<Status> {
         // Older versions do not report their cluster.
-        match (&self.id, &status.cluster) {
-            (Some(id), Some(cluster)) if *id != client_id(cluster, status.node) => {
-                Err(format!("{} is node {} of {cluster}", self.url, status.node))
-            }
-            _ => Ok(status),
-        }
+        status::ask(&self.url).ok().filter(|status| match (&self.id, &status.cluster) {
+            (Some(id), Some(cluster)) => *id == client_id(cluster, status.node),
+            _ => true,
+        })
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args as ClapArgs;
 use quorate_tools::doctor::{Section, examine, show, to_json};
 
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure};
 use crate::{discovery, output};
 
 /// What the exit codes mean, for --help.
@@ -27,14 +27,14 @@ pub(crate) struct Args {
 /// Runs `quorate doctor`.
 pub(crate) fn run(args: &Args) -> Done {
     let sections = examine(args.config.as_deref(), &discovery::local_clients())
-        .map_err(|failure| failure.in_json(args.json))?;
+        .map_err(|error| Failure::usage(error).in_json(args.json))?;
     let text = match args.json {
         true => to_json(&sections).to_string(),
         false => show(&sections, output::colours()),
     };
     let _ = output::say(text.trim_end());
     match sections.iter().any(Section::is_wrong) {
-        true => Err(Failure::new(Kind::Refused, "something is wrong").silent()),
+        true => Err(Failure::refused("something is wrong").silent()),
         false => Ok(()),
     }
 }

@@ -6,7 +6,7 @@ use clap::Args as ClapArgs;
 use quorate_node::config::NodeConfig;
 use serde_json::json;
 
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure};
 use crate::output;
 
 /// `quorate fork`.
@@ -26,9 +26,8 @@ pub(crate) fn run(args: &Args) -> Done {
 }
 
 fn fork(args: &Args) -> Done {
-    let config =
-        NodeConfig::read(&args.config).map_err(|error| Failure::usage(error.to_string()))?;
-    let former = quorate_node::fork(&config).map_err(|why| Failure::new(Kind::Refused, why))?;
+    let config = NodeConfig::read(&args.config).map_err(Failure::usage)?;
+    let former = quorate_node::fork(&config).map_err(Failure::refused)?;
     let NodeConfig { node, cluster_id, dir, .. } = &config;
     let line = match args.json {
         true => {

@@ -3,6 +3,7 @@
 use quorate_dashboard::Answers;
 use serde::de::DeserializeOwned;
 
+use crate::exit::Failure;
 use crate::{discovery, http};
 
 /// Returns the given debug URLs, or else those of the local cluster.
@@ -14,32 +15,35 @@ pub(crate) fn urls(given: Vec<String>) -> Vec<String> {
 }
 
 /// Calls `ask` with each URL until it succeeds. The error is that of the first.
-pub(crate) fn first<T>(
+pub(crate) fn first<T, E>(
     urls: &[String],
-    mut ask: impl FnMut(&str) -> Result<T, String>,
-) -> Result<T, String> {
+    mut ask: impl FnMut(&str) -> Result<T, E>,
+) -> Result<T, E> {
     let mut errors = vec![];
     let found = urls.iter().find_map(|url| ask(url).map_err(|error| errors.push(error)).ok());
-    found.ok_or_else(|| errors.into_iter().next().unwrap_or_default())
+    found.ok_or_else(|| errors.into_iter().next().expect("`urls` returns at least one"))
 }
 
-fn request<T: DeserializeOwned>(method: &str, url: &str, path: &str) -> Result<T, String> {
-    let answer = http::request(method, url, &format!("/debug/v1/{path}"))?;
+fn request<T: DeserializeOwned>(method: &str, url: &str, path: &str) -> Result<T, Failure> {
+    let answer =
+        http::request(method, url, &format!("/debug/v1/{path}")).map_err(Failure::unreachable)?;
     if (200..300).contains(&answer.status) {
-        return serde_json::from_str(&answer.body)
-            .map_err(|error| format!("{url} has sent no valid answer: {error}"));
+        return serde_json::from_str(&answer.body).map_err(|error| {
+            Failure::unreachable(format!("{url} has sent no valid answer: {error}"))
+        });
     }
     let body: serde_json::Value = serde_json::from_str(&answer.body).unwrap_or_default();
-    Err(format!("{url}: {}", body["error"].as_str().unwrap_or("the request was refused")))
+    let why = body["error"].as_str().unwrap_or("the request was refused");
+    Err(Failure::refused(format!("{url}: {why}")))
 }
 
 /// Asks one node for the answers of all.
-pub(crate) fn get<T: DeserializeOwned>(url: &str, path: &str) -> Result<Answers<T>, String> {
+pub(crate) fn get<T: DeserializeOwned>(url: &str, path: &str) -> Result<Answers<T>, Failure> {
     request("GET", url, path)
 }
 
 /// Injects a fault, such as `kill?node=2`.
-pub(crate) fn inject(url: &str, fault: &str) -> Result<(), String> {
+pub(crate) fn inject(url: &str, fault: &str) -> Result<(), Failure> {
     request::<serde_json::Value>("POST", url, &format!("faults/{fault}")).map(|_| ())
 }
 

@@ -24,7 +24,7 @@ use tempfile::NamedTempFile;
 
 use crate::encryption;
 use crate::exit::{Failure, Kind};
-use crate::remote::{Client, RequestError};
+use crate::remote::Client;
 use crate::tcp::connect;
 
 const LOCK: &str = "lock";
@@ -101,12 +101,8 @@ struct Joining {
     host: String,
 }
 
-fn refused(text: String) -> Failure {
-    Failure::new(Kind::Refused, text)
-}
-
 fn disk(path: &Path, error: &io::Error) -> Failure {
-    refused(format!("{} cannot be used: {error}", path.display()))
+    Failure::refused(format!("{} cannot be used: {error}", path.display()))
 }
 
 /// Prepares a node for startup. A node that has already joined keeps its identity.
@@ -120,7 +116,7 @@ pub(crate) fn join(args: &Join) -> Result<PreparedNode, Failure> {
             Some(lock) => (dir.clone(), lock),
             None => {
                 let dir = dir.display();
-                return Err(refused(format!(
+                return Err(Failure::refused(format!(
                     "a node runs in {dir}: stop it, or name another --dir"
                 )));
             }
@@ -129,7 +125,7 @@ pub(crate) fn join(args: &Join) -> Result<PreparedNode, Failure> {
     };
     let file = dir.join(CONFIG);
     if file.exists() {
-        let config = NodeConfig::read(&file).map_err(|error| Failure::usage(error.to_string()))?;
+        let config = NodeConfig::read(&file).map_err(Failure::usage)?;
         same_cluster(via, &config, &dir)?;
         let (config, note, ports) = moved(args, via, config, (&dir, &file))?;
         return Ok(PreparedNode { config, file, note: Some(note), lock, ports });
@@ -137,7 +133,7 @@ pub(crate) fn join(args: &Join) -> Result<PreparedNode, Failure> {
     let certs = args.certs.clone().unwrap_or_else(|| dir.join(CERTS));
     let ca = certs.join("ca.crt");
     if ca.exists() {
-        encryption::trust(Some(ca))?;
+        encryption::trust(Some(ca)).map_err(Failure::usage)?;
     }
     let (joining, ports) = joining(args, via, &dir)?;
     let (number, settings) = ask(args, via, &joining)?;
@@ -150,8 +146,10 @@ pub(crate) fn join(args: &Join) -> Result<PreparedNode, Failure> {
         listen_debug: joining.listen_debug,
         ..settings
     };
-    config.check().map_err(|error| refused(format!("{via} sent invalid settings: {error}")))?;
-    let text = config.to_toml().map_err(|error| refused(error.to_string()))?;
+    config
+        .check()
+        .map_err(|error| Failure::refused(format!("{via} sent invalid settings: {error}")))?;
+    let text = config.to_toml().map_err(Failure::refused)?;
     write(&file, text.as_bytes())?;
     // The file is never read again, so a failed removal is harmless.
     let _ = fs::remove_file(dir.join(JOINING));
@@ -170,7 +168,7 @@ fn with_files(tls: TlsConfig, certs: &Path, number: i64, host: &str) -> Result<T
         ))
     };
     let (ca, certificate, key) = files().map_err(|_: io::Error| {
-        refused(format!(
+        Failure::refused(format!(
             "the cluster uses TLS, and this is its node {number}: run `quorate certs {number}={host}` where the \
              cluster's ca.key is, copy ca.crt, n{number}.crt and n{number}.key to {}, and run this command again",
             certs.display()
@@ -207,7 +205,7 @@ fn take_any() -> Result<(PathBuf, File), Failure> {
             Err(failure) => last = Some(failure),
         }
     }
-    Err(last.unwrap_or_else(|| refused("too many nodes run here: name a --dir".into())))
+    Err(last.unwrap_or_else(|| Failure::refused("too many nodes run here: name a --dir")))
 }
 
 /// Checks that the directory contains only the files of a joining node.
@@ -224,7 +222,7 @@ fn is_ours(dir: &Path) -> Result<(), Failure> {
     }
     match names.into_iter().find(|name| ![LOCK, JOINING, CERTS].contains(&&**name)) {
         None => Ok(()),
-        Some(found) => Err(refused(format!(
+        Some(found) => Err(Failure::refused(format!(
             "{} holds {found:?} and is not the directory of a joined node: name an empty one with --dir",
             dir.display()
         ))),
@@ -270,7 +268,7 @@ fn moved(
         }
     }
     if next != config {
-        let text = next.to_toml().map_err(|error| refused(error.to_string()))?;
+        let text = next.to_toml().map_err(Failure::refused)?;
         write(file, text.as_bytes())?;
     }
     Ok((next, note, ports))
@@ -292,25 +290,16 @@ fn locate(via: &str, node: u32, peer: &str, resp: &str) -> Result<(), Failure> {
             }
             Ok(Value::Error(text)) => refusal = text,
             Ok(other) => refusal = format!("{via} replied {other:?}"),
-            Err(RequestError::Unreachable(text)) => {
-                return Err(Failure::new(Kind::Unreachable, text));
-            }
-            Err(RequestError::Refused(text)) => return Err(Failure::new(Kind::Refused, text)),
-            Err(RequestError::NoAnswer(text)) => {
-                return Err(Failure::new(
-                    Kind::Unknown,
-                    format!("{text}; run the same command again"),
-                ));
-            }
+            Err(error) => return Err(Failure::of_request(error, "run the same command again")),
         }
     }
-    Err(refused(format!("cannot announce the new address of node {node}: {refusal}")))
+    Err(Failure::refused(format!("cannot announce the new address of node {node}: {refusal}")))
 }
 
 /// Binds a requested address before it is announced.
 fn bind(flag: &str, address: SocketAddr) -> Result<TcpListener, Failure> {
     TcpListener::bind(address).map_err(|error| {
-        refused(format!(
+        Failure::refused(format!(
             "{flag} {address} cannot be used: {error}. The address was not announced: run the same command with another \
              {flag}"
         ))
@@ -325,7 +314,7 @@ fn same_cluster(via: &str, config: &NodeConfig, dir: &Path) -> Result<(), Failur
     let own = quorate_node::client_id(&config.cluster_id, config.node);
     match id.len() == own.len() && id[..8] != own.as_bytes()[..8] {
         false => Ok(()),
-        true => Err(refused(format!(
+        true => Err(Failure::refused(format!(
             "{} belongs to cluster {}, but {via} belongs to another one: name another --dir",
             dir.display(),
             config.cluster_id
@@ -338,7 +327,7 @@ fn joining(args: &Join, via: &str, dir: &Path) -> Result<(Joining, Vec<TcpListen
     let file = dir.join(JOINING);
     let former = match fs::read(&file) {
         Ok(bytes) => Some(serde_json::from_slice::<Joining>(&bytes).map_err(|error| {
-            refused(format!("{} cannot be read: {error}; remove it", file.display()))
+            Failure::refused(format!("{} cannot be read: {error}; remove it", file.display()))
         })?),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(disk(&file, &error)),
@@ -378,7 +367,7 @@ fn joining(args: &Join, via: &str, dir: &Path) -> Result<(Joining, Vec<TcpListen
     let (port, ports) = free.ok_or_else(|| {
         let text = "no free ports from 7001 on: name some with --listen-resp, --listen-peer and \
                     --listen-debug";
-        refused(text.into())
+        Failure::refused(text)
     })?;
     held.extend(ports);
     for (_, known, ip, above) in &mut wanted {
@@ -387,20 +376,22 @@ fn joining(args: &Join, via: &str, dir: &Path) -> Result<(Joining, Vec<TcpListen
     let [Some(listen_resp), Some(listen_peer), Some(listen_debug)] =
         wanted.map(|(_, known, ..)| known)
     else {
-        return Err(refused("an address is missing".into()));
+        return Err(Failure::refused("an address is missing"));
     };
     let ticket = match ticket {
         Some(ticket) => ticket,
         None => {
             let drawn = OsRng.try_next_u64();
             drawn
-                .map_err(|error| refused(format!("no randomness from the system: {error}")))?
+                .map_err(|error| {
+                    Failure::refused(format!("no randomness from the system: {error}"))
+                })?
                 .max(1)
         }
     };
     let host = host(args, ip);
     let joining = Joining { ticket, listen_resp, listen_peer, listen_debug, host };
-    let bytes = serde_json::to_vec(&joining).map_err(|error| refused(error.to_string()))?;
+    let bytes = serde_json::to_vec(&joining).map_err(Failure::refused)?;
     write(&file, &bytes)?;
     Ok((joining, held))
 }
@@ -429,10 +420,9 @@ fn known_as(args: &Join, via: &str, listen: SocketAddr) -> Result<String, Failur
 fn own_address(via: &str) -> Result<IpAddr, Failure> {
     let reached = connect(via, CONNECT).and_then(|stream| stream.local_addr());
     reached.map(|address| address.ip()).map_err(|error| {
-        Failure::new(
-            Kind::Unreachable,
-            format!("{via} cannot be reached: {error}; --join takes a node's address for clients"),
-        )
+        Failure::unreachable(format!(
+            "{via} cannot be reached: {error}; --join takes a node's address for clients"
+        ))
     })
 }
 
@@ -449,25 +439,23 @@ fn ask(args: &Join, via: &str, joining: &Joining) -> Result<(i64, NodeConfig), F
             [Value::Integer(number), Value::Bytes(settings)] => {
                 let text = String::from_utf8_lossy(settings);
                 let settings = NodeConfig::of_toml(&text).map_err(|error| {
-                    refused(format!("{via} sent settings of another version: {error}"))
+                    Failure::refused(format!("{via} sent settings of another version: {error}"))
                 })?;
                 Ok((*number, settings))
             }
-            other => Err(refused(format!("{via} replied {other:?} to MEMBERS JOIN"))),
+            other => Err(Failure::refused(format!("{via} replied {other:?} to MEMBERS JOIN"))),
         },
         Ok(Value::Error(text)) => match ErrorCode::of(&text) {
             ErrorCode::Indeterminate => {
                 Err(Failure::new(Kind::Unknown, format!("{text}; {again}")))
             }
-            _ => Err(refused(text)),
+            _ => Err(Failure::refused(text)),
         },
-        Ok(other) => Err(refused(format!("{via} replied {other:?} to MEMBERS JOIN"))),
-        Err(RequestError::Unreachable(text)) => Err(Failure::new(Kind::Unreachable, text)),
-        Err(RequestError::Refused(text)) => Err(Failure::new(Kind::Refused, text)),
-        Err(RequestError::NoAnswer(text)) => Err(Failure::new(
-            Kind::Unknown,
-            format!("{text}; is {via} a node's address for clients? If so, {again}"),
-        )),
+        Ok(other) => Err(Failure::refused(format!("{via} replied {other:?} to MEMBERS JOIN"))),
+        Err(error) => {
+            let advice = format!("is {via} a node's address for clients? If so, {again}");
+            Err(Failure::of_request(error, &advice))
+        }
     }
 }
 

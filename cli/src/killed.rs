@@ -13,7 +13,7 @@ use quorate_dashboard::Kill;
 use quorate_node::config::NodeConfig;
 
 use crate::clock;
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure};
 
 /// Carries the order, as JSON, to the next run.
 const VARIABLE: &str = "QUORATE_KILLED";
@@ -45,10 +45,9 @@ pub(crate) fn wipe(config: &mut NodeConfig) -> Done {
     let _ = fs::remove_dir_all(aside);
     fs::rename(&config.dir, aside).map_err(|error| {
         let dir = config.dir.display();
-        Failure::new(
-            Kind::Refused,
-            format!("{dir} cannot be wiped: {error}; it is unchanged, so start the node again"),
-        )
+        Failure::refused(format!(
+            "{dir} cannot be wiped: {error}; it is unchanged, so start the node again"
+        ))
     })?;
     // A founder that has lost its disk must not found the cluster again.
     config.bootstrap = false;

@@ -29,9 +29,9 @@ pub(crate) struct Target {
     json: bool,
 }
 
-fn limit(text: &str) -> Result<u64, String> {
+fn limit(text: &str) -> Result<u64, Failure> {
     match text.parse() {
-        Ok(0) | Err(_) => Err("a number of milliseconds above 0".into()),
+        Ok(0) | Err(_) => Err(Failure::usage("a number of milliseconds above 0")),
         Ok(limit) => Ok(limit),
     }
 }
@@ -115,10 +115,10 @@ pub(crate) fn get(args: Get) -> Done {
     };
     let Some((value, version)) = found else {
         if !target.json {
-            return Err(Failure::new(Kind::Refused, "the key is absent"));
+            return Err(Failure::refused("the key is absent"));
         }
         target.say(&json!({ "key": output::bytes(&key), "found": false }), "")?;
-        return Err(Failure::new(Kind::Refused, "").silent());
+        return Err(Failure::refused("").silent());
     };
     if target.json {
         let mut answer = json!({
@@ -134,9 +134,10 @@ pub(crate) fn get(args: Get) -> Done {
     }
     let mut out = io::stdout().lock();
     let end: &[u8] = if out.is_terminal() { b"\n" } else { b"" };
-    out.write_all(&value).and_then(|()| out.write_all(end)).and_then(|()| out.flush()).map_err(
-        |error| Failure::new(Kind::Refused, format!("the value cannot be written: {error}")),
-    )
+    out.write_all(&value)
+        .and_then(|()| out.write_all(end))
+        .and_then(|()| out.flush())
+        .map_err(|error| Failure::refused(format!("the value cannot be written: {error}")))
 }
 
 /// Prints a collection, one line per element.
@@ -147,7 +148,7 @@ fn get_collection(key: &[u8], with_version: bool, target: &Target) -> Done {
     };
     let Some(request) = collection::request(&kind, key) else {
         let text = format!("the key has just changed, and is of type {kind} now: try again");
-        return Err(Failure::new(Kind::Refused, text).in_json(target.json));
+        return Err(Failure::refused(text).in_json(target.json));
     };
     let version = match with_version {
         false => None,
@@ -282,7 +283,7 @@ impl Target {
     pub(crate) fn say(&self, answer: &Json, text: &str) -> Done {
         let line = if self.json { &answer.to_string() } else { text };
         output::say(line).map_err(|error| {
-            Failure::new(Kind::Refused, format!("done, but the result cannot be printed: {error}"))
+            Failure::refused(format!("done, but the result cannot be printed: {error}"))
         })
     }
 }
@@ -303,21 +304,21 @@ fn refused(text: &str, effect: Effect) -> Failure {
 /// Converts a connection error to a failure.
 fn troubled(trouble: &RequestError, effect: Effect) -> Failure {
     match (trouble, effect) {
-        (RequestError::Unreachable(text), _) => Failure::new(Kind::Unreachable, text.clone()),
-        (RequestError::Refused(text), _) => Failure::new(Kind::Refused, text.clone()),
-        (RequestError::NoAnswer(text), Effect::Read) => {
-            Failure::new(Kind::Unreachable, text.clone())
+        (RequestError::Unreachable(_), _) | (RequestError::NoAnswer(_), Effect::Read) => {
+            Failure::unreachable(trouble)
         }
         (RequestError::NoAnswer(text), Effect::Write) => {
             let text = format!("outcome unknown: {text}; read the key before sending it again");
             Failure::new(Kind::Unknown, text)
         }
+        _ => Failure::refused(trouble),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::remote::LinkError;
 
     #[test]
     fn an_unknown_outcome_of_a_write_is_exit_code_3() {
@@ -333,8 +334,9 @@ mod tests {
 
     #[test]
     fn only_a_write_that_left_is_unknown() {
-        let lost = RequestError::NoAnswer("lost".into());
-        let nobody = RequestError::Unreachable("nobody".into());
+        let silence = || LinkError::Timeout("h:1".into(), Duration::ZERO);
+        let lost = RequestError::NoAnswer(silence());
+        let nobody = RequestError::Unreachable(silence());
         assert_eq!(troubled(&lost, Effect::Write).kind, Kind::Unknown);
         assert_eq!(troubled(&lost, Effect::Read).kind, Kind::Unreachable);
         assert_eq!(troubled(&nobody, Effect::Write).kind, Kind::Unreachable);

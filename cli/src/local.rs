@@ -95,11 +95,11 @@ pub(crate) struct Args {
     json: bool,
 }
 
-fn redirect(text: &str) -> Result<Redirect, String> {
+fn redirect(text: &str) -> Result<Redirect, Failure> {
     match text {
         "never" => Ok(Redirect::Never),
         "always" => Ok(Redirect::Always),
-        _ => Err("expected never or always".into()),
+        _ => Err(Failure::usage("expected never or always")),
     }
 }
 
@@ -107,7 +107,7 @@ fn redirect(text: &str) -> Result<Redirect, String> {
 pub(crate) fn run(args: Args) -> Done {
     let json = args.json;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::new(Kind::Refused, error.to_string()));
+    let runtime = runtime.map_err(Failure::refused);
     let done = runtime.and_then(|runtime| {
         let done = runtime.block_on(serve(args));
         // Open requests to nodes must not delay the exit.
@@ -126,8 +126,8 @@ enum End {
 }
 
 async fn serve(args: Args) -> Done {
-    let mut signals = Signals::new().map_err(refused)?;
-    let program = std::env::current_exe().map_err(|error| refused(error.to_string()))?;
+    let mut signals = Signals::new().map_err(Failure::refused)?;
+    let program = std::env::current_exe().map_err(Failure::refused)?;
     let options = HomeOptions {
         dir: args.dir.clone(),
         nodes: args.nodes,
@@ -153,15 +153,14 @@ async fn serve(args: Args) -> Done {
     }
     let begun = clock::now();
     screen.starting(&home);
-    home.mark_founders().map_err(refused)?;
+    home.mark_founders()?;
     let is_first = home.is_unformed();
     let mut attempt = 1;
     let done = loop {
         home.wait_for_nodes();
-        let (ports, notes) =
-            ports::settle(args.port, &home.former(), &ports::is_free).map_err(Failure::usage)?;
+        let (ports, notes) = ports::settle(args.port, &home.former(), &ports::is_free)?;
         notes.iter().for_each(|note| screen.note(note));
-        home.configure(&ports, common).map_err(refused)?;
+        home.configure(&ports, common)?;
         if args.tls && attempt == 1 {
             let (port, ca) = (ports[0].resp.port(), home.certs().join("ca.crt"));
             let shown = format!("redis-cli -p {port} --tls --cacert {}", ca.display());
@@ -192,10 +191,6 @@ async fn serve(args: Args) -> Done {
     done
 }
 
-fn refused(text: impl Into<String>) -> Failure {
-    Failure::new(Kind::Refused, text)
-}
-
 /// Returns a command name that the user can type to run this program.
 fn how_called(program: &Path) -> String {
     let called = std::env::args_os().next().map(PathBuf::from);
@@ -217,12 +212,11 @@ struct Signals {
 }
 
 impl Signals {
-    fn new() -> Result<Signals, String> {
-        let listen = |kind| signal(kind).map_err(|error| error.to_string());
+    fn new() -> std::io::Result<Signals> {
         Ok(Signals {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
-            hang_up: listen(SignalKind::hangup())?,
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+            hang_up: signal(SignalKind::hangup())?,
         })
     }
 
@@ -303,7 +297,10 @@ impl<'a> Cluster<'a> {
                 false => {
                     let process = child::start(node, program, &home.node_config(node), &sender);
                     Some(process.map_err(|error| {
-                        refused(format!("{} cannot be started: {error}", program.display()))
+                        Failure::refused(format!(
+                            "{} cannot be started: {error}",
+                            program.display()
+                        ))
                     })?)
                 }
             };
@@ -342,7 +339,7 @@ impl<'a> Cluster<'a> {
         }
         self.stop().await;
         // A node that failed to start here may have been started manually.
-        let marked = home.mark_founders().map_err(refused);
+        let marked = home.mark_founders();
         end.and_then(|end| marked.map(|()| end))
     }
 
@@ -364,7 +361,7 @@ impl<'a> Cluster<'a> {
                     Event::Ready { node, is_blank } => {
                         let node = &mut self.nodes[usize::from(node - 1)];
                         (node.is_ready, node.is_blank) = (true, is_blank);
-                        home.mark_founders().map_err(refused)?;
+                        home.mark_founders()?;
                     }
                     Event::Member { node } => self.nodes[usize::from(node - 1)].is_blank = false,
                     Event::Ended(ended) => {
@@ -390,7 +387,7 @@ impl<'a> Cluster<'a> {
         let (running, all) = (self.running().count(), self.nodes.len());
         // This process does not know the members of an existing cluster.
         if !self.is_ready && (running == 0 || self.is_first && running * 2 <= all) {
-            return Err(refused(match self.nodes.iter().all(|node| node.is_removed) {
+            return Err(Failure::refused(match self.nodes.iter().all(|node| node.is_removed) {
                 true => ELSEWHERE.into(),
                 false => format!("{running} of {all} nodes run: the cluster cannot start"),
             }));
@@ -456,7 +453,7 @@ impl<'a> Cluster<'a> {
             if !absent.is_empty() && served.elapsed() < GRACE {
                 return Ok(());
             }
-            home.mark_founders().map_err(refused)?;
+            home.mark_founders()?;
             self.is_ready = true;
             self.screen.ready(&self.shown(home), self.begun.elapsed(), &absent);
         }

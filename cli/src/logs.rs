@@ -115,8 +115,8 @@ impl Logs {
             }
             None => "the log goes to standard error".into(),
         };
-        let config = NodeConfig::read(config).map_err(|error| error.to_string());
-        match config.and_then(|config| wanted(&config).map_err(|failure| failure.text)) {
+        let config = NodeConfig::read(config).map_err(Failure::usage);
+        match config.and_then(|config| wanted(&config)) {
             Ok((filter, text)) => {
                 // This fails only while the process is exiting.
                 let _ = self.filter.reload(filter);

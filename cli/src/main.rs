@@ -13,6 +13,7 @@ mod crash;
 mod demo;
 mod discovery;
 mod doctor;
+mod exit;
 mod export;
 mod fork;
 mod import;
@@ -42,9 +43,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use quorate_tools::{
-    clock, encryption, exit, formed_marker, http, output, pipe, progress, remote, tcp,
-};
+use quorate_tools::{clock, encryption, formed_marker, http, output, pipe, progress, remote, tcp};
 use tikv_jemallocator::Jemalloc;
 
 /// Nodes allocate many small messages and free most of them on another thread.
@@ -169,8 +168,8 @@ fn main() -> ExitCode {
         Command::Node(args) => !args.joins(),
         _ => false,
     };
-    if !is_own && let Err(failure) = encryption::trust(ca) {
-        return failure.report();
+    if !is_own && let Err(error) = encryption::trust(ca) {
+        return exit::Failure::usage(error).report();
     }
     let done = match command {
         Command::Local(args) => local::run(args),

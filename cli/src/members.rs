@@ -2,15 +2,13 @@
 
 use clap::{Args as ClapArgs, Subcommand};
 use quorate_client::Value;
-use quorate_tools::members::{
-    Group, LIMIT, Member, ask, content, judge, lag, name, parse_and_query, send, strange,
-};
+use quorate_tools::members::{Group, LIMIT, Member, content, lag, name, parse_and_query};
 use serde_json::{Value as Json, json};
 
 use crate::discovery;
 use crate::exit::{Done, Failure, Kind};
 use crate::output;
-use crate::remote::RequestError;
+use crate::remote::{RequestError, ask};
 use crate::shards::placement;
 
 /// `quorate members`.
@@ -124,17 +122,17 @@ fn manage(args: Args) -> Done {
         Action::Remove { .. } => [vec![args.node.clone()], discovery::clients(&args.node)].concat(),
         _ => vec![],
     };
-    let mut answer = send(&args.node, LIMIT, &words);
+    let mut answer = ask(&args.node, LIMIT, &words);
     // A removed node may stop before it answers. Another one confirms the removal then.
     let is_repeated = matches!(answer, Err(RequestError::NoAnswer(_)));
     if is_repeated {
         let mut rest = others.iter().filter(|other| **other != args.node);
         let accepted = |other: &String| {
-            send(other, LIMIT, &words).ok().filter(|answer| matches!(answer, Value::Array(_)))
+            ask(other, LIMIT, &words).ok().filter(|answer| matches!(answer, Value::Array(_)))
         };
         answer = rest.find_map(accepted).map_or(answer, Ok);
     }
-    match (judge(answer)?, &args.what) {
+    match (answer.map_err(failed)?, &args.what) {
         (answer, Action::List) => list(&args, &answer),
         (Value::Array(parts), _) => {
             let text = |at: usize| match parts.get(at) {
@@ -153,7 +151,7 @@ fn manage(args: Args) -> Done {
             let _ = output::say(&line);
             Ok(())
         }
-        (other, _) => Err(strange(&other)),
+        (other, _) => Err(failed(RequestError::Malformed(other))),
     }
 }
 
@@ -170,16 +168,13 @@ fn await_removal(clients: &[String], node: &str) -> Result<String, Failure> {
         let own = now.nodes.iter().find(|one| format!("n{}", one.node) == node);
         let is_leaving = own.map(|own| own.leaving);
         if was_leaving && asked == client && is_leaving == Some(false) {
-            return Err(Failure::new(
-                Kind::Refused,
-                format!("the removal of {node} was cancelled"),
-            ));
+            return Err(Failure::refused(format!("the removal of {node} was cancelled")));
         }
         (asked, was_leaving) = (client, is_leaving == Some(true));
         Ok(is_leaving.map(|_| now))
     })?;
     // MEMBERSHIP-3. The repeated request returns once the others can do without the node.
-    let words = ["MEMBERS", "REMOVE", node].map(String::from);
+    let words = ["MEMBERS", "REMOVE", node];
     let confirmed = |client: &String| match ask(client, LIMIT, &words) {
         Ok(Value::Array(parts)) => match &parts[..] {
             [Value::Bytes(state), Value::Bytes(members)] if state[..] != *b"leaving" => {
@@ -195,8 +190,12 @@ fn await_removal(clients: &[String], node: &str) -> Result<String, Failure> {
     [asked].into_iter().chain(clients).find_map(confirmed).ok_or(Failure::new(Kind::Unknown, text))
 }
 
+fn failed(error: RequestError) -> Failure {
+    Failure::of_request(error, "`quorate members list` shows the current state")
+}
+
 fn list(args: &Args, answer: &Value) -> Done {
-    let groups = parse_and_query(answer)?;
+    let groups = parse_and_query(answer).map_err(failed)?;
     let text = match args.json {
         true => json!({ "groups": groups.iter().map(to_json).collect::<Vec<_>>() }).to_string(),
         false => show(&groups),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
-use crate::exit::{Failure, Kind};
+use crate::exit::Failure;
 use crate::pipe;
 
 /// A file to be created.
@@ -63,7 +63,7 @@ impl NewFile {
                 Place::Pipe(_) => "discard what has arrived",
             };
             let text = format!("{} cannot be written: {error}; {remains}", self.path.display());
-            Failure::new(Kind::Refused, text)
+            Failure::refused(text)
         };
         let write = |file: &File| {
             let mut output = Output { file: BufWriter::with_capacity(1 << 20, file), bytes: 0 };

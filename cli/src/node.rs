@@ -59,8 +59,9 @@ pub(crate) fn run(args: Args) -> Done {
     let (mut config, file, _lock, ports) = match &args.config {
         Some(file) => {
             let config = NodeConfig::read(file);
-            let config = config.map_err(|error| Failure::usage(error.to_string()).in_json(json))?;
-            formed_marker::check(file, &config).map_err(|failure| failure.in_json(json))?;
+            let config = config.map_err(|error| Failure::usage(error).in_json(json))?;
+            formed_marker::check(file, &config)
+                .map_err(|error| Failure::refused(error).in_json(json))?;
             (config, file.clone(), None, vec![])
         }
         None => {
@@ -80,12 +81,13 @@ pub(crate) fn run(args: Args) -> Done {
     logs.obey(file);
     if let Some(tls) = &config.tls {
         // The check for membership connects to this node.
-        encryption::trust(Some(tls.ca.clone())).map_err(|failure| failure.in_json(json))?;
+        encryption::trust(Some(tls.ca.clone()))
+            .map_err(|error| Failure::usage(error).in_json(json))?;
     }
     let (stop, stopped) = oneshot::channel();
     let stop = if args.stop_with_stdin {
         // Fail without the watcher thread, since the node could otherwise become an orphan.
-        watch_stdin(stop).map_err(|error| Failure::usage(error.to_string()).in_json(json))?;
+        watch_stdin(stop).map_err(|error| Failure::usage(error).in_json(json))?;
         None
     } else {
         Some(stop)
@@ -114,7 +116,7 @@ pub(crate) fn run(args: Args) -> Done {
     match ended {
         Ok(()) => {}
         Err(ExitReason::Failed(text)) => {
-            return Err(Failure::new(Kind::Refused, text).in_json(json));
+            return Err(Failure::refused(text).in_json(json));
         }
         Err(ExitReason::Removed(why)) => {
             let _ = writeln!(io::stderr(), "quorate: the node stops: {why}");

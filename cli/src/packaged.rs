@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::{Args as ClapArgs, Command};
 use clap_complete::{Shell, generate};
 
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure};
 
 /// `quorate completions`.
 #[derive(Debug, ClapArgs)]
@@ -37,6 +37,6 @@ pub(crate) fn completions(args: &Completions, mut program: Command) -> Done {
 pub(crate) fn man(args: &Man, program: Command) -> Done {
     clap_mangen::generate_to(program, &args.dir).map_err(|error| {
         let text = format!("{} cannot be written to: {error}", args.dir.display());
-        Failure::new(Kind::Refused, text)
+        Failure::refused(text)
     })
 }

@@ -17,7 +17,7 @@ use serde_json::{Value as Json, json};
 
 use crate::backup::{described, write};
 use crate::clock;
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure};
 use crate::new_file::NewFile;
 use crate::output::{say, thousands};
 use crate::progress::Progress;
@@ -66,7 +66,6 @@ fn recover(args: Args) -> Done {
     }
     let target = out.as_deref().map(NewFile::at).transpose()?;
     let disk = RealDisk;
-    let refused = |text: String| Failure::new(Kind::Refused, text);
     let survivors = from.iter().map(|dir| Survivor::open(&disk, dir).map_err(Failure::usage));
     let survivors: Vec<Survivor> = survivors.collect::<Result<_, _>>()?;
     of_one_cluster(&survivors)?;
@@ -75,7 +74,7 @@ fn recover(args: Args) -> Done {
     let mut progress = Progress::new("recovered", 0, json);
     let mut all = vec![];
     for group in groups {
-        all.push(gather(&disk, &survivors, group).map_err(refused)?);
+        all.push(gather(&disk, &survivors, group).map_err(Failure::refused)?);
         let keys = all.iter().map(|remains: &Remains| remains.machine.store().len()).sum();
         progress.at(keys);
     }
@@ -87,7 +86,7 @@ fn recover(args: Args) -> Done {
         let capture = Arc::new(remains.machine.capture(remains.through));
         let stream = capture.stream(remains.group.0, heading.clone());
         let read = Blocks { stream, rest: Bytes::new() };
-        Decoder::begin(read).map_err(|error| refused(error.to_string()))
+        Decoder::begin(read).map_err(Failure::refused)
     };
     let opened: Vec<_> = all.iter().map(open).collect::<Result<_, Failure>>()?;
     let (decoders, headings): (Vec<_>, Vec<Heading>) = opened.into_iter().unzip();
@@ -107,12 +106,12 @@ fn recover(args: Args) -> Done {
     let mut progress = Progress::new("saved", 0, json);
     let (end, bytes) = target.write(|file| {
         let unwritten =
-            |error: io::Error| refused(format!("the backup cannot be written: {error}"));
+            |error: io::Error| Failure::refused(format!("the backup cannot be written: {error}"));
         let mut encoder = Encoder::joining(&decoders);
         file.write_all(&encoder.begin(&heading)).map_err(unwritten)?;
         for mut decoder in decoders {
             loop {
-                let block = decoder.next_block().map_err(|error| refused(error.to_string()))?;
+                let block = decoder.next_block().map_err(Failure::refused)?;
                 let Some(block) = block else { break };
                 write(&plan, &block, &mut encoder, file).map_err(unwritten)?;
                 progress.at(encoder.written().keys);
@@ -186,7 +185,7 @@ fn of_one_cluster(survivors: &[Survivor]) -> Done {
 fn print_result(answer: &Json, lines: &[String], json: bool) -> Done {
     let text = if json { answer.to_string() } else { lines.join("\n") };
     say(&text).map_err(|error| {
-        Failure::new(Kind::Refused, format!("done, but the result cannot be printed: {error}"))
+        Failure::refused(format!("done, but the result cannot be printed: {error}"))
     })
 }
 

@@ -90,7 +90,7 @@ fn restore(args: Args) -> Done {
              new cluster, or with --continue into one in which its restore was interrupted",
             thousands(there)
         );
-        return Err(Failure::new(Kind::Refused, text));
+        return Err(Failure::refused(text));
     }
     sender.floor = sender.set_floor(there > 0)?;
     if sender.floor.is_none() {
@@ -137,7 +137,7 @@ fn restore(args: Args) -> Done {
             conflicts.named.join(", "),
             thousands(restored)
         );
-        return Err(Failure::new(Kind::Refused, text));
+        return Err(Failure::refused(text));
     }
     let text = match json {
         true => {
@@ -156,7 +156,7 @@ fn restore(args: Args) -> Done {
         ),
     };
     say(&text).map_err(|error| {
-        Failure::new(Kind::Refused, format!("done, but the result cannot be printed: {error}"))
+        Failure::refused(format!("done, but the result cannot be printed: {error}"))
     })
 }
 
@@ -249,8 +249,8 @@ impl Sender {
     fn count(&mut self) -> Result<u64, Failure> {
         match self.ask(&[b"DBSIZE"])? {
             Value::Integer(count) => Ok(count.unsigned_abs()),
-            Value::Error(text) => Err(Failure::new(Kind::Refused, text)),
-            answer => Err(Failure::new(Kind::Refused, format!("{answer:?} is not a key count"))),
+            Value::Error(text) => Err(Failure::refused(text)),
+            answer => Err(Failure::refused(format!("{answer:?} is not a key count"))),
         }
     }
 
@@ -280,11 +280,11 @@ impl Sender {
                 Value::Error(text) if NO_FLOORS.iter().any(|old| text.starts_with(old)) => {
                     return Ok(None);
                 }
-                Value::Error(text) => return Err(Failure::new(Kind::Refused, text)),
+                Value::Error(text) => return Err(Failure::refused(text)),
                 answer => vec![answer],
             };
             let [Value::Integer(last), Value::Integer(before)] = both[..] else {
-                return Err(Failure::new(Kind::Refused, format!("{both:?} is not a floor")));
+                return Err(Failure::refused(format!("{both:?} is not a floor")));
             };
             slot = slot.max(last.unsigned_abs() as usize) + 1;
             lowest = lowest.min(before.unsigned_abs());
@@ -296,7 +296,7 @@ impl Sender {
     fn load(&mut self, text: &[u8]) -> Done {
         match self.ask(&[b"FUNCTION", b"LOAD", text])? {
             Value::Error(text) if ErrorCode::of(&text) != ErrorCode::AlreadyExists => {
-                Err(Failure::new(Kind::Refused, text))
+                Err(Failure::refused(text))
             }
             _ => Ok(()),
         }

@@ -13,11 +13,12 @@ use clap::{Args as ClapArgs, Subcommand, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::Value;
 use quorate_dashboard::GroupStatus;
-use quorate_tools::placement::ask;
+use quorate_tools::placement::LIMIT;
 use serde_json::json;
 
 use crate::discovery::{self, Endpoint};
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure};
+use crate::remote::{self, RequestError};
 use crate::{clock, output, status};
 
 /// The poll interval for migration progress.
@@ -119,10 +120,7 @@ pub(crate) fn run(args: Args) -> Done {
 fn change(args: Args) -> Done {
     let mut words: Vec<String> = vec!["SHARDS".into()];
     let steer = |words: &[&str]| {
-        ask(
-            &args.node,
-            &["SHARDS"].iter().chain(words).map(ToString::to_string).collect::<Vec<_>>(),
-        )?;
+        ask(&args.node, &[&["SHARDS"], words].concat())?;
         // The node's next survey shows the change.
         clock::pause(2 * LOOK);
         status(&args, !args.no_wait && words != ["PAUSE"])
@@ -179,10 +177,12 @@ fn change(args: Args) -> Done {
 fn status(args: &Args, waits: bool) -> Done {
     if waits {
         // The node catches up on the members for this. If it fails, the next request says why.
-        let _ = ask(&args.node, &["MEMBERS".into(), "LIST".into()]);
-        placement::follow(|| Ok(placement::progress(&args.node)?.filter(|now| !now.settled)))?;
+        let _ = ask(&args.node, &["MEMBERS", "LIST"]);
+        placement::follow(|| {
+            Ok(placement::progress(&args.node).map_err(failed)?.filter(|now| !now.settled))
+        })?;
     }
-    let text = match placement::progress(&args.node)? {
+    let text = match placement::progress(&args.node).map_err(failed)? {
         now if args.json => json!(now).to_string(),
         Some(now) => placement::describe(&now),
         None => "the store does not place its groups by itself. It begins to when a node joins beyond the number of \
@@ -198,6 +198,14 @@ fn done(json: bool, line: &str) -> Done {
         let _ = output::say(line);
     }
     Ok(())
+}
+
+fn ask(node: &str, words: &[impl AsRef<str>]) -> Result<Value, Failure> {
+    remote::ask(node, LIMIT, words).map_err(failed)
+}
+
+fn failed(error: RequestError) -> Failure {
+    Failure::of_request(error, "`quorate shards query` shows the current state")
 }
 
 /// Migration progress, aggregated over all nodes.
@@ -240,7 +248,7 @@ fn progress(nodes: &[status::Status], number: u64) -> Progress {
 fn watch(args: &Args, number: u64) -> Result<Option<bool>, Failure> {
     let mut endpoints: Vec<Endpoint> = args.debug.iter().cloned().map(Endpoint::at).collect();
     if let Some(dir) = &args.dir {
-        let urls = status::debug_urls(dir).map_err(Failure::usage)?;
+        let urls = status::debug_urls(dir)?;
         endpoints.extend(urls.into_iter().map(Endpoint::at));
     }
     if endpoints.is_empty() {
@@ -254,8 +262,7 @@ fn watch(args: &Args, number: u64) -> Result<Option<bool>, Failure> {
     }
     let (mut most, mut last_print) = (0, clock::now());
     loop {
-        let nodes: Vec<status::Status> =
-            endpoints.iter().filter_map(|endpoint| endpoint.ask().ok()).collect();
+        let nodes: Vec<status::Status> = endpoints.iter().filter_map(Endpoint::ask).collect();
         if nodes.is_empty() {
             let text = "the shards are moving, but no debug endpoint answers to show progress (--debug, --dir)";
             let _ = writeln!(io::stderr(), "{text}");
@@ -294,7 +301,7 @@ fn watch(args: &Args, number: u64) -> Result<Option<bool>, Failure> {
 
 /// Prints a configuration returned by SHARDS QUERY.
 fn show(configuration: &Value, json: bool) -> Done {
-    let strange = || Failure::new(Kind::Refused, format!("unexpected reply: {configuration:?}"));
+    let strange = || Failure::refused(format!("unexpected reply: {configuration:?}"));
     let read = read(configuration).ok_or_else(strange)?;
     if json {
         let _ = output::say(&read.to_string());

@@ -89,10 +89,10 @@ fn faults_help() -> String {
     format!("The faults to inject: {}", Profile::HELP)
 }
 
-fn minutes(text: &str) -> Result<Duration, String> {
-    let minutes: f64 = text.parse().map_err(|_| "expected a number of minutes".to_string())?;
+fn minutes(text: &str) -> Result<Duration, Failure> {
+    let minutes: f64 = text.parse().map_err(|_| Failure::usage("expected a number of minutes"))?;
     if !(minutes > 0.0 && minutes <= 1e6) {
-        return Err("expected a number of minutes above 0, and at most a million".into());
+        return Err(Failure::usage("expected a number of minutes above 0, and at most a million"));
     }
     Ok(Duration::from_secs_f64(minutes * 60.0))
 }
@@ -405,7 +405,7 @@ fn report(args: &Args, schedule: &Schedule, failed: &Failed, name: &str) -> Fail
     } else {
         let _ = say(&text);
     }
-    Failure::new(Kind::Refused, "").silent()
+    Failure::refused("").silent()
 }
 
 /// Returns the command that reproduces the run.

@@ -12,8 +12,8 @@ pub(crate) use quorate_tools::status::{Status, ask};
 use serde_json::{Value as Json, json};
 use std::time::Duration;
 
-use crate::exit::{Done, Failure, Kind};
-use crate::remote::Client;
+use crate::exit::{Done, Failure};
+use crate::remote::{self, RequestError};
 use crate::{clock, discovery, http, output, overview};
 
 /// How long a node may take to answer PING.
@@ -44,7 +44,7 @@ struct Row {
     /// The queried address.
     address: String,
     /// The node's response.
-    answer: Result<Option<Status>, String>,
+    answer: Result<Option<Status>, Failure>,
     /// The node reports a majority, although its peers are unreachable from this machine.
     serves: bool,
 }
@@ -53,18 +53,18 @@ struct Row {
 pub(crate) fn run(args: Args) -> Done {
     let Args { mut debug, node, dir, json } = args;
     if let Some(dir) = dir {
-        let found = debug_urls(&dir).map_err(|text| Failure::usage(text).in_json(json))?;
+        let found = debug_urls(&dir).map_err(|failure| failure.in_json(json))?;
         debug.extend(found);
     }
     if debug.is_empty() && node.is_empty() {
         debug = discovery::local_endpoints().into_iter().map(|endpoint| endpoint.url).collect();
     }
     let by_debug = debug.into_iter().map(|address| {
-        let answer = ask(&address).map(Some);
+        let answer = ask(&address).map(Some).map_err(Failure::unreachable);
         Row { address, answer, serves: false }
     });
     let by_resp = node.into_iter().map(|address| {
-        let answer = ping(&address).map(|()| None);
+        let answer = ping(&address).map(|()| None).map_err(Failure::unreachable);
         Row { address, answer, serves: false }
     });
     let mut rows: Vec<Row> = by_debug.collect();
@@ -79,7 +79,7 @@ pub(crate) fn run(args: Args) -> Done {
     let _ = output::say(text.trim_end());
     if rows.iter().all(|row| row.answer.is_err()) {
         let text = "no node answers; specify the nodes with --debug, --node or --dir";
-        let failure = Failure::new(Kind::Unreachable, text);
+        let failure = Failure::unreachable(text);
         return Err(if json { failure.silent() } else { failure });
     }
     Ok(())
@@ -122,28 +122,29 @@ fn ask_whether_they_serve(rows: &mut [Row]) {
 }
 
 /// The debug URLs of the nodes below a local cluster's directory.
-pub(crate) fn debug_urls(dir: &Path) -> Result<Vec<String>, String> {
+pub(crate) fn debug_urls(dir: &Path) -> Result<Vec<String>, Failure> {
     let mut urls = Vec::new();
     for node in 1.. {
         let file = dir.join(format!("n{node}")).join("node.toml");
         if !file.exists() {
             break;
         }
-        let config = NodeConfig::read(&file).map_err(|error| error.to_string())?;
+        let config = NodeConfig::read(&file).map_err(Failure::usage)?;
         urls.push(format!("http://{}", config.listen_debug));
     }
     if urls.is_empty() {
-        return Err(format!("{} is not the directory of a `quorate local`", dir.display()));
+        return Err(Failure::usage(format!(
+            "{} is not the directory of a `quorate local`",
+            dir.display()
+        )));
     }
     Ok(urls)
 }
 
-fn ping(address: &str) -> Result<(), String> {
-    let answer = Client::connect(address, LIMIT).and_then(|mut client| client.ask(&[b"PING"]));
-    match answer.map_err(|trouble| trouble.to_string())? {
+fn ping(address: &str) -> Result<(), RequestError> {
+    match remote::ask(address, LIMIT, &["PING"])? {
         Value::Bytes(text) if text == b"PONG" => Ok(()),
-        Value::Error(text) => Err(text),
-        other => Err(format!("{address} replied {other:?} to PING")),
+        other => Err(RequestError::Unexpected(address.into(), other, "PING")),
     }
 }
 
@@ -293,7 +294,7 @@ impl Row {
                 "groups": status.groups,
             }),
             Ok(None) => json!({ "at": at, "up": true }),
-            Err(text) => json!({ "at": at, "up": false, "error": text }),
+            Err(failure) => json!({ "at": at, "up": false, "error": failure.text }),
         }
     }
 }
@@ -313,7 +314,7 @@ mod tests {
         };
         let down = Row {
             address: "http://127.0.0.1:7102".into(),
-            answer: Err("nobody there".into()),
+            answer: Err(Failure::unreachable("nobody there")),
             serves: false,
         };
         let expected = "\
@@ -347,8 +348,11 @@ nobody there";
             let answer = Ok(Some(serde_json::from_str(&body).unwrap()));
             Row { address: format!("h:{node}"), answer, serves: false }
         };
-        let down =
-            || Row { address: "h".into(), answer: Err("nobody there".into()), serves: false };
+        let down = || Row {
+            address: "h".into(),
+            answer: Err(Failure::unreachable("nobody there")),
+            serves: false,
+        };
         let state = |rows: &[Row]| rows[0].to_cells(rows)[1].clone();
         assert_eq!(state(&[up(1), up(3), down()]), "ready");
         assert_eq!(state(&[up(1), down(), down()]), "no majority");

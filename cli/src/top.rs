@@ -11,7 +11,7 @@ use quorate_dashboard::{
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure};
 use crate::inspect::{self, time};
 use crate::output::{self, say, table};
 use crate::{clock, http};
@@ -52,8 +52,7 @@ pub(crate) fn run(args: Args) -> Done {
     let own_urls = urls.iter().filter_map(|url| Some((node_at(url)?, url.as_str()))).collect();
     let take = || inspect::first(&urls, |url| Sample::take(url, &own_urls));
     let unreachable = |why| {
-        Failure::new(Kind::Unreachable, format!("{why}; name a running node with --debug"))
-            .in_json(json)
+        Failure::unreachable(format!("{why}; name a running node with --debug")).in_json(json)
     };
     let mut samples = VecDeque::from([take().map_err(unreachable)?]);
     let mut begun = clock::now();
@@ -99,7 +98,7 @@ fn ask<T: DeserializeOwned>(
     url: &str,
     path: &str,
     own_urls: &BTreeMap<u32, &str>,
-) -> Result<Answers<T>, String> {
+) -> Result<Answers<T>, Failure> {
     let mut answers = inspect::get::<T>(url, path)?;
     for answer in answers.nodes.iter_mut().filter(|answer| answer.view.is_none()) {
         let path = format!("{path}&node={}", answer.node.0);
@@ -122,7 +121,7 @@ fn run_us(mailbox: &ActorMailbox) -> u64 {
 }
 
 impl Sample {
-    fn take(url: &str, own_urls: &BTreeMap<u32, &str>) -> Result<Sample, String> {
+    fn take(url: &str, own_urls: &BTreeMap<u32, &str>) -> Result<Sample, Failure> {
         std::thread::scope(|scope| {
             let mailboxes = scope.spawn(|| ask(url, "mailboxes?last=0", own_urls));
             let groups = scope.spawn(|| inspect::get(url, "groups"));

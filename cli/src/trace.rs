@@ -9,7 +9,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate_runtime::{EventView, TraceBatch};
 use serde_json::json;
 
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure};
 use crate::inspect::{self, time};
 use crate::output::{say, thousands};
 use crate::{clock, http, pipe};
@@ -64,8 +64,8 @@ fn follow(args: &Args) -> Done {
         path += &format!("&{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC));
     }
     let urls = inspect::urls(args.debug.iter().cloned().collect());
-    let stream = inspect::first(&urls, |url| http::stream(url, &path))
-        .map_err(|why| Failure::new(Kind::Unreachable, why))?;
+    let stream =
+        inspect::first(&urls, |url| http::stream(url, &path)).map_err(Failure::unreachable)?;
     let name = args.out.as_ref().map_or(String::new(), |path| path.display().to_string());
     let unwritable = |error| {
         Failure::usage(format!("{name} cannot be written: {error}; name another file with --out"))
@@ -73,8 +73,7 @@ fn follow(args: &Args) -> Done {
     let create = |path: &PathBuf| pipe::writer(path)?.map_or_else(|| File::create_new(path), Ok);
     let mut file = args.out.as_ref().map(create).transpose().map_err(unwritable)?;
     let (begun, mut first_us, mut events, mut lost) = (clock::now(), None, 0, 0);
-    let broken =
-        |why: String| Failure::new(Kind::Unreachable, format!("the trace has ended: {why}"));
+    let broken = |why: String| Failure::unreachable(format!("the trace has ended: {why}"));
     for (number, line) in BufReader::new(stream).lines().enumerate() {
         let line = line.map_err(|error| broken(error.to_string()))?;
         let Some(json) = line.strip_prefix("data: ") else { continue };

@@ -14,7 +14,7 @@ use quorate_persistence::{
 use serde_json::{Value as Json, json};
 
 use crate::backup::{decode, described, groups_of};
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure};
 use crate::output::{say, thousands};
 use crate::pipe;
 use crate::progress::Progress;
@@ -65,10 +65,7 @@ fn verify(args: &Args) -> Done {
         ),
     };
     say(&text).map_err(|error| {
-        Failure::new(
-            Kind::Refused,
-            format!("verification passed, but the result cannot be printed: {error}"),
-        )
+        Failure::refused(format!("verification passed, but the result cannot be printed: {error}"))
     })
 }
 
@@ -123,14 +120,13 @@ fn directory(path: &Path, json: bool) -> Done {
         }
     };
     say(&text).map_err(|error| {
-        Failure::new(
-            Kind::Refused,
-            format!("verification finished, but the result cannot be printed: {error}"),
-        )
+        Failure::refused(format!(
+            "verification finished, but the result cannot be printed: {error}"
+        ))
     })?;
     match found.is_right() {
         true => Ok(()),
-        false => Err(Failure::new(Kind::Refused, "").silent()),
+        false => Err(Failure::refused("").silent()),
     }
 }
 
@@ -154,7 +150,7 @@ fn cannot_open(error: LayoutError, path: &Path) -> Failure {
             Failure::usage(text)
         }
         LayoutError::File(FileError::Disk(error)) => unreadable(&error, path),
-        error => Failure::new(Kind::Refused, error.to_string()),
+        error => Failure::refused(error),
     }
 }
 
@@ -234,7 +230,7 @@ fn unreadable(error: &DiskError, dir: &Path) -> Failure {
         Some(io::ErrorKind::PermissionDenied) => format!("{error}: {}", as_whom(dir)),
         _ => error.to_string(),
     };
-    Failure::new(Kind::Refused, text)
+    Failure::refused(text)
 }
 
 /// Reads a whole backup. Returns its heading and end record.

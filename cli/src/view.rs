@@ -9,7 +9,7 @@ use quorate_runtime::TraceBatch;
 use quorate_sim::chaos::{Schedule, play_recorded};
 use serde_json::json;
 
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure};
 use crate::output::{say, thousands};
 
 /// The largest trace. A browser holds no longer text.
@@ -39,9 +39,8 @@ pub(crate) fn run(args: &Args) -> Done {
 fn serve(args: &Args) -> Done {
     let (trace, events) =
         load(args).map_err(|why| Failure::usage(format!("{}: {why}", args.file.display())))?;
-    let refused = |error| {
-        Failure::new(Kind::Refused, format!("the page cannot be served: {error}; see --port"))
-    };
+    let refused =
+        |error| Failure::refused(format!("the page cannot be served: {error}; see --port"));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).map_err(refused)?;
     let url = format!("http://{}/", listener.local_addr().map_err(refused)?);
     let _ = say(&match args.json {
@@ -55,19 +54,25 @@ fn serve(args: &Args) -> Done {
 }
 
 /// Returns the trace as the page reads it, and the number of its events.
-fn load(args: &Args) -> Result<(String, usize), String> {
-    let too_large =
-        || format!("a trace may have {} MiB; record less, or use filters", BYTES_MAX >> 20);
-    if fs::metadata(&args.file).map_err(|error| error.to_string())?.len() > BYTES_MAX {
+fn load(args: &Args) -> Result<(String, usize), Failure> {
+    let too_large = || {
+        Failure::usage(format!(
+            "a trace may have {} MiB; record less, or use filters",
+            BYTES_MAX >> 20
+        ))
+    };
+    if fs::metadata(&args.file).map_err(Failure::usage)?.len() > BYTES_MAX {
         return Err(too_large());
     }
-    let text = fs::read_to_string(&args.file)
-        .map_err(|error| format!("{error}; expected a trace or a schedule in UTF-8"))?;
+    let text = fs::read_to_string(&args.file).map_err(|error| {
+        Failure::usage(format!("{error}; expected a trace or a schedule in UTF-8"))
+    })?;
     let text = text.trim_start_matches('\u{feff}');
     if text.trim_start().starts_with("{\"version\"") {
         return count(text).map(|events| (text.into(), events));
     }
-    let schedule = Schedule::parse(text).map_err(|error| format!("not a trace, and {error}"))?;
+    let schedule = Schedule::parse(text)
+        .map_err(|error| Failure::usage(format!("not a trace, and {error}")))?;
     args.plant.as_deref().map(plant).transpose()?;
     let (_, events) = play_recorded(&schedule);
     let trace = quorate_sim::trace_file(&events);
@@ -75,28 +80,31 @@ fn load(args: &Args) -> Result<(String, usize), String> {
 }
 
 /// Checks each line of a trace, and counts the events.
-fn count(trace: &str) -> Result<usize, String> {
+fn count(trace: &str) -> Result<usize, Failure> {
     let lines = trace.lines().zip(1..).filter(|(line, _)| !line.trim().is_empty());
     let events = lines.map(|(line, number)| match serde_json::from_str::<TraceBatch>(line) {
         Ok(batch) if batch.version == TraceBatch::default().version => Ok(batch.events.len()),
-        Ok(batch) => Err(format!(
+        Ok(batch) => Err(Failure::usage(format!(
             "line {number} has version {}; open it with a newer quorate",
             batch.version
-        )),
-        Err(error) => Err(format!("line {number} is damaged ({error}); remove that line")),
+        ))),
+        Err(error) => {
+            Err(Failure::usage(format!("line {number} is damaged ({error}); remove that line")))
+        }
     });
     events.sum()
 }
 
 #[cfg(debug_assertions)]
-fn plant(name: &str) -> Result<(), String> {
+fn plant(name: &str) -> Done {
     use quorate_protocol::planted_bugs::{Bug, plant};
     let bug = Bug::ALL.iter().find(|bug| bug.name() == name);
-    plant(Some(*bug.ok_or(format!("no bug `{name}`; protocol/src/planted_bugs.rs lists them"))?));
+    let unknown = format!("no bug `{name}`; protocol/src/planted_bugs.rs lists them");
+    plant(Some(*bug.ok_or(Failure::usage(unknown))?));
     Ok(())
 }
 
 #[cfg(not(debug_assertions))]
-fn plant(_: &str) -> Result<(), String> {
-    Err("this build has no planted bugs; use `cargo run -- view`".into())
+fn plant(_: &str) -> Done {
+    Err(Failure::usage("this build has no planted bugs; use `cargo run -- view`"))
 }

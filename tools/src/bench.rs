@@ -11,6 +11,7 @@ mod progress;
 mod report;
 
 use std::cell::RefCell;
+use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,8 +26,7 @@ use self::plan::{Source, key};
 pub use self::report::Report;
 use self::report::Tally;
 use crate::clock;
-use crate::exit::{Failure, Kind as Exit};
-use crate::remote::Client;
+use crate::remote::{Client, RequestError};
 
 /// How long to wait for pending replies after the run ends.
 const GRACE: Duration = Duration::from_secs(12);
@@ -35,23 +35,48 @@ const FILL: u64 = 256;
 /// The reply timeout during `--fill`.
 const FILL_LIMIT: Duration = Duration::from_secs(60);
 
+/// Why a benchmark has no report.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// Two options conflict.
+    #[error("--fill cannot be used with --history, which needs keys that start out absent")]
+    FillWithHistory,
+    /// The history's file cannot be created.
+    #[error("{0} cannot be written: {1}")]
+    HistoryFile(PathBuf, io::Error),
+    /// The system gives no random number for the history's keys.
+    #[error(transparent)]
+    Random(#[from] rand::rand_core::OsError),
+    /// The runtime cannot start.
+    #[error(transparent)]
+    Runtime(io::Error),
+    /// A request of `--fill` has failed.
+    #[error(transparent)]
+    Fill(#[from] RequestError),
+    /// The node sent this error reply during `--fill`.
+    #[error("{0}: {1}")]
+    FillRefused(String, String),
+    /// A write to the history has failed.
+    #[error("the history is incomplete: {0}")]
+    HistoryIncomplete(io::Error),
+}
+
 /// Runs `load` against `nodes` in batches of `pipeline` operations, and records them in `history`.
 pub fn measure(
     nodes: Vec<String>,
     load: Load,
     pipeline: u16,
     history: Option<PathBuf>,
-) -> Result<Report, Failure> {
+) -> Result<Report, Error> {
     if history.is_some() && load.fill {
-        return Err(Failure::usage(
-            "--fill cannot be used with --history, which needs keys that start out absent",
-        ));
+        return Err(Error::FillWithHistory);
     }
-    let history = history.map(|path| History::create(&path)).transpose().map_err(Failure::usage)?;
+    let history = history.map(|path| History::create(&path)).transpose()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::new(Exit::Refused, error.to_string()))?;
+    let runtime = runtime.map_err(Error::Runtime)?;
     if load.fill {
-        fill(&nodes[0], &load).map_err(|text| Failure::new(Exit::Unreachable, text))?;
+        fill(&nodes[0], &load)?;
     }
     LocalSet::new().block_on(&runtime, async move {
         let from = clock::now() + load.warmed();
@@ -75,7 +100,7 @@ pub fn measure(
         clients.shutdown().await;
         let shared = Rc::into_inner(shared).expect("the clients are gone");
         let finished = shared.history.map_or(Ok(()), |history| history.into_inner().finish());
-        finished.map_err(|text| Failure::new(Exit::Refused, text))?;
+        finished.map_err(Error::HistoryIncomplete)?;
         drop(shared.tally);
         let tally = Rc::into_inner(tally).expect("all clients have ended").into_inner();
         Ok(tally.report("quorate", &shared.load, pipeline))
@@ -83,8 +108,8 @@ pub fn measure(
 }
 
 /// Writes every key once.
-fn fill(node: &str, load: &Load) -> Result<(), String> {
-    let mut client = Client::connect(node, FILL_LIMIT).map_err(|trouble| trouble.to_string())?;
+fn fill(node: &str, load: &Load) -> Result<(), Error> {
+    let mut client = Client::connect(node, FILL_LIMIT)?;
     let mut source = Source::new(load, u64::MAX);
     for first in (0..load.keys).step_by(FILL as usize) {
         let (mut out, batch) = (Vec::new(), first..load.keys.min(first + FILL));
@@ -92,13 +117,11 @@ fn fill(node: &str, load: &Load) -> Result<(), String> {
             encode(&[b"SET", &key(number), source.value()], &mut out);
         }
         let answers = client.ask_all(&out, (batch.end - batch.start) as usize);
-        for answer in answers.map_err(|trouble| trouble.to_string())? {
+        for answer in answers? {
             match answer {
                 Value::Bytes(status) if status == b"OK" => {}
-                Value::Error(text) => {
-                    return Err(format!("{node}: {text}"));
-                }
-                other => return Err(format!("{node} replied {other:?} to SET")),
+                Value::Error(text) => return Err(Error::FillRefused(node.into(), text)),
+                other => return Err(RequestError::Unexpected(node.into(), other, "SET").into()),
             }
         }
     }

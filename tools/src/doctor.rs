@@ -21,11 +21,19 @@ use quorate_node::config::{NodeConfig, Peer};
 pub use self::finding::{Section, show, to_json};
 use self::running::NodeState;
 use crate::encryption;
-use crate::exit::Failure;
 use crate::tcp::reached;
 
 /// Where packages put the configuration.
 const INSTALLED: &str = "/etc/quorate/node.toml";
+
+/// No configuration is installed, and no local cluster runs.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "there is nothing to examine: no {INSTALLED}, and no `quorate local` at port 7001. --config names the \
+     configuration of a node"
+)]
+#[non_exhaustive]
+pub struct NothingToExamine;
 
 /// The nodes to examine.
 struct Targets {
@@ -37,7 +45,7 @@ struct Targets {
 
 /// Examines the node with the `named` configuration. Without one, it examines the installed node,
 /// or else the cluster that answers at one of the `local` client addresses.
-pub fn examine(named: Option<&Path>, local: &[String]) -> Result<Vec<Section>, Failure> {
+pub fn examine(named: Option<&Path>, local: &[String]) -> Result<Vec<Section>, NothingToExamine> {
     let Targets { files, mut nodes } = find(named, local)?;
     let (mut sections, mut process, mut own) = (vec![], None, None);
     let mut reports = vec![];
@@ -84,7 +92,7 @@ fn examine_node(file: &Path, config: &NodeConfig, node: &NodeState) -> Section {
 
 /// Finds the configuration: the given file, else the package's, else the files of a `quorate local`
 /// cluster.
-fn find(named: Option<&Path>, local: &[String]) -> Result<Targets, Failure> {
+fn find(named: Option<&Path>, local: &[String]) -> Result<Targets, NothingToExamine> {
     let installed = Path::new(INSTALLED);
     // A file that this user cannot access counts as installed.
     let is_installed =
@@ -93,12 +101,7 @@ fn find(named: Option<&Path>, local: &[String]) -> Result<Targets, Failure> {
         return Ok(Targets { files: vec![file.into()], nodes: vec![] });
     }
     let nodes = local.iter().find_map(|client| others::members(client));
-    let nodes = nodes.ok_or_else(|| {
-        Failure::usage(format!(
-            "there is nothing to examine: no {INSTALLED}, and no `quorate local` at port 7001. --config names the \
-             configuration of a node"
-        ))
-    })?;
+    let nodes = nodes.ok_or(NothingToExamine)?;
     let processes = nodes.iter().filter_map(|node| others::ask(&node.resp).ok()?.process);
     Ok(Targets { files: processes.filter_map(running::configuration).collect(), nodes })
 }

@@ -1,12 +1,10 @@
 //! TLS for connections to nodes. Every subcommand uses it once a CA is set.
 
-use std::fs;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
+use std::{fs, io};
 
 use rustls::ClientConfig;
-
-use crate::exit::Failure;
 
 /// The environment variable that names the CA file if --ca is absent.
 const CA: &str = "QUORATE_CA";
@@ -14,16 +12,29 @@ const CA: &str = "QUORATE_CA";
 /// Set once, before anything connects.
 static CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
 
+/// Why a CA file is unusable.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum TrustError {
+    /// It cannot be read.
+    #[error("--ca {0}: {1}")]
+    Unreadable(PathBuf, io::Error),
+    /// `quorate_tls` rejects its content for this reason.
+    #[error("--ca {0}: {1}")]
+    Invalid(PathBuf, String),
+}
+
 /// Enables TLS for all connections, trusting the CA in the given file.
 ///
 /// # Errors
 /// The file is unreadable or invalid.
-pub fn trust(ca: Option<PathBuf>) -> Result<(), Failure> {
+pub fn trust(ca: Option<PathBuf>) -> Result<(), TrustError> {
     let variable = || std::env::var_os(CA).filter(|path| !path.is_empty()).map(PathBuf::from);
     let Some(path) = ca.or_else(variable) else { return Ok(()) };
-    let usage = |error: String| Failure::usage(format!("--ca {}: {error}", path.display()));
-    let authorities = fs::read(&path).map_err(|error| usage(error.to_string()))?;
-    let config = quorate_tls::of_client(&authorities).map_err(usage)?;
+    let authorities =
+        fs::read(&path).map_err(|error| TrustError::Unreadable(path.clone(), error))?;
+    let config = quorate_tls::of_client(&authorities)
+        .map_err(|error| TrustError::Invalid(path, error.to_string()))?;
     CONFIG.get_or_init(|| config);
     Ok(())
 }

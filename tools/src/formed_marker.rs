@@ -17,8 +17,6 @@ use quorate_node::config::NodeConfig;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
-use crate::exit::{Failure, Kind};
-
 /// The marker's content, stored as JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Formed {
@@ -75,24 +73,29 @@ pub(crate) fn is_on_its_disk(config_file: &Path, config: &NodeConfig) -> Option<
     (formed.dir == config.dir).then_some(formed.volume == found.volume)
 }
 
+/// A node would bootstrap an empty directory, although its data was on another disk.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{dir} holds no data, and may be on another disk than this node's earlier data. Is its disk mounted? Mount it, then \
+     start the node again. If the data is lost, take `bootstrap = true` (or `initial = true`) out of {config_file}, and the other nodes readmit \
+     this node. To form a new and empty cluster, remove {}",
+    path(.config_file).display()
+)]
+pub struct WrongDisk {
+    dir: PathBuf,
+    config_file: PathBuf,
+}
+
 /// Refuses to bootstrap an empty directory if the node's data was on another disk.
 ///
 /// # Errors
 /// The node must not start. The message explains the fix.
-pub fn check(config_file: &Path, config: &NodeConfig) -> Result<(), Failure> {
+pub fn check(config_file: &Path, config: &NodeConfig) -> Result<(), WrongDisk> {
     let is_elsewhere = is_on_its_disk(config_file, config) == Some(false);
     if !config.bootstrap || !is_elsewhere || !is_empty(&config.dir) {
         return Ok(());
     }
-    let text = format!(
-        "{} holds no data, and may be on another disk than this node's earlier data. Is its disk mounted? Mount it, then \
-         start the node again. If the data is lost, take `bootstrap = true` (or `initial = true`) out of {}, and the other nodes readmit \
-         this node. To form a new and empty cluster, remove {}",
-        config.dir.display(),
-        config_file.display(),
-        path(config_file).display()
-    );
-    Err(Failure::new(Kind::Refused, text))
+    Err(WrongDisk { dir: config.dir.clone(), config_file: config_file.into() })
 }
 
 /// Records where a founder's data is. Returns advice for the operator if the marker cannot be
@@ -149,8 +152,8 @@ mod tests {
         for volume in [Some(unmounted), Some(other), None] {
             let elsewhere = Formed { volume, ..Formed::now(&dir).unwrap() };
             fs::write(path(&file), serde_json::to_vec(&elsewhere).unwrap()).unwrap();
-            let failure = check(&file, &config).unwrap_err();
-            assert!(failure.text.contains("Is its disk mounted?"), "{}", failure.text);
+            let text = check(&file, &config).unwrap_err().to_string();
+            assert!(text.contains("Is its disk mounted?"), "{text}");
         }
         assert!(check(&file, &NodeConfig { bootstrap: false, ..config.clone() }).is_ok());
         let nowhere = home.path().join("none/node.toml");

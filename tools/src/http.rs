@@ -5,6 +5,8 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
+
 use crate::tcp::connect;
 
 /// How long a request may take, connecting included.
@@ -16,13 +18,47 @@ const HEAD_BYTES_MAX: u64 = 64 * 1024;
 /// The maximum size of a buffered response.
 const ANSWER_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
+/// Why a debug endpoint gave no usable response. Each variant begins with its address.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The URL lacks a host or a port.
+    #[error("{0:?} is not a debug URL, such as http://127.0.0.1:7101")]
+    Url(String),
+    /// The connection failed.
+    #[error("{0} cannot be reached: {1}")]
+    Unreachable(String, io::Error),
+    /// The response is not HTTP.
+    #[error("{0} does not look like a debug endpoint")]
+    NotHttp(String),
+    /// The response has this unwanted status.
+    #[error("{0} answered {1}")]
+    Status(String, u16),
+    /// The node gave this reason instead of a stream.
+    #[error("{0}: {1}")]
+    Refused(String, String),
+    /// The body is not the expected JSON.
+    #[error("{0} sent an unexpected response: {1}")]
+    Json(String, serde_json::Error),
+}
+
 /// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Answer {
     /// The status, such as 200.
     pub status: u16,
     /// The body.
     pub body: String,
+}
+
+/// Fetches the JSON at `path`. Any status but 200 is an error.
+pub fn get<T: DeserializeOwned>(url: &str, path: &str) -> Result<T, Error> {
+    let answer = request("GET", url, path)?;
+    match answer.status {
+        200 => serde_json::from_str(&answer.body).map_err(|error| Error::Json(url.into(), error)),
+        status => Err(Error::Status(url.into(), status)),
+    }
 }
 
 /// Returns the Authorization header if QUORATE_TOKEN is set.
@@ -35,9 +71,9 @@ fn authorization() -> String {
 ///
 /// # Errors
 /// No valid response arrived.
-pub fn request(method: &str, base: &str, path: &str) -> Result<Answer, String> {
+pub fn request(method: &str, base: &str, path: &str) -> Result<Answer, Error> {
     let host = host(base)?;
-    let fail = |error: std::io::Error| format!("{host} cannot be reached: {error}");
+    let fail = |error| Error::Unreachable(host.into(), error);
     let mut stream = connect(host, LIMIT).map_err(fail)?;
     stream.set_read_timeout(Some(LIMIT)).map_err(fail)?;
     stream.set_write_timeout(Some(LIMIT)).map_err(fail)?;
@@ -49,16 +85,16 @@ pub fn request(method: &str, base: &str, path: &str) -> Result<Answer, String> {
     stream.write_all(head.as_bytes()).map_err(fail)?;
     let mut bytes = Vec::new();
     stream.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes).map_err(fail)?;
-    parse(&bytes).ok_or_else(|| format!("{host} does not look like a debug endpoint"))
+    parse(&bytes).ok_or_else(|| Error::NotHttp(host.into()))
 }
 
 /// Requests `path` from `base` and returns the body as a stream.
 ///
 /// # Errors
 /// The request failed, or the node returned an error.
-pub fn stream(base: &str, path: &str) -> Result<Stream, String> {
+pub fn stream(base: &str, path: &str) -> Result<Stream, Error> {
     let host = host(base)?;
-    let fail = |error: io::Error| format!("{host} cannot be reached: {error}");
+    let fail = |error| Error::Unreachable(host.into(), error);
     let mut stream = connect(host, LIMIT).map_err(fail)?;
     stream.set_read_timeout(Some(STREAM_LIMIT)).map_err(fail)?;
     stream.set_write_timeout(Some(LIMIT)).map_err(fail)?;
@@ -74,11 +110,10 @@ pub fn stream(base: &str, path: &str) -> Result<Stream, String> {
         let room = HEAD_BYTES_MAX - before as u64;
         input.by_ref().take(room).read_until(b'\n', &mut head).map_err(fail)?;
         if head.len() == before {
-            return Err(format!("{host} does not look like a debug endpoint"));
+            return Err(Error::NotHttp(host.into()));
         }
     }
-    let (status, is_chunked) =
-        parse_head(&head).ok_or_else(|| format!("{host} does not look like a debug endpoint"))?;
+    let (status, is_chunked) = parse_head(&head).ok_or_else(|| Error::NotHttp(host.into()))?;
     if status == 200 && is_chunked {
         return Ok(Stream { input, left: 0, is_first: true, ended: false });
     }
@@ -89,7 +124,7 @@ pub fn stream(base: &str, path: &str) -> Result<Stream, String> {
     let message =
         message.and_then(|message: serde_json::Value| Some(message["error"].as_str()?.to_string()));
     let message = message.unwrap_or_else(|| format!("the node answered {status}"));
-    Err(format!("{host}: {message}"))
+    Err(Error::Refused(host.into(), message))
 }
 
 /// A chunked response body. A truncated body is an error.
@@ -145,12 +180,12 @@ impl Read for Stream {
 }
 
 /// The `host:port` of a debug URL.
-fn host(base: &str) -> Result<&str, String> {
+fn host(base: &str) -> Result<&str, Error> {
     let rest = base.strip_prefix("http://").unwrap_or(base);
     let host = rest.split('/').next().unwrap_or_default();
     match host.rsplit_once(':') {
         Some((name, port)) if !name.is_empty() && port.parse::<u16>().is_ok() => Ok(host),
-        _ => Err(format!("{base:?} is not a debug URL, such as http://127.0.0.1:7101")),
+        _ => Err(Error::Url(base.into())),
     }
 }
 

@@ -8,6 +8,7 @@
 mod batch;
 mod changes;
 mod compare;
+mod error;
 mod file;
 mod follower;
 mod info;
@@ -18,7 +19,6 @@ mod replication;
 mod report;
 mod servers;
 mod source;
-mod stop;
 mod switch;
 mod target;
 mod users;
@@ -34,20 +34,19 @@ use std::{
 use clap::Args as ClapArgs;
 use serde_json::json;
 
-pub use self::target::MARKER;
 use self::{
+    error::{Done, Fatal, Stop},
     follower::Follower,
     login::{Login, TlsArgs},
     report::Report,
     source::Source,
-    stop::Stop,
     target::Target,
 };
-use crate::{
-    clock,
-    exit::{Done, Failure, Kind},
-    output::thousands,
+pub use self::{
+    error::{Error, ErrorKind},
+    target::MARKER,
 };
+use crate::{clock, output::thousands};
 
 /// Changes of one key within this time share a copy.
 const ROUND: Duration = Duration::from_millis(50);
@@ -92,7 +91,11 @@ pub struct Args {
 }
 
 /// Imports the source, and prints each event.
-pub fn import(args: &Args) -> Done {
+pub fn import(args: &Args) -> Result<(), Error> {
+    run(args).map_err(Error)
+}
+
+fn run(args: &Args) -> Done {
     let login = args
         .source
         .contains("://")
@@ -100,11 +103,9 @@ pub fn import(args: &Args) -> Done {
         .transpose()?;
     match login {
         None if args.users || args.switch || args.master_name.is_some() => {
-            return Err(Failure::usage(
-                "--users, --switch and --master-name need a redis:// address",
-            ));
+            return Err(Fatal::NeedsServer);
         }
-        Some(_) if args.until_damage => return Err(Failure::usage("--until-damage needs a file")),
+        Some(_) if args.until_damage => return Err(Fatal::NeedsFile),
         _ => {}
     }
     let mut target =
@@ -115,10 +116,7 @@ pub fn import(args: &Args) -> Done {
         None => file::import(Path::new(&args.source), args.until_damage, &mut target, &mut report),
     };
     result.map_err(|failure| match target.is_unfinished() {
-        true => Failure::new(
-            Kind::Unknown,
-            format!("{failure}\nThe import is unfinished. Add --continue to resume it"),
-        ),
+        true => Fatal::Unfinished(Box::new(failure)),
         false => failure,
     })
 }
@@ -127,8 +125,7 @@ pub fn import(args: &Args) -> Done {
 fn import_server(args: &Args, login: &Login, target: &mut Target, report: &mut Report) -> Done {
     let orders = (!args.switch).then(switch_orders);
     let servers = Rc::default();
-    let mut source =
-        Source::connect(login, &servers, target.is_unfinished()).map_err(Failure::from)?;
+    let mut source = Source::connect(login, &servers, target.is_unfinished())?;
     let mut first_failure = None;
     loop {
         let positions = target.positions().to_vec();
@@ -143,7 +140,11 @@ fn import_server(args: &Args, login: &Login, target: &mut Target, report: &mut R
         }
         let since = *first_failure.get_or_insert_with(clock::now);
         if let Stop::Reconnect(why) = &stop {
-            report.event("interrupted", &format!("{why}; reconnecting"), json!({ "reason": why }));
+            report.event(
+                "interrupted",
+                &format!("{why}; reconnecting"),
+                json!({ "reason": why.to_string() }),
+            );
         }
         source = loop {
             if matches!(stop, Stop::Fatal(_)) || since.elapsed().as_millis() > args.wait_ms.into() {

@@ -7,7 +7,6 @@ pub mod bench;
 pub mod clock;
 pub mod doctor;
 pub mod encryption;
-pub mod exit;
 pub mod formed_marker;
 pub mod http;
 pub mod import;

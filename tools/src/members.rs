@@ -4,51 +4,16 @@ pub mod content;
 
 use std::time::Duration;
 
-use quorate_client::{ErrorCode, Value};
+use quorate_client::Value;
 
-use crate::exit::{Failure, Kind};
-use crate::remote::{Client, RequestError};
+use crate::remote::{RequestError, ask};
 
 /// The reply timeout. The node's own deadline expires first.
 pub const LIMIT: Duration = Duration::from_secs(12);
 /// The timeout for querying each member's progress.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// The failure for a reply of the wrong form.
-pub fn strange(answer: &Value) -> Failure {
-    Failure::new(Kind::Refused, format!("unexpected reply: {answer:?}"))
-}
-
-/// Sends a command. An error reply is a failure.
-pub fn ask(node: &str, limit: Duration, words: &[String]) -> Result<Value, Failure> {
-    judge(send(node, limit, words))
-}
-
-/// Sends a command on a new connection.
-pub fn send(node: &str, limit: Duration, words: &[String]) -> Result<Value, RequestError> {
-    let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-    Client::connect(node, limit).and_then(|mut client| client.ask(&words))
-}
-
-/// Turns an error reply, or the lack of a reply, into a failure.
-pub fn judge(answer: Result<Value, RequestError>) -> Result<Value, Failure> {
-    match answer {
-        Ok(Value::Error(text)) => {
-            let kind = match ErrorCode::of(&text) {
-                ErrorCode::Indeterminate => Kind::Unknown,
-                _ => Kind::Refused,
-            };
-            Err(Failure::new(kind, text))
-        }
-        Ok(answer) => Ok(answer),
-        Err(RequestError::Unreachable(text)) => Err(Failure::new(Kind::Unreachable, text)),
-        Err(RequestError::Refused(text)) => Err(Failure::new(Kind::Refused, text)),
-        Err(RequestError::NoAnswer(text)) => Err(Failure::new(
-            Kind::Unknown,
-            format!("{text}; `quorate members list` shows the current state"),
-        )),
-    }
-}
+const LIST: [&str; 2] = ["MEMBERS", "LIST"];
 
 /// A group member as reported by MEMBERS LIST.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,8 +97,7 @@ pub fn read(answer: &Value) -> Option<Vec<Group>> {
 
 /// Whether a node reports itself as a voter in every group that it knows.
 pub fn is_member(client: &str, node: u32) -> bool {
-    let words = ["MEMBERS".to_string(), "LIST".to_string()];
-    let groups = ask(client, LOOK, &words).ok().and_then(|answer| read(&answer));
+    let groups = ask(client, LOOK, &LIST).ok().and_then(|answer| read(&answer));
     let votes = |group: &Group| {
         // Skip the old member whose directory was lost. It is still listed, but unreachable.
         let is_own = |member: &Member| member.number == i64::from(node) && member.reachable;
@@ -153,12 +117,8 @@ fn look(groups: &mut Vec<Group>) {
         .collect();
     clients.sort();
     clients.dedup();
-    let words = ["MEMBERS".to_string(), "LIST".to_string()];
     let threads = clients.into_iter().map(|client| {
-        std::thread::spawn({
-            let words = words.clone();
-            move || ask(&client, LOOK, &words).ok().and_then(|answer| read(&answer))
-        })
+        std::thread::spawn(move || ask(&client, LOOK, &LIST).ok().and_then(|answer| read(&answer)))
     });
     let threads: Vec<_> = threads.collect();
     let reported = threads.into_iter().filter_map(|thread| thread.join().ok().flatten()).flatten();
@@ -180,13 +140,13 @@ fn look(groups: &mut Vec<Group>) {
 ///
 /// # Errors
 /// The request failed, or the reply is malformed.
-pub(crate) fn groups(node: &str) -> Result<Vec<Group>, Failure> {
-    parse_and_query(&ask(node, LIMIT, &["MEMBERS".to_string(), "LIST".to_string()])?)
+pub(crate) fn groups(node: &str) -> Result<Vec<Group>, RequestError> {
+    parse_and_query(&ask(node, LIMIT, &LIST)?)
 }
 
 /// Parses a reply to MEMBERS LIST, and asks each member for its progress and its checksum.
-pub fn parse_and_query(answer: &Value) -> Result<Vec<Group>, Failure> {
-    let mut groups = read(answer).ok_or_else(|| strange(answer))?;
+pub fn parse_and_query(answer: &Value) -> Result<Vec<Group>, RequestError> {
+    let mut groups = read(answer).ok_or_else(|| RequestError::Malformed(answer.clone()))?;
     look(&mut groups);
     groups.iter_mut().for_each(content::compare);
     Ok(groups)

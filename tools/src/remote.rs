@@ -1,14 +1,13 @@
 //! Blocking calls to one node through `quorate_client`, with the command line's timeouts and
 //! messages.
 
+use std::io;
 use std::time::Duration;
-use std::{fmt, io};
 
 use quorate_client::{DirectConnection, ErrorCode, Value, encode};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::login::{self, LoginError};
-use crate::{clock, encryption};
+use crate::{clock, encryption, login};
 
 /// The timeout applies to each write of this size, so a large request survives a slow link.
 const WRITE_BYTES: usize = 64 * 1024;
@@ -21,24 +20,64 @@ const CONNECT: Duration = Duration::from_secs(2);
 const MOVES_MAX: u32 = 16;
 const MOVE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Why a request got no reply.
-#[derive(Debug)]
+/// Why a request has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum RequestError {
     /// Connecting failed, so the request was not sent.
-    Unreachable(String),
-    /// The node rejected the password, so the request was not sent.
-    Refused(String),
+    #[error(transparent)]
+    Unreachable(LinkError),
     /// The node may have received the request, but no reply arrived.
-    NoAnswer(String),
+    #[error(transparent)]
+    NoAnswer(LinkError),
+    /// The node rejected the password with this reply, so the request was not sent.
+    #[error("{0} rejected {user} and {password}: {1}", user = login::USER, password = login::PASSWORD)]
+    Login(String, String),
+    /// The node sent this error reply.
+    #[error("{0}")]
+    Reply(String),
+    /// The node's reply does not fit the named command.
+    #[error("{0} replied {1:?} to {2}")]
+    Unexpected(String, Value, &'static str),
+    /// The reply has the wrong form.
+    #[error("unexpected reply: {0:?}")]
+    Malformed(Value),
+    /// The reply holds invalid JSON.
+    #[error("unexpected reply: {0}")]
+    Json(#[from] serde_json::Error),
 }
 
-impl fmt::Display for RequestError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RequestError::Unreachable(text)
-            | RequestError::Refused(text)
-            | RequestError::NoAnswer(text) => f.write_str(text),
-        }
+/// What has happened to a connection. Each variant begins with the node's address.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LinkError {
+    /// It could not be opened.
+    #[error("{0} cannot be reached: {1}; is a node running there? (--node names another)")]
+    Connect(String, io::Error),
+    /// The TLS handshake failed.
+    #[error("cannot open an encrypted connection to {0}: {1}")]
+    Encrypt(String, io::Error),
+    /// The node was silent for this long.
+    #[error("{0} has not answered within {ms} ms", ms = .1.as_millis())]
+    Timeout(String, Duration),
+    /// It ended during a request.
+    #[error("the connection to {0} was lost before an answer came: {1}")]
+    Lost(String, io::Error),
+    /// It ended, or timed out, during a pipeline.
+    #[error("the connection to {0} was lost: {1}")]
+    PipelineLost(String, io::Error),
+}
+
+/// Sends one command on a new connection. An error reply is a [`RequestError::Reply`].
+pub fn ask(
+    node: &str,
+    timeout: Duration,
+    words: &[impl AsRef<str>],
+) -> Result<Value, RequestError> {
+    let words: Vec<&[u8]> = words.iter().map(|word| word.as_ref().as_bytes()).collect();
+    match Client::connect(node, timeout)?.ask(&words)? {
+        Value::Error(text) => Err(RequestError::Reply(text)),
+        reply => Ok(reply),
     }
 }
 
@@ -54,10 +93,10 @@ impl Client {
     /// Connects to `host:port`; each answer must come within `timeout`.
     ///
     /// # Errors
-    /// [`RequestError::Unreachable`] or [`RequestError::Refused`].
+    /// The node cannot be reached, or does not accept the login.
     pub fn connect(node: &str, timeout: Duration) -> Result<Client, RequestError> {
         let runtime = Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| unreachable(node, &error))?;
+        let runtime = runtime.map_err(|error| unreachable(node, error))?;
         let connection = runtime.block_on(open(node, timeout))?;
         Ok(Client { node: node.to_string(), connection, runtime, timeout })
     }
@@ -112,7 +151,7 @@ impl Client {
                 Ok(Value::Error(login::NEEDED.into()))
             }
             Ok(answer) => Ok(answer),
-            Err(error) => Err(RequestError::NoAnswer(no_answer(&self.node, self.timeout, &error))),
+            Err(error) => Err(RequestError::NoAnswer(no_answer(&self.node, self.timeout, error))),
         }
     }
 
@@ -125,7 +164,7 @@ impl Client {
         let answers =
             self.send(requests).and_then(|()| (0..count).map(|_| self.receive()).collect());
         answers.map_err(|error| {
-            RequestError::NoAnswer(format!("the connection to {} was lost: {error}", self.node))
+            RequestError::NoAnswer(LinkError::PipelineLost(self.node.clone(), error))
         })
     }
 
@@ -148,22 +187,16 @@ impl Client {
 async fn open(node: &str, timeout: Duration) -> Result<DirectConnection, RequestError> {
     let limit = CONNECT.min(timeout);
     let mut connection =
-        DirectConnection::open(node, limit).await.map_err(|error| unreachable(node, &error))?;
+        DirectConnection::open(node, limit).await.map_err(|error| unreachable(node, error))?;
     if let Some(config) = encryption::config() {
-        connection =
-            within(limit, connection.encrypt(config)).await.flatten().map_err(|error| {
-                RequestError::Unreachable(format!(
-                    "cannot open an encrypted connection to {node}: {error}"
-                ))
-            })?;
+        connection = within(limit, connection.encrypt(config))
+            .await
+            .flatten()
+            .map_err(|error| RequestError::Unreachable(LinkError::Encrypt(node.into(), error)))?;
     }
-    match within(timeout, login::log_in(&mut connection, node)).await {
-        Ok(Ok(())) => Ok(connection),
-        Ok(Err(LoginError::Rejected(why))) => Err(RequestError::Refused(why)),
-        Ok(Err(LoginError::Lost(error))) | Err(error) => {
-            Err(RequestError::Unreachable(no_answer(node, timeout, &error)))
-        }
-    }
+    let login = within(timeout, login::log_in(&mut connection, node)).await.flatten();
+    login.map_err(|error| RequestError::Unreachable(no_answer(node, timeout, error)))??;
+    Ok(connection)
 }
 
 /// Fails with `TimedOut` after `limit`. The timer starts at the first poll, inside the runtime.
@@ -171,17 +204,13 @@ async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> io::Result
     Ok(tokio::time::timeout(limit, work).await?)
 }
 
-fn unreachable(node: &str, error: &io::Error) -> RequestError {
-    RequestError::Unreachable(format!(
-        "{node} cannot be reached: {error}; is a node running there? (--node names another)"
-    ))
+fn unreachable(node: &str, error: io::Error) -> RequestError {
+    RequestError::Unreachable(LinkError::Connect(node.into(), error))
 }
 
-fn no_answer(node: &str, timeout: Duration, error: &io::Error) -> String {
+fn no_answer(node: &str, timeout: Duration, error: io::Error) -> LinkError {
     match error.kind() {
-        io::ErrorKind::TimedOut => {
-            format!("{node} has not answered within {} ms", timeout.as_millis())
-        }
-        _ => format!("the connection to {node} was lost before an answer came: {error}"),
+        io::ErrorKind::TimedOut => LinkError::Timeout(node.into(), timeout),
+        _ => LinkError::Lost(node.into(), error),
     }
 }

@@ -20,7 +20,7 @@ pub struct Status {
     /// The applied log index.
     #[serde(default)]
     pub applied: u64,
-    /// The log index of the last snapshot.
+    /// The log index of the last checkpoint.
     #[serde(default)]
     pub checkpointed: u64,
     /// The number of applied commands.
@@ -69,11 +69,6 @@ impl Status {
 }
 
 /// Fetches the status of the node with this debug URL.
-pub fn ask(url: &str) -> Result<Status, String> {
-    let answer = http::request("GET", url, "/debug/status")?;
-    match answer.status {
-        200 => serde_json::from_str(&answer.body)
-            .map_err(|error| format!("{url} sent an unexpected response: {error}")),
-        status => Err(format!("{url} answered {status}")),
-    }
+pub fn ask(url: &str) -> Result<Status, http::Error> {
+    http::get(url, "/debug/status")
 }

@@ -9,6 +9,7 @@ use quorate_node::config::Engine;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 
+use crate::exit::Failure;
 use crate::{clock, inspect};
 
 /// The time for any one change of the cluster.
@@ -34,8 +35,8 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Starts three nodes on free ports, and waits until they serve.
-    pub(super) fn start(engine: Engine) -> Result<Cluster, String> {
-        let failed = |error| format!("the cluster cannot be started: {error}");
+    pub(super) fn start(engine: Engine) -> Result<Cluster, Failure> {
+        let failed = |error| Failure::refused(format!("the cluster cannot be started: {error}"));
         let mut command = Command::new(std::env::current_exe().map_err(failed)?);
         command.args(["local", "--port", "0", "--json", "--engine", &engine.to_string()]);
         let mut process = command.stdout(Stdio::piped()).spawn().map_err(failed)?;
@@ -44,7 +45,9 @@ impl Cluster {
             .map_while(Result::ok);
         let mut cluster = Cluster { process, nodes: vec![] };
         let ready = lines.find_map(|line| serde_json::from_str::<Ready>(&line).ok());
-        cluster.nodes = ready.ok_or("the cluster has not started; `quorate local` says why")?.nodes;
+        cluster.nodes = ready
+            .ok_or(Failure::refused("the cluster has not started; `quorate local` says why"))?
+            .nodes;
         // A full pipe would block it.
         std::thread::spawn(move || lines.count());
         Ok(cluster)
@@ -62,7 +65,7 @@ impl Cluster {
         via: &Node,
         what: &str,
         find: impl Fn(&[(u32, ReplicaView)]) -> Option<T>,
-    ) -> Result<T, String> {
+    ) -> Result<T, Failure> {
         let begun = clock::now();
         while begun.elapsed() < PATIENCE {
             let nodes = inspect::get::<Replicas>(&via.debug, "groups")
@@ -75,7 +78,7 @@ impl Cluster {
             }
             clock::pause(Duration::from_millis(20));
         }
-        Err(format!("the demo has waited {PATIENCE:?} until {what}, in vain"))
+        Err(Failure::refused(format!("the demo has waited {PATIENCE:?} until {what}, in vain")))
     }
 }
 

@@ -8,6 +8,7 @@ use quorate_history::{History, Input, Moments, Operation, Outcome, Output};
 use tokio::runtime::Runtime;
 
 use crate::clock;
+use crate::exit::Failure;
 
 /// Each client's pause between two operations.
 const PACE: Duration = Duration::from_millis(10);
@@ -27,7 +28,7 @@ impl Shared {
 
 pub(super) struct Witnesses {
     shared: Arc<Shared>,
-    threads: Vec<std::thread::JoinHandle<Result<Vec<Operation>, String>>>,
+    threads: Vec<std::thread::JoinHandle<Result<Vec<Operation>, Failure>>>,
 }
 
 impl Witnesses {
@@ -46,7 +47,7 @@ impl Witnesses {
     }
 
     /// Stops the clients, and returns what they saw.
-    pub(super) fn finish(self) -> Result<History, String> {
+    pub(super) fn finish(self) -> Result<History, Failure> {
         self.shared.is_stopped.store(true, Relaxed);
         let ops =
             self.threads.into_iter().map(|thread| thread.join().expect("a client does not panic"));
@@ -54,15 +55,12 @@ impl Witnesses {
     }
 }
 
-pub(super) fn runtime() -> Result<Runtime, String> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| error.to_string())
+pub(super) fn runtime() -> Result<Runtime, Failure> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Failure::refused)
 }
 
-async fn work(nodes: &str, name: u64, shared: &Shared) -> Result<Vec<Operation>, String> {
-    let client = Client::connect(nodes).await.map_err(|error| error.to_string())?;
+async fn work(nodes: &str, name: u64, shared: &Shared) -> Result<Vec<Operation>, Failure> {
+    let client = Client::connect(nodes).await.map_err(Failure::refused)?;
     let mut ops = vec![];
     for turn in (0u64..).take_while(|_| !shared.is_stopped.load(Relaxed)) {
         let (key, value, invoked) =

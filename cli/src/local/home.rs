@@ -30,6 +30,7 @@ use tempfile::{NamedTempFile, TempDir};
 
 use super::ports::{Ports, PreviousState, reached};
 use crate::clock;
+use crate::exit::{Done, Failure};
 
 const IDENTITY: &str = "local.json";
 const LOCK: &str = "lock";
@@ -115,20 +116,23 @@ impl Home {
     ///
     /// # Errors
     /// The directory is unusable and is left unchanged. The message explains the fix.
-    pub(crate) fn open(options: HomeOptions) -> Result<Home, String> {
+    pub(crate) fn open(options: HomeOptions) -> Result<Home, Failure> {
         let (path, temporary) = match options.dir.clone() {
             Some(dir) => {
                 let made = fs::create_dir_all(&dir).and_then(|()| dir.canonicalize());
-                (made.map_err(|error| refused(&dir, &error))?, None)
+                (made.map_err(|error| unusable(&dir, &error))?, None)
             }
             None => {
                 let made = tempfile::Builder::new().prefix("quorate-").tempdir();
-                let dir = made.map_err(|error| refused(&std::env::temp_dir(), &error))?;
+                let dir = made.map_err(|error| unusable(&std::env::temp_dir(), &error))?;
                 (dir.path().to_path_buf(), Some(dir))
             }
         };
         if path.to_str().is_none() {
-            return Err(format!("{} is not UTF-8; choose another --dir", path.display()));
+            return Err(Failure::refused(format!(
+                "{} is not UTF-8; choose another --dir",
+                path.display()
+            )));
         }
         must_be_ours(&path)?;
         let lock = lock(&path)?;
@@ -273,7 +277,7 @@ impl Home {
     ///
     /// # Errors
     /// A file cannot be written.
-    pub(crate) fn configure(&self, ports: &[Ports], common: Common) -> Result<(), String> {
+    pub(crate) fn configure(&self, ports: &[Ports], common: Common) -> Done {
         let nodes: Vec<Peer> = ports
             .iter()
             .zip(1..)
@@ -312,12 +316,11 @@ impl Home {
             if let Some(bytes) = common.log_bytes_max {
                 config["log_bytes_max"] = json!(bytes);
             }
-            let config: NodeConfig =
-                serde_json::from_value(config).map_err(|error| error.to_string())?;
-            config.check().map_err(|error| error.to_string())?;
-            let text = config.to_toml().map_err(|error| error.to_string())?;
+            let config: NodeConfig = serde_json::from_value(config).map_err(Failure::refused)?;
+            config.check().map_err(Failure::refused)?;
+            let text = config.to_toml().map_err(Failure::refused)?;
             let dir = self.node_dir(node);
-            fs::create_dir_all(&dir).map_err(|error| refused(&dir, &error))?;
+            fs::create_dir_all(&dir).map_err(|error| unusable(&dir, &error))?;
             write(&self.node_config(node), text.as_bytes())?;
         }
         Ok(())
@@ -346,7 +349,7 @@ impl Home {
     ///
     /// # Errors
     /// The directory cannot be written.
-    pub(crate) fn mark_founders(&mut self) -> Result<(), String> {
+    pub(crate) fn mark_founders(&mut self) -> Done {
         if self.identity.formed {
             return Ok(());
         }
@@ -371,7 +374,7 @@ impl Home {
         for node in founders {
             if let Some(config) = self.config(node).filter(|config| config.bootstrap) {
                 let config = NodeConfig { bootstrap: false, ..config };
-                let text = config.to_toml().map_err(|error| error.to_string())?;
+                let text = config.to_toml().map_err(Failure::refused)?;
                 write(&self.node_config(node), text.as_bytes())?;
             }
         }
@@ -392,72 +395,75 @@ impl Home {
             || self.config(node).is_some_and(|config| !config.bootstrap)
     }
 
-    fn save(&self) -> Result<(), String> {
-        let text = serde_json::to_string_pretty(&self.identity).map_err(|e| e.to_string())?;
+    fn save(&self) -> Done {
+        let text = serde_json::to_string_pretty(&self.identity).map_err(Failure::refused)?;
         write(&self.path.join(IDENTITY), format!("{text}\n").as_bytes())
     }
 }
 
 /// Checks that the directory is empty or belongs to a local cluster.
-fn must_be_ours(path: &Path) -> Result<(), String> {
+fn must_be_ours(path: &Path) -> Done {
     if path.join(IDENTITY).exists() {
         return Ok(());
     }
-    let entries = fs::read_dir(path).map_err(|error| refused(path, &error))?;
+    let entries = fs::read_dir(path).map_err(|error| unusable(path, &error))?;
     let foreign_entry = entries.flatten().find(|entry| entry.file_name() != LOCK);
     foreign_entry.map_or(Ok(()), |entry| {
-        Err(format!(
+        Err(Failure::refused(format!(
             "{} holds {}, but no local cluster: choose another --dir",
             path.display(),
             entry.file_name().display()
-        ))
+        )))
     })
 }
 
-fn refused(path: &Path, error: &io::Error) -> String {
-    format!("{} cannot be used: {error}; choose another --dir", path.display())
+fn unusable(path: &Path, error: &io::Error) -> Failure {
+    Failure::refused(format!("{} cannot be used: {error}; choose another --dir", path.display()))
 }
 
 /// Reads the identity file, if it exists.
-fn read(path: &Path) -> Result<Option<Identity>, String> {
+fn read(path: &Path) -> Result<Option<Identity>, Failure> {
     let file = path.join(IDENTITY);
     match fs::read(&file) {
         Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| {
-            format!("{} cannot be parsed: {error}; choose another --dir", file.display())
+            Failure::refused(format!(
+                "{} cannot be parsed: {error}; choose another --dir",
+                file.display()
+            ))
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(refused(&file, &error)),
+        Err(error) => Err(unusable(&file, &error)),
     }
 }
 
-fn lock(path: &Path) -> Result<File, String> {
-    let file = File::create(path.join(LOCK)).map_err(|error| refused(path, &error))?;
+fn lock(path: &Path) -> Result<File, Failure> {
+    let file = File::create(path.join(LOCK)).map_err(|error| unusable(path, &error))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(format!(
+        Err(TryLockError::WouldBlock) => Err(Failure::refused(format!(
             "another `quorate local` runs in {}: stop it, or choose another --dir",
             path.display()
-        )),
-        Err(TryLockError::Error(error)) => Err(refused(path, &error)),
+        ))),
+        Err(TryLockError::Error(error)) => Err(unusable(path, &error)),
     }
 }
 
 /// Checks that the existing cluster matches the options.
-fn fits(path: &Path, found: Identity, options: &HomeOptions) -> Result<Identity, String> {
+fn fits(path: &Path, found: Identity, options: &HomeOptions) -> Result<Identity, Failure> {
     let path = path.display();
     if let Some(nodes) = options.nodes.filter(|&nodes| nodes != found.nodes) {
         let found = found.nodes;
-        return Err(format!(
+        return Err(Failure::refused(format!(
             "{path} holds a cluster of {found} nodes, not {nodes}: omit --nodes, or choose \
              another --dir"
-        ));
+        )));
     }
     if let Some(engine) = options.engine.filter(|&engine| engine != found.engine) {
         let found = found.engine;
-        return Err(format!(
+        return Err(Failure::refused(format!(
             "{path} holds a cluster on {found}, not {engine}: omit --engine, or choose \
              another --dir"
-        ));
+        )));
     }
     let differs = divided(options).is_some_and(|divided| {
         let (groups, shards) = found.divided.map_or((0, 0), |found| (found.groups, found.shards));
@@ -468,10 +474,10 @@ fn fits(path: &Path, found: Identity, options: &HomeOptions) -> Result<Identity,
             Some(found) => format!("{} shards and {} groups", found.shards, found.groups),
             None => "no shards".into(),
         };
-        return Err(format!(
+        return Err(Failure::refused(format!(
             "{path} holds a cluster with {is}: omit --groups and --shards, or choose another \
              --dir"
-        ));
+        )));
     }
     Ok(found)
 }
@@ -483,14 +489,15 @@ fn divided(options: &HomeOptions) -> Option<Divided> {
         .then(|| Divided { groups: groups.unwrap_or(1), shards: shards.unwrap_or(SHARDS) })
 }
 
-fn cluster_id() -> Result<String, String> {
+fn cluster_id() -> Result<String, Failure> {
     let number = OsRng.try_next_u64();
-    let number = number.map_err(|error| format!("no randomness from the system: {error}"))?;
+    let number = number
+        .map_err(|error| Failure::refused(format!("no randomness from the system: {error}")))?;
     Ok(format!("local-{number:016x}"))
 }
 
 /// Writes a file atomically and durably.
-fn write(path: &Path, bytes: &[u8]) -> Result<(), String> {
+fn write(path: &Path, bytes: &[u8]) -> Done {
     let parent = path.parent().unwrap_or(Path::new("."));
     let written = || -> io::Result<()> {
         let mut file = NamedTempFile::new_in(parent)?;
@@ -499,7 +506,7 @@ fn write(path: &Path, bytes: &[u8]) -> Result<(), String> {
         file.persist(path)?;
         File::open(parent)?.sync_all()
     };
-    written().map_err(|error| refused(path, &error))
+    written().map_err(|error| unusable(path, &error))
 }
 
 #[cfg(test)]
@@ -605,7 +612,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let home = Home::open(options(dir.path())).unwrap();
         let error = Home::open(options(dir.path())).err().unwrap();
-        assert!(error.contains("another `quorate local` runs"), "{error}");
+        assert!(error.text.contains("another `quorate local` runs"), "{error}");
         drop(home);
         assert!(Home::open(options(dir.path())).is_ok());
     }
@@ -617,7 +624,7 @@ mod tests {
         assert_eq!(Home::open(options(dir.path())).unwrap().nodes(), 5);
         let error =
             Home::open(HomeOptions { nodes: Some(3), ..options(dir.path()) }).err().unwrap();
-        assert!(error.contains("holds a cluster of 5 nodes"), "{error}");
+        assert!(error.text.contains("holds a cluster of 5 nodes"), "{error}");
     }
 
     #[test]
@@ -634,7 +641,7 @@ mod tests {
             let (groups, shards) = wrong;
             let error =
                 Home::open(HomeOptions { groups, shards, ..options(dir.path()) }).err().unwrap();
-            assert!(error.contains("1024 shards and 4 groups"), "{error}");
+            assert!(error.text.contains("1024 shards and 4 groups"), "{error}");
         }
     }
 
@@ -643,7 +650,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("thesis.tex"), "x").unwrap();
         let error = Home::open(options(dir.path())).err().unwrap();
-        assert!(error.contains("thesis.tex"), "{error}");
+        assert!(error.text.contains("thesis.tex"), "{error}");
         assert!(!dir.path().join("lock").exists());
     }
 

@@ -58,7 +58,7 @@ pub(crate) fn look(nodes: &[String], writes: bool) -> ClusterView {
     let source = serving.first().copied().or_else(|| of(Answer::Alone).next());
     let missing = source.map_or(vec![], |node| missing_beside(node, nodes.len()));
     if let (Some(first), Some(last), true) = (serving.first(), serving.last(), writes)
-        && store(first, last).is_err()
+        && !stores(first, last)
     {
         answers.iter_mut().filter(|answer| **answer == Answer::Serves).for_each(|answer| {
             *answer = Answer::Alone;
@@ -107,19 +107,17 @@ fn missing_in(text: &str, nodes: usize) -> Vec<String> {
 }
 
 /// Whether a value that one node stores can be read from another.
-fn store(first: &str, last: &str) -> Result<(), String> {
-    let connect = |node| Client::connect(node, WRITE).map_err(|trouble| trouble.to_string());
-    expect(&mut connect(first)?, &[b"SET", KEY, b"yes"], &Value::Bytes("OK".into()))?;
-    let mut last = connect(last)?;
-    expect(&mut last, &[b"GET", KEY], &Value::Bytes("yes".into()))?;
-    expect(&mut last, &[b"DEL", KEY], &Value::Integer(1))
+fn stores(first: &str, last: &str) -> bool {
+    let set = |mut first| answers(&mut first, &[b"SET", KEY, b"yes"], &Value::Bytes("OK".into()));
+    let take = |mut last| {
+        answers(&mut last, &[b"GET", KEY], &Value::Bytes("yes".into()))
+            && answers(&mut last, &[b"DEL", KEY], &Value::Integer(1))
+    };
+    Client::connect(first, WRITE).is_ok_and(set) && Client::connect(last, WRITE).is_ok_and(take)
 }
 
-fn expect(client: &mut Client, args: &[&[u8]], expected: &Value) -> Result<(), String> {
-    match client.ask(args).map_err(|trouble| trouble.to_string())? {
-        answer if answer == *expected => Ok(()),
-        other => Err(format!("{other:?} instead of {expected:?}")),
-    }
+fn answers(client: &mut Client, args: &[&[u8]], expected: &Value) -> bool {
+    client.ask(args).is_ok_and(|answer| answer == *expected)
 }
 
 #[cfg(test)]

@@ -5,6 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 pub(crate) use quorate_tools::tcp::reached;
 
+use crate::exit::Failure;
+
 /// The default base port. Node `i` serves clients on `BASE + i`.
 pub(crate) const BASE: u16 = 7000;
 /// The offset from a client port to its debug port.
@@ -72,7 +74,7 @@ pub(crate) fn settle(
     base: Option<u16>,
     former: &[PreviousState],
     is_free: &dyn Fn(SocketAddr) -> bool,
-) -> Result<(Vec<Ports>, Vec<String>), String> {
+) -> Result<(Vec<Ports>, Vec<String>), Failure> {
     let held = former.iter().filter(|former| former.is_external).filter_map(|former| former.ports);
     let mut taken: BTreeSet<u16> =
         held.flat_map(|ports| [ports.resp, ports.debug, ports.peer]).map(|at| at.port()).collect();
@@ -145,7 +147,7 @@ fn choose(
     base: Option<u16>,
     nodes: u16,
     is_free: &dyn Fn(u16) -> bool,
-) -> Result<(Vec<Ports>, Option<String>), String> {
+) -> Result<(Vec<Ports>, Option<String>), Failure> {
     let mut free = PortAllocator { is_free, used: BTreeSet::new(), next: start() };
     if base == Some(0) {
         let ports = (0..nodes).map(|_| free.anywhere()).collect::<Option<Vec<_>>>();
@@ -153,9 +155,9 @@ fn choose(
     }
     let wanted = base.unwrap_or(BASE);
     if wanted.checked_add(PEER + nodes).is_none() {
-        return Err(format!(
+        return Err(Failure::usage(format!(
             "--port {wanted} is too high for {nodes} nodes; use a port below 65000"
-        ));
+        )));
     }
     let taken = |base: u16| (1..=nodes).map(|i| base + i).find(|&port| !is_free(port));
     let Some(in_use) = taken(wanted) else {
@@ -165,12 +167,12 @@ fn choose(
     let other = others.filter(|&other| other != wanted).find(|&other| taken(other).is_none());
     let other = other.ok_or_else(none_left)?;
     if base.is_some() {
-        return Err(format!(
+        return Err(Failure::usage(format!(
             "port {in_use} is in use by another program, and --port {wanted} needs {} to {}: stop \
              that program, or use --port {other}, which is free, or --port 0 for any",
             wanted + 1,
             wanted + nodes
-        ));
+        )));
     }
     let ports = free.after(other, nodes).ok_or_else(none_left)?;
     let mut note = format!("port {in_use} is in use by another program: using {}", other + 1);
@@ -186,8 +188,8 @@ fn start() -> u16 {
     ANY.start + (std::process::id().wrapping_mul(97) % width) as u16
 }
 
-fn none_left() -> String {
-    "no free ports are left on loopback; free some, or choose ports with --port".into()
+fn none_left() -> Failure {
+    Failure::usage("no free ports are left on loopback; free some, or choose ports with --port")
 }
 
 /// Allocates free ports, each at most once.
@@ -233,7 +235,7 @@ impl PortAllocator<'_> {
 mod tests {
     use super::*;
 
-    fn chosen(base: Option<u16>, taken: &[u16]) -> Result<(Vec<Ports>, Option<String>), String> {
+    fn chosen(base: Option<u16>, taken: &[u16]) -> Result<(Vec<Ports>, Option<String>), Failure> {
         choose(base, 3, &|port| !taken.contains(&port))
     }
 
@@ -262,8 +264,8 @@ mod tests {
     #[test]
     fn a_port_that_was_asked_for_never_gives_way() {
         let error = chosen(Some(7000), &[7003]).unwrap_err();
-        assert!(error.contains("port 7003 is in use"), "{error}");
-        assert!(error.contains("--port 7300"), "{error}");
+        assert!(error.text.contains("port 7003 is in use"), "{error}");
+        assert!(error.text.contains("--port 7300"), "{error}");
         assert!(chosen(Some(65500), &[]).is_err());
     }
 

@@ -11,8 +11,7 @@ use super::history::History;
 use super::pace::Pace;
 use super::plan::{Kind, Load, Source, key};
 use super::report::Tally;
-use crate::login::{self, LoginError};
-use crate::{clock, encryption};
+use crate::{clock, encryption, login};
 
 /// The connect timeout.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -26,6 +25,29 @@ pub(crate) struct Shared {
     pub(crate) pipeline: u16,
     pub(crate) tally: Rc<RefCell<Tally>>,
     pub(crate) history: Option<RefCell<History>>,
+}
+
+/// Why a client has no connection. The text is the label under which the report counts it.
+#[derive(Debug, thiserror::Error)]
+enum Disconnect {
+    #[error("connection refused")]
+    Refused,
+    #[error("connecting takes too long")]
+    ConnectTimeout,
+    #[error("cannot connect")]
+    Unreachable,
+    #[error("no name for a certificate")]
+    NoServerName,
+    #[error("no encrypted connection")]
+    Handshake,
+    #[error("the password is refused")]
+    Login,
+    #[error("no answer of Redis")]
+    NotResp,
+    #[error("malformed answer")]
+    Malformed,
+    #[error("connection lost")]
+    Lost,
 }
 
 /// An operation in flight.
@@ -53,7 +75,7 @@ pub(crate) async fn run(shared: Rc<Shared>, number: u64) {
     for turn in number as usize.. {
         let node = client.shared.nodes[turn % nodes].clone();
         let Err(trouble) = client.serve(&node, until).await else { return };
-        client.shared.tally.borrow_mut().record_error(trouble);
+        client.shared.tally.borrow_mut().record_error(&trouble.to_string());
         client.lose();
         if clock::now() >= until {
             return;
@@ -79,7 +101,7 @@ struct Client {
 
 impl Client {
     /// Sends requests on one connection until the run ends or the connection is lost.
-    async fn serve(&mut self, node: &str, until: Instant) -> Result<(), &'static str> {
+    async fn serve(&mut self, node: &str, until: Instant) -> Result<(), Disconnect> {
         let mut connection = connect(node).await?;
         loop {
             let begun = self.pace.next().await;
@@ -87,7 +109,7 @@ impl Client {
                 return Ok(());
             }
             self.ask();
-            connection.send(&self.out).await.map_err(|_| "connection lost")?;
+            connection.send(&self.out).await.map_err(|_| Disconnect::Lost)?;
             let has_errors = self.read_replies(&mut connection, begun).await?;
             if has_errors {
                 tokio::time::sleep(PAUSE).await;
@@ -123,10 +145,10 @@ impl Client {
         &mut self,
         connection: &mut DirectConnection,
         begun: Instant,
-    ) -> Result<bool, &'static str> {
+    ) -> Result<bool, Disconnect> {
         let mut has_errors = false;
         while self.answered < self.batch.len() {
-            let mut next = Some(connection.receive().await.map_err(label)?);
+            let mut next = Some(connection.receive().await.map_err(of_read)?);
             // Replies from the same read share one arrival time.
             let arrived = clock::now();
             let mut tally = self.shared.tally.borrow_mut();
@@ -155,7 +177,7 @@ impl Client {
                     }
                 }
                 if self.answered < self.batch.len() {
-                    next = connection.receive_buffered().map_err(label)?;
+                    next = connection.receive_buffered().map_err(of_read)?;
                 }
             }
         }
@@ -173,34 +195,31 @@ impl Client {
     }
 }
 
-/// Opens a connection and logs in. An error is the label under which the report counts it.
-async fn connect(node: &str) -> Result<DirectConnection, &'static str> {
+/// Opens a connection and logs in.
+async fn connect(node: &str) -> Result<DirectConnection, Disconnect> {
     let opened = DirectConnection::open(node, CONNECT).await;
     let mut connection = opened.map_err(|error| match error.kind() {
-        io::ErrorKind::ConnectionRefused => "connection refused",
-        io::ErrorKind::TimedOut => "connecting takes too long",
-        _ => "cannot connect",
+        io::ErrorKind::ConnectionRefused => Disconnect::Refused,
+        io::ErrorKind::TimedOut => Disconnect::ConnectTimeout,
+        _ => Disconnect::Unreachable,
     })?;
     if let Some(config) = encryption::config() {
         connection = connection.encrypt(config).await.map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidInput => "no name for a certificate",
-            _ => "no encrypted connection",
+            io::ErrorKind::InvalidInput => Disconnect::NoServerName,
+            _ => Disconnect::Handshake,
         })?;
     }
     match login::log_in(&mut connection, node).await {
-        Ok(()) => Ok(connection),
-        Err(LoginError::Rejected(_)) => Err("the password is refused"),
-        Err(LoginError::Lost(error)) if error.kind() == io::ErrorKind::InvalidData => {
-            Err("no answer of Redis")
-        }
-        Err(LoginError::Lost(_)) => Err("connection lost"),
+        Ok(Ok(())) => Ok(connection),
+        Ok(Err(_)) => Err(Disconnect::Login),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(Disconnect::NotResp),
+        Err(_) => Err(Disconnect::Lost),
     }
 }
 
-/// Returns the report's label for a failed read.
-fn label(error: io::Error) -> &'static str {
+fn of_read(error: io::Error) -> Disconnect {
     match error.kind() {
-        io::ErrorKind::InvalidData => "malformed answer",
-        _ => "connection lost",
+        io::ErrorKind::InvalidData => Disconnect::Malformed,
+        _ => Disconnect::Lost,
     }
 }

@@ -10,6 +10,7 @@ use quorate_history::{Input, Output, Recorder};
 use rand::TryRngCore;
 use rand::rngs::OsRng;
 
+use super::Error;
 use super::plan::{self, Kind};
 use crate::{clock, pipe};
 
@@ -33,12 +34,12 @@ impl History {
     ///
     /// # Errors
     /// The file cannot be created.
-    pub(crate) fn create(path: &Path) -> Result<History, String> {
+    pub(crate) fn create(path: &Path) -> Result<History, Error> {
         let file = pipe::writer(path)
             .and_then(|pipe| pipe.map_or_else(|| File::create(path), Ok))
-            .map_err(|error| format!("{} cannot be written: {error}", path.display()))?;
+            .map_err(|error| Error::HistoryFile(path.into(), error))?;
         let recorder = Recorder::new(BufWriter::with_capacity(1 << 20, file));
-        let number = OsRng.try_next_u64().map_err(|error| error.to_string())?;
+        let number = OsRng.try_next_u64()?;
         let first_key = number % (KEYS_MAX - plan::KEYS_MAX);
         Ok(History { recorder, begun: clock::now(), first_key, count: 0, trouble: None })
     }
@@ -92,10 +93,10 @@ impl History {
     ///
     /// # Errors
     /// The flush or an earlier write failed.
-    pub(crate) fn finish(mut self) -> Result<(), String> {
+    pub(crate) fn finish(mut self) -> io::Result<()> {
         let flushed = self.recorder.flush();
         self.keep(flushed);
-        self.trouble.map_or(Ok(()), |error| Err(format!("the history is incomplete: {error}")))
+        self.trouble.map_or(Ok(()), Err)
     }
 
     fn now(&self) -> u64 {

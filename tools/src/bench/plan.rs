@@ -66,16 +66,24 @@ pub struct Load {
     pub json: bool,
 }
 
-fn seconds_or_none(text: &str) -> Result<f64, String> {
+#[derive(Debug, thiserror::Error)]
+enum ExpectedSeconds {
+    #[error("a number of seconds, at most a day")]
+    InRange,
+    #[error("more than 0 seconds")]
+    Positive,
+}
+
+fn seconds_or_none(text: &str) -> Result<f64, ExpectedSeconds> {
     match text.parse() {
         Ok(seconds) if (0.0..=86_400.0).contains(&seconds) => Ok(seconds),
-        _ => Err("a number of seconds, at most a day".into()),
+        _ => Err(ExpectedSeconds::InRange),
     }
 }
 
-fn seconds(text: &str) -> Result<f64, String> {
+fn seconds(text: &str) -> Result<f64, ExpectedSeconds> {
     match seconds_or_none(text)? {
-        0.0 => Err("more than 0 seconds".into()),
+        0.0 => Err(ExpectedSeconds::Positive),
         seconds => Ok(seconds),
     }
 }

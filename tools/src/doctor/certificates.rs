@@ -1,8 +1,8 @@
 //! Checks the TLS files: validity, expiry and host names.
 
-use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::{fmt, fs, io};
 
 use quorate_node::config::{NodeConfig, TlsConfig};
 use quorate_protocol::NodeId;
@@ -28,35 +28,47 @@ struct Facts {
     is_key_public: bool,
 }
 
+#[derive(Debug, thiserror::Error)]
+enum Unusable {
+    #[error("{0} cannot be read: {1}")]
+    Unreadable(PathBuf, io::Error),
+    /// The reason that `quorate_tls` gives.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+fn invalid(error: impl fmt::Display) -> Unusable {
+    Unusable::Invalid(error.to_string())
+}
+
 pub(super) fn examine(config: &NodeConfig, tls: &TlsConfig) -> Vec<Finding> {
     match gather(config, tls) {
         Ok(facts) => judge(&facts),
         Err(why) => vec![Finding::wrong(
             ABOUT,
-            why,
+            why.to_string(),
             "correct [tls] in the configuration, or recreate the files: `quorate certs`",
         )],
     }
 }
 
-fn gather(config: &NodeConfig, tls: &TlsConfig) -> Result<Facts, String> {
-    let read = |path: &Path| {
-        fs::read(path).map_err(|error| format!("{} cannot be read: {error}", path.display()))
-    };
+fn gather(config: &NodeConfig, tls: &TlsConfig) -> Result<Facts, Unusable> {
+    let read =
+        |path: &Path| fs::read(path).map_err(|error| Unusable::Unreadable(path.into(), error));
     let credentials = Credentials {
         authorities: read(&tls.ca)?,
         certificate: read(&tls.certificate)?,
         key: read(&tls.key)?,
     };
     let node = NodeId(config.node);
-    let until = holds_until(node, &credentials)?;
+    let until = holds_until(node, &credentials).map_err(invalid)?;
     let own = config.nodes.iter().find(|peer| peer.node == config.node);
     let host = own.and_then(|own| Some(own.resp.rsplit_once(':')?.0.trim_matches(['[', ']'])));
     let is_named = match host {
-        Some(host) => names_host(&credentials.certificate, host)?,
+        Some(host) => names_host(&credentials.certificate, host).map_err(invalid)?,
         None => true,
     };
-    Tls::new(node, credentials)?;
+    Tls::new(node, credentials).map_err(invalid)?;
     let mode = fs::metadata(&tls.key).map_or(0, |found| found.permissions().mode());
     Ok(Facts {
         now: clock::wall_ms() / 1000,

@@ -1,7 +1,7 @@
 //! Examines the cluster: reachability, majority and replication lag.
 
 use std::collections::BTreeSet;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::time::Duration;
 
 use quorate_client::Value;
@@ -11,7 +11,7 @@ use super::finding::Finding;
 use super::reports::{self, Report};
 use crate::members::{self, Group, content};
 use crate::placement;
-use crate::remote::Client;
+use crate::remote::{Client, RequestError};
 use crate::tcp::connect;
 use crate::{clock, output};
 
@@ -44,17 +44,17 @@ pub(super) struct Answer {
 }
 
 /// A node as seen from this machine.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Machine {
     node: u32,
     peer: String,
     /// Whether the node is on this machine.
     is_own: bool,
     /// The result of connecting to the node's peer address.
-    reached: Result<(), String>,
+    reached: io::Result<()>,
     /// Whether its process is stopped. Its peers may still count it as reachable.
     hangs: bool,
-    answer: Result<Answer, String>,
+    answer: Result<Answer, RequestError>,
 }
 
 /// Examines the cluster of `nodes`, and the nodes that have joined it. `own` is the node on this machine.
@@ -77,10 +77,14 @@ pub(super) fn examine(own: Option<u32>, nodes: &[Peer], reports: &[Report]) -> V
 
 fn look_at(own: Option<u32>, nodes: &[Peer]) -> Vec<Machine> {
     let look = |Peer { node, peer, resp, .. }: &Peer| {
-        let reached = connect(peer, LIMIT).map(drop).map_err(|error| error.to_string());
+        let reached = connect(peer, LIMIT).map(drop);
         let (node, peer, answer) = (*node, peer.clone(), ask(resp));
         let hangs = reached.is_ok() && answer.is_err() && hangs(resp);
-        let reached = if hangs { Err("it accepts connections, but hangs".into()) } else { reached };
+        let reached = if hangs {
+            Err(io::Error::other("it accepts connections, but hangs"))
+        } else {
+            reached
+        };
         Machine { node, peer, is_own: own == Some(node), reached, hangs, answer }
     };
     std::thread::scope(|scope| {
@@ -122,15 +126,15 @@ fn peers(groups: &[Group]) -> Vec<Peer> {
 }
 
 /// Asks a node for its version and its clock.
-pub(super) fn ask(client: &str) -> Result<Answer, String> {
-    let mut node = Client::connect(client, LIMIT).map_err(|trouble| trouble.to_string())?;
-    let mut ask = |words: &[&[u8]]| match node.ask(words).map_err(|trouble| trouble.to_string())? {
-        Value::Error(text) => Err(text),
+pub(super) fn ask(client: &str) -> Result<Answer, RequestError> {
+    let mut node = Client::connect(client, LIMIT)?;
+    let mut ask = |words: &[&[u8]]| match node.ask(words)? {
+        Value::Error(text) => Err(RequestError::Reply(text)),
         answer => Ok(answer),
     };
     let info = match ask(&[b"INFO", b"default"])? {
         Value::Bytes(text) => String::from_utf8_lossy(&text).into_owned(),
-        other => return Err(format!("{client} replied {other:?} to INFO")),
+        other => return Err(RequestError::Unexpected(client.into(), other, "INFO")),
     };
     let begun = clock::wall_ms();
     let time = ask(&[b"TIME"])?;
@@ -139,7 +143,7 @@ pub(super) fn ask(client: &str) -> Result<Answer, String> {
         Value::Array(parts) => parts.iter().find_map(number),
         _ => None,
     };
-    let theirs = theirs.ok_or_else(|| format!("{client} replied {time:?} to TIME"))?;
+    let theirs = theirs.ok_or_else(|| RequestError::Unexpected(client.into(), time, "TIME"))?;
     let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
     let bytes = |name: &str| field(name).and_then(|bytes| bytes.parse().ok()).unwrap_or(0_u64);
     let counted = bytes("used_memory:").saturating_sub(bytes("mem_not_counted_for_evict:"));
@@ -195,7 +199,7 @@ fn judge_reached(machines: &[Machine], groups: &[Group]) -> Vec<Finding> {
         others.partition(|machine| machine.reached.is_ok());
     let lost = |machine: &Machine| {
         let Machine { node, peer, reached, .. } = machine;
-        let why = reached.as_ref().err().map_or("", String::as_str);
+        let why = reached.as_ref().err().map(ToString::to_string).unwrap_or_default();
         Finding::wrong(NODES, format!("n{node} does not answer at {peer}: {why}"), ON_ITS_MACHINE)
     };
     let mut findings: Vec<Finding> = down.into_iter().map(lost).collect();
@@ -335,14 +339,13 @@ mod tests {
     fn machine(node: u32, is_up: bool) -> Machine {
         let answer =
             Answer { version: "1".into(), process: None, ahead_ms: 0, reached_limit: None };
-        let refused = || "refused".to_string();
         Machine {
             node,
             peer: format!("h{node}:1"),
             is_own: node == 1,
-            reached: is_up.then_some(()).ok_or_else(refused),
+            reached: is_up.then_some(()).ok_or(ErrorKind::ConnectionRefused.into()),
             hangs: false,
-            answer: is_up.then_some(answer).ok_or_else(refused),
+            answer: is_up.then_some(answer).ok_or(RequestError::Reply("refused".into())),
         }
     }
 
@@ -400,7 +403,7 @@ mod tests {
         let findings = judge(&machines, &[]);
         assert_eq!(of(&findings, VERSIONS), [State::Look]);
         assert_eq!(of(&findings, CLOCKS), [State::Look]);
-        machines[1].answer = Err("NOAUTH".into());
+        machines[1].answer = Err(RequestError::Reply("NOAUTH".into()));
         assert_eq!(of(&judge(&machines, &[]), VERSIONS), [State::Look, State::Well]);
     }
 

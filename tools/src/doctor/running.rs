@@ -8,6 +8,7 @@ use quorate_node::config::NodeConfig;
 use quorate_persistence::{LayoutError, RealDisk, peek};
 
 use super::finding::Finding;
+use crate::http;
 use crate::status::{self, Status};
 use crate::tcp::reached;
 
@@ -20,7 +21,15 @@ pub(super) struct NodeState {
     /// The node's pid, if known.
     pub(super) process: Option<u32>,
     /// The status from the debug endpoints.
-    status: Result<Status, String>,
+    status: Result<Status, NoStatus>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum NoStatus {
+    #[error(transparent)]
+    Http(http::Error),
+    #[error("another node answers")]
+    OtherNode,
 }
 
 pub(super) fn gather(config: &NodeConfig) -> NodeState {
@@ -30,7 +39,8 @@ pub(super) fn gather(config: &NodeConfig) -> NodeState {
             && status.cluster.as_ref().is_none_or(|cluster| *cluster == config.cluster_id)
     };
     let status = status::ask(&format!("http://{address}"))
-        .and_then(|status| is_own(&status).then_some(status).ok_or("another node answers".into()));
+        .map_err(NoStatus::Http)
+        .and_then(|status| is_own(&status).then_some(status).ok_or(NoStatus::OtherNode));
     let is_held = matches!(peek(&RealDisk, &config.dir), Err(LayoutError::InUse { .. }));
     NodeState { is_up: is_held || status.is_ok(), process: holder(&config.dir), status }
 }
@@ -97,8 +107,8 @@ mod tests {
     fn a_node_that_is_down_is_wrong_and_one_that_starts_is_not() {
         let status = |text: &str| Ok(serde_json::from_str(text).unwrap());
         let state = |is_up, status| judge(&NodeState { is_up, process: Some(7), status }).state;
-        assert_eq!(state(false, Err("refused".into())), State::Wrong);
-        assert_eq!(state(true, Err("refused".into())), State::Look);
+        assert_eq!(state(false, Err(NoStatus::OtherNode)), State::Wrong);
+        assert_eq!(state(true, Err(NoStatus::OtherNode)), State::Look);
         assert_eq!(state(true, status(r#"{"node":1,"ready":false}"#)), State::Look);
         assert_eq!(state(true, status(r#"{"node":1,"ready":true}"#)), State::Well);
         assert_eq!(state(true, status(r#"{"node":1,"ready":true,"full":true}"#)), State::Wrong);

@@ -54,7 +54,11 @@ fn judge(config: &NodeConfig, is_forgotten: bool) -> Vec<Finding> {
     let look = |text: String, advice: &str| Finding::look(CONFIGURATION, text, advice);
     let mut findings = vec![];
     if let Some(Err(why)) = config.log.as_deref().map(log_filter::parse) {
-        findings.push(Finding::wrong(CONFIGURATION, why, "correct it: the node does not start"));
+        findings.push(Finding::wrong(
+            CONFIGURATION,
+            why.to_string(),
+            "correct it: the node does not start",
+        ));
     }
     if config.bootstrap && is_forgotten {
         findings.push(look(

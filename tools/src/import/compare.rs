@@ -6,8 +6,8 @@ use quorate_rdb::Item;
 
 use super::{
     batch::{Batch, Key, Mode},
+    error::Stop,
     source::{Query, Reading, Source},
-    stop::Stop,
     target::Target,
 };
 use crate::clock;

@@ -11,16 +11,12 @@ use quorate_rdb::{Error, Item, Problem, aof};
 use serde_json::json;
 
 use super::{
+    error::{Done, Fatal},
     load::{Loader, read},
     report::Report,
     target::Target,
 };
-use crate::{
-    clock,
-    exit::{Done, Failure},
-    output::thousands,
-    pipe,
-};
+use crate::{clock, output::thousands, pipe};
 
 pub(super) fn import(
     path: &Path,
@@ -50,7 +46,7 @@ fn import_snapshot(
     until_damage: bool,
     target: &mut Target,
     report: &mut Report,
-) -> Result<Option<u64>, Failure> {
+) -> Result<Option<u64>, Fatal> {
     let Ok(mut reader) = read(file) else { return Ok(None) };
     let (mut items, mut has_omissions, mut progress) = (0, false, report.progress("checked", 0));
     let result = reader.try_for_each(|item| {
@@ -61,14 +57,14 @@ fn import_snapshot(
     });
     drop(progress);
     if let Err(error) = result {
-        on_damage(path, &error, until_damage, report)?;
-    } else if reader.has_sequel().map_err(|error| Failure::of_file(path, error))? {
+        on_damage(path, error, until_damage, report)?;
+    } else if reader.has_sequel().map_err(|error| Fatal::of_file(path, error))? {
         return Ok(None);
     }
     let again = || {
         read(file)
             .map(|reader| reader.take(items as usize))
-            .map_err(|error| Failure::of_file(path, error))
+            .map_err(|error| Fatal::of_file(path, error))
     };
     for item in again()?.take_while(|_| has_omissions) {
         if let Ok(Item::Unsupported(why, key)) = item {
@@ -78,7 +74,7 @@ fn import_snapshot(
     report.check_omissions()?;
     let mut loader = Loader::begin(target, report.progress("imported", items))?;
     for item in again()? {
-        loader.push(&item.map_err(|error| Failure::of_file(path, error))?, target)?;
+        loader.push(&item.map_err(|error| Fatal::of_file(path, error))?, target)?;
     }
     loader.finish(target).map(Some)
 }
@@ -89,10 +85,10 @@ fn import_commands(
     until_damage: bool,
     target: &mut Target,
     report: &mut Report,
-) -> Result<u64, Failure> {
+) -> Result<u64, Fatal> {
     let mut store = OfflineStore::new(clock::wall_ms());
     for (path, file) in files {
-        std::io::Seek::rewind(&mut &*file).map_err(|error| Failure::of_file(path, error))?;
+        std::io::Seek::rewind(&mut &*file).map_err(|error| Fatal::of_file(path, error))?;
         report.event(
             "reading",
             &format!("Reading {}", path.display()),
@@ -101,7 +97,7 @@ fn import_commands(
         if let Err(error) =
             aof::replay(BufReader::new(file), &mut store, &mut |why, key| report.omit(why, key))
         {
-            on_damage(path, &error, until_damage, report)?;
+            on_damage(path, error, until_damage, report)?;
             break;
         }
     }
@@ -114,15 +110,12 @@ fn import_commands(
     loader.finish(target)
 }
 
-fn on_damage(path: &Path, error: &Error, until_damage: bool, report: &mut Report) -> Done {
+fn on_damage(path: &Path, error: Error, until_damage: bool, report: &mut Report) -> Done {
     if !error.problem.is_located() {
-        return Err(Failure::of_file(path, error));
+        return Err(Fatal::of_file(path, error));
     }
     if !until_damage {
-        return Err(Failure::of_file(
-            path,
-            format!("{error}; nothing was written. --until-damage imports what precedes it"),
-        ));
+        return Err(Fatal::Damaged(path.into(), error));
     }
     let text = format!("{}: {error}; importing what precedes it", path.display());
     report.event(
@@ -134,38 +127,35 @@ fn on_damage(path: &Path, error: &Error, until_damage: bool, report: &mut Report
 }
 
 /// Opens all files at once, since a running Redis may replace them.
-fn files(path: &Path) -> Result<Vec<(PathBuf, File)>, Failure> {
+fn files(path: &Path) -> Result<Vec<(PathBuf, File)>, Fatal> {
     let open = |path: PathBuf| {
         pipe::open_seekable(&path)
-            .map_err(|error| Failure::of_file(&path, error))
+            .map_err(|error| Fatal::of_file(&path, error))
             .map(|file| (path, file))
     };
     let is_manifest = |path: &Path| path.extension().is_some_and(|ending| ending == "manifest");
     if path.is_dir() && !pipe::is_standard(path) {
-        let entries = fs::read_dir(path).map_err(|error| Failure::of_file(path, error))?.flatten();
+        let entries = fs::read_dir(path).map_err(|error| Fatal::of_file(path, error))?.flatten();
         return match &entries
             .map(|entry| entry.path())
             .filter(|path| is_manifest(path) && path.is_file())
             .collect::<Vec<_>>()[..]
         {
             [manifest] => files(manifest),
-            _ => Err(Failure::of_file(
-                path,
-                "the directory needs exactly one *.manifest; name Redis' appendonlydir, or a file",
-            )),
+            _ => Err(Fatal::NoManifest(path.into())),
         };
     }
     if !is_manifest(path) {
         let (path, file) = open(path.into())?;
         if file.metadata().is_ok_and(|metadata| metadata.len() == 0) {
-            return Err(Failure::of_file(&path, Error { offset: 0, problem: Problem::Truncated }));
+            return Err(Fatal::of_file(&path, Error { offset: 0, problem: Problem::Truncated }));
         }
         return Ok(vec![(path, file)]);
     }
-    let text = fs::read_to_string(path).map_err(|error| Failure::of_file(path, error))?;
+    let text = fs::read_to_string(path).map_err(|error| Fatal::of_file(path, error))?;
     match aof::manifest(&text) {
-        Ok(names) if names.is_empty() => Err(Failure::of_file(path, "the manifest names no file")),
+        Ok(names) if names.is_empty() => Err(Fatal::EmptyManifest(path.into())),
         Ok(names) => names.into_iter().map(|name| open(path.with_file_name(name))).collect(),
-        Err(line) => Err(Failure::of_file(path, format!("line {line} of the manifest is invalid"))),
+        Err(line) => Err(Fatal::InvalidManifest(path.into(), line)),
     }
 }

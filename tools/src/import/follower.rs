@@ -19,6 +19,7 @@ use super::{
     batch::{BYTES_MAX, Batch, Key, Mode},
     changes::{Changes, Exception, Position, Replay, Work},
     compare::{SKEW_MS, differences, length_query},
+    error::{Done, Fatal, Interruption, Stop},
     info::Info,
     load::{Loader, read},
     login::Login,
@@ -26,11 +27,10 @@ use super::{
     replication::{self, Event},
     report::{Report, show},
     source::{Query, Source, array, bytes},
-    stop::Stop,
     target::Target,
     users,
 };
-use crate::{clock, exit::Done, output::thousands};
+use crate::{clock, output::thousands};
 
 /// The bound on queued commands, on pending work, and on keys that await a comparison.
 const QUEUE_MAX: usize = 4096;
@@ -168,9 +168,7 @@ impl<'a> Follower<'a> {
         self.report.check_omissions()?;
         let present: u64 = self.target.counts()?.iter().sum();
         if keys < present / 2 {
-            return Err(loss::copy_stays(&format!(
-                "Redis now has {keys} keys and Quorate has {present}"
-            )));
+            return Err(Fatal::Shrunk { keys, present }.into());
         }
         let mut loader = Loader::begin(self.target, self.report.progress("loaded", keys))?;
         self.each_item(&files, &mut stream, |follower, item| {
@@ -201,11 +199,9 @@ impl<'a> Follower<'a> {
         stream: &mut Result<(), Stop>,
         mut visit: impl FnMut(&mut Self, Item) -> Done,
     ) -> Result<(), Stop> {
-        let unreadable =
-            |error| Stop::refused(format!("the snapshot of Redis cannot be read: {error}"));
         for file in files {
-            for item in read(file).map_err(unreadable)? {
-                visit(self, item.map_err(unreadable)?)?;
+            for item in read(file).map_err(Fatal::SnapshotUnreadable)? {
+                visit(self, item.map_err(Fatal::SnapshotUnreadable)?)?;
                 while stream.is_ok()
                     && let Ok(event) = self.events.try_recv()
                 {
@@ -217,7 +213,7 @@ impl<'a> Follower<'a> {
     }
 
     fn receive(&self) -> Result<(usize, Event), Stop> {
-        self.events.recv().map_err(|_| Stop::Reconnect("the replication has ended".into()))
+        self.events.recv().map_err(|_| Interruption::ReplicationEnded.into())
     }
 
     fn on_event(&mut self, (master, event): (usize, Event)) -> Result<(), Stop> {
@@ -249,10 +245,7 @@ impl<'a> Follower<'a> {
             }
             Err(Exception::NeedsSnapshot) => {
                 self.target.invalidate()?;
-                return Err(Stop::Reconnect(format!(
-                    "{} at Redis requires a new snapshot",
-                    args[0].escape_ascii()
-                )));
+                return Err(Interruption::NeedsSnapshot(args[0].clone()).into());
             }
         }
         Ok(())
@@ -427,7 +420,7 @@ impl<'a> Follower<'a> {
                     &[b"SCAN", &at, b"COUNT", PAGE.to_string().as_bytes()],
                 )?;
                 let [next, keys] = array(&reply) else {
-                    return Err(Stop::refused("the server's reply to SCAN has an unexpected form"));
+                    return Err(Fatal::ScanReply.into());
                 };
                 cursor = Some(bytes(next)).filter(|next| next != "0");
                 self.verify(array(keys).iter().map(|key| (database, bytes(key))).collect())?;
@@ -467,11 +460,7 @@ impl<'a> Follower<'a> {
         self.copy_group_counters()?;
         let keys = self.changes.take_unverified();
         if let Some((database, key)) = self.differences(keys)?.first() {
-            return Err(Stop::refused(format!(
-                "key {} of database {} differs between Redis and Quorate",
-                show(key),
-                database.number()
-            )));
+            return Err(Fatal::KeyDiffers { database: *database, key: key.clone() }.into());
         }
         let counts = self.target.counts()?;
         for (database, count) in Database::all().zip(&counts) {
@@ -479,10 +468,7 @@ impl<'a> Follower<'a> {
             let (keys, expiring) = expected.get(&database).copied().unwrap_or_default();
             let omitted = self.omitted.iter().filter(|key| key.0 == database).count() as u64;
             if !(keys.saturating_sub(expiring + omitted)..=keys).contains(count) {
-                return Err(Stop::refused(format!(
-                    "database {} has {keys} keys in Redis and {count} in Quorate; remove what other programs have written to Quorate",
-                    database.number()
-                )));
+                return Err(Fatal::CountDiffers { database, keys, count: *count }.into());
             }
         }
         Ok(counts.iter().sum())

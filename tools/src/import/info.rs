@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use quorate_client::{Value, encode};
 
 use super::{
+    error::{Fatal, Stop},
     source::{array, text},
-    stop::Stop,
 };
 use crate::remote::Client;
 
@@ -31,9 +31,7 @@ impl Info {
     }
 
     pub(super) fn number(&self, name: &str) -> Result<u64, Stop> {
-        self.get(name).parse().map_err(|_| {
-            Stop::refused(format!("the server's INFO lacks {name}; import an RDB file instead"))
-        })
+        self.get(name).parse().map_err(|_| Fatal::InfoLacks(name.into()).into())
     }
 
     /// Joins two fields to an address.

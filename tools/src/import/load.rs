@@ -9,13 +9,10 @@ use quorate_rdb::{Error, Item, Reader};
 
 use super::{
     batch::{Batch, Mode},
+    error::{Done, Fatal},
     target::Target,
 };
-use crate::{
-    clock,
-    exit::{Done, Failure},
-    progress::Progress,
-};
+use crate::{clock, progress::Progress};
 
 /// Reads an RDB file from its start.
 pub(super) fn read(mut file: &File) -> Result<Reader<BufReader<&File>>, Error> {
@@ -31,7 +28,7 @@ pub(super) struct Loader {
 }
 
 impl Loader {
-    pub(super) fn begin(target: &mut Target, progress: Progress) -> Result<Loader, Failure> {
+    pub(super) fn begin(target: &mut Target, progress: Progress) -> Result<Loader, Fatal> {
         target.begin()?;
         Ok(Loader { batch: Batch::default(), keys: 0, start_ms: clock::wall_ms(), progress })
     }
@@ -58,7 +55,7 @@ impl Loader {
     }
 
     /// Returns the number of keys that had not expired.
-    pub(super) fn finish(self, target: &mut Target) -> Result<u64, Failure> {
+    pub(super) fn finish(self, target: &mut Target) -> Result<u64, Fatal> {
         target.check_owner()?;
         target.run(&self.batch).map(|_| self.keys)
     }

@@ -1,7 +1,6 @@
 //! The address of a Redis server, and how to log in there.
 
 use std::{
-    error::Error,
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -19,10 +18,10 @@ use rustls::{
 use url::Url;
 
 use super::{
+    error::{BoxedError, Fatal, Interruption, Stop},
     info::{Info, ask, info},
-    stop::Stop,
 };
-use crate::{exit::Failure, remote::Client};
+use crate::remote::Client;
 
 /// Redis gives up on a silent master after the same time.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,9 +43,8 @@ pub(super) struct TlsArgs {
 }
 
 impl TlsArgs {
-    fn config(&self) -> Result<Arc<ClientConfig>, Box<dyn Error>> {
-        let read =
-            |path: &Path| fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
+    fn config(&self) -> Result<Arc<ClientConfig>, BoxedError> {
+        let read = |path: &Path| fs::read(path).map_err(|error| Fatal::of_file(path, error));
         let mut config = quorate_tls::of_client(&read(&self.source_ca)?)?;
         if let (Some(certificate), Some(key)) = (&self.source_cert, &self.source_key) {
             let chain =
@@ -79,21 +77,13 @@ impl Login {
         url: &str,
         master_name: Option<String>,
         tls: &TlsArgs,
-    ) -> Result<Login, Failure> {
-        let invalid = || {
-            Failure::usage(
-                "the source must look like redis://USER:PASSWORD@HOST:PORT or rediss://..; the import takes all databases, so name none",
-            )
-        };
-        let url = Url::parse(url).ok().filter(|url| url.path().len() <= 1).ok_or_else(invalid)?;
+    ) -> Result<Login, Fatal> {
+        let url =
+            Url::parse(url).ok().filter(|url| url.path().len() <= 1).ok_or(Fatal::InvalidUrl)?;
         let tls = match url.scheme() {
             "redis" | "valkey" => None,
-            "rediss" | "valkeys" => Some(tls.config().map_err(|error| {
-                Failure::usage(format!(
-                    "check --source-ca, --source-cert and --source-key: {error}"
-                ))
-            })?),
-            _ => return Err(invalid()),
+            "rediss" | "valkeys" => Some(tls.config().map_err(Fatal::Tls)?),
+            _ => return Err(Fatal::InvalidUrl),
         };
         let decode = |text| percent_decode_str(text).collect::<Vec<u8>>();
         let variable = |name| {
@@ -104,7 +94,7 @@ impl Login {
         Ok(Login {
             address: format!(
                 "{}:{}",
-                url.host_str().ok_or_else(invalid)?,
+                url.host_str().ok_or(Fatal::InvalidUrl)?,
                 url.port().unwrap_or(6379)
             ),
             user: Some(decode(url.username())).filter(|user| !user.is_empty()),
@@ -161,9 +151,8 @@ impl Login {
                 None => io::Result::Ok(connection),
             }
         };
-        let mut client = Client::over(address, timeout, open).map_err(|error| {
-            Stop::Reconnect(format!("Redis at {address} cannot be reached: {error}"))
-        })?;
+        let mut client = Client::over(address, timeout, open)
+            .map_err(|error| Interruption::Unreachable { address: address.into(), error })?;
         if let Some(password) = password {
             let args: Vec<&[u8]> =
                 [Some(&b"AUTH"[..]), user, Some(password)].into_iter().flatten().collect();
@@ -184,7 +173,7 @@ mod tests {
         assert_eq!((login.user, login.password), (Some(b"me".into()), Some(b"p@ss".into())));
         for url in ["redis://:secret@localhost/3", "http://:secret@localhost", "redis://:secret@"] {
             let failure = Login::parse(url, None, &TlsArgs::default()).err().unwrap();
-            assert!(!failure.text.contains("secret"));
+            assert!(!failure.to_string().contains("secret"));
         }
     }
 }

@@ -4,8 +4,13 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::{changes::Position, info::Info, report::Report, source::Source, stop::Stop};
-use crate::output::thousands;
+use super::{
+    changes::Position,
+    error::{Fatal, Stop},
+    info::Info,
+    report::Report,
+    source::Source,
+};
 
 /// The default size of a backlog. Any replica costs a server that much.
 const BACKLOG_BYTES_MIN: u64 = 1 << 20;
@@ -22,12 +27,7 @@ pub(super) fn check_room(masters: &BTreeMap<String, Info>) -> Result<(), Stop> {
         let room = limit.saturating_sub(info.number("used_memory")?);
         // A cache is always full, so it may give up a hundredth of its memory.
         if backlog > room + BACKLOG_BYTES_MIN.max(limit / 100) {
-            return Err(Stop::refused(format!(
-                "Redis at {address} has {} bytes free below `maxmemory`, and the import would make it fill a backlog of {} \
-                 bytes, at the cost of its keys. Lower `repl-backlog-size`, or raise `maxmemory`",
-                thousands(room),
-                thousands(backlog)
-            )));
+            return Err(Fatal::NoRoom { address: address.clone(), room, backlog }.into());
         }
     }
     Ok(())
@@ -69,18 +69,8 @@ pub(super) fn check_history(
     // A Redis Cluster may gain a master without losing one.
     match stranger.filter(|_| continued < positions.len()) {
         None => Ok(()),
-        Some(address) => Err(copy_stays(&format!(
-            "Redis at {address} was restarted or replaced, and cannot show that it has all writes that Quorate has"
-        ))),
+        Some(address) => Err(Fatal::Replaced(address.clone()).into()),
     }
-}
-
-/// The error for a source that may have less than the store.
-pub(super) fn copy_stays(why: &str) -> Stop {
-    Stop::refused(format!(
-        "{why}. Redis may have lost its data, so the copy stays. To keep it, run `DEL quorate:import` at Quorate, and point \
-         your programs there. To discard it, run FLUSHALL at Quorate, and import again"
-    ))
 }
 
 /// Counts the keys that the source evicts during the import. They arrive as ordinary deletions.
@@ -113,12 +103,7 @@ impl Evictions {
             return Ok(());
         }
         if keys < self.keys / 2 && self.total > self.keys / 2 {
-            return Err(Stop::refused(format!(
-                "Redis has evicted {} keys and has {} left, so the import stops before it deletes more of the copy. Check \
-                 `maxmemory` and `repl-backlog-size` at Redis. A resumed import deletes those keys",
-                thousands(self.total),
-                thousands(keys)
-            )));
+            return Err(Fatal::Evicted { total: self.total, left: keys }.into());
         }
         if self.total == new {
             let text = "Redis is at its `maxmemory` and evicts keys. Quorate will lack them too.";

@@ -13,10 +13,10 @@ use quorate_rdb::aof::read_command;
 
 use super::{
     changes::Position,
+    error::{Fatal, Interruption, Stop},
     info::{ask, info},
     login::TIMEOUT,
     source::bytes,
-    stop::Stop,
 };
 use crate::{clock, remote::Client};
 
@@ -46,9 +46,7 @@ pub(super) fn spawn(
         let emit =
             |event| events.send((master, event)).map_err(|_| io::ErrorKind::BrokenPipe.into());
         let stop = replicate(BufReader::with_capacity(1 << 18, link), position, &emit)
-            .unwrap_or_else(|error| {
-                Stop::Reconnect(format!("the replication from {address} has ended: {error}"))
-            });
+            .unwrap_or_else(|error| Interruption::LinkEnded { address, error }.into());
         emit(Event::End(stop))
     });
 }
@@ -117,9 +115,7 @@ fn replicate(
                     Position { id: id.to_string(), offset, ..Position::default() },
                 ))?,
                 Err(error) => {
-                    return Ok(Stop::refused(format!(
-                        "the snapshot cannot be saved: {error}; set TMPDIR to a directory with room for it"
-                    )));
+                    return Ok(Fatal::SnapshotUnsaved(error).into());
                 }
             }
             offset

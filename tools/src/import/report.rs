@@ -9,9 +9,9 @@ use bytes::Bytes;
 use quorate_rdb::Unsupported;
 use serde_json::{Value as Json, json};
 
+use super::error::{Done, Fatal};
 use crate::{
     clock,
-    exit::{Done, Failure, Kind},
     output::{self, say, thousands},
     progress::Progress,
 };
@@ -79,13 +79,10 @@ impl Report {
             format!("{why}: {}{}", thousands(*count), example.unwrap_or_default())
         };
         let lines: Vec<String> = self.omissions.iter().map(line).collect();
-        let list = lines.join("\n  ");
         if !self.may_skip {
-            return Err(Failure::new(
-                Kind::Refused,
-                format!("Quorate cannot take this:\n  {list}\nAdd --skip to leave it out"),
-            ));
+            return Err(Fatal::Unsupported(lines));
         }
+        let list = lines.join("\n  ");
         self.event("skipped", &format!("Skipped:\n  {list}"), json!({ "skipped": lines }));
         Ok(())
     }

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{
+    error::{Fatal, Interruption, Stop},
     info::{Info, address, ask},
     login::{Login, PROBE_TIMEOUT, TIMEOUT},
     source::array,
-    stop::Stop,
 };
-use crate::{exit::Failure, remote::Client};
+use crate::remote::Client;
 
 /// Sentinels announce themselves on this channel of the master.
 const HELLO: &[u8] = b"__sentinel__:hello";
@@ -42,13 +42,13 @@ pub(super) struct Survey {
     /// Connections to the replicas.
     pub(super) replicas: Vec<Client>,
     /// Replicas that run, but that the import cannot use. Each has its address and the reason.
-    pub(super) inaccessible: Vec<(String, String)>,
+    pub(super) inaccessible: Vec<(String, Stop)>,
     /// For each server that has left its master and does not answer, the error.
-    pub(super) missing: Vec<String>,
+    pub(super) missing: Vec<Stop>,
     /// Whether a Sentinel has confirmed the master.
     pub(super) is_confirmed: bool,
     /// For each Sentinel that does not answer, the error.
-    pub(super) silent_sentinels: Vec<String>,
+    pub(super) silent_sentinels: Vec<Stop>,
 }
 
 impl Servers {
@@ -122,10 +122,7 @@ impl Servers {
         let names = masters.iter().map(|master| master.get("name")).collect::<Vec<_>>().join(", ");
         masters.retain(|master| wanted.is_none_or(|name| master.get("name") == name));
         let Ok([master]) = <[Info; 1]>::try_from(masters) else {
-            return Err(Stop::Fatal(Failure::usage(format!(
-                "the Sentinel at {} watches the masters [{names}]; choose one with --master-name",
-                client.address()
-            ))));
+            return Err(Fatal::WhichMaster { sentinel: client.address().into(), names }.into());
         };
         self.sentinels.entry(client.address().into()).or_default().master_name =
             master.get("name").into();
@@ -149,9 +146,7 @@ impl Servers {
             match login.probe(address, PROBE_TIMEOUT) {
                 Ok((_, info)) if !run_ids.insert(info.get("run_id").into()) => {}
                 Ok((_, info)) if info.is_master() => {
-                    return Err(Stop::Reconnect(format!(
-                        "{address} has become a master too, and may take writes; wait until the failover is over"
-                    )));
+                    return Err(Interruption::SecondMaster(address.clone()).into());
                 }
                 Ok((client, info)) => {
                     let id = info.get("master_replid");
@@ -163,9 +158,9 @@ impl Servers {
                     }
                 }
                 Err(stop) if attached.contains(address) => {
-                    survey.inaccessible.push((address.clone(), stop.to_string()));
+                    survey.inaccessible.push((address.clone(), stop));
                 }
-                Err(stop) => survey.missing.push(stop.to_string()),
+                Err(stop) => survey.missing.push(stop),
             }
         }
         Ok(survey)
@@ -188,7 +183,7 @@ impl Servers {
             let (master, replicas) = match answer {
                 Ok(answer) => answer,
                 Err(stop) => {
-                    survey.silent_sentinels.push(stop.to_string());
+                    survey.silent_sentinels.push(stop);
                     continue;
                 }
             };
@@ -198,10 +193,9 @@ impl Servers {
                 run_id => run_id == own.get("run_id"),
             });
             if !is_ours || master.get("flags").contains("failover_in_progress") {
-                return Err(Stop::Reconnect(format!(
-                    "the Sentinel at {address} reports a failover of {}; wait until it is over",
-                    master.get("name")
-                )));
+                return Err(
+                    Interruption::Failover { address, master: master.get("name").into() }.into()
+                );
             }
             survey.is_confirmed = true;
             let replicas = array(&replicas).iter().map(Info::of_pairs);
@@ -213,7 +207,5 @@ impl Servers {
 }
 
 pub(super) fn not_a_master(address: &str) -> Stop {
-    Stop::Reconnect(format!(
-        "{address} is not a master; name the server that takes the writes, or a Sentinel"
-    ))
+    Interruption::NotAMaster(address.into()).into()
 }

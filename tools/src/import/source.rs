@@ -14,11 +14,10 @@ use quorate_rdb::{Item, decode_dump};
 use super::{
     batch::Key,
     changes::Position,
+    error::{Fatal, Interruption, Stop},
     info::{Info, address, info},
     login::Login,
-    report::show,
     servers::{Servers, Survey, not_a_master},
-    stop::Stop,
 };
 use crate::remote::Client;
 
@@ -46,9 +45,8 @@ impl Reading {
     /// Decodes the value; `None` if the key is absent.
     pub(super) fn item(&self, (database, key): &Key) -> Result<Option<Item>, Stop> {
         let Value::Bytes(payload) = &self.reply else { return Ok(None) };
-        decode_dump(database.number().into(), key.clone(), payload, self.deadline_ms).map_err(
-            |error| Stop::refused(format!("the DUMP of key {} cannot be read: {error}", show(key))),
-        )
+        decode_dump(database.number().into(), key.clone(), payload, self.deadline_ms)
+            .map_err(|error| Fatal::Dump { key: key.clone(), error }.into())
     }
 }
 
@@ -87,14 +85,12 @@ impl Source {
                 info.get("redis_version").split('.').flat_map(str::parse).collect();
             // Earlier versions cannot pause writes alone.
             if version < vec![6, 2] {
-                return Err(Stop::refused(
-                    "following a server needs Redis 6.2 or newer; import its RDB file instead",
-                ));
+                return Err(Fatal::TooOld.into());
             }
             source.is_redis_7 &= version >= vec![7];
             if info.is_shutting_down() {
                 let address = source.masters[master].address();
-                return Err(Stop::Reconnect(format!("Redis at {address} is shutting down")));
+                return Err(Interruption::ShuttingDown(address.into()).into());
             }
         }
         source.check_masters()?;
@@ -118,9 +114,8 @@ impl Source {
             };
             slots.get_mut(*first as usize..=*last as usize).unwrap_or_default().fill(Some(address));
         }
-        let slots: Vec<String> = slots.into_iter().collect::<Option<_>>().ok_or_else(|| {
-            Stop::Reconnect("some slots of the Redis Cluster have no master".into())
-        })?;
+        let slots: Vec<String> =
+            slots.into_iter().collect::<Option<_>>().ok_or(Interruption::SlotsUnowned)?;
         let mut addresses = slots.clone();
         addresses.sort();
         addresses.dedup();
@@ -137,15 +132,12 @@ impl Source {
         for master in self.masters() {
             // Some keys of such a slot may be on a master that CLUSTER SLOTS does not list yet.
             if text(&self.ask(master, &[b"CLUSTER", b"NODES"])?).contains("->-") {
-                return Err(Stop::Reconnect(
-                    "the Redis Cluster is moving a slot; wait, or run `redis-cli --cluster fix`"
-                        .into(),
-                ));
+                return Err(Interruption::SlotMoves.into());
             }
         }
         match self.layout()?.0 == self.addresses() {
             true => Ok(()),
-            false => Err(Stop::Reconnect("the masters of the Redis Cluster have changed".into())),
+            false => Err(Interruption::MastersChanged.into()),
         }
     }
 
@@ -349,14 +341,13 @@ impl Source {
 }
 
 fn reading(master: usize, query: Query, mut replies: Vec<Value>) -> Result<Reading, Stop> {
-    let unexpected = || Stop::refused("the server's reply about a key has an unexpected form");
     let mut offset = None;
     if let Query::ValueAtOffset = query {
-        let Some(Value::Array(results)) = replies.pop() else { return Err(unexpected()) };
+        let Some(Value::Array(results)) = replies.pop() else { return Err(Fatal::KeyReply.into()) };
         replies = results;
         offset = Some((
             master,
-            Info::of(&replies.pop().ok_or_else(unexpected)?).number("master_repl_offset")?,
+            Info::of(&replies.pop().ok_or(Fatal::KeyReply)?).number("master_repl_offset")?,
         ));
     }
     let deadline_ms = match &replies[..] {
@@ -369,10 +360,10 @@ fn reading(master: usize, query: Query, mut replies: Vec<Value>) -> Result<Readi
                 [Ok(seconds), Ok(micros)] => {
                     Some(left.saturating_add(seconds * 1000 + micros / 1000))
                 }
-                _ => return Err(unexpected()),
+                _ => return Err(Fatal::KeyReply.into()),
             }
         }
-        _ => return Err(unexpected()),
+        _ => return Err(Fatal::KeyReply.into()),
     };
     Ok(Reading { reply: replies.swap_remove(0), deadline_ms, offset })
 }

@@ -11,11 +11,11 @@ use serde_json::json;
 
 use super::{
     ROUND,
+    error::{Fatal, Stop},
     follower::Follower,
     info::{ask, info},
     login::Login,
     source::{Source, array, bytes},
-    stop::Stop,
 };
 use crate::{clock, output::thousands, remote::Client};
 
@@ -42,7 +42,7 @@ struct Fence {
     /// The replicas that were connected to a master when the switch began.
     attached: BTreeSet<String>,
     /// The replicas that cannot get the fence. Each has its address and the reason.
-    unfenced: Vec<(String, String)>,
+    unfenced: Vec<(String, Stop)>,
 }
 
 pub(super) fn switch(follower: &mut Follower<'_>, login: &Login) -> Result<(), Stop> {
@@ -79,9 +79,7 @@ pub(super) fn switch(follower: &mut Follower<'_>, login: &Login) -> Result<(), S
         };
         follower.report().event("cancelled", &text, json!({ "not_restored": stuck }));
     })?;
-    follower.finish().map_err(|failure| {
-        Stop::refused(format!("{failure}. Quorate has all data, and Redis takes no writes"))
-    })?;
+    follower.finish().map_err(|failure| Fatal::MarkerStays(Box::new(failure)))?;
     let (pause_ms, evicted) = (start.elapsed().as_millis() as u64, follower.evicted_keys());
     let mut text = format!(
         "Now: point your programs at Quorate. It has {} keys, and the switch took {pause_ms} ms.\nRedis takes no writes until it restarts.",
@@ -109,20 +107,19 @@ impl Fence {
         let source = follower.source();
         let (attached, survey) = (source.replicas()?, source.survey(login)?);
         if has_sentinels && !survey.is_confirmed {
-            return Err(Stop::refused(format!(
-                "Sentinels watch Redis, and none confirms that it is still the master: {}. Put their password into \
-                 SENTINEL_AUTH, or stop them",
-                survey.silent_sentinels.first().map_or("none has announced itself", String::as_str)
-            )));
+            return Err(Fatal::Unconfirmed(
+                survey.silent_sentinels.into_iter().next().map(Box::new),
+            )
+            .into());
         }
         // A Redis Cluster names its masters itself.
-        if let Some(why) =
-            survey.missing.first().filter(|_| !survey.is_confirmed && !source.is_cluster())
+        if let Some(why) = survey
+            .missing
+            .into_iter()
+            .next()
+            .filter(|_| !survey.is_confirmed && !source.is_cluster())
         {
-            return Err(Stop::refused(format!(
-                "a server has left the replication, and may take writes as a master: {why}. Make sure that it does not; a \
-                 resumed import ignores it"
-            )));
+            return Err(Fatal::ServerLeft(Box::new(why)).into());
         }
         let masters =
             source.addresses().into_iter().map(|address| Server::new(login.connect(&address)?));
@@ -133,16 +130,14 @@ impl Fence {
             let address = client.address().to_string();
             match Server::new(client) {
                 Ok(replica) => fence.replicas.push(replica),
-                Err(stop) => fence.unfenced.push((address, stop.to_string())),
+                Err(stop) => fence.unfenced.push((address, stop)),
             }
         }
-        match fence.unfenced.first().filter(|_| has_sentinels) {
-            None => Ok(fence),
-            Some((address, why)) => Err(Stop::refused(format!(
-                "a Sentinel may promote the replica {address}, and the import cannot end its writes: {why}. Give the \
-                 import the same login there, or stop the Sentinels"
-            ))),
+        if has_sentinels && !fence.unfenced.is_empty() {
+            let (address, why) = fence.unfenced.swap_remove(0);
+            return Err(Fatal::Unfenced { address, why: Box::new(why) }.into());
         }
+        Ok(fence)
     }
 
     fn servers(&mut self) -> impl Iterator<Item = &mut Server> {
@@ -177,9 +172,7 @@ impl Fence {
             has_changed |= info(&mut replica.client, "replication")?.is_master();
         }
         match has_changed {
-            true => Err(Stop::refused(
-                "the replicas of Redis have changed during the switch, as in a failover",
-            )),
+            true => Err(Fatal::ReplicasChanged.into()),
             false => Ok(()),
         }
     }

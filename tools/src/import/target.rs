@@ -12,12 +12,11 @@ use serde::{Deserialize, Serialize};
 use super::{
     batch::{BYTES_MAX, Batch, Mode},
     changes::Position,
+    error::{Done, Fatal, TargetError},
     report::show,
 };
 use crate::{
     clock,
-    exit::{Done, Failure, Kind},
-    output::thousands,
     remote::{Client, RequestError},
 };
 
@@ -53,7 +52,7 @@ impl Target {
         nodes: Vec<String>,
         patience: Duration,
         resumes: bool,
-    ) -> Result<Target, Failure> {
+    ) -> Result<Target, Fatal> {
         let marker = Marker {
             session: format!("import-{}-{}", clock::wall_ms(), std::process::id()),
             run: 0,
@@ -76,9 +75,7 @@ impl Target {
                 target.save(target.marker.positions.clone())?;
             }
             Some(_) => {
-                return Err(refused(
-                    "the store holds an unfinished import; add --continue to resume it, unless programs already write to the store",
-                ));
+                return Err(Fatal::HoldsImport);
             }
             None => target.check_empty()?,
         }
@@ -91,21 +88,15 @@ impl Target {
         for _ in 1..self.nodes.len() {
             result = result.or_else(|_| self.attempt(&info, false));
         }
-        match result.as_deref() {
-            Err(RequestError::Refused(why)) => Err(refused(why)),
-            Err(error) => Err(Failure::new(Kind::Unreachable, error.to_string())),
-            Ok([Value::Bytes(text)])
-                if String::from_utf8_lossy(text).contains("cluster_enabled:1") =>
-            {
-                Err(refused(
-                    "this node redirects its clients; remove `redirect` from its node.toml until the import is finished",
-                ))
+        match &result?[..] {
+            [Value::Bytes(text)] if String::from_utf8_lossy(text).contains("cluster_enabled:1") => {
+                Err(Fatal::Redirects)
             }
-            Ok(_) => Ok(()),
+            _ => Ok(()),
         }
     }
 
-    fn stored_marker(&mut self) -> Result<Option<Marker>, Failure> {
+    fn stored_marker(&mut self) -> Result<Option<Marker>, Fatal> {
         Ok(match self.run(&Batch::of(Mode::Plain, &[b"GET", MARKER]))?.first() {
             Some(Value::Bytes(text)) => serde_json::from_slice(text).ok(),
             _ => None,
@@ -120,9 +111,7 @@ impl Target {
         });
         match self.is_unfinished {
             true => Ok(()),
-            false => Err(refused(
-                "the store was flushed, or another import has taken over; this one stops",
-            )),
+            false => Err(Fatal::TakenOver),
         }
     }
 
@@ -138,10 +127,7 @@ impl Target {
     fn check_empty(&mut self) -> Done {
         match self.counts()?.iter().sum() {
             0 => Ok(()),
-            keys => Err(refused(format!(
-                "an import needs an empty store, and this one holds {} keys; nothing was written",
-                thousands(keys)
-            ))),
+            keys => Err(Fatal::NotEmpty(keys)),
         }
     }
 
@@ -154,13 +140,13 @@ impl Target {
     }
 
     /// The number of keys in each database, without the marker.
-    pub(super) fn counts(&mut self) -> Result<Vec<u64>, Failure> {
+    pub(super) fn counts(&mut self) -> Result<Vec<u64>, Fatal> {
         let mut batch = Batch::default();
         Database::all()
             .for_each(|database| batch.push(Mode::Plain, database, vec!["DBSIZE".into()]));
         let count = |reply| match reply {
             Value::Integer(count) => Ok(count.unsigned_abs()),
-            other => Err(refused(format!("{other:?} is not a number of keys"))),
+            other => Err(Fatal::NotACount(other)),
         };
         let mut counts = self.run(&batch)?.into_iter().map(count).collect::<Result<Vec<_>, _>>()?;
         counts[0] = counts[0].saturating_sub(self.is_unfinished.into());
@@ -204,12 +190,12 @@ impl Target {
     }
 
     /// Sends a batch until all of it succeeds. The batch must be idempotent as a whole.
-    pub(super) fn run(&mut self, batch: &Batch) -> Result<Vec<Value>, Failure> {
+    pub(super) fn run(&mut self, batch: &Batch) -> Result<Vec<Value>, Fatal> {
         let mut first_failure = None;
         loop {
             let is_retry = first_failure.is_some();
             let why = match self.attempt(batch, is_retry) {
-                Err(error) => error.to_string(),
+                Err(error) => error,
                 Ok(replies) => match passing_error(batch, &replies, is_retry)? {
                     None => return Ok(replies),
                     Some(why) => {
@@ -225,10 +211,7 @@ impl Target {
                 },
             };
             if first_failure.get_or_insert_with(clock::now).elapsed() >= self.patience {
-                return Err(refused(format!(
-                    "{why}; tried for {} ms (--wait-ms)",
-                    self.patience.as_millis()
-                )));
+                return Err(Fatal::GaveUp(why, self.patience));
             }
             clock::pause(RETRY_DELAY);
         }
@@ -239,7 +222,7 @@ impl Target {
         &mut self,
         batch: &Batch,
         is_retry: bool,
-    ) -> Result<Vec<Value>, RequestError> {
+    ) -> Result<Vec<Value>, TargetError> {
         let (mut replies, mut requests, mut is_select, mut selected) =
             (vec![], vec![], vec![], None);
         let mut commands = batch
@@ -269,7 +252,7 @@ impl Target {
                 for (reply, is_select) in all.into_iter().zip(is_select.drain(..)) {
                     match reply {
                         Value::Error(why) if is_select => {
-                            return Err(RequestError::Refused(format!("Quorate replied: {why}")));
+                            return Err(TargetError::Select(why));
                         }
                         _ if is_select => {}
                         reply => replies.push(reply),
@@ -298,14 +281,14 @@ fn passing_error(
     batch: &Batch,
     replies: &[Value],
     is_retry: bool,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<TargetError>, Fatal> {
     let commands =
         batch.commands().iter().filter(|command| is_retry || command.mode != Mode::Cleanup);
     for (command, reply) in commands.zip(replies) {
         let Value::Error(error) = reply else { continue };
         let subject = command.args.get(1).map(|key| format!(" {}", show(key))).unwrap_or_default();
-        let text =
-            format!("Quorate replied to {}{subject}: {error}", command.args[0].escape_ascii());
+        let command = format!("{}{subject}", command.args[0].escape_ascii());
+        let why = TargetError::Reply { command, error: error.clone() };
         return match ErrorCode::of(error) {
             // VERSION: the key changed between its parts, or two masters of a cluster both had it.
             ErrorCode::TryAgain
@@ -315,13 +298,9 @@ fn passing_error(
             | ErrorCode::Indeterminate
             | ErrorCode::FeatureLevel
             | ErrorCode::Forgotten
-            | ErrorCode::Version => Ok(Some(text)),
-            _ => Err(refused(text)),
+            | ErrorCode::Version => Ok(Some(why)),
+            _ => Err(why.into()),
         };
     }
     Ok(None)
-}
-
-fn refused(text: impl Into<String>) -> Failure {
-    Failure::new(Kind::Refused, text)
 }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::{
     batch::{Batch, Mode},
+    error::Stop,
     source::{Source, array, bytes},
-    stop::Stop,
     target::Target,
 };
 

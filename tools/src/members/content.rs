@@ -2,7 +2,8 @@
 
 use quorate_client::Value;
 
-use super::{Group, LIMIT, Member, ask, name};
+use super::{Group, LIMIT, Member, name};
+use crate::remote::ask;
 
 /// What to do when replicas differ.
 pub const REMEDY: &str = "keep copies of all data directories, and find out which replica has the right data. \

@@ -5,17 +5,19 @@ use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
+use quorate_client::ErrorCode;
+use quorate_tools::remote::RequestError;
 use serde_json::json;
 
 use crate::output::say;
 
 /// What the exit codes mean, for --help.
-pub const HELP: &str = "Exit codes: 0 done; 1 an error answer, definitely not done; \
+pub(crate) const HELP: &str = "Exit codes: 0 done; 1 an error answer, definitely not done; \
     2 usage or configuration; 3 outcome unknown: it may have happened, or may still; \
     4 could not reach the node";
 
 /// The exit codes of `quorate node`, for --help.
-pub const NODE_HELP: &str = "Exit codes: 0 stopped when asked to; 1 could not start; \
+pub(crate) const NODE_HELP: &str = "Exit codes: 0 stopped when asked to; 1 could not start; \
     2 usage or configuration; 3 (with --join) it is not known whether the cluster expects the node: \
     run the same command again; 4 (with --join) no node was reached; \
     70 fatal error (the last lines on standard error say why); \
@@ -23,7 +25,7 @@ pub const NODE_HELP: &str = "Exit codes: 0 stopped when asked to; 1 could not st
 
 /// The kind of a failure. The discriminants are the exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// An error reply: the request was definitely not executed.
     Refused = 1,
     /// A usage or configuration error: nothing was tried.
@@ -51,11 +53,10 @@ impl Kind {
 
 /// The error of a subcommand.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
-    /// The exit code.
-    pub kind: Kind,
+pub(crate) struct Failure {
+    pub(crate) kind: Kind,
     /// What happened, and what to do next.
-    pub text: String,
+    pub(crate) text: String,
     how: OutputMode,
 }
 
@@ -71,26 +72,48 @@ enum OutputMode {
 }
 
 /// The result of a subcommand.
-pub type Done = Result<(), Failure>;
+pub(crate) type Done = Result<(), Failure>;
 
 impl Failure {
     /// Creates a failure that prints as text.
-    pub fn new(kind: Kind, text: impl Into<String>) -> Failure {
-        Failure { kind, text: text.into(), how: OutputMode::Text }
+    pub(crate) fn new(kind: Kind, text: impl fmt::Display) -> Failure {
+        Failure { kind, text: text.to_string(), how: OutputMode::Text }
     }
 
     /// A usage or configuration error.
-    pub fn usage(text: impl Into<String>) -> Failure {
+    pub(crate) fn usage(text: impl fmt::Display) -> Failure {
         Failure::new(Kind::Usage, text)
     }
 
+    /// Something was definitely not done.
+    pub(crate) fn refused(text: impl fmt::Display) -> Failure {
+        Failure::new(Kind::Refused, text)
+    }
+
+    /// No node was reached.
+    pub(crate) fn unreachable(text: impl fmt::Display) -> Failure {
+        Failure::new(Kind::Unreachable, text)
+    }
+
+    /// A request that changes something has failed. `advice` says what to do if no reply arrived.
+    pub(crate) fn of_request(error: RequestError, advice: &str) -> Failure {
+        match error {
+            RequestError::Unreachable(why) => Failure::unreachable(why),
+            RequestError::NoAnswer(why) => Failure::new(Kind::Unknown, format!("{why}; {advice}")),
+            RequestError::Reply(text) if ErrorCode::of(&text) == ErrorCode::Indeterminate => {
+                Failure::new(Kind::Unknown, text)
+            }
+            error => Failure::refused(error),
+        }
+    }
+
     /// A file cannot be read or written.
-    pub fn of_file(path: &Path, why: impl fmt::Display) -> Failure {
-        Failure::new(Kind::Refused, format!("{}: {why}", path.display()))
+    pub(crate) fn of_file(path: &Path, why: impl fmt::Display) -> Failure {
+        Failure::refused(format!("{}: {why}", path.display()))
     }
 
     /// Selects JSON output if `json` is set, unless the failure is silent.
-    pub fn in_json(mut self, json: bool) -> Failure {
+    pub(crate) fn in_json(mut self, json: bool) -> Failure {
         if json && self.how == OutputMode::Text {
             self.how = OutputMode::Json;
         }
@@ -98,13 +121,13 @@ impl Failure {
     }
 
     /// Suppresses the message and keeps the exit code.
-    pub fn silent(mut self) -> Failure {
+    pub(crate) fn silent(mut self) -> Failure {
         self.how = OutputMode::Silent;
         self
     }
 
     /// Prints the failure, and returns the exit code even if the output is closed.
-    pub fn report(&self) -> ExitCode {
+    pub(crate) fn report(&self) -> ExitCode {
         match self.how {
             OutputMode::Text => {
                 let _ = writeln!(std::io::stderr(), "quorate: {self}");
@@ -124,3 +147,5 @@ impl fmt::Display for Failure {
         f.write_str(&self.text)
     }
 }
+
+impl std::error::Error for Failure {}
