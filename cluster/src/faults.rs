@@ -4,7 +4,7 @@
 //! an envelope from a to b looks up the switches of a → b. In a real cluster both ends do, so a
 //! switch set at both ends applies twice.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
 use quorate_protocol::NodeId;
 use quorate_runtime::{Class, Rng};
@@ -83,9 +83,10 @@ pub struct LinkFaults {
 }
 
 /// An invalid fault configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FaultsError {
     /// A probability exceeds 1000 per mille.
+    #[error("{what} is {permille}, but must be from 0 to {PERMILLE_MAX}")]
     Permille {
         /// The switch.
         what: &'static str,
@@ -93,6 +94,7 @@ pub enum FaultsError {
         permille: u64,
     },
     /// The minimum delay exceeds the maximum.
+    #[error("delay_us_min is {min}, above delay_us_max, which is {max}")]
     Delay {
         /// `delay_us_min`.
         min: u64,
@@ -100,6 +102,7 @@ pub enum FaultsError {
         max: u64,
     },
     /// One direction is named twice.
+    #[error("the link {from} to {to} is listed twice")]
     Twice {
         /// The sender's node.
         from: NodeId,
@@ -107,22 +110,6 @@ pub enum FaultsError {
         to: NodeId,
     },
 }
-
-impl fmt::Display for FaultsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            FaultsError::Permille { what, permille } => {
-                write!(f, "{what} is {permille}, but must be from 0 to {PERMILLE_MAX}")
-            }
-            FaultsError::Delay { min, max } => {
-                write!(f, "delay_us_min is {min}, above delay_us_max, which is {max}")
-            }
-            FaultsError::Twice { from, to } => write!(f, "the link {from} to {to} is listed twice"),
-        }
-    }
-}
-
-impl std::error::Error for FaultsError {}
 
 /// Why an envelope is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,8 +20,6 @@
 //!     have the same layout in every version, so nodes can detect a version mismatch.
 //! FRAME-3. Memory use grows with the bytes received, never with the announced length.
 
-use std::fmt;
-
 use bytes::{Buf, BufMut, BytesMut, buf::Limit};
 use quorate_protocol::{GroupId, Member, Name, NodeId, Protocol, Role};
 use quorate_runtime::{Class, Envelope};
@@ -150,9 +148,10 @@ impl Frame<'_> {
 }
 
 /// A frame decoding error. All are unrecoverable, so the caller must close the connection.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The announced length exceeds the maximum.
+    #[error("a frame of {announced} bytes exceeds the maximum of {max}")]
     TooLong {
         /// The announced length.
         announced: usize,
@@ -160,47 +159,31 @@ pub enum FrameError {
         max: usize,
     },
     /// The body is too short for the frame.
+    #[error("a frame ends too early")]
     Truncated,
     /// The frame kind is unknown.
+    #[error("unknown frame kind {0}")]
     UnknownKind(u8),
     /// The role number is unknown.
+    #[error("unknown role number {0}")]
     UnknownRole(u8),
     /// The class number is unknown.
+    #[error("unknown class number {0}")]
     UnknownClass(u8),
     /// The handshake has the wrong magic bytes.
+    #[error("not a quorate node: it begins with {}", .0.escape_ascii())]
     Magic([u8; 4]),
     /// The peer supports only newer or only older protocols.
+    #[error(
+        "protocol version {0} is outside the supported range {oldest} to {newest}",
+        oldest = Protocol::OLDEST,
+        newest = Protocol::NEWEST
+    )]
     Version(u16),
     /// The handshake does not match the format of its version.
+    #[error("an unreadable handshake: {0}")]
     Unreadable(String),
 }
-
-impl fmt::Display for FrameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            FrameError::TooLong { announced, max } => {
-                write!(f, "a frame of {announced} bytes exceeds the maximum of {max}")
-            }
-            FrameError::Truncated => write!(f, "a frame ends too early"),
-            FrameError::UnknownKind(kind) => write!(f, "unknown frame kind {kind}"),
-            FrameError::UnknownRole(role) => write!(f, "unknown role number {role}"),
-            FrameError::UnknownClass(class) => write!(f, "unknown class number {class}"),
-            FrameError::Magic(magic) => {
-                write!(f, "not a quorate node: it begins with {}", magic.escape_ascii())
-            }
-            FrameError::Version(theirs) => {
-                let (oldest, newest) = (Protocol::OLDEST, Protocol::NEWEST);
-                write!(
-                    f,
-                    "protocol version {theirs} is outside the supported range {oldest} to {newest}"
-                )
-            }
-            FrameError::Unreadable(why) => write!(f, "an unreadable handshake: {why}"),
-        }
-    }
-}
-
-impl std::error::Error for FrameError {}
 
 /// Appends the frame of a [`Hello`].
 pub fn encode_hello(hello: &Hello, out: &mut Vec<u8>) {

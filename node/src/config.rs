@@ -289,31 +289,18 @@ fn is_usual_login_deadline(ms: &u64) -> bool {
 }
 
 /// Why a configuration cannot be used.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
+    #[error("the configuration {0} cannot be read: {1}")]
     Unreadable(PathBuf, io::Error),
     /// The file is not valid TOML, or has an unknown or missing key.
+    #[error("the configuration {0} is not valid: {1}")]
     Malformed(PathBuf, Box<toml::de::Error>),
     /// A value is invalid. The text names it and the valid values.
+    #[error("the configuration is not valid: {0}")]
     Invalid(String),
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConfigError::Unreadable(path, error) => {
-                write!(f, "the configuration {} cannot be read: {error}", path.display())
-            }
-            ConfigError::Malformed(path, error) => {
-                write!(f, "the configuration {} is not valid: {error}", path.display())
-            }
-            ConfigError::Invalid(text) => write!(f, "the configuration is not valid: {text}"),
-        }
-    }
-}
-
-impl std::error::Error for ConfigError {}
 
 impl Sharding {
     /// Validates the layout against the cluster's node numbers.

@@ -144,19 +144,22 @@ impl fmt::Debug for DirLock {
 }
 
 /// An error from a disk operation.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DiskError {
     /// Another process (or another owner in this one) holds the directory.
+    #[error("{path} is in use by another process")]
     InUse {
         /// The directory.
         path: PathBuf,
     },
     /// The disk is full, or the quota is exceeded.
+    #[error("no room on the disk for {path}")]
     Full {
         /// The file that could not grow.
         path: PathBuf,
     },
     /// The process or the machine is temporarily out of file descriptors or memory.
+    #[error("cannot {doing} {path} just now: {text}")]
     Exhausted {
         /// The failed operation, as a verb.
         doing: &'static str,
@@ -167,8 +170,10 @@ pub enum DiskError {
     },
     /// The simulated machine is down, and the operation had no effect. A real disk never returns
     /// this.
+    #[error("the simulated machine has crashed")]
     Crashed,
     /// Anything else that the operating system reports.
+    #[error("cannot {doing} {path}: {text}")]
     Failed {
         /// The failed operation, as a verb such as `write` or `sync`.
         doing: &'static str,
@@ -223,28 +228,6 @@ impl DiskError {
         }
     }
 }
-
-impl fmt::Display for DiskError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            DiskError::InUse { path } => {
-                write!(f, "{} is in use by another process", path.display())
-            }
-            DiskError::Full { path } => {
-                write!(f, "no room on the disk for {}", path.display())
-            }
-            DiskError::Exhausted { doing, path, text } => {
-                write!(f, "cannot {doing} {} just now: {text}", path.display())
-            }
-            DiskError::Crashed => f.write_str("the simulated machine has crashed"),
-            DiskError::Failed { doing, path, text, .. } => {
-                write!(f, "cannot {doing} {}: {text}", path.display())
-            }
-        }
-    }
-}
-
-impl std::error::Error for DiskError {}
 
 /// Removes the temporary files that a crash left in `dir` and returns their count, or 0 if `dir` is
 /// missing. Call it at startup, before any write to `dir`.

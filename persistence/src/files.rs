@@ -15,7 +15,6 @@
 //! two files with equal length and sum are identical. Format 1 has no sum. Nothing may follow the
 //! trailer. A reader holds one chunk at a time, so an image need not fit in memory.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use crc32fast::Hasher;
@@ -414,11 +413,13 @@ pub fn stamp(disk: &dyn Disk, path: &Path) -> Result<Option<Stamp>, DiskError> {
 }
 
 /// Why an atomic file cannot be read or written.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FileError {
     /// The disk failed or is full.
-    Disk(DiskError),
+    #[error(transparent)]
+    Disk(#[from] DiskError),
     /// The content is not what was written.
+    #[error("{file} is corrupt at offset {offset}: {what}")]
     Corrupt {
         /// The file.
         file: PathBuf,
@@ -428,6 +429,10 @@ pub enum FileError {
         what: &'static str,
     },
     /// A newer version of the program has written the file.
+    #[error(
+        "{file} has file format {found}, this version knows formats up to {known}: \
+         use the newer version"
+    )]
     NewerFormat {
         /// The file.
         file: PathBuf,
@@ -437,28 +442,3 @@ pub enum FileError {
         known: u32,
     },
 }
-
-impl From<DiskError> for FileError {
-    fn from(error: DiskError) -> FileError {
-        FileError::Disk(error)
-    }
-}
-
-impl fmt::Display for FileError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            FileError::Disk(error) => error.fmt(f),
-            FileError::Corrupt { file, offset, what } => {
-                write!(f, "{} is corrupt at offset {offset}: {what}", file.display())
-            }
-            FileError::NewerFormat { file, found, known } => write!(
-                f,
-                "{} has file format {found}, this version knows formats up to {known}: \
-                 use the newer version",
-                file.display()
-            ),
-        }
-    }
-}
-
-impl std::error::Error for FileError {}

@@ -446,14 +446,22 @@ fn decode(file: &Path, bytes: &[u8]) -> Result<Identity, FileError> {
 }
 
 /// The reason why a data directory cannot be used. The message includes the remedy.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutError {
     /// Another process holds the directory.
+    #[error(
+        "the data directory {path} is in use by another process: stop that one, or give \
+         this node a directory of its own"
+    )]
     InUse {
         /// The directory.
         path: PathBuf,
     },
     /// The directory, or the file system, cannot be written.
+    #[error(
+        "the data directory {path} cannot be written ({text}): make it writable for the \
+         user that runs the node, or choose another one"
+    )]
     NotWritable {
         /// The directory.
         path: PathBuf,
@@ -461,11 +469,16 @@ pub enum LayoutError {
         text: String,
     },
     /// The path is a file.
+    #[error("the data directory {path} is, or lies below, a file: choose another path")]
     NotADirectory {
         /// The path.
         path: PathBuf,
     },
     /// The directory belongs to a node of another cluster.
+    #[error(
+        "the data directory {path} belongs to cluster {found}, this node to {expected}: \
+         choose the directory of this cluster, or an empty one. `quorate fork` gives a copy to a new cluster"
+    )]
     OtherCluster {
         /// The directory.
         path: PathBuf,
@@ -475,6 +488,10 @@ pub enum LayoutError {
         expected: String,
     },
     /// The directory belongs to another node.
+    #[error(
+        "the data directory {path} belongs to node {found}, this is node {expected}: \
+         choose the directory of this node, or start as node {found}"
+    )]
     OtherNode {
         /// The directory.
         path: PathBuf,
@@ -484,6 +501,10 @@ pub enum LayoutError {
         expected: u32,
     },
     /// The directory is not empty, but has no identity.
+    #[error(
+        "the directory {path} holds {found:?} but no identity: choose an empty directory, \
+         or, if it is a data directory, set it aside and let the node rejoin"
+    )]
     NoIdentity {
         /// The directory.
         path: PathBuf,
@@ -491,11 +512,16 @@ pub enum LayoutError {
         found: String,
     },
     /// A checkpoint has the location and the unsupported format of an earlier version.
+    #[error(
+        "{path} is a checkpoint of format 2 or older, which this version cannot read: start \
+         the version that wrote it, or set the data directory aside"
+    )]
     OldCheckpoint {
         /// The file.
         path: PathBuf,
     },
     /// The identity cannot be read or written.
+    #[error(transparent)]
     File(FileError),
 }
 
@@ -520,54 +546,3 @@ impl LayoutError {
         }
     }
 }
-
-impl fmt::Display for LayoutError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LayoutError::InUse { path } => write!(
-                f,
-                "the data directory {} is in use by another process: stop that one, or give \
-                 this node a directory of its own",
-                path.display()
-            ),
-            LayoutError::NotWritable { path, text } => write!(
-                f,
-                "the data directory {} cannot be written ({text}): make it writable for the \
-                 user that runs the node, or choose another one",
-                path.display()
-            ),
-            LayoutError::NotADirectory { path } => write!(
-                f,
-                "the data directory {} is, or lies below, a file: choose another path",
-                path.display()
-            ),
-            LayoutError::OtherCluster { path, found, expected } => write!(
-                f,
-                "the data directory {} belongs to cluster {found}, this node to {expected}: \
-                 choose the directory of this cluster, or an empty one. `quorate fork` gives a copy to a new cluster",
-                path.display()
-            ),
-            LayoutError::OtherNode { path, found, expected } => write!(
-                f,
-                "the data directory {} belongs to node {found}, this is node {expected}: \
-                 choose the directory of this node, or start as node {found}",
-                path.display()
-            ),
-            LayoutError::NoIdentity { path, found } => write!(
-                f,
-                "the directory {} holds {found:?} but no identity: choose an empty directory, \
-                 or, if it is a data directory, set it aside and let the node rejoin",
-                path.display()
-            ),
-            LayoutError::OldCheckpoint { path } => write!(
-                f,
-                "{} is a checkpoint of format 2 or older, which this version cannot read: start \
-                 the version that wrote it, or set the data directory aside",
-                path.display()
-            ),
-            LayoutError::File(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for LayoutError {}

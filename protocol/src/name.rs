@@ -143,16 +143,9 @@ impl fmt::Display for Name {
 }
 
 /// The error for a string that is not a valid [`Name`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("`{0}` is not an actor's name; write n2/g1/acceptor or n2/gateway")]
 pub struct ParseNameError(String);
-
-impl fmt::Display for ParseNameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}` is not an actor's name; write n2/g1/acceptor or n2/gateway", self.0)
-    }
-}
-
-impl std::error::Error for ParseNameError {}
 
 impl FromStr for Name {
     type Err = ParseNameError;

@@ -320,16 +320,9 @@ impl fmt::Display for Bug {
 }
 
 /// The error for an unknown bug name.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("no error called `{0}` can be planted")]
 pub struct UnknownBug(pub String);
-
-impl fmt::Display for UnknownBug {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "no error called `{}` can be planted", self.0)
-    }
-}
-
-impl std::error::Error for UnknownBug {}
 
 impl FromStr for Bug {
     type Err = UnknownBug;

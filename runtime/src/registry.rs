@@ -88,20 +88,12 @@ pub enum CrashMode {
 }
 
 /// Why a crash could not be injected.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CrashError {
     /// This node has no actor with that name.
+    #[error("no actor `{0}` on this node; /debug/actors lists them")]
     Unknown(Name),
 }
-
-impl fmt::Display for CrashError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CrashError::Unknown(name) = self;
-        write!(f, "no actor `{name}` on this node; /debug/actors lists them")
-    }
-}
-
-impl std::error::Error for CrashError {}
 
 struct Entry {
     stats: Arc<Stats>,

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     sync::{Arc, Mutex, MutexGuard},
 };
 
@@ -53,16 +52,9 @@ pub trait Transport: Send + Sync {
 }
 
 /// Why bytes that came from another node were refused.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a message could not be read: {0}")]
 pub struct DecodeError(pub String);
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a message could not be read: {}", self.0)
-    }
-}
-
-impl std::error::Error for DecodeError {}
 
 /// Takes encoded messages for one local actor.
 pub trait Inbox: Send + Sync {

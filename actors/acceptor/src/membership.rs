@@ -9,7 +9,7 @@
 //! entry is ignored if it is less than [`ALPHA`] slots after the last valid one. So each valid
 //! configuration derives from its predecessor, whichever node proposed it.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
 use quorate_protocol::{
     Configuration, NodeId, decode, encode,
@@ -22,16 +22,9 @@ use crate::messages::{Slot, Value};
 pub const ALPHA: u64 = 256;
 
 /// The error for a configuration entry that holds no valid configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a configuration cannot be read: {0}")]
 pub struct NoConfiguration(pub String);
-
-impl fmt::Display for NoConfiguration {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a configuration cannot be read: {}", self.0)
-    }
-}
-
-impl std::error::Error for NoConfiguration {}
 
 /// Wraps a configuration in an engine-internal proposal. Its `seq` is 0; all other proposals count
 /// from 1. The pair of `proposer` and `life` identifies it and must never be reused.

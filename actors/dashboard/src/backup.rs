@@ -208,16 +208,9 @@ impl Body {
 }
 
 /// The reader was too slow.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("the backup was not read for {BACKUP_STALL:?}")]
 pub(crate) struct StallError;
-
-impl fmt::Display for StallError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the backup was not read for {BACKUP_STALL:?}")
-    }
-}
-
-impl std::error::Error for StallError {}
 
 impl MessageBody for Body {
     type Error = io::Error;

@@ -165,75 +165,51 @@ pub enum Reply {
 }
 
 /// The reason why a command was refused.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     /// The number of shards has not been agreed on.
+    #[error("the number of shards has not been agreed on yet")]
     NotFormed,
     /// The number of shards is already fixed at this value.
+    #[error("this cluster has {0} shards; that cannot be changed")]
     FormedWith(u16),
     /// The shard count is not between 1 and [`SHARDS_MAX`].
+    #[error("cannot create {0} shards; use 1 to {SHARDS_MAX}")]
     ShardCount(u16),
     /// No group was named.
+    #[error("name a group")]
     NoGroup,
     /// The group is already a member.
+    #[error("{0} is a member already")]
     Member(GroupId),
     /// Group 0 is reserved for unassigned shards.
+    #[error("g0 is reserved; use g1 or higher")]
     GroupZero,
     /// The group has no nodes.
+    #[error("name the nodes of {0}")]
     NoNodes(GroupId),
     /// There is no such group.
+    #[error("{0} is not a member; `quorate shards query` lists them")]
     UnknownGroup(GroupId),
     /// There is no such shard.
+    #[error("there is no {0}; `quorate shards query` lists them")]
     UnknownShard(ShardId),
     /// No group would remain to hold the data.
+    #[error("nobody would be left to have the data: let another group join first")]
     LastGroup,
     /// The store has no plan, or its nodes do not all support one.
+    #[error("this store does not place its groups yet: run `quorate shards divide`")]
     NoPlan,
     /// The revision does not follow from the present plan and configuration.
+    #[error("the plan has changed meanwhile")]
     Outdated,
     /// The groups are splitting their shards.
+    #[error("the shards are being split; try again in a moment")]
     Splitting,
     /// A setting is out of its range.
+    #[error("use 1 to {REPLICAS_MAX} replicas, 0 to {GROUPS_MAX} groups, and at least 1 second")]
     OutOfRange,
 }
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Refusal::NotFormed => f.write_str("the number of shards has not been agreed on yet"),
-            Refusal::FormedWith(shards) => {
-                write!(f, "this cluster has {shards} shards; that cannot be changed")
-            }
-            Refusal::ShardCount(shards) => {
-                write!(f, "cannot create {shards} shards; use 1 to {SHARDS_MAX}")
-            }
-            Refusal::NoGroup => f.write_str("name a group"),
-            Refusal::Member(group) => write!(f, "{group} is a member already"),
-            Refusal::GroupZero => f.write_str("g0 is reserved; use g1 or higher"),
-            Refusal::NoNodes(group) => write!(f, "name the nodes of {group}"),
-            Refusal::UnknownGroup(group) => {
-                write!(f, "{group} is not a member; `quorate shards query` lists them")
-            }
-            Refusal::UnknownShard(shard) => {
-                write!(f, "there is no {shard}; `quorate shards query` lists them")
-            }
-            Refusal::LastGroup => {
-                f.write_str("nobody would be left to have the data: let another group join first")
-            }
-            Refusal::NoPlan => {
-                f.write_str("this store does not place its groups yet: run `quorate shards divide`")
-            }
-            Refusal::Outdated => f.write_str("the plan has changed meanwhile"),
-            Refusal::Splitting => f.write_str("the shards are being split; try again in a moment"),
-            Refusal::OutOfRange => write!(
-                f,
-                "use 1 to {REPLICAS_MAX} replicas, 0 to {GROUPS_MAX} groups, and at least 1 second"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for Refusal {}
 
 #[cfg(test)]
 mod tests {

@@ -17,7 +17,6 @@ mod config;
 mod run;
 
 use std::{
-    fmt,
     sync::{Arc, OnceLock},
     thread,
 };
@@ -37,29 +36,18 @@ use calls::Order;
 pub const COMMAND_BYTES_MAX: usize = 16 << 20;
 
 /// Why a service call failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The command had no effect, and will have none. The text says why, and what to do.
+    #[error("not executed: {0}")]
     Refused(String),
     /// The command may have taken effect, or may still do so, once. Read the state to find out.
+    #[error("it is not known whether the command was executed: {0}")]
     Unknown(String),
     /// The node does not run, and the command had no effect. The text says why, and what to do.
+    #[error("the node does not run: {0}")]
     Stopped(String),
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Error::Refused(why) => write!(f, "not executed: {why}"),
-            Error::Unknown(why) => {
-                write!(f, "it is not known whether the command was executed: {why}")
-            }
-            Error::Stopped(why) => write!(f, "the node does not run: {why}"),
-        }
-    }
-}
-
-impl std::error::Error for Error {}
 
 /// A handle to a running service node. Clones share the node, which stops when the last clone is
 /// dropped.

@@ -1,16 +1,18 @@
 //! The errors of a journal.
 
-use std::{fmt, path::PathBuf};
+use std::path::PathBuf;
 
 use super::segment::COMMIT_BYTES_MAX;
 use crate::disk::DiskError;
 
 /// Why a journal cannot be opened or written.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JournalError {
     /// The disk failed or is full.
-    Disk(DiskError),
+    #[error(transparent)]
+    Disk(#[from] DiskError),
     /// Committed data is damaged or missing.
+    #[error("{file} is corrupt at offset {offset}: {what}")]
     Corrupt {
         /// The segment file.
         file: PathBuf,
@@ -20,6 +22,10 @@ pub enum JournalError {
         what: &'static str,
     },
     /// A newer version of the program has written the file.
+    #[error(
+        "{file} has journal format {found}, this version knows formats up to {known}: \
+         use the newer version"
+    )]
     NewerFormat {
         /// The segment file.
         file: PathBuf,
@@ -29,6 +35,7 @@ pub enum JournalError {
         known: u32,
     },
     /// The records of one commit take more than [`COMMIT_BYTES_MAX`].
+    #[error("{bytes} bytes in one commit, at most {COMMIT_BYTES_MAX} are possible")]
     TooLarge {
         /// The size that the commit would have, in bytes.
         bytes: usize,
@@ -42,31 +49,3 @@ impl JournalError {
         matches!(self, JournalError::Disk(error) if error.is_full())
     }
 }
-
-impl From<DiskError> for JournalError {
-    fn from(error: DiskError) -> JournalError {
-        JournalError::Disk(error)
-    }
-}
-
-impl fmt::Display for JournalError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            JournalError::Disk(error) => error.fmt(f),
-            JournalError::Corrupt { file, offset, what } => {
-                write!(f, "{} is corrupt at offset {offset}: {what}", file.display())
-            }
-            JournalError::NewerFormat { file, found, known } => write!(
-                f,
-                "{} has journal format {found}, this version knows formats up to {known}: \
-                 use the newer version",
-                file.display()
-            ),
-            JournalError::TooLarge { bytes } => {
-                write!(f, "{bytes} bytes in one commit, at most {COMMIT_BYTES_MAX} are possible")
-            }
-        }
-    }
-}
-
-impl std::error::Error for JournalError {}

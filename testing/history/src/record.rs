@@ -362,9 +362,10 @@ impl<W: Write> Recorder<W> {
 }
 
 /// An error from reading a history file.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The file could not be read.
+    #[error("line {line}: {source}")]
     Io {
         /// The line number, starting at 1.
         line: usize,
@@ -373,48 +374,25 @@ pub enum ReadError {
     },
     /// The last line is incomplete because its writer was interrupted. The earlier lines form a
     /// valid history, in which unanswered operations have an unknown outcome.
+    #[error("line {line}: the file ends in the middle of this line")]
     CutOff {
         /// The line number, starting at 1.
         line: usize,
     },
     /// A line is longer than [`LINE_BYTES_MAX`].
+    #[error("line {line}: longer than {LINE_BYTES_MAX} bytes")]
     TooLong {
         /// The line number, starting at 1.
         line: usize,
     },
     /// A line has the wrong format or contradicts earlier lines.
+    #[error("line {line}: {problem}")]
     Malformed {
         /// The line number, starting at 1.
         line: usize,
         /// A description of the problem.
         problem: String,
     },
-}
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ReadError::Io { line, source } => write!(f, "line {line}: {source}"),
-            ReadError::CutOff { line } => {
-                write!(f, "line {line}: the file ends in the middle of this line")
-            }
-            ReadError::TooLong { line } => {
-                write!(f, "line {line}: longer than {LINE_BYTES_MAX} bytes")
-            }
-            ReadError::Malformed { line, problem } => write!(f, "line {line}: {problem}"),
-        }
-    }
-}
-
-impl std::error::Error for ReadError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            ReadError::Io { source, .. } => Some(source),
-            ReadError::CutOff { .. } | ReadError::TooLong { .. } | ReadError::Malformed { .. } => {
-                None
-            }
-        }
-    }
 }
 
 /// An operation whose completion may not have been parsed yet.

@@ -163,21 +163,14 @@ pub(super) fn nodes(state: &AppState) -> Vec<NodeId> {
 }
 
 /// Why a node's answer is missing. Each text continues a sentence that begins with the node.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
     /// The node has refused, or the query was not sent.
+    #[error("{0}")]
     Refused(String),
     /// The query was sent, and may still take effect.
+    #[error("has not answered for {:.1} s", .0.as_secs_f64())]
     Silent(Duration),
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Failure::Refused(why) => f.write_str(why),
-            Failure::Silent(time) => write!(f, "has not answered for {:.1} s", time.as_secs_f64()),
-        }
-    }
 }
 
 /// Sends a query to another node. A silent node is only probed, so that it delays no answer (DASHBOARD-8).

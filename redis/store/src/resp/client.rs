@@ -1,14 +1,12 @@
 //! The client side: encodes requests and decodes replies. Tests use it.
 
-use std::fmt;
-
-use crate::canonical_i64;
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::Value;
 use super::encode::{bulk, length};
 use super::line::{Line, LineScan};
 use super::request::{ARGS_MAX, BULK_BYTES_MAX, LINE_BYTES_MAX};
+use crate::canonical_i64;
 
 /// Maximum nesting depth of a reply.
 pub const DEPTH_MAX: usize = 32;
@@ -28,38 +26,27 @@ pub fn encode_command<A: AsRef<[u8]>>(args: &[A], out: &mut BytesMut) {
 }
 
 /// An error in decoding a reply. The rest of the stream is unusable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AnswerError {
     /// The type byte is unknown.
+    #[error("no answer begins with '{}'", .0.escape_ascii())]
     UnknownType(u8),
     /// A length or a number is malformed.
+    #[error("not a number")]
     InvalidNumber,
     /// A line exceeds the length limit.
+    #[error("a line exceeds {LINE_BYTES_MAX} bytes")]
     LineTooLong,
     /// A byte string is not followed by a line end.
+    #[error("a byte string without a line end")]
     MissingLineEnd,
     /// A byte string, an array or the whole answer is too large.
+    #[error("the answer is too big")]
     TooBig,
     /// Arrays are nested deeper than [`DEPTH_MAX`].
+    #[error("arrays nested deeper than {DEPTH_MAX}")]
     TooDeep,
 }
-
-impl fmt::Display for AnswerError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            AnswerError::UnknownType(byte) => {
-                write!(f, "no answer begins with '{}'", byte.escape_ascii())
-            }
-            AnswerError::InvalidNumber => f.write_str("not a number"),
-            AnswerError::LineTooLong => write!(f, "a line exceeds {LINE_BYTES_MAX} bytes"),
-            AnswerError::MissingLineEnd => f.write_str("a byte string without a line end"),
-            AnswerError::TooBig => f.write_str("the answer is too big"),
-            AnswerError::TooDeep => write!(f, "arrays nested deeper than {DEPTH_MAX}"),
-        }
-    }
-}
-
-impl std::error::Error for AnswerError {}
 
 /// An incremental decoder for RESP2 and RESP3 replies.
 #[derive(Debug, Default)]

@@ -8,13 +8,11 @@
 //! Like Redis, the decoder checks neither the line feed of a length line nor the two bytes after a
 //! byte string.
 
-use std::fmt;
-
-use crate::{VALUE_BYTES_MAX, canonical_i64};
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::inline;
 use super::line::{Line, LineScan};
+use crate::{VALUE_BYTES_MAX, canonical_i64};
 
 /// Maximum number of arguments in a request, including the name.
 pub const ARGS_MAX: usize = 1024 * 1024;
@@ -42,32 +40,43 @@ pub const STRANGER_BULK_BYTES_MAX: usize = 16 * 1024;
 const STRING_TOO_LONG: &str = "string exceeds maximum allowed size (proto-max-bulk-len)";
 
 /// An error in decoding a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// The number of arguments is not a number, or too large.
+    #[error("invalid multibulk length")]
     InvalidMultibulkLength,
     /// The length of an argument is not a number, or too large.
+    #[error("invalid bulk length")]
     InvalidBulkLength,
     /// More than [`STRANGER_ARGS_MAX`] arguments before a login.
+    #[error("unauthenticated multibulk length")]
     StrangerMultibulkLength,
     /// An argument of more than [`STRANGER_BULK_BYTES_MAX`] bytes before a login.
+    #[error("unauthenticated bulk length")]
     StrangerBulkLength,
     /// An argument does not begin with `$`.
+    #[error("expected '$', got '{}'", .got.escape_ascii())]
     ExpectedBulk {
         /// The byte found instead.
         got: u8,
     },
     /// A quote of an inline command is not closed, or not followed by a space.
+    #[error("unbalanced quotes in request")]
     UnbalancedQuotes,
     /// An inline command is longer than [`LINE_BYTES_MAX`].
+    #[error("too big inline request")]
     InlineTooBig,
     /// The line with the argument count is too long.
+    #[error("too big mbulk count string")]
     CountLineTooBig,
     /// The line with an argument's length is too long.
+    #[error("too big bulk count string")]
     LengthLineTooBig,
     /// The arguments have more than [`REQUEST_BYTES_MAX`] bytes together.
+    #[error("request exceeds {REQUEST_BYTES_MAX} bytes")]
     RequestTooBig,
     /// An argument has more than [`BULK_BYTES_MAX`] bytes.
+    #[error("{STRING_TOO_LONG}")]
     StringTooLong,
 }
 
@@ -95,32 +104,6 @@ impl ProtocolError {
         Bytes::from(text)
     }
 }
-
-impl fmt::Display for ProtocolError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ProtocolError::InvalidMultibulkLength => f.write_str("invalid multibulk length"),
-            ProtocolError::InvalidBulkLength => f.write_str("invalid bulk length"),
-            ProtocolError::StrangerMultibulkLength => {
-                f.write_str("unauthenticated multibulk length")
-            }
-            ProtocolError::StrangerBulkLength => f.write_str("unauthenticated bulk length"),
-            ProtocolError::ExpectedBulk { got } => {
-                write!(f, "expected '$', got '{}'", got.escape_ascii())
-            }
-            ProtocolError::UnbalancedQuotes => f.write_str("unbalanced quotes in request"),
-            ProtocolError::InlineTooBig => f.write_str("too big inline request"),
-            ProtocolError::CountLineTooBig => f.write_str("too big mbulk count string"),
-            ProtocolError::LengthLineTooBig => f.write_str("too big bulk count string"),
-            ProtocolError::RequestTooBig => {
-                write!(f, "request exceeds {REQUEST_BYTES_MAX} bytes")
-            }
-            ProtocolError::StringTooLong => f.write_str(STRING_TOO_LONG),
-        }
-    }
-}
-
-impl std::error::Error for ProtocolError {}
 
 /// An incremental request decoder.
 #[derive(Debug, Default)]

@@ -175,16 +175,9 @@ fn is_no(value: &bool) -> bool {
 }
 
 /// An error from parsing a schedule.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct ScheduleError(pub String);
-
-impl fmt::Display for ScheduleError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for ScheduleError {}
 
 /// Maximum number of steps in a schedule. To test more, generate more schedules.
 const STEPS_MAX: usize = 1_000_000;
