@@ -16,7 +16,7 @@ use rustls::{
     version::TLS13,
 };
 
-use crate::Handshakes;
+use crate::{Handshakes, error::TlsError};
 
 /// The content of the three files, in the PEM format.
 #[derive(Clone, PartialEq, Eq)]
@@ -114,18 +114,18 @@ impl Tls {
 }
 
 impl Settings {
-    fn new(node: NodeId, credentials: Credentials) -> Result<Settings, String> {
+    fn new(node: NodeId, credentials: Credentials) -> Result<Settings, TlsError> {
         let Credentials { authorities, certificate, key } = &credentials;
         let (provider, roots) = (provider(), roots(authorities)?);
         let certificates = certificates(certificate, "certificate")?;
         let key = PrivateKeyDer::from_pem_slice(&letters(key))
-            .map_err(|error| format!("the key cannot be read: {error}"))?;
+            .map_err(|error| TlsError::Unreadable("key", error))?;
         check(node, &certificates, &roots, &provider)?;
         let expires = expires(node, &certificates, &roots, &provider);
-        let unusable = |error: Error| format!("the certificate cannot be used: {error}");
+        let unusable = |error| TlsError::Unusable("certificate", error);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .build()
-            .map_err(|error| format!("the authorities cannot be used: {error}"))?;
+            .map_err(TlsError::Authorities)?;
         let for_clients = ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(unusable)?
@@ -163,19 +163,19 @@ fn letters(pem: &[u8]) -> Vec<u8> {
     pem.iter().copied().filter(|byte| byte.is_ascii() && *byte != 0).collect()
 }
 
-fn certificates(pem: &[u8], what: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+fn certificates(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&letters(pem)).collect();
-    let read = read.map_err(|error| format!("the {what} cannot be read: {error}"))?;
+    let read = read.map_err(|error| TlsError::Unreadable(what, error))?;
     match read.is_empty() {
-        true => Err(format!("the {what} file holds no certificate in the PEM format")),
+        true => Err(TlsError::Empty(what)),
         false => Ok(read),
     }
 }
 
-fn roots(authorities: &[u8]) -> Result<Arc<RootCertStore>, String> {
+fn roots(authorities: &[u8]) -> Result<Arc<RootCertStore>, TlsError> {
     let mut roots = RootCertStore::empty();
     for authority in certificates(authorities, "ca")? {
-        roots.add(authority).map_err(|error| format!("the ca cannot be used: {error}"))?;
+        roots.add(authority).map_err(|error| TlsError::Unusable("ca", error))?;
     }
     Ok(Arc::new(roots))
 }
@@ -187,11 +187,11 @@ fn check(
     certificates: &[CertificateDer<'static>],
     roots: &Arc<RootCertStore>,
     provider: &Arc<CryptoProvider>,
-) -> Result<(), String> {
+) -> Result<(), TlsError> {
     let verifier =
         WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
-    let verifier = verifier.map_err(|error| format!("the authorities cannot be used: {error}"))?;
-    let (own, between) = certificates.split_first().ok_or("there is no certificate")?;
+    let verifier = verifier.map_err(TlsError::Authorities)?;
+    let (own, between) = certificates.split_first().ok_or(TlsError::NoCertificate)?;
     let name = server_name(node);
     match verifier.verify_server_cert(own, between, &name, &[], UnixTime::now()) {
         Ok(_) => Ok(()),
@@ -203,11 +203,7 @@ fn check(
             );
             Ok(())
         }
-        Err(error) => Err(format!(
-            "other nodes will reject the certificate ({error}): the ca must have signed it, and it must have the \
-             name {} beside the node's addresses, as `quorate certs` makes it",
-            name_of(node)
-        )),
+        Err(error) => Err(TlsError::Rejected { node, error }),
     }
 }
 
@@ -265,17 +261,17 @@ pub fn names_host(certificate: &[u8], host: &str) -> Result<bool, String> {
 /// Fails if the credentials are invalid.
 pub fn holds_until(node: NodeId, credentials: &Credentials) -> Result<u64, String> {
     let certificates = certificates(&credentials.certificate, "certificate")?;
-    let (own, between) = certificates.split_first().ok_or("there is no certificate")?;
+    let (own, between) = certificates.split_first().ok_or(TlsError::NoCertificate)?;
     let roots = roots(&credentials.authorities)?;
     let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider()).build();
-    let verifier = verifier.map_err(|error| format!("the authorities cannot be used: {error}"))?;
+    let verifier = verifier.map_err(TlsError::Authorities)?;
     // Verify at the maximum time, so that rustls returns the expiry time in its error.
     let end = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
     match verifier.verify_server_cert(own, between, &server_name(node), &[], end) {
         Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
             Ok(not_after.as_secs())
         }
-        Err(error) => Err(format!("the certificate cannot be used: {error}")),
+        Err(error) => Err(TlsError::Unusable("certificate", error).into()),
         Ok(_) => Ok(u64::MAX),
     }
 }

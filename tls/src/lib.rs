@@ -13,6 +13,7 @@
 
 mod authority;
 mod credentials;
+mod error;
 mod handshakes;
 
 pub use self::{

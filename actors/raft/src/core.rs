@@ -74,26 +74,31 @@ pub(crate) fn to(node: NodeId, message: Message) -> Outbound {
     Outbound::Peers(vec![node], message)
 }
 
+/// Why recovered entries form no log.
+#[derive(Debug, thiserror::Error)]
+enum BrokenLog {
+    #[error("the log ends at {last}, but the next entry is at {log_index}")]
+    Gap { last: LogIndex, log_index: LogIndex },
+    #[error(
+        "the entry at {log_index} has term {found} after term {before}; the current term is {term}"
+    )]
+    Term { log_index: LogIndex, found: Term, before: Term, term: Term },
+}
+
 /// Builds the log from the recovered entries after `base`. `term` is the current term.
 fn rebuild_log(
     base: Position,
     mut entries: BTreeMap<LogIndex, Entry>,
     term: Term,
-) -> Result<Log, String> {
+) -> Result<Log, BrokenLog> {
     let mut log = Log::new(base);
     for (log_index, entry) in entries.split_off(&log.base_place().next()) {
         if log_index != log.last().next() {
-            return Err(format!(
-                "the log ends at {}, but the next entry is at {log_index}",
-                log.last()
-            ));
+            return Err(BrokenLog::Gap { last: log.last(), log_index });
         }
         if entry.term < log.last_term() || entry.term > term {
-            return Err(format!(
-                "the entry at {log_index} has term {} after term {}; the current term is {term}",
-                entry.term,
-                log.last_term()
-            ));
+            let (found, before) = (entry.term, log.last_term());
+            return Err(BrokenLog::Term { log_index, found, before, term });
         }
         log.append(entry);
     }
@@ -146,7 +151,7 @@ impl Peer {
             configuration: config.formation.clone(),
             ..Position::default()
         });
-        let log = rebuild_log(base, entries, term)?;
+        let log = rebuild_log(base, entries, term).map_err(|error| error.to_string())?;
         let commit = log.base_place();
         let forwarding = Forwarding::new(config.me);
         let shared = Shared {

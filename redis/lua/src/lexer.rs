@@ -28,8 +28,17 @@ pub(crate) enum Token {
     End,
 }
 
-/// A result with a human-readable syntax error.
-pub(crate) type Syntax<T> = Result<T, String>;
+/// Why a script does not compile, in the words of reference Lua. Each text follows the script's name.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SyntaxError {
+    #[error("{line}: {what} near '{text}'")]
+    Near { line: u32, what: String, text: String },
+    #[error("{line}: {function} has more than {most} {what}")]
+    Limit { line: u32, function: String, most: usize, what: &'static str },
+}
+
+/// The result of a step of the compiler. The error is boxed to keep the frames of its recursion small.
+pub(crate) type Syntax<T> = Result<T, Box<SyntaxError>>;
 
 /// A token and its position.
 #[derive(Clone, Debug)]
@@ -45,13 +54,11 @@ pub(crate) struct Lexer<'a> {
     source: &'a [u8],
     at: usize,
     line: u32,
-    /// The script's name in error messages.
-    name: &'a str,
 }
 
 impl<'a> Lexer<'a> {
-    pub(crate) fn new(source: &'a [u8], name: &'a str) -> Lexer<'a> {
-        Lexer { source, at: 0, line: 1, name }
+    pub(crate) fn new(source: &'a [u8]) -> Lexer<'a> {
+        Lexer { source, at: 0, line: 1 }
     }
 
     fn here(&self) -> &'a [u8] {
@@ -63,17 +70,17 @@ impl<'a> Lexer<'a> {
     }
 
     /// An error at a token.
-    pub(crate) fn error(&self, what: impl fmt::Display, near: &SpannedToken) -> String {
+    pub(crate) fn error(&self, what: impl fmt::Display, near: &SpannedToken) -> Box<SyntaxError> {
         let text = match &near.token {
             Token::End => "<eof>".into(),
             Token::Unknown(byte) if byte.is_ascii_control() => format!("char({byte})"),
             _ => String::from_utf8_lossy(&self.source[near.from..near.to]).into_owned(),
         };
-        format!("{}:{}: {what} near '{text}'", self.name, near.line)
+        Box::new(SyntaxError::Near { line: near.line, what: what.to_string(), text })
     }
 
     /// Builds an error that quotes the source from offset `from`.
-    fn error_since(&self, what: &str, from: usize) -> String {
+    fn error_since(&self, what: &str, from: usize) -> Box<SyntaxError> {
         let token = if self.here().is_empty() { Token::End } else { Token::Unknown(b' ') };
         self.error(what, &SpannedToken { token, line: self.line, from, to: self.at })
     }

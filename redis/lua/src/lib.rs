@@ -45,6 +45,7 @@ pub struct Program(Arc<code::Prototype>);
 impl Program {
     /// Compiles a script. `name` appears in error messages.
     pub fn compile(source: &[u8], name: &str) -> Result<Program, String> {
-        compiler::compile(source, name).map(|made| Program(Arc::new(made)))
+        let made = compiler::compile(source, name).map_err(|error| format!("{name}:{error}"))?;
+        Ok(Program(Arc::new(made)))
     }
 }

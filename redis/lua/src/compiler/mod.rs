@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use crate::{
     code::{ALL, Capture, Constant, Name, Op, OperandName, Prototype},
-    lexer::{Lexer, SpannedToken, Syntax, Token},
+    lexer::{Lexer, SpannedToken, Syntax, SyntaxError, Token},
 };
 
 /// The limits of reference Lua.
@@ -27,7 +27,7 @@ pub(crate) const CALLED: u16 = u16::MAX;
 
 /// Compiles a script. `name` appears in error messages.
 pub(crate) fn compile(source: &[u8], name: &str) -> Syntax<Prototype> {
-    let mut lexer = Lexer::new(source, name);
+    let mut lexer = Lexer::new(source);
     let current = lexer.next()?;
     let mut compiler = Compiler {
         lexer,
@@ -162,11 +162,11 @@ impl Compiler<'_> {
         }
     }
 
-    fn error(&self, what: impl fmt::Display) -> String {
+    fn error(&self, what: impl fmt::Display) -> Box<SyntaxError> {
         self.lexer.error(what, &self.current)
     }
 
-    fn check_limit(&self, count: usize, most: usize, what: &str) -> Syntax<()> {
+    fn check_limit(&self, count: usize, most: usize, what: &'static str) -> Syntax<()> {
         if count <= most {
             return Ok(());
         }
@@ -174,8 +174,7 @@ impl Compiler<'_> {
             0 => "main function".to_string(),
             line => format!("function at line {line}"),
         };
-        let (script, line) = (&self.script, self.current.line);
-        Err(format!("{script}:{line}: {function} has more than {most} {what}"))
+        Err(Box::new(SyntaxError::Limit { line: self.current.line, function, most, what }))
     }
 
     fn enter(&mut self) -> Syntax<()> {
