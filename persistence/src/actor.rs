@@ -127,12 +127,14 @@ pub struct JournalActor {
 }
 
 /// The reason why the node must stop.
-struct Failure(String);
-
-impl From<JournalError> for Failure {
-    fn from(error: JournalError) -> Failure {
-        Failure(error.to_string())
-    }
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    #[error(
+        "{0}, reported only at sync time, so the last write may be lost: make room, and start the node again"
+    )]
+    FullAtSync(JournalError),
 }
 
 impl JournalActor {
@@ -171,10 +173,10 @@ impl JournalActor {
         step: impl FnOnce(&mut Self, &mut Context<Self>) -> Result<(), Failure>,
     ) {
         if !self.has_failed
-            && let Err(Failure(why)) = step(self, ctx)
+            && let Err(failure) = step(self, ctx)
         {
             self.has_failed = true;
-            ctx.fatal(why);
+            ctx.fatal(failure.to_string());
         }
     }
 
@@ -540,16 +542,8 @@ impl JournalActor {
 /// sync time may have lost written data.
 fn unsynced(error: JournalError) -> Failure {
     match error.is_full() {
-        true => Failure(format!(
-            "{error}, reported only at sync time, so the last write may be lost: make room, and start the node again"
-        )),
+        true => Failure::FullAtSync(error),
         false => error.into(),
-    }
-}
-
-pub(crate) fn or_fatal<R: Actor>(result: Result<(), String>, ctx: &Context<R>) {
-    if let Err(error) = result {
-        ctx.fatal(error);
     }
 }
 

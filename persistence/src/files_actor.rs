@@ -15,7 +15,6 @@ use quorate_protocol::{
 use quorate_runtime::{Actor, Context, Sender};
 
 use crate::{
-    actor::or_fatal,
     disk::{Disk, DiskError},
     files::{Cursor, FileError, Sink, Stamp, dir_of, stamp},
     images::{self, CheckpointWriter, Image},
@@ -717,7 +716,9 @@ impl Actor for FilesActor {
                 self.begin(Job { path, id, reply, work }, ctx)
             }
         };
-        or_fatal(done.map_err(|error| error.to_string()), ctx);
+        if let Err(error) = done {
+            ctx.fatal(error.to_string());
+        }
     }
 
     fn on_timer(&mut self, due: FilesTimer, ctx: &mut Context<Self>) {

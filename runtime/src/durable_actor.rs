@@ -55,6 +55,22 @@ struct CoreIo<J, W> {
     number: u64,
 }
 
+/// Why a core cannot be recovered from its journal.
+#[derive(Debug, thiserror::Error)]
+enum RecoveryError {
+    /// The checksum was valid, so different code wrote this record.
+    #[error(
+        "journal record {at} of {me} cannot be read ({error}); was it written by \
+         another version of quorate, or under another engine? Start with that version and engine"
+    )]
+    Unreadable { me: Name, at: usize, error: quorate_protocol::Unreadable },
+    #[error(
+        "the journal of {me} is inconsistent: {why}. Durable data \
+         is missing; keep the directory for inspection, and do not start from it again"
+    )]
+    Inconsistent { me: Name, why: String },
+}
+
 impl<C: DurableCore, J: JournalLink, W> Ledger<C> for CoreIo<J, W> {
     fn append(&mut self, core: &C, records: Vec<C::Record>) -> u64 {
         self.number += 1;
@@ -96,7 +112,7 @@ where
                 let waiting = std::mem::take(waiting);
                 let core = match self.recover(&records) {
                     Ok(core) => core,
-                    Err(reason) => return ctx.fatal(reason),
+                    Err(error) => return ctx.fatal(error.to_string()),
                 };
                 core.invariants();
                 ctx.cancel_timer(&C::open_timer());
@@ -118,24 +134,14 @@ where
         }
     }
 
-    fn recover(&self, records: &[Bytes]) -> Result<C, String> {
+    fn recover(&self, records: &[Bytes]) -> Result<C, RecoveryError> {
         let me = self.io.me;
         let mut decoded = Vec::with_capacity(records.len());
-        for (i, record) in records.iter().enumerate() {
-            // The checksum was valid, so different code wrote this record.
-            decoded.push(quorate_protocol::decode(record).map_err(|error| {
-                format!(
-                    "journal record {i} of {me} cannot be read ({error}); was it written by \
-                     another version of quorate, or under another engine? Start with that version and engine"
-                )
-            })?);
+        for (at, record) in records.iter().enumerate() {
+            let record = quorate_protocol::decode(record);
+            decoded.push(record.map_err(|error| RecoveryError::Unreadable { me, at, error })?);
         }
-        C::recover(&self.config, decoded).map_err(|error| {
-            format!(
-                "the journal of {me} is inconsistent: {error}. Durable data \
-                 is missing; keep the directory for inspection, and do not start from it again"
-            )
-        })
+        C::recover(&self.config, decoded).map_err(|why| RecoveryError::Inconsistent { me, why })
     }
 
     fn step(&mut self, ctx: &mut Context<Self>, step: impl FnOnce(&mut C, &mut Out<C>)) {
