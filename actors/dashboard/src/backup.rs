@@ -105,14 +105,13 @@ impl Backups {
         version: &str,
         me: Name,
     ) -> Result<Body, Refusal> {
-        let unready = |text: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text);
         let full = || {
             unready(format!(
                 "{BACKUPS_MAX} backups are already running on this node; try again later"
             ))
         };
         let permit = self.enter().ok_or_else(full)?;
-        let capture = match ask(of, group, cut, me).await.map_err(unready)? {
+        let capture = match ask(of, group, cut, me).await? {
             Captured::Done(capture) => capture,
             Captured::Refused(why) => return Err(unready(format!("g{group}: {why}"))),
             Captured::NoReplica(here) => {
@@ -137,7 +136,11 @@ impl Backups {
     }
 }
 
-async fn ask(of: &BackupOf, group: u32, cut: Option<u64>, me: Name) -> Result<Captured, String> {
+fn unready(text: String) -> Refusal {
+    Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
+}
+
+async fn ask(of: &BackupOf, group: u32, cut: Option<u64>, me: Name) -> Result<Captured, Refusal> {
     let (sender, receiver) = oneshot::channel();
     let sender = Mutex::new(Some(sender));
     let reply = Sender::from_fn(move |_, captured: Captured| {
@@ -150,13 +153,13 @@ async fn ask(of: &BackupOf, group: u32, cut: Option<u64>, me: Name) -> Result<Ca
     of.capture.send(me, AskCapture { group, cut, reply });
     match timeout(CAPTURE_TIMEOUT, receiver).await {
         Ok(Ok(captured)) => Ok(captured),
-        Ok(Err(_)) => {
-            Err(format!("g{group} dropped the request because it restarted or stopped; try again"))
-        }
-        Err(_) => Err(format!(
+        Ok(Err(_)) => Err(unready(format!(
+            "g{group} dropped the request because it restarted or stopped; try again"
+        ))),
+        Err(_) => Err(unready(format!(
             "g{group} has not answered a read within {CAPTURE_TIMEOUT:?}: a majority of its nodes must be \
              up and reach each other"
-        )),
+        ))),
     }
 }
 

@@ -27,16 +27,35 @@ struct Group {
     shards: u32,
 }
 
+/// Why a node cannot serve every key.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotReady {
+    #[error(
+        "no majority of the members can be reached, so no commands are served: start the nodes that are down"
+    )]
+    Members,
+    #[error("no majority of g{group} can be reached, so its keys are not served: start {}", .down.join(" and "))]
+    Group { group: u32, down: Vec<String> },
+    #[error(
+        "the state has not been recovered yet, or the node was removed; see its log, and \
+         /debug/actors for the actor that recovers"
+    )]
+    Recovering,
+    #[error(
+        "commands wait and no leader is known: a majority of the nodes must be up and \
+         reach each other; ask them for /healthz, and see /debug/faults for cut links"
+    )]
+    NoLeader,
+}
+
 /// Returns why the node is not ready. `reaches` is true for this node and those that it is linked with.
 pub(crate) fn check(
     status: &NodeStatus,
     placement: &Placement,
     reaches: impl Fn(NodeId) -> bool,
-) -> Result<(), String> {
+) -> Result<(), NotReady> {
     if status.groups.iter().flat_map(|group| &group.members).any(|members| !members.majority) {
-        return Err(
-            "no majority of the members can be reached, so no commands are served: start the nodes that are down".into(),
-        );
+        return Err(NotReady::Members);
     }
     let is_silent =
         |node: NodeId| placement.nodes.iter().any(|one| one.node == node.0 && !one.live);
@@ -47,27 +66,18 @@ pub(crate) fn check(
             .filter(|node| !reaches(*node) || is_silent(*node));
         let down: Vec<String> = down.map(|node| node.to_string()).collect();
         if 2 * down.len() >= nodes.len() {
-            return Err(format!(
-                "no majority of g{group} can be reached, so its keys are not served: start {}",
-                down.join(" and ")
-            ));
+            return Err(NotReady::Group { group: *group, down });
         }
     }
-    Ok(readiness(&status.whole)?)
+    readiness(&status.whole)
 }
 
-fn readiness(status: &Status) -> Result<(), &'static str> {
+fn readiness(status: &Status) -> Result<(), NotReady> {
     if !status.ready {
-        return Err(
-            "the state has not been recovered yet, or the node was removed; see its log, and \
-                    /debug/actors for the actor that recovers",
-        );
+        return Err(NotReady::Recovering);
     }
     if status.leader.is_none() && status.waiting > 0 {
-        return Err(
-            "commands wait and no leader is known: a majority of the nodes must be up and \
-                    reach each other; ask them for /healthz, and see /debug/faults for cut links",
-        );
+        return Err(NotReady::NoLeader);
     }
     Ok(())
 }

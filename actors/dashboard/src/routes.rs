@@ -322,7 +322,6 @@ async fn set_faults(request: HttpRequest, body: web::Payload, state: SharedState
                     crash an actor instead, with POST /debug/actors/{name}/crash";
         return Err(Refusal::new(StatusCode::CONFLICT, text));
     };
-    let bad = |text: String| Refusal::new(StatusCode::BAD_REQUEST, text);
     let read = timeout(BODY_TIMEOUT, body.to_bytes_limited(BODY_BYTES_MAX)).await;
     let read = read.map_err(|_| {
         let text = format!("the body did not arrive within {BODY_TIMEOUT:?}; send it again");
@@ -336,27 +335,31 @@ async fn set_faults(request: HttpRequest, body: web::Payload, state: SharedState
     let faults: Faults = serde_json::from_slice(&read).map_err(|error| {
         bad(format!("invalid faults: {error}. Write {FAULTS_EXAMPLE}; {{}} heals everything"))
     })?;
-    known_nodes(&read, cluster).map_err(bad)?;
+    known_nodes(&read, cluster)?;
     state.change_faults(|former| *former = faults.clone());
     tracing::warn!(?faults, "faults were set from the debug endpoints");
     Ok(json(faults))
 }
 
+fn bad(text: String) -> Refusal {
+    Refusal::new(StatusCode::BAD_REQUEST, text)
+}
+
 /// Rejects links to unknown nodes. Such a typo would otherwise be accepted silently.
-fn known_nodes(read: &[u8], cluster: &ClusterHandle) -> Result<(), String> {
+fn known_nodes(read: &[u8], cluster: &ClusterHandle) -> Result<(), Refusal> {
     #[derive(Deserialize)]
     struct Links {
         #[serde(default)]
         links: Vec<LinkFaults>,
     }
-    let Links { links } = serde_json::from_slice(read).map_err(|error| error.to_string())?;
+    let Links { links } = serde_json::from_slice(read).map_err(|error| bad(error.to_string()))?;
     let peers = cluster.counters().view().into_iter().map(|view| view.node);
     let known: Vec<NodeId> = peers.filter(|node| *node != NOBODY).collect();
     let mut named = links.iter().flat_map(|link| [link.from, link.to]);
     match named.find(|node| !known.contains(node)) {
         Some(strange) => {
             let known: Vec<String> = known.iter().map(ToString::to_string).collect();
-            Err(format!("no node {strange} in this cluster; there are {}", known.join(", ")))
+            Err(bad(format!("no node {strange} in this cluster; there are {}", known.join(", "))))
         }
         None => Ok(()),
     }
@@ -406,7 +409,7 @@ async fn readyz(state: SharedState) -> Answer {
         node == me || links.as_ref().is_some_and(|links| links.of(node).protocol().is_some())
     };
     readiness::check(&status, &placement.unwrap_or_default(), reaches)
-        .map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why))?;
+        .map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why.to_string()))?;
     Ok(json(json!({ "ready": true, "node": me, "leader": status.whole.leader })))
 }
 

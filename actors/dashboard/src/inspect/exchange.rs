@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::{
-    local::{self, Query},
+    local::{self, Query, QueryError},
     lock,
 };
 use crate::routes::{AppState, SharedState};
@@ -145,8 +145,10 @@ pub(super) async fn serve(state: SharedState) {
         actix_web::rt::spawn(async move {
             let answer = match serde_json::from_slice(&json) {
                 Ok(query) => local::answer(&state, query).await,
-                Err(_) => Err("runs a version that does not know this request".into()),
+                Err(_) => Err(QueryError::Unknown),
             };
+            // The text crosses the link, so that versions need not agree on the cases.
+            let answer = answer.map_err(|error| error.to_string());
             send(&state, from, &Message::Reply { id, json: to_json(&answer) });
         });
     }
@@ -238,7 +240,8 @@ pub(super) async fn ask_within<T: DeserializeOwned>(
         answers.insert(node, answer.await);
     }
     for (node, query) in own {
-        let answer = local::answer(state, query).await.map_err(Failure::Refused);
+        let answer = local::answer(state, query).await;
+        let answer = answer.map_err(|error| Failure::Refused(error.to_string()));
         answers.insert(
             node,
             answer.and_then(|json| serde_json::from_str(json.get()).map_err(unreadable)),

@@ -7,6 +7,7 @@ use quorate_runtime::CrashMode;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use super::local::QueryError;
 use crate::routes::SharedState;
 
 /// The longest time that a fault may last.
@@ -36,20 +37,17 @@ pub(super) enum Fault {
 }
 
 /// Injects a fault. Returns what happens, or why nothing does.
-pub(super) fn inject(state: &SharedState, fault: Fault) -> Result<String, String> {
+pub(super) fn inject(state: &SharedState, fault: Fault) -> Result<String, QueryError> {
     let (sources, me) = (&state.sources, state.sources.node.id());
     if !sources.faults_allowed {
-        return Err(
-            "does not allow faults; write `allow_fault_injection = true` into its configuration"
-                .into(),
-        );
+        return Err(QueryError::FaultsForbidden);
     }
     let text = match fault {
         Fault::Crash(actor) | Fault::Stall(actor, _) if sources.node.mailbox(actor).is_none() => {
-            return Err(format!("has no actor {actor}; /debug/v1/mailboxes lists them"));
+            return Err(QueryError::NoActor(actor));
         }
         Fault::Kill(_) if sources.kill.is_none() => {
-            return Err("runs within another program, which cannot be killed from here".into());
+            return Err(QueryError::Embedded);
         }
         Fault::Crash(actor) => format!("{actor} crashes, and restarts from its durable state"),
         Fault::Stall(actor, time) => format!("{actor} hangs for {time:?}"),

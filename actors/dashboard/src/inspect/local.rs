@@ -14,7 +14,10 @@ use super::{
     trace_log::TraceQuery,
     views::*,
 };
-use crate::routes::{AppState, SharedState};
+use crate::{
+    answer::Refusal,
+    routes::{AppState, SharedState},
+};
 
 /// An actor that is in one step for this long counts as stuck.
 pub const STUCK_AFTER: Duration = Duration::from_millis(400);
@@ -40,8 +43,27 @@ pub(super) enum Query {
     Backup(relay::Id, relay::Step),
 }
 
-/// Returns the answer as JSON, or the rest of a sentence that begins with the node.
-pub(super) async fn answer(state: &SharedState, query: Query) -> Result<Box<RawValue>, String> {
+/// Why this node refuses a query. Each text continues a sentence that begins with the node.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum QueryError {
+    #[error("runs a version that does not know this request")]
+    Unknown,
+    #[error("does not allow faults; write `allow_fault_injection = true` into its configuration")]
+    FaultsForbidden,
+    #[error("has no actor {0}; /debug/v1/mailboxes lists them")]
+    NoActor(Name),
+    #[error("runs within another program, which cannot be killed from here")]
+    Embedded,
+    #[error("has replicas that have not answered within {REPLICAS_TIMEOUT:?}")]
+    Late,
+    #[error("refuses: {0}")]
+    Backup(Refusal),
+    #[error("cannot write its answer: {0}")]
+    Unwritable(serde_json::Error),
+}
+
+/// Returns the answer as JSON.
+pub(super) async fn answer(state: &SharedState, query: Query) -> Result<Box<RawValue>, QueryError> {
     let json = match query {
         Query::Node => to_raw_value(&node(state)),
         Query::Mailboxes { actor, last } => {
@@ -54,7 +76,7 @@ pub(super) async fn answer(state: &SharedState, query: Query) -> Result<Box<RawV
         Query::Backup(id, step) => to_raw_value(&relay::answer(state, id, step).await?),
         Query::Fault(fault) => to_raw_value(&faults::inject(state, fault)?),
     };
-    json.map_err(|error| format!("cannot write its answer: {error}"))
+    json.map_err(QueryError::Unwritable)
 }
 
 fn step(stats: &Stats, waiting: &Waiting) -> Step {
@@ -133,15 +155,14 @@ fn mailbox(stats: &Stats, last: usize) -> ActorMailbox {
     }
 }
 
-async fn replicas(state: &AppState, only: Option<GroupId>) -> Result<Replicas, String> {
-    let late = || format!("has replicas that have not answered within {REPLICAS_TIMEOUT:?}");
+async fn replicas(state: &AppState, only: Option<GroupId>) -> Result<Replicas, QueryError> {
     let read = async {
         // The status comes first: while it is stuck, no inspections pile up (DASHBOARD-2).
         let status = state.asker.ask().await.ok()?;
         Some((status, (state.sources.logs)(only).await))
     };
     let (status, mut logs) =
-        timeout(REPLICAS_TIMEOUT, read).await.ok().flatten().ok_or_else(late)?;
+        timeout(REPLICAS_TIMEOUT, read).await.ok().flatten().ok_or(QueryError::Late)?;
     let wanted =
         status.groups.into_iter().filter(|status| only.is_none_or(|only| only.0 == status.group));
     let replicas = wanted.map(|status| {

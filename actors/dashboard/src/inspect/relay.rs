@@ -27,7 +27,7 @@ use tokio::{
 
 use super::{
     exchange::{Failure, ask_within},
-    local::Query,
+    local::{Query, QueryError},
     lock,
 };
 use crate::{
@@ -105,13 +105,13 @@ impl Sources {
 }
 
 /// Performs a step at the source.
-pub(super) async fn answer(state: &SharedState, id: Id, step: Step) -> Result<Part, String> {
+pub(super) async fn answer(state: &SharedState, id: Id, step: Step) -> Result<Part, QueryError> {
     let sources = &state.inspector.relayed;
     match step {
         Step::Open { group, cut } => {
             let (of, me) = (&state.sources, Name::of_node(state.sources.node.id(), Role::Outside));
             let body = state.backups.open(&of.backup, (group, cut), &of.version, me).await;
-            let body = body.map_err(|refusal| format!("refuses: {refusal}"))?;
+            let body = body.map_err(QueryError::Backup)?;
             let source = Source {
                 body,
                 last: (0, Bytes::new()),
