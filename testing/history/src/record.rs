@@ -215,9 +215,9 @@ impl Line {
 
     /// Parses the invocation. Takes each field that it uses, so that leftover fields can be
     /// reported.
-    fn take_input(&mut self) -> Result<(Blob, Input), String> {
-        let function = self.f.take().ok_or("an invocation needs \"f\"")?;
-        let key = self.key.take().ok_or("an invocation needs \"key\"")?.0;
+    fn take_input(&mut self) -> Result<(Blob, Input), Mistake> {
+        let function = self.f.take().ok_or(Mistake::InvocationNeeds("f"))?;
+        let key = self.key.take().ok_or(Mistake::InvocationNeeds("key"))?.0;
         let input = match function {
             Function::Get => Input::Get,
             Function::Put => Input::Put { value: self.take_bytes("put")? },
@@ -225,47 +225,47 @@ impl Line {
             Function::Delete => Input::Delete,
             Function::Cas => Input::Cas {
                 value: self.take_bytes("cas")?,
-                version: self.version.take().ok_or("a cas needs \"version\"")?,
+                version: self.version.take().ok_or(Mistake::FunctionNeeds("cas", "version"))?,
             },
         };
         Ok((key, input))
     }
 
-    fn take_bytes(&mut self, function: &str) -> Result<Blob, String> {
+    fn take_bytes(&mut self, function: &'static str) -> Result<Blob, Mistake> {
         match self.value.take() {
             Some(Some(data)) => Ok(data.0),
-            Some(None) => Err(format!("the \"value\" of a {function} cannot be null")),
-            None => Err(format!("a {function} needs \"value\"")),
+            Some(None) => Err(Mistake::NullValue(function)),
+            None => Err(Mistake::FunctionNeeds(function, "value")),
         }
     }
 
     /// Parses the reply to `input`.
-    fn take_output(&mut self, input: &Input) -> Result<Output, String> {
+    fn take_output(&mut self, input: &Input) -> Result<Output, Mistake> {
         match input {
             Input::Get => match self.value.take() {
                 Some(Some(Data(value))) => {
                     Ok(Output::Value { value, version: self.version.take() })
                 }
                 Some(None) => Ok(Output::Absent),
-                None => Err("the answer to a get needs \"value\", null for absent".into()),
+                None => Err(Mistake::GetAnswer),
             },
             Input::Put { .. } => Ok(Output::Done),
             Input::Append { .. } => Ok(self.length.take().map_or(Output::Done, Output::Length)),
             Input::Delete => match self.present.take() {
                 Some(present) => Ok(Output::Deleted { present }),
-                None => Err("the answer to a delete needs \"present\"".into()),
+                None => Err(Mistake::DeleteAnswer),
             },
             Input::Cas { .. } => match (self.version.take(), self.err.take()) {
                 (Some(version), None) => Ok(Output::Stored { version }),
                 (None, Some(CasError::ErrVersion)) => Ok(Output::ErrVersion),
                 (None, Some(CasError::ErrNoKey)) => Ok(Output::ErrNoKey),
-                _ => Err("the answer to a cas needs either \"version\" or \"err\"".into()),
+                _ => Err(Mistake::CasAnswer),
             },
         }
     }
 
     /// Rejects fields that this kind of line does not use, since they indicate a mistake.
-    fn refuse_rest(&self) -> Result<(), String> {
+    fn refuse_rest(&self) -> Result<(), Mistake> {
         let rest = [
             ("f", self.f.is_some()),
             ("key", self.key.is_some()),
@@ -276,7 +276,7 @@ impl Line {
             ("err", self.err.is_some()),
         ];
         match rest.iter().find(|(_, is_there)| *is_there) {
-            Some((name, _)) => Err(format!("\"{name}\" has no meaning here")),
+            Some((name, _)) => Err(Mistake::Superfluous(name)),
             None => Ok(()),
         }
     }
@@ -395,6 +395,46 @@ pub enum ReadError {
     },
 }
 
+/// What is wrong with a line.
+#[derive(Debug, thiserror::Error)]
+enum Mistake {
+    #[error("an invocation needs \"{0}\"")]
+    InvocationNeeds(&'static str),
+    #[error("a {0} needs \"{1}\"")]
+    FunctionNeeds(&'static str, &'static str),
+    #[error("the \"value\" of a {0} cannot be null")]
+    NullValue(&'static str),
+    #[error("the answer to a get needs \"value\", null for absent")]
+    GetAnswer,
+    #[error("the answer to a delete needs \"present\"")]
+    DeleteAnswer,
+    #[error("the answer to a cas needs either \"version\" or \"err\"")]
+    CasAnswer,
+    #[error("\"{0}\" has no meaning here")]
+    Superfluous(&'static str),
+    #[error("time goes back from {from} to {to}")]
+    TimeGoesBack { from: u64, to: u64 },
+    #[error("client {client} invoked op {id} before")]
+    InvokedTwice { client: u64, id: u64 },
+    #[error("client {client} never invoked op {id}")]
+    NeverInvoked { client: u64, id: u64 },
+    #[error("op {id} of client {client} was completed before")]
+    CompletedTwice { client: u64, id: u64 },
+    #[error("the file is in UTF-16: save it as UTF-8")]
+    Utf16,
+    #[error(
+        "the file is one JSON document over several lines: a history has an object in each \
+         line, as `jq -c .` writes them"
+    )]
+    OneDocument,
+}
+
+impl Mistake {
+    fn at(self, line: usize) -> ReadError {
+        ReadError::Malformed { line, problem: self.to_string() }
+    }
+}
+
 /// An operation whose completion may not have been parsed yet.
 struct Draft {
     op: Operation,
@@ -414,9 +454,9 @@ struct Reader {
 }
 
 impl Reader {
-    fn on_line(&mut self, mut line: Line) -> Result<(), String> {
+    fn on_line(&mut self, mut line: Line) -> Result<(), Mistake> {
         if line.t < self.last {
-            return Err(format!("time goes back from {} to {}", self.last, line.t));
+            return Err(Mistake::TimeGoesBack { from: self.last, to: line.t });
         }
         self.last = line.t;
         match line.e {
@@ -426,10 +466,10 @@ impl Reader {
         line.refuse_rest()
     }
 
-    fn on_invoke(&mut self, line: &mut Line) -> Result<(), String> {
+    fn on_invoke(&mut self, line: &mut Line) -> Result<(), Mistake> {
         let (client, id) = (line.client, line.op);
         if self.places.insert((client, id), self.drafts.len()).is_some() {
-            return Err(format!("client {client} invoked op {id} before"));
+            return Err(Mistake::InvokedTwice { client, id });
         }
         let (key, input) = line.take_input()?;
         let op = Operation { client, key, input, invoked: line.t, outcome: Outcome::Unknown };
@@ -437,14 +477,14 @@ impl Reader {
         Ok(())
     }
 
-    fn on_completion(&mut self, line: &mut Line) -> Result<(), String> {
+    fn on_completion(&mut self, line: &mut Line) -> Result<(), Mistake> {
         let (client, id) = (line.client, line.op);
         let Some(&place) = self.places.get(&(client, id)) else {
-            return Err(format!("client {client} never invoked op {id}"));
+            return Err(Mistake::NeverInvoked { client, id });
         };
         let draft = &mut self.drafts[place];
         if draft.is_complete {
-            return Err(format!("op {id} of client {client} was completed before"));
+            return Err(Mistake::CompletedTwice { client, id });
         }
         draft.is_complete = true;
         match line.e {
@@ -460,21 +500,17 @@ impl Reader {
 }
 
 /// Strips a byte order mark from the first line. Rejects UTF-16 and pretty-printed JSON.
-fn begin(text: &mut Vec<u8>) -> Result<(), String> {
+fn begin(text: &mut Vec<u8>) -> Result<(), Mistake> {
     const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
     if text.starts_with(BYTE_ORDER_MARK) {
         text.drain(..BYTE_ORDER_MARK.len());
     }
     if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
-        return Err("the file is in UTF-16: save it as UTF-8".into());
+        return Err(Mistake::Utf16);
     }
     match text.trim_ascii() {
         // Without the newline this is a truncated line.
-        b"{" | b"[" if text.ends_with(b"\n") => {
-            let what = "the file is one JSON document over several lines: a history has an object in each \
-                        line, as `jq -c .` writes them";
-            Err(what.into())
-        }
+        b"{" | b"[" if text.ends_with(b"\n") => Err(Mistake::OneDocument),
         _ => Ok(()),
     }
 }
@@ -498,7 +534,7 @@ pub fn read<R: BufRead>(mut input: R) -> Result<History, ReadError> {
             return Err(ReadError::TooLong { line: number });
         }
         if number == 1 {
-            begin(&mut text).map_err(|problem| ReadError::Malformed { line: 1, problem })?;
+            begin(&mut text).map_err(|mistake| mistake.at(1))?;
         }
         if text.trim_ascii().is_empty() {
             continue;
@@ -513,8 +549,7 @@ pub fn read<R: BufRead>(mut input: R) -> Result<History, ReadError> {
             let problem = format!("{what} (column {})", error.column());
             ReadError::Malformed { line: number, problem }
         })?;
-        let taken = reader.on_line(line);
-        taken.map_err(|problem| ReadError::Malformed { line: number, problem })?;
+        reader.on_line(line).map_err(|mistake| mistake.at(number))?;
     }
     let drafts = reader.drafts.into_iter();
     Ok(History { ops: drafts.filter(|draft| !draft.is_void).map(|draft| draft.op).collect() })

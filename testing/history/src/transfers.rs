@@ -47,6 +47,21 @@ enum Node<'a> {
     Time(u64),
 }
 
+/// What the reads show, and no order of the operations explains.
+#[derive(Clone, Debug, thiserror::Error)]
+enum Anomaly {
+    #[error("{0} holds {text}", text = .1.escape_ascii())]
+    Garbled(String, Vec<u8>),
+    #[error("reads of {0} have seen transfer {1} and transfer {2} in one place")]
+    Forked(String, u64, u64),
+    #[error("a read at {invoked} to {returned} has seen half of a transfer: the sum is {sum}")]
+    Torn { invoked: u64, returned: u64, sum: i64 },
+    #[error("{0} holds transfer {1}, which was refused or never sent")]
+    Unsent(String, u64),
+    #[error("{0} holds transfer {1} twice")]
+    Twice(String, u64),
+}
+
 /// The text that a transfer appends to an account, padded to `bytes`.
 pub fn posting(id: u64, amount: i64, bytes: usize) -> String {
     format!("{:.<bytes$};", format!("{id}:{amount}:"))
@@ -67,7 +82,7 @@ pub struct Bank {
     reads: Vec<Read>,
     /// The longest sequence of transfers that a read has seen in each account.
     orders: BTreeMap<String, Vec<u64>>,
-    violation: Option<String>,
+    violation: Option<Anomaly>,
 }
 
 impl Bank {
@@ -86,31 +101,27 @@ impl Bank {
         let (mut lengths, mut sum) = (vec![], 0);
         for (account, text) in accounts {
             let Some(postings) = postings(text) else {
-                return self.accuse(format!("{account} holds {}", text.escape_ascii()));
+                return self.accuse(Anomaly::Garbled(account.clone(), text.clone()));
             };
             sum += postings.iter().map(|(_, amount)| amount).sum::<i64>();
             let order = self.orders.entry(account.clone()).or_default();
             if let Some((one, (other, _))) =
                 order.iter().zip(&postings).find(|(id, posting)| **id != posting.0)
             {
-                let text = format!(
-                    "reads of {account} have seen transfer {one} and transfer {other} in one place"
-                );
-                return self.accuse(text);
+                let anomaly = Anomaly::Forked(account.clone(), *one, *other);
+                return self.accuse(anomaly);
             }
             order.extend(postings.iter().skip(order.len()).map(|(id, _)| id));
             lengths.push((account.clone(), postings.len()));
         }
         if is_closed && sum != 0 {
-            self.accuse(format!(
-                "a read at {invoked} to {returned} has seen half of a transfer: the sum is {sum}"
-            ));
+            self.accuse(Anomaly::Torn { invoked, returned, sum });
         }
         self.reads.push(Read { invoked, returned, lengths });
     }
 
-    fn accuse(&mut self, text: String) {
-        self.violation.get_or_insert(text);
+    fn accuse(&mut self, anomaly: Anomaly) {
+        self.violation.get_or_insert(anomaly);
     }
 
     /// The numbers of acknowledged transfers and of reads.
@@ -125,8 +136,8 @@ impl Bank {
     /// # Errors
     /// No order of the operations explains it. The text says why.
     pub fn judge(&self) -> Result<(), String> {
-        self.violation.clone().map_or(Ok(()), Err)?;
-        let mut edges = self.dependencies()?;
+        let edges = self.violation.clone().map_or_else(|| self.dependencies(), Err);
+        let mut edges = edges.map_err(|anomaly| anomaly.to_string())?;
         edges.extend(self.real_time());
         let Some(cycle) = cycle(&edges) else { return Ok(()) };
         let shown = |node: &Node<'_>| match *node {
@@ -142,19 +153,17 @@ impl Bank {
     }
 
     /// The pairs of operations whose order the accounts show.
-    fn dependencies(&self) -> Result<Vec<(Node<'_>, Node<'_>)>, String> {
+    fn dependencies(&self) -> Result<Vec<(Node<'_>, Node<'_>)>, Anomaly> {
         let (mut edges, mut posted) = (vec![], BTreeSet::new());
         for (account, order) in &self.orders {
             for id in order {
                 let transfer =
                     self.transfers.get(id).filter(|transfer| transfer.accounts.contains(account));
                 if transfer.is_none_or(|transfer| transfer.outcome == Outcome::Refused) {
-                    return Err(format!(
-                        "{account} holds transfer {id}, which was refused or never sent"
-                    ));
+                    return Err(Anomaly::Unsent(account.clone(), *id));
                 }
                 if !posted.insert((*id, account.as_str())) {
-                    return Err(format!("{account} holds transfer {id} twice"));
+                    return Err(Anomaly::Twice(account.clone(), *id));
                 }
             }
             edges.extend(

@@ -254,15 +254,14 @@ impl World {
                 Some(Services { node: ctx, transport, journal, files, clerk: None, directories });
         }
         self.net.plug_in(Some(node), inboxes);
-        let fail = |why| ctx.fatal(Name::of_node(node, Role::Membership), why);
-        let hosted = services.and_then(|services| self.host(services).map_err(fail).ok());
+        let hosted = services.and_then(|services| self.host(services));
         self.nodes
             .borrow_mut()
             .insert(node, Rc::new(SimNode { ctx, library, owners, hosted, aborts }));
     }
 
-    /// Starts a server's replicas, each as soon as it is admitted.
-    fn host(&self, services: Services) -> Result<Hosted, String> {
+    /// Starts a server's replicas, each as soon as it is admitted. A failure is fatal to the server.
+    fn host(&self, services: Services) -> Option<Hosted> {
         let node = services.node.id();
         let (world, net, closing, trace) =
             (self.clone(), self.net.clone(), self.net.clone(), self.trace.clone());
@@ -283,7 +282,9 @@ impl World {
             divided: Sender::from_fn(|_, _| {}),
             removed: self.gone(&services.node),
         };
-        hosting::start(services, around)
+        let ctx = services.node.clone();
+        let fail = |why| ctx.fatal(Name::of_node(node, Role::Membership), why);
+        hosting::start(services, around).map_err(fail).ok()
     }
 
     /// Starts every server.

@@ -149,9 +149,9 @@ fn play_in(schedule: &Schedule, options: Options) -> (Result<Played, Failed>, Ve
             (_, Some(violation)) | (Err(violation), None) => Err(Failed { violation, at }),
             (Ok(played), None) => Ok(played),
         },
-        Err(text) => {
+        Err(violation) => {
             let at = events.last().map(|event| event.at).unwrap_or_default();
-            Err(Failed { violation: Violation::new("no-panic", text), at })
+            Err(Failed { violation, at })
         }
     };
     (played, events)
@@ -161,8 +161,8 @@ thread_local! {
     static QUIET: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `run` and returns a panic as an error, without printing it to stderr.
-fn quietly<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+/// Runs `run` and returns a panic as a violation, without printing it to stderr.
+fn quietly<T>(run: impl FnOnce() -> T) -> Result<T, Violation> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let former = std::panic::take_hook();
@@ -175,7 +175,7 @@ fn quietly<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     let before = QUIET.replace(true);
     let done = catch_unwind(AssertUnwindSafe(run));
     QUIET.set(before);
-    done.map_err(|thrown| words(&*thrown))
+    done.map_err(|thrown| Violation::new("no-panic", words(&*thrown)))
 }
 
 /// Extracts the message from a panic payload.

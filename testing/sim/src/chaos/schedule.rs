@@ -179,6 +179,23 @@ fn is_no(value: &bool) -> bool {
 #[error("{0}")]
 pub struct ScheduleError(pub String);
 
+/// Why a parsed schedule cannot be played.
+#[derive(Debug, thiserror::Error)]
+enum Flaw {
+    #[error("format {0}; this quorate reads format {FORMAT}")]
+    Format(u32),
+    #[error("{is} {what}: must be from {least} to {most}")]
+    Range { what: &'static str, is: u64, least: u64, most: u64 },
+    #[error("a store that grows begins undivided, and with `newest`")]
+    Growth,
+    #[error("the store is not sharded")]
+    NotSharded,
+    #[error("the store does not grow")]
+    NotGrowing,
+    #[error("step {0}: {1}")]
+    Step(usize, Box<Flaw>),
+}
+
 /// Maximum number of steps in a schedule. To test more, generate more schedules.
 const STEPS_MAX: usize = 1_000_000;
 const SERVERS_MAX: u32 = 9;
@@ -419,17 +436,17 @@ impl Schedule {
         let schedule: Schedule = serde_json::from_str(text).map_err(|error| {
             ScheduleError(format!("not a schedule: {error}; `quorate sim` writes them"))
         })?;
-        schedule.examine().map_err(ScheduleError)?;
+        schedule.examine().map_err(|flaw| ScheduleError(flaw.to_string()))?;
         Ok(schedule)
     }
 
-    fn examine(&self) -> Result<(), String> {
+    fn examine(&self) -> Result<(), Flaw> {
         if self.format != FORMAT {
-            return Err(format!("format {}; this quorate reads format {FORMAT}", self.format));
+            return Err(Flaw::Format(self.format));
         }
-        let within = |what: &str, is: u64, least: u64, most: u64| {
+        let within = |what: &'static str, is: u64, least: u64, most: u64| {
             let right = (least..=most).contains(&is);
-            right.then_some(()).ok_or(format!("{is} {what}: must be from {least} to {most}"))
+            right.then_some(()).ok_or(Flaw::Range { what, is, least, most })
         };
         within("servers", self.servers.into(), 1, SERVERS_MAX.into())?;
         within("clients", self.clients.len() as u64, 1, CLIENTS_MAX as u64)?;
@@ -443,7 +460,7 @@ impl Schedule {
         if let Some(Growth { shards }) = self.growth {
             within("shards", shards.into(), 1, 1024)?;
             if self.divided.is_some() || !self.newest {
-                return Err("a store that grows begins undivided, and with `newest`".into());
+                return Err(Flaw::Growth);
             }
         }
         within("ms of a sync", self.sync_ms_max, 0, 60_000)?;
@@ -457,7 +474,7 @@ impl Schedule {
         }
         let mut before = 0;
         for (place, step) in self.steps.iter().enumerate() {
-            let wrong = |text: String| format!("step {place}: {text}");
+            let wrong = |flaw| Flaw::Step(place, Box::new(flaw));
             within("ms", step.at_ms, before, MS_MAX).map_err(wrong)?;
             before = step.at_ms;
             match &step.action {
@@ -467,10 +484,10 @@ impl Schedule {
                     within("as a key", ask.key, 0, self.keys - 1).map_err(wrong)?;
                 }
                 Action::Change(_) if self.divided.is_none() => {
-                    return Err(wrong("the store is not sharded".into()));
+                    return Err(wrong(Flaw::NotSharded));
                 }
                 Action::Resize(_) if self.growth.is_none() => {
-                    return Err(wrong("the store does not grow".into()));
+                    return Err(wrong(Flaw::NotGrowing));
                 }
                 Action::Resize(Resize::Add(node) | Resize::Remove(node)) => {
                     within("as a server", node.0.into(), 1, self.servers.into()).map_err(wrong)?;
