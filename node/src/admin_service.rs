@@ -258,7 +258,7 @@ impl AdminService {
                 return Ok(());
             }
             plan.leaving.insert(node);
-            progress.objection_to_removing(node).map_or(Ok(()), Err)
+            progress.objection_to_removing(node).map(Managed::Refused).map_or(Ok(()), Err)
         })
         .await?;
         // MEMBERSHIP-5. The removal goes on by itself from here, so no answer may deny it.
@@ -290,7 +290,9 @@ impl AdminService {
             let has_replicas = plan.groups.values().any(|group| group.nodes.contains(&node));
             match !plan.leaving.remove(&node) || has_replicas {
                 true => Ok(()),
-                false => Err(format!("{node} has given away its replicas, so its removal goes on")),
+                false => Err(Managed::Refused(format!(
+                    "{node} has given away its replicas, so its removal goes on"
+                ))),
             }
         };
         Ok(match self.is_divided() && self.revise(cancel).await? {
@@ -303,7 +305,7 @@ impl AdminService {
     /// Returns whether the plan has changed.
     async fn revise(
         &self,
-        change: impl Fn(&mut Plan, &Progress) -> Result<(), String>,
+        change: impl Fn(&mut Plan, &Progress) -> Result<(), Managed>,
     ) -> Result<bool, Managed> {
         loop {
             let Some(Outcome::Done(Reply::Plan(before, configuration))) =
@@ -316,7 +318,7 @@ impl AdminService {
             for one in &mut progress.nodes {
                 one.leaving = plan.leaving.contains(&NodeId(one.node));
             }
-            change(&mut plan, &progress).map_err(Managed::Refused)?;
+            change(&mut plan, &progress)?;
             if plan == *before {
                 return Ok(false);
             }

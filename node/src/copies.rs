@@ -13,6 +13,7 @@ use quorate_runtime::Sender;
 
 use crate::{
     config::{Engine, NodeConfig},
+    error::NodeError,
     host::Host,
     peer_directory,
     resources::{Resources, random},
@@ -22,23 +23,23 @@ use crate::{
 const SAVE_AGAIN: Duration = Duration::from_secs(30);
 
 /// Reads the lineage of a directory, and adds the run that begins now.
-pub(crate) fn begin_run(disk: &dyn Disk, dir: &DataDir) -> Result<Lineage, String> {
+pub(crate) fn begin_run(disk: &dyn Disk, dir: &DataDir) -> Result<Lineage, NodeError> {
     let path = dir.lineage();
-    let bytes = read_atomic(disk, &path).map_err(|error| error.to_string())?;
+    let bytes = read_atomic(disk, &path)?;
     let lineage = bytes.map(|bytes| Lineage::decode(&bytes)).transpose();
-    let lineage = lineage.map_err(|why| format!("{}: {why}", path.display()))?;
+    let lineage = lineage.map_err(|why| NodeError::content(&path, why))?;
     let lineage = lineage.unwrap_or_default().opened_by(random()?);
     let next = match dir.commits(disk) {
         Ok(commits) => lineage.clone().with_run(commits),
         // The journal actor hits the same error and stops the node before it votes.
         Err(JournalError::Corrupt { .. } | JournalError::NewerFormat { .. }) => return Ok(lineage),
-        Err(error) => return Err(error.to_string()),
+        Err(error) => return Err(error.into()),
     };
     match write_atomic(disk, &path, &next.encode()) {
         Ok(_) => Ok(next),
         // A node with a full disk still answers reads.
         Err(FileError::Disk(error)) if error.is_full() => Ok(lineage),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -8,6 +8,8 @@ use std::{
 
 use quorate_persistence::{Disk, inspect, set_aside};
 
+use crate::error::NodeError;
+
 /// Writes to standard error, ignoring failures. `eprintln!` panics if the stream is closed, which
 /// would prevent both exit and repair.
 pub(crate) fn say(text: &str) {
@@ -15,13 +17,9 @@ pub(crate) fn say(text: &str) {
 }
 
 /// Moves a damaged directory aside. Returns a message for the operator.
-pub(crate) fn heal(disk: &dyn Disk, dir: &Path, damage: &str) -> Result<String, String> {
-    let aside = set_aside(disk, dir).map_err(|error| {
-        format!(
-            "{damage}; and the directory cannot be set aside: {error}. Move its contents elsewhere, and start \
-             the node without `bootstrap = true` (or `initial = true`)"
-        )
-    })?;
+pub(crate) fn heal(disk: &dyn Disk, dir: &Path, damage: &str) -> Result<String, NodeError> {
+    let aside = set_aside(disk, dir)
+        .map_err(|error| NodeError::NotSetAside { damage: damage.into(), error })?;
     Ok(format!(
         "{damage}. The directory is kept as {}; with an empty one the node rejoins its groups. \
          If they have no majority, see `quorate recover --help`",
@@ -36,7 +34,7 @@ pub(crate) fn heal_if_damaged(disk: &dyn Disk, dir: &Path, expulsion: Option<&St
     let Some(damage) = damage(disk, dir).or_else(|| expulsion.cloned()) else { return };
     match heal(disk, dir, &damage) {
         Ok(message) => say(&format!("{message}. Start the node again")),
-        Err(message) => say(&message),
+        Err(error) => say(&error.to_string()),
     }
 }
 

@@ -4,6 +4,8 @@
 
 use std::io;
 
+use crate::error::NodeError;
+
 /// Descriptors reserved for the disk, peer links, debug endpoints and backups.
 const RESERVED: u64 = 256;
 /// The minimum number of descriptors that must remain for clients.
@@ -14,15 +16,15 @@ const CLIENTS_MIN: u64 = 16;
 ///
 /// # Errors
 /// The limit is too low to run a node.
-pub(crate) fn clients_max(wanted: usize) -> Result<(usize, Option<String>), String> {
+pub(crate) fn clients_max(wanted: usize) -> Result<(usize, Option<String>), NodeError> {
     let needed = wanted as u64 + RESERVED;
     let limit = match rlimit::increase_nofile_limit(needed) {
         Ok(limit) => limit,
         // This platform has no limit.
         Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok((wanted, None)),
-        Err(error) => return Err(format!("the limit of open files cannot be read: {error}")),
+        Err(error) => return Err(NodeError::FileLimit(error)),
     };
-    share(wanted, limit)
+    share(wanted, limit).map_err(NodeError::Text)
 }
 
 /// Returns how many of `wanted` clients fit within `limit` open files, and a warning if that is

@@ -9,7 +9,10 @@ use tokio::{
     time::sleep,
 };
 
-use crate::config::{NodeConfig, TlsConfig, TlsMode};
+use crate::{
+    config::{NodeConfig, TlsConfig, TlsMode},
+    error::NodeError,
+};
 
 /// The interval between checks for changed files.
 const LOOK: Duration = Duration::from_secs(60);
@@ -21,9 +24,9 @@ pub(crate) struct Encryptions {
     pub(crate) nodes: Encryption,
 }
 
-fn read(config: &TlsConfig) -> Result<Credentials, String> {
+fn read(config: &TlsConfig) -> Result<Credentials, NodeError> {
     let read = |path: &Path| {
-        fs::read(path).map_err(|error| format!("{} cannot be read: {error}", path.display()))
+        fs::read(path).map_err(|error| NodeError::Unreadable { path: path.into(), error })
     };
     Ok(Credentials {
         authorities: read(&config.ca)?,
@@ -36,14 +39,13 @@ fn read(config: &TlsConfig) -> Result<Credentials, String> {
 ///
 /// # Errors
 /// The files are unreadable or invalid.
-pub(crate) fn start(config: &NodeConfig) -> Result<Option<Encryptions>, String> {
+pub(crate) fn start(config: &NodeConfig) -> Result<Option<Encryptions>, NodeError> {
     let Some(files) = config.tls.clone() else { return Ok(None) };
-    let named = |error: String| format!("cannot set up encryption ([tls]): {error}");
-    let tls = read(&files).and_then(|credentials| Tls::new(NodeId(config.node), credentials));
-    let tls = tls.map_err(named)?;
+    let named = |error| NodeError::Encryption(Box::new(error));
+    let tls = Tls::new(NodeId(config.node), read(&files).map_err(named)?);
+    let tls = tls.map_err(NodeError::Text).map_err(named)?;
     let of = |mode: TlsMode| {
-        Encryption::new(tls.clone(), mode == TlsMode::Require)
-            .map_err(|error| named(error.to_string()))
+        Encryption::new(tls.clone(), mode == TlsMode::Require).map_err(|error| named(error.into()))
     };
     let encryptions = Encryptions { clients: of(files.clients)?, nodes: of(files.nodes)? };
     actix_rt::spawn(renew(files, tls));
@@ -59,7 +61,7 @@ async fn renew(files: TlsConfig, tls: Tls) {
             _ = hang_up.recv() => {}
             () = sleep(LOOK) => {}
         }
-        match read(&files).and_then(|credentials| tls.renew(credentials)) {
+        match read(&files).map_err(String::from).and_then(|credentials| tls.renew(credentials)) {
             Ok(is_new) => {
                 if is_new {
                     tracing::info!("new connections use the renewed certificate");

@@ -21,7 +21,10 @@ use quorate_persistence::{
 use quorate_protocol::{GroupId, Name, Role};
 use quorate_runtime::{Fatal, Limits, Mailbox, Message, Node, PendingActor, Sender};
 
-use crate::resources::{Resources, random};
+use crate::{
+    error::NodeError,
+    resources::{Resources, random},
+};
 
 /// The size of a journal segment. Creating one stalls commits for a few milliseconds.
 const SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
@@ -57,7 +60,7 @@ impl Host {
     pub(crate) fn start(
         resources: &Resources,
         on_fatal: impl Fn(Fatal) + Send + Sync + 'static,
-    ) -> Result<Host, String> {
+    ) -> Result<Host, NodeError> {
         let limits = Limits::default();
         let node = Node::new(resources.me.node, wall_ms(), random()?, limits, on_fatal, None)
             .with_clock(wall_ms);
@@ -78,7 +81,7 @@ impl Host {
 /// Runs `make` on a new thread and returns the mailbox that it creates.
 fn on_thread<M: Message>(
     make: impl FnOnce() -> Mailbox<M> + Send + 'static,
-) -> Result<(Arbiter, Mailbox<M>), String> {
+) -> Result<(Arbiter, Mailbox<M>), NodeError> {
     let (made, mailbox) = mpsc::channel();
     let thread = Arbiter::new();
     let begun = thread.spawn_fn(move || {
@@ -86,14 +89,14 @@ fn on_thread<M: Message>(
         let _ = made.send(make());
     });
     let mailbox = mailbox.recv().ok().filter(|_| begun);
-    Ok((thread, mailbox.ok_or("a thread could not be started")?))
+    Ok((thread, mailbox.ok_or(NodeError::NoThread)?))
 }
 
 fn journal(
     resources: &Resources,
     node: &Node,
     subscribers: JournalSubscribers,
-) -> Result<(Arbiter, Mailbox<JournalMessage>), String> {
+) -> Result<(Arbiter, Mailbox<JournalMessage>), NodeError> {
     let (disk, node) = (resources.disk.clone(), node.clone());
     let seed = random()?;
     let segment_bytes =
@@ -145,7 +148,7 @@ fn files(
     resources: &Resources,
     node: &Node,
     journal: JournalSubscribers,
-) -> Result<(Arbiter, Mailbox<FilesMessage>), String> {
+) -> Result<(Arbiter, Mailbox<FilesMessage>), NodeError> {
     let (disk, node, dir) = (resources.disk.clone(), node.clone(), resources.config.dir.clone());
     on_thread(move || {
         give_way();

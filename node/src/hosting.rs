@@ -24,6 +24,7 @@ use tokio::{
 
 use crate::{
     ask::ask,
+    error::NodeError,
     group::Services,
     group_config::{GroupConfig, NamedInboxes},
     groups::MASTERS,
@@ -135,12 +136,12 @@ impl Hosting {
         Name::of_node(self.services.node.id(), Role::Outside)
     }
 
-    fn resume(&mut self) -> Result<(), String> {
+    fn resume(&mut self) -> Result<(), NodeError> {
         if let Some(division) = &self.list.division {
             self.around.divided.send(self.name(), division.clone());
         }
         let groups: Vec<GroupId> = self.list.groups.keys().copied().collect();
-        let own: Result<Vec<GroupReplica>, String> =
+        let own: Result<Vec<GroupReplica>, NodeError> =
             groups.into_iter().map(|group| self.take(group)).collect();
         own?.into_iter().try_for_each(|replica| self.begin(replica))
     }
@@ -167,7 +168,7 @@ impl Hosting {
         }
     }
 
-    async fn on_event(&mut self, event: Event) -> Result<(), String> {
+    async fn on_event(&mut self, event: Event) -> Result<(), NodeError> {
         match event {
             Event::Order(Order::Divide(division)) if self.list.division.is_none() => {
                 return self.divide(division).await;
@@ -194,7 +195,7 @@ impl Hosting {
         Ok(())
     }
 
-    async fn divide(&mut self, division: Division) -> Result<(), String> {
+    async fn divide(&mut self, division: Division) -> Result<(), NodeError> {
         let founders = self.around.groups.get(&MASTERS).cloned();
         let formation = founders.map_or_else(|| division.members(), Configuration::of);
         let is_new = self.list.groups.insert(MASTERS, formation).is_none();
@@ -226,7 +227,7 @@ impl Hosting {
     }
 
     /// Starts the membership actor of a listed group.
-    fn take(&self, group: GroupId) -> Result<GroupReplica, String> {
+    fn take(&self, group: GroupId) -> Result<GroupReplica, NodeError> {
         let (formation, stay) = (&self.list.groups[&group], self.list.stay(group));
         let mut config = self.config(group, formation);
         // PLACEMENT-5.
@@ -257,34 +258,35 @@ impl Hosting {
             name.is_some(),
             config,
             (&self.admissions, &gone),
-        )?;
+        )
+        .map_err(NodeError::Text)?;
         self.hosted.replicas.add(&replica, stay, self.name());
         (self.around.open)([replica.inbox()].into());
         Ok(replica)
     }
 
     /// Starts a replica, or lets it await its admission.
-    fn begin(&mut self, replica: GroupReplica) -> Result<(), String> {
+    fn begin(&mut self, replica: GroupReplica) -> Result<(), NodeError> {
         if replica.is_awaited() {
             self.awaited.insert(replica.group(), replica);
             return Ok(());
         }
-        replica.begin(&mut |config| self.start_replica(config))
+        replica.begin(|config| self.start_replica(config))
     }
 
-    fn start_replica(&self, config: GroupConfig) -> Result<quorate_membership::Replica, String> {
+    fn start_replica(&self, config: GroupConfig) -> Result<quorate_membership::Replica, NodeError> {
         let (inboxes, replica) = self.hosted.replicas.begin(&self.services, config)?;
         (self.around.open)(inboxes);
         Ok(replica)
     }
 
-    fn on_admitted(&mut self, (group, node, members): Begin) -> Result<(), String> {
+    fn on_admitted(&mut self, (group, node, members): Begin) -> Result<(), NodeError> {
         // A restarted membership actor may report twice, and that of an earlier stay may report late.
         if !self.awaited.get(&group).is_some_and(|replica| replica.is_named(node, &members)) {
             return Ok(());
         }
         let Some(replica) = self.awaited.remove(&group) else { return Ok(()) };
-        replica.admitted(node, members).begin(&mut |config| self.start_replica(config))
+        replica.admitted(node, members).begin(|config| self.start_replica(config))
     }
 
     /// Stops a replica for good, and deletes its files.

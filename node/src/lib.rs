@@ -10,6 +10,7 @@ mod damage;
 mod descriptors;
 mod encryption;
 mod engine;
+mod error;
 mod group;
 mod group_config;
 mod groups;

@@ -9,7 +9,7 @@ use quorate_persistence::{FileEvent, FilesMessage, Writer, encode_pins};
 use quorate_protocol::{Member, NodeId, Protocol};
 use quorate_runtime::{Envelope, Sender, Transport};
 
-use crate::{copies, host::Host, resources::Resources};
+use crate::{copies, error::NodeError, host::Host, resources::Resources};
 
 /// The links to other nodes. They are set late, since the groups are wired first.
 #[derive(Clone, Default)]
@@ -40,7 +40,7 @@ pub(crate) fn start(
     inboxes: &Inboxes,
     peers: Vec<Peer>,
     peer_events: Sender<(NodeId, bool)>,
-) -> Result<(), String> {
+) -> Result<(), NodeError> {
     let (path, files, late) = (resources.dir.peers(), host.files.clone(), links.clone());
     let save_pins = Sender::from_fn(move |from, members: Vec<Member>| {
         let bytes = encode_pins(members.clone());
@@ -67,7 +67,7 @@ pub(crate) fn start(
             cluster_id: resources.config.cluster(),
             me: resources.me,
             encryption: resources.encryptions.as_ref().map(|both| both.nodes.clone()),
-            listen: resources.peer.try_clone().map_err(|error| error.to_string())?,
+            listen: resources.peer.try_clone()?,
             peers,
             founder: resources.dir.identity().founder,
             protocol: Protocol::NEWEST,
@@ -80,5 +80,5 @@ pub(crate) fn start(
             bounds: Bounds::default(),
         },
     );
-    links.0.set(handle).map_err(|_| "the links are set once".to_string())
+    links.0.set(handle).map_err(|_| NodeError::LinksSetTwice)
 }

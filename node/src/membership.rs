@@ -227,7 +227,10 @@ impl GroupReplica {
     }
 
     /// Starts the replica by calling `start`.
-    pub(crate) fn begin(self, start: &mut Start<'_>) -> Result<(), String> {
+    pub(crate) fn begin<E>(
+        self,
+        start: impl FnOnce(GroupConfig) -> Result<Replica, E>,
+    ) -> Result<(), E> {
         let GroupReplica { config, membership, shared, .. } = self;
         shared.lock().membership = MembershipState::Member(config.me.node);
         let replica = start(config)?;
@@ -253,7 +256,7 @@ pub fn begin(
     for replica in replicas {
         match replica.is_awaited() {
             true => _ = awaited.insert(replica.group(), replica),
-            false => replica.begin(start)?,
+            false => replica.begin(&mut *start)?,
         }
     }
     Ok(awaited)

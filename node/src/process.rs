@@ -25,6 +25,7 @@ use tokio::{
 use crate::{
     config::NodeConfig,
     damage::{heal_if_damaged, say},
+    error::NodeError,
     host::Host,
     resources::{ClientPorts, Resources, open},
     startup,
@@ -48,6 +49,12 @@ impl From<String> for ExitReason {
     }
 }
 
+impl From<NodeError> for ExitReason {
+    fn from(error: NodeError) -> Self {
+        ExitReason::Failed(error.to_string())
+    }
+}
+
 /// Describes a node that has started.
 #[derive(Clone, Debug)]
 pub struct Ready {
@@ -66,8 +73,8 @@ pub struct Ready {
     pub awaited: Vec<u32>,
 }
 
-fn address_of(listener: &TcpListener) -> Result<SocketAddr, String> {
-    listener.local_addr().map_err(|error| error.to_string())
+fn address_of(listener: &TcpListener) -> Result<SocketAddr, NodeError> {
+    Ok(listener.local_addr()?)
 }
 
 /// Runs a node on this thread until SIGINT or SIGTERM arrives, or `stop` resolves. Calls `on_ready`
@@ -99,7 +106,7 @@ pub fn run_killable(
         let text = "a node blocks its thread: in async code, run it in `std::thread::spawn`";
         return Err(ExitReason::Failed(text.into()));
     }
-    config.check().map_err(|error| error.to_string())?;
+    config.check().map_err(NodeError::Config)?;
     let system = System::new();
     system.block_on(serve(config, on_ready, stop, kill))
 }
@@ -156,7 +163,7 @@ async fn serve(
         new: resources.dir.is_new(),
         awaited: node.awaited(),
     });
-    let removed = wait_for_end(signals, stop, removals).await?;
+    let removed = wait_for_end(signals, stop, removals).await;
     if removed.is_some() {
         node.record_removal().await;
     }
@@ -174,12 +181,11 @@ struct Signals {
 }
 
 impl Signals {
-    fn new() -> Result<Self, String> {
-        let listen = |kind| signal(kind).map_err(|error| error.to_string());
+    fn new() -> Result<Self, NodeError> {
         Ok(Signals {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
-            _hang_up: listen(SignalKind::hangup())?,
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+            _hang_up: signal(SignalKind::hangup())?,
         })
     }
 
@@ -197,7 +203,7 @@ async fn wait_for_end(
     mut signals: Signals,
     stop: impl Future<Output = ()>,
     mut removed: UnboundedReceiver<String>,
-) -> Result<Option<String>, String> {
+) -> Option<String> {
     let (why, removed) = tokio::select! {
         biased;
         signal = signals.next() => (signal, None),
@@ -205,7 +211,7 @@ async fn wait_for_end(
         Some(why) = removed.recv() => ("it is no longer a member", Some(why)),
     };
     tracing::info!("the node stops: {why}");
-    Ok(removed)
+    removed
 }
 
 /// The former name of [`ExitReason`].

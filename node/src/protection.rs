@@ -13,7 +13,10 @@ use quorate_persistence::{
 };
 use quorate_runtime::{Mailbox, Sender};
 
-use crate::config::{NodeConfig, TlsMode};
+use crate::{
+    config::{NodeConfig, TlsMode},
+    error::NodeError,
+};
 
 /// Returns whether the directory is marked as protected, and whether it is about to be. With
 /// `forms`, an empty directory is marked when it becomes a founder's.
@@ -71,12 +74,10 @@ fn openings(config: &NodeConfig) -> Vec<String> {
 }
 
 /// Fails if a protected node would expose a port. An unprotected node only warns.
-pub(crate) fn check(config: &NodeConfig, is_protected: bool) -> Result<(), String> {
+pub(crate) fn check(config: &NodeConfig, is_protected: bool) -> Result<(), NodeError> {
     let openings = openings(config);
     if is_protected && let Some(opening) = openings.first() {
-        return Err(format!(
-            "{opening}; or write `protected_mode = false` if only your own machines reach it"
-        ));
+        return Err(NodeError::Exposed(opening.clone()));
     }
     if config.protected_mode.is_none() {
         openings.iter().for_each(|opening| tracing::warn!("{opening}"));
@@ -85,16 +86,16 @@ pub(crate) fn check(config: &NodeConfig, is_protected: bool) -> Result<(), Strin
 }
 
 /// Loads the users saved by the previous run.
-pub(crate) fn remembered_users(disk: &dyn Disk, path: &Path) -> Result<Arc<Users>, String> {
+pub(crate) fn remembered_users(disk: &dyn Disk, path: &Path) -> Result<Arc<Users>, NodeError> {
     let text = match read_atomic(disk, path) {
         Err(error @ FileError::Corrupt { .. }) => {
             tracing::warn!("{error}; asking the other nodes for the users");
             None
         }
-        read => read.map_err(|error| error.to_string())?,
+        read => read?,
     };
     let users = text.map(|text| Users::try_from(bytes::Bytes::from(text))).transpose();
-    let users = users.map_err(|error| format!("{}: {error}", path.display()))?;
+    let users = users.map_err(|why| NodeError::content(path, why))?;
     Ok(Arc::new(users.unwrap_or_default()))
 }
 
@@ -129,12 +130,12 @@ mod tests {
         let tls =
             |nodes| format!("tls = {{ca = 'a', certificate = 'b', key = 'c', nodes = '{nodes}'}}");
         assert!(check(&config(""), false).is_ok());
-        assert!(check(&config(""), true).is_err_and(|why| why.contains("listen_peer")));
+        assert!(check(&config(""), true).is_err_and(|why| why.to_string().contains("listen_peer")));
         assert!(check(&config(&tls("prefer")), true).is_err());
         assert!(check(&config(&tls("require")), true).is_ok());
         let mut open = config(&tls("require"));
         open.listen_debug = ([0, 0, 0, 0], 3).into();
-        assert!(check(&open, true).is_err_and(|why| why.contains("debug_token")));
+        assert!(check(&open, true).is_err_and(|why| why.to_string().contains("debug_token")));
         open.debug_token = Some("t".into());
         assert!(check(&open, true).is_ok());
     }

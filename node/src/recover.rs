@@ -30,7 +30,8 @@ use quorate_runtime::Sender;
 use serde::de::DeserializeOwned;
 
 use crate::{
-    config::Engine, group_config::GroupConfig, groups::MASTERS, replica_list::ReplicaList,
+    config::Engine, error::NodeError, group_config::GroupConfig, groups::MASTERS,
+    replica_list::ReplicaList,
 };
 
 /// The data directory of a stopped node. No node can open it while this value exists.
@@ -119,14 +120,13 @@ impl Survivor {
     }
 
     /// Reads this survivor's log for a group.
-    fn part(&self, disk: &dyn Disk, group: GroupId) -> Result<Part<'_>, String> {
+    fn part(&self, disk: &dyn Disk, group: GroupId) -> Result<Part<'_>, NodeError> {
         let checkpoint = newest_checkpoint(disk, &self.checkpoints(group))?;
         let mut records = vec![];
         let journal = DataDir::journal_in(&self.dir, group.0);
-        let looked = look_group(disk, &self.dir, group, |record| records.push(record))
-            .map_err(|error| error.to_string())?;
+        let looked = look_group(disk, &self.dir, group, |record| records.push(record))?;
         let log = read_log(&records, self.me().node, group);
-        let log = log.map_err(|error| format!("{}: {error}", journal.display()))?;
+        let log = log.map_err(|error| NodeError::content(&journal, error))?;
         let torn = looked.torn.map(|torn| (torn.file, torn.offset));
         Ok(Part { survivor: self, checkpoint, log, torn })
     }
@@ -184,7 +184,7 @@ pub fn gather(disk: &dyn Disk, survivors: &[Survivor], group: GroupId) -> Result
         Log::Paxos(_) => Some(Engine::Paxos),
         Log::Raft(_) => Some(Engine::Raft),
     };
-    let replayed = |mut replay: Replay<Machine>| -> Result<Replay<Machine>, String> {
+    let replayed = |mut replay: Replay<Machine>| -> Result<Replay<Machine>, NodeError> {
         if let Log::Raft(peer) = &best.log {
             replay_raft(&mut replay, peer)?;
             return Ok(replay);
@@ -196,7 +196,7 @@ pub fn gather(disk: &dyn Disk, survivors: &[Survivor], group: GroupId) -> Result
         }
         for (slot, vote) in &votes {
             let value = vote.value.as_ref().filter(|proposal| !is_own(proposal.id));
-            replay.apply(Index(slot.0), value)?;
+            replay.apply(Index(slot.0), value).map_err(NodeError::Text)?;
         }
         Ok(replay)
     };
@@ -239,10 +239,10 @@ fn votes(parts: &[Part<'_>]) -> BTreeMap<Slot, Vote> {
 }
 
 /// The index of the newest checkpoint in a directory.
-fn newest_checkpoint(disk: &dyn Disk, dir: &Path) -> Result<Option<Index>, String> {
+fn newest_checkpoint(disk: &dyn Disk, dir: &Path) -> Result<Option<Index>, NodeError> {
     let names = match disk.list(dir) {
         Err(error) if DiskError::is_not_found(&error) => vec![],
-        names => names.map_err(|error| error.to_string())?,
+        names => names?,
     };
     let indexes = names.iter().filter_map(|name| match Numbered::of(name) {
         Some(Numbered::Checkpoint(index)) => Some(Index(index)),
@@ -257,42 +257,36 @@ fn restore(
     dir: &Path,
     Index(index): Index,
     me: Name,
-) -> Result<Restored<Machine>, String> {
+) -> Result<Restored<Machine>, NodeError> {
     let path = Numbered::Checkpoint(index).path(dir);
-    let named = |error: String| format!("{}: {error}", path.display());
-    let mut file = AtomicReader::open(disk, &path)
-        .map_err(|error| error.to_string())?
-        .ok_or_else(|| named("it is gone".into()))?;
+    let named = |why: String| NodeError::content(&path, why);
+    let mut file = AtomicReader::open(disk, &path)?.ok_or_else(|| named("it is gone".into()))?;
     let found = Arc::new(Mutex::new(None));
     let place = found.clone();
     let mut reader = Restored::<Machine>::reader(Sender::from_fn(move |_, restored| {
         *place.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = Some(restored);
     }));
     loop {
-        while let Some(chunk) = file.next_chunk().map_err(|error| error.to_string())? {
+        while let Some(chunk) = file.next_chunk()? {
             reader.feed(&chunk).map_err(named)?;
         }
         let Some(image) = reader.next_image().map_err(named)? else { break };
-        file = AtomicReader::open_image(disk, &path, &image).map_err(|error| error.to_string())?;
+        file = AtomicReader::open_image(disk, &path, &image)?;
     }
     reader.finish(me).map_err(named)?;
     let restored = found.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
     restored.ok_or_else(|| named("reading it produced no result".into()))
 }
 
-fn decoded<T: DeserializeOwned>(records: &[Bytes]) -> Result<Vec<T>, String> {
+fn decoded<T: DeserializeOwned>(records: &[Bytes]) -> Result<Vec<T>, NodeError> {
     let decode = |(at, record): (usize, &Bytes)| {
-        quorate_protocol::decode(record).map_err(|error| {
-            format!(
-                "record {at} cannot be read ({error}); was it written by another version of quorate?"
-            )
-        })
+        quorate_protocol::decode(record).map_err(|error| NodeError::Record { at, error })
     };
     records.iter().enumerate().map(decode).collect()
 }
 
 /// Rebuilds the log from journal records.
-fn read_log(records: &[Bytes], me: NodeId, group: GroupId) -> Result<Log, String> {
+fn read_log(records: &[Bytes], me: NodeId, group: GroupId) -> Result<Log, NodeError> {
     if records.is_empty() {
         return Ok(Log::Nothing);
     }
@@ -308,29 +302,26 @@ fn read_log(records: &[Bytes], me: NodeId, group: GroupId) -> Result<Log, String
         limits: usual.raft_limits,
         timing: usual.raft_timing,
     };
-    Ok(Log::Raft(Box::new(Peer::recover(config, decoded::<Entry>(records)?)?)))
+    let peer = Peer::recover(config, decoded::<Entry>(records)?).map_err(NodeError::Text)?;
+    Ok(Log::Raft(Box::new(peer)))
 }
 
-fn replay_raft(replay: &mut Replay<Machine>, peer: &Peer) -> Result<(), String> {
+fn replay_raft(replay: &mut Replay<Machine>, peer: &Peer) -> Result<(), NodeError> {
     let log = peer.log();
     reaches(replay.next(), log.base().index.next())?;
     for log_index in log.base().log_index + 1..=log.last().0 {
         if let Some(Payload::Command(proposal)) =
             log.get(LogIndex(log_index)).map(|entry| &entry.payload)
         {
-            replay.apply(log.index_at(LogIndex(log_index)), Some(proposal))?;
+            replay
+                .apply(log.index_at(LogIndex(log_index)), Some(proposal))
+                .map_err(NodeError::Text)?;
         }
     }
     Ok(())
 }
 
 /// Checks that there is no gap between the checkpoint and the log.
-fn reaches(next: Index, first: Index) -> Result<(), String> {
-    if first <= next {
-        return Ok(());
-    }
-    Err(format!(
-        "the log begins at {first}, and the newest checkpoint ends before {next}: the entries between are in a \
-         checkpoint that is gone. Choose another survivor, or an older copy of this directory"
-    ))
+fn reaches(next: Index, first: Index) -> Result<(), NodeError> {
+    if first <= next { Ok(()) } else { Err(NodeError::Gap { next, first }) }
 }

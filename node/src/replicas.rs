@@ -20,6 +20,7 @@ use tokio::task::AbortHandle;
 
 use crate::{
     capture,
+    error::NodeError,
     group::{Directories, Group, KvGroup, Services, kv_group, master_group},
     group_config::{GroupConfig, NamedInboxes},
     groups::MASTERS,
@@ -93,13 +94,13 @@ impl ReplicaSet {
 fn on<T: Send + 'static>(
     arbiter: &ArbiterHandle,
     make: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, String> {
+) -> Result<T, NodeError> {
     let (made, result) = mpsc::channel();
     let begun = arbiter.spawn_fn(move || {
         // The receiver is gone only if the node has stopped.
         let _ = made.send(make());
     });
-    result.recv().ok().filter(|_| begun).ok_or_else(|| "a thread could not be started".into())
+    result.recv().ok().filter(|_| begun).ok_or(NodeError::NoThread)
 }
 
 impl Replicas {
@@ -252,7 +253,7 @@ impl Replicas {
         &self,
         services: &Services,
         config: GroupConfig,
-    ) -> Result<(NamedInboxes, Replica), String> {
+    ) -> Result<(NamedInboxes, Replica), NodeError> {
         let group = config.group;
         if group == MASTERS {
             let (master, _) = master_group(services, &config);

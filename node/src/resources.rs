@@ -25,6 +25,7 @@ use crate::{
     damage::{heal, say},
     descriptors,
     encryption::{self, Encryptions},
+    error::NodeError,
     peer_directory, protection,
 };
 
@@ -60,7 +61,7 @@ pub(crate) struct ClientPorts {
 }
 
 impl ClientPorts {
-    pub(crate) fn open(resources: &Resources) -> Result<ClientPorts, String> {
+    pub(crate) fn open(resources: &Resources) -> Result<ClientPorts, NodeError> {
         let Resources { config, disk, dir, .. } = resources;
         let resp = bind(config.listen_resp, "listen_resp")?;
         let sentinel = config.listen_sentinel.map(|address| bind(address, "listen_sentinel"));
@@ -76,12 +77,12 @@ const DIRECTORY_TRIES: u32 = 40;
 
 const DIRECTORY_PAUSE: Duration = Duration::from_millis(50);
 
-pub(crate) fn random() -> Result<u64, String> {
-    OsRng.try_next_u64().map_err(|error| format!("no randomness from the system: {error}"))
+pub(crate) fn random() -> Result<u64, NodeError> {
+    OsRng.try_next_u64().map_err(NodeError::NoRandomness)
 }
 
 /// Binds with `SO_REUSEADDR`, since this process or an earlier one may have just used the address.
-fn bind(address: SocketAddr, what: &str) -> Result<TcpListener, String> {
+fn bind(address: SocketAddr, key: &'static str) -> Result<TcpListener, NodeError> {
     let bound = || -> io::Result<TcpListener> {
         let domain = socket2::Domain::for_address(address);
         let socket = socket2::Socket::new(domain, socket2::Type::STREAM, None)?;
@@ -91,10 +92,8 @@ fn bind(address: SocketAddr, what: &str) -> Result<TcpListener, String> {
         Ok(socket.into())
     };
     bound().map_err(|error| match error.kind() {
-        io::ErrorKind::AddrInUse => format!(
-            "{what} {address} is in use by another program; stop it, or choose another address"
-        ),
-        _ => format!("{what} {address} cannot be used: {error}"),
+        io::ErrorKind::AddrInUse => NodeError::AddressInUse { key, address },
+        _ => NodeError::Bind { key, address, error },
     })
 }
 
@@ -104,7 +103,7 @@ fn take_directory(
     disk: &Arc<dyn Disk>,
     path: &Path,
     mut expected: Expected,
-) -> Result<DataDir, String> {
+) -> Result<DataDir, NodeError> {
     let mut tries = 0;
     loop {
         match DataDir::open(disk, path, &expected) {
@@ -119,13 +118,13 @@ fn take_directory(
                 say(&heal(disk.as_ref(), path, &damage)?);
                 expected.initial = false;
             }
-            opened => return opened.map_err(|error| error.to_string()),
+            opened => return Ok(opened?),
         }
     }
 }
 
 /// Opens everything that `config` names, except the client ports.
-pub(crate) fn open(mut config: NodeConfig) -> Result<Resources, String> {
+pub(crate) fn open(mut config: NodeConfig) -> Result<Resources, NodeError> {
     let encryptions = encryption::start(&config)?;
     let (clients_max, note) = descriptors::clients_max(config.clients_max)?;
     if let Some(note) = note {
@@ -141,18 +140,16 @@ pub(crate) fn open(mut config: NodeConfig) -> Result<Resources, String> {
         node: config.node,
         incarnation: random()?,
         // An empty directory that replaces a damaged one counts as a lost disk.
-        initial: config.bootstrap
-            && !was_set_aside(disk.as_ref(), &config.dir).map_err(|error| error.to_string())?,
+        initial: config.bootstrap && !was_set_aside(disk.as_ref(), &config.dir)?,
     };
-    let is_protected = protection::is_protected(disk.as_ref(), &config, expected.initial);
-    let is_protected = is_protected.map_err(|error| error.to_string())?;
+    let is_protected = protection::is_protected(disk.as_ref(), &config, expected.initial)?;
     protection::check(&config, is_protected)?;
     let dir = take_directory(&disk, &config.dir, expected)?;
     let incarnation = Incarnation(dir.identity().incarnation);
     let me = Member { node: NodeId(config.node), incarnation };
-    let pins = read_pins(disk.as_ref(), &dir.peers()).map_err(|error| error.to_string())?;
+    let pins = read_pins(disk.as_ref(), &dir.peers())?;
     let pins = pins.into_iter().map(|pin| (pin.node, pin.incarnation)).collect();
-    let members = peer_directory::read(disk.as_ref(), &dir.members())?;
+    let members = peer_directory::read(disk.as_ref(), &dir.members()).map_err(NodeError::Text)?;
     let peer = bind(config.listen_peer, "listen_peer")?;
     if is_protected {
         // Set it explicitly, so that joining nodes inherit it.

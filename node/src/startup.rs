@@ -38,6 +38,7 @@ use crate::{
     ask::ask,
     clients::{ConfigurationCache, changes, describe, look, node_info},
     config::{NodeConfig, Redirect},
+    error::NodeError,
     group::{Directories, Services},
     groups::{GROUP, SHARDS, first_groups, form, group_config, groups, masters},
     host::{Host, giving_way, wall_ms, wall_us},
@@ -71,7 +72,7 @@ pub(crate) fn start<'a>(
     ports: &'a ClientPorts,
     host: &'a Host,
     removed: &Sender<(GroupId, String)>,
-) -> Result<LiveNode<'a>, String> {
+) -> Result<LiveNode<'a>, NodeError> {
     let (wiring, actors) = Wiring::new(resources, ports, host);
     wiring.start_groups(removed)?.start_frontend(actors)?.connect()
 }
@@ -163,7 +164,7 @@ impl<'a> Wiring<'a> {
         (wiring, actors)
     }
 
-    fn start_groups(self, removed: &Sender<(GroupId, String)>) -> Result<Groups<'a>, String> {
+    fn start_groups(self, removed: &Sender<(GroupId, String)>) -> Result<Groups<'a>, NodeError> {
         let Wiring { resources, host, shared, inboxes, .. } = &self;
         let transport: Arc<dyn Transport> = Arc::new(self.links.clone());
         let directories = Directories::new(resources.me.node, &transport);
@@ -201,14 +202,15 @@ impl<'a> Wiring<'a> {
             divided: shared.divided(),
             removed: removed.clone(),
         };
-        let Hosted { replicas, placement } = hosting::start(services, around)?;
+        let Hosted { replicas, placement } =
+            hosting::start(services, around).map_err(NodeError::Text)?;
         let awaited = replicas.awaited();
         Ok(Groups { wiring: self, directories, replicas, placement, awaited, stages })
     }
 }
 
 impl<'a> Groups<'a> {
-    fn start_frontend(self, actors: PendingActors) -> Result<Frontend<'a>, String> {
+    fn start_frontend(self, actors: PendingActors) -> Result<Frontend<'a>, NodeError> {
         let Wiring { host, clerk, gateway, monitor, links, shared, inboxes, .. } = &self.wiring;
         let (newest, counts) = (ConfigurationCache::default(), Rc::new(Counts::default()));
         self.start_clerk(actors.clerk, &newest);
@@ -276,7 +278,7 @@ impl<'a> Groups<'a> {
         actor: PendingActor<Gateway>,
         newest: &ConfigurationCache,
         counts: &Rc<Counts>,
-    ) -> Result<(), String> {
+    ) -> Result<(), NodeError> {
         let Groups { wiring, directories, replicas, .. } = self;
         let Wiring { resources, ports, host, clerk, gateway, links, reachable, shared, .. } =
             wiring;
@@ -340,7 +342,7 @@ impl<'a> Groups<'a> {
 }
 
 impl<'a> Frontend<'a> {
-    fn connect(self) -> Result<LiveNode<'a>, String> {
+    fn connect(self) -> Result<LiveNode<'a>, NodeError> {
         let Groups { wiring, replicas, .. } = &self.groups;
         let Wiring { resources, host, clerk, gateway, links, inboxes, shared, .. } = wiring;
         let reachable = wiring.reachable.clone();
@@ -364,7 +366,7 @@ impl<'a> Frontend<'a> {
     fn start_dashboard(
         &self,
         exchange: Arc<Exchange>,
-    ) -> Result<quorate_dashboard::Handle, String> {
+    ) -> Result<quorate_dashboard::Handle, NodeError> {
         let Groups { wiring, replicas, stages, .. } = &self.groups;
         let Wiring { resources, ports, host, links, monitor, shared, .. } = wiring;
         let measured = Measured {
@@ -378,7 +380,7 @@ impl<'a> Frontend<'a> {
             node: host.node.clone(),
             cluster: links.get().cloned(),
             exchange,
-            clients: ports.resp.local_addr().map_err(|error| error.to_string())?,
+            clients: ports.resp.local_addr()?,
             wall_us,
             logs: log_windows::reader(host.node.clone()),
             kill: resources.kill.filter(|_| faults_allowed).map(on_own_thread).transpose()?,
@@ -411,16 +413,15 @@ impl<'a> Frontend<'a> {
             token: resources.config.debug_token.clone(),
         };
         let listener = duplicate(&ports.debug)?;
-        giving_way(|| quorate_dashboard::spawn_thread(listener, sources))
-            .map_err(|error| error.to_string())
+        Ok(giving_way(|| quorate_dashboard::spawn_thread(listener, sources))?)
     }
 }
 
 /// Gives `kill` a thread of normal priority, since the restarted process inherits that of the calling thread.
-fn on_own_thread(kill: fn(Kill)) -> Result<mpsc::Sender<Kill>, String> {
+fn on_own_thread(kill: fn(Kill)) -> Result<mpsc::Sender<Kill>, NodeError> {
     let (orders, received) = mpsc::channel();
     let thread = thread::Builder::new().spawn(move || received.into_iter().for_each(kill));
-    thread.map(|_| orders).map_err(|error| error.to_string())
+    Ok(thread.map(|_| orders)?)
 }
 
 impl LiveNode<'_> {
@@ -477,8 +478,8 @@ impl LiveNode<'_> {
     }
 }
 
-fn duplicate(listener: &TcpListener) -> Result<TcpListener, String> {
-    listener.try_clone().map_err(|error| error.to_string())
+fn duplicate(listener: &TcpListener) -> Result<TcpListener, NodeError> {
+    Ok(listener.try_clone()?)
 }
 
 /// Returns the host names of all configured nodes.

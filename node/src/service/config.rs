@@ -2,7 +2,10 @@
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-use crate::config::{Engine, NodeConfig, Peer, Reads, Redirect, TlsConfig};
+use crate::{
+    config::{Engine, NodeConfig, Peer, Reads, Redirect, TlsConfig},
+    error::NodeError,
+};
 
 /// The configuration of a service node. [`Config::new`] sets the defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,7 +62,7 @@ impl Config {
     }
 
     /// The configuration of a node that has no Redis clients.
-    pub(super) fn to_node_config(&self) -> Result<NodeConfig, String> {
+    pub(super) fn to_node_config(&self) -> Result<NodeConfig, NodeError> {
         let peer = |(node, peer): &(u32, String)| Peer {
             node: *node,
             peer: peer.clone(),
@@ -97,19 +100,18 @@ impl Config {
             nodes: self.nodes.iter().map(peer).collect(),
             sharding: None,
         };
-        config.check().map_err(|error| error.to_string())?;
+        config.check()?;
         // The prefix keeps key/value nodes from joining the service or opening its directory,
         // whatever their cluster is called.
         Ok(NodeConfig { cluster_id: format!("service {}", self.cluster_id), ..config })
     }
 
-    fn listen_peer(&self) -> Result<SocketAddr, String> {
+    fn listen_peer(&self) -> Result<SocketAddr, NodeError> {
         if let Some(address) = self.listen_peer {
             return Ok(address);
         }
         let own = self.nodes.iter().find(|(node, _)| *node == self.node);
-        let (_, own) =
-            own.ok_or_else(|| format!("node {} is not in `nodes`; add it", self.node))?;
-        own.parse().map_err(|_| format!("`{own}` is not a valid listen address; set `listen_peer`"))
+        let (_, own) = own.ok_or(NodeError::NotListed(self.node))?;
+        own.parse().map_err(|_| NodeError::ListenAddress(own.clone()))
     }
 }

@@ -93,7 +93,7 @@ impl<M: StateMachine> Service<M> {
     /// # Errors
     /// Any [`Error`]. The command may have taken effect only after [`Error::Unknown`].
     pub async fn submit(&self, command: M::Command) -> Result<M::Reply, Error> {
-        check(&command).map_err(Error::Refused)?;
+        check(&command)?;
         let (reply, outcome) = oneshot::channel();
         let is_read = M::is_read(&command);
         if self.orders.send(Order::Call { command, reply }).is_err() {
@@ -135,14 +135,18 @@ impl<M: StateMachine> Service<M> {
 }
 
 /// Checks that a command is safe to log. An undecodable command would stop all nodes permanently.
-fn check<C: Serialize + DeserializeOwned>(command: &C) -> Result<(), String> {
-    let bytes = rmp_serde::to_vec(command);
-    let bytes = bytes.map_err(|error| format!("the command cannot be encoded: {error}"))?;
-    if bytes.len() > COMMAND_BYTES_MAX {
-        let length = bytes.len();
-        return Err(format!("the command has {length} bytes; the limit is {COMMAND_BYTES_MAX}"));
+fn check<C: Serialize + DeserializeOwned>(command: &C) -> Result<(), Error> {
+    let refuse = |why| Err(Error::Refused(why));
+    match rmp_serde::to_vec(command) {
+        Err(error) => refuse(format!("the command cannot be encoded: {error}")),
+        Ok(bytes) if bytes.len() > COMMAND_BYTES_MAX => {
+            let length = bytes.len();
+            refuse(format!("the command has {length} bytes; the limit is {COMMAND_BYTES_MAX}"))
+        }
+        Ok(bytes) => quorate_protocol::decode::<C>(&bytes).map(drop).or_else(|error| {
+            refuse(format!(
+                "the command cannot be decoded: {error}. Derive Serialize and Deserialize for it"
+            ))
+        }),
     }
-    quorate_protocol::decode::<C>(&bytes).map(drop).map_err(|error| {
-        format!("the command cannot be decoded: {error}. Derive Serialize and Deserialize for it")
-    })
 }

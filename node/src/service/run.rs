@@ -22,6 +22,7 @@ use super::{
 use crate::{
     ask::ask,
     damage::heal_if_damaged,
+    error::NodeError,
     group::{Directories, Group, Services, replicated},
     group_config::GroupConfig,
     groups::{GROUP, group_config},
@@ -54,7 +55,7 @@ pub(super) fn run<M: StateMachine>(
         Ok(stopped) => ("it was stopped".to_string(), stopped),
         Err(why) => {
             tracing::error!("the node of service {} has ended: {why}", config.cluster_id);
-            (why, None)
+            (why.to_string(), None)
         }
     };
     // This is the only writer.
@@ -72,7 +73,7 @@ async fn serve<M: StateMachine>(
     empty: Empty<M>,
     orders: &mut UnboundedReceiver<Order<M>>,
     started: &mut Option<oneshot::Sender<()>>,
-) -> Result<Option<oneshot::Sender<()>>, String> {
+) -> Result<Option<oneshot::Sender<()>>, NodeError> {
     let resources = open(config.to_node_config()?)?;
     let (failed, mut failure) = unbounded_channel();
     let gone = failed.clone();
@@ -82,12 +83,14 @@ async fn serve<M: StateMachine>(
         // The host program keeps running, so the failed node must be prevented from sending.
         own.get().into_iter().for_each(Gate::close);
         // The receiver is gone only during shutdown.
-        let _ = failed.send(fatal.to_string());
+        let _ = failed.send(NodeError::Fatal(fatal));
     })?;
     // This is the only writer.
     let _ = gate.set(host.node.gate().clone());
     // The receiver is gone only during shutdown.
-    let gone = Sender::from_fn(move |_, (_, why): (GroupId, String)| _ = gone.send(why));
+    let gone = Sender::from_fn(move |_, (_, why): (GroupId, String)| {
+        _ = gone.send(NodeError::Removed(why))
+    });
     let work = async {
         let replica = begin(&resources, &host, empty, &gone)?;
         let me = Name::of_node(resources.me.node, Role::Outside);
@@ -115,7 +118,7 @@ fn begin<M: StateMachine>(
     host: &Host,
     empty: Empty<M>,
     gone: &Sender<(GroupId, String)>,
-) -> Result<Replica<M>, String> {
+) -> Result<Replica<M>, NodeError> {
     let (node, files) = (host.node.clone(), host.files.clone());
     let links = Links::default();
     let transport: Arc<dyn Transport> = Arc::new(links.clone());
@@ -132,7 +135,7 @@ fn begin<M: StateMachine>(
     let node_parts = (&resources.config, &*resources.dir, resources.me);
     let mut config = group_config(node_parts, GROUP, peer_directory.founders());
     config.joined = peer_directory.machines();
-    let own = vec![take(config)?];
+    let own = vec![take(config).map_err(NodeError::Text)?];
     let inboxes = Inboxes::default();
     inboxes.open(own.iter().map(GroupReplica::inbox));
     let memberships: Vec<_> = own.iter().map(GroupReplica::links).collect();
@@ -147,7 +150,7 @@ fn begin<M: StateMachine>(
         place.set(group).map_err(|_| "the replica begins once")?;
         Ok(begun)
     };
-    let waiting = membership::begin(own, &mut start)?;
+    let waiting = membership::begin(own, &mut start).map_err(NodeError::Text)?;
     actix_rt::spawn(membership::wait(waiting, begun, Box::new(start)));
 
     let engine = replica.clone();
