@@ -11,7 +11,9 @@
 
 use std::{
     collections::BTreeMap,
-    env, fs,
+    env,
+    error::Error,
+    fs,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
 };
@@ -26,9 +28,8 @@ use quorate_kvserver::{
 use quorate_node::peer_directory::{self, PEER_DIRECTORY_FORMAT};
 use quorate_node::replica_list::{REPLICA_LIST_FORMAT, ReplicaList};
 use quorate_persistence::{
-    CHECKPOINT_FORMAT, DataDir, Disk, Expected, FileError, Journal, JournalError, JournalOptions,
-    LayoutError, PINS_FORMAT, Reader, SimDisk, encode_pins, layout::IDENTITY_FORMAT, read_atomic,
-    read_pins, write_atomic,
+    CHECKPOINT_FORMAT, DataDir, Disk, Expected, Journal, JournalOptions, PINS_FORMAT, Reader,
+    SimDisk, encode_pins, layout::IDENTITY_FORMAT, read_atomic, read_pins, write_atomic,
 };
 use quorate_protocol::{
     Address, Configuration as Members, Fenced, Generation, GroupId, Incarnation, Member, Name,
@@ -57,7 +58,7 @@ struct Kind {
     /// Encodes the sample in the current format.
     written: fn() -> Vec<u8>,
     /// Returns a file's content as text, or the reason for rejecting it.
-    read: fn(&[u8]) -> Result<String, String>,
+    read: fn(&[u8]) -> Result<String, Box<dyn Error>>,
     /// The file's path on the disk.
     path: &'static str,
     /// Rewrites a file with a future format number.
@@ -188,11 +189,10 @@ fn identity() -> Vec<u8> {
     sim.peek(Path::new("/data/identity")).unwrap()
 }
 
-fn read_identity(file: &[u8]) -> Result<String, String> {
+fn read_identity(file: &[u8]) -> Result<String, Box<dyn Error>> {
     let disk = disk_with("/data/identity", file);
     let expected = Expected { incarnation: 1, initial: false, ..ours() };
-    let opened = DataDir::open(&disk, Path::new(DIR), &expected);
-    let dir = opened.map_err(|error: LayoutError| error.to_string())?;
+    let dir = DataDir::open(&disk, Path::new(DIR), &expected)?;
     let found = dir.identity();
     let (founder, life) = (found.founder, found.incarnation);
     Ok(format!("{} {} {life:x} founder={founder}", found.cluster_id, found.node))
@@ -211,10 +211,10 @@ fn peers_of_format_0() -> Vec<u8> {
     atomic(&rmp_serde::to_vec(&vec![member(1), member(3)]).unwrap())
 }
 
-fn read_peers(file: &[u8]) -> Result<String, String> {
+fn read_peers(file: &[u8]) -> Result<String, Box<dyn Error>> {
     let disk = disk_with("/data/peers", file);
-    let found = read_pins(disk.as_ref(), Path::new("/data/peers"));
-    found.map(|members| format!("{members:?}")).map_err(|error: FileError| error.to_string())
+    let found = read_pins(disk.as_ref(), Path::new("/data/peers"))?;
+    Ok(format!("{found:?}"))
 }
 
 /// A configuration with a readmitted founder and with joined nodes.
@@ -245,14 +245,14 @@ fn lineage() -> Vec<u8> {
     atomic(&own.encode())
 }
 
-fn read_lineage(file: &[u8]) -> Result<String, String> {
+fn read_lineage(file: &[u8]) -> Result<String, Box<dyn Error>> {
     let path = "/data/lineage";
     let content = read_atomic(disk_with(path, file).as_ref(), Path::new(path)).unwrap().unwrap();
     let found = Lineage::decode(&content).map_err(|why| format!("{path}: {why}"))?;
     Ok(format!("{found:?}"))
 }
 
-fn read_members(file: &[u8]) -> Result<String, String> {
+fn read_members(file: &[u8]) -> Result<String, Box<dyn Error>> {
     let disk = disk_with("/data/members", file);
     let found = peer_directory::read(disk.as_ref(), Path::new("/data/members"))?;
     Ok(format!("{found:?}"))
@@ -269,7 +269,7 @@ fn replicas() -> Vec<u8> {
     atomic(&list.encode())
 }
 
-fn read_replicas(file: &[u8]) -> Result<String, String> {
+fn read_replicas(file: &[u8]) -> Result<String, Box<dyn Error>> {
     let found = ReplicaList::read(disk_with("/data/replicas", file).as_ref(), Path::new(DIR))?;
     Ok(format!("{found:?}"))
 }
@@ -303,12 +303,13 @@ fn journal(hard_state: &impl Serialize, records: &[impl Serialize]) -> Vec<u8> {
     disk.peek(path).unwrap()
 }
 
-fn read_journal<R: DeserializeOwned + std::fmt::Debug>(file: &[u8]) -> Result<String, String> {
+fn read_journal<R: DeserializeOwned + std::fmt::Debug>(
+    file: &[u8],
+) -> Result<String, Box<dyn Error>> {
     let dir = Path::new(SEGMENT).parent().unwrap();
-    let opened = Journal::open(disk_with(SEGMENT, file), dir, OPTIONS);
-    let (_, records) = opened.map_err(|error: JournalError| error.to_string())?;
+    let (_, records) = Journal::open(disk_with(SEGMENT, file), dir, OPTIONS)?;
     let records = records.iter().map(|record| rmp_serde::from_slice::<R>(record));
-    let records = records.collect::<Result<Vec<R>, _>>().map_err(|error| error.to_string())?;
+    let records = records.collect::<Result<Vec<R>, _>>()?;
     Ok(format!("{records:?}"))
 }
 
@@ -403,7 +404,7 @@ fn checkpoint<M: StateMachine>(machine: &M, replies: &[M::Reply]) -> Vec<u8> {
 }
 
 /// Re-encodes a checkpoint in the current format.
-fn rewritten<M: StateMachine>(content: &[u8]) -> Result<Vec<u8>, String> {
+fn rewritten<M: StateMachine>(content: &[u8]) -> Result<Vec<u8>, Box<dyn Error>> {
     let found = Arc::new(Mutex::new(None));
     let place = found.clone();
     let to = Sender::from_fn(move |_, restored| *place.lock().unwrap() = Some(restored));
@@ -414,17 +415,15 @@ fn rewritten<M: StateMachine>(content: &[u8]) -> Result<Vec<u8>, String> {
     Ok(restored.writer().flatten().collect())
 }
 
-fn read_checkpoint<M: StateMachine>(file: &[u8]) -> Result<String, String> {
+fn read_checkpoint<M: StateMachine>(file: &[u8]) -> Result<String, Box<dyn Error>> {
     let disk = disk_with("/data/checkpoint-5", file);
-    let read = read_atomic(disk.as_ref(), Path::new("/data/checkpoint-5"));
-    let content = read.map_err(|error| error.to_string())?.unwrap();
+    let content = read_atomic(disk.as_ref(), Path::new("/data/checkpoint-5"))?.unwrap();
     rewritten::<M>(&content).map(|content| content.escape_ascii().to_string())
 }
 
-fn read_image(file: &[u8]) -> Result<String, String> {
+fn read_image(file: &[u8]) -> Result<String, Box<dyn Error>> {
     let disk = disk_with("/data/image-1-3", file);
-    let read = read_atomic(disk.as_ref(), Path::new("/data/image-1-3"));
-    let content = read.map_err(|error| error.to_string())?.unwrap();
+    let content = read_atomic(disk.as_ref(), Path::new("/data/image-1-3"))?.unwrap();
     let mut restore = Machine::restore();
     restore.feed(&Machine::whole().head().flatten().collect::<Vec<u8>>())?;
     restore.image(1)?;
@@ -465,7 +464,7 @@ fn backup() -> Vec<u8> {
     file
 }
 
-fn read_backup(file: &[u8]) -> Result<String, String> {
+fn read_backup(file: &[u8]) -> Result<String, Box<dyn Error>> {
     // Add the path, as the CLI does.
     let named = |error: BackupError| format!("/data/all.backup: {error}");
     let (mut decoder, heading) = Decoder::begin(file).map_err(named)?;
@@ -533,7 +532,7 @@ fn what_every_release_has_written_is_read() {
         let newest = committed.last().map(|(format, _)| *format);
         assert_eq!(newest, Some(kind.format), "{}: its file is missing", kind.name);
         for (format, file) in committed {
-            let read = (kind.read)(&file);
+            let read = (kind.read)(&file).map_err(|error| error.to_string());
             assert_eq!(read.as_ref(), Ok(&expected), "{}, format {format}", kind.name);
             assert!(
                 format < kind.format || file == now,
@@ -560,7 +559,7 @@ fn no_committed_file_is_of_an_unknown_kind() {
 fn a_newer_format_is_refused_with_its_file_what_was_found_what_is_known_and_what_to_do() {
     for kind in &KINDS {
         let newer = (kind.newer)(&(kind.written)());
-        let error = (kind.read)(&newer).unwrap_err();
+        let error = (kind.read)(&newer).unwrap_err().to_string();
         for words in [kind.path, "format 9", "knows formats up to ", "use the newer version"] {
             assert!(error.contains(words), "{}: {error:?} lacks {words:?}", kind.name);
         }
@@ -572,6 +571,6 @@ fn a_checkpoint_of_another_content_is_refused_by_number() {
     let disk = disk_with("/data/file", &checkpoint(&store(), &replies()));
     let mut content = read_atomic(disk.as_ref(), Path::new("/data/file")).unwrap().unwrap();
     content[..4].copy_from_slice(&9_u32.to_le_bytes());
-    let error = rewritten::<Machine>(&content).unwrap_err();
+    let error = rewritten::<Machine>(&content).unwrap_err().to_string();
     assert_eq!(error, format!("format 9, this version reads 4 to {CHECKPOINT_FORMAT}"));
 }

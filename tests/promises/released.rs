@@ -15,6 +15,7 @@ use std::{
 };
 
 use crate::sampler::samples;
+use quorate_protocol::Unreadable;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// A type that is sent or stored.
@@ -23,7 +24,7 @@ struct Form {
     /// Encodes samples, one per line.
     written: fn(&'static str) -> String,
     /// Decodes and re-encodes a sample.
-    again: fn(&[u8]) -> Result<Vec<u8>, String>,
+    again: fn(&[u8]) -> Result<Vec<u8>, Unreadable>,
 }
 
 fn written<T: Serialize + DeserializeOwned>(name: &'static str) -> String {
@@ -36,8 +37,8 @@ fn written<T: Serialize + DeserializeOwned>(name: &'static str) -> String {
     lines
 }
 
-fn again<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Vec<u8>, String> {
-    let value: T = quorate_protocol::decode(bytes).map_err(|error| error.to_string())?;
+fn again<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Vec<u8>, Unreadable> {
+    let value: T = quorate_protocol::decode(bytes)?;
     Ok(rmp_serde::to_vec(&value).expect("what was read is plain data"))
 }
 
