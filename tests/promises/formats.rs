@@ -50,6 +50,9 @@ const DIR: &str = "/data";
 const SEGMENT: &str = "/data/groups/g1/journal/00000000000000000001.seg";
 const OPTIONS: JournalOptions = JournalOptions { segment_bytes: 1024, zero_fill: false, seed: 9 };
 
+/// A file's content as text, or the reason for rejecting it.
+type Decoded = Result<String, Box<dyn Error>>;
+
 /// A kind of file.
 struct Kind {
     name: &'static str,
@@ -57,8 +60,8 @@ struct Kind {
     format: u32,
     /// Encodes the sample in the current format.
     written: fn() -> Vec<u8>,
-    /// Returns a file's content as text, or the reason for rejecting it.
-    read: fn(&[u8]) -> Result<String, Box<dyn Error>>,
+    /// Decodes a file with the production code.
+    read: fn(&[u8]) -> Decoded,
     /// The file's path on the disk.
     path: &'static str,
     /// Rewrites a file with a future format number.
@@ -189,7 +192,7 @@ fn identity() -> Vec<u8> {
     sim.peek(Path::new("/data/identity")).unwrap()
 }
 
-fn read_identity(file: &[u8]) -> Result<String, Box<dyn Error>> {
+fn read_identity(file: &[u8]) -> Decoded {
     let disk = disk_with("/data/identity", file);
     let expected = Expected { incarnation: 1, initial: false, ..ours() };
     let dir = DataDir::open(&disk, Path::new(DIR), &expected)?;
@@ -211,7 +214,7 @@ fn peers_of_format_0() -> Vec<u8> {
     atomic(&rmp_serde::to_vec(&vec![member(1), member(3)]).unwrap())
 }
 
-fn read_peers(file: &[u8]) -> Result<String, Box<dyn Error>> {
+fn read_peers(file: &[u8]) -> Decoded {
     let disk = disk_with("/data/peers", file);
     let found = read_pins(disk.as_ref(), Path::new("/data/peers"))?;
     Ok(format!("{found:?}"))
@@ -245,14 +248,14 @@ fn lineage() -> Vec<u8> {
     atomic(&own.encode())
 }
 
-fn read_lineage(file: &[u8]) -> Result<String, Box<dyn Error>> {
+fn read_lineage(file: &[u8]) -> Decoded {
     let path = "/data/lineage";
     let content = read_atomic(disk_with(path, file).as_ref(), Path::new(path)).unwrap().unwrap();
     let found = Lineage::decode(&content).map_err(|why| format!("{path}: {why}"))?;
     Ok(format!("{found:?}"))
 }
 
-fn read_members(file: &[u8]) -> Result<String, Box<dyn Error>> {
+fn read_members(file: &[u8]) -> Decoded {
     let disk = disk_with("/data/members", file);
     let found = peer_directory::read(disk.as_ref(), Path::new("/data/members"))?;
     Ok(format!("{found:?}"))
@@ -269,7 +272,7 @@ fn replicas() -> Vec<u8> {
     atomic(&list.encode())
 }
 
-fn read_replicas(file: &[u8]) -> Result<String, Box<dyn Error>> {
+fn read_replicas(file: &[u8]) -> Decoded {
     let found = ReplicaList::read(disk_with("/data/replicas", file).as_ref(), Path::new(DIR))?;
     Ok(format!("{found:?}"))
 }
@@ -303,9 +306,7 @@ fn journal(hard_state: &impl Serialize, records: &[impl Serialize]) -> Vec<u8> {
     disk.peek(path).unwrap()
 }
 
-fn read_journal<R: DeserializeOwned + std::fmt::Debug>(
-    file: &[u8],
-) -> Result<String, Box<dyn Error>> {
+fn read_journal<R: DeserializeOwned + std::fmt::Debug>(file: &[u8]) -> Decoded {
     let dir = Path::new(SEGMENT).parent().unwrap();
     let (_, records) = Journal::open(disk_with(SEGMENT, file), dir, OPTIONS)?;
     let records = records.iter().map(|record| rmp_serde::from_slice::<R>(record));
@@ -415,13 +416,13 @@ fn rewritten<M: StateMachine>(content: &[u8]) -> Result<Vec<u8>, Box<dyn Error>>
     Ok(restored.writer().flatten().collect())
 }
 
-fn read_checkpoint<M: StateMachine>(file: &[u8]) -> Result<String, Box<dyn Error>> {
+fn read_checkpoint<M: StateMachine>(file: &[u8]) -> Decoded {
     let disk = disk_with("/data/checkpoint-5", file);
     let content = read_atomic(disk.as_ref(), Path::new("/data/checkpoint-5"))?.unwrap();
     rewritten::<M>(&content).map(|content| content.escape_ascii().to_string())
 }
 
-fn read_image(file: &[u8]) -> Result<String, Box<dyn Error>> {
+fn read_image(file: &[u8]) -> Decoded {
     let disk = disk_with("/data/image-1-3", file);
     let content = read_atomic(disk.as_ref(), Path::new("/data/image-1-3"))?.unwrap();
     let mut restore = Machine::restore();
@@ -464,7 +465,7 @@ fn backup() -> Vec<u8> {
     file
 }
 
-fn read_backup(file: &[u8]) -> Result<String, Box<dyn Error>> {
+fn read_backup(file: &[u8]) -> Decoded {
     // Add the path, as the CLI does.
     let named = |error: BackupError| format!("/data/all.backup: {error}");
     let (mut decoder, heading) = Decoder::begin(file).map_err(named)?;

@@ -11,7 +11,7 @@
 //! the memory is freed.
 
 use std::{
-    fmt, io,
+    io,
     pin::Pin,
     sync::{
         Arc, Mutex,
