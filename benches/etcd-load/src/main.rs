@@ -18,7 +18,6 @@ mod progress;
 mod report;
 
 use std::cell::RefCell;
-use std::error::Error;
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::Duration;
@@ -76,9 +75,10 @@ fn main() -> ExitCode {
     }
 }
 
-fn measure(args: Args) -> Result<Report, Box<dyn Error>> {
+fn measure(args: Args) -> Result<Report, String> {
     let Args { node: nodes, connections, load } = args;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| error.to_string())?;
     LocalSet::new().block_on(&runtime, async move {
         let mut members = Vec::new();
         for _ in 0..connections {
@@ -113,8 +113,8 @@ fn measure(args: Args) -> Result<Report, Box<dyn Error>> {
     })
 }
 
-fn connect(node: &str) -> Result<Channel, Box<dyn Error>> {
-    let endpoint = Endpoint::from_shared(node.to_string())?;
+fn connect(node: &str) -> Result<Channel, String> {
+    let endpoint = Endpoint::from_shared(node.to_string()).map_err(|error| error.to_string())?;
     let endpoint = endpoint.tcp_nodelay(true).connect_timeout(Duration::from_secs(2));
     Ok(endpoint.connect_lazy())
 }
@@ -176,7 +176,7 @@ async fn once(
 }
 
 /// Writes every key once.
-async fn fill(member: &Etcd, load: &Load) -> Result<(), Box<dyn Error>> {
+async fn fill(member: &Etcd, load: &Load) -> Result<(), String> {
     let mut writers = JoinSet::new();
     for first in 0..FILL {
         let (mut member, keys) = (member.clone(), load.keys);
@@ -184,13 +184,13 @@ async fn fill(member: &Etcd, load: &Load) -> Result<(), Box<dyn Error>> {
         writers.spawn_local(async move {
             for number in (first..keys).step_by(FILL as usize) {
                 let put = Put { key: key(number).to_vec(), value: source.value().to_vec() };
-                member.put(put).await?;
+                member.put(put).await.map_err(|status| status.to_string())?;
             }
-            Ok::<(), Status>(())
+            Ok::<(), String>(())
         });
     }
     while let Some(done) = writers.join_next().await {
-        done??;
+        done.map_err(|error| error.to_string())??;
     }
     Ok(())
 }
