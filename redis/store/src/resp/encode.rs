@@ -1,9 +1,9 @@
 //! Encodes replies.
 
-use crate::commands::digits;
 use bytes::{BufMut, BytesMut};
 
 use super::{Protocol, Value};
+use crate::commands::digits;
 
 /// Appends an answer in the form of this protocol.
 pub fn encode(value: &Value, protocol: Protocol, out: &mut BytesMut) {
