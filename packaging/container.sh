@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows docs/packages.md to a container: packaging/container.sh BINARY
+# Follows docs/operate/packages.md to a container: packaging/container.sh BINARY
 # Podman has its images, volumes and network in namespaces that end with this process. Its base image is made of the
 # same clean Debian as for test.sh, so nothing is fetched. Needs root.
 set -euo pipefail
@@ -68,17 +68,17 @@ answers() { [ "$(ask "${@:2}")" = "$1" ]; }
 
 make_clean
 podman import --quiet "$clean" debian:stable-slim >/dev/null
-follow packages.md 'mkdir '
-follow packages.md 'packaging/debian.sh target/optimized/quorate target/image' >/dev/null
-follow packages.md 'podman build' >/dev/null
+follow operate/packages.md 'mkdir '
+follow operate/packages.md 'packaging/debian.sh target/optimized/quorate target/image' >/dev/null
+follow operate/packages.md 'podman build' >/dev/null
 ok 'an image is built'
-follow packages.md 'podman run' >/dev/null
+follow operate/packages.md 'podman run' >/dev/null
 wait_for 'a node that refuses strangers' refuses
-password=$(follow packages.md 'podman exec')
+password=$(follow operate/packages.md 'podman exec')
 answers OK set colour green || die "with its password a client is answered $(ask get colour)"
 ok 'a container serves once it has a password'
 podman rm --force --time 10 quorate >/dev/null
-follow packages.md 'podman run' >/dev/null
+follow operate/packages.md 'podman run' >/dev/null
 wait_for 'the data in a new container' answers green get colour
 ok 'a new container goes on with the volume'
 podman rm --force --time 10 quorate >/dev/null

@@ -48,7 +48,7 @@ complete bash bash-completion/completions/quorate
 complete zsh zsh/vendor-completions/_quorate
 complete fish fish/vendor_completions.d/quorate.fish
 
-install -D -m 644 -t "$root/usr/share/doc/quorate" "$here"/../docs/*.md "$here"/../docs/page.png
+(cd "$here/../docs" && find . -type f -print0 | xargs -0 -I {} install -D -m 644 {} "$root/usr/share/doc/quorate/{}")
 install -m 644 "$here/../LICENSE" "$root/usr/share/doc/quorate/copyright"
 gzip -9nc "$here/../CHANGELOG.md" >"$root/usr/share/doc/quorate/CHANGELOG.md.gz"
 install -D -m 644 -t "$root/usr/share/quorate/monitoring" "$here"/monitoring/*

@@ -1,4 +1,4 @@
-# Three nodes of Quorate. docs/kubernetes.md tells how to use this file.
+# Three nodes of Quorate. docs/operate/kubernetes.md tells how to use this file.
 apiVersion: v1
 kind: ConfigMap
 metadata:

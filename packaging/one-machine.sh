@@ -99,16 +99,16 @@ hears OK ../README.md 'redis-cli -p 7001 set'
 hears green ../README.md 'redis-cli -p 7002 get'
 ok 'README.md'
 
-hears OK tour.md 'redis-cli -p 7001'
-hears green tour.md 'redis-cli -p 7002'
-hears 1 tour.md 'redis-cli -p 7003'
-follow tour.md 'quorate put'
-hears blue tour.md 'quorate get'
-hears ready tour.md 'quorate status'
-hears commands/s tour.md 'quorate top'
-follow tour.md 'quorate bench --node' >bench &
+hears OK start/tour.md 'redis-cli -p 7001'
+hears green start/tour.md 'redis-cli -p 7002'
+hears 1 start/tour.md 'redis-cli -p 7003'
+follow start/tour.md 'quorate put'
+hears blue start/tour.md 'quorate get'
+hears ready start/tour.md 'quorate status'
+hears commands/s start/tour.md 'quorate top'
+follow start/tour.md 'quorate bench --node' >bench &
 bench=$!
-kill_node=$(page_command tour.md 'kill -9 PID')
+kill_node=$(page_command start/tour.md 'kill -9 PID')
 eval "${kill_node/PID/$(awk '$3 == "127.0.0.1:7003" { print $2 }' log)}"
 wait_for 'word of the lost node' grep -q 'Start it again' log
 wait "$bench" || die "the bench ends with $?"
@@ -116,72 +116,72 @@ begin_again=$(sed -n 's/.*Start it again: //p' log)
 $begin_again >again 2>&1 &
 third=$!
 wait_for 'the lost node' redis-cli -p 7003 get colour
-hears n1/g1/acceptor tour.md 'curl http://127.0.0.1:7101/debug/actors'
-hears n1/g1/acceptor tour.md 'curl http://127.0.0.1:7101/debug/actors/n1'
-hears quorate_ tour.md 'curl http://127.0.0.1:7101/metrics'
-hears '"reachable":true' tour.md 'curl http://127.0.0.1:7101/debug/cluster'
-follow tour.md 'quorate crash' >/dev/null
-follow tour.md 'quorate bench --workload' >bench
-follow tour.md 'quorate check' >verdict
-glance tour.md 'quorate sim --soak'
+hears n1/g1/acceptor start/tour.md 'curl http://127.0.0.1:7101/debug/actors'
+hears n1/g1/acceptor start/tour.md 'curl http://127.0.0.1:7101/debug/actors/n1'
+hears quorate_ start/tour.md 'curl http://127.0.0.1:7101/metrics'
+hears '"reachable":true' start/tour.md 'curl http://127.0.0.1:7101/debug/cluster'
+follow start/tour.md 'quorate crash' >/dev/null
+follow start/tour.md 'quorate bench --workload' >bench
+follow start/tour.md 'quorate check' >verdict
+glance start/tour.md 'quorate sim --soak'
 kill "$third"
 stop
-begin tour.md 'quorate local --engine raft'
-begin tour.md 'quorate node --join'
+begin start/tour.md 'quorate local --engine raft'
+begin start/tour.md 'quorate node --join'
 joined=${running[-1]}
-hears n4 tour.md 'quorate members list'
-follow tour.md 'quorate shards status' >/dev/null
-follow tour.md 'quorate members remove 4' >/dev/null
+hears n4 start/tour.md 'quorate members list'
+follow start/tour.md 'quorate shards status' >/dev/null
+follow start/tour.md 'quorate members remove 4' >/dev/null
 status=0
 wait "$joined" || status=$?
 [ $status = 71 ] || die "n4 was removed, and ended with $status"
 unset 'running[-1]'
 ok 'tour.md'
 
-QUORATE_PASSWORD=$(follow users.md 'quorate password')
+QUORATE_PASSWORD=$(follow operate/users.md 'quorate password')
 export QUORATE_PASSWORD REDISCLI_AUTH=$QUORATE_PASSWORD
-hears OK users.md 'redis-cli -p 7001 ACL SETUSER'
-hears 'user shop on' users.md 'redis-cli -p 7001 ACL LIST'
+hears OK operate/users.md 'redis-cli -p 7001 ACL SETUSER'
+hears 'user shop on' operate/users.md 'redis-cli -p 7001 ACL LIST'
 unset QUORATE_PASSWORD REDISCLI_AUTH
 stop
 ok 'users.md'
 
-begin tour.md 'quorate local --nodes 5 --dir data'
+begin start/tour.md 'quorate local --nodes 5 --dir data'
 redis-cli -p 7001 set colour green >/dev/null
-follow backups.md 'quorate backup --out all.backup --dir data' >/dev/null
-follow backups.md 'quorate verify all.backup' >/dev/null
-follow backups.md 'quorate backup --out - ' 2>/dev/null
-hears 'a whole backup' backups.md 'gunzip'
-begin backups.md 'quorate local --port 7300 --dir new'
-follow backups.md 'quorate restore all.backup' >/dev/null
+follow operate/backups.md 'quorate backup --out all.backup --dir data' >/dev/null
+follow operate/backups.md 'quorate verify all.backup' >/dev/null
+follow operate/backups.md 'quorate backup --out - ' 2>/dev/null
+hears 'a whole backup' operate/backups.md 'gunzip'
+begin operate/backups.md 'quorate local --port 7300 --dir new'
+follow operate/backups.md 'quorate restore all.backup' >/dev/null
 [ "$(redis-cli -p 7301 get colour)" = green ] || die 'colour is not restored'
 stop
 stop
-follow backups.md 'quorate verify data/n3/data' >/dev/null
-follow backups.md 'quorate recover --from data/n3/data' >/dev/null
-follow backups.md 'quorate recover --from data/n3/data --force-new-group' >/dev/null
-begin backups.md 'quorate local --nodes 5 --port 7300 --dir saved'
-follow backups.md 'quorate restore saved.backup' >/dev/null
+follow operate/backups.md 'quorate verify data/n3/data' >/dev/null
+follow operate/backups.md 'quorate recover --from data/n3/data' >/dev/null
+follow operate/backups.md 'quorate recover --from data/n3/data --force-new-group' >/dev/null
+begin operate/backups.md 'quorate local --nodes 5 --port 7300 --dir saved'
+follow operate/backups.md 'quorate restore saved.backup' >/dev/null
 [ "$(redis-cli -p 7302 get colour)" = green ] || die 'colour is not recovered'
 stop
 ok 'backups.md'
 
-begin shards.md 'quorate local --groups'
-hears g2 shards.md 'quorate shards query'
-follow shards.md 'quorate shards leave g2' >/dev/null
-follow shards.md 'quorate shards join g2' >/dev/null
-follow shards.md 'quorate shards rebalance' >/dev/null
+begin use/shards.md 'quorate local --groups'
+hears g2 use/shards.md 'quorate shards query'
+follow use/shards.md 'quorate shards leave g2' >/dev/null
+follow use/shards.md 'quorate shards join g2' >/dev/null
+follow use/shards.md 'quorate shards rebalance' >/dev/null
 stop
 ok 'shards.md'
 
-follow encryption.md 'quorate certs' >/dev/null
+follow operate/encryption.md 'quorate certs' >/dev/null
 [ -s certs/n3.key ] || die 'n3 has no certificate'
 
-follow testing.md 'quorate sim --engine raft --seed 7' >/dev/null
-glance testing.md 'quorate sim --seeds 500 --faults'
-glance testing.md 'quorate sim --groups 3'
+follow internals/testing.md 'quorate sim --engine raft --seed 7' >/dev/null
+glance internals/testing.md 'quorate sim --seeds 500 --faults'
+glance internals/testing.md 'quorate sim --groups 3'
 cp "$pages/../tests/regressions/a-lost-checkpoint-is-begun-again.json" sim-raft-477-all-converge.json
-follow testing.md 'quorate sim --replay' >/dev/null
-follow testing.md 'quorate check seen' >/dev/null
+follow internals/testing.md 'quorate sim --replay' >/dev/null
+follow internals/testing.md 'quorate check seen' >/dev/null
 [ -s all.txt ] || die 'there is no trace'
 ok 'encryption.md and testing.md'

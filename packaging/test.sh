@@ -71,7 +71,7 @@ apt install /quorate.deb
 for file in usr/bin/quorate etc/quorate/node.toml usr/lib/systemd/system/quorate.service \
   usr/share/man/man1/quorate{,-node}.1.gz usr/share/bash-completion/completions/quorate \
   usr/share/zsh/vendor-completions/_quorate usr/share/fish/vendor_completions.d/quorate.fish \
-  usr/share/doc/quorate/{copyright,changelog.gz,configuration.md,packages.md} \
+  usr/share/doc/quorate/{copyright,changelog.gz,reference/configuration.md,operate/packages.md} \
   usr/share/quorate/monitoring/{alerts.yml,grafana.json}; do
   [ -s "$tree/$file" ] || die "/$file is missing"
 done

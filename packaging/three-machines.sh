@@ -157,9 +157,9 @@ give() {
   cp "$work/1/etc/quorate/certs/"{ca.crt,"n$2.crt","n$2.key"} "$work/$1/etc/quorate"
 }
 
-members() { follow 1 machines.md 'QUORATE_PASSWORD=... quorate members list'; }
+members() { follow 1 operate/machines.md 'QUORATE_PASSWORD=... quorate members list'; }
 
-# well NODES: whether the members are these, and all is well as docs/machines.md says.
+# well NODES: whether the members are these, and all is well as docs/operate/machines.md says.
 well() {
   members | tee "$work/members" | awk -v nodes="$1" '
     NR > 1 { seen[$2]; if ($3 != "voter" || $5 != "yes" || $7 !~ /^[0-9][0-9]?$/) bad = 1 }
@@ -173,17 +173,17 @@ well() {
 # abreast NODES: the same, and none is behind.
 abreast() { well "$1" && awk 'NR > 1 && $7 != 0 { exit 1 }' "$work/members"; }
 
-start_command=$(page_command machines.md 'quorate node --config')
+start_command=$(page_command operate/machines.md 'quorate node --config')
 
 # found: makes a cluster of the first three machines, which has no password yet.
 found() {
   local i adapt
-  follow 1 machines.md 'mkdir /etc/quorate'
-  follow 1 machines.md 'quorate certs' >/dev/null
+  follow 1 operate/machines.md 'mkdir /etc/quorate'
+  follow 1 operate/machines.md 'quorate certs' >/dev/null
   awk '/^ *```toml/ { fence = 1; next } /^ *```/ { fence = 0 } fence { sub(/^   /, ""); print }' \
-    "$pages/machines.md" >"$work/1/etc/quorate/node.toml"
+    "$pages/operate/machines.md" >"$work/1/etc/quorate/node.toml"
   for i in 1 2 3; do give "$i" "$i"; done
-  adapt=$(page_command machines.md "sed -i '2s")
+  adapt=$(page_command operate/machines.md "sed -i '2s")
   for i in 2 3; do
     cp "$work/1/etc/quorate/node.toml" "$work/$i/etc/quorate"
     # The page has it for the second machine.
@@ -213,9 +213,9 @@ stranger_node() {
 # protect: gives the cluster a password, and ends its foundation.
 protect() {
   local i
-  password=$(follow 1 machines.md 'quorate password')
+  password=$(follow 1 operate/machines.md 'quorate password')
   for i in 1 2 3; do
-    follow "$i" machines.md "sed -i '/^bootstrap"
+    follow "$i" operate/machines.md "sed -i '/^bootstrap"
     wait_for "the password at n$i" refused NOAUTH "quorate get colour --node 10.0.0.$i:7001"
   done
   wait_for 'three members' well 'n1 n2 n3'
@@ -274,7 +274,7 @@ begin_anew() {
   found
   protect
   mv "$work/$1" "$work/1/etc/quorate/all.backup"
-  follow 1 backups.md 'QUORATE_PASSWORD=... quorate restore' >/dev/null
+  follow 1 operate/backups.md 'QUORATE_PASSWORD=... quorate restore' >/dev/null
   all_there
 }
 
@@ -287,9 +287,9 @@ done
 ok 'without a password other machines are refused'
 protect
 ok 'a protected cluster of three machines serves'
-[ "$(on 1 "REDISCLI_AUTH=$password $(page_command encryption.md 'redis-cli --tls')")" = green ] ||
+[ "$(on 1 "REDISCLI_AUTH=$password $(page_command operate/encryption.md 'redis-cli --tls')")" = green ] ||
   die 'redis-cli is not served'
-[ "$(on 1 "QUORATE_PASSWORD=$password $(page_command encryption.md 'quorate get colour')")" = green ] ||
+[ "$(on 1 "QUORATE_PASSWORD=$password $(page_command operate/encryption.md 'quorate get colour')")" = green ] ||
   die 'a client that encrypts is not served'
 ok 'clients encrypt'
 
@@ -361,16 +361,16 @@ ok 'a debug port that is open wants its token'
 boot 4
 mkdir -p "$work/4/etc/quorate"
 cp "$work/1/etc/quorate/ca.crt" "$work/4/etc/quorate"
-join=$(page_command members.md 'QUORATE_PASSWORD=... quorate node --join')
+join=$(page_command operate/members.md 'QUORATE_PASSWORD=... quorate node --join')
 if answer=$(on 4 "$join" 2>&1) || [[ $answer != *'this is its node 4'* ]]; then
   die "a node without a certificate is not told to get one: $answer"
 fi
-follow 1 members.md 'quorate certs 4=' >/dev/null
+follow 1 operate/members.md 'quorate certs 4=' >/dev/null
 give 4 4
 start 4 "$join"
 wait_for 'the fourth member' well 'n1 n2 n3.1 n4.1'
 stop 4
-joined_command=$(page_command members.md 'quorate node --config')
+joined_command=$(page_command operate/members.md 'quorate node --config')
 start 4 "$joined_command"
 wait_for 'the fourth member to come back' well 'n1 n2 n3.1 n4.1'
 ok 'a fourth machine has joined'
@@ -387,18 +387,18 @@ for i in 1 2 3 4; do
     printf '\n[[nodes]]\nnode = 4\npeer = "10.7.0.4:7201"\nresp = "10.7.0.4:7001"\njoined = true\n' >>"$file"
   fi
 done
-on 1 "$(page_command machines.md 'quorate certs') 4=${net}4" >/dev/null
+on 1 "$(page_command operate/machines.md 'quorate certs') 4=${net}4" >/dev/null
 for i in 1 2 3 4; do give "$i" "$i"; done
 for i in 1 2 3; do start "$i" "$start_command"; done
 start 4 "$joined_command"
 wait_for 'a majority at the new addresses' ask colour
-follow 1 machines.md 'QUORATE_PASSWORD=... quorate members replace' >/dev/null
+follow 1 operate/machines.md 'QUORATE_PASSWORD=... quorate members replace' >/dev/null
 wait_for 'all at the new addresses' well 'n1 n2 n3.1 n4.1'
 grep -q ' 10.7.0.4:7201  *10.7.0.4:7001$' "$work/members" || die "n4 is still elsewhere: $(<"$work/members")"
 all_there
 ok 'all addresses have changed'
 
-remove=$(page_command members.md 'quorate members remove 4')
+remove=$(page_command operate/members.md 'quorate members remove 4')
 on 1 "QUORATE_PASSWORD=$password $remove" >/dev/null
 wait_for 'n4 to end' ended 4
 wait "${node[4]}" && status=0 || status=$?
@@ -406,8 +406,8 @@ wait "${node[4]}" && status=0 || status=$?
 wait_for 'three members' well 'n1 n2 n3.1'
 ok 'the fourth machine has left'
 
-follow 1 backups.md 'quorate backup --out all.backup --debug' >/dev/null
-follow 1 backups.md 'quorate verify all.backup' >/dev/null
+follow 1 operate/backups.md 'quorate backup --out all.backup --debug' >/dev/null
+follow 1 operate/backups.md 'quorate verify all.backup' >/dev/null
 mv "$work/1/etc/quorate/all.backup" "$work"
 former=$password
 stop 1 2 3
@@ -420,7 +420,7 @@ ok 'a backup is restored in a new cluster'
 wait_for 'the last disk to have everything' abreast 'n1 n2 n3'
 stop 1 2 3
 new_disk 1 2
-recover=$(page_command backups.md 'quorate recover --from data/n3/data --force-new-group')
+recover=$(page_command operate/backups.md 'quorate recover --from data/n3/data --force-new-group')
 answer=$(on 3 "${recover//data\/n3\/data//var/lib/quorate}" 2>&1) || die "nothing is recovered: $answer"
 mv "$work/3/etc/quorate/saved.backup" "$work"
 new_disk 3

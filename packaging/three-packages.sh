@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows docs/packages.md from one node to three machines: packaging/three-packages.sh BINARY
+# Follows docs/operate/packages.md from one node to three machines: packaging/three-packages.sh BINARY
 # Three clean Debians with systemd get the package of this binary, and a network of their own. Needs root, as test.sh.
 set -euo pipefail
 
@@ -61,14 +61,14 @@ done
 ok 'three machines have the package'
 
 at=1
-wait_for 'the first node' follow packages.md 'quorate put'
-password=$(follow packages.md 'quorate password')
-follow packages.md 'sudo quorate certs' >/dev/null
-follow packages.md 'sudo chown -R'
-follow packages.md 'sudo chmod'
+wait_for 'the first node' follow operate/packages.md 'quorate put'
+password=$(follow operate/packages.md 'quorate password')
+follow operate/packages.md 'sudo quorate certs' >/dev/null
+follow operate/packages.md 'sudo chown -R'
+follow operate/packages.md 'sudo chmod'
 sed -i -E "/^listen_debug/! s/127\.0\.0\.1/10.0.0.1/; /^bootstrap/d" "$work/1/etc/quorate/node.toml"
 awk '/^ *```toml/ { fence = 1; next } /^ *```/ { fence = 0 } fence { sub(/^   /, ""); print } END { print "" }' \
-  "$pages/packages.md" >"$work/tls"
+  "$pages/operate/packages.md" >"$work/tls"
 sed -i "0,/^\[\[nodes\]\]/{
   /^\[\[nodes\]\]/{
     e cat $work/tls
@@ -79,17 +79,17 @@ wait_for 'the first node with its certificate' has 1
 ok 'the first node has a certificate and a password'
 
 awk '/^ *```ini/ { fence = 1; next } /^ *```/ { fence = 0 } fence { sub(/^   /, ""); print }' \
-  "$pages/packages.md" >"$work/unit"
+  "$pages/operate/packages.md" >"$work/unit"
 for i in 2 3; do
   at=$i
-  follow packages.md 'sudo systemctl stop'
-  follow packages.md 'sudo find'
-  follow packages.md 'sudo install'
+  follow operate/packages.md 'sudo systemctl stop'
+  follow operate/packages.md 'sudo find'
+  follow operate/packages.md 'sudo install'
   for file in ca.crt "n$i.crt" "n$i.key"; do
     cp "$work/1/etc/quorate/certs/$file" "$work/$i/var/lib/quorate/certs"
   done
-  follow packages.md 'sudo chown quorate'
-  follow packages.md 'sudo -u quorate' >"$work/joined" 2>&1 &
+  follow operate/packages.md 'sudo chown quorate'
+  follow operate/packages.md 'sudo -u quorate' >"$work/joined" 2>&1 &
   joining=$!
   wait_for 'the node to be a member' grep -q 'is a member now' "$work/joined"
   # shellcheck disable=SC2016
@@ -102,7 +102,7 @@ for i in 2 3; do
   chmod +x "$work/$i/usr/bin/editor"
   # It edits on a terminal only.
   inside env SYSTEMD_EDITOR=/usr/bin/editor \
-    script -qec "$(page_command packages.md 'sudo systemctl edit')" /dev/null >"$work/edited" 2>&1 ||
+    script -qec "$(page_command operate/packages.md 'sudo systemctl edit')" /dev/null >"$work/edited" 2>&1 ||
     die "systemctl edit: $(<"$work/edited")"
   inside systemctl start quorate
   at=1

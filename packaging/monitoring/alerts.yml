@@ -1,4 +1,4 @@
-# Alerts for Prometheus. docs/monitoring.md says how to load them. They expect that the job is called `quorate`.
+# Alerts for Prometheus. docs/operate/monitoring.md says how to load them. They expect that the job is called `quorate`.
 groups:
   - name: quorate-service
     rules:

@@ -11,6 +11,8 @@ use std::{
 
 use quorate_node::config::NodeConfig;
 
+use crate::source::files;
+
 /// The lines of the fenced blocks of a page, without comments.
 fn commands_of(page: &Path) -> Vec<String> {
     let text =
@@ -25,11 +27,9 @@ fn commands_of(page: &Path) -> Vec<String> {
 /// The README and all pages in `docs/`, from the root.
 fn pages() -> Vec<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let files = fs::read_dir(root.join("docs")).expect("there is a manual");
-    let names = files.map(|file| file.expect("it can be listed").file_name());
-    let names = names.map(|name| format!("docs/{}", name.to_string_lossy()));
-    let pages = names.filter(|name| name.ends_with(".md")).chain(["README.md".to_string()]);
-    pages.collect::<BTreeSet<_>>().into_iter().collect()
+    let paths = files(&root.join("docs"), ".md");
+    let names = paths.iter().map(|path| path.strip_prefix(root).expect("it is below the root"));
+    names.map(|name| name.display().to_string()).chain(["README.md".to_string()]).collect()
 }
 
 /// Returns the commands of all pages.
@@ -158,25 +158,25 @@ fn snippets(name: &str) -> Vec<(String, bool)> {
 /// instead.
 const OTHERWISE: &[(&str, &str, &str)] = &[
     ("README.md", "cargo test", "this test is a part of it"),
-    ("docs/copies.md", "quorate fork", "tests/processes/copies.rs"),
-    ("docs/growing.md", "quorate ", "tests/growth.rs and tests/processes/steering.rs"),
-    ("docs/import.md", "quorate ", "tests/processes/import.rs"),
-    ("docs/inspecting.md", "", "tests/processes/inspect.rs and page.rs"),
-    ("docs/kubernetes.md", "quorate certs", "tests/processes/kubernetes.rs"),
-    ("docs/kubernetes.md", "kubectl ", "nothing: it needs a cluster, and the page says so"),
-    ("docs/machines.md", "cd ", "packaging/three-machines.sh is there"),
-    ("docs/packages.md", "cargo build", "cargo"),
-    ("docs/packages.md", "packaging/debian.sh", "packaging/test.sh and .ci/run"),
-    ("docs/packages.md", "sudo apt install", "packaging/test.sh"),
-    ("docs/packages.md", "cd ", "packaging/three-packages.sh is there"),
-    ("docs/packages.md", "sudo systemctl stop", "packaging/test.sh"),
-    ("docs/operating.md", "sudo quorate doctor", "tests/processes/doctor.rs"),
-    ("docs/own-service.md", "cargo run", "tests/processes/service.rs"),
-    ("docs/testing.md", "cargo ", "it runs tests"),
-    ("docs/testing.md", "QUORATE_", "it runs tests"),
-    ("docs/testing.md", "mkdir ", "mkdir"),
-    ("docs/testing.md", "quorate bench", "packaging/one-machine.sh, from docs/tour.md"),
-    ("docs/testing.md", "quorate sim --soak", "packaging/one-machine.sh, from docs/tour.md"),
+    ("docs/operate/copies.md", "quorate fork", "tests/processes/copies.rs"),
+    ("docs/operate/growing.md", "quorate ", "tests/growth.rs and tests/processes/steering.rs"),
+    ("docs/start/import.md", "quorate ", "tests/processes/import.rs"),
+    ("docs/operate/inspecting.md", "", "tests/processes/inspect.rs and page.rs"),
+    ("docs/operate/kubernetes.md", "quorate certs", "tests/processes/kubernetes.rs"),
+    ("docs/operate/kubernetes.md", "kubectl ", "nothing: it needs a cluster, and the page says so"),
+    ("docs/operate/machines.md", "cd ", "packaging/three-machines.sh is there"),
+    ("docs/operate/packages.md", "cargo build", "cargo"),
+    ("docs/operate/packages.md", "packaging/debian.sh", "packaging/test.sh and .ci/run"),
+    ("docs/operate/packages.md", "sudo apt install", "packaging/test.sh"),
+    ("docs/operate/packages.md", "cd ", "packaging/three-packages.sh is there"),
+    ("docs/operate/packages.md", "sudo systemctl stop", "packaging/test.sh"),
+    ("docs/operate/operating.md", "sudo quorate doctor", "tests/processes/doctor.rs"),
+    ("docs/use/own-service.md", "cargo run", "tests/processes/service.rs"),
+    ("docs/internals/testing.md", "cargo ", "it runs tests"),
+    ("docs/internals/testing.md", "QUORATE_", "it runs tests"),
+    ("docs/internals/testing.md", "mkdir ", "mkdir"),
+    ("docs/internals/testing.md", "quorate bench", "packaging/one-machine.sh, from docs/start/tour.md"),
+    ("docs/internals/testing.md", "quorate sim --soak", "packaging/one-machine.sh, from docs/start/tour.md"),
 ];
 
 #[test]
@@ -311,7 +311,7 @@ fn page(name: &str) -> String {
 
 #[test]
 fn the_configuration_of_the_manual_is_valid() {
-    let page = page("docs/machines.md");
+    let page = page("docs/operate/machines.md");
     let example = page.split("```toml").nth(1).and_then(|rest| rest.split("```").next());
     let config = NodeConfig::of_toml(example.expect("it shows a configuration")).unwrap();
     config.check().unwrap();
@@ -320,7 +320,7 @@ fn the_configuration_of_the_manual_is_valid() {
 
 #[test]
 fn the_machine_of_the_manual_is_the_example_s() {
-    let page = page("docs/own-service.md");
+    let page = page("docs/use/own-service.md");
     let machine = page.split("```rust\n").nth(1).and_then(|rest| rest.split("```").next());
     let machine = machine.expect("it shows a machine");
     assert!(self::page("node/examples/service.rs").contains(machine));
@@ -337,7 +337,7 @@ fn keys(before: &str) -> Vec<String> {
 
 #[test]
 fn every_key_of_the_configuration_is_described() {
-    let page = page("docs/configuration.md");
+    let page = page("docs/reference/configuration.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     let described: BTreeSet<String> = rows.map(str::to_string).collect();
     let known: BTreeSet<String> =
@@ -345,5 +345,5 @@ fn every_key_of_the_configuration_is_described() {
     assert_eq!(described.difference(&known).count(), 0, "of {described:?} there are {known:?}");
     // Old key names appear in the prose, not in the table.
     let missing: Vec<_> = known.iter().filter(|key| !page.contains(&format!("`{key}`"))).collect();
-    assert!(missing.is_empty(), "docs/configuration.md does not name {missing:?}");
+    assert!(missing.is_empty(), "docs/reference/configuration.md does not name {missing:?}");
 }
