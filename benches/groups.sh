@@ -3,7 +3,7 @@
 # puts and gets of 64 clients, and of all three nodes together the journal syncs, the processor time
 # under load and while idle, and the memory after the load. Medians of RUNS.
 #
-# Environment: ENGINES, GROUPS_OF (numbers of groups; 0 is not divided; the first is the baseline),
+# Environment: ENGINES, GROUPS_OF (numbers of groups; 0 is unsharded; the first is the baseline),
 # THREADS (a list, as --group-threads takes them), CLIENTS, PIPELINE, KEYS, VALUE_SIZE, RUNS,
 # SECONDS_EACH, DIR (where the data goes, on a disk), KEEP=1, SKIP_BUILD=1, BINARY (another build).
 set -euo pipefail

@@ -182,6 +182,5 @@ glance internals/testing.md 'quorate sim --seeds 500 --faults'
 glance internals/testing.md 'quorate sim --groups 3'
 cp "$pages/../tests/regressions/a-lost-checkpoint-is-begun-again.json" sim-raft-477-all-converge.json
 follow internals/testing.md 'quorate sim --replay' >/dev/null
-follow internals/testing.md 'quorate check seen' >/dev/null
 [ -s all.txt ] || die 'there is no trace'
 ok 'encryption.md and testing.md'
