@@ -175,8 +175,11 @@ const OTHERWISE: &[(&str, &str, &str)] = &[
     ("docs/internals/testing.md", "cargo ", "it runs tests"),
     ("docs/internals/testing.md", "QUORATE_", "it runs tests"),
     ("docs/internals/testing.md", "mkdir ", "mkdir"),
-    ("docs/internals/testing.md", "quorate bench", "packaging/one-machine.sh, from docs/start/tour.md"),
-    ("docs/internals/testing.md", "quorate sim --soak", "packaging/one-machine.sh, from docs/start/tour.md"),
+    (
+        "docs/internals/testing.md",
+        "quorate sim --soak",
+        "packaging/one-machine.sh, from docs/start/tour.md",
+    ),
 ];
 
 #[test]
@@ -215,6 +218,54 @@ fn every_command_of_the_manual_is_tried() {
         untried.join("\n  ")
     );
     assert!(tried >= 70, "the manual shows what to do; {tried} commands are left");
+}
+
+/// Returns the targets of a page's links within the repository, each as a path and an anchor.
+fn links(name: &str) -> Vec<(PathBuf, String)> {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
+    let text = page(name);
+    let targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+    let resolve = |target: &str| {
+        let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+        let file = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
+        (file, anchor.to_string())
+    };
+    targets.filter(|target| !target.contains("://")).map(resolve).collect()
+}
+
+/// Returns the anchors of a page's headings, as GitHub derives them.
+fn anchors(text: &str) -> Vec<String> {
+    let headings = text.lines().filter(|line| line.starts_with('#'));
+    let titles = headings.map(|line| line.trim_start_matches('#').trim().to_lowercase());
+    let is_dropped = |c: char| !c.is_alphanumeric() && !"-_".contains(c);
+    titles.map(|title| title.replace(' ', "-").replace(is_dropped, "")).collect()
+}
+
+#[test]
+fn every_link_has_a_target() {
+    let others = ["ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"];
+    for name in pages().into_iter().chain(others.map(String::from)) {
+        for (file, anchor) in links(&name) {
+            assert!(file.exists(), "{name} links to {file:?}, which does not exist");
+            if !anchor.is_empty() {
+                let text = fs::read_to_string(&file).expect("it is a page");
+                assert!(anchors(&text).contains(&anchor), "{name}: {file:?} has no #{anchor}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_index_lists_every_page() {
+    let listed: BTreeSet<PathBuf> =
+        links("docs/README.md").into_iter().map(|(file, _)| file).collect();
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
+    for part in ["start", "use", "operate", "reference", "internals"] {
+        for page in entries(&docs.join(part)) {
+            let is_page = page.extension().is_some_and(|end| end == "md");
+            assert!(!is_page || listed.contains(&page), "docs/README.md does not list {page:?}");
+        }
+    }
 }
 
 fn entries(folder: &Path) -> Vec<PathBuf> {
