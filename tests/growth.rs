@@ -1,4 +1,4 @@
-//! A store grows from three nodes to six and back, under load, as docs/growing.md tells it.
+//! A store grows from three nodes to six and back, under load, as docs/operate/growing.md tells it.
 //!
 //! The nodes have the default deadline, and no client may get an error. A node that gets no CPU cannot keep that, so these
 //! tests run one at a time, in a binary of their own.

@@ -17,7 +17,7 @@ use crate::{clock, pipe};
 /// What the exit codes mean, for --help.
 pub(crate) const HELP: &str = "Exit codes: 0 linearizable; 1 violation: no order of the operations \
     explains what clients saw; 2 usage, or FILE is not a whole history; 3 unknown: no verdict \
-    within --budget and --memory. The format of FILE: docs/history.md";
+    within --budget and --memory. The format of FILE: docs/reference/history.md";
 
 /// The checker's step limit per second of budget. It is more than one core can do, so the time
 /// limit normally applies first. It is low enough that one hard key cannot use up the time of all
@@ -180,10 +180,12 @@ fn explain(name: &str, error: &ReadError) -> String {
         ),
         ReadError::Io { source, .. } => format!("{name} cannot be read to the end: {source}"),
         ReadError::CutOff { line: 1 } | ReadError::Malformed { line: 1, .. } => {
-            format!("{name} is not a history: {error} (docs/history.md describes the format)")
+            format!(
+                "{name} is not a history: {error} (docs/reference/history.md describes the format)"
+            )
         }
         _ => format!(
-            "{name} is damaged: {error} (docs/history.md describes the format); nothing was judged"
+            "{name} is damaged: {error} (docs/reference/history.md describes the format); nothing was judged"
         ),
     }
 }
@@ -236,7 +238,7 @@ mod tests {
         let malformed =
             |line| ReadError::Malformed { line, problem: "client 1 never invoked op 1".into() };
         for (error, words) in [
-            (malformed(1), &["f is not a history", "line 1", "docs/history.md"][..]),
+            (malformed(1), &["f is not a history", "line 1", "docs/reference/history.md"][..]),
             (malformed(7), &["f is damaged", "line 7", "never invoked", "nothing was judged"]),
             (ReadError::CutOff { line: 1 }, &["f is not a history"]),
             (ReadError::CutOff { line: 9 }, &["cut off in line 9", "head -n 8 f"]),

@@ -24,7 +24,7 @@ use crate::output::{say, thousands};
 
 /// What the exit codes mean, for --help.
 pub(crate) const HELP: &str = "Exit codes: 0 no violation; 1 violation: the output says what to do next; \
-    2 usage, or FILE is not a schedule; 3 the history was too hard to judge. docs/testing.md explains the faults, the rules that are \
+    2 usage, or FILE is not a schedule; 3 the history was too hard to judge. docs/internals/testing.md explains the faults, the rules that are \
     checked, and how to investigate a violation";
 
 /// The time limit for shrinking a failing run.

@@ -175,7 +175,7 @@ fn feature_level(rows: &[Row]) -> String {
     let groups = statuses.flat_map(|status| &status.groups);
     match groups.map(|group| group.status.feature_level).min() {
         Some(level) if level < FeatureLevel::NEWEST => format!(
-            "\nfeature level {level}: it rises to {} once every member supports that (docs/upgrading.md)",
+            "\nfeature level {level}: it rises to {} once every member supports that (docs/operate/upgrading.md)",
             FeatureLevel::NEWEST
         ),
         _ => String::new(),

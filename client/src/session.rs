@@ -1,7 +1,7 @@
 //! Command ids, which let nodes deduplicate retries.
 //!
 //! A session has one command in flight, so each concurrent command needs its own session. See
-//! `QUORATE.ONCE` in docs/redis.md.
+//! `QUORATE.ONCE` in docs/use/redis.md.
 
 use std::{
     hash::{BuildHasher, RandomState},

@@ -1,4 +1,4 @@
-//! A node's TOML configuration. `docs/configuration.md` describes every key.
+//! A node's TOML configuration. `docs/reference/configuration.md` describes every key.
 //!
 //! A renamed key is read under both names but written under its released name. A node of the
 //! previous version must be able to read the file after a downgrade, and when it joins.

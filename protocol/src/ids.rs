@@ -92,7 +92,7 @@ impl fmt::Display for GroupId {
 }
 
 /// A random id that is generated when a data directory is first used, and stored in it. A node that
-/// loses its disk returns with a new incarnation (docs/decisions.md, members).
+/// loses its disk returns with a new incarnation (docs/internals/decisions.md, members).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

@@ -65,7 +65,7 @@ pub struct Event {
     pub client: Option<u64>,
 }
 
-/// An [`Event`] as JSON has it. docs/inspecting.md explains the fields.
+/// An [`Event`] as JSON has it. docs/reference/debug-endpoints.md explains the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EventView {

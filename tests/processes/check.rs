@@ -132,7 +132,7 @@ fn what_is_no_history_is_refused_by_name_and_line() {
     let cases: [(&[u8], &[&str]); 8] = [
         (b"", &["holds no operation"]),
         (b"\n\n", &["holds no operation"]),
-        (b"hello\n", &["not a history", "line 1", "docs/history.md"]),
+        (b"hello\n", &["not a history", "line 1", "docs/reference/history.md"]),
         (b"\x7fELF\x02\x01\x01\x00\xff\xfe\n", &["not a history", "line 1"]),
         (cut_off.as_bytes(), &["cut off in line 4", "head -n 3"]),
         (damaged.as_bytes(), &["damaged", "line 3", "nothing was judged"]),
@@ -174,7 +174,7 @@ fn what_is_no_file_is_refused() {
 
 #[test]
 fn the_example_in_the_documentation_is_a_history() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/history.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/history.md");
     let text = fs::read_to_string(path).unwrap();
     let example = text.split("```json\n").nth(1).and_then(|rest| rest.split("```").next());
     assert_eq!(example, Some(GOOD));

@@ -444,7 +444,7 @@ fn an_encrypted_source_with_a_login_brings_its_users() {
         return;
     };
     // These are the rights that the manual asks for.
-    let rights = include_str!("../../docs/import.md")
+    let rights = include_str!("../../docs/start/import.md")
         .lines()
         .find(|line| line.starts_with("ACL SETUSER"))
         .unwrap();

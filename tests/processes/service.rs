@@ -226,7 +226,7 @@ fn a_service_says_why_it_has_no_answer() {
     });
 }
 
-/// Follows the steps in docs/own-service.md.
+/// Follows the steps in docs/use/own-service.md.
 #[test]
 fn the_example_goes_on_where_it_was() {
     let example = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("examples/service");

@@ -1,4 +1,4 @@
-//! Operators steer the placement of a store, as docs/growing.md tells it.
+//! Operators steer the placement of a store, as docs/operate/growing.md tells it.
 
 use crate::{
     common::{

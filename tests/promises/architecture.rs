@@ -530,7 +530,7 @@ fn every_invariant_that_is_asserted_is_stated() {
 #[test]
 fn the_table_of_invariants_is_complete() {
     let mut listed = BTreeSet::new();
-    for row in text("docs/invariants.md").lines().filter(|row| row.starts_with("| ")) {
+    for row in text("docs/internals/invariants.md").lines().filter(|row| row.starts_with("| ")) {
         let cells: Vec<&str> = row.trim_matches('|').split(" | ").map(str::trim).collect();
         let Ok(last) = cells[1].parse::<u32>() else { continue };
         let file = cells[2].trim_matches('`');
@@ -547,7 +547,7 @@ fn the_table_of_invariants_is_complete() {
     }
     let show = |(file, name): &(String, String)| format!("{name} of {file}");
     let offences = listed.symmetric_difference(&stated).map(show).collect();
-    none(offences, "Bring the table in docs/invariants.md up to date.");
+    none(offences, "Bring the table in docs/internals/invariants.md up to date.");
 }
 
 #[test]

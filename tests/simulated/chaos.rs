@@ -1,5 +1,5 @@
 //! Runs clusters as `quorate sim` does, with faults in the network, processes, disks, clocks and
-//! clients. `docs/testing.md` explains how to debug a failure.
+//! clients. `docs/internals/testing.md` explains how to debug a failure.
 
 use std::{collections::BTreeSet, fs, path::Path, process::Command, time::Duration};
 

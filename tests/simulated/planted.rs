@@ -1,7 +1,7 @@
 //! Validates the checkers: the simulator must find every planted bug.
 //!
 //! `cargo test --test simulated planted -- --nocapture` prints a table of bug, engine, faults,
-//! seeds tried, seconds and violation. See `docs/testing.md`. Release builds have no planted bugs,
+//! seeds tried, seconds and violation. See `docs/internals/testing.md`. Release builds have no planted bugs,
 //! so `--release` runs nothing.
 //!
 //! A search first tries the run recorded in `planted.seeds`. If that no longer exposes the bug, it

@@ -10,7 +10,7 @@
 //!                                   your machine
 //! ```
 //!
-//! `docs/own-service.md` is the manual, and `node/examples/service.rs` a whole service.
+//! `docs/use/own-service.md` is the manual, and `node/examples/service.rs` a whole service.
 
 mod calls;
 mod config;

@@ -1,4 +1,4 @@
-//! libFuzzer against the decoder that this binary is named after, see docs/testing.md.
+//! libFuzzer against the decoder that this binary is named after, see docs/internals/testing.md.
 
 #![no_main]
 

@@ -2,7 +2,7 @@
 //!
 //! Each test explores one world, as defined in `explore`. A message arrives at any time, repeatedly
 //! or never. Timers fire in any order. A crash loses unsynced records. A world that is too large
-//! for a test is explored up to `QUORATE_MODEL_STATES`, shortest runs first. `docs/testing.md`
+//! for a test is explored up to `QUORATE_MODEL_STATES`, shortest runs first. `docs/internals/testing.md`
 //! explains how to explore it fully.
 
 mod exactly_once;
@@ -438,7 +438,7 @@ fn unsynced_on_raft(planted: Option<RaftPlanted>) -> World<Raft> {
 }
 
 /// Why every answer waits for the disk: a loss of power would cost a node its membership. See
-/// docs/decisions.md.
+/// docs/internals/decisions.md.
 #[test]
 fn a_raft_peer_that_counted_unsynced_entries_comes_back_as_nobody_who_counts() {
     explore_whole("unsynced entries count", unsynced_on_raft(None), &[raft::LED_AFTER]);

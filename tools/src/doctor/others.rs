@@ -311,7 +311,7 @@ fn judge_answers(machines: &[Machine]) -> Vec<Finding> {
         _ => findings.push(Finding::look(
             VERSIONS,
             format!("they differ: {shown}"),
-            "finish the upgrade: see docs/upgrading.md",
+            "finish the upgrade: see docs/operate/upgrading.md",
         )),
     }
     let wrong: Vec<_> = answers().filter(|(_, answer)| answer.ahead_ms.abs() > CLOCKS_MS).collect();

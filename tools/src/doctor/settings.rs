@@ -43,7 +43,7 @@ pub(super) fn unreadable(error: &ConfigError) -> Finding {
             "examine it as root: `sudo quorate doctor`"
         }
         ConfigError::Unreadable(..) => "--config names another file",
-        _ => "correct it: docs/configuration.md lists every key",
+        _ => "correct it: docs/reference/configuration.md lists every key",
     };
     Finding::wrong(CONFIGURATION, error.to_string().trim_end(), advice)
 }

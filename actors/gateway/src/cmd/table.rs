@@ -86,7 +86,7 @@ mod tests {
     #[test]
     fn the_page_of_commands_is_up_to_date() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        let path = root.join("docs/commands.md");
+        let path = root.join("docs/reference/commands.md");
         let stands = std::fs::read_to_string(&path).expect("the page is there");
         let at = stands.find("## Not there").expect("it ends with what is not there");
         let (table, rest) = stands.split_at(at);
@@ -102,12 +102,16 @@ mod tests {
 
     #[test]
     fn every_command_is_in_the_manual() {
-        let page = include_str!("../../../../docs/redis.md");
+        let page = include_str!("../../../../docs/use/redis.md");
         let table = page.split("## Limits").next().unwrap_or_default();
         let documented: std::collections::BTreeSet<String> =
             table.split('`').skip(1).step_by(2).map(str::to_lowercase).collect();
         for spec in TABLE.all() {
-            assert!(documented.contains(spec.name), "docs/redis.md does not name {}", spec.name);
+            assert!(
+                documented.contains(spec.name),
+                "docs/use/redis.md does not name {}",
+                spec.name
+            );
         }
     }
 

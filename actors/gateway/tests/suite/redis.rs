@@ -224,7 +224,7 @@ fn what_one_dumps_the_other_restores() {
 #[test]
 fn the_manual_tells_which_commands_of_redis_are_not_there() {
     let Some(mut redis) = Redis::start() else { return };
-    let page = include_str!("../../../../docs/commands.md");
+    let page = include_str!("../../../../docs/reference/commands.md");
     let (_, missing) = page.split_once("## Not there").expect("it ends so");
     let name = |words: &str| words.to_lowercase().replace(' ', "|");
     let missing: BTreeSet<String> = missing.split('`').skip(1).step_by(2).map(name).collect();
