@@ -57,7 +57,7 @@ fn what_is_found(property: impl Fn(&[u8]) -> bool + 'static) -> String {
 }
 
 #[test]
-fn a_decoder_that_believes_a_length_is_found() {
+fn fuzzer_detects_a_decoder_that_trusts_a_length_prefix() {
     let found = what_is_found(|input| gullible(input).is_some());
     assert!(found.contains("of memory"), "{found}");
     let found = what_is_found(|input| {
@@ -69,7 +69,7 @@ fn a_decoder_that_believes_a_length_is_found() {
 
 /// `testing/fuzz/Cargo.toml` has a binary for each decoder, and every corpus belongs to a decoder.
 #[test]
-fn libfuzzer_has_every_decoder() {
+fn every_decoder_has_a_libfuzzer_target() {
     let _alone = alone();
     let manifest = fs::read_to_string(of_libfuzzer("Cargo.toml")).expect("it is a crate");
     let manifest: Table = manifest.parse().expect("its manifest can be read");

@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_come_in_lists_or_one_by_one() {
+    fn bench_accepts_nodes_as_lists_or_as_repeated_flags() {
         let line = Line::try_parse_from(["bench", "--node", "a:1,b:2", "--node", "c:3"]).unwrap();
         assert_eq!(line.args.node, ["a:1", "b:2", "c:3"]);
         let line = Line::try_parse_from(["bench"]).unwrap();

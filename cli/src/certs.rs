@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_a_number_and_its_names() {
+    fn node_argument_parses_as_a_number_and_host_names() {
         let node = |text: &str| text.parse::<Node>();
         let hosts = vec!["10.0.0.2".to_string(), "::1".into()];
         assert_eq!(node("2=10.0.0.2,[::1]"), Ok(Node { number: 2, hosts }));

@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_with_a_file_is_said_with_what_to_do() {
+    fn history_file_errors_explain_the_problem_and_the_fix() {
         let malformed =
             |line| ReadError::Malformed { line, problem: "client 1 never invoked op 1".into() };
         for (error, words) in [

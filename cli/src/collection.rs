@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_is_shown_in_lines_and_in_json() {
+    fn every_collection_type_is_formatted_as_text_and_as_json() {
         let entry =
             Value::Array(vec![Value::Bytes("5-1".into()), array(&[b"a", b"1", b"b", b"2"])]);
         for (kind, answer, line, json) in [

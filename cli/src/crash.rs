@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_escaped() {
+    fn actor_names_are_url_escaped() {
         assert_eq!(escape("g1.acceptor-2"), "g1.acceptor-2");
         assert_eq!(escape("n1/g1 x?"), "n1/g1%20x%3F");
     }

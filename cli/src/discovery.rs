@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_read_from_what_clients_are_told() {
+    fn debug_endpoints_are_derived_from_cluster_nodes_output() {
         let id = client_id("c", 1);
         let text = format!(
             "{id} 127.0.0.1:7001@7201 myself,master - 0 0 1 connected 0-16383\n\

@@ -321,7 +321,7 @@ mod tests {
     use crate::remote::LinkError;
 
     #[test]
-    fn an_unknown_outcome_of_a_write_is_exit_code_3() {
+    fn write_with_an_unknown_outcome_exits_with_code_3() {
         for (text, effect, kind) in [
             ("INDETERMINATE the outcome is unknown", Effect::Write, Kind::Unknown),
             ("CLUSTERDOWN no majority; the command was not executed", Effect::Write, Kind::Refused),
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_write_that_left_is_unknown() {
+    fn only_a_write_that_was_sent_has_an_unknown_outcome() {
         let silence = || LinkError::Timeout("h:1".into(), Duration::ZERO);
         let lost = RequestError::NoAnswer(silence());
         let nobody = RequestError::Unreachable(silence());

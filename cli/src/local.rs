@@ -552,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_have_their_defaults() {
+    fn local_arguments_have_the_expected_defaults() {
         let args = parsed("local").unwrap();
         assert_eq!((args.nodes, args.port, args.faults), (None, None, true));
         let args = parsed("local --nodes 5 --port 9000 --faults false --engine paxos").unwrap();
@@ -562,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_that_make_no_sense_are_refused() {
+    fn invalid_local_arguments_are_rejected() {
         for line in
             ["local --nodes 0", "local --nodes 10", "local --engine x", "local --log-bytes-max 9"]
         {

@@ -214,12 +214,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn clap_command_definition_is_consistent() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn every_subcommand_has_json() {
+    fn every_subcommand_has_a_json_flag() {
         let is_for_shells = |name: &str| ["completions", "man"].contains(&name);
         let program = Cli::command();
         for command in program.get_subcommands().filter(|c| !is_for_shells(c.get_name())) {

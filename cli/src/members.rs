@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_shows_who_is_there_and_how_far() {
+    fn member_list_shows_roles_reachability_and_lag() {
         let int = Value::Integer;
         let member = |number: i64, generation: i64, role: &'static str, reachable: i64| {
             let address = |port: i64| Value::Bytes(format!("h:{port}").into());

@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_there_when_it_is_complete() {
+    fn new_file_appears_only_when_it_is_complete() {
         let dir = tempfile::tempdir().unwrap();
         let (path, names) = (dir.path().join("new"), || fs::read_dir(dir.path()).unwrap().count());
         let new = NewFile::at(&path).unwrap();

@@ -438,7 +438,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_may_be_otherwise_later_is_sent_again() {
+    fn restore_retries_only_transient_errors() {
         let error = |text: &str| Value::Error(text.into());
         assert!(matches!(classify(&Value::Integer(3)), PairResult::Stored));
         assert!(matches!(classify(&error("VERSION stored version is 2")), PairResult::Conflict));

@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn the_furthest_replica_of_a_group_says_how_far_it_is() {
+    fn group_progress_is_taken_from_its_most_advanced_replica() {
         let behind = node(7, 3, &["awaited", "awaited"]);
         let ahead = node(9, 4, &["awaited", "leaving", "given-up"]);
         let now = progress(&[behind.clone(), ahead.clone()], 4);
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_is_read_from_names_and_values() {
+    fn shard_configuration_is_parsed_from_name_value_pairs() {
         let int = Value::Integer;
         let group = Value::Array(vec![int(1), Value::Array(vec![int(1), int(2)]), int(4)]);
         let pairs = [

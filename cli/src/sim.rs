@@ -455,7 +455,7 @@ mod tests {
 
     /// A soak shards some runs and uses both engines.
     #[test]
-    fn the_command_that_is_said_repeats_the_run() {
+    fn printed_command_reproduces_the_simulation() {
         for words in
             ["quorate sim --soak 1", "quorate sim --seeds 9 --steps 60 --servers 5 --faults loss"]
         {

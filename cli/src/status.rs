@@ -304,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_shows_who_is_there_and_who_is_not() {
+    fn status_table_shows_running_and_unreachable_nodes() {
         let body = r#"{"node":1,"leader":2,"applied":70,"checkpointed":64,"commands":9,
             "duplicates":0,"waiting":3,"ready":true}"#;
         let up = Row {
@@ -337,7 +337,7 @@ nobody there";
     }
 
     #[test]
-    fn a_node_whose_majority_is_down_is_not_called_ready() {
+    fn node_without_a_majority_is_not_shown_as_ready() {
         let up = |node: u32| {
             let body = format!(
                 r#"{{"node":{node},"leader":1,"ready":true,"groups":[{{"group":1,"leader":1,"applied":7,

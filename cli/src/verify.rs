@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_damage_makes_a_directory_useless() {
+    fn verify_advises_setting_a_directory_aside_only_if_it_is_corrupt() {
         let dir = tempfile::tempdir().unwrap();
         let one = || vec![Damage { path: "f".into(), offset: 0, what: "w".into() }];
         let verdict = |damage, forbidden, is_corrupt| {

@@ -348,7 +348,7 @@ mod tests {
 
     /// A compile-time check.
     #[test]
-    fn clients_and_futures_go_to_other_threads() {
+    fn client_and_its_futures_are_send() {
         fn send<T: Send>(_: &T) {}
         fn send_and_sync<T: Send + Sync + Clone + 'static>() {}
         send_and_sync::<Client>();

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_written_may_have_been_read_and_what_comes_later_is_not_sent() {
+    async fn disconnect_fails_sent_commands_as_lost_and_later_ones_as_not_sent() {
         let (connection, mut node) = connection();
         let (one, two) = (send(&connection, "one").await, send(&connection, "two").await);
         expect(&mut node, "onetwo").await;
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_ends_while_nothing_is_asked_is_noticed() {
+    async fn disconnect_of_an_idle_connection_is_detected() {
         let (connection, node) = connection();
         assert!(connection.is_open());
         drop(node);

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_tell_what_became_of_the_command() {
+    fn error_replies_are_classified_as_refused_unknown_or_wrong() {
         let final_error = |error: &str, is_open| match super::final_error(
             Meaning::of(error),
             error.into(),

@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_of_every_kind_are_read() {
+    async fn every_reply_type_is_parsed() {
         let bytes = b"+OK\r\n-ERR no\r\n:-7\r\n$2\r\n\r\n\r\n$-1\r\n*-1\r\n*0\r\n*2\r\n*1\r\n:1\r\n$0\r\n\r\n";
         let text = |text: &str| Value::Bytes(text.into());
         assert_eq!(
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_answer_is_an_error() {
+    async fn malformed_reply_is_an_error() {
         let deep = "*1\r\n".repeat(DEPTH_MAX + 1);
         let long = format!("+{}", "x".repeat(LINE_BYTES_MAX));
         for (bytes, kind) in [
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_an_array_of_its_words() {
+    fn command_is_encoded_as_an_array_of_its_arguments() {
         let mut out = vec![];
         encode(&[b"GET", b"", b"a\r\n"], &mut out);
         assert_eq!(out, b"*3\r\n$3\r\nGET\r\n$0\r\n\r\n$3\r\na\r\n\r\n");

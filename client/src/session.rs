@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_session_has_one_command_at_a_time_and_no_serial_twice() {
+    async fn session_runs_one_command_at_a_time_and_never_reuses_a_serial() {
         let sessions = Sessions::new();
         let (first, second) = (sessions.name().await, sessions.name().await);
         assert_ne!(first.words()[1], second.words()[1]);

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expired_certificates_of_two_nodes_take_two_lines_in_ten_minutes() {
+    fn expired_certificate_is_logged_once_per_peer_in_ten_minutes() {
         let (mut complaints, begun, mut lines) = (Complaints::default(), Instant::now(), 0);
         for since in (0..1200).map(Duration::from_secs) {
             let [time, not_after] = [since, Duration::ZERO].map(UnixTime::since_unix_epoch);

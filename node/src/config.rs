@@ -483,7 +483,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_may_begin_in_the_home_directory() {
+    fn leading_tilde_in_a_configured_path_expands_to_the_home_directory() {
         let home = || Some(PathBuf::from("/me"));
         assert_eq!(in_home("~/data".into(), home()), PathBuf::from("/me/data"));
         assert_eq!(in_home("~data".into(), home()), PathBuf::from("~data"));

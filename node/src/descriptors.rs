@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_never_get_what_the_disk_and_the_links_need() {
+    fn descriptor_budget_reserves_enough_for_the_disk_and_the_links() {
         assert_eq!(share(10_000, 524_288), Ok((10_000, None)));
         let (clients, note) = share(10_000, 1024).unwrap();
         assert_eq!(clients, 768);

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_roster_follows_the_log_and_not_what_an_engine_says_that_starts() {
+    fn peer_directory_follows_the_log_and_ignores_stale_configurations() {
         let formed = Configuration::of([1, 2, 3].map(NodeId));
         let mut peer_directory = PeerDirectory::new(&config(1, &[1, 2, 3]), None);
         assert_eq!(peer_directory.machines(), [1, 2, 3].map(NodeId));

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_protected_node_is_open_to_nobody() {
+    fn protected_mode_requires_tls_and_a_token_beyond_loopback() {
         let tls =
             |nodes| format!("tls = {{ca = 'a', certificate = 'b', key = 'c', nodes = '{nodes}'}}");
         assert!(check(&config(""), false).is_ok());
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn clusters_that_are_formed_now_are_protected_and_older_ones_are_not() {
+    fn only_newly_formed_clusters_are_protected_by_default() {
         let home = tempfile::tempdir().expect("a directory");
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let of =

@@ -146,13 +146,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_of_processors_stands_behind_the_name() {
+    fn cpu_times_are_parsed_after_the_process_name_in_proc_stat() {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194560 9 0 0 0 250 31 0 0 20 0 3 0 55";
         assert_eq!(of_processors(stat), [2500, 310].map(Duration::from_millis));
     }
 
     #[test]
-    fn the_machine_tells_what_is_left() {
+    fn available_memory_is_parsed_from_meminfo() {
         let meminfo = "MemTotal:       24000 kB\nMemFree:  1 kB\nMemAvailable:    9000 kB\n";
         let expected = Room { left: 9000 * 1024, all: 24_000 * 1024 };
         assert_eq!(of_machine(meminfo), Some(expected));
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_of_version_1_count_and_so_does_memory_high() {
+    fn cgroup_v1_limit_and_memory_high_count_as_memory_limits() {
         let read = |group: &Path, name: &str| {
             let text = match (group.to_str()?, name) {
                 ("memory/node", "memory.limit_in_bytes") | ("node", "memory.high") => "1000\n",
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn every_control_group_counts_that_has_a_limit() {
+    fn every_ancestor_cgroup_with_a_memory_limit_is_counted() {
         let read = |group: &Path, name: &str| {
             let max = match group.to_str()? {
                 "system.slice/quorate.service" => "1000\n",

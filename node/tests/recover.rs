@@ -68,7 +68,7 @@ fn stored(disk: &SimDisk) -> (Vec<u64>, Option<Engine>, Index, u64) {
 }
 
 #[test]
-fn of_paxos_every_vote_counts_the_last_one_for_each_slot_and_holes_are_counted() {
+fn paxos_recovery_takes_the_last_vote_per_slot_and_counts_holes() {
     let disk = directory(&[
         vote(1, 1, Some(batch(1))),
         vote(2, 1, None),
@@ -83,7 +83,7 @@ fn of_paxos_every_vote_counts_the_last_one_for_each_slot_and_holes_are_counted()
 }
 
 #[test]
-fn of_raft_every_entry_counts_that_was_not_written_over() {
+fn raft_recovery_takes_every_entry_that_was_not_overwritten() {
     let hard_state = encode(&Written::Voted { term: Term(1), voted_for: Some(NodeId(1)) });
     let disk = directory(&[
         hard_state,
@@ -94,7 +94,7 @@ fn of_raft_every_entry_counts_that_was_not_written_over() {
 }
 
 #[test]
-fn a_directory_without_a_log_is_empty_and_one_that_begins_too_late_is_refused() {
+fn recovery_accepts_an_empty_log_and_rejects_one_with_a_missing_prefix() {
     assert_eq!(stored(&directory(&[])), (vec![], None, Index(0), 0));
     let hard_state = Vote::HardState {
         promised: Ballot::NONE,
@@ -109,7 +109,7 @@ fn a_directory_without_a_log_is_empty_and_one_that_begins_too_late_is_refused() 
 }
 
 #[test]
-fn what_is_no_data_directory_is_refused() {
+fn recovery_rejects_a_path_that_is_not_a_data_directory() {
     let disk = SimDisk::new(1);
     assert!(Survivor::open(&disk, Path::new(DIR)).is_err());
     disk.create_dir_all(Path::new("/data/groups/g1")).unwrap();

@@ -10,7 +10,7 @@ use std::{
 use quorate_node::{config::NodeConfig, process::run};
 
 #[test]
-fn a_signal_counts_that_comes_with_the_word_that_the_node_is_ready() {
+fn signal_sent_as_the_node_becomes_ready_stops_it() {
     let dir = tempfile::tempdir().unwrap();
     let free = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let (peer, resp, debug) = (free(), free(), free());

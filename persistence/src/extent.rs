@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_as_they_are_written() {
+    fn extent_file_names_round_trip() {
         for segments in [(0, 0), (1, 1), (340, u64::MAX)] {
             for owner in [Owner::Group(GroupId(12)), Owner::Shared] {
                 assert_eq!(parse(&name_of(owner, segments)), Some((owner, segments)));

@@ -127,7 +127,7 @@ mod tests {
     use crate::{DataDir, Expected, RealDisk};
 
     #[test]
-    fn a_directory_is_set_aside_as_it_is_and_that_is_remembered() {
+    fn quarantine_preserves_the_directory_and_is_remembered() {
         let home = tempfile::tempdir().expect("a directory");
         let dir = home.path().join("n1");
         for number in 1..3 {
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(was_set_aside(&RealDisk, &home.path().join("no/n1")), Ok(false));
     }
     #[test]
-    fn what_is_in_the_root_of_a_disk_is_set_aside_within_it() {
+    fn data_directory_at_a_mount_point_is_quarantined_in_a_subdirectory() {
         let home = tempfile::tempdir().expect("a directory");
         let dir = home.path().join("disk");
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);

@@ -154,7 +154,7 @@ mod tests {
     use crate::sim::SimDisk;
 
     #[test]
-    fn a_disk_that_seems_full_reads_removes_and_writes_where_bytes_are() {
+    fn simulated_full_disk_allows_reads_removals_and_overwrites() {
         let full_disk = FullDiskSwitch::default();
         let disk = SwitchableDisk::new(Arc::new(SimDisk::new(1)), full_disk.clone());
         let (dir, path) = (Path::new("d"), Path::new("d/f"));

@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn voters_that_are_up_succeed_a_leader_one_after_the_other() {
+    fn live_voters_take_turns_to_succeed_a_leader() {
         let configuration = Configuration::of(nodes(&[1, 2, 3, 4, 5]));
         let turns = |leader: Option<u32>, down: &[u32]| {
             let is_down = |node: NodeId| down.contains(&node.0);
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_is_given_once_and_to_one_incarnation() {
+    fn each_generation_is_assigned_once_and_to_one_incarnation() {
         let formed = Configuration::of(nodes(&[1, 2, 3]));
         assert_eq!(formed.admitted(member(3, 7)), None, "nobody was given a life yet");
         let replaced = formed.after(&Change::Replace(member(3, 7))).unwrap();
@@ -569,7 +569,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_given_once_and_a_machine_that_is_expected_may_ask() {
+    fn node_numbers_are_never_reused_and_expected_machines_may_join() {
         let formed = Configuration::of(nodes(&[1, 2, 3]));
         let join =
             |ticket: u64, port| Change::Join { ticket: Incarnation(ticket), address: at(port) };
@@ -652,7 +652,7 @@ mod tests {
     }
 
     #[test]
-    fn a_division_keeps_the_members_of_its_moment() {
+    fn sharding_records_the_members_at_the_time_of_the_change() {
         let formed = Configuration::of(nodes(&[1, 2, 3]));
         let replaced = formed.after(&Change::Replace(member(3, 7))).unwrap();
         let divided = replaced.after(&Change::Divide(vec![(NodeId(4), at(1))])).unwrap();
@@ -668,7 +668,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_that_has_no_vote_yet_gets_one() {
+    fn repeated_replace_promotes_the_new_generation_from_learner_to_voter() {
         let formed = Configuration::of(nodes(&[1, 2, 3]));
         let target = formed.after(&Change::Replace(member(3, 7))).unwrap();
         let third = NodeId(3).in_life(1);
@@ -704,7 +704,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_decides_and_two_configurations_need_both() {
+    fn quorum_is_a_majority_of_each_voter_set_in_a_joint_configuration() {
         let one = Configuration::of(nodes(&[1, 2, 3]));
         assert!(one.has_quorum(|node| node.0 <= 2));
         assert!(!one.has_quorum(|node| node.0 == 1));

@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_encoded_is_decoded() {
+    fn encoded_values_round_trip() {
         for later in [None, Some(true)] {
             assert_eq!(decode::<All>(&encode(&all(later))), Ok(all(later)));
         }
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_short_or_of_another_kind_is_refused() {
+    fn truncated_or_mistyped_input_is_rejected() {
         let bytes = encode(&all(Some(true)));
         for length in 0..bytes.len().min(400) {
             assert!(decode::<All>(&bytes[..length]).is_err(), "{length} bytes");

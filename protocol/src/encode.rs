@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_encoded_takes_no_more_room_than_it_needs() {
+    fn encoded_buffer_has_no_spare_capacity() {
         for length in [0, 1, 31, 32, 255, 256, 5000, 65_535, 65_536, 1_000_000] {
             let text = "x".repeat(length);
             let encoded = encode(&(7, &text, vec![text.as_bytes()]));

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_buried_is_so_with_all_former_lives() {
+    fn fencing_a_member_also_fences_its_earlier_generations() {
         let mut fenced = Fenced::default();
         let node = NodeId(3);
         fenced.fence(node.in_life(2));

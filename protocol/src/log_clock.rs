@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_runs_as_time_does_and_is_never_behind_what_it_has_learned() {
+    fn log_clock_advances_with_real_time_and_never_lags_a_learned_timestamp() {
         let (begin, ms) = (Duration::from_secs(7), Duration::from_millis);
         let mut clock = LogClock::new(begin);
         assert_eq!(clock.now_ms(begin + ms(70)), 70);

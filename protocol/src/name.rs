@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_reads_back_as_it_is_written() {
+    fn actor_name_round_trips_through_its_string_form() {
         for (role, _) in ROLES {
             for (group, life) in [(0, 0), (7, 0), (7, 2)] {
                 let name = Name::new(NodeId(3).in_life(life), GroupId(group), role);

@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_overtaken_is_sent_again_and_what_comes_behind_is_waited_for() {
+    fn overtaken_request_is_resent_and_later_requests_keep_waiting() {
         let mut pending = pending(4, 10);
         pending.watch(Duration::ZERO);
         pending.settle(id(1));
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_done_is_not_wanted_again() {
+    fn settled_request_cannot_be_added_again() {
         let mut pending = pending(1, 10);
         let request = pending.get(id(1)).cloned().expect("it is open");
         pending.settle(id(1));
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_open_when_the_timer_was_set_is_overdue() {
+    fn only_requests_pending_when_the_timer_was_set_become_overdue() {
         let mut pending = pending(1, 10);
         pending.want_barrier(id(7));
         assert_eq!(pending.take_unsent(), (vec![], Some(id(7))));
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn somebody_else_is_asked_for_everything() {
+    fn all_pending_requests_are_resent_to_a_new_leader() {
         let mut pending = pending(3, 10);
         pending.want_barrier(id(9));
         pending.take_unsent();
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_bounded_and_large_requests_have_their_time() {
+    fn message_size_is_bounded_and_large_requests_get_longer_timeouts() {
         let mut small = pending(10, 300_000);
         let ids: Vec<ProposalId> = small.iter().map(|request| request.id).collect();
         let lengths: Vec<usize> = small.messages(&ids).iter().map(Vec::len).collect();

@@ -373,13 +373,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_planted_unless_somebody_does() {
+    fn no_bug_is_planted_by_default() {
         assert!(Bug::ALL.iter().all(|bug| !is_planted(*bug)));
     }
 
     #[cfg(debug_assertions)]
     #[test]
-    fn one_error_is_planted_at_a_time() {
+    fn only_one_bug_is_planted_at_a_time() {
         for planted in Bug::ALL {
             plant(Some(*planted));
             let all: Vec<Bug> = Bug::ALL.iter().copied().filter(|bug| is_planted(*bug)).collect();
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_has_a_name_of_its_own() {
+    fn planted_bug_names_are_unique() {
         let names: BTreeSet<&str> = Bug::ALL.iter().map(|bug| bug.name()).collect();
         assert_eq!(names.len(), Bug::ALL.len());
         for bug in Bug::ALL {

@@ -70,7 +70,7 @@ fn a_silent_lender_delays_only_the_commands_that_need_it() {
 }
 
 #[test]
-fn a_pipeline_keeps_its_order_and_clients_wait_in_several_groups() {
+fn pipelines_and_blocking_commands_work_across_groups() {
     let mut cluster = Cluster::of(Engine::Raft, 3).divided(3, 3);
     let keys = start(&mut cluster);
     let (mut connection, [a, b, c]) = (cluster.connect(0), keys("key"));
@@ -118,7 +118,7 @@ fn a_pipeline_keeps_its_order_and_clients_wait_in_several_groups() {
 
 /// The third group stays at the former feature level.
 #[test]
-fn the_former_errors_stay_until_all_groups_have_the_level() {
+fn cross_group_commands_fail_until_all_groups_have_the_feature_level() {
     let mut cluster = apart(Engine::Paxos);
     cluster.configs[2].feature_level_max = Some(FeatureLevel(2));
     let keys = start(&mut cluster);

@@ -154,12 +154,12 @@ fn a_round_trip_keeps_every_pair(engine: Engine) {
 }
 
 #[test]
-fn a_round_trip_keeps_every_pair_on_paxos() {
+fn backup_and_restore_keep_every_key_on_paxos() {
     a_round_trip_keeps_every_pair(Engine::Paxos);
 }
 
 #[test]
-fn a_round_trip_keeps_every_pair_on_raft() {
+fn backup_and_restore_keep_every_key_on_raft() {
     a_round_trip_keeps_every_pair(Engine::Raft);
 }
 
@@ -175,7 +175,7 @@ fn write_versions(cluster: &Cluster, name: &str) -> Vec<u64> {
 }
 
 #[test]
-fn a_restored_store_repeats_no_version_of_the_lost_one() {
+fn restored_store_never_reuses_a_version_of_the_lost_store() {
     let mut lost = Cluster::started(1);
     ask::<()>(&lost, 0, &["SET", "saved", "old"]);
     let path = backup(&lost, "backup");
@@ -207,7 +207,7 @@ fn a_restored_store_repeats_no_version_of_the_lost_one() {
 }
 
 #[test]
-fn a_backup_keeps_databases_times_to_live_and_functions() {
+fn backup_keeps_databases_ttls_and_functions() {
     let old = Cluster::started_on(Engine::Paxos, 3);
     let mut connection = old.connect(0);
     let commands =
@@ -271,7 +271,7 @@ fn number(pairs: &Pairs, key: &str) -> u64 {
 /// Clients increment three counters in turn. In a consistent backup no counter exceeds its
 /// predecessor, and all differ by at most one.
 #[test]
-fn a_backup_while_clients_write_is_one_moment_that_holds_all_that_was_acknowledged() {
+fn backup_under_load_is_consistent_and_holds_all_acknowledged_writes() {
     for engine in ENGINES {
         let cluster = Cluster::started_on(*engine, 3);
         let stop = Arc::new(AtomicBool::new(false));
@@ -303,7 +303,7 @@ fn a_backup_while_clients_write_is_one_moment_that_holds_all_that_was_acknowledg
 }
 
 #[test]
-fn a_file_that_was_cut_or_altered_is_refused_where_it_begins_to_be_wrong() {
+fn truncated_or_corrupt_backup_is_rejected_with_the_offset() {
     let cluster = Cluster::started(1);
     fill(&cluster);
     let whole = fs::read(backup(&cluster, "whole")).unwrap();
@@ -420,17 +420,17 @@ fn a_divided_store_is_saved_once_while_its_shards_move(engine: Engine) {
 }
 
 #[test]
-fn a_divided_store_is_saved_once_while_its_shards_move_on_paxos() {
+fn backup_holds_each_key_once_while_shards_move_on_paxos() {
     a_divided_store_is_saved_once_while_its_shards_move(Engine::Paxos);
 }
 
 #[test]
-fn a_divided_store_is_saved_once_while_its_shards_move_on_raft() {
+fn backup_holds_each_key_once_while_shards_move_on_raft() {
     a_divided_store_is_saved_once_while_its_shards_move(Engine::Raft);
 }
 
 #[test]
-fn a_backup_holds_no_half_of_a_transfer_between_groups() {
+fn backup_never_holds_half_of_a_cross_group_transfer() {
     let mut cluster = Cluster::of(Engine::Raft, 3).divided(3, 32);
     cluster.start_all();
     let (tellers, threads) = Tellers::start(8, &cluster, 1);
@@ -454,7 +454,7 @@ fn a_backup_holds_no_half_of_a_transfer_between_groups() {
 }
 
 #[test]
-fn a_group_without_a_majority_makes_no_backup_and_says_so() {
+fn backup_fails_with_an_error_if_a_group_has_no_majority() {
     let mut cluster = Cluster::new(3).fixed("one group's majority").ready();
     fill(&cluster);
     cluster.kill(0);
@@ -582,17 +582,17 @@ fn what_one_survivor_has_serves_again(engine: Engine, divided: bool) {
 }
 
 #[test]
-fn what_one_survivor_has_serves_again_on_paxos() {
+fn store_is_recovered_from_one_surviving_node_on_paxos() {
     what_one_survivor_has_serves_again(Engine::Paxos, false);
 }
 
 #[test]
-fn what_one_survivor_has_serves_again_on_raft() {
+fn store_is_recovered_from_one_surviving_node_on_raft() {
     what_one_survivor_has_serves_again(Engine::Raft, false);
 }
 
 #[test]
-fn what_one_survivor_has_of_a_divided_store_serves_again() {
+fn sharded_store_is_recovered_from_one_surviving_node() {
     for engine in ENGINES {
         what_one_survivor_has_serves_again(*engine, true);
     }
@@ -644,12 +644,12 @@ fn survivors_are_put_together(engine: Engine) {
 }
 
 #[test]
-fn survivors_are_put_together_on_paxos() {
+fn recovery_from_several_survivors_prefers_committed_entries_on_paxos() {
     survivors_are_put_together(Engine::Paxos);
 }
 
 #[test]
-fn survivors_are_put_together_on_raft() {
+fn recovery_from_several_survivors_prefers_committed_entries_on_raft() {
     survivors_are_put_together(Engine::Raft);
 }
 
@@ -701,17 +701,17 @@ fn a_restore_ends_whole_whatever_dies_meanwhile(engine: Engine) {
 }
 
 #[test]
-fn a_restore_ends_whole_whatever_dies_meanwhile_on_paxos() {
+fn restore_completes_despite_killed_processes_on_paxos() {
     a_restore_ends_whole_whatever_dies_meanwhile(Engine::Paxos);
 }
 
 #[test]
-fn a_restore_ends_whole_whatever_dies_meanwhile_on_raft() {
+fn restore_completes_despite_killed_processes_on_raft() {
     a_restore_ends_whole_whatever_dies_meanwhile(Engine::Raft);
 }
 
 #[test]
-fn damage_in_a_directory_is_named_by_file_and_offset() {
+fn directory_corruption_is_reported_by_file_and_offset() {
     let mut cluster = Cluster::of(Engine::Raft, 1).fixed("one log's files");
     cluster.configs[0].log_bytes_max = 64 * 1024;
     cluster.start_all();

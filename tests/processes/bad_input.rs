@@ -48,7 +48,7 @@ fn garbage(seed: u64) -> Vec<u8> {
 }
 
 #[test]
-fn garbage_on_every_port_harms_nothing() {
+fn node_survives_garbage_on_every_port() {
     let cluster = Cluster::started(3);
     let peer: SocketAddr = cluster.configs[0].listen_peer;
     for seed in 0..20 {
@@ -74,7 +74,7 @@ fn garbage_on_every_port_harms_nothing() {
 }
 
 #[test]
-fn a_half_open_handshake_and_a_frame_of_4_gib_harm_nothing() {
+fn node_survives_a_half_open_handshake_and_a_4_gib_frame() {
     let cluster = Cluster::started(3);
     let peer: SocketAddr = cluster.configs[0].listen_peer;
     let half_open: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect(peer).unwrap()).collect();
@@ -89,7 +89,7 @@ fn a_half_open_handshake_and_a_frame_of_4_gib_harm_nothing() {
 }
 
 #[test]
-fn a_node_of_another_cluster_is_refused_by_name() {
+fn node_of_another_cluster_is_refused_with_a_specific_error() {
     let mut cluster = Cluster::started(3);
     cluster.kill(2);
     let mut stranger = cluster.configs[2].clone();
@@ -135,7 +135,7 @@ fn assert_says(text: &str, words: &[&str]) {
 }
 
 #[test]
-fn a_directory_that_is_in_use_or_of_somebody_else_is_refused() {
+fn locked_or_foreign_data_directory_is_refused() {
     let mut cluster = Cluster::new(1).fixed("one node's directory").ready();
     let mut second = Cluster::new(1).fixed("one node's directory");
     second.configs[0].dir = cluster.configs[0].dir.clone();
@@ -175,7 +175,7 @@ fn a_directory_that_is_in_use_or_of_somebody_else_is_refused() {
 }
 
 #[test]
-fn a_configuration_that_cannot_work_is_refused_by_name() {
+fn invalid_configuration_is_refused_with_a_specific_error() {
     let cluster = Cluster::new(1);
     let good = cluster.configs[0].to_toml().unwrap();
     let try_for = |text: String, expected: i32| {
@@ -213,7 +213,7 @@ fn a_configuration_that_cannot_work_is_refused_by_name() {
 }
 
 #[test]
-fn a_configuration_in_another_encoding_is_to_be_saved_as_utf_8() {
+fn non_utf8_configuration_is_refused_with_advice() {
     let cluster = Cluster::new(1);
     let file = cluster.config_file(0);
     let text = fs::read_to_string(&file).unwrap();

@@ -109,7 +109,7 @@ fn serving(awaited: &[String], step: usize) -> Vec<String> {
 }
 
 #[test]
-fn who_waits_and_who_listens_is_told_what_redis_tells() {
+fn blocked_clients_and_subscribers_get_the_same_replies_as_from_redis() {
     let Some(redis) = Redis::start() else { return };
     let cluster = Cluster::started(3);
     let mut waited = 0;

@@ -12,7 +12,7 @@ fn unix_ms() -> u128 {
 }
 
 #[test]
-fn a_time_of_day_passes_while_all_nodes_are_off_also_after_a_restore() {
+fn absolute_deadline_expires_during_downtime_and_across_a_restore() {
     on_each_engine(|engine| {
         // The second node has no replica of the keys. It forwards its GET in an encoding without a
         // timestamp.
@@ -45,7 +45,7 @@ fn a_time_of_day_passes_while_all_nodes_are_off_also_after_a_restore() {
 }
 
 #[test]
-fn new_group_tells_deadlines_in_unix_time_before_its_first_write() {
+fn new_group_reports_deadlines_in_unix_time_before_its_first_write() {
     const TTL_MS: u128 = 3_600_000;
     let cluster = Cluster::new(3).fixed("growth").ready();
     await_level(cluster.debug(0));

@@ -68,7 +68,7 @@ fn hard() -> Vec<u8> {
 }
 
 #[test]
-fn a_good_history_is_linearizable() {
+fn check_accepts_a_linearizable_history() {
     let (code, out, err) = check_text(GOOD.as_bytes(), &[]);
     assert_eq!(code, LINEARIZABLE, "{err}");
     assert!(out.starts_with("linearizable: 2 operations on 1 keys"), "{out}");
@@ -109,7 +109,7 @@ fn a_violation_is_shown_as_text_as_json_and_as_a_picture() {
 }
 
 #[test]
-fn what_cannot_be_judged_in_time_is_unknown_and_says_what_would_help() {
+fn check_over_budget_reports_unknown_and_suggests_a_larger_budget() {
     let history = hard();
     let (code, out, _) = check_text(&history, &["--budget", "1"]);
     assert_eq!(code, UNKNOWN, "{out}");
@@ -123,7 +123,7 @@ fn what_cannot_be_judged_in_time_is_unknown_and_says_what_would_help() {
 }
 
 #[test]
-fn what_is_no_history_is_refused_by_name_and_line() {
+fn check_rejects_a_malformed_history_with_file_name_and_line() {
     let lines: Vec<&str> = GOOD.lines().collect();
     let cut_off = &GOOD[..GOOD.len() - 20];
     let damaged = format!("{}\n{}\n\u{0}\n", lines[0], lines[1]);
@@ -154,7 +154,7 @@ fn what_is_no_history_is_refused_by_name_and_line() {
 }
 
 #[test]
-fn what_is_no_file_is_refused() {
+fn check_rejects_unreadable_paths_and_invalid_arguments() {
     let dir = tempfile::tempdir().unwrap();
     let missing = dir.path().join("missing");
     for (path, word) in [(missing.as_path(), "cannot be read"), (dir.path(), "directory")] {
@@ -173,7 +173,7 @@ fn what_is_no_file_is_refused() {
 }
 
 #[test]
-fn the_example_in_the_documentation_is_a_history() {
+fn documented_example_is_a_valid_history() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/history.md");
     let text = fs::read_to_string(path).unwrap();
     let example = text.split("```json\n").nth(1).and_then(|rest| rest.split("```").next());
@@ -181,7 +181,7 @@ fn the_example_in_the_documentation_is_a_history() {
 }
 
 #[test]
-fn what_a_bench_records_is_judged() {
+fn history_recorded_by_bench_passes_the_check() {
     let cluster = crate::common::Cluster::started(1);
     let path = cluster.dir.path().join("seen.jsonl");
     let node = cluster.resp(0).to_string();

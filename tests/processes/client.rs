@@ -52,7 +52,7 @@ fn bytes(text: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn every_command_of_the_library_does_what_it_says() {
+fn every_client_library_command_works() {
     let cluster = Cluster::started(1);
     run(async {
         let client = connected(&nodes(&cluster)).await;
@@ -65,7 +65,7 @@ fn every_command_of_the_library_does_what_it_says() {
 
 /// Each group has one shard, and the two accounts are in different ones.
 #[test]
-fn transactions_of_the_library_span_groups() {
+fn client_library_transactions_span_groups() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).divided(3, 3);
         cluster.start_all();
@@ -168,7 +168,7 @@ async fn transactions(client: &Client) -> Result<()> {
 
 /// A command on several shards executes once. The library follows redirects.
 #[test]
-fn a_divided_store_is_used_as_any_other() {
+fn client_library_works_unchanged_on_a_sharded_store() {
     for redirect in [Redirect::Never, Redirect::Always] {
         let cluster = started(Engine::Paxos, (redirect, 3));
         run(async {
@@ -187,7 +187,7 @@ fn a_divided_store_is_used_as_any_other() {
 }
 
 #[test]
-fn a_client_encrypts_and_logs_in() {
+fn client_library_connects_with_tls_and_a_password() {
     let (cluster, certificates) = encrypted_node();
     run(async {
         let address = cluster.resp(0).to_string();
@@ -213,7 +213,7 @@ fn a_client_encrypts_and_logs_in() {
 }
 
 #[test]
-fn the_examples_do_what_they_say() {
+fn client_examples_run_as_documented() {
     let cluster = Cluster::started(3);
     run(async {
         let client = connected(&nodes(&cluster)).await;
@@ -268,7 +268,7 @@ async fn cutting_proxy(node: SocketAddr, cut: Arc<AtomicU64>) -> SocketAddr {
 }
 
 #[test]
-fn what_is_sent_again_because_its_answer_was_lost_counts_once() {
+fn retry_after_a_lost_reply_executes_once() {
     let cluster = Cluster::started(3);
     run(async {
         let cut = Arc::new(AtomicU64::new(0));
@@ -295,7 +295,7 @@ fn what_is_sent_again_because_its_answer_was_lost_counts_once() {
 }
 
 #[test]
-fn nodes_that_are_killed_and_come_back_lose_and_repeat_nothing() {
+fn client_loses_and_repeats_no_command_while_nodes_restart() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::started_on(engine, 3);
         let nodes = nodes(&cluster);
@@ -330,7 +330,7 @@ fn nodes_that_are_killed_and_come_back_lose_and_repeat_nothing() {
 }
 
 #[test]
-fn a_lock_is_renewed_while_it_is_held_and_says_when_it_is_lost() {
+fn lock_is_renewed_while_held_and_reports_its_loss() {
     let cluster = Cluster::started(1);
     run(async {
         let client = connected(&nodes(&cluster)).await;

@@ -46,15 +46,15 @@ macro_rules! on_each_engine {
 }
 
 on_each_engine!(
-    each_actor_kind_crashed_200_times_under_load,
-    what_is_put_through_one_node_is_read_through_each_other,
+    cluster_survives_200_crashes_of_each_actor_kind_under_load,
+    write_through_one_node_is_readable_through_every_node,
     writes_go_on_when_any_node_is_killed_under_load,
-    every_acknowledged_write_survives_the_death_of_all,
+    acknowledged_writes_survive_killing_all_nodes,
 );
 
 /// Crashes every kind of actor 200 times under load, including the kinds that the simulator lacks.
 /// No acknowledged write is lost, none is applied twice, and every address keeps working.
-fn each_actor_kind_crashed_200_times_under_load(engine: Engine) {
+fn cluster_survives_200_crashes_of_each_actor_kind_under_load(engine: Engine) {
     const CRASHES: usize = 200;
     let cluster = Cluster::of(engine, 3).fixed("one group's actors").ready();
     let load = Load::new();
@@ -92,7 +92,7 @@ fn each_actor_kind_crashed_200_times_under_load(engine: Engine) {
     judge(&load);
 }
 
-fn what_is_put_through_one_node_is_read_through_each_other(engine: Engine) {
+fn write_through_one_node_is_readable_through_every_node(engine: Engine) {
     let cluster = Cluster::started_on(engine, 3);
     for writer in 0..3 {
         let (key, value) = (format!("from{writer}"), format!("value{writer}"));
@@ -147,7 +147,7 @@ fn writes_go_on_when_any_node_is_killed_under_load(engine: Engine) {
 
 /// Runs twenty rounds of load, `kill -9` of all nodes at a random time, and restart. The combined
 /// history must be linearizable, which implies that no acknowledged write is lost.
-fn every_acknowledged_write_survives_the_death_of_all(engine: Engine) {
+fn acknowledged_writes_survive_killing_all_nodes(engine: Engine) {
     let seed = quorate_sim::seeds(1)[0];
     let mut rng = StdRng::seed_from_u64(seed);
     let mut cluster = Cluster::started_on(engine, 3);

@@ -61,7 +61,7 @@ fn a_client_may_write_all_its_requests_before_it_reads() {
 /// Once the nodes reach the required feature level, 1,000 write/read pairs on one key must take no
 /// longer than 100 consensus rounds, not one round each.
 #[test]
-fn a_pipeline_that_reads_what_it_writes_waits_for_nothing_in_between() {
+fn pipelined_write_read_pairs_share_consensus_rounds() {
     let cluster = Cluster::started(3);
     let mut stream = client(&cluster);
     let begun = now();
@@ -82,7 +82,7 @@ fn a_pipeline_that_reads_what_it_writes_waits_for_nothing_in_between() {
 }
 
 #[test]
-fn a_value_that_is_too_long_is_refused_by_name() {
+fn oversized_value_gets_a_specific_error() {
     let cluster = Cluster::started(1);
     let mut stream = client(&cluster);
     for length in [VALUE_BYTES_MAX + 1, 3 * VALUE_BYTES_MAX] {
@@ -96,7 +96,7 @@ fn a_value_that_is_too_long_is_refused_by_name() {
 
 /// A client that keeps writing after the server ends the connection still gets the last reply.
 #[test]
-fn a_last_answer_can_be_read_though_more_is_written() {
+fn client_that_keeps_writing_after_close_still_gets_the_last_reply() {
     let cluster = Cluster::started(1);
     let mut stream = client(&cluster);
     stream.write_all(b"*1\r\n$x\r\n").expect("it is read");

@@ -82,7 +82,7 @@ fn rejoin(cluster: &mut Cluster, i: usize) {
 }
 
 #[test]
-fn a_copy_that_runs_elsewhere_never_mixes_with_its_original() {
+fn copied_directory_running_elsewhere_never_mixes_with_its_original() {
     on_each_engine(|engine| {
         for seed in seeds(1) {
             let mut original = with_address_in_log(engine);
@@ -117,7 +117,7 @@ fn a_copy_that_runs_elsewhere_never_mixes_with_its_original() {
 }
 
 #[test]
-fn an_older_copy_makes_no_majority_and_returns_like_a_lost_disk() {
+fn stale_directory_copy_forms_no_majority_and_rejoins_like_a_lost_disk() {
     on_each_engine(|engine| {
         for seed in seeds(1) {
             let mut cluster = Cluster::of(engine, 3).fixed("copied directories").ready();
@@ -168,7 +168,7 @@ fn an_older_copy_makes_no_majority_and_returns_like_a_lost_disk() {
 }
 
 #[test]
-fn a_copy_that_is_set_apart_sends_nobody_to_its_original() {
+fn forked_cluster_never_sends_clients_to_its_original() {
     on_each_engine(|engine| {
         let original = with_address_in_log(engine);
         let mut copy = copy_of(&original);
@@ -193,7 +193,7 @@ fn a_copy_that_is_set_apart_sends_nobody_to_its_original() {
 
 /// n3 has the same applied index as the others but a different value.
 #[test]
-fn replicas_that_differ_are_named() {
+fn diverged_replicas_are_reported() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).fixed("copied directories").ready();
         ask::<()>(&cluster, 0, &["SET", "key", "the right value"]);

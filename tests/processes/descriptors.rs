@@ -29,7 +29,7 @@ fn connect(cluster: &Cluster, clients: usize) -> (Vec<TcpStream>, usize) {
 }
 
 #[test]
-fn clients_beyond_the_descriptors_are_refused_and_the_node_serves_on() {
+fn clients_beyond_the_open_file_limit_are_refused_and_the_node_serves() {
     let mut cluster = Cluster::new(1).fixed("one node's descriptors");
     cluster.configs[0].clients_max = 10_000;
     cluster.start_with_files(0, 512, 512);
@@ -55,7 +55,7 @@ fn clients_beyond_the_descriptors_are_refused_and_the_node_serves_on() {
 }
 
 #[test]
-fn the_soft_limit_is_no_limit() {
+fn node_serves_clients_beyond_the_soft_open_file_limit() {
     let mut cluster = Cluster::new(1).fixed("one node's descriptors");
     cluster.start_with_files(0, 300, 4096);
     cluster.wait_ready();

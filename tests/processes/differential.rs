@@ -99,11 +99,11 @@ fn matches_redis(engine: Engine, first_seed: u64) {
 }
 
 #[test]
-fn two_clients_get_the_replies_of_redis_on_paxos() {
+fn replies_to_two_clients_match_redis_on_paxos() {
     matches_redis(Engine::Paxos, 0);
 }
 
 #[test]
-fn two_clients_get_the_replies_of_redis_on_raft() {
+fn replies_to_two_clients_match_redis_on_raft() {
     matches_redis(Engine::Raft, 1000);
 }

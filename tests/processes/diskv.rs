@@ -627,6 +627,6 @@ fn withdrawn_replica_continues_correctly_after_disk_loss() {
 }
 
 #[test]
-fn an_old_directory_that_comes_back_is_told_and_stops() {
+fn node_on_a_replaced_directory_learns_of_its_replacement_and_stops() {
     on_each_engine(old_directory_comes_back);
 }

@@ -36,7 +36,7 @@ fn lines(path: &std::path::Path) -> Vec<Json> {
 }
 
 #[test]
-fn the_doctor_finds_what_is_wrong_and_nothing_else() {
+fn doctor_reports_real_problems_and_no_false_ones() {
     let mut cluster = Cluster::new(3).fixed("the findings about three nodes").ready();
     // Ignore resource shortages of the test machine.
     let of_machine = ["memory", "open files", "disk"];
@@ -76,7 +76,7 @@ fn the_doctor_finds_what_is_wrong_and_nothing_else() {
 }
 
 #[test]
-fn a_configuration_that_cannot_be_used_is_said_to_be_wrong() {
+fn doctor_reports_an_invalid_configuration() {
     let cluster = Cluster::new(1);
     let file = cluster.config_file(0);
     fs::write(&file, "no_such_key = 1").unwrap();
@@ -85,7 +85,7 @@ fn a_configuration_that_cannot_be_used_is_said_to_be_wrong() {
 }
 
 #[test]
-fn a_log_file_is_opened_anew_and_has_json_that_programs_understand() {
+fn json_log_file_is_parseable_and_reopened_on_sighup() {
     let mut cluster = Cluster::new(1).fixed("one node's log file");
     let (log, renamed) = (cluster.dir.path().join("node.log"), cluster.dir.path().join("old.log"));
     cluster.configs[0].log_file = Some(log.clone());
@@ -113,7 +113,7 @@ fn a_log_file_is_opened_anew_and_has_json_that_programs_understand() {
 }
 
 #[test]
-fn a_log_file_that_cannot_be_written_harms_nobody() {
+fn node_logs_to_stderr_if_its_log_file_cannot_be_opened() {
     let mut cluster = Cluster::new(1).fixed("one node's log file");
     cluster.configs[0].log_file = Some(cluster.dir.path().join("none/node.log"));
     cluster.start(0);

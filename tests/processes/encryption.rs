@@ -57,7 +57,7 @@ pub(crate) fn encrypted_node() -> (Cluster, PathBuf) {
 
 /// Enables TLS one node at a time under load. The history must be linearizable.
 #[test]
-fn encryption_is_switched_on_while_the_cluster_serves() {
+fn tls_can_be_enabled_while_the_cluster_serves() {
     let mut cluster = Cluster::of(Engine::Raft, 3).fixed("the certificates of named nodes").ready();
     let dir = cluster.dir.path().join("certs");
     certify(&cluster, &dir);

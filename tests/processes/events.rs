@@ -10,7 +10,7 @@ use crate::{
 };
 
 #[test]
-fn a_restarted_node_repeats_no_old_events() {
+fn restarted_node_repeats_no_old_keyspace_events() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 4).divided(1, 1);
         for config in &mut cluster.configs {

@@ -270,11 +270,11 @@ mod paxos {
         super::groups_join_and_leave_under_load_while_nodes_are_killed(super::Engine::Paxos);
     }
     #[test]
-    fn what_cannot_be_done_is_refused() {
+    fn invalid_shard_changes_are_refused() {
         super::what_cannot_be_done_is_refused(super::Engine::Paxos);
     }
     #[test]
-    fn shards_survive_the_death_of_all() {
+    fn shards_survive_killing_all_nodes_during_a_migration() {
         super::shards_survive_the_death_of_all(super::Engine::Paxos);
     }
 }
@@ -285,11 +285,11 @@ mod raft {
         super::groups_join_and_leave_under_load_while_nodes_are_killed(super::Engine::Raft);
     }
     #[test]
-    fn what_cannot_be_done_is_refused() {
+    fn invalid_shard_changes_are_refused() {
         super::what_cannot_be_done_is_refused(super::Engine::Raft);
     }
     #[test]
-    fn shards_survive_the_death_of_all() {
+    fn shards_survive_killing_all_nodes_during_a_migration() {
         super::shards_survive_the_death_of_all(super::Engine::Raft);
     }
 }

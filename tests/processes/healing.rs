@@ -80,7 +80,7 @@ fn heals(mut cluster: Cluster, file: &Path) {
 
 /// An operator deletes segments to free space. No checksum can detect that.
 #[test]
-fn a_segment_that_somebody_has_removed_is_missed_and_healed() {
+fn deleted_journal_segment_is_detected_and_healed() {
     for engine in Engine::ALL {
         for (which, gone) in [("the first", 0..1), ("the last", 2..3), ("all", 0..3)] {
             let mut cluster = Cluster::of(engine, 3).fixed("one log's files").ready();
@@ -109,19 +109,19 @@ fn a_segment_that_somebody_has_removed_is_missed_and_healed() {
 }
 
 #[test]
-fn a_flipped_bit_in_a_journal_is_said_and_healed() {
+fn flipped_bit_in_a_journal_is_reported_and_healed() {
     Engine::ALL.into_iter().for_each(|engine| a_damaged_node_heals(engine, "journal"));
 }
 
 #[test]
-fn a_flipped_bit_in_a_checkpoint_is_said_and_healed() {
+fn flipped_bit_in_a_checkpoint_is_reported_and_healed() {
     Engine::ALL.into_iter().for_each(|engine| a_damaged_node_heals(engine, "checkpoint"));
 }
 
 /// These files identify the node or its peers, so corruption makes it rejoin as a new generation.
 /// `members` is the exception, because other nodes have the same information.
 #[test]
-fn a_flipped_bit_in_a_small_file_is_said_and_healed_at_once() {
+fn flipped_bit_in_a_metadata_file_is_reported_and_healed_at_once() {
     let mut cluster = Cluster::of(Engine::Raft, 3).fixed("one log's files").ready();
     put_many(&cluster, 1);
     let names = [("identity", 1), ("groups/g1/member", 2), ("peers", 3), ("members", 3)];

@@ -277,7 +277,7 @@ fn await_writes(cluster: &Cluster) {
 }
 
 #[test]
-fn a_busy_redis_moves_in_while_the_link_the_import_and_a_node_are_killed() {
+fn import_from_a_busy_redis_survives_link_importer_and_node_failures() {
     on_each_engine(|engine| {
         let Some(redis) = Redis::with(&["--repl-backlog-size", "64mb"]) else { return };
         let (mut cluster, source) = (Cluster::started_on(engine, 3), &mut redis.connect());
@@ -307,7 +307,7 @@ fn a_busy_redis_moves_in_while_the_link_the_import_and_a_node_are_killed() {
 }
 
 #[test]
-fn a_redis_cluster_moves_into_a_divided_store() {
+fn redis_cluster_is_imported_into_a_sharded_store() {
     let ip = free_address().ip().to_string();
     let buses = [(); 3].map(|()| free_address().port().to_string());
     let start = |bus: &String| {
@@ -355,7 +355,7 @@ fn a_redis_cluster_moves_into_a_divided_store() {
 }
 
 #[test]
-fn keys_that_redis_prolongs_come_back_after_the_store_has_expired_them() {
+fn import_restores_expired_keys_whose_ttl_redis_has_extended() {
     let Some(redis) = Redis::start() else { return };
     let (cluster, source) = (Cluster::started(1), &mut redis.connect());
     call::<()>(source, "SETRANGE large 9000 x");
@@ -381,7 +381,7 @@ fn keys_that_redis_prolongs_come_back_after_the_store_has_expired_them() {
 }
 
 #[test]
-fn a_suspended_import_leaves_a_store_in_use_alone() {
+fn suspended_import_does_not_modify_a_store_that_is_now_in_use() {
     let Some(redis) = Redis::start() else { return };
     let (cluster, source) = (Cluster::started(1), &mut redis.connect());
     for change in ["FLUSHALL", "SWAPDB 0 1", "SET key older"] {
@@ -403,7 +403,7 @@ fn a_suspended_import_leaves_a_store_in_use_alone() {
 }
 
 #[test]
-fn foreign_writes_are_repaired_or_cancel_the_switch() {
+fn foreign_writes_during_an_import_are_repaired_or_cancel_the_switch() {
     let Some(redis) = Redis::start() else { return };
     let (cluster, source) = (Cluster::started(1), &mut redis.connect());
     call::<()>(source, "HSET hash field right");
@@ -421,7 +421,7 @@ fn foreign_writes_are_repaired_or_cancel_the_switch() {
 }
 
 #[test]
-fn an_encrypted_source_with_a_login_brings_its_users() {
+fn import_from_a_tls_source_with_a_login_copies_its_users() {
     let (cluster, address) = (Cluster::started(1), free_address());
     let (authority, root) = quorate_tls::Authority::new().unwrap();
     let own = authority.sign(NodeId(1), &[address.ip().to_string()], 2).unwrap();
@@ -476,7 +476,7 @@ fn an_encrypted_source_with_a_login_brings_its_users() {
 }
 
 #[test]
-fn a_snapshot_goes_in_and_comes_out_again() {
+fn rdb_snapshot_round_trips_through_import_and_export() {
     let (Some(redis), Some(mut back)) = (Redis::start(), Redis::start()) else { return };
     let (mut cluster, source) = (Cluster::new(3).divided(2, 8), &mut redis.connect());
     cluster.start_all();
@@ -535,7 +535,7 @@ fn a_backup_is_exported_with_the_deadlines_of_keys_and_fields() {
 }
 
 #[test]
-fn append_only_files_give_what_redis_loads_from_them() {
+fn aof_import_yields_the_same_data_as_redis_loads() {
     let cluster = Cluster::started(1);
     for (preamble, base) in [("yes", "rdb"), ("no", "aof")] {
         let Some(mut redis) = Redis::with(&[
@@ -579,7 +579,7 @@ fn append_only_files_give_what_redis_loads_from_them() {
 }
 
 #[test]
-fn damage_and_unsupported_data_are_named_before_anything_is_written() {
+fn import_reports_corrupt_and_unsupported_data_before_writing() {
     let cluster = Cluster::started(1);
     let path = cluster.dir.path().join("input");
     let set = "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n";

@@ -69,7 +69,7 @@ impl Stream {
 }
 
 #[test]
-fn any_node_shows_the_logs_and_mailboxes_of_all() {
+fn any_node_shows_the_logs_and_mailboxes_of_all_nodes() {
     on_each_engine(|engine| {
         let cluster = Cluster::of(engine, 3).fixed("one group's log").ready();
         let (leader, via) = (cluster.leader(), cluster.debug(0));
@@ -135,7 +135,7 @@ fn any_node_shows_the_logs_and_mailboxes_of_all() {
 }
 
 #[test]
-fn a_stuck_actor_is_named_by_its_node_and_by_top() {
+fn stuck_actor_is_reported_by_its_node_and_by_quorate_top() {
     let cluster = Cluster::started(3);
     let urls: Vec<String> = (0..3).map(|node| format!("http://{}", cluster.debug(node))).collect();
     let (code, screen, err) = run(quorate().args(["top", "--debug", &urls[0]]));
@@ -167,7 +167,7 @@ fn a_stuck_actor_is_named_by_its_node_and_by_top() {
 }
 
 #[test]
-fn the_trace_links_a_write_from_the_socket_to_a_majority_and_back() {
+fn trace_follows_a_write_from_the_socket_to_a_majority_and_back() {
     on_each_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);
         let via = cluster.leader();
@@ -204,7 +204,7 @@ fn the_trace_links_a_write_from_the_socket_to_a_majority_and_back() {
 }
 
 #[test]
-fn a_reader_that_gets_too_little_is_told_how_much_it_lost() {
+fn slow_trace_reader_gets_a_count_of_dropped_events() {
     let cluster = Cluster::started(3);
     let (via, writes) = (cluster.debug(0), 300);
     let mut few = Stream::open(via, "rate=4&node=1&kind=WriteAnswered").unwrap().begun();
@@ -243,7 +243,7 @@ fn a_reader_that_gets_too_little_is_told_how_much_it_lost() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn the_debug_endpoints_give_way_but_a_node_that_they_restart_does_not() {
+fn debug_threads_run_at_low_priority_but_a_restarted_node_does_not() {
     let cluster = Cluster::started(1);
     // The `nice` value of each thread, by name.
     let threads = || -> Option<Vec<(String, i32)>> {
@@ -312,7 +312,7 @@ fn bad_requests_are_refused_with_advice() {
 }
 
 #[test]
-fn the_demo_tells_its_story_to_the_end() {
+fn demo_runs_to_completion() {
     on_each_engine(|engine: Engine| {
         let begun = now();
         let (code, out, err) = run_within(

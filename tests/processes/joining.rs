@@ -25,7 +25,7 @@ fn the_placement_is_not_settled_while_a_node_joins() {
 }
 
 #[test]
-fn a_node_that_joins_during_an_upgrade_becomes_no_fourth_replica() {
+fn node_that_joins_during_an_upgrade_does_not_become_a_fourth_replica() {
     let mut cluster = Cluster::new(3).fixed("joining");
     // It stands for a node of the former version.
     cluster.configs[2].feature_level_max = Some(FeatureLevel(3));
@@ -52,7 +52,7 @@ fn a_node_that_joins_during_an_upgrade_becomes_no_fourth_replica() {
 }
 
 #[test]
-fn two_nodes_swap_their_addresses() {
+fn two_nodes_can_swap_their_addresses() {
     let mut cluster = Cluster::new(5).fixed("joining").ready();
     let home = cluster.resp(0).to_string();
     let [fourth, fifth] = [3, 4].map(|node| cluster.configs[node].listen_peer);

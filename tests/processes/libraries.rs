@@ -35,7 +35,7 @@ pub(crate) fn started(engine: Engine, kind: (Redirect, u32)) -> Cluster {
 }
 
 #[test]
-fn libraries_for_python() {
+fn python_libraries_work_against_the_store() {
     let Some(python) = python() else { return };
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/libraries/libraries.py");
     for (engine, kind, count) in [(Engine::Paxos, "single", 12), (Engine::Raft, "cluster", 2)] {
@@ -47,7 +47,7 @@ fn libraries_for_python() {
 }
 
 #[test]
-fn libraries_for_node_js() {
+fn node_js_libraries_work_against_the_store() {
     let Some(modules) = node_js() else { return };
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/libraries/libraries.mjs");
     for (engine, kind, count) in [(Engine::Raft, "single", 8), (Engine::Paxos, "cluster", 2)] {

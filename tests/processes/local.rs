@@ -150,12 +150,12 @@ fn what_was_acknowledged_outlives_a_founder_that_came_late(engine: Engine) {
 }
 
 #[test]
-fn what_was_acknowledged_outlives_a_founder_that_came_late_on_paxos() {
+fn acknowledged_writes_survive_a_late_starting_founder_on_paxos() {
     what_was_acknowledged_outlives_a_founder_that_came_late(Engine::Paxos);
 }
 
 #[test]
-fn what_was_acknowledged_outlives_a_founder_that_came_late_on_raft() {
+fn acknowledged_writes_survive_a_late_starting_founder_on_raft() {
     what_was_acknowledged_outlives_a_founder_that_came_late(Engine::Raft);
 }
 
@@ -187,7 +187,7 @@ fn a_node_that_has_moved_is_found_after_a_restart() {
 /// `local` does not start a node that joined later. It reports the node as missing, and the
 /// majority serves.
 #[test]
-fn a_majority_is_announced_with_the_names_of_those_who_are_missed() {
+fn local_announces_a_majority_and_lists_the_missing_nodes() {
     let home = TempDir::new().unwrap();
     let dir = home.path().join("local");
     let mut local = Local::start(&dir, &["--port", "0"]);
@@ -213,7 +213,7 @@ fn a_majority_is_announced_with_the_names_of_those_who_are_missed() {
 /// Some nodes are started externally. `local` must report the state that the nodes report, not a
 /// count of its children.
 #[test]
-fn local_says_what_is_true_of_nodes_that_others_start() {
+fn local_reports_the_actual_state_of_externally_started_nodes() {
     let home = TempDir::new().unwrap();
     let dir = home.path();
     let mut local = Local::start(dir, &["--port", "0"]);
@@ -247,7 +247,7 @@ fn local_says_what_is_true_of_nodes_that_others_start() {
 
 /// Two of three disks are lost. `local` reports this promptly, with advice, and stops no node.
 #[test]
-fn a_lost_majority_is_named_and_nothing_is_stopped_for_it() {
+fn local_reports_a_lost_majority_and_stops_no_node() {
     let home = TempDir::new().unwrap();
     let dir = home.path();
     let mut local = Local::start(dir, &["--port", "0"]);

@@ -70,7 +70,7 @@ fn harm(cluster: &mut Cluster, seconds: u64, clock: &std::path::Path) {
 }
 
 #[test]
-fn a_lock_has_one_holder_whatever_happens_to_the_nodes() {
+fn lock_has_one_holder_despite_node_faults() {
     has_one_holder(false);
 }
 

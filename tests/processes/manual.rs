@@ -6,7 +6,7 @@ use crate::common::{quorate, run_within};
 
 /// The single-machine commands include benchmarks and simulations of a few seconds.
 #[test]
-fn what_the_manual_tells_for_one_machine_works() {
+fn single_machine_commands_of_the_manual_work() {
     let has_namespaces =
         Command::new("unshare").args(["--map-root-user", "--net", "true"]).status();
     if !has_namespaces.is_ok_and(|status| status.success()) {

@@ -157,7 +157,7 @@ fn a_group_grows_from_three_to_five_and_back_under_load(engine: Engine) {
 
 /// Membership changes while a node is down. It finds the new members on restart, even if all peers
 /// that it knew are gone.
-fn a_node_that_was_down_finds_those_who_came_meanwhile(engine: Engine) {
+fn restarted_node_finds_members_that_joined_while_it_was_down(engine: Engine) {
     let mut cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     set(cluster.resp(0), "k", "a");
     cluster.kill(2);
@@ -188,7 +188,7 @@ fn a_node_that_was_down_finds_those_who_came_meanwhile(engine: Engine) {
 
 /// A joining node is killed at various points and restarted with the same command. It gets one
 /// number, becomes a member, and never blocks the group.
-fn a_node_that_is_killed_while_it_joins_goes_on(engine: Engine) {
+fn node_killed_while_joining_completes_its_join(engine: Engine) {
     let cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     set(cluster.resp(0), "k", "a");
     let mut four = Joiner::new(&cluster, "four");
@@ -217,7 +217,7 @@ fn a_node_that_is_killed_while_it_joins_goes_on(engine: Engine) {
 
 /// The leader is killed during a removal. The caller gets a definite or an unknown outcome, and a
 /// retry succeeds.
-fn the_leader_is_killed_in_the_middle_of_a_change(engine: Engine) {
+fn removal_can_be_retried_after_the_leader_is_killed(engine: Engine) {
     let mut cluster = Cluster::of(engine, 5).fixed("one group's members").ready();
     set(cluster.resp(0), "k", "a");
     for (round, ms) in [(0, 0), (1, 3)] {
@@ -249,7 +249,7 @@ fn the_leader_is_killed_in_the_middle_of_a_change(engine: Engine) {
 }
 
 /// An invalid change is refused with a reason and advice.
-fn what_cannot_be_done_is_said(engine: Engine) {
+fn invalid_membership_changes_are_refused_with_a_reason(engine: Engine) {
     let mut cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     let via = cluster.resp(0);
     let refused = |(code, said): (Option<i32>, String), expected: i32, part: &str| {
@@ -309,7 +309,7 @@ fn what_cannot_be_done_is_said(engine: Engine) {
 
 /// A node that cannot bind its address is not registered. It can retry with another address and
 /// keeps its identity, whether or not it already has a number.
-fn an_address_that_is_taken_costs_no_number(engine: Engine) {
+fn joiner_that_cannot_bind_its_address_uses_up_no_node_number(engine: Engine) {
     let cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     let via = cluster.resp(0);
     let foreign = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -340,7 +340,7 @@ fn an_address_that_is_taken_costs_no_number(engine: Engine) {
 
 /// Concurrent joiners get distinct numbers. Two nodes cannot join with the same directory or
 /// address.
-fn two_that_join_at_once_are_two(engine: Engine) {
+fn concurrent_joiners_get_distinct_node_numbers(engine: Engine) {
     let cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     let mut joiners: Vec<Joiner> =
         (0..3).map(|i| Joiner::new(&cluster, &format!("joiner{i}"))).collect();
@@ -431,7 +431,7 @@ fn nodes_that_have_all_moved_find_each_other(engine: Engine) {
 
 /// Operators wait for this log line before they replace the next disk, so it must imply full
 /// redundancy.
-fn a_node_says_that_it_is_a_member_when_it_has_its_vote(engine: Engine) {
+fn node_logs_its_membership_only_once_it_is_a_voter(engine: Engine) {
     let mut cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     for key in 0..30 {
         set(cluster.resp(0), &key.to_string(), &"v".repeat(1_000_000));
@@ -470,7 +470,7 @@ fn a_node_is_known_by_the_name_that_it_advertises() {
 
 /// A sharded store refuses membership changes with a specific error, but lists its members.
 #[test]
-fn a_sharded_store_below_the_level_keeps_its_members_and_shows_them() {
+fn sharded_store_below_the_feature_level_lists_but_cannot_change_members() {
     let mut cluster = Cluster::of(Engine::Raft, 3).divided(2, 8);
     cluster.configs[0].feature_level_max = Some(quorate_protocol::FeatureLevel(3));
     cluster.start_all();
@@ -522,20 +522,20 @@ macro_rules! on_each_engine {
 
 on_each_engine! {
     a_group_grows_from_three_to_five_and_back_under_load
-    a_node_that_was_down_finds_those_who_came_meanwhile
-    a_node_that_is_killed_while_it_joins_goes_on
-    the_leader_is_killed_in_the_middle_of_a_change
+    restarted_node_finds_members_that_joined_while_it_was_down
+    node_killed_while_joining_completes_its_join
+    removal_can_be_retried_after_the_leader_is_killed
     a_node_that_is_asked_for_its_own_removal_reports_it
-    what_cannot_be_done_is_said
-    two_that_join_at_once_are_two
-    an_address_that_is_taken_costs_no_number
+    invalid_membership_changes_are_refused_with_a_reason
+    concurrent_joiners_get_distinct_node_numbers
+    joiner_that_cannot_bind_its_address_uses_up_no_node_number
     members_are_added_and_replaced_by_hand
     nodes_that_have_all_moved_find_each_other
-    a_node_says_that_it_is_a_member_when_it_has_its_vote
+    node_logs_its_membership_only_once_it_is_a_voter
 }
 
 #[test]
-fn nodes_that_join_at_once_leave_three_replicas() {
+fn concurrent_joins_leave_every_group_with_three_replicas() {
     let cluster = Cluster::new(1).fixed("joins").ready();
     await_level(cluster.debug(0));
     let mut connections = [1, 2, 3, 4].map(|ticket| (ticket, cluster.connect(0)));

@@ -10,7 +10,7 @@ use std::{
 use crate::common::{Cluster, ask, on_each_engine, wait_until};
 
 #[test]
-fn a_message_reaches_the_listeners_of_all_nodes_in_order() {
+fn published_messages_reach_subscribers_on_all_nodes_in_order() {
     const MESSAGES: usize = 2000;
     on_each_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);
@@ -75,7 +75,7 @@ fn a_message_reaches_the_listeners_of_all_nodes_in_order() {
 
 /// Some programs load their scripts once and keep calling them by hash across node failures.
 #[test]
-fn a_script_is_known_wherever_its_client_goes_on() {
+fn loaded_script_is_available_after_its_client_switches_nodes() {
     let mut cluster = Cluster::started(3);
     let name: String = ask(&cluster, 0, &["SCRIPT", "LOAD", "return 'here'"]);
     let runs = |cluster: &Cluster, node: usize| {
@@ -121,7 +121,7 @@ impl Raw {
 }
 
 #[test]
-fn clients_hear_what_changes_wherever_it_is_changed() {
+fn invalidations_and_keyspace_events_cover_writes_at_any_node() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::started_on(engine, 3);
         ask::<String>(&cluster, 0, &["SET", "cached", "1"]);

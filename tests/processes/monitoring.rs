@@ -179,7 +179,7 @@ fn check_panel(exported: &Scrape, panel: &Value) {
 }
 
 #[test]
-fn alerts_and_board_name_only_what_nodes_tell() {
+fn alerts_and_dashboard_use_only_exported_metrics() {
     let mut cluster = Cluster::of(Engine::Paxos, 2).fixed("the certificates of named nodes");
     let certificates = cluster.dir.path().join("certs");
     certify(&cluster, &certificates);
@@ -216,7 +216,7 @@ fn alerts_and_board_name_only_what_nodes_tell() {
 }
 
 #[test]
-fn what_is_not_there_is_noticed() {
+fn query_check_rejects_unknown_metrics_and_labels() {
     let exported = Scrape::read(
         "quorate_errors_total{node=\"n1\",kind=\"OOM\"} 1\nquorate_keys{node=\"n1\"} 3\n",
     );
@@ -280,7 +280,7 @@ fn each_stage_of_a_write_is_measured() {
 }
 
 #[test]
-fn a_lost_majority_shows() {
+fn metrics_show_a_lost_majority() {
     let mut cluster = Cluster::new(3).fixed("one group's metrics").ready();
     let links_and_majority = |cluster: &Cluster| {
         let text = scrape(cluster, 0);
@@ -296,7 +296,7 @@ fn a_lost_majority_shows() {
 
 /// The INFO fields that Redis monitoring tools read.
 #[test]
-fn info_tells_of_databases_snapshots_and_replicas() {
+fn info_reports_databases_snapshots_and_replicas() {
     let cluster = Cluster::started(3);
     let mut client = cluster.connect(0);
     for (database, key) in [(0, "a"), (0, "b"), (3, "c"), (15, "d")] {

@@ -188,7 +188,7 @@ fn everything_befalls(engine: Engine) {
 /// With one full disk, the other nodes commit the writes. With a full majority, every node refuses
 /// writes at once with a specific error, and reads continue. Writes resume when there is space.
 #[test]
-fn full_disks_refuse_writes_by_name_and_reads_go_on() {
+fn full_disks_refuse_writes_with_a_specific_error_while_reads_continue() {
     for engine in Engine::ALL {
         let cluster = Cluster::of(engine, 3).fixed("one group's disks").ready();
         let set = |i: usize, value: u32| {
@@ -236,21 +236,21 @@ fn full_disks_refuse_writes_by_name_and_reads_go_on() {
 }
 
 #[test]
-fn everything_befalls_three_nodes_on_paxos() {
+fn three_nodes_stay_linearizable_under_random_faults_on_paxos() {
     everything_befalls(Engine::Paxos);
 }
 
 #[test]
-fn everything_befalls_three_nodes_on_raft() {
+fn three_nodes_stay_linearizable_under_random_faults_on_raft() {
     everything_befalls(Engine::Raft);
 }
 
 #[test]
-fn everything_befalls_transfers_on_paxos() {
+fn transfers_stay_atomic_under_random_faults_on_paxos() {
     everything_befalls_transfers(Engine::Paxos);
 }
 
 #[test]
-fn everything_befalls_transfers_on_raft() {
+fn transfers_stay_atomic_under_random_faults_on_raft() {
     everything_befalls_transfers(Engine::Raft);
 }

@@ -24,7 +24,7 @@ fn info(connection: &mut redis::Connection, field: &str) -> u64 {
 }
 
 #[test]
-fn a_store_holds_no_more_than_it_may_at_any_node_and_after_a_restart() {
+fn maxmemory_holds_on_every_node_and_after_a_restart() {
     let mut cluster = Cluster::new(3).fixed("one group's eviction").ready();
     wait_until("the group takes new commands", || {
         ask::<()>(&mut cluster.connect(0), "CONFIG SET maxmemory 2mb maxmemory-policy allkeys-lru")
@@ -60,7 +60,7 @@ fn a_store_holds_no_more_than_it_may_at_any_node_and_after_a_restart() {
 }
 
 #[test]
-fn slow_commands_are_told() {
+fn slowlog_records_slow_commands() {
     let cluster = Cluster::new(1).fixed("every command that one node gets").ready();
     let mut connection = cluster.connect(0);
     for line in [
@@ -97,7 +97,7 @@ fn slow_commands_are_told() {
 }
 
 #[test]
-fn paused_clients_wait_and_go_on() {
+fn paused_clients_wait_and_then_resume() {
     let cluster = Cluster::started(1);
     let (mut operator, mut client) = (cluster.connect(0), cluster.connect(0));
     ask::<()>(&mut client, "SET a 1").unwrap();

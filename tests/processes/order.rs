@@ -12,7 +12,7 @@ use crate::{
 const ROUNDS: usize = 100;
 
 #[test]
-fn a_subscriber_finds_what_was_written_before_the_message() {
+fn subscriber_sees_writes_pipelined_before_the_publish() {
     let cluster = Cluster::started(3);
     let (mut writer, mut reader, mut listener) =
         (cluster.connect(1), cluster.connect(2), cluster.connect(1));
@@ -32,7 +32,7 @@ fn a_subscriber_finds_what_was_written_before_the_message() {
 }
 
 #[test]
-fn one_of_two_clients_that_write_and_then_read_sees_the_other() {
+fn at_least_one_of_two_write_then_read_pipelines_sees_the_other_write() {
     on_each_engine(|engine| {
         let cluster = Cluster::of(engine, 3).fixed("the order within one group").ready();
         await_level(cluster.debug(0));

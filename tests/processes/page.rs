@@ -37,7 +37,7 @@ fn address(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn the_page_says_how_the_service_is() {
+fn web_page_shows_the_health_of_the_service() {
     let Some(mut script) = script("page.mjs") else { return };
     let mut cluster = Cluster::new(3).fixed("the page of three nodes").ready();
     let load = Load::new();
@@ -72,7 +72,7 @@ fn the_page_says_how_the_service_is() {
 }
 
 #[test]
-fn the_page_shows_what_moves_and_resumes_it() {
+fn web_page_shows_paused_moves_and_resumes_them() {
     let Some(mut script) = script("placement.mjs") else { return };
     let cluster = Cluster::new(3).fixed("a division").ready();
     let home = cluster.resp(0);

@@ -157,7 +157,7 @@ fn cluster_client(cluster: &Cluster) -> redis::cluster::ClusterClientBuilder {
 }
 
 #[test]
-fn redirections_on_the_wire() {
+fn redirect_replies_are_correct_on_the_wire() {
     for engine in Engine::ALL {
         for kind in KINDS {
             redirections(&three_nodes(engine, kind), kind.0);
@@ -269,7 +269,7 @@ fn clients_are_not_sent_to_a_frozen_leader_for_long() {
 }
 
 #[test]
-fn the_redis_crate() {
+fn redis_crate_cluster_client_follows_the_slot_map() {
     for kind @ (redirect, _) in KINDS {
         let cluster = started(Engine::Paxos, kind);
         let moved = Count::from_now(&cluster, "MOVED");
@@ -361,7 +361,7 @@ fn the_redis_crate_follows_the_leader() {
 }
 
 #[test]
-fn redis_py() {
+fn redis_py_cluster_client_works_with_and_without_redirects() {
     let Some(python) = python() else { return };
     for kind @ (redirect, _) in KINDS {
         let cluster = started(Engine::Raft, kind);
@@ -380,7 +380,7 @@ fn redis_py() {
 }
 
 #[test]
-fn redis_cli() {
+fn redis_cli_works_with_and_without_redirects() {
     if !installed("redis-cli") {
         return;
     }
@@ -421,7 +421,7 @@ fn redis_cli() {
 }
 
 #[test]
-fn redis_benchmark() {
+fn redis_benchmark_works_with_and_without_redirects() {
     if !installed("redis-benchmark") {
         return;
     }

@@ -68,28 +68,28 @@ fn every_release_opens(name: &str) {
 }
 
 #[test]
-fn every_release_opens_on_paxos() {
+fn paxos_data_directories_of_every_release_open() {
     every_release_opens("paxos");
 }
 
 #[test]
-fn every_release_opens_on_raft() {
+fn raft_data_directories_of_every_release_open() {
     every_release_opens("raft");
 }
 
 #[test]
-fn every_release_opens_divided() {
+fn sharded_data_directories_of_every_release_open() {
     every_release_opens("divided");
 }
 
 #[test]
-fn every_release_opens_grown() {
+fn grown_store_data_directories_of_every_release_open() {
     every_release_opens("grown");
 }
 
 /// A cluster that is held at the first feature level has only strings, and `TYPE` says so.
 #[test]
-fn types_are_told_at_the_first_feature_level() {
+fn type_command_works_at_feature_level_1() {
     let mut cluster = Cluster::new(3).fixed("the first feature level");
     for config in &mut cluster.configs {
         config.feature_level_max = Some(FeatureLevel::FIRST);

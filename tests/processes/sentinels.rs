@@ -48,7 +48,7 @@ fn agreed(cluster: &Cluster) -> usize {
 
 /// Jedis, go-redis and Redisson do not poll. They wait for this message.
 #[test]
-fn clients_that_listen_are_told_of_the_next_master() {
+fn sentinel_subscribers_are_notified_of_the_new_master() {
     on_each_engine(|engine| {
         let (mut cluster, master) = started(engine);
         let others: Vec<usize> = (0..3).filter(|i| *i != master).collect();

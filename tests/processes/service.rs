@@ -185,7 +185,7 @@ async fn crash_stop_and_lose_a_disk(nodes: &Nodes) {
 }
 
 #[test]
-fn a_service_says_why_it_has_no_answer() {
+fn custom_service_explains_timeouts_and_invalid_configurations() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = Nodes::new(Engine::Paxos, dir.path());
     block_on(async {
@@ -228,7 +228,7 @@ fn a_service_says_why_it_has_no_answer() {
 
 /// Follows the steps in docs/use/own-service.md.
 #[test]
-fn the_example_goes_on_where_it_was() {
+fn service_example_keeps_its_state_across_restarts() {
     let example = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("examples/service");
     assert!(example.exists(), "build it: cargo build --workspace --examples");
     let dir = tempfile::tempdir().unwrap();
@@ -241,7 +241,7 @@ fn the_example_goes_on_where_it_was() {
 }
 
 #[test]
-fn a_node_that_is_run_in_async_code_says_what_to_do() {
+fn running_a_node_inside_async_code_fails_with_advice() {
     let config = Cluster::new(1).configs.remove(0);
     let ended = block_on(async { process::run(config, |_| {}, std::future::ready(())) });
     let Err(Ended::Failed(why)) = ended else { panic!("{ended:?}") };

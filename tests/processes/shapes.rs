@@ -37,27 +37,27 @@ fn store_has_the_selected_shape() {
 }
 
 #[test]
-fn share_of_the_tests_passes_on_a_grown_store() {
+fn sample_of_the_tests_passes_on_a_grown_store() {
     run_on(
         "grown",
         &[
             "shapes::store_has_the_selected_shape",
-            "differential::two_clients_get_the_replies_of_redis_on_paxos",
-            "client::every_command_of_the_library_does_what_it_says",
-            "messages::a_script_is_known_wherever_its_client_goes_on",
-            "backup::a_backup_keeps_databases_times_to_live_and_functions",
+            "differential::replies_to_two_clients_match_redis_on_paxos",
+            "client::every_client_library_command_works",
+            "messages::loaded_script_is_available_after_its_client_switches_nodes",
+            "backup::backup_keeps_databases_ttls_and_functions",
         ],
     );
 }
 
 #[test]
-fn share_of_the_tests_passes_on_a_growing_store() {
+fn sample_of_the_tests_passes_on_a_growing_store() {
     run_on(
         "growing",
         &[
-            "differential::two_clients_get_the_replies_of_redis_on_raft",
-            "client::what_is_sent_again_because_its_answer_was_lost_counts_once",
-            "order::a_subscriber_finds_what_was_written_before_the_message",
+            "differential::replies_to_two_clients_match_redis_on_raft",
+            "client::retry_after_a_lost_reply_executes_once",
+            "order::subscriber_sees_writes_pipelined_before_the_publish",
         ],
     );
 }

@@ -21,7 +21,7 @@ fn has_tail(dir: &Path, group: u32) -> bool {
 }
 
 #[test]
-fn records_in_the_shared_journal_are_recovered_by_a_restart_and_from_survivors() {
+fn shared_journal_records_are_recovered_by_restart_and_from_survivors() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).divided(GROUPS, 64);
         cluster.start_all();

@@ -67,7 +67,7 @@ fn users_functions_and_settings_change_once_in_1024_shards() {
 }
 
 #[test]
-fn every_node_confirms_the_library_of_a_cluster_client() {
+fn function_load_sent_to_every_node_succeeds_on_each() {
     // A client may take a node for a leader although that leads nothing.
     let mut cluster = Cluster::of(Engine::Raft, 3).divided(2, 12);
     cluster.configs.iter_mut().for_each(|config| config.redirect = Redirect::Always);
@@ -85,7 +85,7 @@ fn every_node_confirms_the_library_of_a_cluster_client() {
 }
 
 #[test]
-fn users_change_before_and_after_all_groups_have_the_level() {
+fn acl_changes_work_before_and_after_a_feature_level_upgrade() {
     let mut cluster = Cluster::of(Engine::Paxos, 2).divided(2, 2);
     for config in &mut cluster.configs {
         let groups = &mut config.sharding.as_mut().unwrap().groups;

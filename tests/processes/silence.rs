@@ -55,7 +55,7 @@ fn an_idle_group_sends_nothing_and_writes_nothing() {
 
 /// An idle Raft leader only sends ten heartbeats a second.
 #[test]
-fn an_idle_group_of_raft_sends_heartbeats_and_writes_nothing() {
+fn idle_raft_group_sends_only_heartbeats_and_writes_nothing() {
     let cluster = Cluster::of(Engine::Raft, 3).fixed("one group's messages").ready();
     let mut connection = cluster.connect(0);
     for i in 0..100 {

@@ -13,7 +13,7 @@ use crate::{
 
 /// A store whose `node.toml` names its groups takes a node too, and keeps its shards where they are.
 #[test]
-fn a_sharded_store_of_a_release_takes_a_node_and_loses_one() {
+fn sharded_store_from_a_release_adds_and_removes_a_node() {
     let mut cluster = copy_of("008dd5c", "divided");
     let home = cluster.resp(0);
     cluster.start_all();
@@ -40,7 +40,7 @@ fn a_sharded_store_of_a_release_takes_a_node_and_loses_one() {
 
 /// An operator divides a store, pauses it, and changes its settings. A node loses its disk meanwhile.
 #[test]
-fn an_operator_steers_the_placement() {
+fn operator_can_shard_a_store_and_pause_and_tune_its_placement() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).fixed("growth").ready();
         let (home, debug) = (cluster.resp(0), cluster.debug(0));

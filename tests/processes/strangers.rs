@@ -199,7 +199,7 @@ fn state(cluster: &Cluster, client: &mut redis::Connection) -> Vec<String> {
 }
 
 #[test]
-fn strangers_get_a_refusal_and_nothing_else_on_every_port() {
+fn unauthorized_clients_get_only_a_refusal_on_every_port() {
     let mut cluster = Cluster::of(Engine::Paxos, 3).fixed("the certificates of named nodes");
     let certs = cluster.dir.path().join("certs");
     certify(&cluster, &certs);
@@ -263,7 +263,7 @@ fn visit(cluster: &Cluster, certs: &Path) {
 
 /// Opens ten times as many connections as `clients_max` allows.
 #[test]
-fn strangers_keep_no_place_from_those_who_log_in() {
+fn unauthenticated_connections_do_not_lock_out_authenticated_clients() {
     let mut cluster = Cluster::new(1);
     cluster.configs[0].clients_max = 20;
     cluster.start_all();
@@ -289,7 +289,7 @@ fn worked(process: u32, name: &str) -> u64 {
 
 /// Handshakes run on a separate thread, so they cannot starve the client thread.
 #[test]
-fn handshakes_do_not_burden_the_thread_that_serves_clients() {
+fn tls_handshakes_run_off_the_client_thread() {
     let mut cluster = Cluster::new(1).fixed("the certificates of named nodes");
     let certs = cluster.dir.path().join("certs");
     certify(&cluster, &certs);

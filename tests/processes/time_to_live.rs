@@ -52,7 +52,7 @@ impl Written {
 }
 
 #[test]
-fn a_backup_of_an_idle_store_keeps_times_to_live() {
+fn backup_of_an_idle_store_keeps_ttls() {
     let (cluster, restored) = (Cluster::started(1), Cluster::started(1));
     let written = Written::at(&cluster);
     pause(IDLE_MS);
@@ -66,7 +66,7 @@ fn a_backup_of_an_idle_store_keeps_times_to_live() {
 }
 
 #[test]
-fn a_time_to_live_runs_on_while_no_majority_answers() {
+fn ttl_keeps_running_without_a_majority() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).at_rest("a move is a write that waits").ready();
         await_level(cluster.debug(0));
@@ -88,7 +88,7 @@ fn a_time_to_live_runs_on_while_no_majority_answers() {
 }
 
 #[test]
-fn a_time_to_live_runs_on_while_writes_wait_for_a_leader() {
+fn ttl_keeps_running_while_writes_wait_for_a_leader() {
     on_each_engine(outage_with_writes);
 }
 
@@ -118,7 +118,7 @@ fn outage_with_writes(engine: Engine) {
 }
 
 #[test]
-fn a_moving_shard_keeps_times_to_live_after_its_group_has_changed_leaders() {
+fn migrating_shard_keeps_its_ttls_after_a_leader_change() {
     let mut cluster = Cluster::of(Engine::Raft, 3).divided(2, 1);
     cluster.start_all();
     let move_to = |cluster: &Cluster, group| {

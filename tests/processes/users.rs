@@ -31,7 +31,7 @@ fn code(result: redis::RedisResult<redis::Value>) -> String {
 
 /// A user change applies on all nodes, and survives restarts and disk loss.
 #[test]
-fn users_are_the_same_on_all_nodes_whatever_befalls_them() {
+fn acl_changes_reach_all_nodes_and_survive_restarts_and_disk_loss() {
     for engine in Engine::ALL {
         let mut cluster = Cluster::started_on(engine, 3);
         let nodes: Vec<SocketAddr> = (0..3).map(|i| cluster.resp(i)).collect();
@@ -203,7 +203,7 @@ fn who_goes_on(changed_at: SocketAddr, waiting_at: SocketAddr) -> Vec<String> {
 }
 
 #[test]
-fn who_was_removed_hears_no_more_as_in_redis() {
+fn deleted_user_is_disconnected_as_in_redis() {
     let Some(redis) = Redis::start() else { return };
     let theirs = who_goes_on(redis.address, redis.address);
     assert!(theirs.iter().any(|line| line.ends_with("true")), "{theirs:#?}");
@@ -224,7 +224,7 @@ fn who_was_removed_hears_no_more_as_in_redis() {
 
 /// After the acknowledgement, no node applies the old rules.
 #[test]
-fn a_change_of_users_holds_everywhere_when_it_is_acknowledged() {
+fn acknowledged_acl_change_is_enforced_on_every_node() {
     on_each_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);
         let mut longest = Duration::ZERO;
@@ -254,7 +254,7 @@ fn a_change_of_users_holds_everywhere_when_it_is_acknowledged() {
 /// A change waits a bounded time for an unreachable node. That node serves no client until it has
 /// refreshed its users.
 #[test]
-fn a_node_that_has_not_heard_of_a_change_serves_nobody() {
+fn node_with_stale_acls_serves_no_client() {
     on_each_engine(|engine| {
         let cluster = Cluster::of(engine, 3).fixed("the links between three nodes").ready();
         let (mut admin, late) = (Client::new(cluster.resp(0)), cluster.resp(2));
@@ -325,7 +325,7 @@ fn a_node_that_has_not_heard_of_a_change_serves_nobody() {
 }
 
 #[test]
-fn one_selector_must_allow_both_a_command_and_its_channel() {
+fn one_acl_selector_must_allow_both_a_command_and_its_channel() {
     let cluster = Cluster::started(1);
     let mut client = cluster.connect(0);
     let mut run =

@@ -11,7 +11,7 @@ fn waits(connection: &mut redis::Connection, words: &[&str]) -> Option<Vec<Strin
 }
 
 #[test]
-fn each_element_is_taken_once_whoever_waits_for_it() {
+fn blocking_pops_deliver_each_element_exactly_once() {
     const ELEMENTS: usize = 1500;
     on_each_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);
@@ -60,7 +60,7 @@ fn each_element_is_taken_once_whoever_waits_for_it() {
 }
 
 #[test]
-fn who_waits_is_served_in_turn_in_time_or_not_at_all() {
+fn blocked_clients_are_served_in_order_unless_they_time_out_or_leave() {
     let mut cluster = Cluster::started(3);
     let mut connection = cluster.connect(1);
     let begun = now();
@@ -153,7 +153,7 @@ fn waiter(
 }
 
 #[test]
-fn each_client_waits_for_its_own_time_and_no_longer() {
+fn each_blocked_client_times_out_on_its_own_deadline() {
     let cluster = Cluster::started(1);
     let waiters: Vec<_> = (1..=3).map(|count| waiter(&cluster, "6", count)).collect();
     for waiter in waiters {
@@ -164,7 +164,7 @@ fn each_client_waits_for_its_own_time_and_no_longer() {
 }
 
 #[test]
-fn a_client_is_served_that_waited_while_the_clerk_crashed() {
+fn blocked_client_is_served_after_a_clerk_crash() {
     let cluster = Cluster::started(1);
     let waiter = waiter(&cluster, "0", 1);
     http_post(cluster.debug(0), "/debug/actors/n1/clerk/crash").expect("an answer");

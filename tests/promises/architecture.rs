@@ -128,7 +128,7 @@ fn folders() -> Vec<String> {
 }
 
 #[test]
-fn dependencies_point_up_the_list_of_folders() {
+fn crates_depend_only_on_crates_listed_above_them() {
     let order = folders();
     let crates = workspace();
     let place = |dir: &str| order.iter().position(|listed| listed == dir);
@@ -156,7 +156,7 @@ fn dependencies_point_up_the_list_of_folders() {
 }
 
 #[test]
-fn services_know_the_rsm_and_never_an_engine() {
+fn services_depend_on_the_rsm_and_never_on_an_engine() {
     let engines = ["acceptor", "learner", "proposer", "raft"];
     let services = ["rsm", "kvserver", "clerk", "gateway", "dashboard"];
     let mut offences = vec![];
@@ -198,7 +198,7 @@ fn redis_crates_depend_on_no_actor() {
 }
 
 #[test]
-fn no_dependency_is_idle() {
+fn no_dependency_is_unused() {
     let mut offences = vec![];
     for c in workspace() {
         let sources = c.sources();
@@ -244,7 +244,7 @@ fn has_example(source: &str) -> bool {
 
 /// Building an empty test binary takes as long as building the crate.
 #[test]
-fn crates_say_that_they_have_no_tests_only_where_there_are_none() {
+fn only_crates_without_tests_disable_their_test_targets() {
     let mut offences = vec![];
     for c in workspace() {
         let says_no = |what: &str| {
@@ -266,7 +266,7 @@ fn crates_say_that_they_have_no_tests_only_where_there_are_none() {
 }
 
 #[test]
-fn every_dependency_says_what_for() {
+fn every_dependency_has_a_comment_that_gives_its_purpose() {
     let all = text("Cargo.toml");
     let list = all.split("[workspace.dependencies]").nth(1).unwrap_or_default();
     let list = list.split("\n[").next().unwrap_or_default();
@@ -371,7 +371,7 @@ fn only_persistence_touches_files() {
 }
 
 #[test]
-fn rules_and_messages_are_plain_code() {
+fn cores_and_messages_use_no_io_clock_or_randomness() {
     // Cargo keeps the runtime out of these crates' cores. This test keeps the standard library's IO out.
     let has_core = |c: &Crate| {
         c.manifest.get("features").is_some_and(|features| features.get("actor").is_some())
@@ -436,7 +436,7 @@ fn rules_and_messages_are_plain_code() {
 }
 
 #[test]
-fn nothing_is_unwrapped_outside_of_tests() {
+fn unwrap_is_used_only_in_tests() {
     let mut offences = vec![];
     for (path, code) in sources() {
         for (number, line) in code.lines().enumerate() {
@@ -464,7 +464,7 @@ fn module(c: &Crate, path: &[&str]) -> Option<(String, usize)> {
 }
 
 #[test]
-fn every_name_in_the_life_of_a_put_exists() {
+fn every_function_named_in_the_architecture_walkthroughs_exists() {
     let crates = workspace();
     let mut offences = vec![];
     let mut found = 0;
@@ -509,7 +509,7 @@ fn invariants<'a>(text: &'a str, before: &str, after: char) -> BTreeSet<&'a str>
 }
 
 #[test]
-fn every_invariant_that_is_asserted_is_stated() {
+fn every_asserted_invariant_is_documented() {
     let (mut offences, mut found) = (vec![], 0);
     for c in workspace() {
         let paths = files(&root().join(&c.dir).join("src"), ".rs");
@@ -551,7 +551,7 @@ fn the_table_of_invariants_is_complete() {
 }
 
 #[test]
-fn documents_that_are_named_exist() {
+fn every_referenced_document_exists() {
     let mut offences = vec![];
     for ending in [".rs", ".md", ".toml"] {
         for path in files(&root(), ending) {
@@ -570,7 +570,7 @@ fn documents_that_are_named_exist() {
 }
 
 #[test]
-fn no_file_has_a_path_of_a_machine() {
+fn no_file_contains_a_machine_specific_path() {
     let homes = ["home", "root", "Users", "work"].map(|name| format!("/{name}/"));
     let mut offences = vec![];
     for path in files(&root(), "") {
@@ -588,7 +588,7 @@ fn no_file_has_a_path_of_a_machine() {
 }
 
 #[test]
-fn the_reader_of_sources_is_not_fooled() {
+fn source_scanner_ignores_comments_and_strings() {
     let dir = root().join("tests/promises/source");
     let own = code(&dir.join("mod.rs"));
     assert!(has_function(&own, None, "literal_end"));

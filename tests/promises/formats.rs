@@ -521,7 +521,7 @@ fn committed(kind: &Kind) -> Vec<(u32, Vec<u8>)> {
 }
 
 #[test]
-fn what_every_release_has_written_is_read() {
+fn files_written_by_every_release_are_readable() {
     for kind in &KINDS {
         let now = (kind.written)();
         if env::var("QUORATE_FORMATS").is_ok_and(|what| what == "write") {
@@ -545,7 +545,7 @@ fn what_every_release_has_written_is_read() {
 }
 
 #[test]
-fn no_committed_file_is_of_an_unknown_kind() {
+fn every_format_sample_file_has_a_known_kind() {
     let known: Vec<String> = KINDS
         .iter()
         .flat_map(|kind| (0..=kind.format).map(|format| format!("{}-v{format}", kind.name)))
@@ -557,7 +557,7 @@ fn no_committed_file_is_of_an_unknown_kind() {
 }
 
 #[test]
-fn a_newer_format_is_refused_with_its_file_what_was_found_what_is_known_and_what_to_do() {
+fn newer_format_error_names_the_file_both_versions_and_the_fix() {
     for kind in &KINDS {
         let newer = (kind.newer)(&(kind.written)());
         let error = (kind.read)(&newer).unwrap_err().to_string();
@@ -568,7 +568,7 @@ fn a_newer_format_is_refused_with_its_file_what_was_found_what_is_known_and_what
 }
 
 #[test]
-fn a_checkpoint_of_another_content_is_refused_by_number() {
+fn checkpoint_with_an_unknown_format_number_is_rejected() {
     let disk = disk_with("/data/file", &checkpoint(&store(), &replies()));
     let mut content = read_atomic(disk.as_ref(), Path::new("/data/file")).unwrap().unwrap();
     content[..4].copy_from_slice(&9_u32.to_le_bytes());

@@ -106,7 +106,7 @@ fn check(line: &str, arguments: &str) {
 }
 
 #[test]
-fn the_two_commands_are_set_up_and_test() {
+fn readme_has_one_cargo_command_to_run_and_one_to_test() {
     let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md");
     let cargo = commands_of(&readme).into_iter().filter(|line| line.contains("cargo "));
     let cargo: Vec<String> = cargo.collect();
@@ -114,7 +114,7 @@ fn the_two_commands_are_set_up_and_test() {
 }
 
 #[test]
-fn the_binary_understands_every_command() {
+fn binary_accepts_every_command_of_the_manual() {
     let mut checked = 0;
     for line in commands() {
         let own = line.strip_prefix("cargo run --release -- ").or(line.strip_prefix("quorate "));
@@ -183,7 +183,7 @@ const OTHERWISE: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn every_command_of_the_manual_is_tried() {
+fn every_command_of_the_manual_is_covered_by_a_test() {
     let scripts = ["one-machine", "three-machines", "three-packages", "container"];
     let scripts = scripts.map(|name| page(&format!("packaging/{name}.sh"))).concat();
     // The scripts name a page, followed by a quoted command prefix.
@@ -287,7 +287,7 @@ fn released(name: &str) -> Vec<String> {
 
 /// Each line has all options that a subcommand had.
 #[test]
-fn the_binary_understands_what_a_release_did() {
+fn binary_accepts_the_command_lines_of_every_release() {
     let releases = released("commands");
     assert!(!releases.is_empty());
     for line in releases.iter().flat_map(|release| release.lines()) {
@@ -298,7 +298,7 @@ fn the_binary_understands_what_a_release_did() {
 /// Other tests compile and run the examples: one is a doctest, and `tests/processes/` runs the
 /// client and service examples.
 #[test]
-fn a_program_written_for_a_release_is_the_example_still() {
+fn example_programs_are_unchanged_since_their_release() {
     let examples = [
         "actors/rsm/examples/counter.rs",
         "client/examples/count.rs",
@@ -321,7 +321,7 @@ fn a_program_written_for_a_release_is_the_example_still() {
 }
 
 #[test]
-fn a_configuration_written_for_a_release_means_the_same() {
+fn configuration_files_of_every_release_keep_their_meaning() {
     for file in ["paxos/n1/node.toml", "raft/n2/node.toml", "divided/n3/node.toml"] {
         for text in released(file) {
             let config = NodeConfig::of_toml(&text).unwrap();
@@ -342,7 +342,7 @@ fn a_configuration_written_for_a_release_means_the_same() {
 }
 
 #[test]
-fn the_debug_endpoints_exist() {
+fn debug_endpoints_named_in_the_manual_exist() {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("actors/dashboard/src");
     let files = ["routes.rs", "inspect/routes.rs"];
     let code = files.map(|file| fs::read_to_string(sources.join(file)).expect(file)).concat();
@@ -370,7 +370,7 @@ fn the_configuration_of_the_manual_is_valid() {
 }
 
 #[test]
-fn the_machine_of_the_manual_is_the_example_s() {
+fn state_machine_in_the_manual_matches_the_example() {
     let page = page("docs/use/own-service.md");
     let machine = page.split("```rust\n").nth(1).and_then(|rest| rest.split("```").next());
     let machine = machine.expect("it shows a machine");

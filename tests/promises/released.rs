@@ -115,7 +115,7 @@ fn offence(forms: &[Form], line: &str) -> Option<String> {
 }
 
 #[test]
-fn what_a_release_has_written_is_read_and_written_as_there() {
+fn messages_of_every_release_round_trip_byte_for_byte() {
     if let Ok(commit) = env::var("QUORATE_RELEASE") {
         let dir = releases().join(commit);
         fs::create_dir_all(&dir).expect("the folder can be made");
@@ -162,7 +162,7 @@ enum Before {
 }
 
 #[test]
-fn a_renamed_variant_and_a_moved_field_are_named() {
+fn compatibility_check_reports_renamed_variants_and_moved_fields() {
     let lines = written::<Before>("Form");
     let offences = |again| {
         let forms = [Form { name: "Form", written: written::<Before>, again }];

@@ -184,62 +184,62 @@ fn on_both(test: impl Fn(Engine)) {
 
 /// 200 crashes of acceptors.
 #[test]
-fn acceptor_crashes_200_times() {
+fn store_survives_200_acceptor_crashes() {
     crashed(Engine::Paxos, Role::Acceptor);
 }
 
 /// 200 crashes of proposers.
 #[test]
-fn proposer_crashes_200_times() {
+fn store_survives_200_proposer_crashes() {
     crashed(Engine::Paxos, Role::Proposer);
 }
 
 /// 200 crashes of learners.
 #[test]
-fn learner_crashes_200_times() {
+fn store_survives_200_learner_crashes() {
     crashed(Engine::Paxos, Role::Learner);
 }
 
 /// 200 crashes of Raft peers.
 #[test]
-fn raft_peer_crashes_200_times() {
+fn store_survives_200_raft_peer_crashes() {
     crashed(Engine::Raft, Role::Raft);
 }
 
 /// 200 crashes of replicated state machines.
 #[test]
-fn rsm_crashes_200_times() {
+fn store_survives_200_rsm_crashes() {
     on_both(|engine| crashed(engine, Role::Rsm));
 }
 
 /// 200 crashes of key/value servers.
 #[test]
-fn kvserver_crashes_200_times() {
+fn store_survives_200_kvserver_crashes() {
     on_both(|engine| crashed(engine, Role::KvServer));
 }
 
 /// 200 crashes of journals.
 #[test]
-fn journal_crashes_200_times() {
+fn store_survives_200_journal_crashes() {
     on_both(|engine| crashed(engine, Role::Journal));
 }
 
 /// 200 crashes of files actors.
 #[test]
-fn files_crashes_200_times() {
+fn store_survives_200_files_actor_crashes() {
     on_both(|engine| crashed(engine, Role::Files));
 }
 
 /// 200 crashes of clerks. A crashed clerk's pending operations have unknown outcomes but are never
 /// applied twice.
 #[test]
-fn clerk_crashes_200_times() {
+fn store_survives_200_clerk_crashes() {
     on_both(|engine| crashed(engine, Role::Clerk));
 }
 
 /// Actors of every kind crash in the same run, so that recoveries overlap.
 #[test]
-fn all_kinds_crash_together() {
+fn store_survives_overlapping_crashes_of_all_actor_kinds() {
     on_both(all_kinds_crash);
 }
 
@@ -296,12 +296,12 @@ fn servers_killed(engine: Engine, name: &str, unreliable: bool) {
 
 /// Servers are killed and started again, on a good network.
 #[test]
-fn servers_killed_at_random_moments() {
+fn store_survives_servers_killed_at_random_moments() {
     on_both(|engine| servers_killed(engine, "kill", false));
 }
 
 /// Servers are killed and restarted on a network that drops and duplicates messages.
 #[test]
-fn servers_killed_on_an_unreliable_network() {
+fn store_survives_servers_killed_on_an_unreliable_network() {
     on_both(|engine| servers_killed(engine, "kill-unreliable", true));
 }

@@ -27,13 +27,13 @@ fn swarm(engine: Engine) {
 
 /// Multi-Paxos.
 #[test]
-fn swarm_of_faults_on_paxos() {
+fn paxos_survives_a_swarm_of_faults() {
     swarm(Engine::Paxos);
 }
 
 /// Raft.
 #[test]
-fn swarm_of_faults_on_raft() {
+fn raft_survives_a_swarm_of_faults() {
     swarm(Engine::Raft);
 }
 
@@ -49,19 +49,19 @@ fn divided(engine: Engine) {
 
 /// Multi-Paxos, while groups join and leave and shards move.
 #[test]
-fn swarm_of_faults_on_groups_of_paxos() {
+fn sharded_paxos_survives_a_swarm_of_faults() {
     divided(Engine::Paxos);
 }
 
 /// The same on Raft.
 #[test]
-fn swarm_of_faults_on_groups_of_raft() {
+fn sharded_raft_survives_a_swarm_of_faults() {
     divided(Engine::Raft);
 }
 
 /// Each kind of fault by itself, and all together.
 #[test]
-fn every_profile_on_both_engines() {
+fn both_engines_survive_every_fault_profile() {
     let kinds = Profile::HELP.rsplit_once("any of ").expect("the help names them").1;
     let kinds = kinds.split(',').map(str::trim).take_while(|word| !word.contains(' '));
     let mut profiles: Vec<&str> = kinds.collect();
@@ -85,7 +85,7 @@ fn every_profile_on_both_engines() {
 
 /// Replays schedules that once violated an invariant.
 #[test]
-fn what_failed_once_does_not_fail_again() {
+fn regression_schedules_pass() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/regressions");
     let mut played = 0;
     for file in fs::read_dir(&dir).expect("the directory is there") {
@@ -103,7 +103,7 @@ fn what_failed_once_does_not_fail_again() {
 
 /// A schedule survives a JSON round trip. Invalid input is rejected with a reason.
 #[test]
-fn schedules_are_written_and_read() {
+fn schedules_round_trip_through_json() {
     for engine in Engine::ALL {
         let mut kinds = BTreeSet::new();
         for seed in 1..=9 {
@@ -146,7 +146,7 @@ fn schedules_are_written_and_read() {
 
 /// Any subset of the steps is a valid schedule.
 #[test]
-fn any_steps_may_be_left_out() {
+fn any_subset_of_steps_is_a_valid_schedule() {
     for engine in Engine::ALL {
         let whole = Schedule::draw(&plan(engine, 11, "all"));
         for keep in [2, 3, 5] {
@@ -165,7 +165,7 @@ fn any_steps_may_be_left_out() {
 
 /// The transcript shows nodes side by side, with their messages and faults.
 #[test]
-fn a_transcript_shows_space_and_time() {
+fn transcript_shows_nodes_side_by_side_with_messages_and_faults() {
     let mut schedule = Schedule::draw(&Plan { servers: Some(3), ..plan(Engine::Paxos, 1, "none") });
     schedule.steps.truncate(4);
     let fault = Fault::Power { nodes: vec![NodeId(2)], down_ms: 50 };
@@ -192,7 +192,7 @@ fn a_transcript_shows_space_and_time() {
 
 /// Names in `--faults`.
 #[test]
-fn profiles_are_read_and_said() {
+fn fault_profile_names_are_parsed_and_printed() {
     for text in ["swarm", "none", "loss", "cuts,crashes", "power,power-points,disk-errors"] {
         assert_eq!(text.parse::<Profile>().expect(text).to_string(), text);
     }
@@ -215,7 +215,7 @@ fn sim(args: &[&str]) -> (i32, String, String) {
 /// Two processes produce the same trace for the same seed, and different traces for different
 /// seeds.
 #[test]
-fn one_seed_is_one_run_in_every_process() {
+fn sim_command_gives_the_same_trace_for_a_seed_in_every_process() {
     for engine in ["paxos", "raft"] {
         let hash = |seed: &str| {
             let (code, out, err) = sim(&["--engine", engine, "--seed", seed, "--json"]);
@@ -232,7 +232,7 @@ fn one_seed_is_one_run_in_every_process() {
 
 /// Runs the CLI with a few seeds, an invalid file and invalid arguments.
 #[test]
-fn the_command_says_what_it_did_and_what_is_wrong() {
+fn sim_command_reports_its_runs_and_rejects_invalid_input() {
     let (code, out, _) = sim(&["--seeds", "2", "--steps", "50", "--jobs", "1"]);
     assert!(code == 0 && out.contains("no violation; 4 seeds"), "{out}");
     let (code, _, err) = sim(&["--replay", "Cargo.toml"]);
@@ -262,7 +262,7 @@ fn the_command_says_what_it_did_and_what_is_wrong() {
 
 /// Crashing an actor that the engine does not have is a no-op.
 #[test]
-fn a_crash_of_nobody_is_nothing() {
+fn crashing_a_nonexistent_actor_is_a_no_op() {
     let mut schedule = Schedule::draw(&plan(Engine::Raft, 5, "none"));
     for step in &mut schedule.steps {
         let (node, role) = (NodeId(1), Role::Acceptor);

@@ -66,7 +66,7 @@ async fn leader(logs: &Logs, command: Command) -> NodeId {
 
 /// Proposed at any server, applied by all, in one order.
 #[test]
-fn what_is_proposed_anywhere_is_applied_everywhere() {
+fn proposal_at_any_server_is_applied_by_all_in_one_order() {
     on_each_engine("everywhere", false, async |_, logs| {
         for command in 1..=60 {
             logs.propose(NodeId(command as u32 % 3 + 1), command);
@@ -82,7 +82,7 @@ fn what_is_proposed_anywhere_is_applied_everywhere() {
 
 /// The same on a network that drops, delays and duplicates messages.
 #[test]
-fn an_unreliable_network_changes_nothing() {
+fn servers_apply_the_same_log_on_an_unreliable_network() {
     on_each_engine("unreliable", false, async |_, logs| {
         logs.world().net.set_lossy(true);
         logs.world().net.set_duplicates(100);
@@ -98,7 +98,7 @@ fn an_unreliable_network_changes_nothing() {
 
 /// Engine actors crash with pending requests and report the restart. The requests are retried.
 #[test]
-fn crashes_of_its_actors_change_nothing() {
+fn proposals_complete_despite_engine_actor_crashes() {
     on_each_engine("crashes", false, async |engine, logs| {
         let roles: &[Role] = match engine {
             Engine::Paxos => &[Role::Acceptor, Role::Proposer, Role::Learner, Role::Journal],
@@ -121,7 +121,7 @@ fn crashes_of_its_actors_change_nothing() {
 
 /// A minority commits nothing. Its pending requests complete after it reconnects.
 #[test]
-fn a_minority_agrees_about_nothing() {
+fn minority_commits_nothing() {
     on_each_engine("minority", false, async |_, logs| {
         logs.propose(N1, 1);
         applied(&logs, N3, &[1].into()).await;
@@ -143,7 +143,7 @@ fn a_minority_agrees_about_nothing() {
 
 /// A barrier covers every entry that any server had applied when the barrier was requested.
 #[test]
-fn a_barrier_lies_behind_what_was_applied_before() {
+fn read_barrier_covers_every_previously_applied_entry() {
     on_each_engine("barrier", false, async |_, logs| {
         let world = logs.world().clone();
         for round in 1..=30 {
@@ -170,7 +170,7 @@ fn a_barrier_lies_behind_what_was_applied_before() {
 /// The leader accepts an offer at a single index. A deposed leader reports the offers that it
 /// dropped.
 #[test]
-fn an_offer_is_placed_once_or_dropped() {
+fn offer_is_appended_at_one_index_or_reported_as_dropped() {
     on_each_engine("offers", false, async |_, logs| {
         let first = leader(&logs, 1).await;
         applied(&logs, first, &[1].into()).await;
@@ -209,7 +209,7 @@ fn an_offer_is_placed_once_or_dropped() {
 
 /// A server that needs truncated entries gets a snapshot and continues from it.
 #[test]
-fn who_was_away_for_long_is_behind_and_comes_back() {
+fn server_behind_the_truncated_log_catches_up_from_a_snapshot() {
     on_each_engine("behind", true, async |_, logs| {
         logs.propose(N1, 1);
         applied(&logs, N3, &[1].into()).await;
@@ -231,7 +231,7 @@ fn who_was_away_for_long_is_behind_and_comes_back() {
 
 /// An entry applied on any server survives a crash of all servers.
 #[test]
-fn what_was_applied_survives_the_death_of_all() {
+fn applied_entries_survive_a_crash_of_all_servers() {
     on_each_engine("death", false, async |_, logs| {
         let world = logs.world().clone();
         let mut last = Index(0);

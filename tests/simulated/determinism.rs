@@ -57,7 +57,7 @@ async fn trouble(world: &World) {
 
 /// The same seed gives the same trace in one process, and another seed another one.
 #[test]
-fn one_seed_one_trace() {
+fn same_seed_gives_the_same_trace() {
     let first = hash_of(1);
     assert!(first.1 > 10_000, "hardly anything has happened: {} events", first.1);
     assert_eq!(first, hash_of(1), "the same seed, another trace");
@@ -67,7 +67,7 @@ fn one_seed_one_trace() {
 
 /// The same seed gives the same trace in another process.
 #[test]
-fn one_seed_one_trace_in_another_process() {
+fn same_seed_gives_the_same_trace_in_another_process() {
     if let Ok(seed) = env::var(CHILD) {
         let (hash, events) = hash_of(seed.parse().expect("the parent writes a number"));
         println!("trace {hash:016x} of {events} events");
@@ -76,7 +76,11 @@ fn one_seed_one_trace_in_another_process() {
     for seed in [1, 7] {
         let (hash, events) = hash_of(seed);
         let child = Command::new(env::current_exe().expect("a test knows its own file"))
-            .args(["--exact", "determinism::one_seed_one_trace_in_another_process", "--nocapture"])
+            .args([
+                "--exact",
+                "determinism::same_seed_gives_the_same_trace_in_another_process",
+                "--nocapture",
+            ])
             .env(CHILD, seed.to_string())
             .output()
             .expect("a test can run itself");

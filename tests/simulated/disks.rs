@@ -84,7 +84,7 @@ async fn until_taken(world: &World, client: &Client) {
 }
 
 #[test]
-fn a_full_disk_stops_nobody() {
+fn one_full_disk_does_not_affect_clients() {
     on_each_engine("one full", 64 * 1024, async |world| {
         let clients = clients(&world);
         stored(&clients[0], "a", "before").await;
@@ -107,7 +107,7 @@ fn a_full_disk_stops_nobody() {
 }
 
 #[test]
-fn a_majority_without_room_to_spare_refuses_writes_by_name_and_reads_go_on() {
+fn majority_low_on_disk_space_refuses_writes_and_serves_reads() {
     on_each_engine("most full", 64 * 1024, async |world| {
         let clients = clients(&world);
         stored(&clients[0], "a", "before").await;
@@ -148,7 +148,7 @@ fn a_majority_without_room_to_spare_refuses_writes_by_name_and_reads_go_on() {
 
 /// The disks fill before the space check notices, so an accepted write must wait.
 #[test]
-fn what_waits_for_room_is_carried_out_when_there_is_some_and_no_server_ends() {
+fn write_stalled_by_full_disks_completes_once_space_is_free() {
     on_each_engine("waits", 64 * 1024, async |world| {
         let clients = clients(&world);
         stored(&clients[0], "a", "before").await;
@@ -192,7 +192,7 @@ async fn stored_in_the_end(client: &Client, key: &str) {
 
 /// A checkpoint that does not fit leaves nothing behind, and is made when there is room.
 #[test]
-fn a_checkpoint_that_does_not_fit_is_given_up_and_made_later() {
+fn checkpoint_aborted_by_a_full_disk_is_retried_later() {
     on_each_engine("checkpoints", 16 * 1024, async |world| {
         let node = world.shuffled()[0];
         let mut others = world.servers();
@@ -230,7 +230,7 @@ fn a_checkpoint_that_does_not_fit_is_given_up_and_made_later() {
 /// A node with a full disk keeps receiving entries. It drops them before they exhaust its memory,
 /// and fetches them again when it has space.
 #[test]
-fn a_node_that_is_full_for_long_keeps_no_more_than_it_may_and_catches_up() {
+fn node_with_a_full_disk_bounds_its_memory_and_catches_up_later() {
     with_seeds(1, "full for long", 64 * 1024 * 1024, async |world| {
         let (clients, full) = (clients(&world), world.servers()[2]);
         stored(&clients[0], "a", "before").await;

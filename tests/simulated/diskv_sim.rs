@@ -542,7 +542,7 @@ fn withdrawn_replica_continues_correctly_after_disk_loss() {
 /// Kills a rejoining server after each possible number of disk operations. It must end as a member
 /// of the generation that it was first assigned.
 #[test]
-fn an_interrupted_recovery_ends_as_one_member() {
+fn interrupted_rejoin_ends_with_the_first_assigned_generation() {
     row("interrupted", 6, servers(3), async |disks| {
         let world = disks.world();
         let (mut k, victim) = (TrackedKey::new(&disks, "k"), node(2));
@@ -576,7 +576,7 @@ fn an_interrupted_recovery_ends_as_one_member() {
 
 /// Kills a rejoining server at random times, and sometimes wipes its disk again.
 #[test]
-fn a_server_that_is_killed_again_and_again_ends_as_a_member() {
+fn repeatedly_killed_server_eventually_rejoins() {
     row("again and again", 6, servers(3), async |disks| {
         let mut k = TrackedKey::new(&disks, "k");
         k.append(&disks.text(10)).await;
@@ -599,7 +599,7 @@ fn a_server_that_is_killed_again_and_again_ends_as_a_member() {
 
 /// Two of five lose their disks at one time, and the three others are up.
 #[test]
-fn two_of_five_lose_their_disks_at_one_time() {
+fn group_of_five_survives_two_simultaneous_disk_losses() {
     row("two of five", 6, servers(5), async |disks| {
         let mut k = TrackedKey::new(&disks, "k");
         for _ in 0..disks.between(7, 13) {
@@ -628,7 +628,7 @@ fn two_of_five_lose_their_disks_at_one_time() {
 
 /// All servers of a group lose their disks, each as soon as the one before is a voter again.
 #[test]
-fn every_server_loses_its_disk_one_after_the_other() {
+fn group_survives_losing_every_disk_in_turn() {
     for count in [3, 5] {
         row("one after the other", 4, servers(count), async |disks| {
             let mut k = TrackedKey::new(&disks, "k");
@@ -658,7 +658,7 @@ fn every_server_loses_its_disk_one_after_the_other() {
 /// of the vote either. If the server voted again under its old name, the term would have two
 /// leaders.
 #[test]
-fn a_vote_that_is_under_way_when_its_voter_loses_its_disk() {
+fn raft_is_safe_when_a_voter_loses_its_disk_with_a_vote_in_flight() {
     let options = servers(3);
     for_each_seed("vote under way", 10, |seed| {
         run(seed, Options { engine: Engine::Raft, ..options }, async |world| {

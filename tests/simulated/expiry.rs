@@ -181,7 +181,7 @@ fn run_leases(seed: u64, engine: Engine) -> Result<(), String> {
 }
 
 #[test]
-fn a_lease_is_held_for_its_time_and_never_comes_back() {
+fn lease_never_expires_early_or_reappears() {
     for_each_seed("leases", 8, |seed| {
         for engine in ENGINES {
             if let Err(error) = run_leases(seed, engine) {
@@ -193,7 +193,7 @@ fn a_lease_is_held_for_its_time_and_never_comes_back() {
 
 /// Partitions of every kind add next to nothing to a time to live, whether or not writes wait.
 #[test]
-fn a_time_to_live_runs_on_through_partitions() {
+fn ttl_keeps_running_through_partitions() {
     const TTL: Duration = Duration::from_secs(600);
     for_each_seed("partitions", 4, |seed| {
         for (engine, writes) in
@@ -244,7 +244,7 @@ fn a_time_to_live_runs_on_through_partitions() {
 
 /// The checks detect bugs planted in the expiry rules.
 #[test]
-fn planted_errors_of_time_are_found() {
+fn planted_expiry_bugs_are_detected() {
     for bug in [Bug::LeaderCountsBeforeItsTime, Bug::ReplicaDecidesWhatIsDue] {
         let finds = |seed: u64| {
             ENGINES.into_iter().any(|engine| {

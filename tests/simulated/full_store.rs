@@ -64,7 +64,7 @@ async fn appends_once(world: &World, other: &Client) -> Result<(), String> {
 }
 
 #[test]
-fn what_has_filled_the_store_is_not_refused_when_it_comes_again() {
+fn retry_of_the_write_that_filled_the_store_is_not_refused() {
     for_each_seed("appends", 5, |seed| {
         for engine in ENGINES {
             assert_eq!(on(engine, seed, appends_once), Ok(()), "{engine}");
@@ -111,7 +111,7 @@ async fn evicts(world: &World, client: &Client) -> Result<(), String> {
 }
 
 #[test]
-fn what_goes_to_make_room_is_gone_and_never_an_older_value() {
+fn evicted_key_never_shows_an_older_value() {
     for_each_seed("evicts", 5, |seed| {
         for engine in ENGINES {
             assert_eq!(on(engine, seed, evicts), Ok(()), "{engine}");

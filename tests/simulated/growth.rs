@@ -75,7 +75,7 @@ fn messages(engine: Engine, servers: u32) -> (u64, u64) {
 }
 
 #[test]
-fn the_busiest_of_nine_servers_gets_fewer_messages_than_that_of_three() {
+fn busiest_server_gets_fewer_messages_with_nine_servers_than_with_three() {
     for engine in ENGINES {
         let [three, six, nine] = [3, 6, 9].map(|servers| messages(engine, servers));
         println!("{engine}, (busiest, all) for 3, 6 and 9 servers: {three:?} {six:?} {nine:?}");
@@ -157,7 +157,7 @@ async fn slow_commands(world: World, seed: u64) -> Vec<String> {
 }
 
 #[test]
-fn changes_without_a_fault_make_no_command_wait_for_a_timeout() {
+fn fault_free_placement_changes_cause_no_command_timeouts() {
     for engine in ENGINES {
         for seed in seeds(if engine == Engine::Raft { 3 } else { 1 }) {
             let growth = Some(Growth { shards: 16 });

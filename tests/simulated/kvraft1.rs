@@ -205,7 +205,7 @@ fn cas(value: &str, version: u64, moment: u64, output: Output) -> Operation {
 }
 
 #[test]
-fn who_made_the_next_version_tells_what_became_of_a_maybe() {
+fn maybe_outcome_is_resolved_by_the_writer_of_the_next_version() {
     let get = |value: &str, version| Output::Value {
         value: value.as_bytes().into(),
         version: Some(version),

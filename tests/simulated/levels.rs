@@ -26,7 +26,7 @@ async fn keeps_lists(world: &World, nodes: &[Client]) -> Option<bool> {
 }
 
 #[test]
-fn lists_are_kept_once_all_nodes_know_how() {
+fn list_overwrite_fix_takes_effect_once_all_nodes_are_upgraded() {
     for engine in ENGINES {
         let options = Options { engine, keep_trace: true, ..Options::servers(3) };
         run(1, options, async |world| {

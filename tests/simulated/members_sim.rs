@@ -133,7 +133,7 @@ async fn come_and_go(lab: Lab) {
 }
 
 #[test]
-fn members_come_and_go_while_servers_crash() {
+fn store_stays_linearizable_through_membership_changes_and_crashes() {
     for_each_seed("members come and go", 200, |seed| {
         for engine in Engine::ALL {
             let options = Options { engine, log_bytes_max: 16 * 1024, ..Options::servers(5) };
@@ -148,7 +148,7 @@ fn members_come_and_go_while_servers_crash() {
 /// Tests MEMBERSHIP-3 and LEARNER-7. Only three of five servers voted for the stored data, and two
 /// of them are removed. The third then loses its disk, and the power fails.
 #[test]
-fn who_was_removed_is_not_needed_any_more_when_it_stops() {
+fn data_survives_without_a_removed_member_once_it_stops() {
     for_each_seed("removed and not needed", 10, |seed| {
         for (engine, joined) in Engine::ALL.into_iter().flat_map(|e| [(e, false), (e, true)]) {
             let options = Options { engine, log_bytes_max: 1 << 20, ..Options::servers(5) };

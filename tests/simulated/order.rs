@@ -90,7 +90,7 @@ fn a_pipeline_keeps_its_order_while_one_of_its_keys_is_lent() {
 }
 
 #[test]
-fn a_long_pipeline_keeps_the_order_of_each_key_while_shards_move_and_messages_are_lost() {
+fn pipeline_keeps_per_key_order_despite_shard_moves_and_message_loss() {
     row("moving pipeline", 64 * 1024, async |lab| {
         for node in lab.world.servers() {
             lab.world.install(node, FeatureLevel::NEWEST);

@@ -210,7 +210,7 @@ fn search(bug: Bug, budget: Duration) -> Search {
 }
 
 #[test]
-fn nothing_is_found_where_nothing_is_planted() {
+fn simulator_finds_no_violation_without_a_planted_bug() {
     let turns = seeds(CLEAN).into_iter().map(|seed| seed.saturating_sub(1));
     let clean = turns.flat_map(|turn| {
         let groups = if turn % 4 == 3 { 2 } else { 0 };
@@ -223,7 +223,7 @@ fn nothing_is_found_where_nothing_is_planted() {
 }
 
 #[test]
-fn every_planted_error_is_found() {
+fn simulator_finds_every_planted_bug() {
     let seconds = env::var("QUORATE_PLANTED_SECONDS").ok();
     let budget = seconds.map_or(BUDGET, |text| {
         Duration::from_secs(text.parse().expect("QUORATE_PLANTED_SECONDS is a number"))
@@ -256,7 +256,7 @@ fn every_planted_error_is_found() {
 /// A shrunk schedule still exposes the bug: directly, after a JSON round trip, and in its
 /// transcript.
 #[test]
-fn a_run_that_shows_an_error_is_made_short() {
+fn shrunk_schedule_still_exposes_the_bug() {
     for bug in [Bug::PromiseNotRecorded, Bug::VoteNotRecorded, Bug::DuplicatesApplied] {
         let engine = engines(bug)[0];
         let known = known(bug).map(|run| run / engines(bug).len() as u64);

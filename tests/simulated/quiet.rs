@@ -139,7 +139,7 @@ fn a_put_costs_one_exchange_and_one_sync_per_replica() {
 
 /// Clients keep retrying at a server without a majority. The server drops the oldest reads.
 #[test]
-fn reads_that_nobody_can_answer_do_not_gather_for_ever() {
+fn read_backlog_is_bounded_without_a_majority() {
     const READS: u64 = 300_000;
     for_each_seed("reads gather", 1, |seed| {
         run(seed, Options::servers(3), async |world| {

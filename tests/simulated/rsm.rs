@@ -446,7 +446,7 @@ fn test_snapshot_4c() {
 /// Not a lab test. Submits commands once to random servers during actor crashes and partitions.
 /// Each executed command returns a distinct sum, a rejected one has no effect, and no submit hangs.
 #[test]
-fn what_is_placed_once_is_applied_at_most_once() {
+fn command_submitted_once_is_applied_at_most_once() {
     row("placed once", Some(4096), async |replicas| {
         let world = replicas.world().clone();
         let stop = Rc::new(Cell::new(false));

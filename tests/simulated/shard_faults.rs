@@ -174,7 +174,7 @@ fn empty_piece(shard: ShardId, number: u64) -> Piece {
 
 /// Submits commands that a correct migrator would not submit in this state.
 #[test]
-fn commands_out_of_turn_have_no_effect() {
+fn out_of_order_migration_commands_have_no_effect() {
     scene("commands out of turn", async |scene| {
         let lab = &scene.lab;
         let (_, view) = scene.half_way().await;
@@ -244,7 +244,7 @@ fn watch_pieces(lab: &Lab) -> PieceLog {
 
 /// Submits duplicate, late, reordered, mislabelled and invalid pieces.
 #[test]
-fn pieces_that_are_not_due_have_no_effect() {
+fn duplicate_late_and_invalid_chunks_have_no_effect() {
     scene("pieces not due", async |scene| {
         let seen = watch_pieces(&scene.lab);
         let (node, _) = scene.half_way().await;
@@ -289,7 +289,7 @@ fn pieces_that_are_not_due_have_no_effect() {
 
 /// Corrupts the source group's replies in every way that a migrator can detect.
 #[test]
-fn answers_that_are_wrong_are_asked_for_again() {
+fn migrator_retries_after_corrupt_replies() {
     scene("wrong answers", async |scene| {
         let damaged = Arc::new(Mutex::new(BTreeMap::<u64, u32>::new()));
         let counts = damaged.clone();
@@ -346,7 +346,7 @@ fn answers_that_are_wrong_are_asked_for_again() {
 
 /// Sends unsolicited messages and messages from the wrong sender.
 #[test]
-fn messages_out_of_turn_have_no_effect() {
+fn unsolicited_migration_messages_have_no_effect() {
     scene("messages out of turn", async |scene| {
         let lab = &scene.lab;
         scene.half_way().await;
@@ -411,7 +411,7 @@ fn half_way(name: &str, fault: impl AsyncFn(&Scene, NodeId)) {
 
 /// Partitions the two groups for two seconds. Both keep their migration progress.
 #[test]
-fn a_transfer_that_is_cut_by_a_partition_goes_on() {
+fn shard_transfer_resumes_after_a_partition() {
     half_way("partition", async |scene, _| {
         let net = &scene.lab.world.net;
         let between = pairs_between(&scene.lab.servers(100), &scene.lab.servers(101));
@@ -440,7 +440,7 @@ async fn kill_one(scene: &Scene, node: NodeId) {
 }
 
 #[test]
-fn a_transfer_survives_the_death_of_the_givers_leader() {
+fn shard_transfer_survives_killing_the_source_leader() {
     half_way("giver's leader", async |scene, _| {
         let leader = scene.lab.leader(100).await.expect("somebody leads");
         kill_one(scene, leader).await;
@@ -448,7 +448,7 @@ fn a_transfer_survives_the_death_of_the_givers_leader() {
 }
 
 #[test]
-fn a_transfer_survives_the_death_of_the_receivers_leader() {
+fn shard_transfer_survives_killing_the_destination_leader() {
     half_way("receiver's leader", async |scene, _| {
         let leader = scene.lab.leader(101).await.expect("somebody leads");
         kill_one(scene, leader).await;
@@ -457,7 +457,7 @@ fn a_transfer_survives_the_death_of_the_receivers_leader() {
 
 /// Repeatedly kills the leaders of both groups.
 #[test]
-fn a_transfer_survives_the_deaths_of_many_leaders() {
+fn shard_transfer_survives_repeated_leader_kills() {
     half_way("leaders", async |scene, _| {
         for n in 0..6 {
             let group = 100 + n % 2;
@@ -472,7 +472,7 @@ fn a_transfer_survives_the_deaths_of_many_leaders() {
 }
 
 #[test]
-fn a_transfer_survives_the_death_of_every_server() {
+fn shard_transfer_survives_killing_every_server() {
     half_way("every server", async |scene, _| {
         let world = &scene.lab.world;
         for groups in [&[100][..], &[101], &[100, 101], &[0], &[0, 100, 101, 102]] {
@@ -486,7 +486,7 @@ fn a_transfer_survives_the_death_of_every_server() {
 
 /// Crashes the actors involved in both groups, in every crash mode.
 #[test]
-fn a_transfer_survives_the_crashes_of_its_actors() {
+fn shard_transfer_survives_actor_crashes() {
     half_way("actors", async |scene, _| {
         let roles = [Role::Migrator, Role::Rsm, Role::Migrator, Role::KvServer];
         let modes = [CrashMode::Now, CrashMode::BeforeNext, CrashMode::AfterNext];
@@ -503,7 +503,7 @@ fn a_transfer_survives_the_crashes_of_its_actors() {
 
 /// Messages are dropped, duplicated, delayed and reordered.
 #[test]
-fn a_transfer_over_a_bad_network_ends() {
+fn shard_transfer_completes_on_an_unreliable_network() {
     half_way("bad network", async |scene, _| {
         let net = &scene.lab.world.net;
         net.set_duplicates(300);
@@ -562,7 +562,7 @@ fn checkpoint_bytes(lab: &Lab, node: NodeId) -> usize {
 /// checkpoint threshold, so deleted bytes must count toward it. In TestDeleteBasic5A (6.5840 2026),
 /// the longer log triggers the checkpoint.
 #[test]
-fn what_is_given_away_leaves_the_checkpoints_too() {
+fn migrated_shard_disappears_from_the_source_checkpoints() {
     const LOG_BYTES_MAX: u64 = 10_000;
     let options = |_| Options { log_bytes_max: LOG_BYTES_MAX, ..Options::sharded(Sharding::LABS) };
     row_with("given away", 2, options, async |lab| {
@@ -605,7 +605,7 @@ fn what_is_given_away_leaves_the_checkpoints_too() {
 /// catches up from a checkpoint. It cannot know the outcome, and must not report that the operation
 /// had no effect.
 #[test]
-fn an_operation_whose_shard_has_left_meanwhile_is_not_refused() {
+fn operation_whose_shard_moved_meanwhile_is_not_reported_as_refused() {
     scene("left meanwhile", async |scene| {
         let lab = &scene.lab;
         let leader = lab.leader(100).await.expect("somebody leads");

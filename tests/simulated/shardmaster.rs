@@ -396,7 +396,7 @@ fn test_the_next_leader_has_the_same_configuration() {
 
 /// An invalid command is refused and creates no configuration.
 #[test]
-fn what_cannot_be_done_is_refused() {
+fn invalid_shardmaster_command_creates_no_configuration() {
     row("refusals", async |masters| {
         let call = |command| masters.0.call(N2, command);
         masters.join(&[1]).await;

@@ -43,7 +43,7 @@ async fn longest_write(world: &World, bytes: usize) -> Duration {
 }
 
 #[test]
-fn writes_take_a_few_syncs_and_nobody_is_deposed() {
+fn slow_disks_cost_a_few_syncs_per_write_and_depose_no_leader() {
     for_each_seed("slow disks", 1, |seed| {
         for (engine, sync_ms) in
             ENGINES.into_iter().flat_map(|engine| [(engine, 300), (engine, 600)])

@@ -176,7 +176,7 @@ const N3: NodeId = NodeId(3);
 /// A member is down while the others write many times the log limit. Their logs stay bounded, and
 /// it catches up from a checkpoint under load.
 #[test]
-fn a_member_that_was_away_for_long_comes_back_by_a_checkpoint() {
+fn member_catches_up_from_a_checkpoint_after_a_long_outage() {
     for_each_seed("snapshots/away", 5, |seed| {
         run(seed, options(), async |world| {
             world.start_all(false);
@@ -209,7 +209,7 @@ fn a_member_that_was_away_for_long_comes_back_by_a_checkpoint() {
 
 /// Actors of every kind crash repeatedly on both ends of a checkpoint transfer.
 #[test]
-fn every_actor_crashes_while_checkpoints_travel() {
+fn checkpoint_transfer_survives_crashes_of_every_actor() {
     for_each_seed("snapshots/crash", 4, |seed| {
         run(seed, options(), async |world| {
             world.start_all(false);
@@ -272,7 +272,7 @@ async fn converged_under_load(world: &World) {
 /// Kills the recovering member after each disk operation between its start and the checkpoint's
 /// installation. It must recover from every resulting disk state.
 #[test]
-fn a_kill_at_every_operation_of_the_disk_while_it_comes_back() {
+fn checkpoint_catch_up_survives_a_kill_at_every_disk_operation() {
     for_each_seed("snapshots/points", 1, |seed| {
         run(seed, options(), async |world| {
             world.start_all(false);
@@ -312,7 +312,7 @@ fn a_kill_at_every_operation_of_the_disk_while_it_comes_back() {
 /// A lagging member fetches only the changed images and ends with the same checkpoint as the
 /// others, on both engines.
 #[test]
-fn a_member_that_was_away_fetches_only_what_has_changed() {
+fn lagging_member_fetches_only_changed_images() {
     for engine in ENGINES {
         for_each_seed("snapshots/changed", 3, |seed| {
             run(seed, Options { engine, ..options() }, async |world| {
@@ -365,7 +365,7 @@ fn a_member_that_was_away_fetches_only_what_has_changed() {
 /// An isolated replica receives everything late: checkpoints after the log, and older checkpoints
 /// after newer ones. Its state never moves backwards.
 #[test]
-fn late_and_older_checkpoints_are_without_effect() {
+fn late_and_older_checkpoints_have_no_effect() {
     for_each_seed("snapshots/late", 4, |seed| {
         run(seed, options(), async |world| {
             world.start_all(false);
@@ -395,7 +395,7 @@ fn late_and_older_checkpoints_are_without_effect() {
 /// With the labs' maxraftstate of 1000, every log stays below twice that, under any writes and
 /// after a full restart.
 #[test]
-fn a_tiny_bound_holds() {
+fn log_stays_below_twice_a_tiny_size_limit() {
     for_each_seed("snapshots/tiny", 3, |seed| {
         let options = Options { log_bytes_max: 1000, ..Options::servers(3) };
         run(seed, options, async |world| {
@@ -426,7 +426,7 @@ fn a_tiny_bound_holds() {
 /// An active group keeps one log generation for lagging replicas. An idle group drops it, and an
 /// absent replica can still catch up.
 #[test]
-fn an_idle_group_lets_its_log_go() {
+fn idle_group_drops_its_retained_log() {
     for engine in ENGINES {
         let options = Options { log_bytes_max: 64 * 1024, engine, ..Options::servers(3) };
         run(1, options, async |world| {
@@ -454,7 +454,7 @@ fn an_idle_group_lets_its_log_go() {
 
 /// `u64::MAX` (the labs' -1): there is never a checkpoint.
 #[test]
-fn without_a_bound_there_is_no_checkpoint() {
+fn unlimited_log_size_triggers_no_checkpoint() {
     let options = Options { log_bytes_max: u64::MAX, ..Options::servers(3) };
     run(1, options, async |world| {
         world.start_all(false);
@@ -472,7 +472,7 @@ fn without_a_bound_there_is_no_checkpoint() {
 /// A replica finds its own pending proposal in a peer's checkpoint. It replies without a client
 /// retry, and the command takes effect once.
 #[test]
-fn what_is_under_way_here_and_done_in_a_checkpoint_is_answered_once() {
+fn pending_command_covered_by_a_fetched_checkpoint_is_answered_once() {
     const TOKENS: u64 = 5;
     for_each_seed("snapshots/own", 4, |seed| {
         run(seed, options(), async |world| {

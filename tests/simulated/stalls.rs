@@ -44,7 +44,7 @@ fn longest_put(engine: Engine) -> Duration {
 }
 
 #[test]
-fn clients_that_wait_delay_no_put_while_a_node_is_down() {
+fn blocked_clients_delay_no_put_while_a_node_is_down() {
     for engine in ENGINES {
         let longest = longest_put(engine);
         assert!(longest < Duration::from_millis(20), "{engine}: {longest:?}");
@@ -57,7 +57,7 @@ fn clients_that_wait_delay_no_put_while_a_node_is_down() {
 
 /// The duel depends on the exact timing, so the schedule is played with several seeds.
 #[test]
-fn proposers_that_depose_each_other_are_found_before_a_client_gives_up() {
+fn simulator_detects_duelling_proposers_before_a_client_times_out() {
     let text = include_str!("../regressions/two-proposers-miss-one-slot.json");
     let schedule = |seed| Schedule { seed, ..Schedule::parse(text).unwrap() };
     plant(Some(Bug::RepairsDuel));

@@ -14,7 +14,7 @@ fn credentials(authority: &Authority, kept: &KeyPair, node: u32) -> Credentials 
 }
 
 #[test]
-fn a_node_starts_only_with_what_others_will_take() {
+fn node_starts_only_with_credentials_that_its_peers_accept() {
     let (authority, kept) = Authority::new().unwrap();
     let (other, other_kept) = Authority::new().unwrap();
     let own = credentials(&authority, &kept, 2);
@@ -49,7 +49,7 @@ fn a_node_starts_only_with_what_others_will_take() {
 
 /// A CA restored from its key issues certificates that the original CA certificate verifies.
 #[test]
-fn an_authority_signs_again() {
+fn restored_ca_issues_certificates_that_the_original_ca_verifies() {
     let (_, kept) = Authority::new().unwrap();
     let again = Authority::of_key(&kept.key).unwrap();
     let own = credentials(&again, &kept, 7);

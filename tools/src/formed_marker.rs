@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_founder_does_not_begin_anew_on_another_disk() {
+    fn founder_refuses_to_bootstrap_again_on_another_disk() {
         let home = tempfile::tempdir().unwrap();
         let (file, dir) = (home.path().join("node.toml"), home.path().join("data"));
         let text = format!(

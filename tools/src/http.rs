@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_read_whole_or_not_at_all() {
+    fn only_complete_http_responses_are_parsed() {
         for (text, answer) in [
             ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", Some((200, "{}"))),
             ("HTTP/1.1 503 No\r\n\r\n", Some((503, ""))),

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filter_is_a_level_or_several() {
+    fn log_filter_accepts_one_level_or_several() {
         let usual = parse(USUAL).unwrap();
         assert!(usual.would_enable("quorate_cluster::link", &Level::INFO));
         assert!(!usual.would_enable("quorate_cluster::link", &Level::DEBUG));

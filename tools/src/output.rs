@@ -86,13 +86,13 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_are_hexadecimal() {
+    fn non_text_bytes_are_shown_in_hex() {
         assert_eq!(bytes(b"a\n").to_string(), r#""a\n""#);
         assert_eq!(bytes(&[0, 255]).to_string(), r#"{"hex":"00ff"}"#);
     }
 
     #[test]
-    fn thousands_stand_apart() {
+    fn numbers_are_formatted_with_thousands_separators() {
         for (number, text) in [(0, "0"), (999, "999"), (1000, "1,000"), (1234567, "1,234,567")] {
             assert_eq!(thousands(number), text);
         }

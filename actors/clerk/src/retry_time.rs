@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_that_were_given_up_double_the_time_and_quick_ones_halve_it() {
+    fn retry_timeout_doubles_after_late_replies_and_halves_after_fast_ones() {
         let ms = Duration::from_millis;
         let mut retry = RetryTime::new(ms(500), None);
         for expected in [1000, 2000, 4000, 4000] {
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn another_server_is_asked_before_an_operation_is_given_up() {
+    fn retry_timeout_leaves_time_for_a_second_server_before_the_deadline() {
         let ms = Duration::from_millis;
         let mut retry = RetryTime::new(ms(500), Some(ms(1800)));
         (0..5).for_each(|_| retry.on_answer(ms(1700), true));

@@ -228,7 +228,7 @@ mod tests {
 
     /// The server of the clerk's own node needs no network hop.
     #[test]
-    fn a_clerk_comes_back_to_its_own_node_later_each_time_that_this_is_too_early() {
+    fn clerk_returns_to_its_own_node_with_exponential_backoff() {
         let (home, next) = (NodeId(2), NodeId(3));
         let mut turn = Turn::of(&[NodeId(1), home, next], home);
         let mut now = Duration::ZERO;
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clerk_elsewhere_stays_with_the_node_that_answers() {
+    fn clerk_without_a_local_replica_stays_with_the_responding_node() {
         let mut turn = Turn::of(&[NodeId(1), NodeId(2)], NodeId(9));
         let now = Duration::ZERO;
         assert_eq!(turn.node(now), Some(NodeId(1)));

@@ -98,7 +98,7 @@ mod tests {
 
     /// Checks the status code for local and remote clients, with and without the token.
     #[test]
-    fn other_machines_learn_only_whether_the_node_serves_without_the_token() {
+    fn remote_clients_without_the_token_reach_only_health_checks() {
         let here = ["127.0.0.1:1", "[::1]:1"];
         let elsewhere = ["10.0.0.1:1", "[::ffff:10.0.0.1]:1", "[2001:db8::1]:1"];
         for (froms, path, shown, status) in [
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_shown_by_programs_and_browsers() {
+    fn token_is_accepted_as_bearer_token_or_basic_auth_password() {
         let basic = |pair: &str| format!("Basic {}", BASE64_STANDARD.encode(pair));
         for (authorization, is_shown) in [
             ("Bearer secret".to_string(), true),
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn loopback_has_many_forms() {
+    fn ipv4_mapped_loopback_address_counts_as_loopback() {
         for (address, is_loopback) in
             [("127.0.0.1:1", true), ("[::ffff:127.0.0.1]:1", true), ("10.0.0.1:1", false)]
         {

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_question_at_a_time_however_many_ask() {
+    async fn concurrent_requests_share_one_query_to_the_actor() {
         let (asker, asked, me) = asker();
         for _ in 0..3 {
             assert_eq!(asker.ask().await, Err(NoAnswer::Timeout(LIMIT)));
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lost_question_is_put_again() {
+    async fn lost_query_is_sent_again_by_the_next_request() {
         let (asker, asked, me) = asker();
         let lost = tokio::join!(asker.ask(), async { asked.lock().unwrap().clear() });
         assert_eq!(lost.0, Err(NoAnswer::Lost));

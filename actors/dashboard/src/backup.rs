@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_nobody_reads_is_let_go_and_its_reader_is_not_told_that_it_was_all() {
+    async fn stalled_backup_is_released_and_its_stream_ends_with_an_error() {
         let shared = shared();
         let mut body = body(&shared);
         assert!(next(&mut body).await.is_some_and(|block| block.is_ok()));
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_backup_whose_reader_has_gone_is_watched_no_more() {
+    async fn backup_watchdog_exits_when_the_reader_disconnects() {
         let shared = shared();
         let watching = tokio::spawn(watch(Arc::downgrade(&shared)));
         drop(shared);

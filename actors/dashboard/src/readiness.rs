@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_ready_when_recovered_and_led_or_idle() {
+    fn node_is_ready_when_recovered_and_its_group_has_a_leader_or_is_idle() {
         for (ready, leader, waiting, expected) in [
             (false, None, 0, false),
             (false, Some(2), 0, false),

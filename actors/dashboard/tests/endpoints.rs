@@ -13,7 +13,7 @@ use quorate_runtime::{Class, Envelope, Transport};
 use serde_json::json;
 
 #[test]
-fn every_actor_is_listed_and_shown() {
+fn actors_endpoint_lists_and_shows_every_actor() {
     let scene = scene(false);
     scene.send(&scene.acceptor, ToyMessage::Ping);
     eventually("the ping is handled", || scene.acceptor.stats().mailbox().recent.len() == 1);
@@ -42,7 +42,7 @@ fn every_actor_is_listed_and_shown() {
 }
 
 #[test]
-fn a_stuck_actor_can_be_looked_into() {
+fn mailbox_of_a_stuck_actor_can_be_inspected() {
     let scene = scene(false);
     let stuck = scene.stick(&scene.acceptor);
     for _ in 0..3 {
@@ -57,7 +57,7 @@ fn a_stuck_actor_can_be_looked_into() {
 }
 
 #[test]
-fn a_stuck_rsm_is_reported_and_asked_once() {
+fn stuck_rsm_yields_503_and_is_queried_only_once() {
     let scene = scene(false);
     let stuck = scene.stick(&scene.rsm);
     for path in ["/debug/status", "/readyz", "/debug/status"] {
@@ -77,7 +77,7 @@ fn a_stuck_rsm_is_reported_and_asked_once() {
 }
 
 #[test]
-fn status_and_readiness_are_the_rsms() {
+fn status_and_readiness_endpoints_report_the_rsm_status() {
     let full = Status {
         leader: Some(3),
         applied: 12,
@@ -121,7 +121,7 @@ fn status_and_readiness_are_the_rsms() {
 }
 
 #[test]
-fn a_crash_strikes_and_is_counted() {
+fn crash_endpoint_restarts_the_actor_and_counts_the_restart() {
     let scene = scene(true);
     let path = "/debug/actors/n1/g1/acceptor/crash";
     let restarts = || scene.get("/debug/actors/n1%2Fg1%2Facceptor").json()["restarts"].clone();
@@ -153,7 +153,7 @@ fn a_crash_strikes_and_is_counted() {
 }
 
 #[test]
-fn nothing_breaks_without_the_switch() {
+fn fault_injection_is_forbidden_unless_enabled() {
     let scene = scene(false);
     for path in
         ["/debug/actors/n1/g1/acceptor/crash", "/debug/actors/n1/nobody/crash", "/debug/faults"]
@@ -167,7 +167,7 @@ fn nothing_breaks_without_the_switch() {
 }
 
 #[test]
-fn who_does_not_exist_is_answered_with_who_does() {
+fn unknown_actor_or_route_gets_a_list_of_the_valid_ones() {
     let scene = scene(true);
     for path in
         ["n1/g9/acceptor", "n1/g1/nobody", "x", "%ff", "n1/g1/learner/mailbox", "n1//rsm/mailbox"]
@@ -190,7 +190,7 @@ fn who_does_not_exist_is_answered_with_who_does() {
 }
 
 #[test]
-fn faults_reach_the_links() {
+fn faults_endpoint_sets_and_clears_link_faults() {
     let scene = build(Plan { faults_allowed: true, linked: true, ..Plan::default() });
     let cluster = scene.cluster.clone().unwrap();
     assert_eq!(scene.get("/debug/faults").json()["links"], json!([]));
@@ -233,7 +233,7 @@ fn faults_reach_the_links() {
 }
 
 #[test]
-fn a_node_without_links_has_no_faults() {
+fn faults_endpoint_returns_409_on_a_node_without_links() {
     let scene = scene(true);
     let answer = scene.post("/debug/faults", "{}");
     assert_eq!(answer.status, 409);
@@ -241,7 +241,7 @@ fn a_node_without_links_has_no_faults() {
 }
 
 #[test]
-fn what_is_not_http_harms_nothing() {
+fn server_survives_malformed_http_requests() {
     let scene = scene(true);
     let address = scene.http.address();
     let noise: Vec<u8> =
@@ -273,7 +273,7 @@ fn what_is_not_http_harms_nothing() {
 }
 
 #[test]
-fn what_does_not_go_on_is_given_up() {
+fn incomplete_request_times_out_with_408() {
     let scene = build(Plan { faults_allowed: true, linked: true, ..Plan::default() });
     let address = scene.http.address();
     let half = "POST /debug/faults HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n{";
@@ -289,7 +289,7 @@ fn what_does_not_go_on_is_given_up() {
 }
 
 #[test]
-fn a_connection_that_was_opened_ahead_of_time_is_served() {
+fn connection_opened_long_before_its_request_is_served() {
     use std::io::{Read, Write};
 
     let scene = scene(false);
@@ -306,7 +306,7 @@ fn a_connection_that_was_opened_ahead_of_time_is_served() {
 }
 
 #[test]
-fn who_only_holds_connections_is_closed_and_others_get_through() {
+fn idle_connections_do_not_lock_out_other_clients() {
     let scene = scene(false);
     let address = scene.http.address();
     let silent: Vec<_> = (0..2 * quorate_dashboard::CONNECTIONS_MAX)
@@ -317,7 +317,7 @@ fn who_only_holds_connections_is_closed_and_others_get_through() {
 }
 
 #[test]
-fn the_metrics_come_in_the_format_that_is_asked_for() {
+fn metrics_are_served_in_the_requested_format() {
     let scene = scene(false);
     let ask = |accept: &str| scene.ask("GET", "/metrics", &format!("Accept: {accept}\r\n"), "");
     for accept in ["*/*", "text/plain;version=0.0.4;q=0.3,application/openmetrics-text;q=0.5"] {
@@ -421,7 +421,7 @@ fn the_metrics_have_names_and_types() {
 }
 
 #[test]
-fn looking_sends_nothing_but_ask_status() {
+fn read_only_endpoints_send_actors_only_status_queries() {
     let scene = build(Plan { linked: true, ..Plan::default() });
     let cluster = scene.cluster.clone().unwrap().mailbox();
     let others = || (scene.acceptor.stats().actor().enqueued, cluster.stats().actor().enqueued);
@@ -455,7 +455,7 @@ fn looking_sends_nothing_but_ask_status() {
 }
 
 #[test]
-fn a_checkpoint_is_asked_for_and_looked_at() {
+fn checkpoint_endpoint_triggers_a_checkpoint_only_on_post() {
     let status = Status { checkpointed: 10, taken: 2, applied: 12, ..Status::default() };
     let scene = build(Plan { status, ..Plan::default() });
     let asked = scene.ask("POST", "/debug/checkpoint", "", "");
@@ -471,7 +471,7 @@ fn a_checkpoint_is_asked_for_and_looked_at() {
 }
 
 #[test]
-fn all_nodes_are_told_of() {
+fn cluster_endpoint_lists_the_nodes() {
     let scene = scene(false);
     let node = json!({ "node": 1, "reachable": true, "older": false, "behind": null });
     let expected = json!({ "node": 1, "cluster": "test", "nodes": [node] });
@@ -479,7 +479,7 @@ fn all_nodes_are_told_of() {
 }
 
 #[test]
-fn the_page_is_whole() {
+fn every_asset_of_the_web_page_is_served() {
     let scene = scene(false);
     let page = scene.get("/");
     assert!(page.head.contains("content-type: text/html"), "{}", page.head);
@@ -506,7 +506,7 @@ fn the_page_is_whole() {
 }
 
 #[test]
-fn stopping_closes_the_port() {
+fn stopping_the_dashboard_closes_its_port() {
     let scene = scene(false);
     let address = scene.http.address();
     assert_eq!(scene.get("/healthz").status, 200);
@@ -540,7 +540,7 @@ fn body(address: std::net::SocketAddr, path: &str) -> (u16, Vec<u8>) {
 }
 
 #[test]
-fn a_backup_is_streamed_whole_and_says_what_it_is_of() {
+fn backup_endpoint_streams_a_complete_backup_with_its_header() {
     let scene = scene(false);
     let (status, bytes) = body(scene.http.address(), "/debug/backup?group=1");
     assert_eq!(status, 200);
@@ -565,7 +565,7 @@ fn a_backup_is_streamed_whole_and_says_what_it_is_of() {
 }
 
 #[test]
-fn an_image_on_another_site_starts_no_backup_and_no_trace() {
+fn cross_site_image_request_starts_no_backup_or_trace() {
     let scene = scene(false);
     for path in ["/debug/backup?group=1", "/debug/v1/trace"] {
         for (site, status) in
@@ -586,7 +586,7 @@ fn proxies_are_told_not_to_buffer_the_trace() {
 }
 
 #[test]
-fn only_so_many_backups_are_under_way_and_one_that_nobody_reads_ends_with_its_connection() {
+fn concurrent_backups_are_limited_and_end_with_their_connections() {
     use std::io::Write;
     let scene = scene(false);
     let address = scene.http.address();
@@ -606,7 +606,7 @@ fn only_so_many_backups_are_under_way_and_one_that_nobody_reads_ends_with_its_co
 /// DASHBOARD-6. A site can point its own name at this address, and a browser then treats its pages
 /// as same-origin.
 #[test]
-fn who_asks_by_a_foreign_name_reads_and_does_nothing() {
+fn request_with_a_foreign_host_header_cannot_inspect_or_crash_actors() {
     let scene = scene(true);
     let ask = |method: &str, path: &str, host: &str| {
         let origin =

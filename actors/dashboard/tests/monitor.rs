@@ -103,7 +103,7 @@ impl Scene {
 }
 
 #[test]
-fn whoever_looks_is_told_of_all_nodes_as_soon_as_all_have_answered() {
+fn monitor_replies_as_soon_as_all_nodes_have_answered() {
     scene(async |scene| {
         scene.look();
         scene.after(50).await;
@@ -120,7 +120,7 @@ fn whoever_looks_is_told_of_all_nodes_as_soon_as_all_have_answered() {
 }
 
 #[test]
-fn nobody_is_asked_while_nobody_looks() {
+fn monitor_polls_peers_only_on_request() {
     scene(async |scene| {
         scene.after(3_600_000).await;
         scene.look();
@@ -131,7 +131,7 @@ fn nobody_is_asked_while_nobody_looks() {
 }
 
 #[test]
-fn a_node_that_does_not_answer_keeps_nobody_waiting_and_is_not_asked_again_and_again() {
+fn unresponsive_peer_delays_no_reply_and_is_polled_less_often() {
     scene(async |scene| {
         for _ in 0..20 {
             scene.look();
@@ -146,7 +146,7 @@ fn a_node_that_does_not_answer_keeps_nobody_waiting_and_is_not_asked_again_and_a
 }
 
 #[test]
-fn an_older_node_is_told_of_and_never_asked_and_one_without_link_is_not_reachable() {
+fn monitor_lists_older_and_unreachable_peers_without_polling_them() {
     scene(async |scene| {
         *scene.others.borrow_mut() = vec![(NodeId(2), Some(Protocol(7))), (NodeId(3), None)];
         scene.look();
@@ -162,7 +162,7 @@ fn an_older_node_is_told_of_and_never_asked_and_one_without_link_is_not_reachabl
 }
 
 #[test]
-fn however_many_ask_the_node_is_measured_once_and_each_is_answered_once() {
+fn concurrent_polls_share_one_measurement_and_get_one_reply_per_peer() {
     scene(async |scene| {
         for _ in 0..100 {
             scene.hear(2, Message::Ask);

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_told_as_redis_does() {
+    fn command_stats_and_histograms_use_the_redis_format() {
         let mut stats = CommandStats::default();
         for (command, took_us) in
             [("get", 0), ("get", 3), ("get", 3), ("get", 900), ("client|list", 1)]

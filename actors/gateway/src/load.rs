@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn each_interval_is_told_when_it_is_over() {
+    fn load_interval_is_reported_once_it_has_ended() {
         let mut load = Load::default();
         let at = Duration::from_millis;
         for took_us in 1..=100 {
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_minutes_are_kept() {
+    fn load_history_keeps_only_the_last_few_minutes() {
         let mut load = Load::default();
         load.add(&answered(3, false), Duration::ZERO);
         let day = Duration::from_secs(86_400);

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_and_writes_are_kept_apart_whatever_their_keys() {
+    fn reads_and_writes_conflict_regardless_of_their_keys() {
         let get = |key: &'static str| Op::command(["get", key]);
         let add = |key: &'static str| Op::command(["incr", key]);
         let many = |keys: [&'static str; 2]| Op::command([["mget"].as_slice(), &keys].concat());
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_on_several_shards_runs_alone_in_them() {
+    fn multi_shard_write_runs_alone_in_its_shards() {
         let set = |key: &'static str| Op::command(["set", key, "1"]);
         let both =
             |one: &'static str, other: &'static str| Op::command(["mset", one, "1", other, "2"]);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn administration_waits_for_nothing_and_nothing_for_it() {
+    fn admin_calls_never_conflict_with_data_commands() {
         let calls = [
             Command::Query { number: None },
             Command::Leave { groups: vec![], even_the_last: true },
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_of_what_has_ended() {
+    fn finished_operations_leave_no_in_flight_state() {
         let ops =
             [Op::command(["del", "a", "a"]), Op::command(["incr", "a"]), Op::command(["dbsize"])];
         let mut under_way = under_way(&ops);

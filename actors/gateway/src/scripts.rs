@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loaded_scripts_stay_and_others_make_room() {
+    fn script_cache_evicts_eval_scripts_and_keeps_loaded_ones() {
         let scripts = Scripts::default();
         scripts.has_run("first", &"return 0".into());
         assert!(scripts.load("first", &"return 0".into()));

@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slow_seconds_are_drawn_and_explained() {
+    fn latency_graph_and_doctor_report_latency_spikes() {
         let mut log = SlowLog::default();
         let mut node = NodeInfo { now_us: 100_000_000, ..NodeInfo::default() };
         let text = |log: &mut SlowLog, call, node: &NodeInfo| match log.answer(&call, node) {

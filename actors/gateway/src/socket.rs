@@ -327,7 +327,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_whose_machine_is_gone_is_dropped_after_ten_minutes() {
+    async fn connection_to_a_dead_host_is_dropped_after_ten_minutes() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let socket =

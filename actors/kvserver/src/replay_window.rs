@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_message_counts_once_in_whatever_order_they_come() {
+    fn replay_window_admits_each_message_once_in_any_order() {
         let mut window = Window::default();
         let mut received = |number| window.admits(number);
         assert!([1, 2, 5, 3].into_iter().all(&mut received));

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_go_to_whoever_asked_and_nothing_is_kept() {
+    fn sessionless_replies_reach_their_clerks_and_leave_no_state() {
         let mut sessionless = SessionlessOps::new(7);
         let (one, _) = sessionless.admit(NodeId(1001), 41, vec![(5, get()), (6, get())]);
         let (two, _) = sessionless.admit(NodeId(1002), 42, vec![(5, get())]);
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_needs_a_session_and_what_is_too_much_has_no_effect() {
+    fn sessionless_server_refuses_unsafe_and_excess_operations() {
         let mut sessionless = SessionlessOps::new(7);
         let append = Op::command(["append", "k", "v"]);
         let (named, refused) = sessionless.admit(NodeId(1001), 41, vec![(1, append), (2, get())]);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_never_answered_is_given_up() {
+    fn unanswered_sessionless_operation_expires_after_two_sweeps() {
         let mut sessionless = SessionlessOps::new(7);
         sessionless.admit(NodeId(1001), 41, vec![(1, get())]);
         sessionless.sweep();

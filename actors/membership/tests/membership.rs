@@ -86,7 +86,7 @@ fn members_message(configuration: Configuration) -> Message {
 
 /// MEMBERSHIP-1, MEMBERSHIP-2. The name is durable before the replica starts under it.
 #[test]
-fn a_blank_node_begins_under_the_name_that_it_was_given_once_that_is_written_down() {
+fn blank_node_persists_its_assigned_id_before_starting_its_replica() {
     let mut blank = membership(member(3, 7), MembershipState::Blank);
     let outbound = step(&mut blank, Membership::start);
     let [Outbound::Peers(others, Message::JoinRequest { wants: Some(0), .. })] = &outbound[..]
@@ -112,7 +112,7 @@ fn a_blank_node_begins_under_the_name_that_it_was_given_once_that_is_written_dow
 }
 
 #[test]
-fn a_node_asks_until_it_has_a_vote_and_then_no_more() {
+fn joining_node_repeats_its_request_until_it_is_a_voter() {
     let mut blank = membership(member(3, 7), MembershipState::Member(NodeId(3).in_life(1)));
     let asks = |membership: &mut Membership| {
         let outbound = step(membership, |membership, out| membership.on_timer(Timer::Again, out));
@@ -132,7 +132,7 @@ fn a_node_asks_until_it_has_a_vote_and_then_no_more() {
 }
 
 #[test]
-fn a_member_passes_on_what_is_open_and_answers_what_is_chosen() {
+fn member_forwards_new_join_requests_and_answers_committed_ones() {
     let mut one = membership(member(1, 1), MembershipState::Member(NodeId(1)));
     let join_request = |wants: bool| {
         let wants = wants.then_some(0);
@@ -169,7 +169,7 @@ fn a_member_passes_on_what_is_open_and_answers_what_is_chosen() {
 /// MEMBERSHIP-2. A machine has lost two directories. A delayed join request from the first must not
 /// replace a member admitted since, whichever node forwards it.
 #[test]
-fn a_join_request_of_a_lost_directory_comes_too_late() {
+fn delayed_join_request_of_a_lost_directory_replaces_no_member() {
     let mut one = membership(member(1, 1), MembershipState::Member(NodeId(1)));
     receive(&mut one, 1, Message::Begun(replica()));
     receive(&mut one, 1, Message::Configured(replaced(8)));
@@ -196,7 +196,7 @@ fn a_join_request_of_a_lost_directory_comes_too_late() {
 
 /// MEMBERSHIP-3.
 #[test]
-fn whoever_lives_no_more_is_told_and_says_nothing_after() {
+fn replaced_or_removed_member_stops_once_it_is_notified() {
     for state in [MembershipState::Member(NodeId(3)), MembershipState::Member(NodeId(3).in_life(1))]
     {
         let mut dead = membership(member(3, 7), state);
@@ -222,7 +222,7 @@ fn whoever_lives_no_more_is_told_and_says_nothing_after() {
 }
 
 #[test]
-fn a_node_that_was_never_a_member_is_told_to_be_added_once() {
+fn unknown_node_warns_once_that_it_is_not_a_member() {
     let mut stranger = membership(member(9, 7), MembershipState::Blank);
     let outbound = receive(&mut stranger, 1, members_message(formed()));
     assert!(matches!(&outbound[..], [Outbound::Warn(text)] if text.contains("n9 is not a member")));
@@ -231,7 +231,7 @@ fn a_node_that_was_never_a_member_is_told_to_be_added_once() {
 
 /// A founder does not ask to join. It only checks that it is still a member.
 #[test]
-fn a_founder_asks_a_few_times_whether_it_is_a_member_still() {
+fn founder_checks_its_membership_a_limited_number_of_times() {
     let mut founder = membership(member(1, 1), MembershipState::Member(NodeId(1)));
     let mut asked = 0;
     let mut outbound = step(&mut founder, Membership::start);
@@ -273,7 +273,7 @@ fn join(ticket: u64) -> Change {
 
 /// MEMBERSHIP-4. The log must expect a machine before it can request admission.
 #[test]
-fn a_machine_that_is_expected_is_taken_in_when_it_asks() {
+fn expected_machine_is_admitted_when_it_asks_to_join() {
     let expecting = formed().after(&join(7)).unwrap();
     let join_request = |incarnation| Message::JoinRequest {
         incarnation: Incarnation(incarnation),
@@ -323,7 +323,7 @@ fn a_removed_directory_is_not_admitted_when_its_machine_is_added_again() {
 
 /// MEMBERSHIP-5.
 #[test]
-fn an_operator_is_told_when_a_change_is_chosen_and_otherwise_that_it_is_not_known() {
+fn membership_change_is_reported_as_done_once_chosen_or_else_as_unknown() {
     let mut one = knowing(1, &formed());
     let outbound = manage(&mut one, join(7));
     let [Outbound::Engine(_, request), Outbound::Peers(others, pending)] = &outbound[..] else {
@@ -369,7 +369,7 @@ fn an_operator_is_told_when_a_change_is_chosen_and_otherwise_that_it_is_not_know
 }
 
 #[test]
-fn nobody_is_removed_who_is_a_stranger_the_last_one_or_needed() {
+fn removal_of_an_unknown_last_or_quorum_critical_member_is_refused() {
     let refused = |outbound: Vec<Outbound>, part: &str| {
         let [Outbound::ChangeOutcome(_, ChangeOutcome::Refused(why))] = &outbound[..] else {
             panic!("{outbound:?}")
@@ -391,7 +391,7 @@ fn nobody_is_removed_who_is_a_stranger_the_last_one_or_needed() {
 /// MEMBERSHIP-3. A removed member's vote may be needed until the joint configuration ends. Then the
 /// remaining members notify it.
 #[test]
-fn who_is_removed_stays_until_that_is_chosen_and_is_told_by_the_others() {
+fn removed_member_runs_until_the_others_confirm_its_removal() {
     let without = formed().after(&Change::Remove(NodeId(3))).unwrap();
     let joint = Configuration { outgoing: formed().voters, ..without.clone() };
     let (mut one, mut three) = (knowing(1, &formed()), knowing(3, &formed()));
@@ -430,7 +430,7 @@ fn who_is_removed_stays_until_that_is_chosen_and_is_told_by_the_others() {
 
 /// A node that knows only one of the remaining members learns the others from it.
 #[test]
-fn who_is_told_of_others_passes_it_on_and_asks_them_too() {
+fn node_learns_further_members_from_a_peer_and_contacts_them() {
     let expecting = formed().after(&join(7)).unwrap();
     let four = expecting.after(&Change::Add(member(4, 7))).unwrap();
     let left = four.after(&Change::Remove(NodeId(1))).unwrap();
@@ -451,7 +451,7 @@ fn who_is_told_of_others_passes_it_on_and_asks_them_too() {
 
 /// A node that removes itself still replies to its operator.
 #[test]
-fn a_node_that_removes_itself_says_that_it_is_done_before_it_goes() {
+fn node_that_removes_itself_replies_before_it_stops() {
     let mut three = knowing(3, &formed());
     manage(&mut three, Change::Remove(NodeId(3)));
     let without = formed().after(&Change::Remove(NodeId(3))).unwrap();
@@ -465,7 +465,7 @@ fn a_node_that_removes_itself_says_that_it_is_done_before_it_goes() {
 
 /// MEMBERSHIP-3. The operator may shut the machine down as soon as the removal is reported.
 #[test]
-fn a_removal_is_done_when_a_majority_of_those_who_stay_says_so() {
+fn removal_completes_when_a_majority_of_remaining_members_confirms_it() {
     let (mut one, mut two) = (knowing(1, &formed()), knowing(2, &formed()));
     let outbound = manage(&mut one, Change::Remove(NodeId(3)));
     let [Outbound::Engine(..), Outbound::Peers(_, pending)] = &outbound[..] else {
@@ -508,7 +508,7 @@ fn rooms(outbound: &[Outbound]) -> (Option<Room>, Option<bool>) {
 }
 
 #[test]
-fn writes_are_refused_when_no_majority_has_room() {
+fn writes_are_refused_when_no_majority_has_disk_space() {
     let mut one = knowing(1, &formed());
     let short = |short| Message::Short { short };
     let outbound = receive(&mut one, 1, Message::from(Room::Full));
@@ -542,7 +542,7 @@ fn writes_are_refused_when_no_majority_has_room() {
 
 /// MEMBERSHIP-3. A repeated request also waits until the removal is confirmed.
 #[test]
-fn a_removal_that_is_asked_for_again_waits_too() {
+fn repeated_removal_request_also_waits_for_confirmation() {
     let without = formed().after(&Change::Remove(NodeId(3))).unwrap();
     let mut one = knowing(1, &without);
     let outbound = manage(&mut one, Change::Remove(NodeId(3)));
@@ -567,7 +567,7 @@ fn a_removal_that_is_asked_for_again_waits_too() {
 /// MEMBERSHIP-3. A node that was removed while down needs a notice from both remaining members,
 /// including one that starts later.
 #[test]
-fn who_was_reached_before_the_members_were_known_is_told_once_they_are() {
+fn removed_node_that_connected_early_is_notified_once_members_are_known() {
     let without = formed().after(&Change::Remove(NodeId(3))).unwrap();
     let mut two = membership(member(2, 2), MembershipState::Member(NodeId(2)));
     assert!(receive(&mut two, 2, Message::Reached(NodeId(3), true)).is_empty(), "it knows nothing");
@@ -590,7 +590,7 @@ fn asked(outbound: &[Outbound]) -> Vec<Request> {
 }
 
 #[test]
-fn a_newcomer_that_nobody_takes_in_carries_testimonies() {
+fn unadmitted_node_relays_testimonies_between_the_voters() {
     let mut blank = membership(member(3, 7), MembershipState::Blank);
     step(&mut blank, Membership::start);
     receive(&mut blank, 1, members_message(formed()));
@@ -626,7 +626,7 @@ fn a_newcomer_that_nobody_takes_in_carries_testimonies() {
 }
 
 #[test]
-fn nobody_testifies_of_a_member_that_lives() {
+fn voter_does_not_testify_that_a_live_member_is_lost() {
     let testify = |incarnation, life| {
         let incarnation = Incarnation(incarnation);
         Message::Testify { incarnation, life }
@@ -659,7 +659,7 @@ fn nobody_testifies_of_a_member_that_lives() {
 }
 
 #[test]
-fn a_directory_that_comes_back_after_a_testimony_is_named() {
+fn directory_that_returns_after_a_testimony_triggers_one_warning() {
     let mut one = knowing(1, &formed());
     let (by, lost, known) = (NodeId(1), NodeId(3), vec![1].into());
     let outbound = receive(&mut one, 1, Message::Testified(Testimony { by, lost, known }));
@@ -698,7 +698,7 @@ fn supports(level: u32, life: u64, question: u64) -> Message {
 }
 
 #[test]
-fn the_feature_level_rises_when_all_members_support_more_at_one_moment() {
+fn feature_level_rises_only_when_all_members_support_it_at_once() {
     let mut one = supporting(1, 3);
     assert_eq!(turn(&mut one), (Some(0), None), "nobody has said so");
     assert_eq!(
@@ -724,7 +724,7 @@ fn the_feature_level_rises_when_all_members_support_more_at_one_moment() {
 
 /// A report from before the downgrade may arrive late over a slow link.
 #[test]
-fn a_node_that_has_gone_back_to_an_older_version_does_not_count() {
+fn downgraded_node_does_not_count_toward_a_higher_feature_level() {
     let mut one = supporting(1, 1);
     receive(&mut one, 2, supports(1, 20, 0));
     let (_, question) = raised(&receive(&mut one, 3, supports(1, 30, 0)));
@@ -738,7 +738,7 @@ fn a_node_that_has_gone_back_to_an_older_version_does_not_count() {
 }
 
 #[test]
-fn one_member_has_the_feature_level_raised_and_all_answer_it() {
+fn one_member_polls_for_feature_level_support_and_the_others_reply() {
     let mut two = supporting(2, 1);
     for node in [1, 3] {
         let outbound = receive(&mut two, node, supports(1, 7, 0));
@@ -753,7 +753,7 @@ fn one_member_has_the_feature_level_raised_and_all_answer_it() {
 }
 
 #[test]
-fn a_membership_reads_back_and_a_newer_one_is_named() {
+fn membership_record_round_trips_and_a_newer_format_is_rejected() {
     let member = member(3, 7);
     let configuration = formed().after(&Change::Replace(member)).unwrap();
     let node = configuration.admitted(member).unwrap();

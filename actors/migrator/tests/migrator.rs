@@ -215,7 +215,7 @@ fn configuration(number: u64) -> Arc<Configuration> {
 }
 
 #[test]
-fn a_migrator_that_has_nothing_to_do_is_quiet() {
+fn idle_migrator_is_quiet() {
     let mut scene = Scene::new(view(vec![]));
     assert_eq!(scene.asked_masters(), [(NodeId(1), NUMBER)]);
     assert!(scene.outbox.is_empty(), "{:?}", scene.outbox);
@@ -227,7 +227,7 @@ fn a_migrator_that_has_nothing_to_do_is_quiet() {
 }
 
 #[test]
-fn the_next_configuration_is_taken_over_when_the_last_one_is_carried_out() {
+fn migrator_adopts_the_next_configuration_after_finishing_the_current() {
     let mut scene = Scene::new(view(vec![awaited(3, THEY)]));
     let master = Name::new(NodeId(1), GroupId(0), Role::ShardMaster);
     for number in [NUMBER - 1, NUMBER, NUMBER + 2] {
@@ -250,7 +250,7 @@ fn the_next_configuration_is_taken_over_when_the_last_one_is_carried_out() {
 }
 
 #[test]
-fn who_is_not_beside_the_leader_acts_only_when_nothing_moves() {
+fn follower_migrator_acts_only_when_the_migration_stalls() {
     let mut scene = Scene::new(view(vec![]));
     scene.tell(rsm(), Message::Stirred(StateChanged { leader: Some(NodeId(5)) }));
     scene.applied(view(vec![awaited(3, THEY)]));
@@ -270,7 +270,7 @@ fn who_is_not_beside_the_leader_acts_only_when_nothing_moves() {
 }
 
 #[test]
-fn while_nobody_leads_the_first_node_acts_and_then_any() {
+fn without_a_leader_the_first_node_migrates_and_the_others_wait_a_round() {
     for (nodes, rounds) in [([ME, NodeId(5)], 0), ([NodeId(5), ME], 1)] {
         let config = Config { nodes: nodes.into(), ..config() };
         let mut scene = Scene::with(config, view(vec![]));
@@ -287,7 +287,7 @@ fn while_nobody_leads_the_first_node_acts_and_then_any() {
 
 /// MIGRATOR-3.
 #[test]
-fn a_few_shards_are_carried_at_one_time_each_a_few_pieces_ahead() {
+fn migrator_limits_concurrent_shards_and_chunks_in_flight() {
     let all = vec![awaited(1, THEY), awaited(3, OTHERS), awaited(5, THEY)];
     let mut scene = Scene::new(view(all.clone()));
     let pulls = scene.pulls();
@@ -323,7 +323,7 @@ fn a_few_shards_are_carried_at_one_time_each_a_few_pieces_ahead() {
 
 /// A shard is unavailable in transit, so few large shards or many small ones move at once.
 #[test]
-fn so_many_shards_are_carried_as_hold_few_bytes_together() {
+fn concurrent_shard_transfers_are_limited_by_their_total_size() {
     let all: Vec<Moving> = (0..20).map(|shard| awaited(shard, THEY)).collect();
     let config = || Config { transfers: 12, transfer_bytes: 1000, ..config() };
     for (keys, bytes, more) in
@@ -344,7 +344,7 @@ fn so_many_shards_are_carried_as_hold_few_bytes_together() {
 
 /// MIGRATOR-1 and MIGRATOR-4: a reply that does not match the request only causes a retry.
 #[test]
-fn an_answer_that_is_wrong_in_any_way_is_asked_for_again_of_another_node() {
+fn mismatched_pull_reply_is_retried_at_another_node() {
     let right = piece(1, Cursor::Start, None);
     let crc = |piece: &Bytes| crc32fast::hash(piece);
     type Wrong = Box<dyn Fn(u64) -> Message>;
@@ -398,7 +398,7 @@ fn an_answer_that_is_wrong_in_any_way_is_asked_for_again_of_another_node() {
 
 /// MIGRATOR-2. The source group deletes a shard as soon as the destination confirms it.
 #[test]
-fn a_shard_is_not_said_to_be_here_before_its_last_piece_is_applied() {
+fn shard_is_not_confirmed_before_its_last_chunk_is_applied() {
     let is_told = |bug| {
         plant(bug);
         let mut scene = Scene::new(view(vec![awaited(1, THEY)]));
@@ -417,7 +417,7 @@ fn a_shard_is_not_said_to_be_here_before_its_last_piece_is_applied() {
 }
 
 #[test]
-fn a_piece_that_the_log_did_not_take_is_not_counted() {
+fn chunk_rejected_by_the_log_is_not_counted_as_received() {
     let mut scene = Scene::new(view(vec![awaited(1, THEY)]));
     let (from, node, question, ..) = scene.pulls()[0].clone();
     scene.tell(migrator_of(from, node.0), pulled(question, &piece(1, Cursor::Start, None)));
@@ -432,7 +432,7 @@ fn a_piece_that_the_log_did_not_take_is_not_counted() {
 }
 
 #[test]
-fn who_is_asked_for_a_shard_gives_it_up_before_it_shows_it() {
+fn source_gives_up_a_shard_before_sending_it() {
     let mut scene = Scene::new(view(vec![going(2, Phase::Leaving)]));
     let from = migrator_of(THEY, 1);
     let (question, shard, after) = (77, ShardId(2), Cursor::Start);
@@ -477,7 +477,7 @@ fn who_is_asked_for_a_shard_gives_it_up_before_it_shows_it() {
 
 /// MIGRATOR-2 on the source side.
 #[test]
-fn a_shard_is_deleted_when_its_new_group_says_that_it_has_it() {
+fn source_deletes_a_shard_once_the_destination_confirms_it() {
     let given = Phase::GivenUp(Load { keys: 1, bytes: 10 });
     let mut scene = Scene::new(view(vec![going(2, given), going(4, Phase::Leaving)]));
     let shards = vec![(ShardId(2), NUMBER), (ShardId(4), NUMBER), (ShardId(9), NUMBER)];
@@ -503,7 +503,7 @@ fn a_shard_is_deleted_when_its_new_group_says_that_it_has_it() {
 
 /// MIGRATOR-2 on the destination side.
 #[test]
-fn only_what_is_applied_here_is_said_to_be_here() {
+fn destination_confirms_only_shards_that_it_has_applied() {
     let mut scene = Scene::new(view(vec![awaited(1, THEY)]));
     let shards = vec![(ShardId(1), NUMBER), (ShardId(2), NUMBER), (ShardId(3), NUMBER + 1)];
     scene.tell(migrator_of(THEY, 1), Message::Ask { shards });
@@ -518,7 +518,7 @@ fn only_what_is_applied_here_is_said_to_be_here() {
 
 /// Pulls from a dead group are retried forever, but do not starve other transfers.
 #[test]
-fn a_giver_that_is_silent_holds_nobody_up() {
+fn unresponsive_source_does_not_starve_other_transfers() {
     let all = vec![awaited(0, OTHERS), awaited(1, OTHERS), awaited(2, OTHERS), awaited(9, THEY)];
     let mut scene = Scene::new(view(all.clone()));
     let mut asked = BTreeMap::<u16, u32>::new();
@@ -537,7 +537,7 @@ fn a_giver_that_is_silent_holds_nobody_up() {
 
 /// A lagging source that replies without a piece does not starve other transfers either.
 #[test]
-fn a_giver_that_has_nothing_to_give_yet_holds_nobody_up() {
+fn lagging_source_does_not_starve_other_transfers() {
     let all = vec![awaited(0, OTHERS), awaited(1, OTHERS), awaited(9, THEY)];
     let mut scene = Scene::new(view(all));
     for _ in 0..3 {
@@ -560,7 +560,7 @@ fn a_giver_that_has_nothing_to_give_yet_holds_nobody_up() {
 
 /// An rsm or a mailbox may crash and lose requests.
 #[test]
-fn what_is_never_answered_is_begun_anew() {
+fn migrator_retries_requests_that_get_no_reply() {
     let mut scene = Scene::new(view(vec![awaited(1, THEY)]));
     let (from, node, question, ..) = scene.pulls()[0].clone();
     scene.tell(migrator_of(from, node.0), pulled(question, &piece(1, Cursor::Start, None)));
@@ -637,7 +637,7 @@ impl Scene {
 }
 
 #[test]
-fn only_a_group_with_the_feature_level_asks_for_rounds() {
+fn only_a_group_with_the_feature_level_requests_copy_rounds() {
     for (view, bit) in [(view as fn(_) -> _, 0), (grown, TAKES_ROUNDS)] {
         assert_eq!(Scene::new(view(vec![awaited(1, THEY)])).pulls()[0].2 & TAKES_ROUNDS, bit);
     }
@@ -645,7 +645,7 @@ fn only_a_group_with_the_feature_level_asks_for_rounds() {
 
 /// MIGRATOR-5.
 #[test]
-fn a_round_is_requested_when_the_one_before_is_applied() {
+fn next_copy_round_is_requested_once_the_previous_one_is_applied() {
     let mut scene = Scene::new(grown(vec![awaited(1, THEY)]));
     let (question, second) = (scene.pulls()[0].2, in_round(2, Cursor::Start));
     scene.tell(migrator_of(THEY, 1), pulled(question, &copied(1, Cursor::Start, second.clone())));
@@ -657,7 +657,7 @@ fn a_round_is_requested_when_the_one_before_is_applied() {
 
 /// MIGRATOR-3.
 #[test]
-fn first_rounds_share_a_few_pieces_and_later_rounds_do_not_wait_for_them() {
+fn first_copy_rounds_share_a_chunk_budget_that_later_rounds_bypass() {
     let config = Config { transfers: 3, transfer_bytes: u64::MAX, pieces: 4, ..config() };
     let mut scene = Scene::with(config, grown((0..3).map(|shard| awaited(shard, THEY)).collect()));
     let (mut pulls, mut pieces) = (scene.pulls(), [0; 3]);
@@ -671,7 +671,7 @@ fn first_rounds_share_a_few_pieces_and_later_rounds_do_not_wait_for_them() {
 }
 
 #[test]
-fn a_shard_that_may_be_given_up_does_not_wait_for_the_copies_of_others() {
+fn shard_ready_for_handover_does_not_wait_for_other_copies() {
     let phase =
         Phase::Awaited { cursor: in_round(3, Cursor::Start), here: Load::default(), total: None };
     let mut all: Vec<Moving> = (0..4).map(|shard| awaited(shard, THEY)).collect();
@@ -681,7 +681,7 @@ fn a_shard_that_may_be_given_up_does_not_wait_for_the_copies_of_others() {
 }
 
 #[test]
-fn the_source_begins_each_round_once_and_answers_as_soon_as_lent_keys_are_back() {
+fn source_starts_each_copy_round_once_and_replies_when_lent_keys_return() {
     let leaving = Moving { round: 1, ..going(2, Phase::Leaving) };
     let mut scene = Scene::new(grown(vec![leaving]));
     assert!(scene.is_pulled(TAKES_ROUNDS, in_round(1, Cursor::Client(1))).is_empty());
@@ -710,7 +710,7 @@ fn a_shard_is_given_up_at_once_if_either_group_lacks_the_feature_level() {
 }
 
 #[test]
-fn a_key_that_holds_up_its_shard_is_named_once() {
+fn large_key_that_blocks_its_shard_is_reported_once() {
     let key = LargeKey { database: Default::default(), key: "jobs\x1b".into(), bytes: 5 << 20 };
     let of = |phase| grown(vec![Moving { large_keys: vec![key.clone()], ..going(2, phase) }]);
     let mut scene = Scene::new(of(Phase::Leaving));

@@ -184,7 +184,7 @@ impl Cluster {
 }
 
 #[test]
-fn nodes_are_even_after_each_one_that_joins_or_leaves() {
+fn nodes_are_balanced_after_each_join_and_leave() {
     let mut cluster = Cluster::of(3, |slot| 1000 + u64::from(slot % 7));
     for node in nodes(4..=9) {
         cluster.members.voters.insert(node);
@@ -204,7 +204,7 @@ fn nodes_are_even_after_each_one_that_joins_or_leaves() {
 }
 
 #[test]
-fn shards_split_for_heavy_slots_side_by_side_and_not_for_one() {
+fn shards_split_for_adjacent_heavy_slots_but_not_for_a_single_one() {
     let one = Cluster::of(4, |slot| if slot == 7 { 100 * MIB } else { 1000 });
     assert_eq!(one.configuration.shards(), 64);
     let many = Cluster::of(4, |slot| if slot < 256 { MIB } else { 1000 });
@@ -213,7 +213,7 @@ fn shards_split_for_heavy_slots_side_by_side_and_not_for_one() {
 }
 
 #[test]
-fn a_node_is_lost_only_if_a_majority_says_so_and_the_others_can_hold_its_replicas() {
+fn node_is_dropped_only_if_a_majority_agrees_and_its_replicas_fit() {
     let lose = |count: u32, impatient: &[u32]| {
         let mut cluster = Cluster::of(count, |_| 1000);
         cluster.down.insert(NodeId(1));
@@ -227,7 +227,7 @@ fn a_node_is_lost_only_if_a_majority_says_so_and_the_others_can_hold_its_replica
 }
 
 #[test]
-fn a_pause_begins_no_move() {
+fn paused_planner_starts_no_move() {
     let mut cluster = Cluster::of(4, |_| 1000);
     cluster.plan.is_paused = true;
     cluster.plan.leaving.insert(NodeId(1));
@@ -239,7 +239,7 @@ fn a_pause_begins_no_move() {
 
 /// PLACEMENT-6.
 #[test]
-fn a_new_group_gets_no_shard_before_it_may_borrow() {
+fn new_group_gets_no_shard_before_it_can_borrow_keys() {
     let mut cluster = Cluster::of(4, |_| 1000);
     cluster.members.voters.insert(NodeId(5));
     cluster.unable.insert(GroupId(5));
@@ -250,7 +250,7 @@ fn a_new_group_gets_no_shard_before_it_may_borrow() {
 
 /// PLACEMENT-2.
 #[test]
-fn a_voter_goes_only_after_its_successor_votes_and_a_majority_answers() {
+fn voter_is_removed_only_after_its_successor_votes_and_a_majority_is_up() {
     let group = GroupId(1);
     let change = |voters: &[u32], down: &[u32]| {
         let mut cluster = Cluster::of(3, |_| 1000);
@@ -298,7 +298,7 @@ fn one_change_swaps_a_voter_for_a_learner_that_has_the_state() {
 
 /// PLACEMENT-7. `settle` checks the limit after every step.
 #[test]
-fn a_full_store_spreads_over_further_nodes_within_the_limit() {
+fn full_store_spreads_to_new_nodes_within_the_memory_limit() {
     let mut cluster = Cluster::of(4, |_| 1000);
     cluster.limit = cluster.fullest();
     for node in nodes(5..=8) {
@@ -310,7 +310,7 @@ fn a_full_store_spreads_over_further_nodes_within_the_limit() {
 
 /// PLACEMENT-7.
 #[test]
-fn a_node_leaves_if_its_keys_fit_and_otherwise_says_why_it_waits() {
+fn node_leaves_if_its_keys_fit_elsewhere_or_reports_why_it_waits() {
     const TOTAL: u64 = 16_384 * 1000;
     for (count, node) in (4..=8).flat_map(|count| [(count, 1), (count, count - 1)]) {
         let mut cluster = Cluster::of(count, |_| 1000);
@@ -330,7 +330,7 @@ fn a_node_leaves_if_its_keys_fit_and_otherwise_says_why_it_waits() {
 }
 
 #[test]
-fn a_group_above_the_limit_evicts_again_only_after_its_neighbours_had_time_to() {
+fn group_over_the_memory_limit_lets_its_neighbours_evict_before_retrying() {
     let mut cluster = Cluster::of(4, |_| 1000);
     cluster.limit = cluster.fullest() * 9 / 10;
     cluster.report();

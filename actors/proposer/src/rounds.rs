@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_rounds_are_under_way_if_they_are_small() {
+    fn rounds_in_flight_are_bounded_by_count_and_by_bytes() {
         let limits = Limits::default();
         let under_way = |bytes: usize| {
             let mut rounds = Rounds::default();

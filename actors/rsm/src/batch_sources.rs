@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_of_one_life_come_in_order_and_once() {
+    fn batches_of_one_origin_are_applied_once_and_in_order() {
         let mut origins = Origins::default();
         assert!(!origins.admit(id(7, 2), false, 0), "the first has not come");
         assert!(origins.admit(id(7, 1), false, 0));
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_is_placed_once_may_be_missing_and_is_never_late() {
+    fn offered_batches_may_leave_gaps_but_never_apply_out_of_order() {
         let mut origins = Origins::default();
         assert!(origins.admit(id(7, 2), true, 0), "the first is never chosen");
         assert!(!origins.admit(id(7, 1), true, 0), "or too late");
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_that_was_forgotten_must_begin_again() {
+    fn expired_origin_cannot_continue_its_batch_sequence() {
         let mut origins = Origins::default();
         assert!(origins.admit(id(7, 1), false, 0));
         assert!(origins.admit(id(8, 1), false, 2 * EXPIRY_MS));

@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_is_read_back_however_it_is_cut_and_written_again_with_the_same_bytes() {
+    fn checkpoint_round_trips_byte_for_byte_in_any_chunking() {
         let written = bytes(&state());
         for cut in [1, 2, 3, 7, 50, written.len()] {
             let restored = read(written.chunks(cut).map(<[u8]>::to_vec)).unwrap();
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_that_is_cut_short_or_of_another_format_is_refused() {
+    fn truncated_or_unknown_format_checkpoint_is_rejected() {
         let written = bytes(&state());
         let machine = written.len() - "some text of the machine".len();
         for len in [0, 3, 4, 7, 8, 20, machine - 1] {
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_without_a_client_has_no_sessions() {
+    fn checkpoint_without_clients_restores_no_sessions() {
         let empty = Restored { scopes: Scopes::default(), ..state() };
         let restored = read([bytes(&empty)].into_iter()).unwrap();
         assert_eq!(restored.machine.0, "some text of the machine");
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_keeps_what_was_when_it_was_begun() {
+    fn checkpoint_ignores_changes_made_after_it_began() {
         let mut state = state();
         let before = bytes(&state);
         let writer = state.writer();

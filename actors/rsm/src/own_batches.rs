@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_goes_when_as_much_waits_as_is_under_way() {
+    fn batch_is_proposed_once_the_queue_matches_the_requests_in_flight() {
         let limits = Limits::default();
         let mut own = OwnBatches::<Text, ()>::new(NodeId(1), 5);
         assert_eq!(own.batch_deadline(&limits), None, "nothing waits");
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn many_batches_are_under_way_if_they_are_small() {
+    fn many_small_batches_may_be_in_flight() {
         let limits = Limits::default();
         let under_way = |bytes| {
             let mut own = OwnBatches::<Text, ()>::new(NodeId(1), 5);
@@ -250,7 +250,7 @@ mod tests {
 
     /// A batch must fit in one message, so a command of the maximum size gets its own batch.
     #[test]
-    fn large_commands_share_no_batch() {
+    fn maximum_size_command_gets_its_own_batch() {
         let limits = Limits::default();
         let batches = |bug| {
             plant(bug);

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_without_holes_is_replayed_by_the_rules_of_a_replica() {
+    fn offline_replay_of_a_complete_log_follows_the_replica_rules() {
         let mut replay = Replay::new(Text::default());
         let mut apply = |index: u64, proposal: Option<Proposal>| {
             replay.apply(Index(index), proposal.as_ref()).unwrap();
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn behind_a_hole_nothing_that_is_there_is_left_out_and_nothing_counts_twice() {
+    fn replay_past_a_hole_applies_each_remaining_command_once() {
         let mut replay = Replay::new(Text::default());
         for (index, proposal) in [
             (1, batch(1, 1, 0, "a")),
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_cannot_be_read_is_named_by_its_index() {
+    fn replay_reports_the_index_of_an_undecodable_command() {
         let mut replay = Replay::new(Text::default());
         let proposal = Proposal { command: vec![0xc1].into(), ..batch(1, 1, 0, "a") };
         let error = replay.apply(Index(1), Some(&proposal)).unwrap_err();

@@ -309,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repeated_command_is_replayed_and_an_acknowledged_one_is_forgotten() {
+    fn session_caches_a_reply_until_it_is_acknowledged() {
         let mut sessions = Sessions::default();
         assert_eq!(sessions.check(7, 1), Verdict::Apply);
         sessions.applied(7, 1, 1, "one", 0);
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_bounded_and_what_is_dropped_is_never_applied_again() {
+    fn reply_cache_is_bounded_and_evicted_serials_never_run_again() {
         let mut sessions = Sessions::default();
         for serial in 1..=REPLIES_MAX as u64 + 5 {
             sessions.applied(7, serial, 1, serial, 0);
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_client_is_forgotten_by_log_time() {
+    fn idle_session_expires_by_log_time() {
         let mut sessions = Sessions::default();
         sessions.applied(7, 1, 1, (), 1000);
         sessions.applied(8, 1, 1, (), EXPIRY_MS);
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_of_a_scope_knows_its_commands_and_counts_its_clients_once() {
+    fn split_scope_copies_its_sessions_and_counts_each_client_once() {
         let mut scopes = Scopes::default();
         scopes.get_mut(1).applied(7, 1, 1, "one", 0);
         scopes.get_mut(9).applied(8, 1, 1, "other", 0);
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_room_for_so_many_clients_in_all_scopes_together() {
+    fn client_limit_applies_across_all_scopes() {
         let mut scopes = Scopes::default();
         scopes.get_mut(1).applied(7, 1, 1, (), 0);
         scopes.get_mut(2).applied(8, 1, 1, (), 1000);

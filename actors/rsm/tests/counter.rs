@@ -63,7 +63,7 @@ fn every_command_takes_effect_once_while_each_actor_of_the_group_crashes() {
 }
 
 #[test]
-fn what_was_answered_survives_the_kill_of_every_node() {
+fn acknowledged_commands_survive_killing_every_node() {
     run_machine(7, 3, Counter::default, async |replicas| {
         let value = count(&replicas, 400, async |replicas| {
             for node in NODES {
@@ -89,7 +89,7 @@ fn what_was_answered_survives_the_kill_of_every_node() {
 }
 
 #[test]
-fn one_seed_is_one_run() {
+fn same_seed_gives_the_same_run() {
     let run = || {
         let options = Options { hash_trace: true, ..Options::servers(3) };
         run_machine_with(11, options, Counter::default, async |replicas| {

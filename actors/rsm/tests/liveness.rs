@@ -48,7 +48,7 @@ async fn all_end(replicas: &Replicas<Counter>, clients: &[JoinHandle<()>]) -> bo
 /// A restarted learner knows only what its acceptor stored, and other nodes may have compacted the
 /// entries that it lacks.
 #[test]
-fn no_command_waits_for_ever_because_a_learner_has_crashed() {
+fn commands_complete_after_a_learner_crash() {
     for engine in ENGINES {
         for_each_seed("crashes", 150, |seed| {
             let options = Options { engine, log_bytes_max: 700, ..Options::servers(3) };
@@ -112,7 +112,7 @@ fn ends_behind_a_snapshot(engine: Engine, seed: u64) -> bool {
 }
 
 #[test]
-fn no_command_waits_for_ever_because_a_snapshot_was_taken_over() {
+fn commands_complete_after_a_snapshot_is_installed() {
     for engine in ENGINES {
         for_each_seed("snapshots", 200, |seed| {
             assert!(ends_behind_a_snapshot(engine, seed), "{engine}, seed {seed}");
@@ -122,7 +122,7 @@ fn no_command_waits_for_ever_because_a_snapshot_was_taken_over() {
 
 #[cfg(debug_assertions)]
 #[test]
-fn a_batch_that_a_snapshot_skips_would_wait_for_ever() {
+fn planted_bug_that_strands_batches_behind_a_snapshot_is_detected() {
     plant(Some(Bug::BatchesOutliveASnapshot));
     let waits = (1..20_000).find(|seed| !ends_behind_a_snapshot(Engine::Paxos, *seed));
     plant(None);
@@ -132,7 +132,7 @@ fn a_batch_that_a_snapshot_skips_would_wait_for_ever() {
 
 /// On high-latency links, a new command does not wait for commands in flight to finish.
 #[test]
-fn nobody_waits_until_the_commands_of_others_have_crossed_a_slow_link() {
+fn new_command_does_not_wait_for_commands_in_flight_on_a_slow_link() {
     const ONE_WAY: Duration = Duration::from_millis(25);
     const MORE: Duration = Duration::from_millis(10);
     for engine in ENGINES {

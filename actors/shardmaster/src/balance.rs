@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_go_where_there_is_room_and_nowhere_else() {
+    fn rebalancing_moves_shards_only_to_underloaded_groups() {
         assert_eq!(balanced(&[0, 0, 0, 0], &[1]), [1, 1, 1, 1]);
         assert_eq!(balanced(&[1, 1, 1, 1], &[1, 2]), [1, 1, 2, 2]);
         assert_eq!(balanced(&[1, 1, 2, 2], &[2]), [2, 2, 2, 2]);

@@ -328,7 +328,7 @@ impl World {
 }
 
 #[test]
-fn images_come_whole_whatever_the_network_does_and_whoever_starts_anew() {
+fn images_arrive_intact_despite_network_faults_and_restarts() {
     for_each_seed("courier/images", 24, |seed| {
         World::run(seed, async |world| {
             world.trouble(some_trouble(seed));
@@ -368,7 +368,7 @@ fn images_come_whole_whatever_the_network_does_and_whoever_starts_anew() {
 }
 
 #[test]
-fn only_images_that_are_not_here_are_fetched() {
+fn only_missing_images_are_fetched() {
     World::run(9, async |world| {
         let (old, new) = (parts(&[]), parts(&[(4, 66), (6, 70)]));
         world.keep_parts(N3, 50, &old);
@@ -388,7 +388,7 @@ fn only_images_that_are_not_here_are_fetched() {
 }
 
 #[test]
-fn images_of_a_checkpoint_that_is_gone_count_for_the_next_one() {
+fn images_fetched_for_a_superseded_checkpoint_are_reused() {
     for_each_seed("courier/moved-on", 8, |seed| {
         World::run(seed, async |world| {
             let (old, new) = (parts(&[(3, 66)]), parts(&[(3, 66), (12, 90)]));
@@ -421,7 +421,7 @@ fn images_of_a_checkpoint_that_is_gone_count_for_the_next_one() {
 }
 
 #[test]
-fn an_image_that_is_damaged_or_missing_at_its_source_comes_from_another_one() {
+fn corrupt_or_missing_image_is_fetched_from_another_source() {
     for damaged in [true, false] {
         World::run(10, async |world| {
             let parts = parts(&[(2, 66)]);
@@ -441,7 +441,7 @@ fn an_image_that_is_damaged_or_missing_at_its_source_comes_from_another_one() {
 }
 
 #[test]
-fn a_full_disk_in_the_middle_of_images_frees_what_it_has_taken_and_is_tried_again() {
+fn image_transfer_reports_a_full_disk_and_completes_once_space_is_free() {
     World::run(11, async |world| {
         let parts = parts(&[]);
         world.keep_parts(N1, 70, &parts);
@@ -477,7 +477,7 @@ fn some_trouble(seed: u64) -> Trouble {
 }
 
 #[test]
-fn a_checkpoint_comes_whole_whatever_the_network_does() {
+fn checkpoint_arrives_intact_despite_network_faults() {
     for_each_seed("courier/network", 6, |seed| {
         World::run(seed, async |world| {
             world.trouble(some_trouble(seed));
@@ -498,7 +498,7 @@ fn a_checkpoint_comes_whole_whatever_the_network_does() {
 }
 
 #[test]
-fn a_transfer_goes_on_where_it_stopped_whoever_starts_anew() {
+fn checkpoint_transfer_resumes_after_either_side_restarts() {
     for_each_seed("courier/restart", 8, |seed| {
         World::run(seed, async |world| {
             world.trouble(some_trouble(seed));
@@ -528,7 +528,7 @@ fn a_transfer_goes_on_where_it_stopped_whoever_starts_anew() {
 }
 
 #[test]
-fn nothing_is_sent_twice_over_a_restart_when_nothing_was_lost() {
+fn restarted_receiver_fetches_only_the_incomplete_chunk_again() {
     World::run(1, async |world| {
         let content = content(1);
         world.keep(N1, 70, &content);
@@ -549,7 +549,7 @@ fn nothing_is_sent_twice_over_a_restart_when_nothing_was_lost() {
 }
 
 #[test]
-fn another_source_goes_on_where_one_has_stopped() {
+fn checkpoint_transfer_resumes_from_another_source() {
     World::run(2, async |world| {
         let content = content(2);
         world.keep(N1, 70, &content);
@@ -569,7 +569,7 @@ fn another_source_goes_on_where_one_has_stopped() {
 }
 
 #[test]
-fn another_file_under_the_same_name_is_never_mixed_in() {
+fn different_checkpoints_with_the_same_name_are_never_mixed() {
     for_each_seed("courier/mixture", 6, |seed| {
         World::run(seed, async |world| {
             world.keep(N1, 70, &content(seed));
@@ -593,7 +593,7 @@ fn another_file_under_the_same_name_is_never_mixed_in() {
 }
 
 #[test]
-fn a_newer_one_takes_the_place_of_one_that_is_gone() {
+fn receiver_switches_to_a_newer_checkpoint_when_the_old_one_is_deleted() {
     World::run(3, async |world| {
         world.keep(N1, 70, &content(3));
         world.fetch(N1, 70);
@@ -616,7 +616,7 @@ fn a_newer_one_takes_the_place_of_one_that_is_gone() {
 }
 
 #[test]
-fn a_file_that_is_damaged_at_its_source_comes_from_another_one() {
+fn corrupt_checkpoint_is_fetched_from_another_source() {
     World::run(4, async |world| {
         let content = content(4);
         world.keep(N1, 70, &content);
@@ -628,7 +628,7 @@ fn a_file_that_is_damaged_at_its_source_comes_from_another_one() {
 }
 
 #[test]
-fn a_full_disk_is_tried_again_and_ends_nothing() {
+fn checkpoint_transfer_is_retried_after_a_full_disk() {
     World::run(5, async |world| {
         let content = content(5);
         world.keep(N1, 70, &content);
@@ -647,7 +647,7 @@ fn a_full_disk_is_tried_again_and_ends_nothing() {
 }
 
 #[test]
-fn a_failed_sync_makes_the_transfer_begin_again() {
+fn failed_sync_restarts_the_checkpoint_transfer() {
     World::run(6, async |world| {
         let content: Vec<u8> = (0..7).flat_map(content).collect();
         world.keep(N1, 70, &content);
@@ -660,7 +660,7 @@ fn a_failed_sync_makes_the_transfer_begin_again() {
 }
 
 #[test]
-fn what_could_not_be_read_once_is_still_there() {
+fn checkpoint_transfer_survives_a_transient_read_error_at_the_source() {
     for operation in 0..3 {
         World::run(10, async |world| {
             world.keep(N1, 70, &content(10));
@@ -674,7 +674,7 @@ fn what_could_not_be_read_once_is_still_there() {
 }
 
 #[test]
-fn nobody_has_one_until_somebody_has() {
+fn fetch_keeps_polling_peers_until_one_has_a_checkpoint() {
     World::run(7, async |world| {
         world.fetch(N1, 70);
         world.sleep_ms(2000).await;
@@ -688,7 +688,7 @@ fn nobody_has_one_until_somebody_has() {
 
 /// Only the former leader had the newer checkpoint, and it is unreachable.
 #[test]
-fn whoever_leads_now_may_have_an_older_one() {
+fn fetch_accepts_an_older_checkpoint_from_the_new_leader() {
     World::run(11, async |world| {
         world.keep(N2, 70, b"older");
         world.fetch(N1, 90);
@@ -699,7 +699,7 @@ fn whoever_leads_now_may_have_an_older_one() {
 }
 
 #[test]
-fn what_somebody_has_carried_goes_as_soon_as_it_is_there() {
+fn source_deletes_a_superseded_checkpoint_once_its_transfer_ends() {
     World::run(9, async |world| {
         world.keep(N1, 70, &content(9));
         world.fetch(N1, 70);
@@ -716,7 +716,7 @@ fn what_somebody_has_carried_goes_as_soon_as_it_is_there() {
 }
 
 #[test]
-fn what_is_not_needed_any_more_is_not_fetched() {
+fn cancelled_fetch_stops_and_releases_its_files() {
     World::run(8, async |world| {
         world.keep(N1, 70, &content(8));
         world.fetch(N1, 70);

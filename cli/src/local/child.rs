@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_of_a_node_are_understood() {
+    fn node_output_lines_are_parsed_into_events() {
         let ready = r#"{"event":"ready","node":2,"new":true}"#;
         assert!(matches!(parse_event(2, ready), Some(Event::Ready { node: 2, is_blank: false })));
         let blank = r#"{"event":"ready","node":2,"new":true,"awaited":[1]}"#;

@@ -581,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_is_resumed_with_new_addresses() {
+    fn existing_local_cluster_resumes_with_new_addresses() {
         let dir = tempfile::tempdir().unwrap();
         let common = COMMON;
         let mut home = Home::open(options(dir.path())).unwrap();
@@ -608,7 +608,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_held_by_one() {
+    fn local_cluster_directory_is_locked_by_one_process() {
         let dir = tempfile::tempdir().unwrap();
         let home = Home::open(options(dir.path())).unwrap();
         let error = Home::open(options(dir.path())).err().unwrap();
@@ -618,7 +618,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_keeps_its_size() {
+    fn reopened_local_cluster_keeps_its_node_count() {
         let dir = tempfile::tempdir().unwrap();
         drop(Home::open(HomeOptions { nodes: Some(5), ..options(dir.path()) }).unwrap());
         assert_eq!(Home::open(options(dir.path())).unwrap().nodes(), 5);
@@ -628,7 +628,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_keeps_its_groups_and_they_are_spread_over_the_nodes() {
+    fn local_cluster_spreads_its_groups_and_keeps_them_on_reopening() {
         let dir = tempfile::tempdir().unwrap();
         let divided = HomeOptions { nodes: Some(5), groups: Some(4), ..options(dir.path()) };
         let sharding = Home::open(divided.clone()).unwrap().sharding().unwrap();
@@ -646,7 +646,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_something_else_is_left_alone() {
+    fn directory_with_unrelated_files_is_refused_and_left_untouched() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("thesis.tex"), "x").unwrap();
         let error = Home::open(options(dir.path())).err().unwrap();
@@ -655,7 +655,7 @@ mod tests {
     }
 
     #[test]
-    fn a_temporary_directory_goes_unless_it_is_kept() {
+    fn temporary_directory_is_deleted_unless_it_is_kept() {
         let home = Home::open(HomeOptions::default()).unwrap();
         let path = home.path().to_path_buf();
         assert!(home.is_temporary() && path.exists());

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_missed_that_are_not_ours_and_cannot_be_reached() {
+    fn unreachable_members_not_started_locally_are_reported_missing() {
         let line = |number, flags: &str| {
             let id = client_id("c", number);
             format!("{id} h:70{number}@72{number} {flags} - 0 0 1 connected\n")

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_hoped_for_when_it_is_free() {
+    fn preferred_ports_are_used_when_free() {
         let (ports, note) = chosen(None, &[]).unwrap();
         assert_eq!(ports[0], Ports::local(7001, 7101, 7201));
         assert_eq!(ports[2], Ports::local(7003, 7103, 7203));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_default_that_is_taken_gives_way_and_says_so() {
+    fn occupied_default_port_moves_the_range_with_a_note() {
         let (ports, note) = chosen(None, &[7002, 7303]).unwrap();
         assert_eq!(resp(&ports), [7601, 7602, 7603]);
         let expected = "port 7002 is in use by another program: using 7601 to 7603";
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_was_asked_for_never_gives_way() {
+    fn occupied_explicit_port_is_an_error() {
         let error = chosen(Some(7000), &[7003]).unwrap_err();
         assert!(error.text.contains("port 7003 is in use"), "{error}");
         assert!(error.text.contains("--port 7300"), "{error}");
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn other_ports_give_way_one_by_one() {
+    fn occupied_debug_port_is_replaced_without_moving_the_others() {
         let (ports, note) = chosen(None, &[7102]).unwrap();
         assert_eq!(resp(&ports), [7001, 7002, 7003]);
         assert_eq!((ports[0].debug.port(), ports[2].debug.port()), (7101, 7103));
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn any_ports_are_all_different() {
+    fn automatically_chosen_ports_are_distinct() {
         let (ports, _) = chosen(Some(0), &[]).unwrap();
         let all = ports.iter().flat_map(|p| [p.resp, p.debug, p.peer]);
         let all: BTreeSet<u16> = all.map(|at| at.port()).collect();
@@ -287,7 +287,7 @@ mod tests {
         assert!(all.iter().all(|port| ANY.contains(port)), "{all:?}");
     }
     #[test]
-    fn nodes_stay_where_they_were_and_are_where_the_others_look_for_them() {
+    fn restarted_nodes_keep_their_previous_and_announced_ports() {
         let was = |resp: u16| Some(Ports::local(resp, resp + 100, resp + 200));
         let mut former = [7001, 7002, 7003]
             .map(|resp| PreviousState { ports: was(resp), ..PreviousState::default() });

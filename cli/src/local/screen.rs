@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_in_json_has_what_scripts_need() {
+    fn node_json_includes_addresses_paths_and_pid() {
         assert_eq!(
             shown(2).to_json().to_string(),
             r#"{"config":"/d/n2/node.toml","debug":"http://127.0.0.1:7102","dir":"/d/n2","#
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_to_copy_name_nodes_that_live() {
+    fn suggested_commands_name_only_running_nodes() {
         let mut nodes = [shown(1), shown(2), shown(3)];
         nodes[2].pid = None;
         let text = screen().next(&nodes);
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_are_plain_without_a_terminal() {
+    fn log_prefixes_are_uncoloured_without_a_terminal() {
         assert_eq!(screen().prefix(3), "n3 |");
         let screen = Screen { colours: true, ..screen() };
         assert_eq!(screen.prefix(1), "\x1b[36mn1 |\x1b[0m");

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_renamed_file_is_followed_by_a_new_one() {
+    fn log_file_is_reopened_after_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let (path, former) = (dir.path().join("node.log"), dir.path().join("node.log.1"));
         let file = LogFile::start(path.clone()).unwrap();

@@ -56,7 +56,7 @@ fn nodes_encrypt_as_soon_as_both_can() {
 }
 
 #[test]
-fn a_node_that_requires_encryption_lets_nobody_else_in() {
+fn node_that_requires_tls_rejects_plaintext_peers() {
     on_loopback(async |logs| {
         let authority = Authority::new().unwrap();
         let [a, b] = two(encryption(&authority, 1, true), None);
@@ -78,7 +78,7 @@ fn a_node_that_requires_encryption_lets_nobody_else_in() {
 
 /// A certificate authenticates only the node that it names.
 #[test]
-fn a_certificate_is_good_for_its_own_node_only() {
+fn certificate_authenticates_only_the_node_that_it_names() {
     on_loopback(async |logs| {
         let authority = Authority::new().unwrap();
         let third = encryption(&authority, 3, true);

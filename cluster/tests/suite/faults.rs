@@ -23,7 +23,7 @@ fn count(faults: &Faults, class: Class, is: impl Fn(Verdict) -> bool) -> usize {
 }
 
 #[test]
-fn without_faults_all_passes_at_once_and_no_chance_is_drawn() {
+fn fault_free_link_delivers_at_once_and_draws_no_random_numbers() {
     let faults = Faults::none();
     assert!(faults.is_none());
     let (mut used, mut fresh) = (Rng::new(3), Rng::new(3));
@@ -34,7 +34,7 @@ fn without_faults_all_passes_at_once_and_no_chance_is_drawn() {
 }
 
 #[test]
-fn a_cut_stops_one_direction() {
+fn cut_link_drops_messages_in_one_direction() {
     let faults = on(Switches::CUT);
     let mut rng = Rng::new(1);
     for class in [Class::Request, Class::Answer] {
@@ -53,14 +53,14 @@ fn a_cut_stops_one_direction() {
 }
 
 #[test]
-fn the_deaf_still_hear_answers() {
+fn deaf_link_drops_requests_but_delivers_replies() {
     let faults = on(Switches { deaf: true, ..Switches::NONE });
     assert_eq!(count(&faults, Class::Request, |v| v == Verdict::Lost(Loss::Deaf)), 10_000);
     assert_eq!(count(&faults, Class::Answer, |v| v == Verdict::Once(Duration::ZERO)), 10_000);
 }
 
 #[test]
-fn reply_loss_takes_answers_only() {
+fn reply_loss_drops_only_replies() {
     let faults = on(Switches { reply_loss_permille: 100, ..Switches::NONE });
     let lost = count(&faults, Class::Answer, |v| v == Verdict::Lost(Loss::ReplyLost));
     assert!((800..1200).contains(&lost), "{lost}");
@@ -68,7 +68,7 @@ fn reply_loss_takes_answers_only() {
 }
 
 #[test]
-fn drop_takes_its_share_of_everything() {
+fn drop_rate_applies_to_requests_and_replies() {
     for class in [Class::Request, Class::Answer] {
         let faults = on(Switches { drop_permille: 250, ..Switches::NONE });
         let lost = count(&faults, class, |v| v == Verdict::Lost(Loss::DropReason));
@@ -79,7 +79,7 @@ fn drop_takes_its_share_of_everything() {
 }
 
 #[test]
-fn duplicates_come_twice_each_with_a_delay_of_its_own() {
+fn duplicated_messages_get_independent_delays() {
     let switches = Switches { duplicate_permille: 500, ..Switches::NONE };
     let twice = |v: Verdict| v.delays().count() == 2;
     let many = count(&on(switches), Class::Request, twice);
@@ -90,7 +90,7 @@ fn duplicates_come_twice_each_with_a_delay_of_its_own() {
 }
 
 #[test]
-fn delays_fill_their_range() {
+fn delays_are_uniform_over_their_range() {
     let faults = on(Switches { delay_us_min: 100, delay_us_max: 103, ..Switches::NONE });
     for us in 100..=103 {
         let is = |v| v == Verdict::Once(Duration::from_micros(us));
@@ -100,14 +100,14 @@ fn delays_fill_their_range() {
 }
 
 #[test]
-fn what_holds_everywhere_gives_way_to_what_a_link_says() {
+fn per_link_faults_override_global_faults() {
     let link = LinkFaults { from: A, to: B, switches: Switches::NONE };
     let faults = Faults::new(Switches::CUT, vec![link]).unwrap();
     assert!(!faults.is_cut(A, B) && faults.is_cut(B, A) && faults.is_cut(B, C));
 }
 
 #[test]
-fn the_same_seed_decides_the_same() {
+fn same_seed_gives_the_same_fault_decisions() {
     let switches = Switches {
         drop_permille: 100,
         reply_loss_permille: 100,
@@ -125,7 +125,7 @@ fn the_same_seed_decides_the_same() {
 }
 
 #[test]
-fn faults_are_written_by_hand_and_nonsense_is_refused() {
+fn faults_parse_from_json_and_invalid_values_are_rejected() {
     let text = r#"{"links": [
         {"from": 2, "to": 1, "switches": {"cut": true}},
         {"from": 1, "to": 2, "switches": {"drop_permille": 10, "delay_us_max": 5}}

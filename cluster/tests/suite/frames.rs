@@ -122,7 +122,7 @@ fn frames_read_back_in_random_pieces() {
 }
 
 #[test]
-fn a_large_frame_reads_back_and_its_room_is_given_up() {
+fn decoder_releases_its_buffer_after_a_large_frame() {
     let envelope = envelope(Role::Rsm, Class::Request, &vec![7; 5 << 20]);
     let mut bytes = vec![];
     encode_envelope(&envelope, &mut bytes);
@@ -132,7 +132,7 @@ fn a_large_frame_reads_back_and_its_room_is_given_up() {
 }
 
 #[test]
-fn a_length_beyond_the_bound_is_refused_and_costs_nothing() {
+fn oversized_frame_length_is_rejected_without_allocating() {
     for (announced, max) in [
         (u32::MAX, FRAME_BYTES_MAX),
         (FRAME_BYTES_MAX as u32 + 1, FRAME_BYTES_MAX),
@@ -153,7 +153,7 @@ fn a_length_beyond_the_bound_is_refused_and_costs_nothing() {
 }
 
 #[test]
-fn what_waits_for_a_frame_is_bounded() {
+fn buffer_for_a_partial_frame_is_bounded() {
     let mut decoder = Decoder::new(HELLO_BYTES_MAX);
     let mut bytes = (HELLO_BYTES_MAX as u32).to_le_bytes().to_vec();
     bytes.extend([ENVELOPE_KIND; 100]);
@@ -191,7 +191,7 @@ fn opening(kind: u8, magic: [u8; 4], version: u16, rest: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_not_a_frame_is_refused_by_its_name() {
+fn malformed_frames_get_specific_errors() {
     for kind in (0..=255).filter(|kind| !(1..=6).contains(kind)) {
         assert_eq!(decode_body(&[kind, 1, 2, 3]), Err(FrameError::UnknownKind(kind)));
     }
@@ -227,7 +227,7 @@ fn what_is_not_a_frame_is_refused_by_its_name() {
 }
 
 #[test]
-fn garbage_never_panics_and_never_makes_room_for_more_than_the_bound() {
+fn garbage_input_never_panics_or_allocates_beyond_the_limit() {
     for seed in 0..2000 {
         let mut rng = Rng::new(seed);
         let mut bytes: Vec<u8> = (0..rng.below(200)).map(|_| rng.number() as u8).collect();
@@ -244,7 +244,7 @@ fn garbage_never_panics_and_never_makes_room_for_more_than_the_bound() {
 }
 
 #[test]
-fn a_very_long_reason_is_cut_between_letters() {
+fn long_refusal_reason_is_truncated_at_a_character_boundary() {
     let mut bytes = vec![];
     encode_refuse(&"ü".repeat(10_000), &mut bytes);
     let mut decoder = Decoder::new(HELLO_BYTES_MAX);
@@ -253,7 +253,7 @@ fn a_very_long_reason_is_cut_between_letters() {
 }
 
 #[test]
-fn the_length_of_an_envelope_is_what_its_frame_announces() {
+fn envelope_length_matches_its_frame_header() {
     let envelope = envelope(Role::Clerk, Class::Request, &[1; 300]);
     let mut bytes = vec![];
     encode_envelope(&envelope, &mut bytes);
@@ -263,7 +263,7 @@ fn the_length_of_an_envelope_is_what_its_frame_announces() {
 
 /// In protocol 6, Hello and Welcome lack the field for the sender's newest protocol.
 #[test]
-fn a_node_of_protocol_6_is_understood_and_understands() {
+fn handshake_is_compatible_with_protocol_6_in_both_directions() {
     use serde::{Deserialize, Serialize};
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct Hello6 {

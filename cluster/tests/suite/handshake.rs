@@ -43,7 +43,7 @@ fn names(text: &str, parts: &[&str]) {
 }
 
 #[test]
-fn each_mismatch_names_both_values_and_what_to_do() {
+fn handshake_mismatch_error_names_both_values_and_the_fix() {
     let b = member(2, 0xb1);
     names(&refused(&hello("beta", b, 1)), &["`alpha`", "`beta`", "n2@", "cluster id"]);
     names(&refused(&hello("alpha", b, 3)), &["n1 is at", "n3 was meant", "correct the address"]);
@@ -60,7 +60,7 @@ fn each_mismatch_names_both_values_and_what_to_do() {
 }
 
 #[test]
-fn the_dialler_asks_the_same_questions() {
+fn dialler_checks_the_cluster_node_and_incarnation_of_its_peer() {
     let mut pins = pins(&[member(2, 0xb1)]);
     let mut refused = |cluster_id: &str, from, wanted| {
         let (cluster_id, protocol) = (cluster_id.into(), Protocol::NEWEST);
@@ -74,7 +74,7 @@ fn the_dialler_asks_the_same_questions() {
 }
 
 #[test]
-fn the_first_life_met_is_pinned_and_waits_for_the_disk() {
+fn first_incarnation_seen_is_pinned_and_must_be_saved() {
     let mut pins = pins(&[]);
     let known = |_| true;
     let first = hello("alpha", member(2, 0xb1), 1);
@@ -104,7 +104,7 @@ fn the_first_life_met_is_pinned_and_waits_for_the_disk() {
 }
 
 #[test]
-fn a_directory_that_came_later_is_let_in_beside_a_pin_and_makes_none() {
+fn non_founder_directory_is_admitted_without_changing_pins() {
     let mut pins = pins(&[member(2, 0xb1)]);
     let before = pins.clone();
     let judge = |pins: &mut Pins, hello: &Hello| judge_hello(&identity(), |_| true, pins, hello);

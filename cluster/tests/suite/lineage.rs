@@ -26,7 +26,7 @@ fn acquainted() -> (Lineage, Lineage) {
 }
 
 #[test]
-fn only_the_process_at_the_address_is_heard() {
+fn copy_running_at_another_address_is_rejected() {
     let (mut own, directory) = acquainted();
     let (original, copy) = (start(&directory, 2, 100), start(&directory, 3, 100));
     assert_eq!(own.on_called(MEMBER, Some(copy.history())), Err(Mismatch::Place));
@@ -37,7 +37,7 @@ fn only_the_process_at_the_address_is_heard() {
 }
 
 #[test]
-fn one_missing_commit_gives_a_copy_away_however_often_it_restarts() {
+fn copy_missing_one_commit_is_detected_after_any_number_of_restarts() {
     for (commits, expected) in [(99, Err(Mismatch::Past)), (100, Ok(()))] {
         let (own, mut directory) = acquainted();
         for process in 2..100 {
@@ -48,13 +48,13 @@ fn one_missing_commit_gives_a_copy_away_however_often_it_restarts() {
 }
 
 #[test]
-fn later_commits_do_not_hide_the_missing_ones() {
+fn later_commits_do_not_hide_that_a_directory_is_a_stale_copy() {
     let (mut own, directory) = acquainted();
     assert_eq!(meet(&mut own, &start(&start(&directory, 2, 50), 3, 900)), Err(Mismatch::Past));
 }
 
 #[test]
-fn a_member_is_heard_with_a_full_disk_in_an_older_version_and_after_that() {
+fn member_is_accepted_after_a_full_disk_a_downgrade_and_an_upgrade() {
     let (mut own, directory) = acquainted();
     assert_eq!(meet(&mut own, &directory.clone().opened_by(2)), Ok(()));
     assert_eq!((own.on_reached(MEMBER, None), own.on_called(MEMBER, None)), (Ok(()), Ok(())));
@@ -62,7 +62,7 @@ fn a_member_is_heard_with_a_full_disk_in_an_older_version_and_after_that() {
 }
 
 #[test]
-fn it_takes_a_majority_to_expel() {
+fn expelling_a_member_needs_a_majority() {
     assert!(may_expel(1, 3) && may_expel(2, 5));
     assert!(!may_expel(0, 2) && !may_expel(0, 3) && !may_expel(1, 4));
 }

@@ -41,7 +41,7 @@ fn two_nodes_exchange_envelopes_in_order() {
 }
 
 #[test]
-fn three_nodes_exchange_envelopes_in_order_each_with_each() {
+fn three_nodes_exchange_envelopes_pairwise_in_order() {
     on_loopback(async |_| {
         let mut all: [Subject; 3] = cluster().await;
         for number in 0..1000 {
@@ -104,7 +104,7 @@ fn large_envelopes_arrive_whole() {
 }
 
 #[test]
-fn an_envelope_for_the_own_node_needs_no_link() {
+fn envelope_to_the_local_node_needs_no_link() {
     on_loopback(async |_| {
         let (listen, _) = bind();
         let mut a = Plan::new(1, &[]).start(listen);
@@ -114,7 +114,7 @@ fn an_envelope_for_the_own_node_needs_no_link() {
 }
 
 #[test]
-fn envelopes_to_nobody_are_counted() {
+fn misaddressed_envelopes_are_dropped_and_counted() {
     on_loopback(async |_| {
         let [a, mut b] = cluster().await;
         a.send(9, "no such node");
@@ -129,7 +129,7 @@ fn envelopes_to_nobody_are_counted() {
 }
 
 #[test]
-fn what_cannot_be_read_is_dropped_with_one_alarm_and_the_rest_goes_on() {
+fn undecodable_envelopes_are_dropped_with_one_alarm_and_the_link_stays_up() {
     on_loopback(async |logs| {
         let [a, mut b] = cluster().await;
         for _ in 0..3 {
@@ -144,7 +144,7 @@ fn what_cannot_be_read_is_dropped_with_one_alarm_and_the_rest_goes_on() {
 }
 
 #[test]
-fn a_peer_that_goes_is_down_at_once_and_a_peer_that_returns_is_up_again() {
+fn link_goes_down_when_its_peer_stops_and_up_when_it_returns() {
     on_loopback(async |_| {
         let [(a, listen_a, at_a), (b, listen_b, at_b)] = plans();
         let mut a = a.start(listen_a);
@@ -187,7 +187,7 @@ fn while_a_link_is_down_only_the_newest_few_envelopes_are_kept() {
 }
 
 #[test]
-fn a_peer_is_added_moves_and_is_removed_while_the_node_runs() {
+fn peers_can_be_added_moved_and_removed_at_runtime() {
     on_loopback(async |_| {
         let [(a, listen_a, at_a), (b, listen_b, at_b)] = plans();
         // The nodes start without peers. Peers added later survive an actor crash.
@@ -228,7 +228,7 @@ fn b_address(plan: &Plan) -> std::net::SocketAddr {
 }
 
 #[test]
-fn a_peer_that_does_not_read_costs_a_bounded_queue() {
+fn queue_to_a_peer_that_does_not_read_is_bounded() {
     on_loopback(async |_| {
         let (listen_b, at_b) = bind();
         listen_b.set_nonblocking(true).unwrap();
@@ -296,7 +296,7 @@ fn faults(from: u32, to: u32, switches: Switches) -> Faults {
 }
 
 #[test]
-fn a_cut_is_down_at_once_on_the_node_that_cuts_and_heals() {
+fn cut_link_is_reported_down_at_once_and_recovers_when_healed() {
     on_loopback(async |_| {
         let [mut a, mut b] = cluster().await;
         for (from, to) in [(1, 2), (2, 1)] {
@@ -324,7 +324,7 @@ fn a_cut_is_down_at_once_on_the_node_that_cuts_and_heals() {
 }
 
 #[test]
-fn the_deaf_hear_answers_and_lost_replies_are_answers() {
+fn deaf_and_reply_loss_faults_apply_by_message_class() {
     on_loopback(async |_| {
         let [a, mut b] = cluster().await;
         let both = |tag: &'static str| {
@@ -356,7 +356,7 @@ fn the_deaf_hear_answers_and_lost_replies_are_answers() {
 }
 
 #[test]
-fn duplicates_come_twice_and_delays_take_their_time_on_either_side() {
+fn duplicate_and_delay_faults_work_on_sender_and_receiver() {
     on_loopback(async |_| {
         let [a, mut b] = cluster().await;
         let slow = Switches {
@@ -390,7 +390,7 @@ fn duplicates_come_twice_and_delays_take_their_time_on_either_side() {
 }
 
 #[test]
-fn faults_hold_across_a_crash_of_the_actor() {
+fn injected_link_faults_survive_an_actor_crash() {
     on_loopback(async |_| {
         let [mut a, mut b] = cluster().await;
         a.handle.set_faults(faults(1, 2, Switches::CUT));
@@ -406,7 +406,7 @@ fn faults_hold_across_a_crash_of_the_actor() {
 }
 
 #[test]
-fn a_panic_while_an_envelope_is_handed_over_costs_the_connection() {
+fn panic_during_delivery_drops_the_connection_but_not_the_actor() {
     on_loopback(async |logs| {
         let [mut a, mut b] = cluster().await;
         a.send(2, "panic");
@@ -419,7 +419,7 @@ fn a_panic_while_an_envelope_is_handed_over_costs_the_connection() {
 }
 
 #[test]
-fn a_panic_of_a_task_of_the_actor_is_one_of_the_actor() {
+fn panic_in_a_background_task_restarts_the_actor() {
     on_loopback(async |_| {
         let [(a, listen_a, _), (mut b, listen_b, _)] = plans();
         b.panics_max = 1;
@@ -440,7 +440,7 @@ fn a_panic_of_a_task_of_the_actor_is_one_of_the_actor() {
 }
 
 #[test]
-fn fifty_crashes_under_traffic_cost_envelopes_and_neither_the_address_nor_the_order() {
+fn cluster_actor_keeps_its_address_and_message_order_across_50_crashes() {
     on_loopback(async |_| {
         let [(a, listen_a, at_a), (b, listen_b, _)] = plans();
         let (mut a, mut b) = (a.start(listen_a), b.start(listen_b));

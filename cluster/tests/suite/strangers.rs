@@ -31,7 +31,7 @@ async fn serves_on(a: &mut Subject, address: std::net::SocketAddr) {
 }
 
 #[test]
-fn each_mismatch_is_refused_by_name_and_harms_nobody() {
+fn handshake_mismatches_get_specific_refusals_and_the_node_keeps_serving() {
     on_loopback(async |logs| {
         let (mut a, address) = lonely(|plan| {
             plan.pins.insert(NodeId(2), member(2).incarnation);
@@ -73,7 +73,7 @@ fn each_mismatch_is_refused_by_name_and_harms_nobody() {
 }
 
 #[test]
-fn the_refused_says_why_once_and_goes_on_trying() {
+fn refused_dialler_logs_the_reason_once_and_keeps_retrying() {
     on_loopback(async |logs| {
         let [(a, listen_a, at_a), (mut b, listen_b, at_b)] = plans();
         b.cluster_id = "beta".into();
@@ -97,7 +97,7 @@ fn the_refused_says_why_once_and_goes_on_trying() {
 }
 
 #[test]
-fn the_dialler_refuses_what_answers_wrongly() {
+fn dialler_rejects_a_mismatched_welcome() {
     on_loopback(async |logs| {
         let (listen_b, at_b) = bind();
         listen_b.set_nonblocking(true).unwrap();
@@ -124,7 +124,7 @@ fn the_dialler_refuses_what_answers_wrongly() {
 }
 
 #[test]
-fn a_node_at_the_wrong_address_is_not_taken_for_another() {
+fn node_at_a_swapped_address_is_not_mistaken_for_another() {
     on_loopback(async |logs| {
         // n1 has the addresses of n2 and n3 swapped.
         let [(_, listen_a, at_a), (_, listen_b, at_b), (c, listen_c, at_c)] = plans();
@@ -142,7 +142,7 @@ fn a_node_at_the_wrong_address_is_not_taken_for_another() {
 }
 
 #[test]
-fn a_pin_is_durable_before_the_handshake_completes() {
+fn incarnation_pin_is_durable_before_the_handshake_completes() {
     on_loopback(async |_| {
         let [(mut a, listen_a, at_a), (b, listen_b, _)] = plans();
         a.saves = false;
@@ -178,7 +178,7 @@ fn a_pin_is_durable_before_the_handshake_completes() {
 }
 
 #[test]
-fn a_half_open_handshake_times_out_and_harms_nobody() {
+fn half_open_handshake_times_out_without_affecting_other_peers() {
     on_loopback(async |logs| {
         // Short enough for a test, but long enough for the valid handshakes in it.
         let short = Duration::from_secs(1);
@@ -195,7 +195,7 @@ fn a_half_open_handshake_times_out_and_harms_nobody() {
 }
 
 #[test]
-fn a_dialled_peer_that_says_nothing_is_tried_again() {
+fn dialler_retries_a_silent_peer() {
     on_loopback(async |logs| {
         let (listen_b, at_b) = bind();
         listen_b.set_nonblocking(true).unwrap();
@@ -218,7 +218,7 @@ fn a_dialled_peer_that_says_nothing_is_tried_again() {
 }
 
 #[test]
-fn strangers_beyond_the_bound_replace_the_one_that_idles_longest() {
+fn excess_pending_handshakes_evict_the_longest_idle_one() {
     on_loopback(async |_| {
         let (mut a, address) = lonely(|plan| plan.bounds.strangers_max = 3);
         let mut strangers = vec![];
@@ -233,7 +233,7 @@ fn strangers_beyond_the_bound_replace_the_one_that_idles_longest() {
 }
 
 #[test]
-fn garbage_and_hostile_lengths_close_the_connection_with_a_word() {
+fn garbage_and_oversized_frames_close_the_connection_with_a_reason() {
     on_loopback(async |logs| {
         let (mut a, address) = lonely(|_| {});
         let long = (HELLO_BYTES_MAX as u32 + 1).to_le_bytes();
@@ -268,7 +268,7 @@ fn garbage_and_hostile_lengths_close_the_connection_with_a_word() {
 }
 
 #[test]
-fn a_peer_that_breaks_the_rules_is_cut_off_and_the_others_are_served() {
+fn peer_that_violates_the_protocol_is_disconnected_and_others_are_served() {
     on_loopback(async |logs| {
         let (mut a, address) = lonely(|_| {});
         let foreign = Envelope { from: actor(3), ..envelope(2, 1, "in n3's name") };
@@ -305,7 +305,7 @@ fn a_peer_that_breaks_the_rules_is_cut_off_and_the_others_are_served() {
 /// HANDSHAKE-1. Only a founder's engine sends under the plain node number. A later directory has
 /// another name.
 #[test]
-fn a_directory_that_came_later_speaks_only_under_a_name_that_it_was_given() {
+fn non_founder_directory_may_send_only_under_its_assigned_id() {
     on_loopback(async |logs| {
         let (mut a, address) = lonely(|_| {});
         let from = Member { incarnation: Incarnation(0xfeed), ..member(2) };
@@ -371,7 +371,7 @@ fn a_peer_that_answers_on_a_one_way_connection_is_cut_off() {
 }
 
 #[test]
-fn strangers_at_the_door_do_not_disturb_a_link_at_work() {
+fn invalid_connections_do_not_disturb_an_established_link() {
     on_loopback(async |_| {
         let [mut a, mut b] = cluster().await;
         let address = b.address;

@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn an_announced_length_beyond_the_file_is_torn_and_never_allocated() {
+    fn block_length_beyond_the_file_counts_as_torn_and_is_not_allocated() {
         let mut segment = segment(&[b"payload"]);
         let header = &mut segment[HEADER_BYTES..2 * HEADER_BYTES];
         header[4..8].copy_from_slice(&u32::MAX.to_le_bytes());
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_copied_elsewhere_or_of_another_salt_is_no_block() {
+    fn block_at_another_offset_or_with_another_salt_is_invalid() {
         let mut segment = segment(&[b"one", b"two"]);
         let copy = segment[HEADER_BYTES..].to_vec();
         let at = segment.len();
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_segment_is_told_from_a_flipped_bit() {
+    fn newer_segment_format_is_distinguished_from_a_flipped_bit() {
         let header = SegmentHeader { salt: SALT, first_sequence: 5 };
         let mut bytes = header.encode();
         assert_eq!(SegmentHeader::decode(&bytes), Ok(header));

@@ -116,7 +116,7 @@ fn holds(found: &RunReport, before: &[&RunReport], at: &str) {
 }
 
 #[test]
-fn nothing_is_lost_or_missed_after_a_crash_at_any_operation() {
+fn crash_at_any_operation_loses_no_record_and_reports_no_missing_segment() {
     let (mut points, mut trims) = (0, 0);
     for first in 0.. {
         let disk = SimDisk::new(first);
@@ -150,7 +150,7 @@ fn nothing_is_lost_or_missed_after_a_crash_at_any_operation() {
 }
 
 #[test]
-fn a_segment_that_is_gone_is_missed() {
+fn missing_segment_is_a_fatal_error() {
     let disk = SimDisk::new(1);
     assert_eq!(run_actor(&disk, 0, 1..=20).fatals, Vec::<String>::new());
     let files = segments(&disk);
@@ -170,7 +170,7 @@ fn a_segment_that_is_gone_is_missed() {
 
 /// NFS, quotas and thin volumes may report a full disk only at sync time.
 #[test]
-fn a_disk_that_says_only_at_a_sync_that_it_is_full_loses_nothing_that_was_durable() {
+fn disk_full_error_at_sync_time_loses_no_durable_record() {
     let (mut ended, mut went_on) = (0, 0);
     for syncs in 0..60 {
         let disk = SimDisk::new(syncs);

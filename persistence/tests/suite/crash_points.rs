@@ -235,20 +235,20 @@ fn crash_points(options: JournalOptions, scripts: std::ops::Range<u64>) -> u64 {
 }
 
 #[test]
-fn a_crash_after_every_operation_loses_nothing_committed() {
+fn crash_at_any_operation_loses_no_commit() {
     let points = crash_points(OPTIONS, 0..3);
     assert!(points > 600, "{points} crash points are too few to mean anything");
 }
 
 #[test]
-fn a_crash_after_every_operation_on_zero_filled_segments_loses_nothing_committed() {
+fn crash_at_any_operation_on_zero_filled_segments_loses_no_commit() {
     let points = crash_points(ZERO_FILLED, 3..6);
     assert!(points > 600, "{points} crash points are too few to mean anything");
 }
 
 /// Interrupts many runs on one disk at random points, including during recovery.
 #[test]
-fn many_short_lives_lose_nothing_committed() {
+fn repeated_random_crashes_lose_nothing_committed() {
     for seed in 0..150 {
         let mut script = ChaCha8Rng::seed_from_u64(1000 + seed);
         let (disk, mut owner) = (SimDisk::new(seed), Owner::default());

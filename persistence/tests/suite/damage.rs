@@ -22,7 +22,7 @@ fn filled(options: quorate_persistence::JournalOptions) -> (SimDisk, Vec<Bytes>)
 }
 
 #[test]
-fn every_flipped_bit_of_a_written_block_is_found() {
+fn every_flipped_bit_of_a_written_block_is_detected() {
     for options in [OPTIONS, ZERO_FILLED] {
         let (disk, records) = filled(options);
         let files = segments(&disk);
@@ -52,7 +52,7 @@ fn every_flipped_bit_of_a_written_block_is_found() {
 }
 
 #[test]
-fn every_flipped_byte_is_found_too() {
+fn every_flipped_journal_byte_is_detected() {
     let (disk, _) = filled(OPTIONS);
     let last = segments(&disk).pop().unwrap();
     for offset in 0..disk.peek(&last).unwrap().len() {
@@ -63,7 +63,7 @@ fn every_flipped_byte_is_found_too() {
 }
 
 #[test]
-fn a_damaged_block_is_named_by_file_and_offset() {
+fn corrupt_block_is_reported_by_file_and_offset() {
     let (disk, _) = filled(OPTIONS);
     let first = segments(&disk).remove(0);
     disk.flip_bit(&first, 80, 0).unwrap();
@@ -74,7 +74,7 @@ fn a_damaged_block_is_named_by_file_and_offset() {
 }
 
 #[test]
-fn a_missing_segment_is_found() {
+fn missing_segment_is_detected() {
     let (disk, records) = filled(OPTIONS);
     let files = segments(&disk);
     for (index, file) in files.iter().enumerate() {
@@ -95,7 +95,7 @@ fn a_missing_segment_is_found() {
 }
 
 #[test]
-fn a_segment_cut_short_is_damage_unless_it_is_the_last() {
+fn truncated_segment_is_corrupt_unless_it_is_the_last() {
     let (disk, records) = filled(OPTIONS);
     let files = segments(&disk);
     for (index, file) in files.iter().enumerate() {
@@ -116,7 +116,7 @@ fn a_segment_cut_short_is_damage_unless_it_is_the_last() {
 }
 
 #[test]
-fn a_write_that_stopped_at_any_byte_is_torn() {
+fn write_interrupted_at_any_byte_counts_as_torn() {
     for record in [vec![0; 700], vec![7; 700], vec![0, 0, 7, 0, 0]] {
         let disk = SimDisk::new(1);
         let (mut journal, _) = open_with(&disk, ZERO_FILLED).unwrap();
@@ -139,7 +139,7 @@ fn a_write_that_stopped_at_any_byte_is_torn() {
 }
 
 #[test]
-fn a_torn_block_before_a_good_one_is_damage() {
+fn torn_block_before_a_valid_one_counts_as_corruption() {
     let disk = SimDisk::new(1);
     let (mut journal, _) = open(&disk).unwrap();
     for slot in 1..=3 {
@@ -169,7 +169,7 @@ fn a_torn_block_before_a_good_one_is_damage() {
 }
 
 #[test]
-fn user_data_that_copies_the_journal_is_only_user_data() {
+fn record_that_contains_journal_blocks_is_not_parsed_as_blocks() {
     for seed in 0..200 {
         let disk = SimDisk::new(seed);
         let (mut journal, _) = open(&disk).unwrap();
@@ -195,7 +195,7 @@ fn user_data_that_copies_the_journal_is_only_user_data() {
 }
 
 #[test]
-fn a_newer_format_is_refused_by_name() {
+fn newer_journal_format_gets_a_specific_error() {
     let (disk, _) = filled(OPTIONS);
     let file = segments(&disk).remove(0);
     let mut content = disk.peek(&file).unwrap();

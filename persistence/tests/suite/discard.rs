@@ -10,7 +10,7 @@ use crate::{
 };
 
 #[test]
-fn a_discard_survives_a_crash_at_any_operation() {
+fn journal_discard_survives_a_crash_at_any_operation() {
     let written = SimDisk::new(1);
     data_dir(&written);
     let before = Journals::run(&written, async |journals| {

@@ -18,7 +18,7 @@ fn disk() -> SimDisk {
 }
 
 #[test]
-fn what_was_written_is_read() {
+fn atomic_file_round_trips() {
     let disk = disk();
     assert_eq!(read_atomic(&disk, path()).unwrap(), None);
     assert_eq!(read_atomic(&disk, Path::new("/none/such")).unwrap(), None);
@@ -34,7 +34,7 @@ fn what_was_written_is_read() {
 }
 
 #[test]
-fn a_small_file_is_one_write_one_sync_one_rename() {
+fn small_file_takes_one_write_one_sync_and_one_rename() {
     let disk = disk();
     let before = disk.counters();
     write_atomic(&disk, path(), b"small").unwrap();
@@ -63,7 +63,7 @@ fn a_streamed_file_is_read_in_chunks() {
 }
 
 #[test]
-fn a_producer_that_gives_up_changes_nothing() {
+fn aborted_streaming_write_keeps_the_old_file() {
     let disk = disk();
     write_atomic(&disk, path(), b"old").unwrap();
     let given_up = FileError::Corrupt { file: "elsewhere".into(), offset: 0, what: "bad" };
@@ -77,7 +77,7 @@ fn a_producer_that_gives_up_changes_nothing() {
 }
 
 #[test]
-fn every_change_of_the_file_is_found() {
+fn every_corruption_of_an_atomic_file_is_detected() {
     let disk = disk();
     write_atomic(&disk, path(), &[9; 100]).unwrap();
     let content = disk.peek(path()).unwrap();
@@ -104,7 +104,7 @@ fn every_change_of_the_file_is_found() {
 }
 
 #[test]
-fn swapped_and_missing_chunks_are_found() {
+fn swapped_and_missing_chunks_are_detected() {
     let disk = disk();
     let chunk = 256 * 1024;
     let content = [vec![1; chunk], vec![2; chunk], vec![3; 10]].concat();
@@ -130,7 +130,7 @@ fn a_huge_announced_length_is_refused() {
 }
 
 #[test]
-fn a_newer_format_is_refused_by_name() {
+fn newer_atomic_file_format_gets_a_specific_error() {
     let disk = disk();
     write_atomic(&disk, path(), b"content").unwrap();
     let mut file = disk.peek(path()).unwrap();

@@ -49,7 +49,7 @@ fn short_requests_do_not_wait_for_a_long_one() {
 }
 
 #[test]
-fn a_crash_over_a_long_request_is_told_to_who_asks() {
+fn request_lost_in_an_actor_crash_is_reported_as_not_in_progress() {
     let disk = disk(2);
     Harness::run(&disk, async |harness| {
         harness.save(&big(), 1, &content(50 * STEP as usize));
@@ -82,7 +82,7 @@ impl Reader for Sum {
 }
 
 #[test]
-fn a_reader_gets_all_of_a_file_or_says_why_it_does_not_want_it() {
+fn file_read_delivers_the_content_or_reports_not_found_or_refused() {
     let disk = disk(3);
     disk.create_dir_all(Path::new("/files")).unwrap();
     write_atomic(&disk, &big(), &content(600_000)).unwrap();
@@ -159,7 +159,7 @@ async fn carry(harness: &Harness, file: &[u8]) -> bool {
 }
 
 #[test]
-fn a_crash_after_every_operation_of_a_transfer_leaves_a_file_that_can_be_completed() {
+fn file_transfer_can_resume_after_a_crash_at_any_operation() {
     let file = raw(&content(400_000));
     let mut points = 0;
     for operations in 0.. {
@@ -197,7 +197,7 @@ fn a_crash_after_every_operation_of_a_transfer_leaves_a_file_that_can_be_complet
 }
 
 #[test]
-fn a_file_of_two_files_is_not_adopted() {
+fn file_mixed_from_two_sources_is_not_adopted() {
     let (one, other) = (raw(&content(400_000)), raw(&vec![5; 400_000]));
     let chunk = 12 + 8 + 256 * 1024;
     let mixture = [&one[..chunk], &other[chunk..]].concat();
@@ -213,7 +213,7 @@ fn a_file_of_two_files_is_not_adopted() {
 }
 
 #[test]
-fn a_crash_after_every_operation_of_a_save_keeps_the_old_file_or_the_new_one() {
+fn crash_during_a_save_keeps_the_old_file_or_the_new_one() {
     let mut points = 0;
     for operations in 0.. {
         let first = disk(6);

@@ -194,7 +194,7 @@ fn after(died: &SimDisk) -> impl Iterator<Item = SimDisk> {
 }
 
 #[test]
-fn a_crash_after_every_operation_leaves_a_checkpoint_with_all_its_images() {
+fn crash_at_any_operation_leaves_a_checkpoint_with_all_its_images() {
     let mut points = 0;
     for operations in 0.. {
         let first = SimDisk::new(7);
@@ -229,7 +229,7 @@ fn a_crash_after_every_operation_leaves_a_checkpoint_with_all_its_images() {
 }
 
 #[test]
-fn only_what_has_changed_is_written_again() {
+fn checkpoint_rewrites_only_changed_images() {
     let disk = SimDisk::new(8);
     Harness::with_steps(&disk, STEP, async |harness| {
         let mut there = vec![];
@@ -303,7 +303,7 @@ fn with(indices: &[u64]) -> SimDisk {
 }
 
 #[test]
-fn a_crash_after_every_operation_of_a_transfer_leaves_no_checkpoint_without_its_images() {
+fn crash_during_a_transfer_leaves_no_checkpoint_without_its_images() {
     let source = with(&[40]);
     let mut points = 0;
     for operations in 0.. {
@@ -332,7 +332,7 @@ fn a_crash_after_every_operation_of_a_transfer_leaves_no_checkpoint_without_its_
 }
 
 #[test]
-fn a_transfer_lacks_only_what_is_not_here_and_a_sweep_leaves_it_what_it_needs() {
+fn transfer_requests_only_missing_images_and_a_sweep_keeps_shared_ones() {
     let (source, disk) = (with(&[40]), with(&[30]));
     let parts = |disk: &SimDisk| -> BTreeSet<Numbered> {
         let files = names(disk).into_iter();
@@ -364,7 +364,7 @@ fn a_transfer_lacks_only_what_is_not_here_and_a_sweep_leaves_it_what_it_needs() 
 }
 
 #[test]
-fn a_sweep_leaves_what_a_checkpoint_under_way_will_name() {
+fn sweep_keeps_the_images_of_a_checkpoint_in_progress() {
     let disk = SimDisk::new(3);
     disk.set_sync_delay(Duration::from_millis(1)..=Duration::from_millis(2));
     Harness::with_steps(&disk, STEP, async |harness| {
@@ -382,7 +382,7 @@ fn a_sweep_leaves_what_a_checkpoint_under_way_will_name() {
 }
 
 #[test]
-fn an_image_that_is_damaged_missing_or_another_one_ends_the_reader_with_its_name() {
+fn corrupt_missing_or_swapped_image_fails_the_read_with_its_name() {
     let whole = with(&[40]);
     let image = named(&whole, 40)[3].file();
     let path = image.path(dir());
@@ -415,7 +415,7 @@ fn an_image_that_is_damaged_missing_or_another_one_ends_the_reader_with_its_name
 }
 
 #[test]
-fn a_checkpoint_that_does_not_fit_leaves_the_former_one_and_nothing_of_itself() {
+fn checkpoint_on_a_full_disk_keeps_the_previous_one_and_leaves_no_files() {
     let disk = with(&[10]);
     let before = disk.list(dir()).unwrap();
     let room: u64 =
@@ -443,7 +443,7 @@ fn a_checkpoint_that_does_not_fit_leaves_the_former_one_and_nothing_of_itself() 
 }
 
 #[test]
-fn who_looks_at_a_directory_is_told_of_an_image_that_is_missing() {
+fn inspection_reports_a_missing_image() {
     let disk = with(&[40]);
     let damage = |disk: &SimDisk| {
         let found = inspect(disk, Path::new("/data"), &mut |_| {}).unwrap();
@@ -461,7 +461,7 @@ fn who_looks_at_a_directory_is_told_of_an_image_that_is_missing() {
 
 /// Damage causes a quarantine, so unrelated files must not count as damage.
 #[test]
-fn a_file_of_somebody_else_is_no_damage() {
+fn unrelated_files_do_not_count_as_corruption() {
     let disk = with(&[40]);
     let inspected = |disk: &SimDisk| inspect(disk, Path::new("/data"), &mut |_| {}).unwrap();
     let before = inspected(&disk);
@@ -474,7 +474,7 @@ fn a_file_of_somebody_else_is_no_damage() {
 }
 
 #[test]
-fn a_head_is_read_back_and_nothing_else_is_one() {
+fn manifest_head_round_trips_and_invalid_heads_are_rejected() {
     let images = named(&with(&[40]), 40);
     let head = quorate_persistence::manifest_head(&images);
     assert_eq!(Head::read(&head), Ok(Head::Manifest(images.clone(), head.len())));

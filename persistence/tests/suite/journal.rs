@@ -75,7 +75,7 @@ fn an_idle_restart_writes_nothing_new() {
 /// A failed sync discards a block, and the process dies before truncating it. The next process can
 /// still read the block, so it must rewrite it.
 #[test]
-fn what_a_failed_sync_has_lost_and_is_still_read_is_written_again() {
+fn recovery_rewrites_a_block_that_is_readable_after_a_failed_sync() {
     let mut lost = 0;
     for seed in 0..20 {
         let disk = SimDisk::new(seed);
@@ -103,7 +103,7 @@ fn what_a_failed_sync_has_lost_and_is_still_read_is_written_again() {
 /// The next process starts a new segment. After a power failure, the partial block reappears at the
 /// end of the old segment.
 #[test]
-fn what_a_failed_sync_leaves_behind_the_last_block_is_nothing() {
+fn recovery_ignores_a_partial_block_left_by_a_failed_sync() {
     let mut left = 0;
     for seed in 0..40 {
         let disk = SimDisk::new(seed);
@@ -129,7 +129,7 @@ fn what_a_failed_sync_leaves_behind_the_last_block_is_nothing() {
 }
 
 #[test]
-fn a_journal_may_live_on_another_thread() {
+fn journal_can_move_to_another_thread() {
     fn is_send<T: Send>(_: &T) {}
     is_send(&open(&SimDisk::new(1)).unwrap().0);
 }
@@ -178,7 +178,7 @@ fn trimming_drops_whole_segments_from_the_front_but_never_the_last() {
 }
 
 #[test]
-fn rolling_lets_a_checkpoint_drop_everything_before_it() {
+fn rolling_the_segment_lets_a_trim_drop_all_earlier_records() {
     let disk = SimDisk::new(1);
     let (mut journal, _) = open(&disk).unwrap();
     commit(&mut journal, &[1; 300], 5).unwrap();
@@ -210,7 +210,7 @@ fn a_record_larger_than_a_segment_gets_one_of_its_own_size() {
 }
 
 #[test]
-fn too_large_a_record_is_refused_and_the_rest_goes_on() {
+fn oversized_record_is_rejected_and_the_journal_stays_usable() {
     let disk = SimDisk::new(1);
     let (mut journal, _) = open(&disk).unwrap();
     journal.append(b"before", 1).unwrap();
@@ -223,7 +223,7 @@ fn too_large_a_record_is_refused_and_the_rest_goes_on() {
 
 #[test]
 #[should_panic(expected = "JOURNAL-2")]
-fn a_second_block_before_the_sync_of_the_first_is_a_bug_of_the_owner() {
+fn writing_a_second_block_before_syncing_the_first_panics() {
     let disk = SimDisk::new(1);
     let (mut journal, _) = open(&disk).unwrap();
     for slot in 1..=2 {
@@ -247,7 +247,7 @@ fn records_appended_between_write_and_sync_belong_to_the_next_commit() {
 }
 
 #[test]
-fn a_failed_sync_poisons_and_is_never_tried_again() {
+fn failed_sync_poisons_the_journal_and_is_never_retried() {
     for seed in 0..100 {
         let disk = SimDisk::new(seed);
         let (mut journal, _) = open(&disk).unwrap();
@@ -274,7 +274,7 @@ fn a_failed_sync_poisons_and_is_never_tried_again() {
 }
 
 #[test]
-fn any_failed_operation_of_a_commit_poisons() {
+fn any_failed_operation_of_a_commit_poisons_the_journal() {
     for options in [OPTIONS, ZERO_FILLED] {
         for operation in 0.. {
             let disk = SimDisk::new(1);
@@ -295,7 +295,7 @@ fn any_failed_operation_of_a_commit_poisons() {
 }
 
 #[test]
-fn a_full_disk_refuses_and_goes_on_when_there_is_room() {
+fn commit_fails_on_a_full_disk_and_succeeds_once_space_is_free() {
     for options in [OPTIONS, ZERO_FILLED] {
         for room in 0..4000 {
             let disk = SimDisk::new(room);
@@ -327,7 +327,7 @@ fn a_full_disk_refuses_and_goes_on_when_there_is_room() {
 }
 
 #[test]
-fn a_block_that_did_not_fit_leaves_its_place_clean() {
+fn block_that_hits_a_full_disk_leaves_no_partial_data() {
     for room in 0..700 {
         let disk = SimDisk::new(room);
         let (mut journal, _) = open(&disk).unwrap();

@@ -22,7 +22,7 @@ fn sim() -> (SimDisk, Arc<dyn Disk>) {
 }
 
 #[test]
-fn a_directory_is_made_once_and_opened_ever_after() {
+fn data_directory_is_created_once_and_then_reopened() {
     let (_, disk) = sim();
     let made = DataDir::open(&disk, path(), &node("blue", 1, true)).unwrap();
     assert!(made.is_new());
@@ -39,7 +39,7 @@ fn a_directory_is_made_once_and_opened_ever_after() {
 }
 
 #[test]
-fn an_owner_of_the_wrong_name_is_refused_by_name() {
+fn directory_of_another_node_or_cluster_gets_a_specific_error() {
     let (_, disk) = sim();
     drop(DataDir::open(&disk, path(), &node("blue", 1, true)).unwrap());
     let error = DataDir::open(&disk, path(), &node("red", 1, true)).unwrap_err();
@@ -66,7 +66,7 @@ fn a_second_owner_is_refused_until_the_first_is_gone() {
 }
 
 #[test]
-fn a_blank_directory_is_not_taken_for_a_founders() {
+fn only_a_bootstrap_creates_a_founder_directory() {
     let (_, disk) = sim();
     let later = DataDir::open(&disk, path(), &node("blue", 1, false)).unwrap();
     assert!(later.is_new() && !later.identity().founder);
@@ -80,7 +80,7 @@ fn a_blank_directory_is_not_taken_for_a_founders() {
 }
 
 #[test]
-fn a_lost_identity_is_not_made_again_over_data() {
+fn lost_identity_file_is_not_recreated_over_existing_data() {
     let (sim, disk) = sim();
     drop(DataDir::open(&disk, path(), &node("blue", 1, true)).unwrap());
     sim.plant(Path::new("/srv/node/groups/g1/journal/1.seg"), b"data");
@@ -93,7 +93,7 @@ fn a_lost_identity_is_not_made_again_over_data() {
 }
 
 #[test]
-fn a_file_in_place_of_the_directory_is_told() {
+fn file_in_place_of_the_data_directory_is_reported() {
     let (sim, disk) = sim();
     sim.plant(path(), b"a file");
     let error = DataDir::open(&disk, path(), &node("blue", 1, true)).unwrap_err();
@@ -110,7 +110,7 @@ fn a_file_in_place_of_the_directory_is_told() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_written_is_told() {
+fn unwritable_data_directory_is_reported() {
     for kind in [ErrorKind::PermissionDenied, ErrorKind::ReadOnlyFilesystem] {
         for operation in 0..5 {
             let (sim, disk) = sim();
@@ -123,7 +123,7 @@ fn a_directory_that_cannot_be_written_is_told() {
 }
 
 #[test]
-fn a_file_system_that_takes_no_change_any_more_and_a_full_one_are_told() {
+fn read_only_and_full_file_systems_are_reported() {
     let (sim, disk) = sim();
     drop(DataDir::open(&disk, path(), &node("blue", 1, true)).unwrap());
     sim.fail_dir_sync_after(0);
@@ -161,7 +161,7 @@ fn a_damaged_or_newer_identity_is_refused() {
 }
 
 #[test]
-fn leftovers_are_removed_at_the_start() {
+fn leftover_temporary_files_are_removed_on_open() {
     let (sim, disk) = sim();
     drop(DataDir::open(&disk, path(), &node("blue", 1, true)).unwrap());
     for dir in ["", "groups", "groups/g1", "groups/g1/journal", "groups/g2/checkpoint"] {
@@ -174,7 +174,7 @@ fn leftovers_are_removed_at_the_start() {
 }
 
 #[test]
-fn a_crash_while_the_directory_is_made_leaves_a_blank_or_a_whole_one() {
+fn crash_during_creation_leaves_a_blank_or_complete_data_directory() {
     for operations in 0..30 {
         for seed in 0..40 {
             let disk = SimDisk::new(seed);
@@ -193,7 +193,7 @@ fn a_crash_while_the_directory_is_made_leaves_a_blank_or_a_whole_one() {
 }
 
 #[test]
-fn a_checkpoint_of_an_earlier_version_is_refused_by_name() {
+fn checkpoint_of_an_earlier_version_gets_a_specific_error() {
     let (disk, dyn_disk) = sim();
     drop(DataDir::open(&dyn_disk, path(), &node("blue", 1, true)).unwrap());
     disk.plant(&path().join("groups/g1/checkpoint"), b"one file of all");
@@ -205,7 +205,7 @@ fn a_checkpoint_of_an_earlier_version_is_refused_by_name() {
 }
 
 #[test]
-fn names_of_checkpoints_say_their_index() {
+fn checkpoint_and_image_file_names_round_trip() {
     for file in [
         Numbered::Checkpoint(0),
         Numbered::Checkpoint(70),

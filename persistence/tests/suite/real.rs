@@ -16,7 +16,7 @@ fn names(dir: &TempDir) -> Vec<String> {
 }
 
 #[test]
-fn a_journal_goes_round() {
+fn journal_round_trips_on_the_real_file_system() {
     for options in [OPTIONS, ZERO_FILLED] {
         let dir = TempDir::new().unwrap();
         let path = dir.path().join("groups/g1/journal");
@@ -46,7 +46,7 @@ fn a_journal_goes_round() {
 }
 
 #[test]
-fn a_torn_tail_is_cut_and_damage_is_told() {
+fn torn_tail_is_truncated_and_corruption_is_reported() {
     let dir = TempDir::new().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let (mut journal, _) = Journal::open(disk.clone(), dir.path(), OPTIONS).unwrap();
@@ -72,7 +72,7 @@ fn a_torn_tail_is_cut_and_damage_is_told() {
 }
 
 #[test]
-fn an_atomic_file_goes_round() {
+fn atomic_file_round_trips_on_the_real_file_system() {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("manifest");
     assert_eq!(read_atomic(&RealDisk, &path).unwrap(), None);
@@ -108,7 +108,7 @@ fn temporary_files_vanish_and_leftovers_are_removed() {
 }
 
 #[test]
-fn files_and_directories_are_what_they_are() {
+fn real_disk_performs_basic_file_and_directory_operations() {
     let dir = TempDir::new().unwrap();
     let deep = dir.path().join("a/b/c");
     RealDisk.create_dir_all(&deep).unwrap();

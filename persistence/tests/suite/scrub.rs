@@ -63,7 +63,7 @@ fn scrubbed_on(disk: &SimDisk, read: Arc<dyn Disk>) -> Vec<Damage> {
 }
 
 #[test]
-fn a_flipped_bit_is_told_with_its_file_and_offset_and_nothing_is_changed() {
+fn scrub_reports_a_flipped_bit_by_file_and_offset_and_changes_nothing() {
     let (disk, checkpoint) = filled();
     let closed = segments(&disk);
     assert!(closed.len() >= 3, "several segments");
@@ -88,7 +88,7 @@ fn a_flipped_bit_is_told_with_its_file_and_offset_and_nothing_is_changed() {
 }
 
 #[test]
-fn a_file_that_is_removed_meanwhile_is_not_damaged_and_one_that_cannot_be_read_is() {
+fn scrub_ignores_a_removed_file_and_reports_an_unreadable_one() {
     let (disk, checkpoint) = filled();
     let copy = disk.fork();
     copy.remove(&checkpoint).unwrap();
@@ -157,7 +157,7 @@ impl Disk for Between {
 }
 
 #[test]
-fn a_segment_that_is_cut_while_it_is_removed_is_not_damaged() {
+fn scrub_ignores_a_segment_truncated_during_its_removal() {
     let (disk, _) = filled();
     // Simulate a file that is opened, then unlinked and half truncated before the read.
     let read = |disk: &SimDisk, path: &Path| {
@@ -181,7 +181,7 @@ fn finds_only_with(bug: Bug, disk: &SimDisk, read: Reads) {
 }
 
 #[test]
-fn a_process_without_descriptors_has_no_damage() {
+fn scrub_does_not_mistake_descriptor_exhaustion_for_corruption() {
     let (disk, _) = filled();
     let read = |_: &SimDisk, path: &Path| {
         Err(DiskError::of("open", path, &std::io::Error::from_raw_os_error(24)))
@@ -190,7 +190,7 @@ fn a_process_without_descriptors_has_no_damage() {
 }
 
 #[test]
-fn the_shared_journal_is_scrubbed_too() {
+fn scrub_covers_the_shared_journal() {
     let disk = SimDisk::new(1);
     let dir = DataDir::shared_journal_in(Path::new("/data"));
     let (mut journal, _) = Journal::open(Arc::new(disk.clone()), &dir, OPTIONS).unwrap();
@@ -204,7 +204,7 @@ fn the_shared_journal_is_scrubbed_too() {
 }
 
 #[test]
-fn a_segment_of_four_steps_is_read_a_quarter_as_often() {
+fn scrub_reads_larger_segments_proportionally_less_often() {
     let operations = |segment_bytes| {
         let disk = SimDisk::new(1);
         let dir = DataDir::journal_in(Path::new("/data"), 1);

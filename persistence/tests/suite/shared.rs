@@ -64,7 +64,7 @@ fn identity_format(disk: &SimDisk) -> u32 {
 }
 
 #[test]
-fn fifty_groups_that_wait_together_cost_one_sync() {
+fn fifty_concurrent_group_commits_share_one_sync() {
     let (disk, groups) = (new_disk(1), Vec::from_iter(1..=50));
     let options = JournalOptions { segment_bytes: 1 << 20, ..OPTIONS };
     let replies = Journals::run_with(&disk, options, async |journals| {
@@ -189,7 +189,7 @@ fn a_group_that_is_idle_or_never_starts_pins_no_space() {
 }
 
 #[test]
-fn a_tail_that_begins_a_segment_brings_its_preamble() {
+fn shared_journal_tail_that_starts_a_segment_includes_the_preamble() {
     for open in [&GROUPS[..], &GROUPS[..2]] {
         let disk = new_disk(1);
         run(&disk, &GROUPS, async |journals| together(journals, &GROUPS, 1..=4).await);
@@ -204,7 +204,7 @@ fn a_tail_that_begins_a_segment_brings_its_preamble() {
 }
 
 #[test]
-fn a_discarded_group_does_not_get_its_tail_back() {
+fn discarded_group_recovers_no_records_from_the_shared_journal() {
     let disk = new_disk(1);
     run(&disk, &GROUPS, async |journals| {
         together(journals, &GROUPS, 1..=4).await;

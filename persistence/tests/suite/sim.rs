@@ -50,7 +50,7 @@ fn synced_bytes_survive_and_unsynced_ones_survive_sector_by_sector() {
 }
 
 #[test]
-fn names_survive_when_the_directory_was_synced_and_otherwise_perhaps() {
+fn renames_and_removals_are_guaranteed_only_after_a_directory_sync() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..200 {
         let disk = disk(seed);
@@ -120,7 +120,7 @@ fn the_same_seed_gives_the_same_disk() {
 }
 
 #[test]
-fn a_failed_sync_is_not_made_good_by_a_later_one() {
+fn later_sync_does_not_recover_data_lost_by_a_failed_sync() {
     let lost = (0..100).filter(|seed| {
         let disk = disk(*seed);
         let mut file = disk.open_existing(&path("file")).unwrap();
@@ -136,7 +136,7 @@ fn a_failed_sync_is_not_made_good_by_a_later_one() {
 }
 
 #[test]
-fn a_full_disk_takes_what_fits() {
+fn write_to_a_full_disk_stores_the_part_that_fits() {
     let disk = disk(1);
     disk.set_bytes_max(Some(3000));
     assert_eq!(disk.available_bytes(Path::new("/d")).unwrap(), 952);
@@ -151,7 +151,7 @@ fn a_full_disk_takes_what_fits() {
 }
 
 #[test]
-fn an_injected_error_happens_once_and_does_nothing() {
+fn injected_error_fails_one_operation_without_side_effects() {
     let disk = disk(1);
     disk.fail_after(1, std::io::ErrorKind::PermissionDenied);
     disk.read(&path("file")).unwrap();
@@ -164,7 +164,7 @@ fn an_injected_error_happens_once_and_does_nothing() {
 }
 
 #[test]
-fn after_a_failed_sync_of_a_directory_nothing_changes_any_more_until_the_machine_starts_anew() {
+fn failed_directory_sync_makes_the_disk_read_only_until_reboot() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..60 {
         let disk = disk(seed);
@@ -200,7 +200,7 @@ fn after_a_failed_sync_of_a_directory_nothing_changes_any_more_until_the_machine
 }
 
 #[test]
-fn a_crash_keeps_the_parts_that_are_chosen() {
+fn crash_keeps_exactly_the_selected_unsynced_changes() {
     let made = || {
         let disk = disk(1);
         disk.plant(&path("gone"), b"gone");
@@ -227,7 +227,7 @@ fn a_crash_keeps_the_parts_that_are_chosen() {
 }
 
 #[test]
-fn durable_bits_change_by_themselves_when_they_are_told_to() {
+fn injected_bit_rot_durably_changes_one_byte() {
     let disk = disk(3);
     let mut places = BTreeSet::new();
     for _ in 0..50 {

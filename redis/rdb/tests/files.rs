@@ -43,7 +43,7 @@ fn ziplist(entries: &[&[u8]]) -> Vec<u8> {
 }
 
 #[test]
-fn old_encodings_give_the_values_of_their_commands() {
+fn old_rdb_encodings_decode_to_the_expected_values() {
     let integers = ziplist(&[
         b"\xf1",
         b"\xfd",
@@ -75,7 +75,7 @@ fn old_encodings_give_the_values_of_their_commands() {
 }
 
 #[test]
-fn digests_differ_where_values_do() {
+fn different_values_have_different_digests() {
     let values = [
         "set k a",
         "set k b",
@@ -98,7 +98,7 @@ fn digests_differ_where_values_do() {
 }
 
 #[test]
-fn a_file_comes_back_and_every_cut_or_flipped_bit_is_noticed() {
+fn rdb_file_round_trips_and_every_truncation_or_bit_flip_is_detected() {
     let commands = [
         "set a#",
         "rpush l",
@@ -139,7 +139,7 @@ fn a_file_comes_back_and_every_cut_or_flipped_bit_is_noticed() {
 }
 
 #[test]
-fn a_string_above_the_limit_is_named_and_skipped() {
+fn oversized_string_is_reported_and_skipped() {
     let file =
         [&b"REDIS0003\0\x01k\x80\x01\0\0\x01"[..], &vec![0; (16 << 20) + 1], b"\0\x01a\x01b\xff"]
             .concat();
@@ -150,14 +150,14 @@ fn a_string_above_the_limit_is_named_and_skipped() {
 }
 
 #[test]
-fn a_manifest_names_its_base_first_and_stays_in_its_directory() {
+fn aof_manifest_lists_its_base_first_and_cannot_leave_its_directory() {
     let text = "\u{feff}file b seq 2 type i startoffset 5\r\n# note\r\nfile old seq 1 type h\r\nfile \"a a\" seq 2 type b\r\n";
     assert_eq!(aof::manifest(text), Ok(vec!["a a", "b"]));
     assert_eq!(aof::manifest("\nfile ../a seq 1 type b"), Err(2));
 }
 
 #[test]
-fn the_mark_of_a_transfer_is_no_sequel() {
+fn replication_eof_mark_is_not_mistaken_for_appended_commands() {
     for (rest, has_sequel) in
         [("", false), (&"a7".repeat(20), false), ("*1\r\n", true), ("a", true)]
     {

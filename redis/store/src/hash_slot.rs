@@ -80,13 +80,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn crc16_known_vectors() {
+    fn crc16_matches_known_vectors() {
         assert_eq!(crc16(b""), 0);
         assert_eq!(crc16(b"123456789"), 0x31c3, "the check value of CRC-16/XMODEM");
     }
 
     #[test]
-    fn slots_are_those_of_redis_cluster() {
+    fn hash_slots_match_redis_cluster() {
         // Expected values from CLUSTER KEYSLOT of redis-server 7.0.15.
         for (key, slot) in [
             (&b""[..], 0),
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_needs_a_byte_between_its_braces() {
+    fn empty_hash_tag_is_ignored() {
         assert_eq!(tag(b"{user}.name"), b"user");
         assert_eq!(tag(b"{}{user}"), b"{}{user}", "only the first brace counts");
         assert_eq!(tag(b"}{user}"), b"user");

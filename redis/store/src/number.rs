@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_canonical_number_is_read() {
+    fn canonical_integers_are_parsed() {
         for number in [0, 1, -1, 9, 10, -10, 12345, i64::MAX, i64::MIN, i64::MAX - 1, i64::MIN + 1]
         {
             assert_eq!(canonical_i64(number.to_string().as_bytes()), Some(number));
@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn any_other_form_is_refused() {
+    fn non_canonical_integers_are_rejected() {
         for text in [
             "",
             "-",

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_parts_of_a_cut_hold_every_unit_that_is_not_empty_once() {
+    fn snapshot_parts_cover_each_non_empty_unit_exactly_once() {
         let unit = |place: u64| {
             let (keys, bytes) = (place % 3, place % 3 * place * place);
             let totals = Totals { keys, bytes, ..Totals::default() };
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_stands_for_one_range_of_units_or_none() {
+    fn part_number_maps_to_at_most_one_range_of_units() {
         assert_eq!(units_of(1), Some(0..256));
         assert_eq!((units_of(2), units_of(3)), (Some(0..128), Some(128..256)));
         assert_eq!((units_of(256), units_of(511)), (Some(0..1), Some(255..256)));

@@ -80,7 +80,7 @@ fn a_closed_gate_holds_messages_and_timers() {
 }
 
 #[test]
-fn a_clock_can_be_set() {
+fn wall_clock_can_jump_forward_and_back() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)

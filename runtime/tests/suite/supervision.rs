@@ -99,7 +99,7 @@ async fn settle() {
 }
 
 #[test]
-fn a_panic_costs_memory_and_one_message_and_nothing_that_waits() {
+fn panic_loses_actor_state_and_one_message_but_keeps_the_mailbox() {
     with_runtime(async |node, mailbox, seen, _| {
         mailbox.send(name(), Command::Add(5));
         mailbox.send(name(), Command::Panic);
@@ -115,7 +115,7 @@ fn a_panic_costs_memory_and_one_message_and_nothing_that_waits() {
 }
 
 #[test]
-fn injected_crashes_strike_where_they_are_told_and_have_no_limit() {
+fn injected_crashes_hit_the_requested_point_and_skip_the_restart_limit() {
     with_runtime(async |node, mailbox, seen, died| {
         mailbox.send(name(), Command::Add(5));
         node.crash(name(), CrashMode::Now).unwrap();
@@ -137,7 +137,7 @@ fn injected_crashes_strike_where_they_are_told_and_have_no_limit() {
 }
 
 #[test]
-fn a_poison_message_that_comes_again_and_again_ends_the_node() {
+fn repeated_poison_messages_stop_the_node() {
     with_runtime(async |_, mailbox, seen, died| {
         for _ in 0..20 {
             mailbox.send(name(), Command::Panic);
@@ -152,7 +152,7 @@ fn a_poison_message_that_comes_again_and_again_ends_the_node() {
 }
 
 #[test]
-fn timers_fire_in_order_move_and_do_not_survive_a_crash() {
+fn timers_fire_in_order_can_be_reset_and_do_not_survive_a_crash() {
     with_runtime(async |node, mailbox, seen, _| {
         for ms in [30, 10, 20] {
             mailbox.send(name(), Command::Wake(ms));
@@ -172,7 +172,7 @@ fn timers_fire_in_order_move_and_do_not_survive_a_crash() {
 }
 
 #[test]
-fn a_flush_comes_after_what_was_waiting_and_before_what_came_later() {
+fn flush_runs_after_the_messages_already_queued() {
     with_runtime(async |_, mailbox, seen, _| {
         mailbox.send(name(), Command::Flush);
         mailbox.send(name(), Command::Add(1));
@@ -183,7 +183,7 @@ fn a_flush_comes_after_what_was_waiting_and_before_what_came_later() {
 }
 
 #[test]
-fn the_trace_has_each_step_with_its_cause_while_it_is_on() {
+fn enabled_trace_records_each_step_with_its_cause() {
     with_runtime(async |node, mailbox, _, _| {
         mailbox.send(name(), Command::Add(1));
         settle().await;
@@ -211,7 +211,7 @@ fn the_trace_has_each_step_with_its_cause_while_it_is_on() {
 }
 
 #[test]
-fn the_trace_describes_as_many_steps_as_its_most_demanding_reader_wants() {
+fn trace_describes_as_many_steps_as_the_largest_request_asks_for() {
     with_runtime(async |node, mailbox, _, _| {
         node.tracer().switch(true);
         node.tracer().describe_next(2);
@@ -226,7 +226,7 @@ fn the_trace_describes_as_many_steps_as_its_most_demanding_reader_wants() {
 }
 
 #[test]
-fn a_trace_that_nobody_takes_is_bounded() {
+fn unread_trace_is_bounded() {
     with_runtime(async |node, mailbox, _, _| {
         node.tracer().switch(true);
         node.tracer().note(Event::default(), &"€".repeat(1000));
@@ -239,7 +239,7 @@ fn a_trace_that_nobody_takes_is_bounded() {
 }
 
 #[test]
-fn actors_of_a_group_that_returns_draw_other_numbers() {
+fn recreated_actor_draws_different_random_numbers() {
     with_runtime(async |node, _, seen, _| {
         let drawn = EventLog::default();
         for _ in 0..2 {

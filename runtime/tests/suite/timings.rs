@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_runtime::Timings;
 
 #[test]
-fn a_time_is_in_the_first_bucket_that_ends_no_sooner() {
+fn duration_falls_into_the_smallest_bucket_that_covers_it() {
     for (ns, end) in [
         (0, 0.000_016),
         (16_000, 0.000_016),
@@ -24,7 +24,7 @@ fn a_time_is_in_the_first_bucket_that_ends_no_sooner() {
 }
 
 #[test]
-fn times_add_up() {
+fn histogram_tracks_the_sum_and_count_of_durations() {
     let timings = Timings::default();
     (1..=4).for_each(|s| timings.observe(Duration::from_secs(s)));
     assert_eq!((timings.view().sum, timings.view().count()), (10.0, 4));

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn an_element_is_popped_once() {
+    fn popping_an_element_twice_is_a_violation() {
         let mut calls = vec![push("a", 0, 10, 1), push("b", 11, 20, 2), pop(21, 30, Some("a"))];
         assert_eq!(judge(&calls), Finding::Linearizable);
         calls.push(pop(22, 35, Some("a")));
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_come_in_their_order() {
+    fn popping_out_of_order_is_a_violation() {
         let calls = [push("a", 0, 10, 1), push("b", 11, 20, 2), pop(21, 30, Some("b"))];
         assert_eq!(judge(&calls), Finding::Violation(2));
         // Concurrent pushes may take effect in either order.
@@ -227,14 +227,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_is_there() {
+    fn losing_an_acknowledged_push_is_a_violation() {
         let calls = [push("a", 0, 10, 1), pop(11, 20, None)];
         assert_eq!(judge(&calls), Finding::Violation(1));
         assert_eq!(judge(&[push("a", 0, 10, 1), pop(10, 20, None)]), Finding::Linearizable);
     }
 
     #[test]
-    fn without_an_answer_it_may_have_happened_or_not() {
+    fn unanswered_call_may_or_may_not_have_taken_effect() {
         let lost = |ask| call(3, ask, 0, None);
         let calls = [lost(Ask::Push(blob("a"))), pop(100, 110, Some("a")), pop(120, 130, None)];
         assert_eq!(judge(&calls), Finding::Linearizable);
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_comes_first() {
+    fn sorted_set_pop_must_return_the_lowest_score() {
         let score = |member, score, invoked, at, is_new| {
             call(1, Ask::Score(blob(member), score), invoked, Some((at, Answer::New(is_new))))
         };
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_orders_are_not_guessed_at() {
+    fn too_many_possible_orders_give_an_unknown_verdict() {
         let lost = (0..40).map(|i| call(i, Ask::Push(blob(&i.to_string())), 0, None));
         let calls: Vec<Call> = lost.chain([pop(1, 2, Some("never pushed"))]).collect();
         assert_eq!(judge(&calls), Finding::Unknown);

@@ -157,7 +157,7 @@ fn raft_world(engine: Raft, timers: u32, inputs: Vec<(NodeId, Input)>) -> World<
 }
 
 #[test]
-fn one_proposer_puts_and_reads() {
+fn paxos_is_safe_with_one_proposer_that_writes_and_reads() {
     let goals = [CHOSEN, ALL_CHOSEN, READ, APPLIED];
     let world = || world(paxos(&[1], 1), vec![put(1, 1), read(1, 2)]);
     let states = explore("one proposer", world(), &goals);
@@ -167,20 +167,20 @@ fn one_proposer_puts_and_reads() {
 }
 
 #[test]
-fn two_proposers_want_the_same_slot() {
+fn paxos_is_safe_with_two_proposers_competing_for_one_slot() {
     let world = world(paxos(&[1, 2], 1), vec![put(1, 1), put(2, 1)]);
     explore("two proposers", world, &[CHOSEN, ALL_CHOSEN, APPLIED, CHOSEN_TWICE]);
 }
 
 /// Always explored exhaustively. Each message arrives at any time, at most once.
 #[test]
-fn two_proposers_whose_messages_arrive_once() {
+fn paxos_is_safe_with_two_proposers_and_no_duplicate_messages() {
     let world = world(paxos(&[1, 2], 1), vec![put(1, 1), put(2, 1)]);
     explore_whole("two proposers, once", World { copies: Some(1), ..world }, &[CHOSEN]);
 }
 
 #[test]
-fn two_proposers_who_do_not_hear_each_other() {
+fn paxos_is_safe_with_two_proposers_partitioned_from_each_other() {
     let world = world(paxos(&[1, 2], 2), vec![put(1, 1), put(2, 1)]);
     let engine = Paxos { timers: vec![Timer::Proposer(ProposerTimer::Retry)], ..world.engine };
     let world = World { cut: cut(1, 2), timers: 2, engine, ..world };
@@ -188,13 +188,13 @@ fn two_proposers_who_do_not_hear_each_other() {
 }
 
 #[test]
-fn a_read_at_one_node_and_a_put_at_another() {
+fn paxos_is_safe_with_a_read_and_a_write_at_different_nodes() {
     let world = world(paxos(&[1, 2], 1), vec![put(1, 1), read(2, 2)]);
     explore("a put and a read", world, &[CHOSEN, APPLIED, READ]);
 }
 
 #[test]
-fn a_leader_crashes_and_leads_again() {
+fn paxos_is_safe_when_the_leader_crashes_and_leads_again() {
     let engine = Paxos { parts: vec![Part::Node], ..paxos(&[1], 2) };
     let world = World {
         crashes: 1,
@@ -206,7 +206,7 @@ fn a_leader_crashes_and_leads_again() {
 }
 
 #[test]
-fn an_acceptor_crashes_while_two_propose() {
+fn paxos_is_safe_when_an_acceptor_crashes_during_competing_proposals() {
     let engine = Paxos { parts: vec![Part::Node], ..paxos(&[1, 2], 1) };
     let world = World {
         crashes: 1,
@@ -218,7 +218,7 @@ fn an_acceptor_crashes_while_two_propose() {
 }
 
 #[test]
-fn actors_crash_one_by_one() {
+fn paxos_is_safe_when_any_single_actor_crashes() {
     let engine =
         Paxos { parts: vec![Part::Acceptor, Part::Proposer, Part::Learner], ..paxos(&[1], 2) };
     let world = World {
@@ -231,14 +231,14 @@ fn actors_crash_one_by_one() {
 }
 
 #[test]
-fn a_proposer_takes_over_from_one_that_does_not_answer() {
+fn paxos_is_safe_when_a_proposer_replaces_an_unresponsive_leader() {
     let engine = Paxos { timers: vec![Timer::Proposer(ProposerTimer::Retry)], ..paxos(&[1, 2], 2) };
     let world = World { timers: 2, ..world(engine, vec![put(1, 1), put(2, 1)]) };
     explore("a proposer takes over", world, &[CHOSEN, ALL_CHOSEN]);
 }
 
 #[test]
-fn a_learner_asks_for_what_it_misses() {
+fn paxos_is_safe_when_a_learner_fetches_missing_slots() {
     let timers = vec![Timer::Proposer(ProposerTimer::Linger), Timer::Learner(LearnerTimer::Fetch)];
     let engine = Paxos { timers, ..paxos(&[1, 2], 1) };
     let world = World { timers: 3, ..world(engine, vec![put(1, 1)]) };
@@ -246,7 +246,7 @@ fn a_learner_asks_for_what_it_misses() {
 }
 
 #[test]
-fn an_acceptor_that_forgets_its_promise_is_found() {
+fn model_detects_an_acceptor_that_forgets_its_promise() {
     let planted = Some(Planted::PromisesForgotten);
     let engine = Paxos { parts: vec![Part::Node], planted, ..paxos(&[1, 2], 1) };
     let world = World { crashes: 1, mortal: set([3]), ..world(engine, vec![put(1, 1), put(2, 1)]) };
@@ -255,7 +255,7 @@ fn an_acceptor_that_forgets_its_promise_is_found() {
 }
 
 #[test]
-fn a_driver_that_does_not_wait_for_the_disk_is_found() {
+fn model_detects_a_driver_that_sends_before_syncing() {
     let engine = Paxos { planted: Some(Planted::SpokenEarly), ..paxos(&[1], 1) };
     let world = World { slow_disks: set([1, 2, 3]), ..world(engine, vec![put(1, 1)]) };
     let broken = find(world);
@@ -263,28 +263,28 @@ fn a_driver_that_does_not_wait_for_the_disk_is_found() {
 }
 
 #[test]
-fn a_vote_that_is_counted_twice_is_found() {
+fn model_detects_a_paxos_vote_counted_twice() {
     let engine = Paxos { planted: Some(Planted::VoteCountedTwice), ..paxos(&[1], 1) };
     let broken = find(world(engine, vec![put(1, 1)]));
     assert!(broken.contains("not chosen"), "{broken}");
 }
 
 #[test]
-fn a_promise_that_is_counted_twice_is_found() {
+fn model_detects_a_promise_counted_twice() {
     let engine = Paxos { planted: Some(Planted::PromiseCountedTwice), ..paxos(&[1, 2], 1) };
     let broken = find(world(engine, vec![put(1, 1), put(2, 1)]));
     assert!(broken.contains("P2"), "{broken}");
 }
 
 #[test]
-fn votes_that_phase_1_overlooks_are_found() {
+fn model_detects_a_phase_1_that_overlooks_votes() {
     let engine = Paxos { planted: Some(Planted::VotesOverlooked), ..paxos(&[1, 2], 1) };
     let broken = find(world(engine, vec![put(1, 1), put(2, 1)]));
     assert!(broken.contains("P2"), "{broken}");
 }
 
 #[test]
-fn a_read_that_asks_nobody_is_found() {
+fn model_detects_a_read_without_quorum_confirmation() {
     let engine = Paxos { planted: Some(Planted::ReadUnconfirmed), ..paxos(&[1, 2], 1) };
     let broken = find(world(engine, vec![put(1, 1), put(2, 1), read(1, 2)]));
     assert!(broken.contains("a read"), "{broken}");
@@ -309,7 +309,7 @@ fn wiped(naive: bool) -> World<Wiped> {
 /// Always explored exhaustively. Messages from the old generation may arrive at any time, and
 /// messages to it also reach the new one.
 #[test]
-fn a_lost_disk_comes_back_as_nobody_who_counts() {
+fn paxos_is_safe_when_a_wiped_node_rejoins_as_a_new_generation() {
     let goals = [wiped::CHOSEN, wiped::CHOSEN_AFTER];
     explore_whole("a lost disk", wiped(false), &goals);
 }
@@ -325,32 +325,32 @@ fn carried(carries: Carries) -> World<Wiped> {
 }
 
 #[test]
-fn one_of_two_goes_on_who_do_not_hear_each_other() {
+fn paxos_is_safe_when_one_of_two_partitioned_survivors_leads_alone() {
     let goals = [wiped::CHOSEN, wiped::CHOSEN_AFTER];
     explore("going on alone", carried(Carries::All), &goals);
 }
 
 #[test]
-fn a_testimony_without_its_votes_is_found() {
+fn model_detects_a_testimony_that_omits_its_votes() {
     let broken = find(carried(Carries::NoVotes));
     assert!(broken.contains("two values"), "{broken}");
 }
 
 #[test]
-fn an_acceptor_that_asks_around_what_it_has_promised_is_found() {
+fn model_detects_a_wiped_acceptor_that_recovers_promises_from_peers() {
     let broken = find(wiped(true));
     assert!(broken.contains("two values"), "{broken}");
 }
 
 #[test]
-fn a_raft_leader_puts_and_reads() {
+fn raft_is_safe_with_one_leader_that_writes_and_reads() {
     let world = raft_world(raft(&[1], 1), 1, vec![put(1, 1), read(1, 2)]);
     explore("a Raft leader", world, &[raft::COMMITTED, raft::READ]);
 }
 
 /// Always explored exhaustively: every order of two campaigns in one term, with any message loss.
 #[test]
-fn two_raft_peers_campaign_in_one_term() {
+fn raft_is_safe_when_two_peers_campaign_in_one_term() {
     let engine = Raft { places_max: 1, ..raft(&[1, 2], 1) };
     let world = World { copies: Some(1), ..raft_world(engine, 2, vec![]) };
     let states = explore_whole("two campaigns, one term", world, &[]);
@@ -359,26 +359,26 @@ fn two_raft_peers_campaign_in_one_term() {
 
 /// Always explored exhaustively: every run in which one leader tries to commit a command.
 #[test]
-fn a_raft_leader_commits() {
+fn raft_is_safe_in_every_run_of_a_single_commit() {
     let engine = Raft { places_max: 2, ..raft(&[1], 1) };
     let world = World { copies: Some(1), ..raft_world(engine, 1, vec![put(1, 1)]) };
     explore_whole("a Raft leader commits", world, &[raft::COMMITTED]);
 }
 
 #[test]
-fn two_raft_peers_campaign() {
+fn raft_is_safe_when_two_peers_campaign_over_two_terms() {
     let world = raft_world(raft(&[1, 2], 2), 3, vec![put(1, 1)]);
     explore("two campaigns", world, &[raft::COMMITTED]);
 }
 
 #[test]
-fn one_raft_leader_follows_another() {
+fn raft_is_safe_across_a_leader_change() {
     let world = World { cut: cut(1, 2), ..raft_world(raft(&[1, 2], 2), 3, vec![put(2, 1)]) };
     explore("elections", world, &[raft::NEXT_LEADER, raft::COMMITTED]);
 }
 
 #[test]
-fn a_raft_peer_crashes() {
+fn raft_is_safe_when_a_follower_crashes() {
     let world = World {
         crashes: 1,
         mortal: set([2]),
@@ -398,12 +398,12 @@ fn lost_raft_disk(planted: Option<RaftPlanted>) -> World<Raft> {
 /// Messages from the old generation may arrive at any time, and messages to it also reach the new
 /// one.
 #[test]
-fn a_lost_raft_disk_comes_back_as_nobody_who_counts() {
+fn raft_is_safe_when_a_wiped_node_rejoins_as_a_new_generation() {
     explore_whole("a lost disk on Raft", lost_raft_disk(None), &[raft::LED_AFTER]);
 }
 
 #[test]
-fn a_raft_peer_that_keeps_its_name_without_its_disk_is_found() {
+fn model_detects_a_wiped_raft_peer_that_keeps_its_id() {
     let broken = find(lost_raft_disk(Some(RaftPlanted::LostDiskKeepsItsName)));
     assert!(broken.contains("votes for"), "{broken}");
 }
@@ -419,12 +419,12 @@ fn carried_on_raft(planted: Option<RaftPlanted>) -> World<Raft> {
 }
 
 #[test]
-fn one_of_two_raft_peers_goes_on_who_do_not_hear_each_other() {
+fn raft_is_safe_when_one_of_two_partitioned_survivors_leads_alone() {
     explore("going on alone on Raft", carried_on_raft(None), &[raft::LED_AFTER]);
 }
 
 #[test]
-fn a_testimony_that_hides_the_log_is_found() {
+fn model_detects_a_testimony_that_omits_the_log() {
     let broken = find(carried_on_raft(Some(RaftPlanted::LogNotTestified)));
     assert!(broken.contains("committed"), "{broken}");
 }
@@ -440,12 +440,12 @@ fn unsynced_on_raft(planted: Option<RaftPlanted>) -> World<Raft> {
 /// Why every answer waits for the disk: a loss of power would cost a node its membership. See
 /// docs/internals/decisions.md.
 #[test]
-fn a_raft_peer_that_counted_unsynced_entries_comes_back_as_nobody_who_counts() {
+fn raft_is_safe_if_a_peer_that_lost_unsynced_entries_gets_a_new_id() {
     explore_whole("unsynced entries count", unsynced_on_raft(None), &[raft::LED_AFTER]);
 }
 
 #[test]
-fn a_raft_peer_that_keeps_its_name_without_its_last_entries_is_found() {
+fn model_detects_a_raft_peer_that_loses_entries_and_keeps_its_id() {
     let broken = find(unsynced_on_raft(Some(RaftPlanted::LostEntriesKeepTheName)));
     assert!(broken.contains("committed"), "{broken}");
 }
@@ -455,7 +455,7 @@ fn planted(planted: RaftPlanted, campaigns: &[u32]) -> Raft {
 }
 
 #[test]
-fn a_raft_peer_that_forgets_its_vote_is_found() {
+fn model_detects_a_raft_peer_that_forgets_its_vote() {
     let engine = planted(RaftPlanted::VotesForgotten, &[1, 2]);
     let world = World { crashes: 1, mortal: set([3]), ..raft_world(engine, 2, vec![]) };
     let broken = find(world);
@@ -463,7 +463,7 @@ fn a_raft_peer_that_forgets_its_vote_is_found() {
 }
 
 #[test]
-fn a_raft_peer_that_does_not_wait_for_the_disk_is_found() {
+fn model_detects_a_raft_peer_that_replies_before_syncing() {
     let engine = planted(RaftPlanted::SpokenEarly, &[1]);
     let slow_disks = set([2, 3]);
     let broken = find(World { slow_disks, ..raft_world(engine, 1, vec![put(1, 1)]) });
@@ -471,21 +471,21 @@ fn a_raft_peer_that_does_not_wait_for_the_disk_is_found() {
 }
 
 #[test]
-fn a_raft_vote_that_is_counted_twice_is_found() {
+fn model_detects_a_raft_vote_counted_twice() {
     let engine = planted(RaftPlanted::VoteCountedTwice, &[1, 2]);
     let broken = find(raft_world(engine, 2, vec![]));
     assert!(broken.contains("two leaders"), "{broken}");
 }
 
 #[test]
-fn an_entry_that_is_counted_twice_is_found() {
+fn model_detects_a_raft_acknowledgement_counted_twice() {
     let engine = planted(RaftPlanted::AppendedCountedTwice, &[1]);
     let broken = find(raft_world(engine, 1, vec![put(1, 1)]));
     assert!(broken.contains("for committed"), "{broken}");
 }
 
 #[test]
-fn transcripts_of_paxos() {
+fn paxos_scenarios_match_their_transcripts() {
     transcripts::tell("paxos", || {
         let timers = [ProposerTimer::Retry, ProposerTimer::Campaign].map(Timer::Proposer);
         let parts = vec![Part::Node];
@@ -494,7 +494,7 @@ fn transcripts_of_paxos() {
 }
 
 #[test]
-fn transcripts_of_raft() {
+fn raft_scenarios_match_their_transcripts() {
     transcripts::tell("raft", || {
         let timers = |node| [RaftTimer::Election, RaftTimer::Heartbeat].map(|timer| (node, timer));
         let timers = (1..=3).map(NodeId).flat_map(timers).collect();

@@ -58,7 +58,7 @@ fn assert_fenced(redis: &Redis) {
 }
 
 #[test]
-fn a_switch_is_refused_during_a_sentinel_failover_and_the_import_finds_the_new_master() {
+fn import_refuses_to_switch_during_a_failover_and_finds_the_new_master() {
     let Some((mut master, replica)) = pair() else { return };
     let (cluster, (sentinel, mut orders)) = (Cluster::started(1), watch(&master));
     let mut first =
@@ -84,7 +84,7 @@ fn a_switch_is_refused_during_a_sentinel_failover_and_the_import_finds_the_new_m
 }
 
 #[test]
-fn a_switch_needs_a_sentinel_that_answers_and_outlasts_a_failover() {
+fn import_switch_needs_a_responsive_sentinel_and_survives_a_failover() {
     let Some((master, replica)) = pair() else { return };
     let (cluster, (_sentinel, mut orders)) = (Cluster::started(1), watch(&master));
     let mut run = import(url(master.address), &cluster);
@@ -96,7 +96,7 @@ fn a_switch_needs_a_sentinel_that_answers_and_outlasts_a_failover() {
 }
 
 #[test]
-fn an_import_follows_failovers_by_hand_and_refuses_to_switch_beside_a_second_master() {
+fn import_follows_manual_failovers_and_refuses_to_switch_with_two_masters() {
     let Some((first, second)) = pair() else { return };
     let cluster = Cluster::started(1);
     ends(&mut import(url(second.address), &cluster), 4, "is not a master");
@@ -166,7 +166,7 @@ fn a_restarted_redis_is_loaded_again_unless_it_may_have_lost_writes() {
 }
 
 #[test]
-fn an_import_neither_causes_nor_copies_the_eviction_of_a_cache() {
+fn import_neither_causes_nor_copies_evictions_at_the_source() {
     let options = ["--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru"];
     let Some(redis) = Redis::with(&options) else { return };
     let (cluster, source) = (Cluster::started(1), &mut redis.connect());

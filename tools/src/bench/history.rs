@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_down_can_be_judged() {
+    fn recorded_benchmark_history_passes_the_checker() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("history");
         let mut history = History::create(&path).unwrap();

@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_late_counts_from_when_it_was_due() {
+    async fn late_request_is_timed_from_its_scheduled_start() {
         let mut pace = pace("bench --clients 4 --rate 8000");
         assert_eq!(pace.every, Some(Duration::from_millis(1)));
         pace.next -= Duration::from_secs(1);
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_rate_nobody_waits() {
+    async fn requests_are_not_paced_without_a_rate() {
         let mut pace = pace("bench --clients 4");
         let before = clock::now();
         assert!(pace.next().await >= before && pace.next().await <= clock::now());

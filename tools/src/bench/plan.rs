@@ -202,13 +202,13 @@ mod tests {
     }
 
     #[test]
-    fn keys_have_16_bytes() {
+    fn benchmark_keys_are_16_bytes_long() {
         assert_eq!(&key(0), b"key0000000000000");
         assert_eq!(&key(1_234_567), b"key0000001234567");
     }
 
     #[test]
-    fn a_client_does_the_same_in_each_run() {
+    fn benchmark_workload_is_deterministic() {
         let load = load("bench --workload mixed --reads 90 --keys 7").unwrap();
         let run = |client| {
             let mut source = Source::new(&load, client);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn values_differ() {
+    fn generated_values_are_distinct() {
         let mut source = Source::new(&load("bench --value-size 20").unwrap(), 1);
         let values: BTreeSet<Vec<u8>> = (0..10_000).map(|_| source.value().to_vec()).collect();
         assert_eq!(values.len(), 10_000);
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn options_that_make_no_sense_are_refused() {
+    fn invalid_benchmark_options_are_rejected() {
         for line in [
             "bench --clients 0",
             "bench --reads 101",

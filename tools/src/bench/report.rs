@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_outside_the_time_is_not_counted() {
+    fn report_excludes_operations_outside_the_measured_interval() {
         let json = report().to_json();
         assert_eq!(json["ops"], 101);
         assert_eq!(json["ops_per_second"], 101);
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn one_screen_for_a_person() {
+    fn text_report_fits_on_one_screen() {
         let text = report().to_text();
         assert!(text.contains("longest time without an acknowledged write: 599.0 ms"), "{text}");
         assert!(text.contains("errors:\n  2  INDETERMINATE\n"), "{text}");

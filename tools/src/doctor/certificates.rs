@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_renewed_before_it_expires() {
+    fn doctor_warns_before_a_certificate_expires() {
         let state = |days: u64| {
             let facts =
                 Facts { now: 100 * DAY, until: days * DAY, unnamed: None, is_key_public: false };
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn files_tell_how_long_they_hold_and_for_whom() {
+    fn doctor_checks_the_expiry_and_names_of_certificate_files() {
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str, text: &str| {
             fs::write(dir.path().join(name), text).unwrap();

@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_without_data_is_a_new_one_or_a_disk_that_is_not_mounted() {
+    fn empty_data_directory_is_accepted_only_for_a_bootstrap() {
         for content in [Content::Empty, Content::Missing] {
             let of = |bootstrap, is_on_its_disk| {
                 let content = content.clone();
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_needs_room_and_must_not_be_slow() {
+    fn doctor_flags_a_full_or_slow_disk() {
         use State::{Look, Well, Wrong};
         assert_eq!(states(&healthy()), [Well, Well, Well]);
         assert_eq!(states(&Facts { free: Some(1 << 30), ..healthy() }), [Well, Look, Well]);
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn looking_leaves_nothing_behind() {
+    fn disk_probe_leaves_no_files_behind() {
         let dir = tempfile::tempdir().unwrap();
         assert!(sync_time(dir.path()).is_ok());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_finding_has_a_sign_a_word_and_what_to_do() {
+    fn finding_is_shown_with_a_symbol_a_state_and_advice() {
         let findings = vec![
             Finding::well("ports", "free"),
             Finding::wrong("data", "/d is not there", "mount its disk"),

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_need_descriptors() {
+    fn doctor_flags_an_open_file_limit_below_the_client_limit() {
         let limits =
             "Limit  Soft Limit  Hard Limit  Units\nMax open files   1024   524288  files\n";
         assert_eq!(of_limits(limits), Some(524_288));
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tightest_memory_counts() {
+    fn doctor_judges_memory_by_the_tightest_limit() {
         let room = |left: u64, all: u64| Room { left: left << 20, all: all << 20 };
         assert_eq!(judge_memory(&[room(9000, 16_000)]).state, State::Well);
         let tight = judge_memory(&[room(9000, 16_000), room(10, 512)]);

@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_is_needed_whoever_tells() {
+    fn doctor_flags_a_missing_majority_with_or_without_group_status() {
         let all = [machine(1, true), machine(2, true), machine(3, true)];
         let findings = judge(&all, &[group(&[true, true, true])]);
         assert!(findings.iter().all(|finding| finding.state == State::Well), "{findings:?}");
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_behind_or_differs_deserves_a_look() {
+    fn doctor_warns_of_lag_version_mismatch_and_clock_skew() {
         let mut machines = [machine(1, true), machine(2, true)];
         let mut behind = group(&[true, true]);
         behind.members[0].applied = Some(5 + LAG_MAX + 1);
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_may_be_right_is() {
+    fn clock_skew_within_the_measurement_error_counts_as_zero() {
         assert_eq!(ahead_ms(5000, 5100, 5200), 0);
         assert_eq!(ahead_ms(5000, 5990, 6010), 0);
         assert_eq!(ahead_ms(9000, 5100, 5200), 3800);

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_is_down_is_wrong_and_one_that_starts_is_not() {
+    fn stopped_node_is_an_error_and_starting_node_is_a_warning() {
         let status = |text: &str| Ok(serde_json::from_str(text).unwrap());
         let state = |is_up, status| judge(&NodeState { is_up, process: Some(7), status }).state;
         assert_eq!(state(false, Err(NoStatus::OtherNode)), State::Wrong);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_system_tells_who_holds_a_lock() {
+    fn lock_holder_is_parsed_from_proc_locks() {
         let locks = "1: POSIX  ADVISORY  WRITE 5 fe:01:131 0 EOF\n2: FLOCK  ADVISORY  WRITE 4711 fe:01:131 0 EOF\n\
                      2: -> FLOCK  ADVISORY  WRITE 9 fe:01:31 0 EOF\n";
         assert_eq!(of_locks(locks, 131), Some(4711));

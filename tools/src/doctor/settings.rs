@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_together_is_in_order() {
+    fn doctor_accepts_consistent_settings_and_flags_inconsistent_ones() {
         assert_eq!(states(&judge(&config("bootstrap = true"), false)), [State::Well]);
         assert_eq!(states(&judge(&config("bootstrap = true"), true)), [State::Look]);
         assert_eq!(states(&judge(&config("log = 'inof'"), true)), [State::Wrong]);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_belong_to_the_node_or_to_nobody() {
+    fn doctor_flags_ports_held_by_another_process() {
         let port =
             |taken| [Port { key: "listen_resp", address: ([127, 0, 0, 1], 7001).into(), taken }];
         for (taken, is_up, expected) in [
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_open_is_wrong_only_where_the_node_refuses() {
+    fn exposed_port_is_an_error_only_in_protected_mode() {
         let openings =
             || vec!["any program that reaches listen_peer can take part: encrypt".to_string()];
         let refused = &judge_exposure(openings(), true, None)[0];

@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn only_commands_after_the_copy_are_replayed_and_each_knows_its_deadline() {
+    fn only_commands_after_the_copy_are_replayed_with_their_deadlines() {
         let (replays, copies) =
             work(&["DEL big", "RPUSH big a", "PEXPIREAT big 90", "LMOVE big small LEFT RIGHT"]);
         assert_eq!(replays, [("PEXPIREAT big 90".into(), 50), ("lpop big".into(), 90)]);
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn written_keys_are_copied_in_their_databases() {
+    fn import_copies_written_keys_into_their_own_databases() {
         let commands = [
             "SELECT 1",
             "MOVE a 2",

@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_gives_the_address_and_the_login() {
+    fn redis_url_is_parsed_into_address_and_login() {
         let login = Login::parse("redis://me:p%40ss@[::1]", None, &TlsArgs::default()).unwrap();
         assert_eq!(login.address, "[::1]:6379");
         assert_eq!((login.user, login.password), (Some(b"me".into()), Some(b"p@ss".into())));

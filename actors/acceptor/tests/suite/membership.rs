@@ -33,7 +33,7 @@ fn ruling(index: u64, voters: &[u32]) -> Position {
 }
 
 #[test]
-fn a_configuration_rules_alpha_slots_later() {
+fn configuration_takes_effect_alpha_slots_after_it_is_chosen() {
     let mut membership = Membership::formed(of(&[1, 2, 3]));
     through(&mut membership, 9);
     assert_eq!(membership.newest(), ruling(9, &[1, 2, 3]));
@@ -51,7 +51,7 @@ fn a_configuration_rules_alpha_slots_later() {
 }
 
 #[test]
-fn a_second_one_is_void_while_one_is_pending() {
+fn second_configuration_is_ignored_while_one_is_pending() {
     let mut membership = Membership::formed(of(&[1, 2, 3]));
     assert_eq!(membership.learn(&value(1, &[1, 2, 4])), Ok(true));
     through(&mut membership, ALPHA - 1);
@@ -63,7 +63,7 @@ fn a_second_one_is_void_while_one_is_pending() {
 
 /// A membership that starts at any position agrees with one that processed the whole log.
 #[test]
-fn a_position_says_all_that_is_needed_to_go_on() {
+fn membership_resumed_at_any_position_matches_full_replay() {
     let values = |slot: u64| match slot {
         5 => value(1, &[1, 2, 4]),
         100 => value(2, &[7]),
@@ -88,7 +88,7 @@ fn a_position_says_all_that_is_needed_to_go_on() {
 }
 
 #[test]
-fn what_is_no_configuration_has_no_effect() {
+fn invalid_configuration_entry_has_no_effect() {
     let joint = Configuration { outgoing: [NodeId(1)].into(), ..of(&[2]) };
     let bytes = |command: &[u8]| Some(Proposal { command: command.to_vec().into(), ..own() });
     fn own() -> Proposal {
@@ -110,7 +110,7 @@ fn what_is_no_configuration_has_no_effect() {
 }
 
 #[test]
-fn a_former_life_is_known_for_one() {
+fn replaced_and_removed_generations_count_as_former_members() {
     use quorate_protocol::{Change, Incarnation, Member};
     let member = Member { node: NodeId(3), incarnation: Incarnation(7) };
     let replaced = of(&[1, 2, 3]).after(&Change::Replace(member)).unwrap();

@@ -28,7 +28,7 @@ fn questions() -> [Message; 3] {
 }
 
 #[test]
-fn a_newcomer_counts_for_nothing_before_it_is_intact_and_for_good_after() {
+fn new_acceptor_does_not_vote_until_its_state_is_durable() {
     let mut newcomer = Acceptor::recover([]).of_newcomer();
     for question in questions() {
         let (said, written) = say(&mut newcomer, question);

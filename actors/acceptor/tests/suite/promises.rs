@@ -61,7 +61,7 @@ impl Node {
 
 /// Every entry of the Accept is forgotten: no vote is cast, but its ballot is promised.
 #[test]
-fn an_accept_of_what_is_forgotten_is_a_promise_that_outlives_a_crash() {
+fn accept_for_forgotten_slots_persists_its_ballot_as_a_promise() {
     let (first, second) = (ballot(1, N1), ballot(2, N2));
     let mut node = Node::default();
     node.hear(N1, accept(first, 1, 1..=3));

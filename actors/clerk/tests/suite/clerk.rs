@@ -122,7 +122,7 @@ fn scene_with(sessions: bool, deadline: Option<Duration>, test: impl AsyncFnOnce
 }
 
 #[test]
-fn what_is_sent_again_keeps_its_serial_and_goes_to_the_next_server() {
+fn retry_keeps_its_serial_and_goes_to_the_next_server() {
     scene(None, async |scene| {
         scene.submit(vec![(7, put("a"))]);
         scene.after(1).await;
@@ -145,7 +145,7 @@ fn what_is_sent_again_keeps_its_serial_and_goes_to_the_next_server() {
 
 /// A restarted node's own server is silent while it loads, and has got several requests by then.
 #[test]
-fn a_timeout_at_a_former_server_does_not_turn_the_clerk_again() {
+fn timeout_at_the_previous_server_does_not_switch_servers_again() {
     scene(None, async |scene| {
         scene.submit(vec![(1, get())]);
         scene.after(60).await;
@@ -160,7 +160,7 @@ fn a_timeout_at_a_former_server_does_not_turn_the_clerk_again() {
 }
 
 #[test]
-fn acked_below_stops_at_what_somebody_waits_for() {
+fn acked_below_stops_at_the_oldest_pending_operation() {
     scene(None, async |scene| {
         scene.submit(vec![(1, put("a")), (2, put("b"))]);
         scene.after(1).await;
@@ -178,7 +178,7 @@ fn acked_below_stops_at_what_somebody_waits_for() {
 }
 
 #[test]
-fn an_unknown_outcome_is_said_to_be_unknown() {
+fn clerk_reports_writes_in_doubt_as_unknown() {
     scene(Some(Duration::from_secs(1)), async |scene| {
         scene.submit(vec![(1, put("a")), (2, at(3)), (3, get())]);
         scene.after(1).await;
@@ -196,7 +196,7 @@ fn an_unknown_outcome_is_said_to_be_unknown() {
 }
 
 #[test]
-fn what_waits_behind_large_values_has_their_time_too() {
+fn operation_queued_behind_large_values_gets_a_longer_deadline() {
     scene(Some(Duration::from_millis(1800)), async |scene| {
         let large = "x".repeat(15_000_000);
         scene.submit(vec![(1, put(&large)), (2, put(&large)), (3, put(&large)), (4, put("small"))]);
@@ -220,7 +220,7 @@ fn what_waits_behind_large_values_has_their_time_too() {
 
 /// CLERK-6. The clerk's process is stopped for hours, as by SIGSTOP, and goes on.
 #[test]
-fn what_servers_may_have_forgotten_is_not_sent_again() {
+fn write_is_not_retried_after_its_session_may_have_expired() {
     scene(None, async |scene| {
         scene.submit(vec![(1, put("a"))]);
         scene.after(1).await;
@@ -235,7 +235,7 @@ fn what_servers_may_have_forgotten_is_not_sent_again() {
 }
 
 #[test]
-fn refused_means_that_no_copy_can_take_effect() {
+fn operation_is_refused_only_if_no_attempt_can_take_effect() {
     scene(None, async |scene| {
         scene.submit((0..5).map(|token| (token, put("a"))).collect());
         scene.after(1).await;
@@ -257,7 +257,7 @@ fn refused_means_that_no_copy_can_take_effect() {
 }
 
 #[test]
-fn a_clerk_that_starts_anew_takes_no_answer_of_its_former_life() {
+fn restarted_clerk_ignores_replies_to_its_previous_client_id() {
     scene(None, async |scene| {
         scene.submit(vec![(1, put("a"))]);
         scene.after(1).await;
@@ -287,7 +287,7 @@ fn other_version() -> Answer<Reply> {
 }
 
 #[test]
-fn without_a_session_err_version_is_certain_only_of_what_was_sent_once() {
+fn sessionless_version_error_is_definite_only_without_a_retry() {
     scene_with(false, None, async |scene| {
         scene.submit(vec![(1, at(3)), (2, at(3)), (3, at(3)), (4, at(3))]);
         scene.after(1).await;
@@ -311,7 +311,7 @@ fn without_a_session_err_version_is_certain_only_of_what_was_sent_once() {
 }
 
 #[test]
-fn without_a_session_a_copy_that_was_refused_does_not_count() {
+fn sessionless_version_error_stays_definite_after_a_refused_attempt() {
     scene_with(false, None, async |scene| {
         scene.submit(vec![(1, at(3)), (2, at(3))]);
         scene.after(1).await;
@@ -333,7 +333,7 @@ fn without_a_session_a_copy_that_was_refused_does_not_count() {
 
 /// The network may duplicate an answer. It applies only to its own attempt, not to a later one.
 #[test]
-fn without_a_session_a_refusal_that_is_repeated_says_nothing_of_the_next_copy() {
+fn duplicate_refusal_does_not_apply_to_a_later_sessionless_attempt() {
     scene_with(false, None, async |scene| {
         scene.submit(vec![(1, at(3))]);
         scene.after(1).await;
@@ -353,7 +353,7 @@ fn without_a_session_a_refusal_that_is_repeated_says_nothing_of_the_next_copy() 
 }
 
 #[test]
-fn without_a_session_nothing_is_taken_that_could_be_carried_out_twice() {
+fn sessionless_clerk_refuses_writes_that_could_execute_twice() {
     scene_with(false, None, async |scene| {
         let append = Op::command(["append", "k", "v"]);
         scene.submit(vec![(1, append), (2, put("a")), (3, get())]);
@@ -365,7 +365,7 @@ fn without_a_session_nothing_is_taken_that_could_be_carried_out_twice() {
 }
 
 #[test]
-fn reads_that_wait_take_neither_the_server_nor_the_room_of_operations() {
+fn blocking_reads_do_not_affect_the_server_or_quota_of_other_operations() {
     scene(None, async |scene| {
         for token in 0..10 {
             let reply = Sender::from_fn(|_, _| {});
@@ -383,7 +383,7 @@ fn reads_that_wait_take_neither_the_server_nor_the_room_of_operations() {
 }
 
 #[test]
-fn a_node_is_not_asked_while_its_link_is_down() {
+fn clerk_skips_a_node_while_its_link_is_down() {
     scene(None, async |scene| {
         scene.clerk.send(scene.clerk.name(), Message::Peer(NodeId(2), false));
         scene.submit(vec![(7, put("a"))]);

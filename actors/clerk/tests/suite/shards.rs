@@ -235,7 +235,7 @@ fn by_shard(sent: Vec<Attempt>) -> BTreeMap<u16, Attempt> {
 }
 
 #[test]
-fn what_comes_before_the_first_configuration_waits_for_it() {
+fn operations_wait_for_the_first_shard_configuration() {
     unplaced(async |scene| {
         scene.submit(vec![(1, put(0, "a")), (2, get(3))]).await;
         assert!(scene.sent().is_empty());
@@ -261,7 +261,7 @@ fn what_comes_before_the_first_configuration_waits_for_it() {
 }
 
 #[test]
-fn values_of_several_shards_come_back_in_the_order_of_their_keys() {
+fn multi_shard_values_are_returned_in_key_order() {
     scene(async |scene| {
         let keys = [key(3), named(0, "x"), key(1), named(3, "y"), key(0), key(3)];
         let sent = scene.split(7, of_keys("mget", &keys)).await;
@@ -287,7 +287,7 @@ fn count(count: u64) -> Reply {
 }
 
 #[test]
-fn numbers_of_several_shards_are_added_up() {
+fn multi_shard_counts_are_summed() {
     scene(async |scene| {
         for name in ["exists", "del"] {
             let sent = scene.split(1, of_keys(name, &[key(0), key(2), key(0)])).await;
@@ -311,7 +311,7 @@ fn numbers_of_several_shards_are_added_up() {
 }
 
 #[test]
-fn a_command_about_all_keys_is_asked_of_every_shard() {
+fn keyspace_wide_command_is_sent_to_every_shard() {
     let call = |name: &'static str, unix_us| {
         let (args, slots) = (vec![Bytes::from(name)], vec![(0, HASH_SLOT_COUNT - 1)]);
         Op::Redis(RedisCall { args, is_read: true, unix_us, slots, ..RedisCall::default() })
@@ -358,7 +358,7 @@ fn a_command_about_all_keys_is_asked_of_every_shard() {
 
 /// CLERK-2: a split operation is refused only if no part took effect.
 #[test]
-fn an_operation_some_of_whose_parts_were_carried_out_is_unknown() {
+fn partly_executed_multi_shard_operation_has_an_unknown_outcome() {
     let put_many = || of_keys("mset", &[key(0), "a".into(), key(2), "b".into()]);
     scene(async |scene| {
         let sent = scene.split(1, put_many()).await;
@@ -392,7 +392,7 @@ fn an_operation_some_of_whose_parts_were_carried_out_is_unknown() {
 /// CLERK-1. ErrWrongGroup had no effect, so the operation goes to another group under the same
 /// serial.
 #[test]
-fn a_detour_keeps_the_serial() {
+fn redirected_operation_keeps_its_serial() {
     scene(async |scene| {
         scene.submit(vec![(1, put(0, "a"))]).await;
         let first = scene.one();
@@ -426,7 +426,7 @@ fn a_detour_keeps_the_serial() {
 /// An operation that all servers refused is reported as refused. If one may have accepted it, its
 /// outcome is unknown.
 #[test]
-fn what_finds_no_group_in_time_was_not_carried_out() {
+fn operation_that_every_group_rejects_is_reported_as_refused() {
     scene(async |scene| {
         scene.submit(vec![(1, put(0, "a"))]).await;
         let (mut asked, mut reported) = (0, vec![]);
@@ -458,7 +458,7 @@ fn what_finds_no_group_in_time_was_not_carried_out() {
 /// The network may duplicate an answer. The refusal of one attempt proves nothing about a later
 /// one.
 #[test]
-fn an_answer_that_is_repeated_makes_no_later_copy_void() {
+fn duplicate_refusal_does_not_apply_to_a_later_attempt() {
     scene(async |scene| {
         scene.submit(vec![(1, put(0, "a"))]).await;
         let first = scene.one();
@@ -477,7 +477,7 @@ fn an_answer_that_is_repeated_makes_no_later_copy_void() {
 /// A redirection is temporary. If its group is silent, the clerk asks the configured owner again.
 /// Otherwise it would keep asking a group that has left.
 #[test]
-fn who_was_said_to_have_a_shard_and_is_silent_is_not_asked_for_ever() {
+fn clerk_returns_to_the_configured_owner_if_a_redirect_target_is_silent() {
     scene(async |scene| {
         scene.configure(2, [B, B, B, B]).await;
         scene.submit(vec![(1, put(0, "a"))]).await;
@@ -512,7 +512,7 @@ fn clerk_forgets_a_redirection_after_a_second() {
 }
 
 #[test]
-fn a_group_that_is_silent_is_asked_at_another_node() {
+fn clerk_retries_an_unresponsive_group_at_another_node() {
     scene(async |scene| {
         scene.submit(vec![(1, put(0, "a"))]).await;
         let first = scene.one();
@@ -528,7 +528,7 @@ fn a_group_that_is_silent_is_asked_at_another_node() {
 /// Pipelined writes keep their order across retries. Each names the preceding pending write of its
 /// shard.
 #[test]
-fn writes_of_a_shard_follow_each_other() {
+fn pipelined_writes_to_a_shard_keep_their_order_across_retries() {
     scene(async |scene| {
         let ops = [put(0, "a"), put(2, "b"), get(0), put(0, "c"), put(0, "d"), put(2, "e")];
         scene.submit((0..).zip(ops).collect()).await;
@@ -558,7 +558,7 @@ fn writes_of_a_shard_follow_each_other() {
 }
 
 #[test]
-fn a_write_that_waits_for_its_turn_gets_its_whole_time_afterwards() {
+fn write_gets_a_fresh_deadline_when_its_predecessor_completes() {
     scene(async |scene| {
         scene.submit((0..).zip([put(0, "a"), put(1, "b"), put(0, "c")]).collect()).await;
         let sent = scene.sent();

@@ -307,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_syntax_is_divided_into_its_arguments() {
+    fn syntax_string_splits_into_its_arguments() {
         assert!(arguments("").is_empty());
         assert_eq!(arguments("key value [NX|XX] [GET]"), ["key", "value", "[NX|XX]", "[GET]"]);
         assert_eq!(arguments("[AUTH user pass] [x...]"), ["[AUTH user pass]", "[x...]"]);

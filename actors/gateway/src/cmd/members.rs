@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_are_read_and_what_is_wrong_with_them_is_said() {
+    fn members_subcommands_are_parsed_or_rejected_with_a_reason() {
         let at = |peer: &str, client: &str| Address { peer: peer.into(), client: client.into() };
         let four = NodeId(4);
         for (words, call) in [

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_one_line_and_passwords_are_left_out() {
+    fn monitor_formats_a_request_as_one_line_without_passwords() {
         let session = Session::new(1, "1.2.3.4:5".into(), String::new(), 0);
         let node = NodeInfo { clock_us: 12_000_034, ..NodeInfo::default() };
         for (args, shown) in [

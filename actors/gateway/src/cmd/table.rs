@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn every_row_is_complete() {
+    fn every_command_spec_is_complete() {
         for spec in everything() {
             assert!(!spec.summary.is_empty(), "{} has no summary", spec.name);
             assert!(!spec.summary.ends_with('.'), "{}", spec.name);
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_of_commands_is_up_to_date() {
+    fn command_reference_page_is_up_to_date() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let path = root.join("docs/reference/commands.md");
         let stands = std::fs::read_to_string(&path).expect("the page is there");
@@ -116,14 +116,14 @@ mod tests {
     }
 
     #[test]
-    fn no_name_stands_twice() {
+    fn command_names_are_unique() {
         let families: usize = everything().len();
         let names: std::collections::BTreeSet<_> = everything().iter().map(|s| s.name).collect();
         assert_eq!(names.len(), families);
     }
 
     #[test]
-    fn subcommands_begin_with_their_command() {
+    fn subcommand_names_start_with_their_parent_command() {
         for spec in TABLE.all() {
             for sub in spec.subcommands {
                 assert_eq!(sub.name.split_once('|').map(|(name, _)| name), Some(spec.name));
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_found_in_any_case() {
+    fn command_lookup_is_case_insensitive() {
         assert_eq!(TABLE.command(b"GeT").map(|spec| spec.name), Some("get"));
         assert!(TABLE.command(b"").is_none());
         assert!(TABLE.command(&[b'x'; 33]).is_none());

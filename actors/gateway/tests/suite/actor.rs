@@ -246,7 +246,7 @@ fn encrypted_scene(
 const MOVED: &str = "-MOVED 15495 192.0.2.7:7002\r\n";
 
 #[test]
-fn administration_and_redirections_over_a_socket() {
+fn redirects_follow_shards_join_and_leave() {
     scene(&[(1, 1), (2, 2)], async |mut scene| {
         assert_eq!(scene.command("SET a 1").await, "+OK\r\n", "nobody has the shard");
         assert_eq!(scene.command("SHARDS JOIN g1 g2").await, ":1\r\n");
@@ -262,7 +262,7 @@ fn administration_and_redirections_over_a_socket() {
 }
 
 #[test]
-fn an_outcome_from_before_a_restart_reaches_no_new_client() {
+fn outcome_from_before_a_gateway_restart_reaches_no_new_client() {
     scene(&[(1, 1)], async |mut scene| {
         let (address, gateway) = (scene.stream.peer_addr().unwrap(), scene.gateway.clone());
         // The reply to PING shows that the gateway has read the write before it.
@@ -287,7 +287,7 @@ fn an_outcome_from_before_a_restart_reaches_no_new_client() {
 
 /// The later query may be with a silent server, such as a restarted node's own.
 #[test]
-fn a_fresh_copy_of_the_users_releases_clients_that_await_a_later_query() {
+fn fresh_acl_copy_releases_clients_that_await_a_later_query() {
     scene(&[(1, 1)], async |mut first| {
         assert_eq!(first.command("PING").await, "+PONG\r\n");
         let stream = TcpStream::connect(first.stream.peer_addr().unwrap()).await.unwrap();
@@ -309,7 +309,7 @@ fn a_fresh_copy_of_the_users_releases_clients_that_await_a_later_query() {
 }
 
 #[test]
-fn connections_are_listed_and_ended() {
+fn client_list_shows_connections_and_client_kill_closes_them() {
     scene(&[(1, 1)], async |mut scene| {
         let stream = TcpStream::connect(scene.stream.peer_addr().unwrap()).await.unwrap();
         let mut other = Scene { gateway: scene.gateway.clone(), stream };
@@ -330,7 +330,7 @@ fn connections_are_listed_and_ended() {
 
 /// A stale leader must not keep a client in a redirect loop for a whole second.
 #[test]
-fn who_leads_is_asked_again_soon_after_a_redirection() {
+fn gateway_refreshes_the_leader_soon_after_a_redirect() {
     scene(&[(1, 1), (2, 3)], async |mut scene| {
         assert_eq!(scene.command("SHARDS JOIN g1 g2").await, ":1\r\n");
         assert_eq!(scene.command("GET b").await, "$-1\r\n");
@@ -348,7 +348,7 @@ fn who_leads_is_asked_again_soon_after_a_redirection() {
 }
 
 #[test]
-fn a_machine_without_memory_takes_nothing_more() {
+fn writes_get_oom_while_the_host_is_low_on_memory() {
     scene(&[(100, 1), (101, 1)], async |mut scene| {
         let oom = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
         assert_eq!(scene.command("SET a 1").await, "+OK\r\n");
@@ -364,7 +364,7 @@ fn a_machine_without_memory_takes_nothing_more() {
 }
 
 #[test]
-fn counters_begin_at_0_again() {
+fn config_resetstat_resets_the_counters() {
     scene(&[(100, 1), (101, 1)], async |mut scene| {
         assert_eq!(scene.command("SET a 1").await, "+OK\r\n");
         for (key, found) in [("a", "$1\r\n1\r\n"), ("a", "$1\r\n1\r\n"), ("b", "$-1\r\n")] {
@@ -386,7 +386,7 @@ fn counters_begin_at_0_again() {
 
 /// As in Redis, a command is paused if it may change keys or publish, however it is sent.
 #[test]
-fn only_what_may_write_waits_for_a_pause_of_writes() {
+fn client_pause_write_delays_only_commands_that_may_write() {
     scene(&[(100, 1), (101, 1)], async |mut scene| {
         assert_eq!(scene.command("SET a 1").await, "+OK\r\n");
         let (queued, pause) = ("+QUEUED\r\n", Duration::from_secs(3));
@@ -411,7 +411,7 @@ fn only_what_may_write_waits_for_a_pause_of_writes() {
 }
 
 #[test]
-fn parameters_are_set_when_a_transaction_takes_effect() {
+fn config_set_in_a_transaction_applies_only_if_exec_succeeds() {
     scene(&[(100, 1), (101, 1)], async |mut scene| {
         let stream = TcpStream::connect(scene.stream.peer_addr().unwrap()).await.unwrap();
         let mut other = Scene { gateway: scene.gateway.clone(), stream };
@@ -431,7 +431,7 @@ fn parameters_are_set_when_a_transaction_takes_effect() {
 
 /// The connection closes without a reply, so the client tries another node.
 #[test]
-fn who_comes_while_a_node_stops_is_told_nothing() {
+fn stopping_node_closes_new_connections_without_a_reply() {
     scene(&[(100, 1), (101, 1)], async |scene| {
         let address = scene.stream.peer_addr().unwrap();
         scene.tell(Message::Stop);
@@ -442,7 +442,7 @@ fn who_comes_while_a_node_stops_is_told_nothing() {
 }
 
 #[test]
-fn who_does_not_log_in_keeps_no_place() {
+fn unauthenticated_clients_do_not_keep_connection_slots() {
     scene(&[(100, 1), (101, 1)], async |mut scene| {
         let address = scene.stream.peer_addr().unwrap();
         let mut strangers = vec![];
@@ -478,7 +478,7 @@ fn who_does_not_log_in_keeps_no_place() {
 
 /// Each failed login queries the store, and many could do so at once.
 #[test]
-fn only_so_many_logins_fail_in_a_second() {
+fn failed_logins_are_rate_limited() {
     scene(&[(100, 1), (101, 1)], async |mut scene| {
         assert_eq!(scene.command("CONFIG SET requirepass secret").await, "+OK\r\n");
         let address = scene.stream.peer_addr().unwrap();
@@ -508,7 +508,7 @@ fn only_so_many_logins_fail_in_a_second() {
 /// Authenticated clients with large inputs wait for each other, but never for an unauthenticated
 /// one.
 #[test]
-fn a_stranger_that_sends_much_goes_when_there_is_much_to_read() {
+fn unauthenticated_client_with_large_input_is_dropped_under_pressure() {
     scene(&[(100, 1), (101, 1)], async |mut scene| {
         assert_eq!(scene.command("CONFIG SET requirepass secret").await, "+OK\r\n");
         let address = scene.stream.peer_addr().unwrap();
@@ -551,7 +551,7 @@ async fn connect_encrypted(scene: &Scene, authorities: &[u8]) -> TlsStream<TcpSt
 }
 
 #[test]
-fn a_handshake_ends_in_time_and_who_has_made_it_may_idle() {
+fn stalled_tls_handshake_times_out_and_established_client_may_idle() {
     for is_required in [false, true] {
         let (encryption, authorities) = encryption(is_required);
         encrypted_scene(&[(100, 1), (101, 1)], Some(encryption), async |mut scene| {
@@ -573,7 +573,7 @@ fn a_handshake_ends_in_time_and_who_has_made_it_may_idle() {
 
 /// Values from a few bytes to more than sockets hold, in one pipeline whose answers are read at the end.
 #[test]
-fn one_port_serves_clients_that_encrypt_and_others() {
+fn one_port_serves_tls_and_plaintext_clients() {
     for is_required in [false, true] {
         let (encryption, authorities) = encryption(is_required);
         encrypted_scene(&[(100, 1), (101, 1)], Some(encryption), async |mut scene| {

@@ -12,7 +12,7 @@ use crate::{
 /// A loopback address points a remote client at its own machine. `node.toml` has one for a single
 /// node and in a container.
 #[test]
-fn clients_of_other_machines_are_not_sent_to_themselves() {
+fn remote_clients_are_never_given_a_loopback_address() {
     for (host, client, expected) in [
         ("127.0.0.1", "127.0.0.1:9", "127.0.0.1"),
         ("127.0.0.1", "10.0.0.5:9", "10.0.0.1"),
@@ -44,7 +44,7 @@ fn clients_of_other_machines_are_not_sent_to_themselves() {
 }
 
 #[test]
-fn the_master_is_who_leads_until_it_is_gone() {
+fn sentinel_reports_the_last_known_leader_until_it_is_unreachable() {
     let mut server = Server::new();
     let master = |server: &mut Server| {
         let answer = server.command("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster");
@@ -60,7 +60,7 @@ fn the_master_is_who_leads_until_it_is_gone() {
 }
 
 #[test]
-fn those_who_listen_hear_of_another_master() {
+fn subscribers_receive_switch_master_when_the_leader_changes() {
     scene(&[(1, 1)], async |mut scene| {
         assert_eq!(scene.command("SHARDS JOIN g1").await, ":1\r\n");
         let address = scene.stream.peer_addr().unwrap();

@@ -10,7 +10,7 @@ use rand_chacha::ChaCha8Rng;
 
 /// Each gets Redis' error message and closes the connection.
 #[test]
-fn protocol_errors() {
+fn protocol_error_gets_the_redis_message_and_closes_the_connection() {
     let long = "1".repeat(70_000);
     for (bytes, error) in [
         ("*1\r\n#4\r\nPING\r\n", "expected '$', got '#'"),
@@ -46,14 +46,14 @@ fn protocol_errors() {
 }
 
 #[test]
-fn what_asks_for_nothing_is_passed_over() {
+fn empty_requests_are_skipped() {
     let mut server = Server::new();
     assert_eq!(server.send(b"\r\n\n \t \r\n*0\r\n*-1\r\n*-7\r\nPING\r\n"), b"+PONG\r\n");
     assert!(server.connection.wants_input());
 }
 
 #[test]
-fn inline_commands() {
+fn inline_commands_are_executed() {
     let mut server = Server::new();
     let sent = b"SET a \"x y\\n\\x41\"\r\nGET a\nGETRANGE 'a' 0 \"0\"\r\nECHO ''\r\n";
     assert_eq!(server.send(sent), b"+OK\r\n$5\r\nx y\nA\r\n$1\r\nx\r\n$0\r\n\r\n");
@@ -61,13 +61,13 @@ fn inline_commands() {
 
 /// Redis does not look at these bytes, and some clients may rely on it.
 #[test]
-fn line_ends_are_not_looked_at() {
+fn resp_line_terminators_are_not_validated() {
     let mut server = Server::new();
     assert_eq!(server.send(b"*1\rx$4\ryPINGzz*1\r\n$4\r\nPING\r\n"), b"+PONG\r\n+PONG\r\n");
 }
 
 #[test]
-fn announced_lengths_cost_nothing() {
+fn announced_lengths_allocate_no_memory() {
     let mut decoder = Decoder::new();
     decoder.buffer().extend_from_slice(b"*1048576\r\n$16777216\r\nabc");
     assert_eq!(decoder.decode(), Ok(None));
@@ -76,7 +76,7 @@ fn announced_lengths_cost_nothing() {
 
 /// An oversized request is read, discarded and rejected. The connection stays open.
 #[test]
-fn requests_that_are_too_long_are_refused_by_name() {
+fn oversized_request_is_rejected_and_the_connection_stays_open() {
     let whole = REQUEST_BYTES_MAX / BULK_BYTES_MAX;
     for (values, length, error) in [
         (1, BULK_BYTES_MAX + 1, ProtocolError::StringTooLong),
@@ -139,7 +139,7 @@ fn a_pipeline_may_be_split_at_every_byte() {
 
 /// No input panics, and fragmentation does not change the replies.
 #[test]
-fn random_bytes_cut_at_random() {
+fn random_input_gets_the_same_replies_however_it_is_fragmented() {
     let words = [
         "*",
         "$",
@@ -195,7 +195,7 @@ fn random_bytes_cut_at_random() {
 
 /// Arbitrary arguments survive a round trip, however they are fragmented.
 #[test]
-fn what_is_encoded_is_decoded() {
+fn requests_round_trip_however_they_are_fragmented() {
     for seed in 0..500 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let commands: Vec<Vec<Vec<u8>>> = (0..rng.random_range(1..5))
@@ -230,7 +230,7 @@ fn encoded(value: &Value, protocol: Protocol) -> String {
 }
 
 #[test]
-fn every_kind_of_answer_in_both_protocols() {
+fn every_reply_type_is_encoded_in_resp2_and_resp3() {
     let pair = vec![Value::Integer(1), Value::Null];
     for (value, resp2, resp3) in [
         (Value::OK, "+OK\r\n", "+OK\r\n"),
@@ -274,7 +274,7 @@ fn decode(bytes: &[u8]) -> Result<Vec<Value>, AnswerError> {
 }
 
 #[test]
-fn the_client_reads_what_servers_write() {
+fn reply_decoder_parses_server_replies() {
     for (bytes, answers) in [
         ("+OK\r\n-ERR x\r\n:7\r\n", vec![Value::OK, Value::error("ERR x"), Value::Integer(7)]),
         ("$-1\r\n*-1\r\n_\r\n", vec![Value::Null, Value::NullArray, Value::Null]),
@@ -312,7 +312,7 @@ fn the_client_reads_what_servers_write() {
 }
 
 #[test]
-fn the_client_refuses_what_is_no_answer() {
+fn reply_decoder_rejects_malformed_replies() {
     let deep = "*1\r\n".repeat(33);
     for (bytes, error) in [
         ("x\r\n", AnswerError::UnknownType(b'x')),

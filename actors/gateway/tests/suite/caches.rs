@@ -47,7 +47,7 @@ fn invalid(key: &str) -> String {
 }
 
 #[test]
-fn a_client_is_told_once_of_each_key_that_it_has_read() {
+fn tracking_client_gets_one_invalidation_per_key_read() {
     with_replica(async |mut scene| {
         scene.command("HELLO 3").await;
         assert_eq!(scene.command("CLIENT TRACKING ON").await, "+OK\r\n");
@@ -68,7 +68,7 @@ fn a_client_is_told_once_of_each_key_that_it_has_read() {
 
 /// The reply may hold the old or the new value, so the client must not cache it.
 #[test]
-fn what_changes_while_it_is_read_is_told_behind_the_answer_too() {
+fn key_changed_during_a_read_is_invalidated_again_after_the_reply() {
     with_replica(async |mut scene| {
         scene.command("HELLO 3").await;
         scene.command("CLIENT TRACKING ON").await;
@@ -79,7 +79,7 @@ fn what_changes_while_it_is_read_is_told_behind_the_answer_too() {
 }
 
 #[test]
-fn what_is_stored_elsewhere_may_not_be_kept() {
+fn key_without_a_local_replica_is_invalidated_right_after_the_read() {
     scene(&[(1, 1), (2, 1)], async |mut scene| {
         assert_eq!(scene.command("SET b 1").await, "+OK\r\n");
         scene.command("HELLO 3").await;
@@ -91,7 +91,7 @@ fn what_is_stored_elsewhere_may_not_be_kept() {
 }
 
 #[test]
-fn a_client_chooses_which_reads_count_and_who_is_told() {
+fn client_tracking_honors_optin_redirect_and_bcast() {
     with_replica(async |mut scene| {
         let mut other = another(&scene).await;
         let id = other.command("CLIENT ID").await;
@@ -123,7 +123,7 @@ fn a_client_chooses_which_reads_count_and_who_is_told() {
 
 /// A RESP2 client would mistake the push for a reply.
 #[test]
-fn that_the_one_to_be_told_is_gone_is_said_only_where_it_is_no_answer() {
+fn tracking_redir_broken_is_pushed_only_to_resp3_clients() {
     with_replica(async |mut scene| {
         for (protocol, broken) in [(2, ""), (3, ">2\r\n$21\r\ntracking-redir-broken\r\n:")] {
             let mut other = another(&scene).await;
@@ -147,7 +147,7 @@ fn that_the_one_to_be_told_is_gone_is_said_only_where_it_is_no_answer() {
 
 /// The mock clerk publishes a message while it reads this key.
 #[test]
-fn a_message_comes_behind_the_answers_that_a_client_of_resp2_expects() {
+fn resp2_pubsub_message_follows_the_pending_replies() {
     with_replica(async |mut scene| {
         let requests = [&["GET", "publishes-now"][..], &["SUBSCRIBE", "now"]];
         let requests: Vec<u8> = requests.iter().flat_map(|words| request(words)).collect();
@@ -159,7 +159,7 @@ fn a_message_comes_behind_the_answers_that_a_client_of_resp2_expects() {
 }
 
 #[test]
-fn keyspace_events_go_to_those_that_ask_for_them() {
+fn keyspace_events_reach_only_keyspace_subscribers() {
     with_replica(async |mut scene| {
         let mut all = another(&scene).await;
         all.command("PSUBSCRIBE *").await;
@@ -179,7 +179,7 @@ fn keyspace_events_go_to_those_that_ask_for_them() {
 }
 
 #[test]
-fn a_monitor_is_shown_what_others_ask() {
+fn monitor_shows_the_commands_of_other_clients() {
     with_replica(async |mut scene| {
         let mut monitor = another(&scene).await;
         assert_eq!(monitor.command("MONITOR").await, "+OK\r\n");
@@ -196,7 +196,7 @@ fn a_monitor_is_shown_what_others_ask() {
 
 /// A replica that is being formed has no leader for a while. That must not hide the loss of another group.
 #[test]
-fn each_group_that_loses_its_leader_invalidates_all_keys() {
+fn leader_loss_in_any_group_invalidates_all_tracked_keys() {
     with_replica(async |mut scene| {
         scene.command("HELLO 3").await;
         scene.command("CLIENT TRACKING ON").await;

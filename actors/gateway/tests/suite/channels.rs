@@ -55,7 +55,7 @@ fn answers(bytes: &[u8]) -> usize {
 }
 
 #[test]
-fn random_subscriptions_get_the_answers_of_redis() {
+fn random_subscription_commands_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
     for seed in 0..20 {
         let (mut ours, mut rng) = (Ours::new(), ChaCha8Rng::seed_from_u64(seed));

@@ -17,7 +17,7 @@ fn redirecting(node: NodeInfo) -> Server {
 }
 
 #[test]
-fn cluster() {
+fn cluster_subcommands_describe_an_unsharded_store() {
     const SHARD: &str = "*1\n*4\n$5\nslots\n*2\n:0\n:16383\n$5\nnodes\n*3\n";
     let mut server = Server::new();
     server.transcript(&[
@@ -68,7 +68,7 @@ fn cluster() {
 
 /// Three groups on four nodes. This node knows g1's leader, and only a replica of each other group.
 #[test]
-fn cluster_of_a_divided_store() {
+fn cluster_subcommands_describe_a_sharded_store() {
     const ID: &str = "$40\n000000000000000000000000000000000000000";
     let mut server = Server::divided(4);
     let info = server.command("CLUSTER INFO");
@@ -124,7 +124,7 @@ fn cluster_of_a_divided_store() {
 
 /// Cluster clients query all leaders and combine the results.
 #[test]
-fn a_leader_answers_for_the_keys_that_it_leads_where_clients_are_redirected() {
+fn keyspace_commands_cover_only_the_led_groups_in_redirect_mode() {
     let mut server = Server::divided(4);
     server.transcript(&[("SHARDS JOIN g2 g3", ":2\n"), ("SHARDS MOVE s0 g3", ":3\n")]);
     server.configure();
@@ -155,7 +155,7 @@ fn a_leader_answers_for_the_keys_that_it_leads_where_clients_are_redirected() {
 }
 
 #[test]
-fn what_nobody_serves_is_in_the_map_and_told() {
+fn unowned_slots_stay_in_the_slot_map_and_fail_the_cluster_state() {
     let mut server = Server::divided(2);
     server.transcript(&[("SHARDS LEAVE 1 eventhelast", ":2\n")]);
     server.configure();
@@ -169,7 +169,7 @@ fn what_nobody_serves_is_in_the_map_and_told() {
 }
 
 #[test]
-fn counting_the_keys_of_a_slot() {
+fn countkeysinslot_counts_the_keys_of_one_slot() {
     let mut server = Server::new();
     server.transcript(&[
         ("MSET a 1 {a}b 2 b 3", "+OK\n"),
@@ -195,7 +195,7 @@ fn counting_the_keys_of_a_slot() {
 }
 
 #[test]
-fn whoever_asks_another_than_the_leader_is_sent_there() {
+fn follower_replies_moved_in_redirect_mode() {
     let mut server = redirecting(node());
     server.transcript(&[
         ("GET a", MOVED),
@@ -242,7 +242,7 @@ fn whoever_asks_another_than_the_leader_is_sent_there() {
 }
 
 #[test]
-fn nobody_is_sent_anywhere_unless_asked_for() {
+fn clients_are_not_redirected_by_default() {
     let mut server = Server::new();
     server.transcript(&[
         ("MSET a 1 b 2", "+OK\n"),
@@ -300,7 +300,7 @@ fn former_leader_serves_its_slots_for_two_seconds() {
 
 /// GATEWAY-1: redirects keep their position among delayed replies.
 #[test]
-fn redirections_stand_in_the_order_of_their_requests() {
+fn redirects_keep_their_position_in_the_pipeline() {
     let mut server = redirecting(divided());
     server.administer(Command::Form { shards: 2 });
     server.transcript(&[("SHARDS JOIN g1 g2", ":1\n")]);
@@ -344,7 +344,7 @@ fn redirections_stand_in_the_order_of_their_requests() {
 }
 
 #[test]
-fn shards() {
+fn shards_subcommands_change_and_report_the_configuration() {
     const ROOM: &str = "-ERR wrong number of arguments for";
     let mut server = Server::divided(8);
     server.transcript(&[
@@ -402,7 +402,7 @@ fn shards() {
 }
 
 #[test]
-fn there_are_no_shards_where_the_store_is_not_divided() {
+fn shards_command_is_refused_on_an_unsharded_store() {
     let error = "-ERR this cluster is not divided into shards\n";
     Server::new().transcript(&[
         ("SHARDS JOIN g1", error),
@@ -413,7 +413,7 @@ fn there_are_no_shards_where_the_store_is_not_divided() {
 }
 
 #[test]
-fn each_outcome_of_a_call_has_its_word() {
+fn each_shardmaster_outcome_maps_to_its_reply() {
     let not = "; the command was not executed";
     let unknown = "INDETERMINATE the outcome is unknown: the change may have been made, or may still \
                    be; ask with SHARDS QUERY before sending it again";

@@ -19,7 +19,7 @@ use crate::{
     redis::shown,
 };
 
-/// Commands with random results. [`any_members_are_some_of_those_that_are_there`] tests them.
+/// Commands with random results. [`random_member_commands_return_only_existing_members`] tests them.
 const CHOSEN: [&str; 4] = ["hrandfield", "spop", "srandmember", "zrandmember"];
 
 /// Decodes replies, and sorts the unordered ones.
@@ -46,7 +46,7 @@ fn answers(requests: &[Words], bytes: &[u8]) -> Vec<Value> {
 }
 
 #[test]
-fn random_commands_on_collections_get_the_answers_of_redis() {
+fn random_collection_commands_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let table: Vec<_> = commands::all()
         .filter(|command| COLLECTIONS.contains(&command.group) && !CHOSEN.contains(&command.name))
@@ -135,7 +135,7 @@ fn random_commands_on_collections_get_the_answers_of_redis() {
 }
 
 #[test]
-fn any_members_are_some_of_those_that_are_there() {
+fn random_member_commands_return_only_existing_members() {
     let mut ours = Ours::new();
     let mut decoder = AnswerDecoder::new();
     let mut ask = |words: &[&str]| {

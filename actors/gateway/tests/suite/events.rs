@@ -62,7 +62,7 @@ fn asking(command: &StoreCommand, rng: &mut ChaCha8Rng) -> Words {
 }
 
 #[test]
-fn random_commands_have_the_keyspace_events_of_redis() {
+fn keyspace_events_of_random_commands_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let is_tried = |command: &&StoreCommand| {
         command.flags.contains("write")

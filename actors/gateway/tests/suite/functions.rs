@@ -15,7 +15,7 @@ fn words(line: &str) -> Vec<String> {
 }
 
 #[test]
-fn functions_get_the_answers_of_redis() {
+fn function_commands_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let mut ours = Ours::new();
     for protocol in ["2", "3"] {
@@ -32,7 +32,7 @@ fn functions_get_the_answers_of_redis() {
 }
 
 #[test]
-fn every_command_about_functions_is_asked() {
+fn test_requests_cover_every_function_command() {
     let is_about_functions = |name: &str| name.starts_with("function") || name.starts_with("fcall");
     let own = commands::all().filter(|command| is_about_functions(command.name));
     for command in own.flat_map(|command| match command.subcommands {
@@ -47,7 +47,7 @@ fn every_command_about_functions_is_asked() {
 }
 
 #[test]
-fn libraries_go_from_one_to_the_other() {
+fn function_dumps_are_interchangeable_with_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let mut ours = Ours::new();
     let dumped = |answer: Vec<u8>| {

@@ -23,7 +23,7 @@ fn fields(server: &mut Server, section: &str) -> BTreeMap<String, String> {
 
 /// In cluster mode, clients route keys themselves and use only database 0.
 #[test]
-fn it_is_a_cluster_only_where_clients_are_redirected() {
+fn node_reports_cluster_mode_only_if_it_redirects_clients() {
     for (redirect, mode, enabled, word) in
         [(Redirect::Never, "standalone", "0", "no"), (Redirect::Always, "cluster", "1", "yes")]
     {
@@ -41,7 +41,7 @@ fn it_is_a_cluster_only_where_clients_are_redirected() {
 }
 
 #[test]
-fn every_database_that_has_keys_has_its_line() {
+fn info_keyspace_lists_every_non_empty_database() {
     let mut server = Server::new();
     assert_eq!(server.node.replicas.keyspace().databases.len(), usize::from(Database::COUNT));
     let mut held = KeyspaceStats::default();
@@ -57,7 +57,7 @@ fn every_database_that_has_keys_has_its_line() {
 }
 
 #[test]
-fn keyspace_covers_all_groups_unless_cluster_clients_add_up_the_leaders() {
+fn info_keyspace_covers_all_groups_except_on_a_redirecting_leader() {
     // This node has a replica of g1, which owns all shards, and none of g2.
     for (redirect, leader, count) in
         [(Redirect::Never, 1, 35), (Redirect::Always, 1, 5), (Redirect::Always, 2, 35)]
@@ -73,7 +73,7 @@ fn keyspace_covers_all_groups_unless_cluster_clients_add_up_the_leaders() {
 }
 
 #[test]
-fn snapshots_and_the_log_are_told_in_the_words_of_redis() {
+fn info_persistence_reports_snapshots_and_log_in_redis_fields() {
     let mut server = Server::new();
     server.node.replicas.on_started(5_000_000);
     server.node.now_us = 9_000_000;
@@ -103,7 +103,7 @@ fn snapshots_and_the_log_are_told_in_the_words_of_redis() {
 
 /// WAIT returns the number of replicas that are guaranteed to have a write.
 #[test]
-fn replicas_are_the_nodes_that_answer_and_have_the_same_keys() {
+fn connected_slaves_counts_reachable_replicas_of_the_same_group() {
     let mut server = Server::new();
     let replicas = |server: &mut Server| fields(server, "replication")["connected_slaves"].clone();
     assert_eq!(replicas(&mut server), "2");
@@ -116,7 +116,7 @@ fn replicas_are_the_nodes_that_answer_and_have_the_same_keys() {
 }
 
 #[test]
-fn errors_are_counted_by_their_first_words() {
+fn errorstats_counts_errors_by_prefix() {
     let mut server = Server::new();
     for (line, word) in [
         ("LPUSH l a", ""),
@@ -138,7 +138,7 @@ fn errors_are_counted_by_their_first_words() {
 
 /// Redis distinguishes insertions and deletions from updates. Quorate reports all as updates.
 #[test]
-fn what_a_command_does_with_its_keys_is_told_as_by_redis() {
+fn getkeysandflags_matches_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let mut ours = Ours::new();
     for line in [
@@ -162,7 +162,7 @@ fn what_a_command_does_with_its_keys_is_told_as_by_redis() {
 }
 
 #[test]
-fn silent_clients_are_disconnected_after_their_time() {
+fn idle_clients_are_disconnected_after_the_timeout() {
     use std::time::Duration;
     use tokio::{io::AsyncReadExt, net::TcpStream, time::sleep};
 

@@ -54,7 +54,7 @@ fn is_sequential(level: FeatureLevel, seed: u64) -> bool {
 }
 
 #[test]
-fn a_pipeline_gets_the_replies_of_its_commands_sent_one_by_one() {
+fn pipelined_commands_get_the_same_replies_as_sequential_ones() {
     for level in [FeatureLevel::FIRST, Op::ATOMIC] {
         assert_eq!((0..100).find(|seed| !is_sequential(level, *seed)), None, "level {level}");
         plant(Some(Bug::ReadsBesideWrites));
@@ -87,7 +87,7 @@ fn is_published_early() -> bool {
 }
 
 #[test]
-fn a_message_waits_for_the_write_before_it() {
+fn publish_waits_for_the_preceding_write() {
     assert!(!is_published_early());
     plant(Some(Bug::PublishedEarly));
     let is_found = is_published_early();

@@ -50,7 +50,7 @@ fn answers_keep_the_order_of_their_requests() {
 }
 
 #[test]
-fn outcomes_that_nobody_waits_for_are_ignored() {
+fn outcomes_without_a_pending_request_are_ignored() {
     let mut c = connection();
     let submissions = send(&mut c, &["INCR a", "INCR b"]);
     c.complete(submissions[0].seq, done(1));
@@ -62,7 +62,7 @@ fn outcomes_that_nobody_waits_for_are_ignored() {
 }
 
 #[test]
-fn the_protocol_of_an_answer_is_that_of_its_request() {
+fn reply_uses_the_resp_version_in_effect_at_its_request() {
     let mut c = connection();
     send(&mut c, &["GET a", "HELLO 3", "GET a", "CLIENT REPLY SKIP", "GET a", "GET a"]);
     for seq in [0, 2, 3, 4] {
@@ -76,7 +76,7 @@ fn the_protocol_of_an_answer_is_that_of_its_request() {
 
 /// GATEWAY-2, below the feature level at which reads go through the log.
 #[test]
-fn reads_and_writes_wait_for_each_other() {
+fn pipelined_reads_and_writes_wait_for_each_other_at_old_feature_levels() {
     let mut c = connection();
     let submissions = send(&mut c, &["INCR a", "GET b", "GET a", "GET b", "INCR a"]);
     assert_eq!(seqs(&submissions), [0], "no read may overtake INCR a");
@@ -92,7 +92,7 @@ fn reads_and_writes_wait_for_each_other() {
 
 /// At the required feature level, reads are not held back.
 #[test]
-fn a_read_goes_through_the_log_behind_writes() {
+fn read_pipelined_after_a_write_goes_through_the_log() {
     let node = node_at(Op::ATOMIC);
     let mut c = connection();
     for line in ["INCR a", "GET a", "INCR a", "GET b", "DBSIZE", "GET a"] {
@@ -126,7 +126,7 @@ fn send_at_level(connection: &mut Connection, lines: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn reads_go_through_the_log_only_beside_writes() {
+fn reads_go_through_the_log_only_when_pipelined_with_writes() {
     assert_eq!(send_at_level(&mut connection(), &["GET a", "GET b"]), ["GET a", "GET b"]);
     let sent = send_at_level(&mut connection(), &["GET a", "MGET a b", "INCR c", "GET d"]);
     assert_eq!(sent, ["(GET a; MGET a b)", "INCR c", "(GET d)"]);
@@ -147,7 +147,7 @@ fn reads_go_through_the_log_only_beside_writes() {
 }
 
 #[test]
-fn a_full_connection_reads_no_more_until_outcomes_come() {
+fn connection_at_its_in_flight_limit_stops_reading() {
     let mut c = connection();
     let lines = vec!["INCR a"; OUTSTANDING_MAX + 10];
     assert_eq!(send(&mut c, &lines).len(), OUTSTANDING_MAX);
@@ -166,7 +166,7 @@ fn a_full_connection_reads_no_more_until_outcomes_come() {
 }
 
 #[test]
-fn a_client_that_does_not_read_is_not_read() {
+fn connection_stops_reading_when_its_output_buffer_is_full() {
     let mut c = connection();
     let megabyte = "x".repeat(1 << 20);
     let echo = format!("ECHO {megabyte}");
@@ -198,7 +198,7 @@ fn a_client_that_does_not_read_is_not_read() {
 }
 
 #[test]
-fn large_answers_are_encoded_only_as_they_are_read() {
+fn large_replies_are_encoded_only_as_the_client_reads_them() {
     let mut c = connection();
     let submissions = send(&mut c, &["GET a"; 20]);
     let value = bytes::Bytes::from(vec![b'v'; 16 << 20]);
@@ -215,7 +215,7 @@ fn large_answers_are_encoded_only_as_they_are_read() {
 }
 
 #[test]
-fn a_client_that_only_writes_gets_no_more_encoded_than_its_requests_need() {
+fn output_buffer_stays_bounded_for_a_client_that_only_sends() {
     let mut c = connection();
     c.allow_output(16 * OUTPUT_BYTES_MAX);
     let value = bytes::Bytes::from(vec![b'v'; 1 << 20]);
@@ -227,7 +227,7 @@ fn a_client_that_only_writes_gets_no_more_encoded_than_its_requests_need() {
 }
 
 #[test]
-fn an_end_waits_for_what_is_under_way() {
+fn closing_connection_waits_for_in_flight_operations() {
     let mut c = connection();
     send(&mut c, &["INCR a", "QUIT", "INCR b"]);
     assert!(!c.wants_input() && !c.is_finished());
@@ -255,7 +255,7 @@ fn an_end_waits_for_what_is_under_way() {
 
 /// GATEWAY-3: retryable errors are returned only if nothing was executed.
 #[test]
-fn each_outcome_has_its_word() {
+fn each_clerk_outcome_maps_to_its_reply() {
     let not = "; the command was not executed";
     for (outcome, answer) in [
         (Outcome::Refused(Refusal::Busy), format!("TRYAGAIN too many operations under way{not}")),
@@ -293,7 +293,7 @@ fn each_outcome_has_its_word() {
 
 /// Otherwise they would delay other clients, and the last ones would be considered lost.
 #[test]
-fn few_requests_that_name_much_are_under_way_at_one_time() {
+fn pipeline_limits_in_flight_requests_with_many_keys() {
     let mut c = connection();
     let keys: Vec<String> = (0..3000).map(|key| key.to_string()).collect();
     let request = format!("DEL {}", keys.join(" "));
@@ -306,7 +306,7 @@ fn few_requests_that_name_much_are_under_way_at_one_time() {
 
 /// Other clients' writes queue behind these in the log.
 #[test]
-fn a_pipeline_of_large_values_has_few_of_them_under_way() {
+fn pipeline_limits_in_flight_requests_with_large_values() {
     let (mut c, set) = (connection(), format!("SET k {}", "v".repeat(1 << 20)));
     assert_eq!(seqs(&send(&mut c, &[set.as_str(); 10])), [0, 1]);
     assert!(!c.wants_input());

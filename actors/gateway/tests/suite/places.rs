@@ -33,7 +33,7 @@ fn answers(requests: &[Words], bytes: &[u8]) -> Vec<Value> {
 }
 
 #[test]
-fn random_commands_on_places_and_sketches_get_the_answers_of_redis() {
+fn random_geo_and_hyperloglog_commands_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let table: Vec<_> = commands::all().filter(|one| PLACES.contains(&one.group)).collect();
     let (mut asked, mut differences) = (BTreeMap::<&str, (u32, u32)>::new(), vec![]);

@@ -36,18 +36,18 @@ impl Server for Store {
 }
 
 #[test]
-fn random_sequences_do_the_same_as_in_redis() {
+fn random_command_sequences_match_redis() {
     compare(None);
 }
 
 #[test]
-fn they_do_so_on_keys_of_three_groups() {
+fn random_commands_match_redis_on_three_groups() {
     compare(Some(16 * 1024));
 }
 
 /// Lenders then execute operations, and commands run on keys whose values have stayed behind.
 #[test]
-fn they_do_so_on_large_values_of_three_groups() {
+fn random_commands_with_large_values_match_redis_on_three_groups() {
     compare(Some(0));
 }
 

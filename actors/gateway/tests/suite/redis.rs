@@ -27,12 +27,12 @@ pub(crate) const NEWER: &[&str] = &["delifeq", "version", "vget", "vput", "vrest
 /// records access times and compresses dumps.
 const KEPT: &[&str] =
     &["dump", "memory|usage", "object|encoding", "object|idletime", "object|refcount"];
-/// Commands with nondeterministic replies. [`choices_are_among_what_is_there`] tests them.
+/// Commands with nondeterministic replies. [`scan_keys_and_randomkey_return_existing_keys`] tests them.
 const CHOSEN: &[&str] = &["randomkey", "scan", "keys"];
 /// Tested in `scripts.rs` and `functions.rs`.
 pub(crate) const SCRIPTS: &[&str] = &["eval", "eval_ro", "fcall", "fcall_ro"];
 
-/// These affect other commands' replies. [`parameters_and_a_full_store_are_answered_as_by_redis`]
+/// These affect other commands' replies. [`config_and_out_of_memory_replies_match_redis`]
 /// tests them.
 const PARAMETERS: &[&str] = &["config|get", "config|set"];
 
@@ -104,7 +104,7 @@ fn is_near(name: &[u8], ours: &[u8], theirs: &[u8]) -> bool {
 }
 
 #[test]
-fn random_commands_get_the_answers_of_redis() {
+fn random_commands_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let table = table();
     let mut asked: BTreeMap<&str, (u32, u32)> = BTreeMap::new();
@@ -185,7 +185,7 @@ fn random_commands_get_the_answers_of_redis() {
 }
 
 #[test]
-fn what_one_dumps_the_other_restores() {
+fn dump_payloads_are_interchangeable_with_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let mut ours = Ours::new();
     let mut rng = ChaCha8Rng::seed_from_u64(5);
@@ -222,7 +222,7 @@ fn what_one_dumps_the_other_restores() {
 }
 
 #[test]
-fn the_manual_tells_which_commands_of_redis_are_not_there() {
+fn manual_lists_the_unsupported_redis_commands() {
     let Some(mut redis) = Redis::start() else { return };
     let page = include_str!("../../../../docs/reference/commands.md");
     let (_, missing) = page.split_once("## Not there").expect("it ends so");
@@ -252,7 +252,7 @@ fn the_manual_tells_which_commands_of_redis_are_not_there() {
 }
 
 #[test]
-fn parameters_and_a_full_store_are_answered_as_by_redis() {
+fn config_and_out_of_memory_replies_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let mut ours = Ours::new();
     let set = |script: &str| format!("eval|{script}|1|a");
@@ -315,7 +315,7 @@ fn parameters_and_a_full_store_are_answered_as_by_redis() {
 
 /// SCAN, KEYS and RANDOMKEY return the existing keys in an unspecified order.
 #[test]
-fn choices_are_among_what_is_there() {
+fn scan_keys_and_randomkey_return_existing_keys() {
     let mut ours = Ours::new();
     let mut decoder = AnswerDecoder::new();
     let mut ask = |ours: &mut Ours, words: &[&str]| {

@@ -45,7 +45,7 @@ fn check(found: Option<(usize, Vec<String>)>, least: usize) {
 }
 
 #[test]
-fn scripts_get_the_answers_of_redis() {
+fn script_replies_match_redis() {
     let lines = include_str!("../scripts.txt").lines().map(|line| line.replace('¶', "\n"));
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("-- "));
     let scripts = lines.map(|line| match line.strip_prefix("! ") {
@@ -137,7 +137,7 @@ fn format_program(rng: &mut ChaCha8Rng) -> String {
 }
 
 #[test]
-fn random_programs_get_the_answers_of_redis() {
+fn random_lua_programs_match_redis() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let scripts = (0..9000).map(|number| match number % 3 {
         0 => table_program(&mut rng),

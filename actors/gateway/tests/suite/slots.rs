@@ -35,7 +35,7 @@ fn ranges(node: &NodeInfo) -> Vec<(u16, u16, u32, bool, Vec<u32>)> {
 }
 
 #[test]
-fn a_store_that_is_not_divided_is_one_group_on_all_nodes() {
+fn unsharded_store_maps_all_slots_to_one_group_on_all_nodes() {
     let mut node = crate::common::node();
     assert_eq!(ranges(&node), [(0, 16383, 2, true, vec![1, 3])]);
     node.on_peer(NodeId(3), false);
@@ -52,7 +52,7 @@ fn a_store_that_is_not_divided_is_one_group_on_all_nodes() {
 }
 
 #[test]
-fn a_leader_that_has_gone_is_none_when_it_comes_back() {
+fn reconnected_leader_is_not_trusted_until_the_next_status() {
     let mut node = crate::common::node();
     node.on_peer(NodeId(2), false);
     // The replica here may not have noticed yet.
@@ -64,7 +64,7 @@ fn a_leader_that_has_gone_is_none_when_it_comes_back() {
 }
 
 #[test]
-fn each_slot_is_asked_of_the_leader_of_its_group() {
+fn each_slot_maps_to_the_leader_of_its_group() {
     let mut node = divided();
     node.on_status(&status(&[(1, 3)]));
     assert_eq!(ranges(&node), [(0, 16383, 1, false, vec![])], "nobody has a shard yet");
@@ -95,7 +95,7 @@ fn each_slot_is_asked_of_the_leader_of_its_group() {
 }
 
 #[test]
-fn what_nobody_serves_stays_where_it_was() {
+fn unowned_slots_keep_their_last_node() {
     let mut node = divided();
     node.on_configured(configuration(1, &[1, 3]));
     node.on_status(&status(&[(1, 2)]));
@@ -107,7 +107,7 @@ fn what_nobody_serves_stays_where_it_was() {
 }
 
 #[test]
-fn what_is_older_than_what_is_known_changes_nothing() {
+fn slot_map_ignores_older_configurations() {
     let mut node = divided();
     let formed = Configuration { owners: vec![GroupId(0); 2], ..Configuration::default() };
     node.on_configured(Arc::new(formed));
@@ -234,7 +234,7 @@ impl Walk {
 }
 
 #[test]
-fn the_map_covers_all_slots_whatever_is_known() {
+fn slot_map_always_covers_all_slots() {
     let mut divided = 0;
     for seed in 0..60 {
         let mut walk = Walk::new(seed);

@@ -35,7 +35,7 @@ fn word(name: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {
 }
 
 #[test]
-fn elements_are_sorted_as_redis_sorts_them() {
+fn sort_with_random_options_matches_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let (mut differences, mut done) = (vec![], 0);
     for seed in 0..20 {

@@ -28,7 +28,7 @@ fn answers(bytes: &[u8], count: usize) -> Vec<Value> {
 }
 
 #[test]
-fn random_commands_on_streams_get_the_answers_of_redis() {
+fn random_stream_commands_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let table: Vec<_> =
         commands::all().filter(|command| command.group == "stream").flat_map(parts).collect();

@@ -110,7 +110,7 @@ fn looks(kinds: &[Value]) -> Vec<Words> {
 }
 
 #[test]
-fn every_command_meets_every_type_as_in_redis() {
+fn every_command_matches_redis_on_every_key_type() {
     let Some(mut redis) = Redis::start() else { return };
     let (mut ours, mut rng) = (Ours::new(), ChaCha8Rng::seed_from_u64(1));
     let (mut differences, mut done) = (vec![], BTreeMap::<&str, u32>::new());

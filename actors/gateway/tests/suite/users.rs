@@ -177,7 +177,7 @@ get none
 ";
 
 #[test]
-fn users_are_asked_for_and_refused_as_by_redis() {
+fn acl_and_auth_replies_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let mut ours = Ours::new();
     let mut differences = vec![];
@@ -196,7 +196,7 @@ fn users_are_asked_for_and_refused_as_by_redis() {
 
 /// An unauthenticated client may send only the small requests that a login needs.
 #[test]
-fn requests_before_a_login_are_bounded_as_by_redis() {
+fn unauthenticated_requests_have_the_size_limits_of_redis() {
     let (most, longest) = (["mget"; 10], "k".repeat(16 * 1024));
     for asked in [
         request(&most),
@@ -219,7 +219,7 @@ fn requests_before_a_login_are_bounded_as_by_redis() {
 
 /// Checks random requests against random rules.
 #[test]
-fn rules_let_through_what_those_of_redis_do() {
+fn random_acl_rules_allow_the_same_requests_as_redis() {
     const RULES: &[&str] = &[
         "+@all",
         "-@all",
@@ -339,7 +339,7 @@ fn key_specs(command: &Value) -> Vec<String> {
 }
 
 #[test]
-fn commands_use_their_keys_as_those_of_redis() {
+fn command_key_specs_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let (mut ours, mut compared) = (Ours::new(), 0);
     let asked = [request(&["hello", "3"]), request(&["command"])].concat();
@@ -378,7 +378,7 @@ fn commands_use_their_keys_as_those_of_redis() {
 
 /// Checks each command for users with read-only, write-only or partial key access.
 #[test]
-fn each_command_needs_the_same_rights_as_in_redis() {
+fn each_command_needs_the_same_permissions_as_in_redis() {
     const USERS: [&[&str]; 8] = [
         &["%R~*"],
         &["%W~*"],
@@ -468,7 +468,7 @@ fn passwords_are_neither_in_the_log_nor_in_answers() {
 
 /// Only the change waits for the users. Earlier requests do not.
 #[test]
-fn a_change_of_users_is_answered_when_the_gateway_knows_them() {
+fn acl_change_is_acknowledged_after_the_gateway_reloads_its_users() {
     let (mut connection, node) = (connection(), node());
     connection.feed(&[request(&["SET", "a", "1"]), request(&["ACL", "SETUSER", "bob"])].concat());
     let asked = connection.advance(&node);

@@ -37,7 +37,7 @@ async fn wait_for(scene: &mut Scene, count: u32) {
 }
 
 #[test]
-fn who_waits_goes_on_when_a_key_becomes_something_else() {
+fn blocked_client_keeps_waiting_when_its_key_changes_type() {
     for (waits, steps, told) in [
         (
             "XREAD BLOCK 0 STREAMS {t}s $",
@@ -96,7 +96,7 @@ fn blocking_command_blocks_behind_other_commands_of_its_pipeline() {
 }
 
 #[test]
-fn who_has_only_begun_to_wait_can_be_told_to_end() {
+fn client_unblock_ends_a_command_that_is_about_to_block() {
     scene(&[(1, 1)], async |mut scene| {
         let (mut waiting, mut other) = (connected(&scene).await, connected(&scene).await);
         let id = waiting.command("CLIENT ID").await;
@@ -114,7 +114,7 @@ fn who_has_only_begun_to_wait_can_be_told_to_end() {
 }
 
 #[test]
-fn who_listens_is_told_so_whatever_client_reply_says() {
+fn subscribe_is_confirmed_despite_client_reply_off() {
     scene(&[(1, 1)], async |mut scene| {
         scene.send("CLIENT REPLY OFF").await;
         let told = "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n";

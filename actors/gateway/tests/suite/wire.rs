@@ -16,7 +16,7 @@ const SLOTS_2: &str = "*1\n*5\n:0\n:16383\n\
 
 /// redis-py 8: HELLO 3, a refused CLIENT MAINT_NOTIFICATIONS, and the library's name.
 #[test]
-fn handshake_redis_py() {
+fn redis_py_handshake_succeeds() {
     Server::new().transcript(&[
         ("HELLO 3", HELLO_3),
         (
@@ -38,7 +38,7 @@ fn handshake_redis_py() {
 
 /// valkey-py 6 and redis-rs 1.8: RESP2 and the library's name; in a cluster CLUSTER SLOTS.
 #[test]
-fn handshake_resp2() {
+fn resp2_client_handshake_succeeds() {
     Server::new().transcript(&[
         ("CLIENT SETINFO LIB-NAME valkey-py", "+OK\n"),
         ("CLIENT SETINFO LIB-VER 6.2.0", "+OK\n"),
@@ -51,7 +51,7 @@ fn handshake_resp2() {
 
 /// ioredis 6: lower-case hello, INFO as ready check, CLUSTER INFO in a cluster.
 #[test]
-fn handshake_ioredis() {
+fn ioredis_handshake_succeeds() {
     let mut server = Server::new();
     server.transcript(&[
         ("hello 3", HELLO_3),
@@ -91,7 +91,7 @@ fn handshake_ioredis() {
 
 /// node-redis 6: everything in one write.
 #[test]
-fn handshake_node_redis() {
+fn node_redis_handshake_succeeds() {
     let mut server = Server::new();
     let commands = [
         &["HELLO", "3"][..],
@@ -107,7 +107,7 @@ fn handshake_node_redis() {
 
 /// redis-benchmark and Lettuce: CONFIG GET and CLUSTER NODES.
 #[test]
-fn handshake_redis_benchmark() {
+fn redis_benchmark_handshake_succeeds() {
     Server::new().transcript(&[
         ("CONFIG GET save", "*2\n$4\nsave\n$0\n\n"),
         ("CONFIG GET appendonly", "*2\n$10\nappendonly\n$3\nyes\n"),
@@ -125,7 +125,7 @@ fn handshake_redis_benchmark() {
 }
 
 #[test]
-fn hello_and_auth() {
+fn hello_and_auth_select_the_protocol_and_the_user() {
     Server::new().transcript(&[
         ("HELLO", HELLO_2),
         ("HELLO 3", HELLO_3),
@@ -160,7 +160,7 @@ fn hello_and_auth() {
 }
 
 #[test]
-fn the_connection() {
+fn connection_commands_give_the_expected_replies() {
     Server::new().transcript(&[
         ("PING", "+PONG\n"),
         ("ping hello", "$5\nhello\n"),
@@ -185,7 +185,7 @@ fn the_connection() {
 }
 
 #[test]
-fn clients() {
+fn client_subcommands_give_the_expected_replies() {
     let mut server = Server::new();
     server.transcript(&[
         ("CLIENT", "-ERR wrong number of arguments for 'client' command\n"),
@@ -238,7 +238,7 @@ fn clients() {
 }
 
 #[test]
-fn silence_on_request() {
+fn client_reply_off_and_skip_suppress_replies() {
     let mut server = Server::new();
     server.transcript(&[
         ("CLIENT REPLY SKIP", ""),
@@ -262,7 +262,7 @@ fn silence_on_request() {
 }
 
 #[test]
-fn unknown_commands_and_arities() {
+fn unknown_commands_and_wrong_arities_get_redis_errors() {
     let mut server = Server::new();
     let many = format!("FOO {0} {0} {0} b", "a".repeat(50));
     let shown = format!(
@@ -297,7 +297,7 @@ fn unknown_commands_and_arities() {
 }
 
 #[test]
-fn set_and_its_options() {
+fn set_honors_its_options() {
     Server::new().transcript(&[
         ("SET a 1", "+OK\n"),
         ("GET a", "$1\n1\n"),
@@ -344,7 +344,7 @@ fn set_and_its_options() {
 }
 
 #[test]
-fn parts_of_values() {
+fn append_getrange_and_setrange_operate_on_substrings() {
     Server::new().transcript(&[
         ("APPEND k xyz", ":3\n"),
         ("APPEND k abc", ":6\n"),
@@ -371,7 +371,7 @@ fn parts_of_values() {
 }
 
 #[test]
-fn sums() {
+fn incr_and_decr_reject_non_integers_and_overflow() {
     const OVERFLOW: &str = "-ERR increment or decrement would overflow\n";
     Server::new().transcript(&[
         ("INCR n", ":1\n"),
@@ -393,7 +393,7 @@ fn sums() {
 }
 
 #[test]
-fn keys() {
+fn basic_key_commands_give_the_expected_replies() {
     Server::new().transcript(&[
         ("MSET a 1 b 2 a 3", "+OK\n"),
         ("MGET a b c a", "*4\n$1\n3\n$1\n2\n$-1\n$1\n3\n"),
@@ -409,7 +409,7 @@ fn keys() {
 }
 
 #[test]
-fn pairs_of_a_backup_are_put_back_at_their_version_and_never_over_anything() {
+fn vrestore_sets_the_given_version_and_never_overwrites() {
     Server::new().transcript(&[
         ("VRESTORE k a 7", ":7\n"),
         ("VRESTORE k a 7", ":7\n"),
@@ -427,7 +427,7 @@ fn pairs_of_a_backup_are_put_back_at_their_version_and_never_over_anything() {
 }
 
 #[test]
-fn versions() {
+fn vput_succeeds_only_at_the_expected_version() {
     Server::new().transcript(&[
         ("VGET k", "*-1\n"),
         ("VPUT k a 1", "-NOKEY the key is absent: version 0 creates it\n"),
@@ -450,7 +450,7 @@ fn versions() {
 }
 
 #[test]
-fn a_script_is_known_whatever_the_database_in_which_it_ran() {
+fn script_cache_is_shared_by_all_databases() {
     Server::new().transcript(&[
         ("SELECT 1", "+OK\n"),
         ("EVAL return(7) 0", ":7\n"),
@@ -461,7 +461,7 @@ fn a_script_is_known_whatever_the_database_in_which_it_ran() {
 }
 
 #[test]
-fn a_clock_that_was_set_back_is_right_again() {
+fn expireat_is_correct_after_the_clock_is_set_back() {
     let mut server = Server::new();
     let (now_us, year_us) = (server.node.clock_us, 365 * 86_400 * 1_000_000);
     server.node.clock_us += year_us;
@@ -472,7 +472,7 @@ fn a_clock_that_was_set_back_is_right_again() {
 }
 
 #[test]
-fn what_is_too_long_is_refused_by_name() {
+fn oversized_values_get_a_specific_error() {
     let mut server = Server::new();
     let longest = vec![b'v'; VALUE_BYTES_MAX];
     let too_long = vec![b'v'; VALUE_BYTES_MAX + 1];
@@ -502,7 +502,7 @@ fn what_is_too_long_is_refused_by_name() {
 const BOUND: &str = "*2\n$18\nproto-max-bulk-len\n$8\n16777216\n";
 
 #[test]
-fn config() {
+fn config_gets_parameters_and_sets_only_mutable_ones() {
     Server::new().transcript(&[
         ("CONFIG", "-ERR wrong number of arguments for 'config' command\n"),
         ("CONFIG GET", "-ERR wrong number of arguments for 'config|get' command\n"),
@@ -524,7 +524,7 @@ fn config() {
 }
 
 #[test]
-fn info_by_section() {
+fn info_returns_only_the_requested_sections() {
     Server::new().transcript(&[
         ("INFO keyspace", "$34\n# Keyspace\ndb0:keys=7,expires=0\n\n"),
         ("INFO none", "$0\n\n"),
@@ -539,7 +539,7 @@ fn info_by_section() {
 }
 
 #[test]
-fn cluster() {
+fn cluster_subcommands_give_the_expected_replies() {
     const SHARD: &str = "*1\n*4\n$5\nslots\n*2\n:0\n:16383\n$5\nnodes\n*3\n";
     let mut server = Server::new();
     server.transcript(&[
@@ -556,7 +556,7 @@ fn cluster() {
 }
 
 #[test]
-fn command_describes_the_table() {
+fn command_introspection_reflects_the_command_table() {
     let mut server = Server::new();
     const GET: &str = "*10\n$3\nget\n:2\n*2\n+readonly\n+fast\n:1\n:1\n:1\n*3\n+@read\n+@string\n\
         +@fast\n*0\n*1\n*6\n$5\nflags\n*2\n+RO\n+access\n$12\nbegin_search\n*4\n$4\ntype\n\
@@ -599,7 +599,7 @@ fn command_describes_the_table() {
 }
 
 #[test]
-fn how_a_value_is_kept() {
+fn object_and_memory_usage_describe_a_value() {
     Server::new().transcript(&[
         ("MSET n 7 text abc", "+OK\n"),
         ("OBJECT ENCODING n", "$3\nint\n"),
@@ -615,14 +615,14 @@ fn how_a_value_is_kept() {
 }
 
 #[test]
-fn quitting() {
+fn quit_closes_the_connection_and_ignores_later_commands() {
     let mut server = Server::new();
     assert_eq!(server.send(b"*1\r\n$4\r\nQUIT\r\n*1\r\n$4\r\nPING\r\n"), b"+OK\r\n");
     assert!(server.connection.is_finished() && !server.connection.wants_input());
 }
 
 #[test]
-fn a_browser_is_sent_away_without_an_answer() {
+fn http_request_closes_the_connection_without_a_reply() {
     for request in ["POST / HTTP/1.1\r\n", "Host: example.org\r\n"] {
         let mut server = Server::new();
         assert_eq!(server.send(&[request, "SET k v\r\n"].concat().into_bytes()), b"");
@@ -634,7 +634,7 @@ fn a_browser_is_sent_away_without_an_answer() {
 /// The sequence that redis-py's `pipeline()` sends. The connection then returns to its pool and
 /// must be clean.
 #[test]
-fn a_transaction_is_carried_out_as_a_whole_or_not_at_all() {
+fn transaction_executes_completely_or_not_at_all() {
     const ABORTED: &str = "-EXECABORT Transaction discarded because of previous errors.\n";
     let mut server = Server::new();
     server.transcript(&[
@@ -724,7 +724,7 @@ fn a_transaction_fails_when_a_watched_key_was_created_and_deleted() {
 
 /// Valkey 9: the release of a lock.
 #[test]
-fn a_key_is_deleted_only_if_it_holds_a_value() {
+fn delifeq_deletes_a_key_only_if_its_value_matches() {
     Server::new().transcript(&[
         ("SET lock me", "+OK\n"),
         ("DELIFEQ lock you", ":0\n"),

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_granted_in_the_order_of_arrival() {
+    fn locks_are_granted_in_arrival_order() {
         let mut locks = Locks::default();
         let (first, is_granted) = request(&mut locks, 'a', &["x"]);
         assert!(is_granted);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_waits_for_earlier_keys_and_later_keys_wait_for_it() {
+    fn range_lock_waits_for_earlier_key_locks_and_blocks_later_ones() {
         let (mut locks, slot) = (Locks::default(), HashSlot::of(b"x").number());
         let (key, _) = request(&mut locks, 'a', &["x"]);
         let (range, is_granted) = locks.request('b', [].iter(), Some((slot, slot)));

@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_leader_sends_the_unanswered_messages_at_once_and_aborts_nothing() {
+    fn new_leader_resends_unanswered_loan_messages_and_aborts_nothing() {
         let (me, second) = (NodeId(1), Duration::from_secs(1));
         let [own, lender] = [1, 2].map(|group| Peer { group: GroupId(group), nodes: vec![me] });
         let unanswered = vec![

@@ -39,7 +39,7 @@ fn read(bytes: &[u8]) -> Result<(Heading, Vec<Pair>), BackupError> {
 }
 
 #[test]
-fn a_capture_goes_on_being_what_was() {
+fn backup_capture_is_unaffected_by_later_writes() {
     let mut machine = Machine::whole();
     for number in 0..300_u64 {
         // Use a single hash slot, so that blocks end within a slot.
@@ -60,7 +60,7 @@ fn a_capture_goes_on_being_what_was() {
 }
 
 #[test]
-fn every_changed_byte_and_every_cut_is_found_at_or_before_its_place() {
+fn backup_corruption_and_truncation_are_detected_at_every_offset() {
     let mut machine = Machine::whole();
     for number in 0..10_u64 {
         put(&mut machine, &format!("k{number}"), vec![2; 20].into(), 1);
@@ -108,7 +108,7 @@ fn group(group: u32, configuration: u64, owners: [u32; 4], shards: &str) -> Head
 }
 
 #[test]
-fn of_each_shard_the_copy_is_taken_that_has_all_that_was_acknowledged() {
+fn backup_plan_picks_the_shard_copy_with_all_acknowledged_writes() {
     let owners = [1, 1, 2, 0];
     let two = |one: &str, two: &str| plan(&[group(1, 5, owners, one), group(2, 5, owners, two)]);
     let sources =
@@ -145,7 +145,7 @@ fn of_each_shard_the_copy_is_taken_that_has_all_that_was_acknowledged() {
 }
 
 #[test]
-fn of_what_is_left_the_newest_copy_is_taken_and_what_is_missing_is_said() {
+fn rescue_plan_picks_the_newest_shard_copies_and_lists_missing_shards() {
     let owners = [1, 1, 2, 3];
     let (plan, missing, old) =
         rescue(&[group(1, 5, owners, "s a5 g5 -"), group(2, 4, [1, 2, 1, 3], "g4 s a4 -")]);
@@ -155,7 +155,7 @@ fn of_what_is_left_the_newest_copy_is_taken_and_what_is_missing_is_said() {
 }
 
 #[test]
-fn a_shard_that_is_on_its_way_here_is_not_streamed_and_one_that_was_given_up_is() {
+fn backup_skips_incoming_shards_and_includes_given_up_ones() {
     let (one, two) = (GroupId(1), GroupId(2));
     let mut machine = Machine::of_group(one);
     let configure = |machine: &mut Machine, number: u64, owners: [GroupId; 2]| {

@@ -25,7 +25,7 @@ fn switch_off(log: &mut Log, ms: u64) {
 }
 
 #[test]
-fn every_time_of_day_passes_while_the_nodes_are_off_and_no_time_to_live_does() {
+fn absolute_deadlines_expire_during_downtime_but_relative_ttls_do_not() {
     let seconds = END / 1000;
     for lines in [
         format!("set k v EXAT {seconds}"),
@@ -51,7 +51,7 @@ fn every_time_of_day_passes_while_the_nodes_are_off_and_no_time_to_live_does() {
 }
 
 #[test]
-fn a_time_of_day_stays_the_same_and_comes_nearer() {
+fn absolute_deadline_is_unchanged_by_downtime_while_its_ttl_shrinks() {
     let mut log = log();
     log.entry(0, &format!("set k v PXAT {END}"));
     switch_off(&mut log, HOUR - 1000);
@@ -62,7 +62,7 @@ fn a_time_of_day_stays_the_same_and_comes_nearer() {
 }
 
 #[test]
-fn the_fields_of_one_hash_expire_by_both_clocks() {
+fn fields_of_one_hash_expire_by_unix_time_and_by_log_time() {
     let mut log = log();
     log.entry(0, "hset h day v span v never v");
     log.entry(0, &format!("hpexpireat h {END} FIELDS 1 day"));
@@ -75,7 +75,7 @@ fn the_fields_of_one_hash_expire_by_both_clocks() {
 }
 
 #[test]
-fn a_clock_that_is_set_back_brings_no_key_back() {
+fn setting_the_clock_back_revives_no_expired_key() {
     let mut log = log();
     (0..5000).for_each(|key| _ = log.entry(0, &format!("set {key} v PXAT {END}")));
     log.began += HOUR;
@@ -87,7 +87,7 @@ fn a_clock_that_is_set_back_brings_no_key_back() {
 
 /// Replicas of commit `008dd5c` may be in the group.
 #[test]
-fn below_feature_level_2_a_time_of_day_counts_in_log_time() {
+fn absolute_deadlines_use_log_time_below_feature_level_2() {
     let mut log = Log::new();
     log.entry(0, &format!("set k v PXAT {END}"));
     log.began += HOUR;

@@ -52,7 +52,7 @@ fn bytes_of(machine: &Machine) -> Vec<u8> {
 }
 
 #[test]
-fn a_snapshot_has_them_and_is_not_touched_by_what_comes_after_it() {
+fn snapshot_preserves_collections_despite_later_writes() {
     for seed in 0..6 {
         let (mut machine, mut rng) = (machine(), ChaCha8Rng::seed_from_u64(seed));
         for _ in 0..4 {
@@ -70,7 +70,7 @@ fn a_snapshot_has_them_and_is_not_touched_by_what_comes_after_it() {
 }
 
 #[test]
-fn damaged_collections_are_refused_or_are_collections() {
+fn decoding_corrupt_collections_never_panics() {
     let (mut machine, mut rng) = (machine(), ChaCha8Rng::seed_from_u64(7));
     (0..300).for_each(|_| change(&mut machine, &mut rng));
     let bytes = bytes_of(&machine);
@@ -100,7 +100,7 @@ fn restore(machine: &mut Machine, pair: &Pair) -> Value {
 
 /// The element has the prefix that marks field deadlines in transfers.
 #[test]
-fn an_element_that_looks_like_a_deadline_comes_back_out_of_a_backup() {
+fn element_that_looks_like_a_deadline_survives_a_backup() {
     let (mut from, mut to) = (machine(), machine());
     ask(&mut from, &[&b"rpush"[..], b"list", &[0xff; 20], b"other"]);
     let backup = Arc::new(from.capture(Index(1)));
@@ -112,7 +112,7 @@ fn an_element_that_looks_like_a_deadline_comes_back_out_of_a_backup() {
 }
 
 #[test]
-fn a_backup_has_them_in_parts_which_may_be_sent_again() {
+fn backup_stores_collections_in_parts_that_restore_idempotently() {
     let (mut from, mut rng) = (machine(), ChaCha8Rng::seed_from_u64(3));
     (0..20_000).for_each(|_| change(&mut from, &mut rng));
     // Exceed one backup block.
@@ -152,7 +152,7 @@ fn a_backup_has_them_in_parts_which_may_be_sent_again() {
 
 /// Below level 2 the list is overwritten, because replicas must match the previous version.
 #[test]
-fn commands_on_strings_keep_lists_from_feature_level_2_on() {
+fn string_commands_do_not_overwrite_lists_from_feature_level_2() {
     let commands = [
         ("setbit l 7 1", Value::Integer(0)),
         ("setrange l 0 new", Value::Integer(3)),

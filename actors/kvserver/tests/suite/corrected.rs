@@ -24,7 +24,7 @@ fn text(value: &Value) -> String {
 }
 
 #[test]
-fn commands_are_right_from_the_second_feature_level_on() {
+fn command_fixes_take_effect_at_feature_level_2() {
     let not_a_float = "ERR value is not a valid float";
     let refused = "ERR This Redis command is not allowed from script";
     let script = |call: &str| format!("eval return(redis.pcall({call})) 0");
@@ -87,7 +87,7 @@ fn restore(log: &mut Log, key: &str, dumped: &[u8]) -> String {
 }
 
 #[test]
-fn what_valkey_9_has_dumped_is_restored() {
+fn valkey_9_dump_payloads_are_restored() {
     let mut log = Log::new();
     let sealed = |bytes: &[u8], version: u8| [bytes, &[version, 0], &[0; 8]].concat();
     let string = sealed(b"\x00\x04text", 80);
@@ -113,7 +113,7 @@ fn what_valkey_9_has_dumped_is_restored() {
 }
 
 #[test]
-fn a_hash_with_deadlines_is_dumped_in_the_version_that_has_them() {
+fn hash_with_field_ttls_is_dumped_as_rdb_12_from_feature_level_2() {
     for (level, version) in [(1, 10), (2, 12)] {
         let mut log = Log::new();
         log.machine.on_feature_level(FeatureLevel(level));
@@ -129,7 +129,7 @@ fn a_hash_with_deadlines_is_dumped_in_the_version_that_has_them() {
 }
 
 #[test]
-fn what_a_stream_has_besides_its_entries_is_no_change_for_those_who_watch_it() {
+fn stream_metadata_changes_do_not_trigger_watch_from_feature_level_2() {
     for (level, changes) in [(1, 1), (2, 0)] {
         let mut log = Log::new();
         log.machine.on_feature_level(FeatureLevel(level));

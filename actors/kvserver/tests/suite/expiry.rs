@@ -14,7 +14,7 @@ use rand_chacha::ChaCha8Rng;
 use super::log::{BEGAN, Log};
 
 #[test]
-fn a_key_is_there_until_its_deadline_and_not_after_it() {
+fn key_expires_exactly_at_its_deadline() {
     let mut log = Log::new();
     assert_eq!(log.entry(1000, "set k v PX 100"), Value::OK);
     assert_eq!(log.read(1040, "pttl k"), Some(Value::Integer(60)));
@@ -28,7 +28,7 @@ fn a_key_is_there_until_its_deadline_and_not_after_it() {
 
 /// Replicas may disagree on whether a key has expired, so the log decides.
 #[test]
-fn what_seems_due_is_left_to_the_log() {
+fn read_of_a_possibly_expired_key_goes_through_the_log() {
     let mut log = Log::new();
     log.entry(1000, "set k v PX 100");
     log.entry(1000, "set {k}other v");
@@ -41,7 +41,7 @@ fn what_seems_due_is_left_to_the_log() {
 }
 
 #[test]
-fn a_version_never_comes_back() {
+fn key_versions_are_never_reused() {
     let mut log = Log::new();
     log.entry(1, "set k v");
     log.entry(2, "expire k 100");
@@ -60,7 +60,7 @@ fn a_version_never_comes_back() {
 
 /// The tests above and the store model detect these planted bugs.
 #[test]
-fn planted_errors_of_the_store_are_found() {
+fn planted_store_bugs_are_detected() {
     let versions = || {
         let mut log = Log::new();
         log.entry(1, "set k v");
@@ -85,7 +85,7 @@ fn planted_errors_of_the_store_are_found() {
 }
 
 #[test]
-fn many_keys_that_are_due_at_once_go_in_portions_and_are_seen_by_nobody() {
+fn mass_key_expiry_runs_in_batches_and_exposes_no_expired_key() {
     let mut log = Log::new();
     for key in 0..2500 {
         log.entry(1, &format!("set key{key} v PX 50"));
@@ -153,7 +153,7 @@ impl Model {
 }
 
 #[test]
-fn random_commands_and_times_agree_with_the_model_also_after_a_restart() {
+fn key_expiry_matches_the_model_across_restarts() {
     for seed in 0..60 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (mut log, mut model, mut now) = (Log::new(), Model::default(), 1);

@@ -16,7 +16,7 @@ fn numbers(numbers: impl IntoIterator<Item = i64>) -> Value {
 }
 
 #[test]
-fn a_field_is_there_until_its_deadline_and_not_after_it() {
+fn hash_field_expires_exactly_at_its_deadline() {
     let mut log = Log::new();
     log.entry(1000, "hset h a 1 b 2");
     assert_eq!(log.entry(1000, "hpexpire h 100 FIELDS 3 a b c"), numbers([1, 1, -2]));
@@ -36,7 +36,7 @@ fn a_field_is_there_until_its_deadline_and_not_after_it() {
 }
 
 #[test]
-fn what_gives_a_field_a_value_ends_its_deadline_and_what_changes_it_does_not() {
+fn hset_clears_a_field_deadline_and_hincrby_keeps_it() {
     let mut log = Log::new();
     log.entry(1, "hset h a 1 b 2 c 3");
     log.entry(1, "hexpire h 100 FIELDS 3 a b c");
@@ -55,7 +55,7 @@ fn what_gives_a_field_a_value_ends_its_deadline_and_what_changes_it_does_not() {
 
 /// Covers this store's DUMP payload and that of Redis 7.4 for a small hash.
 #[test]
-fn deadlines_go_to_redis_and_come_from_there() {
+fn field_deadlines_survive_dump_and_restore_in_the_redis_format() {
     let mut log = Log::new();
     log.entry(1, "hset h a 1 b 2 c 3");
     log.entry(1, "hpexpire h 500 FIELDS 1 a");
@@ -94,7 +94,7 @@ fn deadlines_go_to_redis_and_come_from_there() {
 }
 
 #[test]
-fn wrong_requests_change_nothing_and_say_why() {
+fn invalid_field_expiry_commands_fail_without_effect() {
     let mut log = Log::new();
     log.entry(1, "set string v");
     log.entry(1, "hset h a 1");
@@ -130,7 +130,7 @@ fn wrong_requests_change_nothing_and_say_why() {
 }
 
 #[test]
-fn many_fields_that_are_due_at_once_go_in_portions_and_are_seen_by_nobody() {
+fn mass_field_expiry_runs_in_batches_and_exposes_no_expired_field() {
     let mut log = Log::new();
     for name in ["one", "other"] {
         for field in 0..3000 {
@@ -194,7 +194,7 @@ impl Model {
 }
 
 #[test]
-fn random_commands_and_times_agree_with_the_model_also_after_a_restart() {
+fn field_expiry_matches_the_model_across_restarts() {
     for seed in 0..60 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (mut log, mut model, mut now) = (Log::new(), Model::default(), 1);

@@ -91,7 +91,7 @@ fn stored(version: u64, old: Option<&str>) -> Reply {
 }
 
 #[test]
-fn a_version_counts_the_changes_since_the_key_was_made() {
+fn version_counts_the_changes_since_the_key_was_created() {
     let mut store = Store::new();
     assert_eq!(store.query_old(&get("k")), Reply::Value(None));
     assert_eq!(store.apply_old(&set("k", "a")), stored(1, None));
@@ -109,7 +109,7 @@ fn a_version_counts_the_changes_since_the_key_was_made() {
 }
 
 #[test]
-fn conditions_hold_or_leave_everything_as_it_was() {
+fn conditional_put_changes_nothing_if_its_condition_fails() {
     use Condition::{IfAbsent, IfPresent};
     let mut store = Store::new();
     assert_eq!(store.apply_old(&put("k", "a", IfPresent, true)), Reply::NotStored { old: None });
@@ -122,7 +122,7 @@ fn conditions_hold_or_leave_everything_as_it_was() {
 }
 
 #[test]
-fn a_versioned_put_meets_its_version_or_says_why_not() {
+fn versioned_put_fails_unless_the_version_matches() {
     let at = |version| Condition::IfVersion(Version(version));
     let mut store = Store::new();
     assert_eq!(store.apply_old(&put("k", "a", at(1), false)), Reply::Error(KvError::NoKey));
@@ -136,7 +136,7 @@ fn a_versioned_put_meets_its_version_or_says_why_not() {
 }
 
 #[test]
-fn several_keys_at_once() {
+fn legacy_multi_key_operations_handle_duplicate_and_missing_keys() {
     let mut store = Store::new();
     let pairs = vec![(b("a"), b("1")), (b("b"), b("2")), (b("a"), b("3"))];
     assert_eq!(store.apply_old(&Old::PutMany { pairs }), stored(2, None), "of the last pair");
@@ -151,7 +151,7 @@ fn several_keys_at_once() {
 }
 
 #[test]
-fn sums_take_canonical_integers_only() {
+fn increments_accept_only_canonical_integers() {
     let add = |delta| Old::Add { key: b("n"), delta };
     let mut store = Store::new();
     assert_eq!(store.apply_old(&add(5)), Reply::Integer(5));
@@ -168,7 +168,7 @@ fn sums_take_canonical_integers_only() {
 }
 
 #[test]
-fn overwriting_pads_with_zero_bytes() {
+fn overwrite_past_the_end_pads_with_zero_bytes() {
     let over = |offset, value| Old::Overwrite { key: b("k"), offset, value: b(value) };
     let mut store = Store::new();
     assert_eq!(store.apply_old(&over(9, "")), Reply::Length(0));
@@ -182,7 +182,7 @@ fn overwriting_pads_with_zero_bytes() {
 }
 
 #[test]
-fn what_is_too_long_changes_nothing() {
+fn oversized_write_changes_nothing() {
     let long = Bytes::from(vec![b'v'; VALUE_BYTES_MAX]);
     let longer = Bytes::from(vec![b'v'; VALUE_BYTES_MAX + 1]);
     let too_long = Reply::Error(KvError::TooLong);
@@ -217,7 +217,7 @@ fn what_is_too_long_changes_nothing() {
 }
 
 #[test]
-fn nothing_stored_keeps_the_batch_it_came_in() {
+fn stored_values_do_not_retain_their_batch_buffer() {
     let batch = Bytes::from(vec![b'x'; 1 << 20]);
     let inside = |slice: &Bytes| {
         let start = batch.as_ptr() as usize;
@@ -431,7 +431,7 @@ fn random_op(rng: &mut ChaCha8Rng) -> Old {
 }
 
 #[test]
-fn the_machine_agrees_with_the_model() {
+fn legacy_operations_match_the_model() {
     for seed in 0..200 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (mut store, mut model) = (Store::new(), Model::default());
@@ -508,7 +508,7 @@ fn random_command(rng: &mut ChaCha8Rng) -> Op {
 }
 
 #[test]
-fn a_command_does_the_same_in_every_form() {
+fn command_behaves_the_same_in_every_encoding() {
     let level = |level| {
         let mut machine = Machine::whole();
         machine.on_feature_level(FeatureLevel(level));
@@ -535,7 +535,7 @@ fn a_command_does_the_same_in_every_form() {
 }
 
 #[test]
-fn a_number_and_its_arguments_are_all_that_a_log_has_of_a_command() {
+fn log_stores_a_command_by_number_instead_of_by_name() {
     let mut command = Command::from(Op::command(["SET", "color", "red"]));
     let by_name = encode(&command).len();
     Machine::enter_log(&mut command, FeatureLevel(2));

@@ -44,7 +44,7 @@ fn there(log: &Log, keys: std::ops::Range<u64>) -> usize {
 }
 
 #[test]
-fn without_eviction_writes_are_refused_that_take_memory_until_there_is_some() {
+fn noeviction_refuses_allocating_writes_until_memory_is_freed() {
     let mut log = limited(100, "noeviction");
     (0..101).for_each(|key| set(&mut log, key, None));
     assert_eq!(make_room(&mut log), 0);
@@ -80,7 +80,7 @@ fn without_eviction_writes_are_refused_that_take_memory_until_there_is_some() {
 }
 
 #[test]
-fn what_goes_is_what_the_policy_says() {
+fn eviction_follows_the_maxmemory_policy() {
     const PAIRS: u64 = 2000;
     for (_, policy) in EvictionPolicy::ALL {
         if policy == EvictionPolicy::Noeviction {
@@ -109,7 +109,7 @@ fn what_goes_is_what_the_policy_says() {
 }
 
 #[test]
-fn where_only_keys_with_a_deadline_may_go_others_fill_the_store() {
+fn volatile_policy_returns_oom_once_no_key_has_a_deadline() {
     let mut log = limited(10, "volatile-lru");
     set(&mut log, 99, Some(5));
     (0..11).for_each(|key| set(&mut log, key, None));
@@ -120,7 +120,7 @@ fn where_only_keys_with_a_deadline_may_go_others_fill_the_store() {
 }
 
 #[test]
-fn what_has_changed_since_it_was_chosen_stays() {
+fn eviction_spares_a_key_modified_since_it_was_selected() {
     let mut log = limited(1, "allkeys-random");
     (0..3).for_each(|key| set(&mut log, key, None));
     let Some(Command::Evict(chosen)) = log.machine.initiative(7) else { panic!("nothing to do") };
@@ -132,7 +132,7 @@ fn what_has_changed_since_it_was_chosen_stays() {
 }
 
 #[test]
-fn a_snapshot_knows_the_limit() {
+fn snapshot_preserves_the_memory_limit_and_policy() {
     let log = limited(5, "volatile-ttl");
     let snapshot: Vec<u8> = log.machine.snapshot().flatten().collect();
     for size in [1, 13, 1000] {
@@ -146,7 +146,7 @@ fn a_snapshot_knows_the_limit() {
 }
 
 #[test]
-fn a_replica_tells_how_often_it_has_used_a_key_and_the_log_does_not() {
+fn object_freq_is_answered_locally_and_refused_through_the_log() {
     let mut log = Log::new();
     log.machine.on_feature_level(FeatureLevel::NEWEST);
     log.entry(1, "set hot 1");

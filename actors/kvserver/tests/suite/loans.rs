@@ -89,7 +89,7 @@ impl Store {
 }
 
 #[test]
-fn the_largest_value_stays_with_its_group() {
+fn cross_group_operation_leaves_the_largest_value_in_its_group() {
     let mut store = Store::new();
     store.fill("b:queue", 2);
     store.fill("c:queue", 2);
@@ -119,7 +119,7 @@ fn the_largest_value_stays_with_its_group() {
 }
 
 #[test]
-fn an_operation_that_would_move_too_much_is_refused_and_has_no_effect() {
+fn operation_that_would_borrow_too_much_data_is_refused_without_effect() {
     let mut store = Store::new();
     store.fill("a:large", 64);
     store.ask("copy a:large a:copy");
@@ -136,7 +136,7 @@ fn an_operation_that_would_move_too_much_is_refused_and_has_no_effect() {
 }
 
 #[test]
-fn a_time_to_live_runs_on_while_its_key_is_lent() {
+fn ttl_keeps_running_while_its_key_is_lent() {
     let mut store = Store::new();
     for line in [
         "set b:count 0 px 1000",
@@ -167,7 +167,7 @@ fn a_time_to_live_runs_on_while_its_key_is_lent() {
 }
 
 #[test]
-fn writes_wait_for_a_lent_key_in_order_and_other_keys_go_on() {
+fn writes_to_a_lent_key_wait_in_order_while_other_keys_proceed() {
     let mut store = Store::new();
     assert_eq!(store.begin(2, op("mset a:key 1 b:key 1")), Reply::Deferred);
     store.groups.deliver();
@@ -188,7 +188,7 @@ fn writes_wait_for_a_lent_key_in_order_and_other_keys_go_on() {
 }
 
 #[test]
-fn an_operation_whose_lender_is_silent_is_given_up_and_frees_its_other_keys() {
+fn operation_with_an_unresponsive_lender_aborts_and_unlocks_its_keys() {
     let mut store = Store::new();
     store.begin(2, op("mset a:key 1 b:key 1 c:key 1"));
     let late = store.groups.in_flight.pop_back().expect("a request to the third group");
@@ -221,7 +221,7 @@ fn a_command_with_a_session_runs_once_although_two_nodes_send_it() {
 }
 
 #[test]
-fn a_script_that_keeps_to_its_group_sends_no_message() {
+fn script_on_keys_of_one_group_sends_no_loan_message() {
     let mut store = Store::new();
     let reply = store.begin(2, op("eval return~redis.call('incr',ARGV[1]) 1 b:named b:unnamed"));
     assert_eq!((reply, store.groups.in_flight.len()), (Reply::Redis(Value::Integer(1)), 0));
@@ -266,7 +266,7 @@ fn a_command_on_all_keys_waits_for_a_shard_in_transit() {
 }
 
 #[test]
-fn a_cut_holds_both_halves_of_an_operation_or_none() {
+fn consistent_snapshot_holds_all_or_none_of_a_cross_group_operation() {
     let mut store = Store::new();
     store.begin(2, op("mset a:key 1 b:key 1"));
     (1..=3).for_each(|id| _ = store.groups.apply(id, (7, 0, 0), Command::Cut(7)));
@@ -282,7 +282,7 @@ fn a_cut_holds_both_halves_of_an_operation_or_none() {
 }
 
 #[test]
-fn a_key_that_came_and_went_between_two_fetches_counts_as_changed() {
+fn key_created_and_deleted_between_two_fetches_counts_as_changed() {
     let mut store = Store::new();
     let fetch = |store: &mut Store| {
         let call = RedisCall {
@@ -301,7 +301,7 @@ fn a_key_that_came_and_went_between_two_fetches_counts_as_changed() {
 }
 
 #[test]
-fn no_operation_spans_shards_until_all_groups_have_the_level() {
+fn cross_shard_operations_need_the_feature_level_in_all_groups() {
     let mut store = Store::new();
     for (group, level) in store.groups.groups.iter_mut().zip([3, 3, 2]) {
         group.machine = Machine::of_group(GroupId(group.id));

@@ -283,7 +283,7 @@ fn states_max() -> usize {
 }
 
 #[test]
-fn operations_are_atomic_and_end_in_every_run() {
+fn cross_group_operations_are_atomic_and_terminate_in_every_run() {
     for (name, world) in worlds() {
         let (states, is_whole) =
             explore(&world, states_max()).unwrap_or_else(|violation| panic!("{name}: {violation}"));
@@ -296,7 +296,7 @@ fn operations_are_atomic_and_end_in_every_run() {
 
 #[test]
 #[cfg(debug_assertions)]
-fn the_model_finds_planted_errors() {
+fn loan_model_detects_planted_bugs() {
     let in_part = "a read sees an operation in part, twice, or against its outcome";
     for (bug, world, violation) in [
         (Bug::KeyLentTwice, 0, in_part),

@@ -6,7 +6,7 @@ use quorate_rsm::StateMachine;
 use crate::{groups::Groups, loans::op};
 
 #[test]
-fn a_group_evicts_only_its_part_after_the_policy_has_changed() {
+fn group_evicts_only_its_share_after_a_policy_change() {
     let mut groups = Groups::new(&[1]);
     let mut serials = 1..;
     let mut run = |groups: &mut Groups, command: Command| {

@@ -36,7 +36,7 @@ fn sum(sum: i64) -> Reply {
 }
 
 #[test]
-fn a_serial_takes_effect_once_and_gives_the_same_answer() {
+fn retried_serial_executes_once_and_gets_the_same_reply() {
     let mut group = Group::new();
     for _ in 0..3 {
         assert_eq!(group.once(7, 1, add(1)), sum(1));
@@ -48,7 +48,7 @@ fn a_serial_takes_effect_once_and_gives_the_same_answer() {
 }
 
 #[test]
-fn what_was_overtaken_is_never_carried_out() {
+fn serial_older_than_the_latest_is_never_executed() {
     let mut group = Group::new();
     assert_eq!(group.once(7, 9, add(1)), sum(1));
     assert_eq!(group.once(7, 8, add(1)), Reply::Error(KvError::AnswerNotKept));
@@ -56,7 +56,7 @@ fn what_was_overtaken_is_never_carried_out() {
 }
 
 #[test]
-fn extreme_serials_harm_nothing() {
+fn extreme_serials_are_handled_safely() {
     let mut group = Group::new();
     for serial in [0, 1, u64::MAX - 1, u64::MAX, u64::MAX] {
         group.once(7, serial, add(1));
@@ -66,7 +66,7 @@ fn extreme_serials_harm_nothing() {
 }
 
 #[test]
-fn a_long_answer_is_given_once() {
+fn oversized_reply_is_not_cached_for_retries() {
     let mut group = Group::new();
     for (serial, bytes) in [(1, KEPT_ANSWER_BYTES_MAX), (2, KEPT_ANSWER_BYTES_MAX + 1)] {
         let value = vec![b'x'; bytes];
@@ -81,7 +81,7 @@ fn a_long_answer_is_given_once() {
 }
 
 #[test]
-fn a_client_is_forgotten_an_hour_after_its_last_operation() {
+fn client_session_expires_an_hour_after_its_last_operation() {
     let mut group = Group::new();
     group.once(7, 1, add(1));
     group.time_ms = EXPIRY_MS - 1;
@@ -93,7 +93,7 @@ fn a_client_is_forgotten_an_hour_after_its_last_operation() {
 }
 
 #[test]
-fn an_error_is_an_answer_too() {
+fn error_reply_is_cached_for_retries() {
     let mut group = Group::new();
     group.once(7, 1, Op::command(["set", "n", "text"]));
     assert_eq!(group.once(7, 2, add(1)), Reply::Redis(Value::error(NOT_AN_INTEGER)));
@@ -103,7 +103,7 @@ fn an_error_is_an_answer_too() {
 }
 
 #[test]
-fn nobody_meets_the_sessions_of_another_user() {
+fn sessions_of_different_users_get_distinct_client_ids() {
     let ids = [("ann", "1"), ("bob", "1"), ("ann", "2"), ("an", "n1"), ("", "ann1")];
     let ids = ids.map(|(user, session)| client_id(user.as_bytes(), session.as_bytes()));
     let different: std::collections::BTreeSet<u64> = ids.into_iter().collect();

@@ -66,7 +66,7 @@ fn op(rng: &mut ChaCha8Rng) -> Command {
 }
 
 #[test]
-fn an_image_of_one_name_is_the_same_on_every_replica() {
+fn images_with_the_same_name_are_identical_on_every_replica() {
     let (mut names, mut shared) = (0, 0);
     for seed in 0..24 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -116,7 +116,7 @@ fn an_image_of_one_name_is_the_same_on_every_replica() {
 /// A format 4 checkpoint has no marks. A replica restored from it names its images differently
 /// until they change, but equal names still imply equal content.
 #[test]
-fn a_replica_that_was_read_without_marks_gives_no_name_to_something_else() {
+fn replica_restored_from_format_4_never_reuses_an_image_name() {
     let (mut same, mut others) = (0, 0);
     for seed in 0..12 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -154,7 +154,7 @@ fn a_replica_that_was_read_without_marks_gives_no_name_to_something_else() {
 }
 
 #[test]
-fn only_the_part_of_what_has_changed_has_changed() {
+fn write_changes_only_the_snapshot_part_of_its_key() {
     let mut machine = Machine::whole();
     let put =
         |key: String| Command::Op(Op::command([b"set".to_vec(), key.into_bytes(), vec![7; 100]]));
@@ -177,7 +177,7 @@ fn only_the_part_of_what_has_changed_has_changed() {
 }
 
 #[test]
-fn what_is_no_set_of_parts_is_refused() {
+fn restore_rejects_an_inconsistent_set_of_parts() {
     let mut machine = Machine::whole();
     let put = Op::command(["set", "foo", "bar"]);
     machine.apply(At { index: Index(1), time_ms: 0 }, Command::Op(put));

@@ -272,7 +272,7 @@ fn move_under_writes(seed: u64) -> Result<u32, &'static str> {
 }
 
 #[test]
-fn a_shard_arrives_as_it_was_given_up_whatever_changes_meanwhile() {
+fn shard_arrives_intact_despite_writes_during_the_copy() {
     let seeds = std::env::var("QUORATE_SEEDS").map_or(60, |seeds| seeds.parse().unwrap());
     let rounds = |seed| move_under_writes(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     let rounds: Vec<u32> = (0..seeds).map(rounds).collect();
@@ -281,7 +281,7 @@ fn a_shard_arrives_as_it_was_given_up_whatever_changes_meanwhile() {
 
 #[test]
 #[cfg(debug_assertions)]
-fn what_is_not_handed_over_is_noticed() {
+fn planted_shard_handover_bugs_are_detected() {
     for (bug, expected) in [
         (Bug::CopyServed, "two groups serve the shard"),
         (Bug::WriteNotHandedOver, "the keys differ"),
@@ -296,7 +296,7 @@ fn what_is_not_handed_over_is_noticed() {
 }
 
 #[test]
-fn the_last_round_carries_only_what_has_changed() {
+fn last_copy_round_carries_only_changed_keys() {
     let mut scene = Move::new(2000);
     scene.fill(500);
     (2..100).for_each(|id| _ = scene.groups.run(OLD, (id, 1, 0), op(0, ["del", &tag(1)]).into()));
@@ -316,7 +316,7 @@ fn the_last_round_carries_only_what_has_changed() {
 }
 
 #[test]
-fn a_small_shard_is_given_up_at_once_and_travels_as_in_older_versions() {
+fn small_shard_moves_without_copy_rounds_as_in_older_versions() {
     let mut scene = Move::new(2000);
     scene.fill(3);
     let piece = scene.next_piece(1000);
@@ -325,7 +325,7 @@ fn a_small_shard_is_given_up_at_once_and_travels_as_in_older_versions() {
 }
 
 #[test]
-fn rounds_need_the_feature_level() {
+fn copy_rounds_need_the_feature_level() {
     let mut scene = Move::new(0);
     scene.fill(3);
     let round = Command::Round { shard: SHARD, number: NUMBER, round: 1, bytes_max: 0 };
@@ -337,7 +337,7 @@ fn rounds_need_the_feature_level() {
 }
 
 #[test]
-fn a_round_out_of_turn_has_no_effect() {
+fn out_of_order_copy_round_has_no_effect() {
     let mut scene = Move::new(0);
     scene.fill(20);
     scene.round(1000);
@@ -357,7 +357,7 @@ fn a_round_out_of_turn_has_no_effect() {
 }
 
 #[test]
-fn a_receiver_that_has_missed_a_round_gets_the_whole_shard() {
+fn receiver_that_missed_a_copy_round_gets_the_whole_shard() {
     let mut scene = Move::new(0);
     scene.fill(50);
     let first = scene.next_piece(1000);
@@ -369,7 +369,7 @@ fn a_receiver_that_has_missed_a_round_gets_the_whole_shard() {
 }
 
 #[test]
-fn many_short_lived_keys_make_a_bounded_record() {
+fn change_tracking_stays_bounded_under_many_short_lived_keys() {
     let mut scene = Move::new(0);
     scene.fill(5);
     scene.round(1000);
@@ -385,7 +385,7 @@ fn many_short_lived_keys_make_a_bounded_record() {
 }
 
 #[test]
-fn a_large_key_that_keeps_changing_is_named_and_moves_in_the_last_round() {
+fn large_hot_key_is_reported_and_moves_in_the_last_round() {
     let mut scene = Move::new(2000);
     let item = "x".repeat(LARGE_KEY_BYTES as usize / 2);
     scene.ask(OLD, &format!("rpush #queue\n {item} {item} {item}"));
@@ -405,7 +405,7 @@ fn a_large_key_that_keeps_changing_is_named_and_moves_in_the_last_round() {
 
 /// A piece must fit one message between nodes.
 #[test]
-fn the_largest_values_travel_one_by_one() {
+fn maximum_size_values_are_transferred_one_per_chunk() {
     let (mut scene, key) = (Move::new(2000), tag(0));
     let value = vec![7; VALUE_BYTES_MAX];
     let push = op(0, [b"rpush", key.as_bytes(), &value[..900], &value[200..]]);
@@ -422,7 +422,7 @@ fn the_largest_values_travel_one_by_one() {
 
 /// Each group has its own log time, which pauses while the group has no leader.
 #[test]
-fn a_time_to_live_runs_on_during_the_copy_whichever_clock_pauses() {
+fn ttl_keeps_running_during_a_shard_copy_if_either_log_clock_pauses() {
     for (old_ms, new_ms) in [(20_000, 20_000), (0, 20_000), (20_000, 0)] {
         let mut scene = Move::new(2000);
         scene.groups.group(NEW).at.time_ms = 7_000_000;

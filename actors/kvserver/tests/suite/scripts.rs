@@ -32,7 +32,7 @@ fn error_of(answer: &Value) -> &str {
 }
 
 #[test]
-fn a_script_beyond_its_limits_is_undone_and_nothing_else_is() {
+fn script_is_rolled_back_only_if_it_exceeds_its_limits() {
     for (ending, words) in [
         ("while true do end", "more than 20000000 steps"),
         ("local s = 'a' while true do s = s .. s end", "more than 134217728 bytes"),
@@ -66,7 +66,7 @@ fn the_longest_script_runs_and_a_longer_one_is_refused() {
 }
 
 #[test]
-fn a_script_that_throws_keeps_what_it_has_written() {
+fn failing_script_keeps_its_earlier_writes() {
     let mut log = Log::new();
     let ops = vec![log.call_of(["eval", "redis.call('set', KEYS[1], 1) error('no')", "1", "a"])];
     let answers = atomic(&mut log, ops);
@@ -76,7 +76,7 @@ fn a_script_that_throws_keeps_what_it_has_written() {
 
 /// The reply must not depend on earlier commands, which a freshly restored replica has not applied.
 #[test]
-fn a_script_without_keys_reaches_none_in_a_divided_store() {
+fn script_without_declared_keys_cannot_access_keys_in_a_sharded_store() {
     let mut log = Log::new();
     log.machine = Machine::of_group(GroupId(1));
     log.machine.on_feature_level(FeatureLevel(1));
@@ -88,7 +88,7 @@ fn a_script_without_keys_reaches_none_in_a_divided_store() {
 
 /// Nodes of the former version may hold replicas of a group below feature level 2.
 #[test]
-fn the_rights_of_scripts_are_judged_by_the_feature_level() {
+fn script_permissions_depend_on_the_feature_level() {
     const ASKED: [&str; 3] = [
         "return redis.pcall('exists', 'a')",
         "return redis.pcall('set', 'a', 'get')",
@@ -111,7 +111,7 @@ fn the_rights_of_scripts_are_judged_by_the_feature_level() {
 
 /// Replicas would diverge if a script could observe anything outside the log.
 #[test]
-fn every_replica_comes_to_the_same_result() {
+fn scripts_give_the_same_result_on_every_replica() {
     const SCRIPT: &str = "local t = {} for i = 1, 50 do t[tostring(math.random()) .. tostring({})] = i end \
         local order = {} for key, value in pairs(t) do order[#order + 1] = key .. value end \
         local time = redis.call('time') redis.call('set', KEYS[1], table.concat(order) .. time[1] .. time[2]) \

@@ -222,7 +222,7 @@ fn a_group_that_knows_no_configuration_serves_nothing() {
 }
 
 #[test]
-fn configurations_are_taken_over_one_by_one() {
+fn shard_configurations_are_adopted_one_by_one() {
     let mut group = Replica::new(A);
     assert_eq!(group.configure(2, [A; 4]), 0, "one from the future");
     assert_eq!(group.configure(0, [A; 4]), 0, "an old one");
@@ -246,7 +246,7 @@ fn configurations_are_taken_over_one_by_one() {
 }
 
 #[test]
-fn a_shard_that_goes_is_served_until_it_is_given_up_and_kept_until_the_other_group_has_it() {
+fn outgoing_shard_is_served_until_given_up_and_kept_until_received() {
     let (mut a, mut b) = pair();
     let k = key(S2, ":5");
     assert_eq!((a.view().serving, a.phase(S2)), (4, Some(Phase::Leaving)));
@@ -288,7 +288,7 @@ fn a_shard_that_goes_is_served_until_it_is_given_up_and_kept_until_the_other_gro
 }
 
 #[test]
-fn no_configuration_is_taken_over_before_the_last_one_is_carried_out() {
+fn next_configuration_waits_until_the_current_migration_is_complete() {
     let (mut a, mut b) = pair();
     assert_eq!(b.configure(3, [A, A, B, B]), 2, "B waits for two shards");
     assert_eq!(a.configure(3, [A, A, A, B]), 2, "A still has what would come back");
@@ -331,7 +331,7 @@ fn groups_that_exchange_shards_do_not_wait_for_each_other() {
 }
 
 #[test]
-fn what_nobody_gets_is_dropped() {
+fn unassigned_shard_is_dropped() {
     let (mut a, _) = pair();
     let before = a.machine.store().bytes();
     assert_eq!(a.configure(3, [NOBODY, A, B, B]), 3);
@@ -346,7 +346,7 @@ fn what_nobody_gets_is_dropped() {
 
 /// A command for a nonexistent shard must not crash the replicas.
 #[test]
-fn commands_about_shards_that_there_are_not_have_no_effect() {
+fn commands_for_nonexistent_shards_have_no_effect() {
     let (mut a, _) = pair();
     let before = a.bytes();
     for shard in [4, 5, 20, 16_383, 16_384, u16::MAX].map(ShardId) {
@@ -376,7 +376,7 @@ fn an_operation_on_several_shards_is_refused() {
 }
 
 #[test]
-fn a_piece_that_is_not_the_next_one_has_no_effect() {
+fn out_of_order_chunk_has_no_effect() {
     let (mut a, mut b) = pair();
     assert_eq!((a.give_up(S2, 2), a.give_up(S3, 2)), (1, 1));
     let first = a.piece(S2, 2, &Cursor::Start, 300).expect("given up");
@@ -420,7 +420,7 @@ fn a_piece_that_is_not_the_next_one_has_no_effect() {
 /// If the received data falls short of the sender's total, the receiver discards it and does not
 /// confirm the transfer.
 #[test]
-fn a_shard_of_which_something_is_missing_is_fetched_anew() {
+fn incomplete_shard_is_discarded_and_fetched_again() {
     let (mut a, mut b) = pair();
     assert_eq!(a.give_up(S2, 2), 1);
     let whole = a.piece(S2, 2, &Cursor::Start, WHOLE).expect("given up");
@@ -437,7 +437,7 @@ fn a_shard_of_which_something_is_missing_is_fetched_anew() {
 /// The store and sessions are the same for any piece size, sending replica and restart, and with
 /// duplicate or late pieces.
 #[test]
-fn whoever_carries_a_shard_and_however_it_is_the_same_shard() {
+fn shard_content_is_independent_of_its_transfer() {
     let (mut a, b) = pair();
     assert_eq!(a.give_up(S2, 2), 1);
     let lagging = pair().0;
@@ -472,7 +472,7 @@ fn whoever_carries_a_shard_and_however_it_is_the_same_shard() {
 
 /// The new owner returns the original reply for an operation that the old owner applied.
 #[test]
-fn what_was_answered_goes_with_the_shard() {
+fn cached_replies_migrate_with_the_shard() {
     let (mut a, mut b) = pair();
     let k = key(S2, "list");
     let append = || Command::Op(Op::command([Bytes::from("append"), k.clone(), "x".into()]));
@@ -490,7 +490,7 @@ fn what_was_answered_goes_with_the_shard() {
 
 /// Client sessions (KV-4) migrate with the shard.
 #[test]
-fn what_a_client_sends_again_to_the_new_group_counts_once() {
+fn client_retry_at_the_new_owner_executes_once() {
     let (mut a, mut b) = pair();
     let counter = key(S2, "counter");
     let once = |serial| {
@@ -506,7 +506,7 @@ fn what_a_client_sends_again_to_the_new_group_counts_once() {
 
 /// In every phase, a replica restored from its snapshot behaves like one that never stopped.
 #[test]
-fn snapshots_of_every_phase_are_restored_to_the_byte() {
+fn snapshot_of_every_migration_phase_restores_exactly() {
     let (a, b) = pair();
     // The migration steps, each applied to the two groups.
     type Step = fn(&mut Replica, &mut Replica);
@@ -560,7 +560,7 @@ fn snapshots_of_every_phase_are_restored_to_the_byte() {
 }
 
 #[test]
-fn snapshots_that_are_cut_short_or_of_no_machine_are_refused() {
+fn truncated_or_malformed_snapshots_are_rejected() {
     let bytes = pair().0.bytes();
     for len in [0, 3, 4, 100, bytes.len() - 1] {
         let mut restore = Machine::restore();
@@ -574,7 +574,7 @@ fn snapshots_that_are_cut_short_or_of_no_machine_are_refused() {
 }
 
 #[test]
-fn damaged_pieces_are_refused_or_are_pieces() {
+fn corrupt_chunks_never_crash_a_replica() {
     let (mut a, b) = pair();
     assert_eq!(a.give_up(S2, 2), 1);
     let bytes = a.piece(S2, 2, &Cursor::Start, 400).expect("given up").encode();
@@ -598,7 +598,7 @@ fn damaged_pieces_are_refused_or_are_pieces() {
 
 /// A cluster-wide change is sent once per shard, but applied only once.
 #[test]
-fn functions_and_limits_come_with_the_first_shard() {
+fn functions_users_and_limits_are_transferred_with_the_first_shard() {
     let (mut a, mut b) = pair();
     let call = |shard: ShardId, unix_us: u64, words: &[&str]| {
         let slots = shard.slots(4);
@@ -647,7 +647,7 @@ fn functions_and_limits_come_with_the_first_shard() {
 
 /// A collection larger than a piece arrives in parts, from any replica and across restarts.
 #[test]
-fn collections_come_with_their_shard_in_parts() {
+fn large_collections_migrate_in_parts() {
     let (mut a, mut b) = (Replica::new(A), Replica::new(B));
     for group in [&mut a, &mut b] {
         group.machine.on_feature_level(quorate_protocol::FeatureLevel::NEWEST);
@@ -698,7 +698,7 @@ fn collections_come_with_their_shard_in_parts() {
 /// Expired keys stay until the transfer ends, because later parts of a collection need its first
 /// part.
 #[test]
-fn a_collection_that_is_due_on_its_way_stops_no_shard() {
+fn collection_that_expires_in_transit_does_not_stall_its_shard() {
     let (mut a, mut b) = (Replica::new(A), Replica::new(B));
     for group in [&mut a, &mut b] {
         group.machine.on_feature_level(quorate_protocol::FeatureLevel::NEWEST);
@@ -740,7 +740,7 @@ fn a_collection_that_is_due_on_its_way_stops_no_shard() {
 
 /// A new group is briefly at the first feature level, which has no collections.
 #[test]
-fn a_group_that_was_just_formed_passes_collections_on() {
+fn newly_formed_group_transfers_collections_at_feature_level_1() {
     let (mut a, mut b, mut c) = (Replica::new(A), Replica::new(B), Replica::new(C));
     a.machine.on_feature_level(quorate_protocol::FeatureLevel::NEWEST);
     for group in [&mut a, &mut b, &mut c] {
@@ -764,7 +764,7 @@ fn a_group_that_was_just_formed_passes_collections_on() {
 }
 
 #[test]
-fn a_time_of_day_moves_with_its_shard_to_a_group_that_has_the_feature_level() {
+fn absolute_deadline_migrates_to_a_group_with_the_feature_level() {
     let newest = quorate_protocol::FeatureLevel::NEWEST;
     let (mut a, mut b) = pair();
     a.machine.on_feature_level(newest);

@@ -57,7 +57,7 @@ fn give_up(store: &mut Store, group: u32, (shard, number): (ShardId, u64)) -> Co
 }
 
 #[test]
-fn a_change_runs_once_and_reaches_every_group() {
+fn shared_state_change_runs_once_and_reaches_every_group() {
     let mut store = Store::new();
     assert_eq!(store.ask("acl setuser s on >old (+get)"), Value::OK);
     assert_eq!(store.ask("acl setuser s >new <old"), Value::OK);
@@ -96,7 +96,7 @@ fn a_transaction_changes_users_once_although_it_needs_several_attempts() {
 }
 
 #[test]
-fn no_group_answers_from_an_old_copy_after_a_change_is_acknowledged() {
+fn no_group_serves_stale_shared_state_after_an_acknowledged_change() {
     let mut store = Store::new();
     store.ask(&load(1));
     store.begin(2, atomic(&[&load(2), "acl setuser new"]));
@@ -116,7 +116,7 @@ fn no_group_answers_from_an_old_copy_after_a_change_is_acknowledged() {
 }
 
 #[test]
-fn a_new_group_gets_the_newest_state_and_a_late_piece_brings_no_older_one() {
+fn new_group_gets_the_newest_shared_state_despite_late_chunks() {
     let mut store = Store { groups: Groups::new(&[1, 2, 2]), serial: 0 };
     store.ask("acl setuser first");
     assert!(!copy_of(&mut store, 3).contains("first"));
@@ -133,7 +133,7 @@ fn a_new_group_gets_the_newest_state_and_a_late_piece_brings_no_older_one() {
 }
 
 #[test]
-fn a_change_waits_until_all_groups_have_split_their_shards() {
+fn shared_state_change_waits_until_all_groups_have_split_their_shards() {
     let mut store = Store::new();
     let split = Configuration::clone(&configuration(1, &OWNERS)).split(2);
     let split = Arc::new(Configuration { number: 2, ..split });
@@ -165,7 +165,7 @@ fn a_change_that_a_cluster_client_sends_to_every_leader_runs_once() {
 }
 
 #[test]
-fn no_group_gets_a_state_until_all_have_the_level() {
+fn shared_state_is_not_sent_until_all_groups_have_the_feature_level() {
     let mut store = Store::new();
     for (group, level) in store.groups.groups.iter_mut().zip([5, 5, 4]) {
         group.machine = Machine::of_group(GroupId(group.id));
@@ -190,7 +190,7 @@ fn no_group_gets_a_state_until_all_have_the_level() {
 }
 
 #[test]
-fn a_command_on_all_keys_runs_once_on_a_shard_that_overtakes_it() {
+fn flushall_and_swapdb_do_not_run_again_on_a_shard_that_moves_meanwhile() {
     for line in ["flushall", "swapdb 0 1"] {
         let mut store = Store { groups: Groups::new(&[1, 2, 2]), serial: 0 };
         store.ask("set a:key old");

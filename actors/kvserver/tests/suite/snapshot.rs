@@ -27,7 +27,7 @@ fn bytes_of(snapshot: &Snapshot) -> Vec<u8> {
 }
 
 #[test]
-fn a_snapshot_is_not_touched_by_what_comes_after_it() {
+fn snapshot_is_unaffected_by_later_writes() {
     let mut store = some_store();
     let before = store.clone();
     let snapshot = store.snapshot();
@@ -44,7 +44,7 @@ fn a_snapshot_is_not_touched_by_what_comes_after_it() {
 }
 
 #[test]
-fn the_format_is_what_its_description_says() {
+fn snapshot_bytes_match_the_documented_format() {
     let mut store = Store::new();
     assert_eq!(bytes_of(&store.snapshot()), b"quorate-kv\x01\0\0\0\0\0\0\0\0\0");
     set(&mut store, "foo", "a");
@@ -60,7 +60,7 @@ fn the_format_is_what_its_description_says() {
 }
 
 #[test]
-fn chunks_are_bounded_and_may_be_cut_anywhere() {
+fn snapshot_chunks_are_bounded_and_may_be_split_anywhere() {
     let mut store = some_store();
     set(&mut store, "big", vec![1; VALUE_BYTES_MAX]);
     for n in 0..3000 {
@@ -91,14 +91,14 @@ fn chunks_are_bounded_and_may_be_cut_anywhere() {
 }
 
 #[test]
-fn one_byte_at_a_time() {
+fn snapshot_decodes_from_single_byte_chunks() {
     let store = some_store();
     let bytes = bytes_of(&store.snapshot());
     assert_eq!(Store::decode(bytes.chunks(1)).expect("own bytes"), store);
 }
 
 #[test]
-fn bad_bytes_are_refused_with_the_reason() {
+fn malformed_snapshot_is_rejected_with_a_reason() {
     let header = |count: u8| [b"quorate-kv\x01\0", &[count, 0, 0, 0, 0, 0, 0, 0][..]].concat();
     let entry = |key: &[u8], value: &[u8], version: u8| {
         let mut entry = (key.len() as u32).to_le_bytes().to_vec();
@@ -135,7 +135,7 @@ fn bad_bytes_are_refused_with_the_reason() {
 }
 
 #[test]
-fn random_damage_never_panics() {
+fn random_snapshot_corruption_never_panics() {
     let bytes = bytes_of(&some_store().snapshot());
     for seed in 0..3000 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);

@@ -54,7 +54,7 @@ fn restored(machine: &Machine) -> Machine {
 }
 
 #[test]
-fn watch_notices_every_way_in_which_a_key_comes_and_goes() {
+fn watch_detects_every_way_to_create_and_remove_a_key() {
     let ways: [&[&str]; 8] = [
         &["set b:x 1", "del b:x"],
         &["rpush b:x 1", "lpop b:x"],
@@ -102,7 +102,7 @@ fn watch_ignores_a_thousand_other_deletions_and_then_fails_safely() {
 }
 
 #[test]
-fn deletions_move_with_their_shard() {
+fn deletion_records_migrate_with_their_shard() {
     for has_rounds in [false, true] {
         let mut store = Store::new();
         let (changed, unchanged) = (watch(&mut store, "b:x"), watch(&mut store, "b:y"));
@@ -152,7 +152,7 @@ fn a_group_remembers_a_bounded_number_of_deletions() {
 }
 
 #[test]
-fn a_lower_feature_level_records_no_deletions_and_checks_only_absence() {
+fn watch_checks_only_absence_at_a_lower_feature_level() {
     let mut log = Log::new();
     log.machine.on_feature_level(FeatureLevel::GROWTH);
     let name = key(0, "x");

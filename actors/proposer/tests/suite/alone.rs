@@ -95,7 +95,7 @@ impl Voter {
 }
 
 #[test]
-fn whoever_has_all_that_was_testified_goes_on_alone() {
+fn proposer_leads_alone_only_if_it_has_all_testified_votes() {
     // n1 has votes of round 5 in slots 3 and 4.
     let mut first = Voter::new(N1, 5, 3..=4, 3).left();
     let testimony = first.testify().expect("it testifies");
@@ -129,7 +129,7 @@ fn whoever_has_all_that_was_testified_goes_on_alone() {
 }
 
 #[test]
-fn of_two_that_have_testified_one_goes_alone() {
+fn only_one_of_two_testifying_proposers_leads_alone() {
     let mut one = Voter::new(N1, 5, 3..=4, 3).left();
     let mut two = Voter::new(N2, 50, 3..=4, 3).left();
     let (first, second) = (one.testify().unwrap(), two.testify().unwrap());
@@ -152,7 +152,7 @@ fn of_two_that_have_testified_one_goes_alone() {
 
 /// A disk that was believed to be lost may be back.
 #[test]
-fn testimonies_of_two_members_let_nobody_go_alone() {
+fn testimonies_about_two_different_members_let_no_proposer_lead_alone() {
     // n2 has testified that n1 is lost, and n1 testifies that n3 is lost.
     let mut two = Voter::new(N2, 5, 3..=4, 3).left();
     two.testify_of(N1).expect("it testifies");
@@ -167,7 +167,7 @@ fn testimonies_of_two_members_let_nobody_go_alone() {
 }
 
 #[test]
-fn who_is_alone_proposes_nothing_of_clients_before_another_one_answers() {
+fn lone_leader_proposes_no_client_command_until_another_voter_replies() {
     let testimony = Voter::new(N1, 5, 3..=4, 3).left().testify().unwrap();
     let mut voter = Voter::new(N2, 5, 3..=4, 3).told(&testimony);
     assert!(voter.proposer.leads());
@@ -183,7 +183,7 @@ fn who_is_alone_proposes_nothing_of_clients_before_another_one_answers() {
 }
 
 #[test]
-fn whoever_is_buried_is_not_heard_not_even_after_a_restart() {
+fn fenced_member_is_ignored_even_after_a_restart() {
     let mut voter = Voter::new(N1, 5, 3..=4, 3).left();
     voter.testify().unwrap();
     let ballot = Ballot::new(9_000_000, member(N3, 1));
@@ -218,7 +218,7 @@ fn whoever_is_buried_is_not_heard_not_even_after_a_restart() {
 }
 
 #[test]
-fn whoever_is_not_left_does_not_testify() {
+fn proposer_testifies_only_after_failing_to_reach_a_majority() {
     assert_eq!(Voter::new(N1, 5, 3..=4, 3).testify(), None, "it has asked for nothing");
     let mut leader = Voter::new(N1, 5, 3..=4, 3).left();
     let ballot = leader.proposer.highest();

@@ -50,7 +50,7 @@ fn accepts(said: &[Outbound]) -> Vec<(Ballot, Round, Vec<u64>)> {
 }
 
 #[test]
-fn no_vote_is_cast_or_counted_where_an_acceptor_has_forgotten() {
+fn acceptor_casts_no_vote_in_forgotten_slots() {
     let mut acceptor = Acceptor::recover([]);
     say(&mut acceptor, N1, ToAcceptor::Forget { below: Slot(10) });
     let mut accept = |round, slots: &[u64]| {
@@ -81,7 +81,7 @@ fn no_vote_is_cast_or_counted_where_an_acceptor_has_forgotten() {
 /// ballot 2, and n3 checkpoints and forgets the slot. If n3 replied Accepted, n1 would count that
 /// and its own vote as a majority.
 #[test]
-fn a_round_that_an_acceptor_has_forgotten_is_not_chosen_by_that() {
+fn forgotten_reply_does_not_count_as_a_vote() {
     let mut proposer = proposer();
     let said = say(&mut proposer, N1, Message::Log(Request::Propose(proposal(1))));
     let first = proposer.highest();
@@ -118,7 +118,7 @@ fn a_round_that_an_acceptor_has_forgotten_is_not_chosen_by_that() {
 /// A vote for an earlier ballot arrives after the proposer leads again. Round numbers restart in
 /// each ballot, so the vote would count for the wrong round.
 #[test]
-fn a_vote_for_a_former_ballot_chooses_nothing() {
+fn vote_for_an_earlier_ballot_does_not_count() {
     let chooses = |bug| {
         plant(bug);
         let mut proposer = proposer();
@@ -153,7 +153,7 @@ fn vote(ballot: Ballot, seq: u64) -> Vote {
 
 /// A Forgotten reply for a round that is already chosen is harmless.
 #[test]
-fn a_chosen_round_may_be_forgotten_by_who_has_not_accepted_it() {
+fn forgotten_reply_for_a_chosen_round_is_harmless() {
     let mut proposer = proposer();
     say(&mut proposer, N1, Message::Log(Request::Propose(proposal(1))));
     let ballot = proposer.highest();
@@ -171,7 +171,7 @@ fn a_chosen_round_may_be_forgotten_by_who_has_not_accepted_it() {
 /// first from another ballot, and the second is then applied and acknowledged. So a read must wait
 /// for both.
 #[test]
-fn a_read_waits_for_what_is_chosen_behind_a_gap() {
+fn read_waits_for_slots_chosen_beyond_a_gap() {
     let mut proposer = proposer();
     say(&mut proposer, N1, Message::Log(Request::Propose(proposal(1))));
     let ballot = proposer.highest();
@@ -214,7 +214,7 @@ fn forget(saved: u64, below: u64) -> ToLearner {
 }
 
 #[test]
-fn a_log_is_forgotten_by_its_own_checkpoint_whatever_others_need() {
+fn learner_trims_its_log_at_its_checkpoint_despite_lagging_peers() {
     let mut learner = learner();
     say(&mut learner, N1, ToLearner::Decided { entries: entries(1..=20) });
     let said = say(&mut learner, N1, forget(15, 11));
@@ -239,7 +239,7 @@ fn a_log_is_forgotten_by_its_own_checkpoint_whatever_others_need() {
 }
 
 #[test]
-fn a_learner_that_is_behind_asks_for_a_checkpoint_and_goes_on_after_it() {
+fn lagging_learner_requests_a_checkpoint_and_resumes_after_it() {
     let mut learner = learner();
     say(&mut learner, N1, ToLearner::Decided { entries: entries(1..=3) });
     let (from, entries_of_none) = (Slot(4), vec![]);

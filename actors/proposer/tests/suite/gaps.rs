@@ -29,7 +29,7 @@ fn handed_over(said: &[LearnerSays]) -> Vec<u64> {
 }
 
 #[test]
-fn a_learner_asks_for_what_stands_below_something_that_is_chosen() {
+fn learner_fetches_missing_slots_below_a_chosen_slot() {
     let mut learner = learner(N1, of(&[1, 2, 3]), 1);
     say(&mut learner, N1, ToLearner::Decided { entries: no_ops(4..6) });
     let mut said = wake(&mut learner, Timer::Fetch);
@@ -57,7 +57,7 @@ fn a_learner_asks_for_what_stands_below_something_that_is_chosen() {
 
 /// Any leader recovers the chosen slots and fills the rest.
 #[test]
-fn a_proposer_looks_for_a_leader_where_there_is_a_gap() {
+fn gap_makes_the_proposer_look_for_a_leader() {
     let mut proposer = proposer(N1, at(0, of(&[1, 2, 3])));
     let said = say(&mut proposer, N1, Message::Notice(Notice::Gap));
     let campaigns =
@@ -68,7 +68,7 @@ fn a_proposer_looks_for_a_leader_where_there_is_a_gap() {
 /// Phase 1 recovers slots beyond the known configuration window. The learner receives them all from
 /// peers before they are proposed again. So no round of this leader marks them as chosen.
 #[test]
-fn a_read_waits_for_nothing_that_the_learner_has_been_taught() {
+fn read_does_not_wait_for_slots_already_learned_from_peers() {
     let mut leader = proposer(N1, at(0, of(&[1, 2, 3])));
     let barrier = ProposalId { node: N1, life: 1, seq: 7 };
     say(&mut leader, N1, Message::Log(Request::ReadBarrier { id: barrier }));
@@ -93,7 +93,7 @@ fn a_read_waits_for_nothing_that_the_learner_has_been_taught() {
 /// The rsm received slot 1 before the learner restarted. That slot determines the members, and may
 /// exist only in a checkpoint.
 #[test]
-fn what_is_known_is_handed_over_once_the_members_are_known() {
+fn learner_delivers_chosen_slots_once_it_knows_the_members() {
     let formed = of(&[1, 2, 3]);
     let taught = |node: NodeId| {
         let (from, entries, forgotten) = (Slot(1), vec![], Slot(0));
@@ -112,7 +112,7 @@ fn what_is_known_is_handed_over_once_the_members_are_known() {
 /// An acceptor marks a round as chosen as soon as it learns of it. It may reply to Recall before it
 /// reports a vote of that round.
 #[test]
-fn a_vote_that_waited_is_chosen_when_the_acceptor_says_so_after_a_start() {
+fn restarted_learner_chooses_a_vote_once_its_acceptor_recalls_the_mark() {
     let mut learner = fresh_learner(N1, of(&[1, 2, 3]));
     let ballot = Ballot { round: 1, proposer: Some(member(N2, 1)) };
     let (entries, progress) = (no_ops(1..2), Progress { through: Round(0), below: Slot(1) });

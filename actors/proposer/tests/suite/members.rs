@@ -72,7 +72,7 @@ fn read(node: NodeId, seq: u64) -> Message {
 }
 
 #[test]
-fn only_voters_of_the_stretch_count() {
+fn only_voters_of_the_slots_configuration_count() {
     let replaced = of(&[1, 2, 3]).after(&Change::Replace(member(N3, 7))).unwrap();
     let third = N3.in_life(1);
     let mut leader = proposer(N1, at(600, replaced));
@@ -101,7 +101,7 @@ fn only_voters_of_the_stretch_count() {
 }
 
 #[test]
-fn nothing_is_proposed_further_ahead_than_who_rules_is_known() {
+fn leader_proposes_at_most_alpha_slots_beyond_the_learned_prefix() {
     let mut leader = leader(N1, at(0, of(&[1, 2, 3])), &[N1, N2]);
     let ballot = leader.highest();
     let mut highest = Slot(1);
@@ -136,7 +136,7 @@ fn nothing_is_proposed_further_ahead_than_who_rules_is_known() {
 
 /// n1 leads {n1, n2, n3}, and has n3 replaced.
 #[test]
-fn a_leader_has_a_configuration_chosen_fills_its_stretch_and_leads_the_next_one() {
+fn leader_fills_the_alpha_window_and_leads_the_new_configuration() {
     let formed = of(&[1, 2, 3]);
     let mut leader = leader(N1, at(0, formed.clone()), &[N1, N2]);
     let ballot = leader.highest();
@@ -192,7 +192,7 @@ fn a_leader_has_a_configuration_chosen_fills_its_stretch_and_leads_the_next_one(
 }
 
 #[test]
-fn a_leader_that_has_removed_itself_gives_up_the_lead() {
+fn leader_that_removes_itself_steps_down() {
     let formed = of(&[1, 2, 3]);
     let mut leader = leader(N1, at(0, formed.clone()), &[N1, N2]);
     let ballot = leader.highest();
@@ -238,7 +238,7 @@ fn a_leader_that_has_removed_itself_gives_up_the_lead() {
 }
 
 #[test]
-fn a_voter_campaigns_for_one_who_has_no_vote() {
+fn voter_campaigns_on_behalf_of_a_non_voter() {
     let mut voter = proposer(N2, at(0, of(&[1, 2, 3])));
     let proposals = vec![PendingProposal { slot: None, proposal: command(N4, 1) }];
     let forward = |appeal| {
@@ -270,7 +270,7 @@ fn a_voter_campaigns_for_one_who_has_no_vote() {
 }
 
 #[test]
-fn links_are_of_machines() {
+fn link_events_apply_to_the_current_generation_of_a_machine() {
     let replaced = of(&[1, 2, 3]).after(&Change::Replace(member(N3, 7))).unwrap();
     let third = N3.in_life(1);
     let mut follower = proposer(N1, at(600, replaced));
@@ -339,7 +339,7 @@ fn a_stale_leader_with_a_higher_ballot_answers_no_read() {
 
 /// The forgotten slots that a lagging proposer has not learned may contain a configuration.
 #[test]
-fn a_leader_that_is_behind_what_is_forgotten_answers_no_read_and_proposes_nothing() {
+fn leader_behind_the_forgotten_prefix_neither_reads_nor_proposes() {
     let mut leader = proposer(N1, at(0, of(&[1, 2, 3])));
     say(&mut leader, N1, read(N1, 1));
     say(&mut leader, N1, Message::Log(Request::Propose(command(N1, 1))));
@@ -496,7 +496,7 @@ fn a_disk_is_lost(naive: bool) -> (usize, Proposer, Proposer, Five) {
 }
 
 #[test]
-fn a_ballot_that_counted_a_dead_life_chooses_nothing_beside_the_new_one() {
+fn promise_from_a_lost_disk_cannot_get_a_second_value_chosen() {
     let (chosen, ..) = a_disk_is_lost(true);
     assert_eq!(chosen, 2, "a blank node that asks around, and votes, breaks agreement");
     let (chosen, _, mut high, mut group) = a_disk_is_lost(false);
@@ -585,7 +585,7 @@ fn asked(said: &[LearnerSays]) -> Vec<(NodeId, Slot)> {
 }
 
 #[test]
-fn the_rsm_is_told_who_the_members_are() {
+fn learner_reports_each_effective_configuration_to_the_rsm() {
     let formed = of(&[1, 2, 3]);
     let next = formed.after(&Change::Replace(member(N3, 7))).unwrap();
     let mut learner = fresh_learner(N1, formed.clone());
@@ -650,7 +650,7 @@ fn a_learner_whose_log_is_trimmed_takes_the_members_from_its_checkpoint() {
 /// A leader proposes as far as its learner's progress allows, so it must know those slots'
 /// configuration first.
 #[test]
-fn a_learner_that_begins_anew_says_who_rules_before_it_says_how_far_it_knows() {
+fn restarted_learner_reports_the_configuration_before_its_progress() {
     let formed = of(&[1, 2, 3]);
     let next = formed.after(&Change::Replace(member(N3, 7))).unwrap();
     let mut learner = fresh_learner(N1, formed);
@@ -669,7 +669,7 @@ fn a_learner_that_begins_anew_says_who_rules_before_it_says_how_far_it_knows() {
 }
 
 #[test]
-fn a_newcomer_asks_where_the_log_begins_and_until_it_has_a_vote() {
+fn new_member_fetches_the_log_from_the_start_until_it_is_a_voter() {
     let formed = of(&[1, 2, 3]);
     let next = formed.after(&Change::Replace(member(N3, 7))).unwrap();
     let third = N3.in_life(1);
@@ -693,7 +693,7 @@ fn a_newcomer_asks_where_the_log_begins_and_until_it_has_a_vote() {
 }
 
 #[test]
-fn a_newcomer_gets_a_checkpoint_where_the_log_is_forgotten() {
+fn new_member_gets_a_checkpoint_if_the_log_is_trimmed() {
     let next = of(&[1, 2, 3]).after(&Change::Replace(member(N3, 7))).unwrap();
     let third = N3.in_life(1);
     let mut newcomer = learner(third, next.clone(), 1);
@@ -714,7 +714,7 @@ fn a_newcomer_gets_a_checkpoint_where_the_log_is_forgotten() {
 /// All founders have been replaced. A new member whose log still lists the founders must address
 /// their machines, not their obsolete member ids.
 #[test]
-fn a_newcomer_asks_machines_whoever_they_are_by_now() {
+fn new_member_addresses_peers_by_machine_not_by_obsolete_member_id() {
     let formed = of(&[1, 2, 3]);
     let replace = |members: &Configuration, node| members.after(&Change::Replace(member(node, 7)));
     let one = replace(&formed, N1).unwrap();

@@ -171,7 +171,7 @@ fn seeds(usual: u64) -> std::ops::Range<u64> {
 }
 
 #[test]
-fn one_value_per_slot_while_the_members_change() {
+fn each_slot_gets_one_value_while_the_members_change() {
     let (mut changes, mut reads, mut chosen, mut leaders) = (0, 0, 0, 0);
     let seeds = seeds(60);
     let count = seeds.end - seeds.start;
@@ -204,7 +204,7 @@ fn one_value_per_slot_while_the_members_change() {
 /// Each machine in turn loses its disk or crashes, and returns after one second. The next one fails
 /// two seconds later. No checkpoint is scheduled, so new members receive the log.
 #[test]
-fn disks_are_lost_one_after_the_other() {
+fn paxos_survives_losing_each_disk_in_turn() {
     for seed in seeds(20) {
         let mut world = World::new(seed, 3);
         world.loss_permille = 100;

@@ -43,7 +43,7 @@ fn goes_alone(solo: &mut Solo) -> bool {
 }
 
 #[test]
-fn whoever_has_all_that_was_testified_goes_on_alone() {
+fn peer_leads_alone_only_if_its_log_covers_the_testimony() {
     let testimony = testify(&mut left(1, 3, &[1, 2])).expect("it testifies");
     for (term, log, expected) in [
         (4, &[1, 2, 4][..], true),
@@ -77,7 +77,7 @@ fn whoever_has_all_that_was_testified_goes_on_alone() {
 }
 
 #[test]
-fn of_two_that_have_testified_one_goes_alone() {
+fn only_one_of_two_testifying_peers_leads_alone() {
     let (mut one, mut two) = (left(1, 3, &[1, 2]), left(2, 4, &[1, 2]));
     let (first, second) = (testify(&mut one).unwrap(), testify(&mut two).unwrap());
     ask(&mut one, Request::TakeTestimony(second));
@@ -91,7 +91,7 @@ fn of_two_that_have_testified_one_goes_alone() {
 
 /// A disk that was believed to be lost may be back.
 #[test]
-fn testimonies_of_two_members_let_nobody_go_alone() {
+fn testimonies_about_two_different_members_let_no_peer_lead_alone() {
     let of = |solo: &mut Solo, lost: u32| {
         let output = ask(solo, Request::Testify { lost: node(lost) });
         output.events().into_iter().find_map(|event| match event {
@@ -119,7 +119,7 @@ fn testimonies_of_two_members_let_nobody_go_alone() {
 }
 
 #[test]
-fn a_vote_does_not_count_beside_one_of_whom_its_voter_has_buried() {
+fn vote_of_a_peer_fenced_by_another_voter_does_not_count() {
     for (buries, wins) in [(false, true), (true, false)] {
         let mut solo = Solo::with_log(4, &[1, 2, 3, 4], 3, &[1]);
         solo.timer(Timer::Election);
@@ -135,7 +135,7 @@ fn a_vote_does_not_count_beside_one_of_whom_its_voter_has_buried() {
 }
 
 #[test]
-fn who_is_alone_takes_nothing_of_clients_before_another_one_answers() {
+fn lone_leader_appends_no_client_command_until_another_voter_replies() {
     let testimony = testify(&mut left(1, 3, &[1, 2])).unwrap();
     let mut solo = left(2, 4, &[1, 2, 4]);
     ask(&mut solo, Request::TakeTestimony(testimony));
@@ -155,7 +155,7 @@ fn who_is_alone_takes_nothing_of_clients_before_another_one_answers() {
 }
 
 #[test]
-fn whoever_is_buried_is_not_heard_not_even_after_a_restart() {
+fn fenced_peer_is_ignored_even_after_a_restart() {
     let mut solo = left(1, 3, &[1, 2]);
     testify(&mut solo).unwrap();
     let term = solo.peer.term().0;
@@ -179,7 +179,7 @@ fn whoever_is_buried_is_not_heard_not_even_after_a_restart() {
 }
 
 #[test]
-fn whoever_has_a_leader_or_has_just_begun_does_not_testify() {
+fn peer_does_not_testify_with_a_live_leader_or_right_after_starting() {
     let mut solo = Solo::with_log(1, THREE, 3, &[1, 2]);
     assert_eq!(testify(&mut solo), None, "it has just begun");
     solo.receive(2, append(3, (2, 2), vec![], 0));

@@ -23,7 +23,7 @@ fn next_after(timer: Timer, now_ms: u64) -> u128 {
 }
 
 #[test]
-fn leaders_that_are_out_of_step_wake_together_and_never_later() {
+fn leaders_of_one_node_align_their_heartbeats_without_delaying_them() {
     for now_ms in [1000, 1001, 1027, 1049] {
         assert_eq!(next_after(Timer::Heartbeat, now_ms), 1050);
         assert_eq!(next_after(Timer::Quorum, now_ms), 1300);

@@ -41,7 +41,7 @@ fn newcomer(machine: u32) -> u32 {
 /// Section 5.2: a group quickly elects a stable leader with few messages. While idle, it sends only
 /// heartbeats and writes nothing.
 #[test]
-fn a_group_elects_soon_and_is_quiet_then() {
+fn group_elects_a_leader_quickly_and_then_sends_only_heartbeats() {
     for seed in 1..=40 {
         let mut world = World::new(seed, &[1, 2, 3]);
         let leader = world.elect();
@@ -61,7 +61,7 @@ fn a_group_elects_soon_and_is_quiet_then() {
 
 /// Twelve sequential offers need few messages, because commit indexes are piggybacked.
 #[test]
-fn twelve_offers_take_few_messages() {
+fn sequential_offers_take_few_messages() {
     for seed in 1..=40 {
         let mut world = World::new(seed, &[1, 2, 3]);
         let leader = world.elect();
@@ -80,7 +80,7 @@ fn twelve_offers_take_few_messages() {
 
 /// When the leader's link goes down, a follower becomes leader within 100 ms.
 #[test]
-fn a_leader_whose_link_is_down_is_replaced_in_a_moment() {
+fn disconnected_leader_is_replaced_within_100_ms() {
     for seed in 1..=100 {
         let mut world = World::new(seed, &[1, 2, 3]);
         agree(&mut world, 1);
@@ -100,7 +100,7 @@ fn a_leader_whose_link_is_down_is_replaced_in_a_moment() {
 /// Section 5.4.2, Figure 8: leaders repeatedly crash with partly replicated entries. No committed
 /// entry is lost, and the group converges.
 #[test]
-fn figure_8_again_and_again() {
+fn repeated_figure_8_crashes_lose_no_committed_entry() {
     for seed in 1..=15 {
         let mut world = World::new(seed, &[1, 2, 3, 4, 5]);
         let mut seq = 0;
@@ -135,7 +135,7 @@ fn figure_8_again_and_again() {
 /// The labs' Figure8Unreliable: a fifth of all messages is lost, two thirds of the answers are up to
 /// two seconds late, and the group still agrees within ten seconds.
 #[test]
-fn a_bad_network_does_not_stop_a_group() {
+fn group_agrees_despite_lost_and_delayed_messages() {
     for seed in 1..=20 {
         let mut world = World::new(seed, &[1, 2, 3, 4, 5]);
         world.rules.loss_permille = 100;
@@ -177,7 +177,7 @@ fn a_bad_network_does_not_stop_a_group() {
 /// The labs' TestLeaderPartition4A: a leader in a minority keeps its offers pending indefinitely.
 /// It drops them all soon after the partition heals.
 #[test]
-fn offers_of_a_leader_that_is_cut_off_are_dropped_when_it_hears_the_others() {
+fn partitioned_leader_drops_its_offers_after_the_partition_heals() {
     for seed in 1..=10 {
         let mut world = World::new(seed, &[1, 2, 3]);
         agree(&mut world, 1);
@@ -207,7 +207,7 @@ fn offers_of_a_leader_that_is_cut_off_are_dropped_when_it_hears_the_others() {
 
 /// Thesis, 9.6: a peer that was cut off for long comes back without an election.
 #[test]
-fn who_comes_back_disturbs_nobody() {
+fn rejoining_peer_triggers_no_election() {
     let mut world = World::new(3, &[1, 2, 3]);
     agree(&mut world, 1);
     let leader = world.leader().unwrap();
@@ -224,7 +224,7 @@ fn who_comes_back_disturbs_nobody() {
 /// Thesis, 3.10: leadership moves to the target in much less than an election timeout, and clients
 /// continue.
 #[test]
-fn the_lead_moves_to_who_is_named() {
+fn leadership_transfers_to_the_named_peer() {
     for seed in 1..=20 {
         let mut world = World::new(seed, &[1, 2, 3]);
         agree(&mut world, 1);
@@ -241,7 +241,7 @@ fn the_lead_moves_to_who_is_named() {
 
 /// Section 6: a learner gets the log and has no vote: neither is it counted, nor does it campaign.
 #[test]
-fn a_learner_has_the_log_and_no_vote() {
+fn learner_replicates_the_log_but_does_not_vote() {
     let mut world = World::new(5, &[]);
     let formation = Configuration { learners: set(&[4]), ..Configuration::of(set(&[1, 2, 3])) };
     for number in 1..=4 {
@@ -267,7 +267,7 @@ fn a_learner_has_the_log_and_no_vote() {
 /// Section 6: the members are replaced one at a time. New members start as learners, the group
 /// passes through a joint configuration, and the removed leader steps down.
 #[test]
-fn a_group_passes_into_another() {
+fn all_members_can_be_replaced_through_joint_consensus() {
     for seed in 1..=20 {
         let mut world = World::new(seed, &[1, 2, 3]);
         for seq in 1..=20 {
@@ -309,7 +309,7 @@ fn agree_among(world: &mut World, numbers: &[u32], seq: u64) {
 
 /// Section 6: a joint configuration needs a majority of both voter sets.
 #[test]
-fn neither_configuration_decides_alone_while_both_rule() {
+fn joint_configuration_needs_a_majority_of_both_voter_sets() {
     for old_side in [true, false] {
         let mut world = World::new(11, &[1, 2, 3]);
         agree(&mut world, 1);
@@ -344,7 +344,7 @@ fn neither_configuration_decides_alone_while_both_rule() {
 /// Section 6: the leader crashes at any point during a change. The next leader completes the
 /// change, or it never starts.
 #[test]
-fn a_change_survives_the_death_of_its_leader() {
+fn membership_change_survives_a_leader_crash() {
     let mut completed = 0;
     for seed in 1..=60 {
         let mut world = World::new(seed, &[1, 2, 3]);
@@ -378,7 +378,7 @@ fn a_change_survives_the_death_of_its_leader() {
 /// Thesis, 4.2.2: a peer whose removal is uncommitted may be the only electable one. It leads until
 /// the removal commits.
 #[test]
-fn who_is_let_go_leads_until_that_is_committed() {
+fn removed_peer_may_lead_until_its_removal_commits() {
     let mut met = 0;
     for seed in 1..=40 {
         let mut world = World::new(seed, &[1, 2]);
@@ -407,7 +407,7 @@ fn who_is_let_go_leads_until_that_is_committed() {
 
 /// Section 6: an unresponsive new member blocks nothing, and a later change supersedes it.
 #[test]
-fn a_newcomer_that_does_not_answer_holds_nothing_up() {
+fn unresponsive_new_member_blocks_nothing() {
     let mut world = World::new(2, &[1, 2, 3]);
     agree(&mut world, 1);
     let leader = world.leader().unwrap();
@@ -425,7 +425,7 @@ fn a_newcomer_that_does_not_answer_holds_nothing_up() {
 /// Section 7: a peer that missed compacted entries gets a snapshot and then the log. A peer that
 /// only lags gets just the log.
 #[test]
-fn who_was_away_for_long_gets_a_snapshot() {
+fn peer_that_missed_compacted_entries_gets_a_snapshot() {
     for seed in 1..=20 {
         let mut world = World::new(seed, &[1, 2, 3]);
         world.save_every = 10;
@@ -451,7 +451,7 @@ fn who_was_away_for_long_gets_a_snapshot() {
 
 /// A read on any peer sees all earlier commits and appends no entry.
 #[test]
-fn reads_cost_no_entry_and_come_from_any_peer() {
+fn any_peer_serves_reads_without_appending_an_entry() {
     let mut world = World::new(8, &[1, 2, 3]);
     agree(&mut world, 1);
     let leader = world.leader().unwrap();

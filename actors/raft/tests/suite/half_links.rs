@@ -79,7 +79,7 @@ fn a_deaf_leader_serves_its_followers() {
 /// A follower receives from the leader but cannot send to it. Another follower relays its requests
 /// and acknowledgements, even if its log lags by more than a window.
 #[test]
-fn a_follower_whose_link_to_the_leader_is_cut_goes_through_another() {
+fn follower_that_cannot_reach_the_leader_relays_through_another_follower() {
     for seed in 1..=20 {
         let (mut world, leader, [cut, other]) = group(seed);
         let term = world.peer(leader).term();
@@ -105,7 +105,7 @@ fn a_follower_whose_link_to_the_leader_is_cut_goes_through_another() {
 
 /// A follower tries relays in turn. It can reach only one of three.
 #[test]
-fn the_route_goes_around_who_cannot_be_reached() {
+fn follower_tries_relays_until_it_finds_a_reachable_one() {
     for seed in 1..=20 {
         let mut world = World::new(seed, &[1, 2, 3, 4, 5]);
         let leader = world.elect();
@@ -127,7 +127,7 @@ fn the_route_goes_around_who_cannot_be_reached() {
 /// A follower that receives no requests starts a pre-vote and gets the log in the reply. It stays a
 /// follower, no term changes, and its reads and writes succeed.
 #[test]
-fn a_deaf_follower_gets_the_log_in_answers() {
+fn deaf_follower_receives_the_log_in_replies() {
     for seed in 1..=20 {
         let (mut world, leader, [deaf, other]) = group(seed);
         let term = world.peer(leader).term();
@@ -149,7 +149,7 @@ fn a_deaf_follower_gets_the_log_in_answers() {
 
 /// If a deaf follower needs compacted entries, the reply names the snapshot to fetch.
 #[test]
-fn a_deaf_follower_hears_of_a_snapshot_in_answers() {
+fn deaf_follower_learns_of_a_snapshot_in_replies() {
     for seed in 1..=10 {
         let (mut world, leader, [deaf, other]) = group(seed);
         world.save_every = 10;
@@ -167,7 +167,7 @@ fn a_deaf_follower_hears_of_a_snapshot_in_answers() {
 
 /// Healthy links cause no retries or detours. Detours stop after a link heals.
 #[test]
-fn what_does_not_starve_goes_the_direct_way() {
+fn healthy_links_cause_no_retries_or_relaying() {
     for seed in 1..=10 {
         let (mut world, leader, followers) = group(seed);
         for seq in 1..=50 {
@@ -229,7 +229,7 @@ fn appeal() -> Appeal {
 /// After three failed retries, requests are attached to one reply to the leader, not to each. Once
 /// they complete, replies are plain again.
 #[test]
-fn what_starves_goes_with_an_answer() {
+fn starved_requests_are_piggybacked_on_a_reply_to_the_leader() {
     let beat = append(4, (0, 0), vec![], 0);
     assert_eq!(starving(2).receive(2, beat.clone()).to(2), [appended(4, 1, 0)]);
     let mut solo = starving(3);
@@ -249,7 +249,7 @@ fn what_starves_goes_with_an_answer() {
 
 /// A new leader resets the route to direct.
 #[test]
-fn a_new_leader_is_asked_directly() {
+fn new_leader_resets_the_route_to_direct() {
     let mut solo = starving(3);
     let output = solo.receive(3, append(5, (0, 0), vec![], 0));
     assert!(output.to(3).contains(&appended(5, 1, 0)));
@@ -258,7 +258,7 @@ fn a_new_leader_is_asked_directly() {
 
 /// If attaching requests to replies fails too, the follower relays both through another follower.
 #[test]
-fn what_starves_on_goes_through_another() {
+fn follower_uses_a_relay_if_piggybacking_fails() {
     let mut solo = starving(6);
     let output = solo.receive(2, append(4, (0, 0), vec![], 0));
     assert_eq!(output.to(2), [appended(4, 1, 0)]);
@@ -272,7 +272,7 @@ fn what_starves_on_goes_through_another() {
 
 /// A silent leader causes no detour, because the follower will eventually campaign.
 #[test]
-fn silence_is_no_reason_for_a_detour() {
+fn silent_leader_causes_no_relaying() {
     let mut solo = starving(0);
     solo.timer(Timer::Election);
     for _ in 0..10 {
@@ -283,7 +283,7 @@ fn silence_is_no_reason_for_a_detour() {
 
 /// A follower relays only messages that come from the original sender, so they cannot loop.
 #[test]
-fn a_follower_passes_on_once() {
+fn follower_relays_a_message_for_one_hop_only() {
     let message = Message::PassOn { of: node(1), appeal: appeal() };
     let mut solo = Solo::with_log(3, THREE, 4, &[]);
     assert!(solo.receive(1, message.clone()).messages().is_empty(), "it knows no leader");
@@ -296,7 +296,7 @@ fn a_follower_passes_on_once() {
 
 /// A leader treats an Appeal, relayed or not, as a reply and a Forward from the original sender.
 #[test]
-fn a_leader_takes_what_is_passed_on_for_its_authors() {
+fn leader_attributes_a_relayed_message_to_its_original_sender() {
     for passed_on in [false, true] {
         let mut solo = Solo::with_log(1, THREE, 3, &[]);
         let output = solo.elect(&[2]);
@@ -327,7 +327,7 @@ fn a_leader_takes_what_is_passed_on_for_its_authors() {
 /// A leader rejects the pre-vote of a follower in its term and sends the missing entries. Both
 /// messages are replies. No read depends on the acknowledgement.
 #[test]
-fn a_pre_vote_is_answered_by_the_log() {
+fn leader_answers_a_pre_vote_with_the_missing_entries() {
     let mut solo = Solo::with_log(1, THREE, 3, &[1, 2]);
     let output = solo.elect(&[2]);
     solo.durable(&output);

@@ -24,7 +24,7 @@ fn log() -> Log {
 }
 
 #[test]
-fn indexes_count_commands_and_places_count_all() {
+fn command_indexes_skip_the_log_entries_that_hold_no_command() {
     let log = log();
     let indexes: Vec<u64> = (0..=5).map(|log_index| log.index_at(LogIndex(log_index)).0).collect();
     assert_eq!(indexes, [0, 0, 1, 2, 2, 3]);
@@ -35,7 +35,7 @@ fn indexes_count_commands_and_places_count_all() {
 }
 
 #[test]
-fn terms_are_found_also_after_the_log_was_cut() {
+fn term_lookup_works_after_compaction_and_truncation() {
     let mut log = log();
     assert_eq!(log.first_of_term(LogIndex(3)), LogIndex(1));
     assert_eq!(log.first_of_term(LogIndex(5)), LogIndex(4));
@@ -54,7 +54,7 @@ fn terms_are_found_also_after_the_log_was_cut() {
 }
 
 #[test]
-fn the_newest_configuration_rules_until_it_is_cut_off() {
+fn newest_configuration_applies_until_it_is_truncated() {
     let mut log = log();
     let first = Configuration::of([NodeId(1)]);
     let second = Configuration::of([NodeId(2)]);
@@ -71,7 +71,7 @@ fn the_newest_configuration_rules_until_it_is_cut_off() {
 }
 
 #[test]
-fn a_message_takes_one_entry_at_least() {
+fn batch_holds_at_least_one_entry_despite_the_byte_limit() {
     let log = log();
     assert_eq!(log.batch_end(LogIndex(2), 2, 1000), LogIndex(3));
     assert_eq!(log.batch_end(LogIndex(2), 9, 1), LogIndex(2));

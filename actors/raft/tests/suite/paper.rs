@@ -84,7 +84,7 @@ fn position(index: u64, log_index: u64, term: u64) -> Position {
 
 /// Section 5.1: a request from an old term is rejected with the current term.
 #[test]
-fn an_old_term_is_refused() {
+fn request_from_an_old_term_is_rejected() {
     let mut solo = follower();
     let output = solo.receive(2, append(2, (3, 3), vec![], 0));
     assert!(matches!(output.to(2)[..], [Message::Appended { term: Term(3), round: 0, .. }]));
@@ -94,7 +94,7 @@ fn an_old_term_is_refused() {
 
 /// Section 5.1: a peer that sees a higher term enters it as a follower.
 #[test]
-fn a_higher_term_makes_a_follower() {
+fn peer_that_sees_a_higher_term_becomes_a_follower() {
     let mut solo = leader(THREE, &[1]);
     solo.receive(2, appended(9, 0, 0));
     assert_eq!((solo.peer.term(), solo.peer.status().role), (Term(9), PeerRole::Follower));
@@ -107,7 +107,7 @@ fn a_higher_term_makes_a_follower() {
 /// Section 5.2: a follower campaigns after a timeout. It first runs a pre-vote (thesis, 9.6), which
 /// leaves its term unchanged.
 #[test]
-fn silence_makes_a_candidate() {
+fn follower_campaigns_after_an_election_timeout() {
     let mut solo = follower();
     let output = solo.timer(Timer::Election);
     assert!(output.records.is_empty());
@@ -124,7 +124,7 @@ fn silence_makes_a_candidate() {
 /// Section 5.2: a majority elects a leader, which sends its first message immediately. Its own vote
 /// counts once it is durable.
 #[test]
-fn a_majority_makes_a_leader() {
+fn candidate_with_a_majority_becomes_leader() {
     let mut solo = Solo::with_log(1, FIVE, 3, &[1, 2, 3]);
     solo.timer(Timer::Election);
     solo.receive(2, vote(4, true, true));
@@ -142,7 +142,7 @@ fn a_majority_makes_a_leader() {
 
 /// Section 5.2: one vote in a term, also after a crash.
 #[test]
-fn one_vote_in_a_term() {
+fn peer_votes_once_per_term_even_after_a_crash() {
     let mut solo = follower();
     let output = solo.receive(2, request_vote(4, (3, 3), false));
     assert_eq!(granted(&output, 2), Some(true));
@@ -157,7 +157,7 @@ fn one_vote_in_a_term() {
 
 /// Section 5.2: a vote is answered only once it is durable.
 #[test]
-fn a_vote_waits_for_the_disk() {
+fn vote_is_sent_only_once_it_is_durable() {
     let output = follower().receive(2, request_vote(4, (3, 3), false));
     assert!(!output.records.is_empty());
     let at_once = output.at_once.iter().any(|outbound| matches!(outbound, Outbound::Peers(..)));
@@ -176,7 +176,7 @@ fn a_candidate_yields_to_the_leader_of_its_term() {
 
 /// Section 5.2: a term has one leader. A second leader raises an alarm and is ignored.
 #[test]
-fn two_leaders_in_a_term_are_said_aloud() {
+fn second_leader_in_a_term_raises_an_alarm() {
     let mut solo = follower();
     solo.receive(2, append(3, (3, 3), vec![], 0));
     let output = solo.receive(3, append(3, (3, 3), vec![entry(3, Some(1))], 4));
@@ -189,7 +189,7 @@ fn two_leaders_in_a_term_are_said_aloud() {
 /// Section 5.4.1: no vote for a log that is less up to date: the later last term wins, then the
 /// longer log.
 #[test]
-fn no_vote_for_a_log_that_lacks_something() {
+fn peer_denies_its_vote_to_a_less_up_to_date_log() {
     for (last, yes) in
         [((3, 3), true), ((3, 4), true), ((4, 1), true), ((3, 2), false), ((2, 9), false)]
     {
@@ -202,7 +202,7 @@ fn no_vote_for_a_log_that_lacks_something() {
 
 /// Section 5.2: timeouts are drawn from a range, so that votes are rarely split.
 #[test]
-fn election_timeouts_are_a_range() {
+fn election_timeouts_are_drawn_from_a_range() {
     let solo = follower();
     let timing = crate::common::timing();
     let (at_least, at_most) = timing.election;
@@ -213,7 +213,7 @@ fn election_timeouts_are_a_range() {
 /// End of section 6: a peer ignores campaigns for the minimum timeout after a leader's message, so
 /// removed members cannot disrupt it. Leadership transfers are exempt (thesis, 3.10).
 #[test]
-fn campaigns_are_ignored_while_a_leader_is_heard() {
+fn peer_ignores_vote_requests_while_it_hears_from_a_leader() {
     let mut solo = follower();
     solo.receive(2, append(3, (3, 3), vec![], 0));
     assert!(solo.receive(3, request_vote(9, (9, 9), false)).messages().is_empty());
@@ -241,7 +241,7 @@ fn campaigns_are_ignored_while_a_leader_is_heard() {
 /// Section 5.3 and thesis, 10.2.1: the leader sends entries before they are durable locally. Its
 /// own copy counts only once it is durable.
 #[test]
-fn a_leader_writes_while_its_followers_do() {
+fn leader_replicates_entries_in_parallel_with_its_own_write() {
     let mut solo = leader(FIVE, &[1]);
     let output = solo.receive(1, Message::Log(Request::Offer(proposal(1, 1))));
     assert_eq!(
@@ -264,7 +264,7 @@ fn a_leader_writes_while_its_followers_do() {
 
 /// Section 5.3: an entry on a majority is committed, delivered, and announced in the next message.
 #[test]
-fn a_majority_commits() {
+fn entry_on_a_majority_is_committed() {
     let mut solo = leader(THREE, &[]);
     solo.receive(1, Message::Log(Request::Subscribe { from: Index(1) }));
     solo.receive(2, appended(4, 1, 1));
@@ -285,7 +285,7 @@ fn a_majority_commits() {
 /// Section 5.3: a follower accepts entries only if the previous entry matches. Otherwise it reports
 /// where the conflicting term starts.
 #[test]
-fn a_follower_accepts_only_what_fits() {
+fn follower_appends_only_if_the_previous_entry_matches() {
     let conflict = |output: &crate::common::StepOutput| match result_of(output, 2) {
         Match::Conflict { conflict_term, conflict_index, .. } => (conflict_term, conflict_index.0),
         other => panic!("{other}"),
@@ -303,7 +303,7 @@ fn a_follower_accepts_only_what_fits() {
 
 /// Figure 2: a follower truncates only at a conflict. A delayed, shorter message truncates nothing.
 #[test]
-fn a_late_message_cuts_nothing_off() {
+fn delayed_append_entries_truncates_nothing() {
     let mut solo = Solo::with_log(1, THREE, 5, &[]);
     let all = entries(&[4, 4, 5, 5]);
     solo.receive(2, append(5, (0, 0), all.clone(), 0));
@@ -317,7 +317,7 @@ fn a_late_message_cuts_nothing_off() {
 /// Figure 2: a follower commits up to the minimum of the leader's commit index and its own match
 /// index.
 #[test]
-fn a_follower_commits_only_what_it_shares_with_its_leader() {
+fn follower_commits_only_entries_that_match_its_leader() {
     let mut solo = Solo::with_log(1, THREE, 5, &[4, 4, 4]);
     solo.receive(2, append(5, (1, 4), vec![], 3));
     assert_eq!(solo.peer.commit(), LogIndex(1), "the rest may be another leader's");
@@ -327,7 +327,7 @@ fn a_follower_commits_only_what_it_shares_with_its_leader() {
 
 /// Section 5.4.3: committed entries are never replaced. An attempt raises an alarm.
 #[test]
-fn what_is_committed_is_never_replaced() {
+fn committed_entries_are_never_replaced() {
     let mut solo = Solo::with_log(1, THREE, 5, &[]);
     solo.receive(2, append(5, (0, 0), entries(&[4, 4]), 2));
     let before = solo.records.len();
@@ -339,7 +339,7 @@ fn what_is_committed_is_never_replaced() {
 
 /// A follower's reply waits for its disk, so match_index covers only durable entries (section 5.3).
 #[test]
-fn an_answer_waits_for_the_disk() {
+fn follower_acknowledges_entries_only_once_they_are_durable() {
     let mut solo = follower();
     let output = solo.receive(2, append(3, (3, 3), vec![entry(3, Some(1))], 4));
     let at_once = |outbound: &Outbound| matches!(outbound, Outbound::Peers(..));
@@ -369,7 +369,7 @@ fn relay(leader: &mut Solo, follower: &mut Solo, first: &crate::common::StepOutp
 
 /// Figure 7: whatever a follower's log is like, the new leader makes it the same as its own.
 #[test]
-fn figure_7_logs_become_the_leaders() {
+fn figure_7_follower_logs_converge_to_the_leaders_log() {
     let log = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
     let followers: [&[u64]; 6] = [
         &[1, 1, 1, 4, 4, 5, 5, 6, 6],
@@ -393,7 +393,7 @@ fn figure_7_logs_become_the_leaders() {
 
 /// Section 5.3, at its end: one message for each conflicting term, not for each entry.
 #[test]
-fn back_up_is_by_terms() {
+fn leader_backtracks_one_conflicting_term_per_message() {
     let stale: Vec<u64> = std::iter::repeat_n(2, 500).chain(std::iter::repeat_n(3, 500)).collect();
     let good: Vec<u64> = std::iter::repeat_n(1, 3).chain(std::iter::repeat_n(4, 800)).collect();
     let mut leader = Solo::with_log(1, THREE, 5, &good);
@@ -406,7 +406,7 @@ fn back_up_is_by_terms() {
 
 /// Late, duplicate or reordered replies never reduce a follower's progress.
 #[test]
-fn stale_answers_take_nothing_back() {
+fn stale_replies_never_reduce_follower_progress() {
     let mut solo = leader(THREE, &[1, 1, 1]);
     solo.receive(2, appended(4, 1, 4));
     assert_eq!(solo.peer.commit(), LogIndex(4));
@@ -435,7 +435,7 @@ fn stale_answers_take_nothing_back() {
 
 /// A bounded number of messages may be in flight to one follower (section 5.3; thesis, 10.2.2).
 #[test]
-fn a_window_bounds_what_is_under_way() {
+fn window_bounds_the_messages_in_flight_to_a_follower() {
     let mut solo = leader(THREE, &[]);
     solo.receive(2, appended(4, 1, 1));
     let max = config(1, THREE).limits.messages_in_flight_max;
@@ -456,7 +456,7 @@ fn a_window_bounds_what_is_under_way() {
 
 /// A few large entries also fill the window.
 #[test]
-fn bytes_bound_what_is_under_way() {
+fn window_bounds_the_bytes_in_flight_to_a_follower() {
     let mut solo = leader(THREE, &[]);
     solo.receive(2, appended(4, 1, 1));
     let length = config(1, THREE).limits.bytes_in_flight_max as usize / 4;
@@ -470,7 +470,7 @@ fn bytes_bound_what_is_under_way() {
 
 /// Unacknowledged entries are resent, starting after the match index.
 #[test]
-fn what_is_lost_is_sent_again() {
+fn leader_resends_unacknowledged_entries() {
     let mut solo = leader(THREE, &[]);
     solo.receive(2, appended(4, 1, 1));
     for seq in 1..=3 {
@@ -484,7 +484,7 @@ fn what_is_lost_is_sent_again() {
 
 /// Messages queue behind each other on the link, so each reply restarts the timeout of the rest.
 #[test]
-fn an_answer_gives_the_rest_its_time_anew() {
+fn each_reply_restarts_the_resend_timeout() {
     let mut solo = leader(THREE, &[]);
     solo.receive(2, appended(4, 1, 1));
     for seq in 1..=3 {
@@ -503,7 +503,7 @@ fn an_answer_gives_the_rest_its_time_anew() {
 /// Figure 8 (c): an entry of an earlier term is not committed by counting, only with one of the
 /// leader's own (d).
 #[test]
-fn figure_8_earlier_terms_are_not_counted() {
+fn figure_8_entries_of_earlier_terms_are_not_committed_by_counting() {
     let mut solo = leader(FIVE, &[1, 2]);
     for other in [2, 3, 4] {
         solo.receive(other, appended(4, 1, 2));
@@ -548,7 +548,7 @@ fn a_peer_that_is_cut_off_keeps_its_term() {
 /// A pre-vote is not binding. It may be granted to several peers and is not persisted (thesis,
 /// 9.6).
 #[test]
-fn a_pre_vote_binds_nobody() {
+fn pre_vote_is_neither_binding_nor_persisted() {
     let mut solo = follower();
     for other in [2, 3] {
         let output = solo.receive(other, request_vote(4, (3, 3), true));
@@ -560,7 +560,7 @@ fn a_pre_vote_binds_nobody() {
 
 /// Section 8: a follower forwards a proposal to each new leader until it commits.
 #[test]
-fn a_follower_takes_proposals_to_the_leader() {
+fn follower_forwards_proposals_to_the_leader() {
     let mut solo = Solo::with_log(1, THREE, 4, &[]);
     let output = solo.receive(1, Message::Log(Request::Propose(proposal(1, 1))));
     assert!(output.messages().is_empty(), "nobody leads");
@@ -583,7 +583,7 @@ fn a_follower_takes_proposals_to_the_leader() {
 
 /// The leader ignores a duplicate of an uncommitted proposal.
 #[test]
-fn a_leader_takes_a_proposal_up_once() {
+fn leader_ignores_a_duplicate_proposal() {
     let mut solo = leader(THREE, &[]);
     let forward =
         Message::Forward { proposals: vec![proposal(2, 1), proposal(2, 2)], barrier: None };
@@ -594,7 +594,7 @@ fn a_leader_takes_a_proposal_up_once() {
 
 /// The follower that forwarded a proposal learns of its commit immediately. Others learn later.
 #[test]
-fn who_has_forwarded_hears_of_the_commit_at_once() {
+fn forwarding_follower_learns_of_the_commit_immediately() {
     let mut solo = leader(THREE, &[]);
     solo.receive(2, appended(4, 1, 1));
     solo.receive(3, appended(4, 1, 1));
@@ -608,7 +608,7 @@ fn who_has_forwarded_hears_of_the_commit_at_once() {
 
 /// Only a leader accepts an offer, and it reports the offer's index.
 #[test]
-fn only_a_leader_takes_an_offer() {
+fn only_the_leader_accepts_an_offer() {
     let offer = Message::Log(Request::Offer(proposal(1, 1)));
     let output = follower().receive(1, offer.clone());
     assert_eq!(output.events(), [Event::Offered { id: proposal(1, 1).id, at: None }]);
@@ -620,7 +620,7 @@ fn only_a_leader_takes_an_offer() {
 /// Section 8: a leader answers no read before it has committed an entry of its own term, nor before
 /// a majority has answered a round that was sent after the read came.
 #[test]
-fn reads_wait_for_a_commit_and_for_a_round() {
+fn reads_wait_for_a_commit_in_the_current_term_and_a_heartbeat_round() {
     let mut solo = leader(THREE, &[1, 1]);
     let output = solo.receive(1, Message::Log(barrier(1)));
     assert!(output.messages().is_empty() && barriers(&output).is_empty(), "nothing of term 4 yet");
@@ -634,7 +634,7 @@ fn reads_wait_for_a_commit_and_for_a_round() {
 /// A reply to a stale leader carries round 0. The receiver may lead the reply's term by then, and
 /// must not count the reply for that term.
 #[test]
-fn a_refusal_answers_no_round() {
+fn rejection_of_a_stale_leader_confirms_no_read_round() {
     let mut solo = follower();
     let stale = Message::AppendEntries {
         term: Term(2),
@@ -650,7 +650,7 @@ fn a_refusal_answers_no_round() {
 
 /// Reads that come together share a round; those of followers are answered over the network.
 #[test]
-fn reads_share_a_round() {
+fn concurrent_reads_share_one_heartbeat_round() {
     let mut solo = leader(THREE, &[]);
     solo.receive(2, appended(4, 1, 1));
     let asked = solo.step(|peer, out| {
@@ -672,7 +672,7 @@ fn reads_share_a_round() {
 
 /// A peer alone in its group leads, commits and reads by itself.
 #[test]
-fn a_group_of_one_needs_nobody() {
+fn single_peer_group_leads_commits_and_reads_alone() {
     let mut solo = Solo::new(1, &[1], vec![]);
     let campaign = solo.timer(Timer::Election);
     assert!(!solo.peer.leads(), "its vote is not durable");
@@ -689,7 +689,7 @@ fn a_group_of_one_needs_nobody() {
 /// Thesis, 3.10: the leader stops appending, lets the target catch up, then sends TimeoutNow. It
 /// resumes if the transfer times out.
 #[test]
-fn the_lead_is_handed_over_to_who_has_everything() {
+fn leadership_transfer_waits_for_the_target_to_catch_up() {
     let mut solo = leader(THREE, &[1]);
     let now = |output: &crate::common::StepOutput| {
         output.to(2).contains(&Message::TimeoutNow { term: Term(4) })
@@ -707,7 +707,7 @@ fn the_lead_is_handed_over_to_who_has_everything() {
 }
 
 #[test]
-fn the_lead_is_not_handed_over_to_a_node_whose_link_is_down() {
+fn leadership_is_not_transferred_to_a_disconnected_node() {
     let (down, transfer) = (Message::LinkDown(node(2)), Message::Transfer { to: node(2) });
     for messages in [[down.clone(), transfer.clone()], [transfer, down]] {
         let mut solo = leader(THREE, &[1]);
@@ -719,7 +719,7 @@ fn the_lead_is_not_handed_over_to_a_node_whose_link_is_down() {
 
 /// Thesis, 3.10: TimeoutNow starts an election immediately, without a pre-vote.
 #[test]
-fn who_is_told_to_campaigns_at_once() {
+fn timeout_now_starts_an_election_without_a_pre_vote() {
     let mut solo = follower();
     solo.receive(2, append(3, (3, 3), vec![], 0));
     let output = solo.receive(2, Message::TimeoutNow { term: Term(3) });
@@ -736,7 +736,7 @@ fn who_is_told_to_campaigns_at_once() {
 /// Section 7: a follower that needs compacted entries gets InstallSnapshot with every heartbeat.
 /// Replication resumes once it has a snapshot.
 #[test]
-fn who_is_far_behind_is_offered_a_snapshot() {
+fn leader_offers_a_snapshot_to_a_follower_that_needs_compacted_entries() {
     let mut solo = leader(THREE, &[1, 1, 1]);
     solo.receive(2, appended(4, 1, 4));
     solo.receive(1, Message::Log(Request::Forget { saved: position(3, 4, 4), below: Index(4) }));
@@ -766,7 +766,7 @@ fn who_is_far_behind_is_offered_a_snapshot() {
 /// Section 7: a snapshot past the end of the log replaces the log. The leader is notified once that
 /// is durable.
 #[test]
-fn a_snapshot_takes_the_place_of_the_log() {
+fn snapshot_beyond_the_last_entry_replaces_the_log() {
     let mut solo = Solo::with_log(1, THREE, 5, &[1, 2, 2]);
     solo.receive(1, Message::Log(Request::Subscribe { from: Index(1) }));
     let offer = Message::InstallSnapshot { term: Term(5), position: position(7, 9, 4), round: 3 };
@@ -796,7 +796,7 @@ fn a_snapshot_takes_the_place_of_the_log() {
 /// Section 7: a snapshot of a log prefix preserves later entries. A snapshot older than the base
 /// changes nothing.
 #[test]
-fn a_snapshot_of_a_prefix_keeps_the_rest() {
+fn snapshot_of_a_log_prefix_keeps_later_entries() {
     let mut solo = Solo::with_log(1, THREE, 5, &[1, 1, 2, 2]);
     let forget = |saved, below| Message::Log(Request::Forget { saved, below: Index(below) });
     solo.receive(1, forget(position(3, 3, 2), 3));
@@ -815,7 +815,7 @@ fn a_snapshot_of_a_prefix_keeps_the_rest() {
 
 /// A snapshot from a higher term advances the peer's term (section 5.1).
 #[test]
-fn a_snapshot_of_a_later_term_brings_the_term() {
+fn snapshot_from_a_higher_term_advances_the_term() {
     let mut solo = follower();
     let saved = position(8, 10, 6);
     solo.receive(1, Message::Log(Request::Forget { saved, below: Index(9) }));
@@ -824,7 +824,7 @@ fn a_snapshot_of_a_later_term_brings_the_term() {
 
 /// An rsm that needs locally compacted entries is referred to another node.
 #[test]
-fn an_rsm_that_is_behind_its_own_log_is_sent_to_another() {
+fn rsm_that_needs_compacted_entries_is_referred_to_another_node() {
     let mut solo = Solo::with_log(1, THREE, 5, &[1, 1, 2, 2]);
     let saved = position(3, 3, 2);
     solo.receive(1, Message::Log(Request::Forget { saved, below: Index(4) }));
@@ -845,7 +845,7 @@ fn of(from: u64, terms: &[u64]) -> Record {
 
 /// A segment begins with a hard state that may be newer than the records after it.
 #[test]
-fn records_behind_a_newer_standing_do_no_harm() {
+fn recovery_tolerates_records_older_than_the_hard_state() {
     let base = position(100, 100, 1);
     let records =
         vec![hard_state(2, base), of(98, &[1, 1, 1, 1]), hard_state(2, position(100, 100, 1))];
@@ -855,7 +855,7 @@ fn records_behind_a_newer_standing_do_no_harm() {
 
 /// Recovery does not restore discarded entries after an installed snapshot's log index.
 #[test]
-fn what_a_snapshot_has_replaced_does_not_come_back() {
+fn recovery_does_not_revive_entries_discarded_by_a_snapshot() {
     let base = position(55, 55, 9);
     let records = vec![
         hard_state(9, base.clone()),
@@ -872,7 +872,7 @@ fn what_a_snapshot_has_replaced_does_not_come_back() {
 
 /// A segment may be missing if a snapshot covers all of it. Recovery detects any other gap.
 #[test]
-fn an_entry_that_is_missing_is_found_out() {
+fn recovery_detects_a_missing_entry() {
     let start = hard_state(2, position(50, 50, 1));
     let covered = vec![start.clone(), of(80, &[1; 30]), hard_state(2, position(100, 100, 1))];
     assert_eq!(Peer::recover(config(1, THREE), covered).unwrap().log().last(), LogIndex(109));
@@ -885,7 +885,7 @@ fn an_entry_that_is_missing_is_found_out() {
 
 /// An append overwrites existing entries (section 5.3), also during recovery.
 #[test]
-fn a_later_append_replaces_what_stood_there() {
+fn later_append_overwrites_earlier_entries_during_recovery() {
     let records = vec![hard_state(5, position(0, 0, 0)), of(1, &[1, 1, 1, 1]), of(3, &[5])];
     let peer = Peer::recover(config(1, THREE), records).unwrap();
     assert_eq!(terms(&peer), [1, 1, 5]);

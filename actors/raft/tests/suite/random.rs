@@ -159,7 +159,7 @@ fn with_seeds(what: &str, test: impl Fn(u64)) {
 }
 
 #[test]
-fn three_peers_keep_figure_3_whatever_happens() {
+fn figure_3_invariants_hold_for_three_peers_under_random_faults() {
     with_seeds("three peers", |seed| {
         let mut run = Run::new(seed, 3);
         run.run(false);
@@ -169,7 +169,7 @@ fn three_peers_keep_figure_3_whatever_happens() {
 }
 
 #[test]
-fn five_peers_keep_figure_3_whatever_happens() {
+fn figure_3_invariants_hold_for_five_peers_under_random_faults() {
     with_seeds("five peers", |seed| {
         let mut run = Run::new(seed ^ 0x5000, 5);
         run.run(false);
@@ -178,7 +178,7 @@ fn five_peers_keep_figure_3_whatever_happens() {
 }
 
 #[test]
-fn five_peers_keep_figure_3_while_their_members_change() {
+fn figure_3_invariants_hold_for_five_peers_under_membership_changes() {
     with_seeds("members", |seed| {
         let mut run = Run::new(seed ^ 0x7000, 5);
         run.run(true);
@@ -189,7 +189,7 @@ fn five_peers_keep_figure_3_while_their_members_change() {
 /// The schedules cover leader changes, log truncation, reads, membership changes, snapshot installs
 /// and detours.
 #[test]
-fn random_schedules_reach_what_they_must() {
+fn random_schedules_cover_the_required_scenarios() {
     let (mut leaders, mut installed, mut reads, mut changes) = (0, 0, 0, 0);
     let (mut appeals, mut passed_on) = (0, 0);
     for seed in 1..=30 {

@@ -166,19 +166,19 @@ fn every_crash_point(options: JournalOptions, first_seed: u64) {
 }
 
 #[test]
-fn a_crash_at_any_operation_of_a_script_loses_nothing_acknowledged() {
+fn crash_at_any_scripted_operation_loses_nothing_acknowledged() {
     every_crash_point(OPTIONS, 100);
 }
 
 #[test]
-fn a_crash_at_any_operation_of_a_script_on_zero_filled_segments_loses_nothing_acknowledged() {
+fn crash_at_any_scripted_operation_with_zero_fill_loses_no_commit() {
     every_crash_point(ZERO_FILLED, 200);
 }
 
 /// Injects each kind of failure at each operation. The process exits, another starts, and later the
 /// power fails.
 #[test]
-fn a_failure_of_any_operation_of_a_script_loses_nothing_acknowledged() {
+fn failure_of_any_scripted_operation_loses_nothing_acknowledged() {
     let fail: [fn(&SimDisk, u64); 3] = [
         |disk, at| disk.fail_after(at, std::io::ErrorKind::Other),
         SimDisk::fail_sync_after,

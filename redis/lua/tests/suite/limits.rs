@@ -100,7 +100,7 @@ fn scripts_that_take_all_memory_are_stopped() {
 
 /// Deep nesting must not overflow the native stack.
 #[test]
-fn what_lies_deep_in_itself_is_an_error() {
+fn deep_nesting_is_an_error_instead_of_a_stack_overflow() {
     let deep = |open: &str, middle: &str, close: &str| {
         format!("return {}{middle}{}", open.repeat(100_000), close.repeat(100_000))
     };

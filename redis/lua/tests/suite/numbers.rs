@@ -7,7 +7,7 @@ mod number;
 use number::{general, parse, parse_whole, show};
 
 #[test]
-fn numbers_look_as_in_the_original() {
+fn numbers_are_formatted_as_in_reference_lua() {
     for (number, text) in [
         (0.0, "0"),
         (-0.0, "-0"),
@@ -33,7 +33,7 @@ fn numbers_look_as_in_the_original() {
 }
 
 #[test]
-fn numbers_are_read_as_c_reads_them() {
+fn numbers_are_parsed_as_in_c() {
     for (text, number) in [
         ("10", Some(10.0)),
         (" \t5\n ", Some(5.0)),

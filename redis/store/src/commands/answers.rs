@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_count_from_either_end() {
+    fn negative_indexes_count_from_the_end() {
         for (start, end, range) in [
             (0, -1, 0..5),
             (1, 2, 1..3),
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_chosen_is_each_once_or_any_number_of_times() {
+    fn random_sample_is_distinct_unless_the_count_is_negative() {
         for chance in 0..200 {
             for count in 0..12_usize {
                 let found = chosen(count as i64, 8, chance);

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_command_is_found_with_a_look_at_a_few() {
+    fn command_lookup_compares_at_most_three_names() {
         let names = ByName::new(all().map(|command| (command.name, command)));
         assert_eq!(names.all().len(), all().len());
         for command in all() {

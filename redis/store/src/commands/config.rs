@@ -99,7 +99,7 @@ mod tests {
     use super::memory;
 
     #[test]
-    fn memory_is_read_as_redis_reads_it() {
+    fn memory_sizes_are_parsed_as_in_redis() {
         let known = [("0", 0), ("10kb", 10_240), ("10K", 10_000), ("1Gb", 1 << 30), ("5b", 5)];
         for (text, bytes) in known {
             assert_eq!(memory(text.as_bytes()), Some(bytes), "{text}");

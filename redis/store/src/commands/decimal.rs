@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_are_exact_and_shown_as_redis_shows_them() {
+    fn decimal_sums_are_exact_and_formatted_as_in_redis() {
         for (one, other, sum) in [
             ("10.50", "0.1", "10.6"),
             ("5.0e3", "2.0e2", "5200"),

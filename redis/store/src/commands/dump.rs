@@ -229,7 +229,7 @@ mod tests {
     use super::{super::rdb::COMPRESSED, *};
 
     #[test]
-    fn what_redis_gives_is_read() {
+    fn redis_dump_payloads_are_decoded() {
         for (dumped, value) in [
             (&b"\x00\xc1\xc8\x00\n\x00\xed\xe8\xfdk\"\x12\x8c\x07"[..], "200".to_string()),
             (b"\x00\xc3\x06\x15\x01xx\xe0\n\x00\n\x00\x94\x1a\x83g`\x17\x19/", "x".repeat(21)),
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_comes_back_and_damage_harms_nothing() {
+    fn dump_round_trips_and_corrupt_payloads_never_panic() {
         let mut rng = ChaCha8Rng::seed_from_u64(3);
         for round in 0..3000 {
             let value: Vec<u8> = match round % 3 {

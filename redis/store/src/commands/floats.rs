@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scores_are_shown_as_redis_shows_them() {
+    fn scores_are_formatted_as_in_redis() {
         for (score, text) in [
             (0.0, "0"),
             (-0.0, "0"),

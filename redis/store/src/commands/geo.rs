@@ -418,7 +418,7 @@ mod tests {
 
     /// Sharding and ACLs depend on finding every key, even one named like an option.
     #[test]
-    fn the_key_that_is_written_is_known() {
+    fn geo_commands_find_their_destination_key() {
         for (line, keys) in [
             ("georadiusbymember k m 1 km STORE storedist COUNT 5", &["storedist", "k"][..]),
             ("georadius k 1 2 3 km STORE a STOREDIST b", &["b", "k"]),

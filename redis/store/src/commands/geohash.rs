@@ -247,7 +247,7 @@ mod tests {
     const CATANIA: Point = Point { longitude: 15.087269, latitude: 37.502669 };
 
     #[test]
-    fn places_have_names_and_distances() {
+    fn geohashes_and_distances_match_known_values() {
         assert_eq!(PALERMO.name(), "sqc8b49rny0");
         assert_eq!(PALERMO.score(), 3_479_099_956_230_698);
         let (one, two) = (PALERMO.score() as f64, CATANIA.score() as f64);
@@ -259,7 +259,7 @@ mod tests {
 
     /// Every point in the area has a score in one of the ranges.
     #[test]
-    fn ranges_hold_all_that_is_near() {
+    fn score_ranges_cover_every_point_in_the_search_area() {
         let mut state = 7_u64;
         let mut draw = |from: f64, to: f64| {
             state = crate::number::mix(state.wrapping_add(1));

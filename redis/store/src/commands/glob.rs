@@ -80,7 +80,7 @@ mod tests {
     use super::fits;
 
     #[test]
-    fn patterns() {
+    fn glob_matches_wildcards_classes_and_escapes() {
         for (pattern, text, expected) in [
             ("", "", true),
             ("", "a", false),
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn no_pattern_takes_for_ever() {
+    fn pathological_glob_patterns_finish_quickly() {
         let pattern = "a*".repeat(2000) + "b";
         assert!(!fits(pattern.as_bytes(), "a".repeat(20_000).as_bytes(), true));
         assert!(!fits(b"A", b"a", false));

@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn estimates_are_near() {
+    fn hyperloglog_estimates_are_within_four_standard_errors() {
         assert_eq!(Registers::new().estimate(), 0);
         for count in [1, 10, 1000, 100_000, 1_000_000] {
             let found = of(0..count).estimate() as f64;
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_hold_the_same() {
+    fn sparse_and_dense_encodings_hold_the_same_registers() {
         for count in [0, 1, 300, 2000, 50_000] {
             let registers = of(0..count);
             assert_eq!(unpack(&pack(&registers.numbers)), registers.numbers);
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_damaged_is_no_form() {
+    fn corrupt_sparse_encoding_is_rejected() {
         let packed = shrink(&of(0..300).numbers).unwrap();
         assert_eq!(expand(&packed[1..]), None);
         assert_eq!(expand(&[&packed[..], &[0]].concat()), None);

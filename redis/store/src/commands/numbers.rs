@@ -53,7 +53,7 @@ mod tests {
     }
     /// Reordering the names would change the meaning of existing logs.
     #[test]
-    fn a_number_means_the_same_for_ever() {
+    fn command_numbers_never_change() {
         let sum = sum_of(NAMES[..199].join(" ").as_bytes());
         assert_eq!(sum, "c2e5d7d70136a501324317cf6ac76e143f89a60e556f0e9e69c674e56e0de0b1");
     }

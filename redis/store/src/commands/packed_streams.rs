@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_comes_back_and_damage_harms_nothing() {
+    fn stream_dump_round_trips_and_corrupt_payloads_never_panic() {
         let mut rng = ChaCha8Rng::seed_from_u64(5);
         for _ in 0..300 {
             let (stream, mut bytes) = (sample(&mut rng), vec![]);

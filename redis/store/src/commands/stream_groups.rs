@@ -748,7 +748,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_count_of_a_group_is_never_a_number() {
+    fn consumer_group_lag_is_null_when_it_cannot_be_computed() {
         let mut stream = Stream::new();
         (1..=5).for_each(|id| stream.add(Id(id), std::iter::empty()));
         stream.remove(Id(3));

@@ -402,7 +402,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_cut_as_redis_cuts_them() {
+    fn string_ranges_are_clamped_as_in_redis() {
         let value = Bytes::from_static(b"xyzabc");
         for (start, end, expected) in [
             (0, -1, "xyzabc"),

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn words_and_quotes() {
+    fn inline_command_splits_on_whitespace_and_honors_quotes() {
         for (line, args) in [
             ("", &[][..]),
             (" \t ", &[]),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn unbalanced_quotes() {
+    fn unbalanced_quotes_are_rejected() {
         for line in [r#"a "b"#, "a 'b", r#"a "b"c"#, r#"'a'"b""#, r#"a "b\"#, r#"a "\""#, r"'a\'"] {
             assert_eq!(split_str(line), None, "{line}");
         }

@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_collection_is_made_again_from_its_form_and_its_items() {
+    fn every_collection_is_rebuilt_from_its_encoding_and_items() {
         let mut all = vec![];
         for len in [1, 100, 1000_u32] {
             let names = || (0..len).map(|number| format!("{number}=x"));

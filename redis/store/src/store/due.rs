@@ -57,7 +57,7 @@ mod tests {
     use super::{super::Deadline, *};
 
     #[test]
-    fn the_earliest_comes_first() {
+    fn deadline_tree_returns_the_earliest_deadline() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let (mut due, mut model) = (DeadlineTree::default(), BTreeSet::new());
         for _ in 0..20_000 {

@@ -340,7 +340,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_comes_back_out_of_an_entry() {
+    fn entry_returns_its_key_value_version_and_deadline() {
         let long = vec![7; 70_000];
         for (database, key, value, version, deadline) in [
             (0, &b""[..], &b""[..], 1, None),

@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_are_a_map_in_any_order() {
+    fn fields_match_a_model_map_in_every_ordering() {
         for seed in 0..30 {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
             let order = if seed % 3 == 0 { Order::Integers } else { Order::Arrival };
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_gives_what_is_there_all_the_time() {
+    fn scan_returns_each_field_that_is_present_throughout_once() {
         let mut fields = Fields::default();
         let name = |number: u32| format!("field {number}").into_bytes();
         (0..1000).for_each(|number| _ = fields.put(&name(number), b""));

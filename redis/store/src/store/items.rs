@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn they_are_a_row_whatever_is_put_in_and_taken_out() {
+    fn items_match_a_model_vec_under_random_edits() {
         for seed in 0..12 {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
             let (mut items, mut model) = (Items::default(), Vec::<Vec<u8>>::new());
@@ -552,7 +552,7 @@ mod tests {
 
     /// Mimics a stream: each step replaces the first item and trims old items after it.
     #[test]
-    fn a_long_row_that_is_changed_at_its_ends_stays_one() {
+    fn items_stay_consistent_under_appends_and_front_trims() {
         let item = |number: u32| [&number.to_be_bytes()[..], &[b' '; 40]].concat();
         let (mut items, mut model) = (Items::default(), std::collections::VecDeque::new());
         items.push(&[b"head"]);
@@ -573,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ordered_is_found() {
+    fn search_finds_the_position_of_an_item_in_sorted_items() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let (mut items, mut model) = (Items::default(), Vec::<Vec<u8>>::new());
         for _ in 0..20_000 {
@@ -604,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_a_key_is_put_and_taken_by_it() {
+    fn items_are_inserted_and_removed_by_key_prefix() {
         for seed in 0..8 {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
             let (mut items, mut model) = (Items::default(), BTreeMap::<Vec<u8>, Vec<u8>>::new());
@@ -636,7 +636,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_that_begins_another_is_found_by_all_of_it() {
+    fn whole_item_lookup_distinguishes_an_item_from_its_prefix() {
         let mut rng = ChaCha8Rng::seed_from_u64(3);
         let (mut items, mut model) = (Items::default(), BTreeSet::<Vec<u8>>::new());
         for _ in 0..40_000 {
@@ -653,7 +653,7 @@ mod tests {
     }
 
     #[test]
-    fn a_million_cost_what_is_touched() {
+    fn million_items_are_compact_and_copy_only_modified_nodes() {
         let mut items = Items::default();
         for number in 0..1_000_000_u32 {
             items.push(&[&number.to_be_bytes(), b"twenty bytes of text"]);

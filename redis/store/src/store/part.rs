@@ -107,7 +107,7 @@ mod tests {
     };
 
     #[test]
-    fn a_collection_is_made_again_of_its_parts_and_of_nothing_else() {
+    fn collection_is_rebuilt_from_its_parts_and_rejects_invalid_ones() {
         let mut hash = Hash::default();
         (0..1000).for_each(|number: u32| _ = hash.put(&number.to_le_bytes(), b"value"));
         (0..500).for_each(|number: u32| {
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_of_fields_that_are_gone_are_passed_over() {
+    fn transfer_skips_the_deadlines_of_removed_fields() {
         let mut hash = Hash::default();
         ["one", "other"].iter().for_each(|field| _ = hash.put(field.as_bytes(), b"value"));
         hash.set_deadline(b"one", Some(Deadline::in_log(70)));

@@ -635,7 +635,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_is_an_ordered_map_whatever_its_size() {
+    fn hash_slot_behaves_as_an_ordered_map_at_any_size() {
         for seed in 0..8 {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
             // The version and the deadline of each key.

@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scores_are_ordered_as_their_keys_are() {
+    fn score_encoding_preserves_numeric_order() {
         let scores =
             [f64::NEG_INFINITY, -1e300, -1.5, -f64::MIN_POSITIVE, 0.0, 5e-324, 1.0, f64::INFINITY];
         assert!(scores.map(key).is_sorted_by(|one, two| one < two));
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_ordered_whatever_comes_and_goes() {
+    fn sorted_set_stays_ordered_under_random_edits() {
         for seed in 0..16 {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
             let (mut set, mut model) = (SortedSet::new(), BTreeMap::<Vec<u8>, f64>::new());

@@ -533,7 +533,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_any_bytes_are_apart_and_in_order() {
+    fn encoded_group_names_are_prefix_free_and_keep_their_order() {
         let names: [&[u8]; 7] = [b"", b"\0", b"\0\0", b"a", b"a\0", b"a\0b", b"a\xff"];
         let keys = names.map(|name| key(GROUP, &[name], None));
         assert!(keys.is_sorted_by(|one, two| one < two));
@@ -545,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_pending_is_known_by_group_and_by_consumer() {
+    fn pending_entries_are_indexed_by_group_and_by_consumer() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let (mut stream, mut model) = (Stream::new(), BTreeMap::<(u8, u128), u8>::new());
         stream.set_head(Head::default());

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_of_day_follows_clocks_that_are_set_and_not_what_commands_take() {
+    fn unix_time_follows_clock_changes_but_not_command_latency() {
         let unix = Unix::default().adjusted(1_000_000, 400);
         assert_eq!((unix.of_log(400), unix.to_log(1_000_050)), (1_000_000, Some(450)));
         assert_eq!(unix.to_log(0), None);

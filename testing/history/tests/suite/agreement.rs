@@ -109,7 +109,7 @@ fn is_wrong(window: &Window) -> bool {
 }
 
 #[test]
-fn agrees_with_brute_force_on_ten_thousand_small_histories() {
+fn checker_agrees_with_brute_force_on_ten_thousand_small_histories() {
     let good = (0..10_000).filter(|seed| agree(*seed)).count();
     assert!((3_000..=7_000).contains(&good), "{good} of 10000 are linearizable");
 }
@@ -117,7 +117,7 @@ fn agrees_with_brute_force_on_ten_thousand_small_histories() {
 /// Highly concurrent histories of one key, too large for brute force. They are linearizable by
 /// construction, and the checker must confirm that on a small budget.
 #[test]
-fn hot_keys_are_judged_with_little_effort() {
+fn hot_key_histories_are_checked_within_a_small_budget() {
     let mixes = [
         ("put and get", [5, 5, 0, 0, 0], false),
         ("append and get", [3, 0, 7, 0, 0], false),

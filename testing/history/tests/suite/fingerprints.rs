@@ -7,7 +7,7 @@ mod fingerprint;
 use fingerprint::{Prefixes, Print, Suffix};
 
 #[test]
-fn a_concatenation_follows_from_its_parts() {
+fn fingerprint_of_a_concatenation_is_computed_from_its_parts() {
     let text: Vec<u8> = (0..300u32).map(|i| (i * 7 % 256) as u8).collect();
     let table = Prefixes::of(&text);
     for cut in 0..text.len() {

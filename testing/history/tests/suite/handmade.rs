@@ -283,7 +283,7 @@ const CASES: &[Case] = &[
 ];
 
 #[test]
-fn the_judge_agrees_with_the_reasons() {
+fn checker_gives_the_expected_verdicts_on_handmade_histories() {
     let wrong = CASES.iter().filter(|(expected, ..)| *expected == WRONG).count();
     assert!(CASES.len() >= 40 && wrong.abs_diff(CASES.len() - wrong) <= 4, "{wrong} wrong");
     for (expected, reason, drawing) in CASES {
@@ -301,7 +301,7 @@ fn the_judge_agrees_with_the_reasons() {
 }
 
 #[test]
-fn brute_force_agrees_with_the_reasons() {
+fn brute_force_gives_the_expected_verdicts_on_handmade_histories() {
     for (expected, reason, drawing) in CASES {
         assert_eq!(
             crate::brute::is_linearizable(&history(drawing)),

@@ -12,7 +12,7 @@ fn lines(history: &History) -> String {
 }
 
 #[test]
-fn the_format_is_what_the_chapter_says() {
+fn history_file_matches_the_documented_format() {
     let mut recorder = Recorder::new(Vec::new());
     let (key, value) = (b"a".as_slice().into(), b"1".as_slice().into());
     recorder.invoke(10, 1, 1, &key, &Input::Put { value }).unwrap();
@@ -50,7 +50,7 @@ fn the_format_is_what_the_chapter_says() {
 }
 
 #[test]
-fn every_operation_survives_the_file() {
+fn every_operation_round_trips_through_a_history_file() {
     let history = crate::notation::history(
         "1: [put a] [append b =2] [append c] [get abc] [get abc v3] [get -] [del yes] [del no]
          2: [cas 0 a ok] [cas 4 a version] [cas 4 a nokey] [put a~ [append b~ [del~ [cas 1 c~",
@@ -68,7 +68,7 @@ fn every_operation_survives_the_file() {
 }
 
 #[test]
-fn random_histories_survive_the_file() {
+fn random_histories_round_trip_through_a_file() {
     for seed in 0..200 {
         let mut rng = Rng::new(seed);
         let mix = Mix {
@@ -100,7 +100,7 @@ fn random_histories_survive_the_file() {
 }
 
 #[test]
-fn moments_shared_in_memory_stay_concurrent_in_the_file() {
+fn operations_with_equal_timestamps_stay_concurrent_in_the_file() {
     let history = crate::notation::history("1: [put a]\n2:       [get -]");
     assert_eq!(history.ops[0].returned(), Some(history.ops[1].invoked));
     let again = read(lines(&history).as_bytes()).unwrap();
@@ -108,7 +108,7 @@ fn moments_shared_in_memory_stay_concurrent_in_the_file() {
 }
 
 #[test]
-fn a_wrong_line_is_named_with_its_fault() {
+fn malformed_line_is_reported_with_its_number_and_problem() {
     let invoke = r#"{"t":5,"client":1,"op":1,"e":"invoke","f":"get","key":"a"}"#;
     let put = r#"{"t":5,"client":1,"op":1,"e":"invoke","f":"put","key":"a","value":"1"}"#;
     let cas =
@@ -187,7 +187,7 @@ fn a_wrong_line_is_named_with_its_fault() {
 }
 
 #[test]
-fn bytes_that_are_not_text_are_an_error_of_their_line() {
+fn non_utf8_bytes_are_reported_with_their_line_number() {
     let error = read(b"\n{\"t\":\xff}\n".as_slice()).unwrap_err().to_string();
     assert!(error.starts_with("line 2: "), "{error}");
     let text = b"{\"t\":1,\"client\":1,\"op\":1,\"e\":\"invoke\",\"f\":\"get\",\"key\":\"\xff\"}\n";
@@ -196,7 +196,7 @@ fn bytes_that_are_not_text_are_an_error_of_their_line() {
 }
 
 #[test]
-fn a_file_that_is_cut_off_anywhere_says_so_or_is_a_shorter_history() {
+fn truncated_file_is_reported_or_reads_as_a_shorter_history() {
     let whole = lines(&crate::notation::history("1: [put \u{e9}] [get \u{e9}]\n2: [append b]"));
     let (mut cut_off, mut shorter) = (0, 0);
     for end in 0..=whole.len() {
@@ -220,7 +220,7 @@ fn a_file_that_is_cut_off_anywhere_says_so_or_is_a_shorter_history() {
 
 /// Covers files saved by Windows editors and pretty-printed JSON.
 #[test]
-fn what_an_editor_has_made_of_a_history_is_read_or_named() {
+fn history_reformatted_by_an_editor_is_read_or_gets_a_specific_error() {
     let line = r#"{"t":1,"client":1,"op":1,"e":"invoke","f":"get","key":"k"}"#;
     let read = |bytes: Vec<u8>| quorate_history::read(&bytes[..]);
     let plain = read(format!("{line}\n").into_bytes()).expect("it is a history");

@@ -30,7 +30,7 @@ fn concurrent_and_unknown_transfers_may_take_any_one_order() {
 }
 
 #[test]
-fn each_anomaly_is_found() {
+fn transfer_checker_detects_each_kind_of_anomaly() {
     type Reads<'a> = &'a [((u64, u64), &'a [(&'a str, &'a [u64])])];
     let unknown = [(0, Outcome::Unknown); 2];
     let cases: [(&str, _, Reads<'_>); 8] = [

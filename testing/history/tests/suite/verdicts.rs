@@ -20,7 +20,7 @@ fn hard() -> History {
 }
 
 #[test]
-fn a_budget_of_steps_that_runs_out_gives_unknown() {
+fn exhausted_step_budget_gives_an_unknown_verdict() {
     let budget = Budget { steps: 1_000, configurations: 1_000_000 };
     let Verdict::Unknown { key, reason } = check_within(&hard(), budget) else {
         panic!("judged within a thousand steps");
@@ -29,7 +29,7 @@ fn a_budget_of_steps_that_runs_out_gives_unknown() {
 }
 
 #[test]
-fn a_budget_of_configurations_that_runs_out_gives_unknown() {
+fn exhausted_configuration_budget_gives_an_unknown_verdict() {
     let budget = Budget { steps: 1_000_000_000, configurations: 100 };
     let verdict = check_within(&hard(), budget);
     assert!(matches!(verdict, Verdict::Unknown { reason: Reason::Configurations, .. }));
@@ -48,7 +48,7 @@ fn the_caller_may_stop_a_check() {
 }
 
 #[test]
-fn the_caller_is_told_how_far_the_check_is() {
+fn checker_reports_its_progress_to_the_caller() {
     let history = history("1: [a: put 1] [b: put 2] [c: get -]");
     let mut seen = vec![];
     let verdict = check_watched(&history, Budget::default(), &mut |progress| {
@@ -64,7 +64,7 @@ fn the_caller_is_told_how_far_the_check_is() {
 }
 
 #[test]
-fn a_violation_counts_for_more_than_a_doubt() {
+fn violation_takes_precedence_over_an_unknown_verdict() {
     let mut both = hard();
     both.ops.extend(history("1: [z: put a] [z: get b]").ops);
     let budget = Budget { steps: 10_000, configurations: 1_000_000 };
@@ -75,7 +75,7 @@ fn a_violation_counts_for_more_than_a_doubt() {
 }
 
 #[test]
-fn a_hard_key_leaves_steps_for_the_others() {
+fn hard_key_does_not_exhaust_the_budget_of_other_keys() {
     let mut both = hard();
     both.ops.extend(history("1: [z: put a] [z: get a]").ops);
     let budget = Budget { steps: 1_000, configurations: 1_000_000 };
@@ -96,7 +96,7 @@ fn labels(window: &Window) -> Vec<String> {
 }
 
 #[test]
-fn a_window_is_drawn_as_text() {
+fn violation_window_is_rendered_as_text() {
     let window = window(
         "1: [put a] [get a] [put b           ]
          2:                   [get b] [get a]",
@@ -110,7 +110,7 @@ no order explains get → \"a\" of client 2 (27..33 us)
 }
 
 #[test]
-fn a_window_keeps_what_the_violation_needs_and_no_more() {
+fn violation_window_keeps_only_the_relevant_operations() {
     let window = window(
         "1: [put a           ]  [put e] [get e] [put f]
          2: [put b           ]       [y: put a]
@@ -129,7 +129,7 @@ no order explains get → \"a\" of client 4 (11..17 us)
 }
 
 #[test]
-fn a_window_does_not_blame_a_get_for_a_put_that_was_left_out() {
+fn violation_window_does_not_blame_a_get_for_an_omitted_put() {
     // The put explains the first get. The violation is the duplicated append.
     let window = window("1: [put a] [get a] [append b] [get ab] [get abb] [put c]");
     assert_eq!(labels(&window).last().unwrap(), "get → \"abb\"");
@@ -166,7 +166,7 @@ fn a_large_violation_has_a_small_window() {
 }
 
 #[test]
-fn a_picture_is_well_formed_and_escaped() {
+fn violation_picture_is_well_formed_and_escaped() {
     let window = window("1: [put <a&b>] [get <&>]");
     let svg = window.svg();
     assert!(svg.starts_with("<svg ") && svg.ends_with("</svg>\n"));

@@ -257,13 +257,13 @@ fn explore(bug: Option<Bug>) -> Result<(), &'static str> {
 }
 
 #[test]
-fn each_write_takes_effect_as_its_outcome_says() {
+fn each_write_takes_effect_as_its_outcome_reports() {
     assert_eq!(explore(None), Ok(()));
 }
 
 #[test]
 #[cfg(debug_assertions)]
-fn the_model_finds_planted_errors() {
+fn exactly_once_model_detects_planted_bugs() {
     assert_eq!(explore(Some(Bug::DuplicatesApplied)), Err("a write took effect twice"));
     assert_eq!(explore(Some(Bug::PipelineReversed)), Err("writes took effect out of order"));
     assert_eq!(explore(Some(Bug::RenumberedBatchRefused)), Err("a refused write took effect"));
