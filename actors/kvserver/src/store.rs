@@ -91,8 +91,7 @@ impl Store {
     pub fn evaluate(&mut self, read: &Op, copies: &[Arc<Copies>]) -> Option<Reply> {
         self.set_level(FeatureLevel::NEWEST);
         self.serve_nothing();
-        let (attempt, _) =
-            self.attempt(read, &Borrowed { copies, ..Borrowed::default() }, |_| false);
+        let (attempt, _) = self.attempt(read, &Borrowed::new(copies, vec![], 0), |_| false);
         let is_enough =
             !attempt.access.lacks_values() && attempt.access.not_borrowed().count() == 0;
         is_enough.then_some(attempt.reply)
@@ -175,7 +174,7 @@ fn apply_call(
     }
     let version = |store: &Redis| {
         let key = call.keys().last();
-        key.map_or(Version(0), |key| store.version(Address { database: call.database, key }))
+        key.map_or(Version(0), |key| store.version(Address::new(call.database, key)))
     };
     // Only conditional writes and GETDEL need the previous version.
     let before = if call.args.len() == 3 { Version(0) } else { version(store) };

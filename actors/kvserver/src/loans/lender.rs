@@ -273,8 +273,7 @@ fn execute(
     let table = turn.table;
     let elsewhere = table.all().filter(|shard| order.is_listed && table.serves(*shard).is_err());
     let listed = elsewhere.map(|shard| shard.slots(table.shards())).collect();
-    let borrowed =
-        Borrowed { copies: &order.copies, listed, bytes_max: OPERATION_BYTES_MAX as u64 };
+    let borrowed = Borrowed::new(&order.copies, listed, OPERATION_BYTES_MAX as u64);
     let is_complete = |Attempt { access, .. }: &Attempt| {
         let is_in_reach = |key| match table.serves_key(key) {
             true => !locks.holds(key, Some(ticket)) || is_planted(Bug::KeyLentTwice),
@@ -291,7 +290,7 @@ fn execute(
     turn.store.serve_nothing();
     let (attempt, is_kept) = turn.store.attempt(op, &borrowed, |it| is_complete(it) && fits(it));
     let is_too_large = !is_kept && is_complete(&attempt);
-    let Attempt { reply, access, changes } = attempt;
+    let Attempt { reply, access, changes, .. } = attempt;
     let names: usize = access.keys.keys().map(|key| key.len() + 16).sum();
     let shared = before.and_then(|before| settle(&before, (op, &reply), is_kept, turn));
     match changes.filter(|_| is_kept) {

@@ -77,7 +77,7 @@ impl Machine {
         let is_foreign = |pair: &Pair| !slots.contains(&HashSlot::of(&pair.key).number());
         let is_here = |Pair { key, extras, .. }: &Pair| {
             let is_first = extras.part.is_none_or(|part| part.from == 0);
-            is_first && self.store.has(Address { database: extras.database, key })
+            is_first && self.store.has(Address::new(extras.database, key))
         };
         let fits = || match &piece.round {
             Some(round) => {
@@ -183,7 +183,7 @@ impl Machine {
     /// Returns false if the pair does not follow from those before it.
     fn store_pair(&mut self, Pair { key, value, version, extras }: &Pair, since: i64) -> bool {
         let deadline = extras.deadline.map(|deadline| deadline.shifted(since));
-        let address = Address { database: extras.database, key };
+        let address = Address::new(extras.database, key);
         match extras.part {
             Some(part) => {
                 self.store.restore_part(address, part, value, (*version, deadline), since)

@@ -215,7 +215,7 @@ impl<'a> PieceBuilder<'a> {
     }
 
     fn add_entry(&mut self, place: (u16, u32), entry: &Entry) -> bool {
-        let Address { database, key } = entry.address();
+        let Address { database, key, .. } = entry.address();
         let at_item = |from: usize| {
             let key = (database, Key::copy_from_slice(key));
             Some(Cursor::Items { place, key, from: from as u64 })
@@ -233,7 +233,7 @@ impl<'a> PieceBuilder<'a> {
         }
         let first = match self.after {
             Cursor::Items { place: within, key: (database, key), from } if *within == place => {
-                match entry.address().cmp(&Address { database: *database, key }) {
+                match entry.address().cmp(&Address::new(*database, key)) {
                     Ordering::Less => return true,
                     Ordering::Equal => *from as usize,
                     Ordering::Greater => 0,
@@ -275,7 +275,7 @@ impl<'a> PieceBuilder<'a> {
     }
 
     fn pair(&self, entry: &Entry) -> Pair {
-        let Address { database, key } = entry.address();
+        let Address { database, key, .. } = entry.address();
         let value = entry.text().map(Text::into_bytes).unwrap_or_default();
         let key = Key::copy_from_slice(key);
         let deadline = entry.deadline().map(|at| at.since(self.since));

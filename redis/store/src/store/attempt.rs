@@ -41,6 +41,7 @@ impl Access {
 }
 
 /// The result of an attempt.
+#[non_exhaustive]
 pub struct Attempt<R> {
     /// What the operation has returned.
     pub reply: R,
@@ -64,11 +65,22 @@ struct Swapped {
 #[derive(Default)]
 pub struct Borrowed<'a> {
     /// The copies that take the place of their hash slots.
-    pub copies: &'a [Arc<Copies>],
+    pub(crate) copies: &'a [Arc<Copies>],
     /// Hash slots whose keys are all among the copies.
-    pub listed: Vec<RangeInclusive<u16>>,
+    pub(crate) listed: Vec<RangeInclusive<u16>>,
     /// The maximum size of the changes.
-    pub bytes_max: u64,
+    pub(crate) bytes_max: u64,
+}
+
+impl<'a> Borrowed<'a> {
+    /// Borrows copies, which hold all keys of the `listed` hash slots. The changes may have `bytes_max` bytes.
+    pub fn new(
+        copies: &'a [Arc<Copies>],
+        listed: Vec<RangeInclusive<u16>>,
+        bytes_max: u64,
+    ) -> Self {
+        Borrowed { copies, listed, bytes_max }
+    }
 }
 
 impl Store {

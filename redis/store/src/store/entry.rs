@@ -26,11 +26,19 @@ const COPIED_BYTES_MAX: usize = 512;
 
 /// A key of one of the databases. They are ordered by database, then by key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub struct Address<'a> {
     /// The database.
     pub database: Database,
     /// The key.
     pub key: &'a [u8],
+}
+
+impl<'a> Address<'a> {
+    /// The address of a key in a database.
+    pub fn new(database: Database, key: &'a [u8]) -> Self {
+        Address { database, key }
+    }
 }
 
 /// A stored key and value. It is a one-word pointer, shared with snapshots.

@@ -131,6 +131,7 @@ impl Neighbours {
 
 /// A group's part of its nodes' memory limit.
 #[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
 pub enum Share {
     /// One of this many equal parts, until the placement reports the neighbours.
     OneOf(u64),
